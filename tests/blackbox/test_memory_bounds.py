@@ -131,3 +131,44 @@ def test_cached_messages_do_not_block_publishers(node: OwnCluster) -> None:
     eventually(lambda: cached() < WATERMARK, TIMEOUT_S, "the caches are evicted")
     for _ in range(len(queues) * 6 * 16):
         consumer.ack(consumer.deliveries(1)[0].delivery_tag)
+
+
+def metric(cluster: OwnCluster, number: int, name: str) -> int:
+    lines = cluster.nodes[number].metrics().splitlines()
+    return next(int(line.split()[1]) for line in lines if line.startswith(f"{name} "))
+
+
+def test_deduplication_keys_are_evicted_and_block_no_publisher(tmp_path: Path) -> None:
+    watermark, keys = 16 * MIB, 40_000
+    with own_cluster(tmp_path / "own", size=3) as cluster:
+        for number in (1, 2, 3):
+            cluster.api(1).put("nodes", f"node{number}", "watermarks", body={"memory": {"bytes": watermark}})
+        ch = open_channel(cluster)
+        ch.queue_declare("q", arguments={"x-message-deduplication": True, "x-cache-ttl": 3_600_000})
+        ch.confirm_select()
+        frames = ch.publish_bytes("", "q", b"body", headers={"x-deduplication-header": "########"})
+
+        def send(numbers: range) -> None:
+            first = ch.published + 1
+            ch.connection.send_raw(b"".join(frames.replace(b"########", b"%08d" % n) for n in numbers))
+            ch.published += len(numbers)
+            assert set(ch.confirms(range(first, ch.published + 1)).values()) == {"ack"}
+
+        for first in range(0, keys, 2000):
+            send(range(first, first + 2000))
+            ch.queue_purge("q")
+
+        def of_all(name: str) -> list[int]:
+            return [metric(cluster, number, name) for number in range(3)]
+
+        eventually(lambda: max(of_all("warren_queued_bytes")) < MIB, 20, "keys do not count towards the alarm")
+
+        def replicas_have_followed() -> bool:
+            follower, other, leader = sorted(of_all("warren_key_bytes"))
+            return watermark // 4 < 2 * follower == 2 * other == leader <= watermark // 2
+
+        eventually(replicas_have_followed, TIMEOUT_S, "the keys fit into half of the watermark")
+        assert 0 < sum(of_all("warren_keys_evicted_total")) < keys // 2
+        send(range(keys - 10, keys))
+        send(range(3))
+        assert len(ch.bodies("q")) == 3

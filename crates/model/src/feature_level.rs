@@ -113,6 +113,10 @@ impl FeatureLevel {
     pub const STORED_COUNTS: FeatureLevel = FeatureLevel(7);
     /// Stores messages that leave the log in chunks, and sends chunks in shard snapshots.
     pub const CHUNKS: FeatureLevel = FeatureLevel(7);
+    /// Lets checkpoints store large queue indexes as journals of their changes.
+    pub const INDEX_JOURNALS: FeatureLevel = FeatureLevel(9);
+    /// Lets chunks hold a queue's messages in delivery order.
+    pub const ORDERED_CHUNKS: FeatureLevel = FeatureLevel(9);
     /// Makes queue statistics carry the timestamp of the first message.
     pub const HEAD_TIMESTAMPS: FeatureLevel = FeatureLevel(7);
     /// A node can ask a peer to change its log level.

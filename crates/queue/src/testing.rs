@@ -9,6 +9,8 @@ use warren_protocol::{OwnedTable, OwnedValue, Properties, ShortStr, Table};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct TestMessage {
     pub(crate) number: u64,
+    /// `k` if it is not set.
+    pub(crate) routing_key: Option<&'static str>,
     pub(crate) priority: Option<u8>,
     pub(crate) ttl_ms: Option<u64>,
     pub(crate) headers: OwnedTable,
@@ -66,7 +68,7 @@ impl TestMessage {
         let body = self.number.to_string();
         let message = Message {
             exchange: b"x",
-            routing_key: b"k",
+            routing_key: self.routing_key.unwrap_or("k").as_bytes(),
             properties: &properties,
             body: body.as_bytes(),
             persistent: true,

@@ -316,6 +316,11 @@ fn write_resources(out: &mut Exposition, node: &Arc<Node>, process: &NodeInfo) {
         "Bytes of messages at which publishers are blocked",
         process.queued_bytes_limit,
     );
+    let keys = &node.counters().keys;
+    let help = "Memory of deduplication and last-value keys";
+    out.gauge("warren_key_bytes", help, keys.bytes());
+    let help = "Deduplication and last-value keys that were evicted for lack of memory";
+    out.counter("warren_keys_evicted_total", help, keys.evicted());
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let started = now.map_or(0.0, |now| now.as_secs_f64()) - process.uptime_ms as f64 / 1e3;
     out.gauge(

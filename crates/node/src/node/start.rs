@@ -35,7 +35,9 @@ use crate::recovery::fence::Fence;
 use crate::recovery::shard_comparison::compare_shards;
 use crate::stats::Counters;
 use crate::streams::Streams;
-use crate::worker::{Worker, WorkerHandles, WorkerInboxes, reclaim_when_scarce};
+use crate::worker::{
+    Worker, WorkerHandles, WorkerInboxes, enforce_key_budget, reclaim_when_scarce,
+};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
@@ -182,6 +184,7 @@ impl Node {
                 worker.await;
             });
         }
+        runtime.spawn(enforce_key_budget(handles.clone()));
         runtime.spawn(reclaim_when_scarce(handles));
         let hello = Hello {
             cluster: cluster.map(|(cluster, _)| cluster),

@@ -2,6 +2,7 @@
 
 pub(crate) mod churn;
 pub(crate) mod connection;
+pub(crate) mod keys;
 pub(crate) mod latency;
 pub(crate) mod meter;
 pub(crate) mod publish_totals;
@@ -10,6 +11,7 @@ pub(crate) mod traffic;
 pub(crate) mod unroutable;
 
 use churn::Churn;
+use keys::KeyCounters;
 use latency::{CommitLatency, Latency};
 use meter::{MessageStats, Meter};
 use parking_lot::Mutex;
@@ -24,6 +26,8 @@ use warren_session::MessageCounts;
 pub struct Counters {
     pub(crate) churn: Churn,
     pub(crate) commits: Arc<CommitLatency>,
+    /// The memory and evictions of deduplication and last-value keys.
+    pub keys: KeyCounters,
     /// Publish counts per exchange.
     pub(crate) traffic: ExchangeTraffic,
     pub(crate) unroutable: UnroutableLog,
@@ -36,6 +40,7 @@ impl Counters {
         Self {
             churn: Churn::new(now),
             commits: Arc::default(),
+            keys: KeyCounters::default(),
             traffic: ExchangeTraffic::default(),
             unroutable: UnroutableLog::default(),
             messages: Mutex::new(Meter::new(now)),

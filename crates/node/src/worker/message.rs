@@ -7,7 +7,7 @@ use crate::cluster::wire::ToQueueLeader;
 use crate::stats::queue_rows::{QueueStatsReport, ReplicaCounts};
 use bytes::Bytes;
 use std::sync::Arc;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 use warren_consensus::{Committed, Leadership, ShardSnapshot, StateSample};
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};
 use warren_queue::DeadLetterOutcome;
@@ -51,6 +51,10 @@ pub(crate) enum WorkerMessage {
     Reset(Incarnation),
     /// The node is near its memory watermark.
     ReclaimMemory,
+    /// Requests the memory of the keys of each queue that has any.
+    KeySizes(mpsc::UnboundedSender<Vec<u64>>),
+    /// The keys of each queue may take at most this many bytes on this node.
+    LimitKeys(u64),
     /// Requests statistics for the given queues, or for all served queues if `None`.
     Counts(Option<Vec<QueueId>>, oneshot::Sender<QueueStatsReport>),
     /// Requests the message counts in the replica of a shard. The sender is dropped if the worker

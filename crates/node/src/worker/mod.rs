@@ -21,6 +21,7 @@ mod deleting;
 mod dispatch;
 mod environment;
 mod handles;
+mod key_budget;
 mod leading;
 mod memory;
 mod message;
@@ -32,6 +33,7 @@ mod snapshots;
 pub(crate) mod store;
 
 pub(crate) use handles::{LeadershipObserver, WorkerHandles, WorkerInboxes};
+pub(crate) use key_budget::enforce_key_budget;
 pub(crate) use memory::reclaim_when_scarce;
 pub(crate) use message::{ShardMessage, WorkerMessage};
 pub(crate) use raft_adapter::{load_replica, open_replica};
@@ -42,6 +44,7 @@ use crate::stats::queue_rows::QueueStatsReport;
 use dead_letters::DeadLetterForwarder;
 use deferred::DeferredMessages;
 use environment::WorkerEnvironment;
+use key_budget::WorkerKeys;
 use memory::WorkerMemory;
 use persistence::Persistence;
 use std::collections::BTreeMap;
@@ -98,6 +101,7 @@ pub(crate) struct Worker {
     deferred: DeferredMessages,
     persistence: Persistence,
     memory: WorkerMemory,
+    keys: WorkerKeys,
     /// In-flight deletions of unused queues, keyed by the session whose release triggered them.
     deletions: BTreeMap<SessionId, Vec<JoinHandle<()>>>,
 }
@@ -119,6 +123,7 @@ impl Worker {
             deferred: DeferredMessages::default(),
             persistence: Persistence::default(),
             memory: WorkerMemory::default(),
+            keys: WorkerKeys::default(),
             deletions: BTreeMap::new(),
         };
         let mut messages = Vec::with_capacity(BATCH_MAX);
@@ -232,6 +237,8 @@ impl Worker {
             }
             WorkerMessage::CaughtUp => self.retry_deferred(),
             WorkerMessage::ReclaimMemory => self.reclaim_memory(),
+            WorkerMessage::KeySizes(reply) => drop(reply.send(self.key_sizes())),
+            WorkerMessage::LimitKeys(bytes_max) => self.limit_keys(bytes_max),
             // The requester may have timed out.
             WorkerMessage::Counts(ids, reply) => drop(reply.send(self.counts(ids.as_deref()))),
             WorkerMessage::StoredCounts(shard, reply) => {
@@ -457,6 +464,7 @@ impl Worker {
         }
         self.send_events();
         self.report_memory(memory);
+        self.report_keys();
         self.tick_replicas().into_iter().chain(next).min()
     }
 

@@ -58,6 +58,7 @@ impl QueueLeader {
             return self.drop_index(id, None, step);
         };
         self.memory = self.memory - served.memory;
+        self.key_bytes -= served.key_bytes;
         if let Some(wake_ms) = served.wake_ms {
             self.timers.remove(&(wake_ms, id));
         }

@@ -25,6 +25,7 @@ mod consumer_recovery;
 mod context;
 mod deletion;
 mod idle;
+mod keys;
 mod outbox;
 mod proposals;
 mod reads;
@@ -75,6 +76,8 @@ pub struct QueueLeader {
     timers: BTreeSet<(u64, QueueId)>,
     /// The sum of the queues' memory use.
     memory: MemoryUse,
+    /// The memory of the queues' keys, which has a budget of its own.
+    key_bytes: u64,
     shared_blocks: SharedBlocks,
     cache_limit: CacheLimit,
 }
@@ -270,6 +273,8 @@ impl QueueLeader {
         served.is_dirty = false;
         served.meter.tick(step.now.monotonic, &served.queue.flow);
         served.update_memory(&mut self.memory);
+        self.key_bytes -= std::mem::replace(&mut served.key_bytes, served.queue.key_bytes());
+        self.key_bytes += served.key_bytes;
         // Only ever move the timer to an earlier time: a spurious wake-up is cheaper than
         // rescheduling for each message.
         if let Some(wake_ms) =

@@ -47,6 +47,7 @@ pub(super) struct ServedQueue {
     pub(super) wake_ms: Option<u64>,
     /// The queue's share of the leader's memory use.
     pub(super) memory: MemoryUse,
+    pub(super) key_bytes: u64,
 }
 
 impl ServedQueue {
@@ -93,6 +94,7 @@ impl ServedQueue {
             is_dirty: false,
             wake_ms: None,
             memory: MemoryUse::default(),
+            key_bytes: 0,
         }
     }
 

@@ -29,6 +29,9 @@ use warren_protocol::{Properties, Table, Value};
 const TTL_HEADER: &str = "x-cache-ttl";
 /// How long expired keys may stay in memory, so that one log entry removes many.
 const SWEEP_DELAY_MS: u64 = 1000;
+/// Maximum keys that one call of [`Queue::limit_keys`] evicts, so that neither the leader nor a
+/// replica stalls.
+const EVICTED_KEYS_MAX: u64 = 1 << 16;
 /// The approximate memory of a deferred claim, including node slack.
 const DEFERRED_CLAIM_BYTES: u64 = 96;
 
@@ -50,8 +53,9 @@ impl KeyedState {
         }
     }
 
-    pub(super) fn memory_bytes(&self) -> u64 {
-        self.index.memory_bytes() + self.deferred.len() as u64 * DEFERRED_CLAIM_BYTES
+    /// Returns the memory of the deferred claims, which is released with their messages.
+    pub(super) fn deferred_bytes(&self) -> u64 {
+        self.deferred.len() as u64 * DEFERRED_CLAIM_BYTES
     }
 
     pub(super) fn messages_removed(&mut self, positions: Range<u64>) {
@@ -222,6 +226,34 @@ impl Queue {
     fn update_keys(&mut self, update: KeyUpdate) {
         self.keyed.get_or_insert_default().index.apply(&update);
         self.log(QueueChange::Keys(Box::new(update)));
+    }
+
+    /// Returns the approximate memory of the leader's copy of the keys.
+    #[inline]
+    pub(crate) fn key_bytes(&self) -> u64 {
+        (self.keyed.as_ref()).map_or(0, |keyed| keyed.index.memory_bytes())
+    }
+
+    /// Evicts keys as a lower `x-cache-size` would, until they take about `bytes_max`. Returns their
+    /// number. A last value is removed with its key, since no binding could find it any more.
+    pub(crate) fn limit_keys(&mut self, bytes_max: u64) -> u64 {
+        let Some(index) = self.keyed.as_ref().map(|keyed| &keyed.index) else {
+            return 0;
+        };
+        let fitting = index.len().saturating_mul(bytes_max) / index.memory_bytes().max(1);
+        let excess = (index.len().saturating_sub(fitting.max(1))).min(EVICTED_KEYS_MAX);
+        if self.settings.keeps_last_values {
+            let oldest: Vec<u64> = index.positions().take(excess as usize).collect();
+            for position in oldest {
+                let run = position..position + 1;
+                self.log(QueueChange::Removed(run, ChangeCause::Maxlen));
+            }
+        } else if excess > 0
+            && let Some(update) = index.eviction_to((index.len() - excess) as u32)
+        {
+            self.update_keys(update);
+        }
+        excess
     }
 
     /// Removes expired keys. Returns when that is due next.

@@ -86,7 +86,8 @@ impl Default for CacheLimit {
 }
 
 impl Queue {
-    /// Returns the queue's memory use, without the blocks that it shares with other queues.
+    /// Returns the queue's memory use, without its keys and the blocks that it shares with other
+    /// queues.
     pub(crate) fn memory(&self) -> MemoryUse {
         // A delayed message is in the timer set and has a delivery state.
         let entries = 2 * self.delayed.len() as u64
@@ -95,7 +96,10 @@ impl Queue {
         let bookkeeping = MemoryUse {
             required: self.unacked * UNACKED_BYTES
                 + entries * ENTRY_BYTES
-                + self.keyed.as_ref().map_or(0, |keyed| keyed.memory_bytes()),
+                + self
+                    .keyed
+                    .as_ref()
+                    .map_or(0, |keyed| keyed.deferred_bytes()),
             reclaimable: self.dead_letter_bytes_in_flight(),
         };
         bookkeeping + MemoryUse::of_records(self.records.footprint(), self.replicated.is_some())

@@ -94,6 +94,27 @@ impl KeyIndex {
         self.len() * KEY_BYTES + self.expiries.len() as u64 * EXPIRY_BYTES
     }
 
+    /// Returns the size of the output of [`Self::encode`].
+    pub(crate) fn encoded_bytes(&self) -> u64 {
+        4 + self.len() * 32
+    }
+
+    /// Returns the positions of the messages that have keys, in the order of eviction.
+    pub(crate) fn positions(&self) -> impl Iterator<Item = u64> {
+        self.keys.keys().map(|holder| holder.position)
+    }
+
+    /// Returns the update that evicts all but `capacity` keys, or all but one if that is 0. It adds
+    /// the newest key again, so every release that supports keys applies it alike.
+    pub(crate) fn eviction_to(&self, capacity: u32) -> Option<KeyUpdate> {
+        let (holder, key) = self.keys.last_key_value()?;
+        Some(KeyUpdate {
+            now_ms: 0,
+            capacity,
+            added: vec![(*key, *holder)],
+        })
+    }
+
     /// Returns the position of the message that has `key`, unless the key has expired.
     pub(crate) fn find(&self, key: MessageKey, now_ms: u64) -> Option<u64> {
         let holder = self.holders.get(&key)?;

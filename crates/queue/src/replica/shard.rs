@@ -15,6 +15,7 @@ use crate::format::entry::{
 use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::index::{ExtentLocation, ExtentSummary, QueueIndex};
+use crate::replica::keys::KeyUpdate;
 use crate::replica::refusals::Refusals;
 use crate::stream::StreamIndex;
 use std::collections::BTreeMap;
@@ -63,6 +64,8 @@ pub struct ShardState {
     dropped: Vec<QueueId>,
     /// Record bytes removed since the last call to [`ShardState::take_removed_bytes`].
     removed_bytes: u64,
+    /// The sum of [`QueueIndex::key_bytes`].
+    key_bytes: u64,
 }
 
 impl ShardState {
@@ -74,8 +77,10 @@ impl ShardState {
         refusals: Refusals,
         applied: u64,
     ) -> Self {
+        let queues: BTreeMap<QueueId, QueueIndex> = queues.into_iter().collect();
         Self {
-            queues: queues.into_iter().collect(),
+            key_bytes: queues.values().map(QueueIndex::key_bytes).sum(),
+            queues,
             sessions: sessions.into_iter().collect(),
             refusals,
             applied,
@@ -123,6 +128,11 @@ impl ShardState {
     /// Returns the number of queues and sessions, which determines the cost of a checksum.
     pub fn queues_and_sessions(&self) -> usize {
         self.queues.len() + self.sessions.len()
+    }
+
+    /// Returns the approximate memory of all queues' keys.
+    pub fn key_bytes(&self) -> u64 {
+        self.key_bytes
     }
 
     /// Returns the publishes that full queues have refused.
@@ -199,11 +209,7 @@ impl ShardState {
                         index.record_requeue(position);
                     }
                 }
-                EntryOp::Dropped(queue) => {
-                    if self.queues.remove(&queue).is_some() {
-                        self.dropped.push(queue);
-                    }
-                }
+                EntryOp::Dropped(queue) => self.drop_queue(queue),
                 EntryOp::SessionEnded(session) => {
                     effects(ApplyEffect::SessionEnded(session));
                     self.sessions.remove(&session);
@@ -232,11 +238,7 @@ impl ShardState {
                     self.removed_bytes += before - index.bytes();
                     effects(ApplyEffect::StreamChanged(queue, 0));
                 }
-                EntryOp::Keys(queue, update) => {
-                    if let Some(index) = self.queues.get_mut(&queue) {
-                        index.update_keys(&update);
-                    }
-                }
+                EntryOp::Keys(queue, update) => self.update_keys(queue, &update),
                 EntryOp::Cause(next) => cause = Some(next),
                 EntryOp::Unused(queue, ms) => {
                     self.queues.entry(queue).or_default().set_unused_ms(ms)
@@ -297,9 +299,26 @@ impl ShardState {
     fn remove(&mut self, span: &MessageSpan, effects: &mut impl FnMut(ApplyEffect)) {
         if let Some(index) = self.queues.get_mut(&span.queue) {
             let before = index.bytes();
+            self.key_bytes -= index.key_bytes();
             index.remove(span.position, span.count);
+            self.key_bytes += index.key_bytes();
             self.removed_bytes += before - index.bytes();
             effects(ApplyEffect::Removed(*span));
+        }
+    }
+
+    fn update_keys(&mut self, queue: QueueId, update: &KeyUpdate) {
+        if let Some(index) = self.queues.get_mut(&queue) {
+            self.key_bytes -= index.key_bytes();
+            index.update_keys(update);
+            self.key_bytes += index.key_bytes();
+        }
+    }
+
+    fn drop_queue(&mut self, queue: QueueId) {
+        if let Some(index) = self.queues.remove(&queue) {
+            self.key_bytes -= index.key_bytes();
+            self.dropped.push(queue);
         }
     }
 

@@ -59,14 +59,8 @@ impl Checkpoint {
                 continue;
             }
             if is_dirty {
-                let update = |stream| {
-                    replica
-                        .store
-                        .pages
-                        .update(&generation, (id, stream), &mut state)
-                };
-                let encoded = index.encode_without_pages(level, index.stream().map_or(0, update));
-                state.push(state_keys::put_queue(shard, number, id, encoded.into()));
+                let pages = &mut replica.store.pages;
+                pages.store_index(&generation, (id, index), level, &mut state);
             }
         }
         let sessions = state_keys::encode_sessions(replica.state.sessions());

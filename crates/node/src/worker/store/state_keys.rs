@@ -9,7 +9,8 @@
 //! shard (2) 'g' generation (4) 's' -> version (1) { node (8) incarnation (8) number (8) batch (8) }*
 //! shard (2) 'g' generation (4) 'r' -> refusals, if any (from feature level 3)
 //! shard (2) 'g' generation (4) 'q' queue (8) -> queue index
-//! shard (2) 'g' generation (4) 'i' queue (8) position (8) -> page of a stream's offset index
+//! shard (2) 'g' generation (4) 'i' queue (8) end (8) -> page of a stream's offset index, or of a
+//!                                                   queue's journal (from feature level 9)
 //! shard (2) 'g' generation (4) 'k' order (8) -> chunk number (8) chunk summary (from feature level 7)
 //! ```
 //!
@@ -51,7 +52,7 @@ const VERSION: u8 = 1;
 const CURRENT: u8 = b'c';
 const GENERATION: u8 = b'g';
 const POSITION: u8 = b'p';
-/// Sorts before [`QUEUE`], so a scan finds a stream's pages before its index.
+/// Sorts before [`QUEUE`], so a scan finds a queue's pages before its index.
 const PAGE: u8 = b'i';
 const INLINE_NAME: u8 = b'n';
 const INLINE_VALUE: u8 = b'v';
@@ -106,7 +107,7 @@ fn queue_key(shard: ShardId, generation: u32, queue: QueueId) -> Bytes {
     key.into()
 }
 
-/// Returns the key of the page of a stream's offset index that ends at the position `last`.
+/// Returns the key of the page of a queue's index that ends at `last`.
 pub(super) fn page_key(shard: ShardId, generation: u32, stream: QueueId, last: u64) -> Bytes {
     let mut key = record_key(shard, generation, PAGE);
     key.extend_from_slice([stream.0, last].map(u64::to_be_bytes).as_flattened());

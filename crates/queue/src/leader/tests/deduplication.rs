@@ -24,6 +24,7 @@ fn key_count(rig: &mut Rig) -> u64 {
     let count = rig.stats().1.deduplication.unwrap().keys;
     if let Some(index) = rig.state.queue(QUEUE) {
         assert_eq!(index.keys().map_or(0, |keys| keys.len()), count);
+        assert_eq!(rig.state.key_bytes(), rig.leader.key_bytes());
     }
     count
 }
@@ -67,7 +68,7 @@ fn key_with_a_ttl_outlives_its_message_and_is_then_freed() {
         rig.request(QueueRequestKind::Purge);
         rig.fail_over();
         rig.advance(8000);
-        assert_eq!((key_count(&mut rig), rig.leader.memory().required), (0, 0));
+        assert_eq!((key_count(&mut rig), rig.leader.key_bytes()), (0, 0));
     }
 }
 
@@ -79,6 +80,53 @@ fn oldest_key_is_evicted_at_the_limit() {
         rig.publish([keyed(4, 3i64), keyed(5, "1"), keyed(6, 1)]);
         assert_eq!((rig.ready(), key_count(&mut rig)), (vec![1, 2, 3, 6], 2));
     }
+}
+
+/// Limits the keys to half of their memory, and returns the number of evicted ones.
+fn halve_keys(rig: &mut Rig) -> u64 {
+    let bytes_max = rig.leader.key_bytes() / 2;
+    let evicted = rig.act(|leader, step| leader.limit_keys(QUEUE, bytes_max, step));
+    rig.advance(5);
+    evicted
+}
+
+#[test]
+fn keys_of_an_empty_queue_need_no_memory_that_blocks_publishers() {
+    for mut rig in Rig::both(&settings(Some(5000), 10)) {
+        rig.publish([keyed(1, "a"), keyed(2, "b")]);
+        rig.request(QueueRequestKind::Purge);
+        assert_eq!(rig.leader.memory().required, 0);
+        assert!(rig.leader.key_bytes() > 0);
+        rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
+        rig.advance(5);
+        assert_eq!((rig.leader.key_bytes(), rig.state.key_bytes()), (0, 0));
+    }
+}
+
+#[test]
+fn memory_limit_evicts_the_oldest_keys_and_no_message() {
+    for mut rig in all_kinds(|settings| settings) {
+        rig.publish((1..=4).map(|n| keyed(n, n as i64)));
+        assert_eq!((halve_keys(&mut rig), key_count(&mut rig)), (2, 2));
+        rig.fail_over();
+        rig.publish((1..=4).map(|n| keyed(4 + n, n as i64)));
+        assert_eq!(rig.ready(), [1, 2, 3, 4, 5, 6]);
+    }
+}
+
+#[test]
+fn memory_limit_evicts_the_least_recently_updated_value() {
+    let mut rig = Rig::replicated(QueueSettings {
+        keeps_last_values: true,
+        ..QueueSettings::default()
+    });
+    let value = |number, key| TestMessage {
+        routing_key: Some(key),
+        ..plain(number)
+    };
+    rig.publish([value(1, "a"), value(2, "b"), value(3, "a")]);
+    assert_eq!((halve_keys(&mut rig), rig.ready()), (1, vec![3]));
+    assert_eq!(rig.state.key_bytes(), rig.leader.key_bytes());
 }
 
 #[test]

@@ -12,6 +12,9 @@
 //!               has a bound, which requires feature level 7
 //! version 6   6 keys, then an index of an earlier version; used only if the queue has keys, which
 //!               requires feature level 8
+//! version 7   7 journal bytes (8) position (8), then an index of an earlier version, without the
+//!               keys and the messages before the position; used from feature level 9, and only in
+//!               checkpoints, if the index has a journal
 //! version 16  16 stream index, then an index of an earlier version; used only for streams
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
 //!               has gaps (1) [bitmap of removed messages]
@@ -21,12 +24,14 @@
 //! An index stays at version 1 until an operation of feature level 3 changes it. Until then, a node
 //! of an earlier release may receive it or be started on it.
 
+use super::journal::Journal;
 use super::{DeliveryHorizon, Extent, ExtentLocation, ExtentSummary, QueueIndex};
 use crate::format::codec::{ByteReader, put_consumer, put_u32, put_u64};
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::delivery_state::DeliveryStateMap;
 use crate::replica::keys::KeyIndex;
 use crate::stream::StreamIndex;
+use std::ops::Range;
 use warren_model::FeatureLevel;
 
 /// The entry index that denotes an extent in the state store. No real entry has this index.
@@ -37,25 +42,38 @@ const WITH_HORIZON: u8 = 5;
 const WITH_STREAM: u8 = 16;
 /// The version that prefixes an index with its keys.
 const WITH_KEYS: u8 = 6;
+/// The version that prefixes an index with the extent of its journal.
+const WITH_JOURNAL: u8 = 7;
 
 impl QueueIndex {
     /// Encodes the index in a format that a cluster at `level` can read.
     pub fn encode(&self, level: FeatureLevel) -> Vec<u8> {
-        self.encode_without_pages(level, 0)
+        self.encode_without(level, 0, None)
     }
 
-    /// Like [`Self::encode`], but omits the [pages](StreamIndex::pages_after) of a stream's index,
+    /// Like [`Self::encode`], but omits what a checkpoint stores in pages: the journal (see
+    /// [`Self::take_journal_update`]), or the [pages](StreamIndex::pages_after) of a stream's index,
     /// which end at the position `paged_through`.
     pub fn encode_without_pages(&self, level: FeatureLevel, paged_through: u64) -> Vec<u8> {
-        let is_paged = level >= FeatureLevel::PAGED_DELIVERY_STATES
-            && self.needs_v2
-            && !self.states.is_empty();
+        self.encode_without(level, paged_through, self.journal.as_deref())
+    }
+
+    fn encode_without(
+        &self,
+        level: FeatureLevel,
+        paged_through: u64,
+        journal: Option<&Journal>,
+    ) -> Vec<u8> {
         let mut out = Vec::new();
         if let Some(stream) = &self.stream {
             out.push(WITH_STREAM);
             stream.encode(&mut out, paged_through);
         }
-        if let Some(keys) = &self.keys {
+        if let Some(journal) = journal {
+            out.push(WITH_JOURNAL);
+            put_u64(&mut out, journal.stored_bytes);
+            put_u64(&mut out, journal.end);
+        } else if let Some(keys) = &self.keys {
             out.push(WITH_KEYS);
             keys.encode(&mut out);
         }
@@ -63,36 +81,58 @@ impl QueueIndex {
             out.push(WITH_HORIZON);
             self.horizon.encode(&mut out);
         }
+        let from = journal.map_or(0, |journal| journal.end);
+        self.encode_messages(level, from..u64::MAX, &mut out);
+        out
+    }
+
+    /// Appends an index of version 1 to 4 with the messages at `positions`, which must not divide an
+    /// extent.
+    pub(super) fn encode_messages(
+        &self,
+        level: FeatureLevel,
+        positions: Range<u64>,
+        out: &mut Vec<u8>,
+    ) {
+        let is_paged = level >= FeatureLevel::PAGED_DELIVERY_STATES
+            && self.needs_v2
+            && !self.states.is_empty();
         out.extend(match self.unused_ms {
             unused_ms if is_paged => [&[4][..], &unused_ms.to_le_bytes()].concat(),
             0 => vec![1 + u8::from(self.needs_v2)],
             unused_ms => [&[3][..], &unused_ms.to_le_bytes()].concat(),
         });
-        put_u64(&mut out, self.next);
-        put_u64(&mut out, self.delivered_to);
+        put_u64(out, self.next);
+        put_u64(out, self.delivered_to);
         if is_paged {
-            self.states.encode(&mut out);
+            self.states.encode(&positions, out);
         } else {
-            encode_states(&self.states, self.needs_v2, &mut out);
+            encode_states(&self.states, &positions, self.needs_v2, out);
         }
         if self.needs_v2 {
-            put_u64(&mut out, self.expiring_to);
+            put_u64(out, self.expiring_to);
             out.extend([self.paused, self.active.is_some()].map(u8::from));
             if let Some(active) = self.active {
-                put_consumer(&mut out, active);
+                put_consumer(out, active);
             }
         }
-        for extent in self.extents_from(0) {
-            extent.encode(&mut out);
+        let extents = self.extents_from(positions.start);
+        for extent in extents.take_while(|extent| extent.first < positions.end) {
+            extent.encode(out);
             if self.needs_v2 {
-                extent.summary.encode(&mut out);
+                extent.summary.encode(out);
             }
         }
-        out
     }
 
     /// Decodes the output of [`Self::encode_without_pages`] together with the concatenated pages.
     pub fn decode_with_pages(bytes: &[u8], pages: &[u8]) -> Option<Self> {
+        if let [WITH_JOURNAL, rest @ ..] = bytes {
+            let mut read = ByteReader(rest);
+            read.u64().filter(|bytes| *bytes == pages.len() as u64)?;
+            let end = read.u64()?;
+            return Self::decode(read.0)?.with_journal(end, pages);
+        }
         let mut index = Self::decode(bytes)?;
         if !pages.is_empty() {
             index.stream.as_mut()?.restore_pages(pages)?;
@@ -163,9 +203,10 @@ impl QueueIndex {
     }
 }
 
-fn encode_states(states: &DeliveryStateMap, is_v2: bool, out: &mut Vec<u8>) {
-    put_u32(out, states.count() as u32);
-    for (position, state) in states.iter() {
+fn encode_states(states: &DeliveryStateMap, within: &Range<u64>, is_v2: bool, out: &mut Vec<u8>) {
+    let states = || states.iter().filter(|(at, _)| within.contains(at));
+    put_u32(out, states().count() as u32);
+    for (position, state) in states() {
         put_u64(out, position);
         if is_v2 {
             state.encode(out);
@@ -197,6 +238,11 @@ fn decode_state(read: &mut ByteReader<'_>, is_v2: bool) -> Option<(u64, Delivery
 }
 
 impl Extent {
+    /// Returns the size of the extent's encoding, with its summary.
+    pub(super) fn encoded_bytes(&self) -> u64 {
+        (61 + 8 * self.removed.len() + 2 * self.summary.priorities.len()) as u64
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         let (index, items_at, block_at) = match self.location {
             ExtentLocation::Entry {

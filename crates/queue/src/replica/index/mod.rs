@@ -14,16 +14,19 @@
 mod extent;
 mod format;
 mod horizon;
+mod journal;
 mod stream;
 
 pub use extent::{Extent, ExtentLocation, ExtentSummary};
 pub use horizon::DeliveryHorizon;
 pub(crate) use horizon::Sequence;
+pub use journal::JournalUpdate;
 
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::delivery_state::DeliveryStateMap;
 use crate::replica::keys::{KeyIndex, KeyUpdate};
 use crate::stream::StreamIndex;
+use journal::Journal;
 use std::collections::VecDeque;
 use warren_model::ConsumerId;
 
@@ -57,6 +60,9 @@ pub struct QueueIndex {
     active: Option<ConsumerId>,
     unused_ms: u64,
     stream: Option<Box<StreamIndex>>,
+    /// Set if the last checkpoint stored a journal. Every change to a key or to a stored message
+    /// must be recorded in it.
+    journal: Option<Box<Journal>>,
     /// Whether an operation from feature level 3 or later has changed the index, so that it needs
     /// format version 2 or later.
     needs_v2: bool,
@@ -82,6 +88,7 @@ impl Default for QueueIndex {
             active: None,
             unused_ms: 0,
             stream: None,
+            journal: None,
             needs_v2: false,
             dirty: true,
         }
@@ -229,12 +236,27 @@ impl QueueIndex {
             self.trim();
             self.debug_assert_totals();
             self.states.remove(position..end);
-            if let Some(keys) = &mut self.keys {
-                keys.messages_removed(position..end);
-                self.keys.take_if(|keys| keys.len() == 0);
+            if let Some(journal) = &mut self.journal {
+                journal.removed(position, count);
             }
         }
+        self.remove_keys(position, count);
         removed
+    }
+
+    /// Removes the keys that last only as long as these messages, whether or not those are live.
+    #[inline]
+    fn remove_keys(&mut self, position: u64, count: u32) {
+        let Some(keys) = &mut self.keys else { return };
+        let before = keys.len();
+        keys.messages_removed(position..position.saturating_add(count.into()));
+        if keys.len() < before {
+            self.dirty = true;
+            self.keys.take_if(|keys| keys.len() == 0);
+            if let Some(journal) = &mut self.journal {
+                journal.keys_removed(position, count);
+            }
+        }
     }
 
     /// Asserts the invariants that the totals and the extents at both ends show.
@@ -264,7 +286,7 @@ impl QueueIndex {
         if self.find(position).is_some() {
             let mut state = self.states.get(position).unwrap_or_default();
             state.returns = state.returns.saturating_add(1);
-            self.states.insert(position, state);
+            self.insert_state(position, state);
             self.dirty = true;
         }
     }
@@ -275,8 +297,15 @@ impl QueueIndex {
         let end = position.saturating_add(u64::from(count)).min(self.next);
         for position in position.max(self.first())..end {
             if self.find(position).is_some() {
-                self.states.insert(position, state);
+                self.insert_state(position, state);
             }
+        }
+    }
+
+    fn insert_state(&mut self, position: u64, state: DeliveryState) {
+        self.states.insert(position, state);
+        if let Some(journal) = &mut self.journal {
+            journal.state_set(position, state);
         }
     }
 
@@ -311,8 +340,17 @@ impl QueueIndex {
         self.keys.as_deref()
     }
 
+    /// Returns the approximate memory of the keys.
+    #[inline]
+    pub fn key_bytes(&self) -> u64 {
+        self.keys().map_or(0, KeyIndex::memory_bytes)
+    }
+
     pub(crate) fn update_keys(&mut self, update: &KeyUpdate) {
         self.dirty = true;
+        if let Some(journal) = &mut self.journal {
+            journal.keys_updated(update);
+        }
         self.keys.get_or_insert_default().apply(update);
         self.keys.take_if(|keys| keys.len() == 0);
     }

@@ -2,6 +2,7 @@
 //! and crashes at random, and compares every message with a plain map.
 
 mod integrity;
+mod journals;
 mod streams;
 
 use super::base::{KeptChunks, SnapshotBase};

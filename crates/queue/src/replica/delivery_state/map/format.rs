@@ -6,20 +6,49 @@
 //! ```
 //!
 //! A page uses the compact second encoding if it contains only publish delays that end within 49
-//! days of each other. Each checkpoint writes all states of a queue as one value, so their size
-//! affects a node's memory use and startup time.
+//! days of each other.
 
-use super::{DeliveryStateMap, PAGE_LEN, Page};
+use super::{DeliveryStateMap, PAGE_LEN, Page, bits_below};
 use crate::format::codec::{ByteReader, put_u32, put_u64};
 use crate::replica::delivery_state::DeliveryState;
+use std::ops::Range;
 
 impl DeliveryStateMap {
-    pub(crate) fn encode(&self, out: &mut Vec<u8>) {
-        put_u32(out, self.pages.len() as u32);
-        for (number, page) in &self.pages {
+    /// Encodes the states of these positions.
+    pub(crate) fn encode(&self, positions: &Range<u64>, out: &mut Vec<u8>) {
+        let pages = self.pages.range(positions.start / PAGE_LEN..);
+        let pages = pages.take_while(|(number, _)| **number * PAGE_LEN < positions.end);
+        let pages = pages.filter_map(|(number, page)| {
+            let below = |end: u64| bits_below(end.saturating_sub(number * PAGE_LEN));
+            let (start, end) = (below(positions.start), below(positions.end));
+            (page.occupied & end & !start != 0).then_some((number, page, start, end))
+        });
+        put_u32(out, pages.clone().count() as u32);
+        for (number, page, start, end) in pages {
             put_u64(out, *number);
-            page.encode(out);
+            if page.occupied & (start | !end) == 0 {
+                page.encode(out);
+            } else {
+                let mut part = page.clone();
+                part.remove(0, start);
+                part.remove(end, u64::MAX);
+                part.encode(out);
+            }
         }
+    }
+
+    /// Estimates the size of the encoded states before the position `end`. Takes O(pages).
+    pub(crate) fn encoded_bytes_before(&self, end: u64) -> u64 {
+        let pages = self.pages.range(..end.div_ceil(PAGE_LEN));
+        let sizes = pages.map(|(_, page)| {
+            let each = if page.fields.is_empty() && !page.is_wide {
+                4
+            } else {
+                18
+            };
+            25 + page.times.len() as u64 * each
+        });
+        sizes.sum()
     }
 
     /// Returns `None` if the input is corrupt.
@@ -88,7 +117,7 @@ mod tests {
             \x01\0\x01\0\0\0\0\0\0\0\0\0\0\0\0\0\0\0\
             \x01\0\0\0\0\0\x02\0\0\0\0\0\0\0\0\0\0\0";
         let mut stored = Vec::new();
-        states.encode(&mut stored);
+        states.encode(&(0..u64::MAX), &mut stored);
         assert_eq!(stored, golden);
         assert_eq!(
             DeliveryStateMap::decode(&mut ByteReader(golden)),

@@ -11,6 +11,7 @@ mod format;
 
 use crate::replica::delivery_state::{DeliveryPhase, DeliveryState};
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::ops::Range;
 
 /// Positions per page.
@@ -32,6 +33,8 @@ struct Page {
     /// The other fields of each state. Empty while all of them equal
     /// [`StateFields::INITIAL_DELAY`].
     fields: Vec<StateFields>,
+    /// Set if the times may be too far apart for the compact encoding.
+    is_wide: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -71,14 +74,23 @@ impl DeliveryStateMap {
 
     /// Returns positions and states in position order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (u64, DeliveryState)> {
-        self.pages.iter().flat_map(|(number, page)| {
-            let mut remaining = page.occupied;
-            (0..page.times.len()).map(move |slot| {
-                let position = number * PAGE_LEN + u64::from(remaining.trailing_zeros());
-                remaining &= remaining - 1;
-                (position, page.state(slot))
-            })
-        })
+        (self.pages.iter()).flat_map(|(number, page)| page.states(*number))
+    }
+
+    /// Adds the states of `other`.
+    pub(crate) fn append(&mut self, other: Self) {
+        for (number, page) in other.pages {
+            match self.pages.entry(number) {
+                Entry::Vacant(entry) => {
+                    entry.insert(page);
+                }
+                Entry::Occupied(mut entry) => {
+                    for (position, state) in page.states(number) {
+                        entry.get_mut().insert(position, state);
+                    }
+                }
+            }
+        }
     }
 
     /// Sets or replaces a message's delivery state.
@@ -116,6 +128,16 @@ impl PartialEq for DeliveryStateMap {
 impl Eq for DeliveryStateMap {}
 
 impl Page {
+    /// Returns the positions and states of the page with this number.
+    fn states(&self, number: u64) -> impl Iterator<Item = (u64, DeliveryState)> {
+        let mut remaining = self.occupied;
+        (0..self.times.len()).map(move |slot| {
+            let position = number * PAGE_LEN + u64::from(remaining.trailing_zeros());
+            remaining &= remaining - 1;
+            (position, self.state(slot))
+        })
+    }
+
     /// Returns the slot of a position's state, or else the slot at which it would be inserted.
     #[inline]
     fn find(&self, position: u64) -> Result<usize, usize> {
@@ -146,6 +168,8 @@ impl Page {
             returns: state.returns,
             failures: state.failures,
         };
+        let is_far = |other: &u64| other.abs_diff(state.at) > (u32::MAX / 2).into();
+        self.is_wide |= self.times.first().is_some_and(is_far);
         let slot = self.find(position).unwrap_or_else(|slot| {
             self.occupied |= 1 << (position % PAGE_LEN);
             self.times.insert(slot, 0);
@@ -230,7 +254,7 @@ mod tests {
                 assert_eq!(states.count(), map.len(), "seed {seed}");
             }
             let mut stored = Vec::new();
-            states.encode(&mut stored);
+            states.encode(&(0..u64::MAX), &mut stored);
             assert_eq!(
                 DeliveryStateMap::decode(&mut ByteReader(&stored)).as_ref(),
                 Some(&states)
