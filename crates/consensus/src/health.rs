@@ -62,7 +62,8 @@ impl NodeHealth {
     }
 
     /// Records whether the shard thread with this index has stalled for long, and returns the
-    /// previous value. Its shards neither send nor answer requests meanwhile, as if the node were down.
+    /// previous value. Meanwhile each of its shards whose peers can take over neither sends nor answers
+    /// requests, as if the node were down.
     pub fn set_thread_stalled(&self, thread: usize, is_stalled: bool) -> bool {
         let bit = 1 << thread;
         let before = if is_stalled {

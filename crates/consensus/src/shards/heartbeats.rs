@@ -107,7 +107,7 @@ impl ShardGroup {
     /// A leader adds a heartbeat for each replica to `batches`; a follower runs its election timer
     /// only while the leader is unresponsive.
     fn heartbeat_tick(self: &Arc<Self>, wire: &dyn Wire, batches: &mut Batches) {
-        if self.ended.load(Ordering::Acquire) || self.is_thread_stalled() {
+        if self.ended.load(Ordering::Acquire) || self.yields_to_peers_after_stall() {
             return;
         }
         self.resign_if_too_slow(wire);
@@ -126,16 +126,12 @@ impl ShardGroup {
 
     /// Whether this group's thread has stalled for so long that the other replicas should take over, and
     /// they can. Otherwise their elections would achieve nothing.
-    pub(super) fn is_thread_stalled(&self) -> bool {
+    pub(super) fn yields_to_peers_after_stall(&self) -> bool {
         let health = &self.config.health;
         let is_stalled = self.config.threads.as_ref().is_some_and(|threads| {
             health.is_thread_stalled(ShardThreads::index_of(self.shard, threads.runtimes().len()))
         });
-        is_stalled
-            && self.with_metrics(|metrics| {
-                let sets = metrics.membership_config.membership().get_joint_config();
-                health.peers_can_take_over(sets, |node| node != self.me())
-            })
+        is_stalled && self.peers_can_take_over()
     }
 
     /// Makes openraft send a heartbeat to the followers that are not settled. Never waits: the
@@ -198,7 +194,7 @@ impl ShardGroup {
         };
         let bound = self.generations.enforced_bound(log::group_of(self.shard));
         if self.ended.load(Ordering::Acquire)
-            || self.is_thread_stalled()
+            || self.yields_to_peers_after_stall()
             || bound.is_some()
             || !self.heartbeat_acker.try_ack_heartbeat(leader, matched)
         {

@@ -52,12 +52,15 @@ impl ShardGroup {
 
     /// Whether this node's disk hangs, and the linked voters form a majority on working disks.
     pub(super) fn should_withdraw(&self) -> bool {
-        let health = &self.config.health;
-        health.is_disk_hung()
-            && self.with_metrics(|metrics| {
-                let sets = metrics.membership_config.membership().get_joint_config();
-                health.should_withdraw(sets, |node| node != self.me())
-            })
+        self.config.health.is_disk_hung() && self.peers_can_take_over()
+    }
+
+    /// Whether the other voters that are linked and have working disks form a majority.
+    pub(super) fn peers_can_take_over(&self) -> bool {
+        self.with_metrics(|metrics| {
+            let sets = metrics.membership_config.membership().get_joint_config();
+            (self.config.health).peers_can_take_over(sets, |node| node != self.me())
+        })
     }
 
     /// Called once per heartbeat interval. Transfers leadership if this node's disk hangs and the

@@ -60,7 +60,7 @@ impl ShardGroup {
                 self.shard.0
             )));
         }
-        if self.is_thread_stalled() {
+        if self.yields_to_peers_after_stall() {
             return reply_to.send(&Reply::Failed(
                 "the shard's thread is not responding".into(),
             ));
