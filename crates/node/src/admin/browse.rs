@@ -17,6 +17,7 @@ use crate::cluster::wire::{
 use crate::publish::PublishHandles;
 use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -210,8 +211,9 @@ impl QueueBrowser {
         messages: Vec<(u64, Bytes, QueueRef)>,
         moved: &mut u64,
     ) -> Result<(), QueueOperationError> {
-        for (.., target) in &messages {
-            check_keeps_moved_messages(&self.handles, *target)?;
+        let targets: BTreeSet<QueueRef> = messages.iter().map(|(.., target)| *target).collect();
+        for target in targets {
+            check_keeps_moved_messages(&self.handles, target)?;
         }
         let (report, mut results) = mpsc::unbounded_channel();
         let publisher = InternalPublisher::start(self.handles.clone(), move |results| {
