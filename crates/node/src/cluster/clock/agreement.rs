@@ -8,12 +8,14 @@
 //! 2. Otherwise the time that a majority confirmed most recently counts, on whichever node.
 //! 3. If no majority has ever agreed, a running node's time counts before a starting node's, and
 //!    then the earliest, because a message that expires late is not lost. A clock that is
-//!    evidently behind, because a node recorded a later time before it stopped, comes last. While a
+//!    evidently behind, because the last node to stop recorded a later time, comes last. While a
 //!    member runs an older release, each node follows its own wall clock instead, as that release does.
 //!
 //! Rule 3 can select a clock that is behind by less than the cluster was down. Messages that arrive
 //! meanwhile are stamped with its time, and expire early once a majority corrects it.
 
+use super::recorded::TimeRecord;
+use super::signed;
 use std::cmp::Reverse;
 
 /// Two clocks agree if they differ by no more than this, plus the error of their readings.
@@ -47,8 +49,8 @@ pub(super) struct PeerReading {
     pub(super) error_ms: i64,
     pub(super) is_settled: bool,
     pub(super) confirmed_at_ms: Option<i64>,
-    /// The last agreed time that the peer has recorded, or 0.
-    pub(super) recorded_ms: i64,
+    /// The last agreed time that the peer has recorded.
+    pub(super) recorded: Option<TimeRecord>,
 }
 
 /// The input of one comparison.
@@ -57,8 +59,8 @@ pub(super) struct Round<'a> {
     pub(super) monotonic_ms: i64,
     /// The offset of this node's wall clock.
     pub(super) wall_offset_ms: i64,
-    /// The last agreed time that this node has recorded, or 0.
-    pub(super) recorded_ms: i64,
+    /// The last agreed time that this node has recorded.
+    pub(super) recorded: Option<TimeRecord>,
     pub(super) peers: &'a [PeerReading],
     /// The number of members, including this node and those that sent no reading. `None` until the
     /// node belongs to a cluster.
@@ -164,10 +166,12 @@ impl Round<'_> {
     }
 
     fn is_plausible(&self, offset_ms: i64) -> bool {
-        let of_peers = self.peers.iter().map(|peer| peer.recorded_ms);
-        // The lowest counts: a node that was down may have missed a correction of all clocks.
-        let recorded = of_peers.chain([self.recorded_ms]).filter(|ms| *ms > 0);
-        let recorded_ms = recorded.min().unwrap_or(0);
+        let of_peers = self.peers.iter().filter_map(|peer| peer.recorded);
+        // The newest record counts. A node that stopped before the others has an earlier time, or a
+        // later one if it missed a correction of all clocks.
+        let newest = (of_peers.chain(self.recorded))
+            .max_by_key(|record| (record.index, Reverse(record.time_ms)));
+        let recorded_ms = newest.map_or(0, |record| signed(record.time_ms));
         self.monotonic_ms + offset_ms >= PLAUSIBLE_TIME_MIN_MS.max(recorded_ms - RECORDED_MARGIN_MS)
     }
 }
@@ -230,7 +234,7 @@ mod tests {
     struct Nodes {
         walls: Vec<i64>,
         estimates: Vec<Estimate>,
-        recorded: Vec<i64>,
+        recorded: Vec<Option<TimeRecord>>,
         monotonic_ms: i64,
         has_older_member: bool,
     }
@@ -240,7 +244,7 @@ mod tests {
             Self {
                 walls: walls.to_vec(),
                 estimates: walls.iter().copied().map(Estimate::at_start).collect(),
-                recorded: vec![0; walls.len()],
+                recorded: vec![None; walls.len()],
                 monotonic_ms: 0,
                 has_older_member: false,
             }
@@ -257,6 +261,11 @@ mod tests {
             (self.walls[node], self.estimates[node]) = (wall, Estimate::at_start(wall));
         }
 
+        fn record(&mut self, node: usize, time_ms: i64, index: u64) {
+            let time_ms = time_ms.unsigned_abs();
+            self.recorded[node] = Some(TimeRecord { time_ms, index });
+        }
+
         fn time(&self, node: usize) -> i64 {
             self.estimates[node].current_offset_ms(self.walls[node])
         }
@@ -269,13 +278,13 @@ mod tests {
                 error_ms: 0,
                 is_settled: self.estimates[*peer].is_settled,
                 confirmed_at_ms: self.estimates[*peer].confirmed_at_ms,
-                recorded_ms: self.recorded[*peer],
+                recorded: self.recorded[*peer],
             };
             let peers: Vec<_> = peers.iter().map(read).collect();
             self.estimates[node] = self.estimates[node].after(&Round {
                 monotonic_ms: self.monotonic_ms,
                 wall_offset_ms: self.walls[node],
-                recorded_ms: self.recorded[node],
+                recorded: self.recorded[node],
                 peers: &peers,
                 members: Some(self.walls.len()),
                 is_final,
@@ -362,7 +371,7 @@ mod tests {
         for (error, recorder) in [(-HOUR, 0), (-HOUR, 1), (HOUR, 0), (HOUR, 1)] {
             let mut nodes = Nodes::start(&[correct + error, correct]);
             // The recorded time may be slightly ahead of a correct clock.
-            nodes.recorded[recorder] = correct + 5000;
+            nodes.record(recorder, correct + 5000, 7);
             assert_eq!(nodes.compare_all(), [correct; 2]);
         }
     }
@@ -370,8 +379,20 @@ mod tests {
     #[test]
     fn time_recorded_before_a_correction_does_not_rule_out_the_correct_clock() {
         let correct = PLAUSIBLE_TIME_MIN_MS + 24 * HOUR;
-        let mut nodes = Nodes::start(&[correct + 2 * HOUR, correct]);
-        (nodes.recorded[0], nodes.recorded[1]) = (correct + 2 * HOUR, correct);
+        for index in [7, 8] {
+            let mut nodes = Nodes::start(&[correct + 2 * HOUR, correct]);
+            nodes.record(0, correct + 2 * HOUR, 7);
+            nodes.record(1, correct, index);
+            assert_eq!(nodes.compare_all(), [correct; 2]);
+        }
+    }
+
+    #[test]
+    fn clock_that_resumes_at_its_own_old_record_is_ignored() {
+        let correct = PLAUSIBLE_TIME_MIN_MS + 24 * HOUR;
+        let mut nodes = Nodes::start(&[correct - 3 * HOUR, correct]);
+        nodes.record(0, correct - 3 * HOUR, 7);
+        nodes.record(1, correct, 8);
         assert_eq!(nodes.compare_all(), [correct; 2]);
     }
 
@@ -426,12 +447,12 @@ mod tests {
             error_ms: 900,
             is_settled: true,
             confirmed_at_ms: Some(0),
-            recorded_ms: 0,
+            recorded: None,
         };
         let estimate = Estimate::at_start(0).after(&Round {
             monotonic_ms: 0,
             wall_offset_ms: 0,
-            recorded_ms: 0,
+            recorded: None,
             peers: &[slow, slow],
             members: Some(3),
             is_final: false,

@@ -7,6 +7,7 @@
 //! Cost: one small request to each peer per second.
 
 use super::agreement::{PeerReading, Round, TOLERANCE_MS};
+use super::recorded::TimeRecord;
 use super::{ClockReport, ClusterClock, signed};
 use crate::cluster::Cluster;
 use crate::cluster::rpc::AdminRequest;
@@ -47,7 +48,11 @@ pub(crate) async fn compare_clocks(cluster: Weak<Cluster>, log: Arc<dyn LogStore
         comparison.log_disagreement(&cluster.clock);
         if cluster.clock.status().has_majority && cluster.level() >= FeatureLevel::CLOCK_COMPARISON
         {
-            (cluster.clock.recorded).update(&*log, cluster.clock.now_ms());
+            let now = TimeRecord {
+                time_ms: cluster.clock.now_ms(),
+                index: cluster.metadata().table().read().index(),
+            };
+            cluster.clock.recorded.update(&*log, now);
         }
         if cluster.clock.is_settled() {
             drop(cluster);
@@ -87,7 +92,7 @@ impl Comparison {
         let round = Round {
             monotonic_ms,
             wall_offset_ms: signed((clock.wall_clock_ms)()) - monotonic_ms,
-            recorded_ms: signed(clock.recorded.get_ms()),
+            recorded: clock.recorded.get(),
             peers: &peers,
             members,
             is_final: has_all || has_waited,
@@ -127,7 +132,7 @@ async fn read_peer(cluster: &Cluster, peer: NodeId) -> Option<PeerReading> {
         is_settled: report.is_settled,
         // Counted from the request, so that passing a confirmation on never makes it newer.
         confirmed_at_ms: (report.confirmed_ago_ms).map(|ago_ms| sent_ms - signed(ago_ms)),
-        recorded_ms: signed(report.recorded_ms),
+        recorded: report.recorded,
     })
 }
 
@@ -165,7 +170,7 @@ mod tests {
         let round = Round {
             monotonic_ms,
             wall_offset_ms: signed(WALL_MS.get()) - monotonic_ms,
-            recorded_ms: 0,
+            recorded: None,
             peers: &[],
             members: Some(members),
             is_final: false,

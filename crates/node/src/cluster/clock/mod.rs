@@ -19,7 +19,7 @@ mod recorded;
 
 use agreement::{Estimate, TOLERANCE_MS};
 use parking_lot::RwLock;
-use recorded::RecordedTime;
+use recorded::{RecordedTime, TimeRecord};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -66,9 +66,9 @@ pub(crate) struct ClockReport {
     is_settled: bool,
     /// The time since a majority last agreed with `cluster_ms`, if one ever has.
     confirmed_ago_ms: Option<u64>,
-    /// The last agreed time that the node has recorded, or 0.
+    /// The last agreed time that the node has recorded.
     #[serde(default)]
-    recorded_ms: u64,
+    recorded: Option<TimeRecord>,
 }
 
 impl ClusterClock {
@@ -125,7 +125,7 @@ impl ClusterClock {
             cluster_ms,
             is_settled: estimate.is_settled,
             confirmed_ago_ms: estimate.confirmed_at_ms.map(ago_ms),
-            recorded_ms: self.recorded.get_ms(),
+            recorded: self.recorded.get(),
         }
     }
 
