@@ -29,6 +29,7 @@ mod setup;
 mod telemetry;
 mod text_file;
 mod threads;
+mod watchdog;
 
 use clap::{CommandFactory as _, Parser as _};
 use cli::{Arguments, Command};

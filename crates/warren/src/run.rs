@@ -12,6 +12,7 @@ use crate::peer_tls::PeerTls;
 use crate::setup::{node_config, reserve_bytes};
 use crate::telemetry::certificate_expiry::log_certificate_expiry;
 use crate::telemetry::logging;
+use crate::watchdog;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
@@ -213,6 +214,7 @@ pub(crate) async fn run(
     };
     import.abort_all();
     serving.abort_all();
+    watchdog::limit_shutdown(&node);
     match recovery {
         None => {
             node.shutdown().await;
