@@ -272,8 +272,11 @@ impl Placer {
                 continue;
             }
             if !membership_matches(&status, &placed) {
-                // Moving a shard to nodes without a working majority would stall it.
-                if !self.placement.health.could_commit(&placed) {
+                // Moving a shard to nodes without a working majority would stall it. Without a lease,
+                // the change would fail and only keep other shards from their turn.
+                if !self.placement.health.could_commit(&placed)
+                    || !self.placement.shards.is_sole_leader(shard)
+                {
                     continue;
                 }
                 // If this node is being removed, let another replica make the change. A leader that
