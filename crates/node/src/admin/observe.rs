@@ -69,7 +69,8 @@ impl Admin {
         // Without a lease the table may be stale, and without a quorum a node that has returned
         // cannot be marked up. The links then show best which nodes are running.
         let linked = match self.cluster.metadata().may_route() {
-            true => Vec::new(),
+            // A node that is marked down may still block this node's publishers.
+            true => self.alarms.peers_with_alarms(),
             false => self.cluster.linked_peers(),
         };
         self.cluster

@@ -135,6 +135,11 @@ impl Alarms {
         self.raised.state.lock().own
     }
 
+    /// Returns the linked peers whose alarms block this node's publishers.
+    pub(crate) fn peers_with_alarms(&self) -> Vec<NodeId> {
+        self.raised.state.lock().peers.keys().copied().collect()
+    }
+
     /// Returns whether this node or a linked peer has a memory alarm.
     pub(crate) fn is_low_on_memory(&self, node: NodeId) -> bool {
         if !self.is_active() {
