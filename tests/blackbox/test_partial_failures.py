@@ -161,6 +161,16 @@ def test_node_with_hung_log_closes_its_connections_and_blocks_no_publishers(clus
     assert_serves(cluster, 2)
 
 
+def test_node_with_hung_log_exits_after_a_stop_signal(cluster: OwnCluster) -> None:
+    node = cluster.nodes[1]
+    with disk_fault(cluster, "hang-log", 2):
+        eventually(lambda: "the disk is not responding" in node.log, FAILOVER, "the node notices the hang")
+        node.process.terminate()
+        assert node.process.wait(FAILOVER) == -signal.SIGKILL
+    assert "the node has not stopped in time" in node.log
+    assert_serves(cluster, 1)
+
+
 def test_slow_or_stalled_disks_on_all_nodes_are_reported_and_cause_no_election(cluster: OwnCluster) -> None:
     before = elections(cluster)
     with disk_fault(cluster, "slow", *cluster.all()):
@@ -182,7 +192,8 @@ def test_stalled_shard_threads_cause_no_election_that_the_peer_cannot_win(tmp_pa
             eventually(lambda: "a shard thread is not responding" in cluster.nodes[1].log, FAILOVER, "the node logs the stall")
             # Long enough for many leader leases to expire.
             time.sleep(8)
-            assert None not in leaders(cluster, 1)
+            assert "\nwarren_shard_groups_without_leader 0\n" in cluster.nodes[0].metrics()
+            assert {shard["state"] for shard in cluster.api(1).get("ring")["placements"]} == {"no-quorum"}
         eventually(lambda: "the shard thread is responding again" in cluster.nodes[1].log, FAILOVER, "the stall ends")
         assert elections(cluster) == before
 

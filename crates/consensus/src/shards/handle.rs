@@ -261,11 +261,19 @@ impl Shards {
         self.has_leader_lease(shard, self.inner.config.lease * 19 / 20)
     }
 
-    /// Whether this node's disk hangs and no shard needs it, so that all its replicas refuse entries.
+    /// Whether the shard is open on a thread that has stalled for long. If no peers can take over, its
+    /// heartbeats continue nevertheless.
+    #[must_use]
+    pub fn is_thread_stalled(&self, shard: ShardId) -> bool {
+        (self.group(shard)).is_some_and(|group| group.is_thread_stalled())
+    }
+
+    /// Whether none of this node's replicas stores entries: its log hangs, or its state store hangs
+    /// and no shard needs it.
     #[must_use]
     pub fn have_all_withdrawn(&self) -> bool {
         let groups: Vec<_> = self.inner.groups.read().values().cloned().collect();
-        groups.iter().all(|group| group.should_withdraw())
+        self.inner.config.health.is_log_hung() || groups.iter().all(|group| group.should_withdraw())
     }
 
     /// Returns the current status of a shard's group, or `None` if it is not open on this node.

@@ -127,11 +127,15 @@ impl ShardGroup {
     /// Whether this group's thread has stalled for so long that the other replicas should take over, and
     /// they can. Otherwise their elections would achieve nothing.
     pub(super) fn yields_to_peers_after_stall(&self) -> bool {
-        let health = &self.config.health;
-        let is_stalled = self.config.threads.as_ref().is_some_and(|threads| {
-            health.is_thread_stalled(ShardThreads::index_of(self.shard, threads.runtimes().len()))
-        });
-        is_stalled && self.peers_can_take_over()
+        self.is_thread_stalled() && self.peers_can_take_over()
+    }
+
+    /// Whether this group's thread has stalled for long.
+    pub(super) fn is_thread_stalled(&self) -> bool {
+        self.config.threads.as_ref().is_some_and(|threads| {
+            let index = ShardThreads::index_of(self.shard, threads.runtimes().len());
+            self.config.health.is_thread_stalled(index)
+        })
     }
 
     /// Makes openraft send a heartbeat to the followers that are not settled. Never waits: the

@@ -123,6 +123,9 @@ async fn follower_with_hung_state_store_takes_entries_only_when_needed() {
     assert!(!world.at(hung).have_all_withdrawn());
     let entries = world.converged(&[1, 2, 3]).await;
     assert_eq!(texts(&entries), ["before", "during"]);
+
+    health(&world, hung).set_hung(true, false);
+    assert!(world.at(hung).have_all_withdrawn());
 }
 
 #[tokio::test(start_paused = true)]

@@ -28,6 +28,8 @@ pub(crate) struct NodeReport {
 #[serde(default)]
 pub(crate) struct ReplicaReport {
     pub(crate) condition: Condition,
+    /// Whether the replica's thread has stalled for long. It may still acknowledge heartbeats.
+    pub(crate) is_stalled: bool,
     pub(crate) term: u64,
     /// The term and index of the last log entry.
     pub(crate) log_end: Option<(u64, u64)>,
@@ -197,6 +199,7 @@ impl PlacementView {
                 true => self.failed_condition(),
                 false => Condition::Running,
             },
+            is_stalled: self.shards.is_thread_stalled(shard),
             term: status.term,
             log_end: election.log_end.map(|end| (end.term, end.index)),
             is_complete: election.is_complete,

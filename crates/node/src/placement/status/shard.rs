@@ -359,13 +359,17 @@ impl<'a> ShardView<'a> {
             return own;
         };
         let has_later_term = (self.report_of(node)).is_some_and(|own| own.term > leading.term);
-        if has_later_term || !progress.responding.contains(&node.0) {
+        if has_later_term || self.is_stalled(node) || !progress.responding.contains(&node.0) {
             ReplicaState::Stalled
         } else if progress.caught_up.contains(&node.0) {
             ReplicaState::Current
         } else {
             ReplicaState::CatchingUp
         }
+    }
+
+    fn is_stalled(&self, node: NodeId) -> bool {
+        self.report_of(node).is_some_and(|report| report.is_stalled)
     }
 
     fn leader(&self) -> Option<Leader<'a>> {
@@ -397,12 +401,13 @@ impl<'a> ShardView<'a> {
             && has_majority(&replica.voter_sets(), counts)
     }
 
-    /// Returns a leader that keeps its lease but cannot commit, because too many disks hang.
+    /// Returns a leader that keeps its lease but cannot commit, because too many disks or threads hang.
     fn blocked_leader(&self) -> Option<Leader<'a>> {
         self.evidence.current().find_map(|(node, _)| {
             let replica = self.report_of(node)?;
             let progress = replica.leading.as_ref()?;
-            let responds = |voter: NodeId| progress.responding.contains(&voter.0);
+            let responds =
+                |voter: NodeId| progress.responding.contains(&voter.0) && !self.is_stalled(voter);
             let is_blocked = progress.has_lease && !has_majority(&replica.voter_sets(), responds);
             let report = Some((replica, progress));
             is_blocked.then_some(Leader { node, report })

@@ -377,3 +377,20 @@ fn older_release_is_believed_as_leader_and_prevents_a_verdict_of_loss() {
     scene.evidence.reports.insert(NodeId(4), older("{}"));
     assert_eq!(scene.health().loss, Err(NotLost::OlderRelease(ids(&[4]))));
 }
+
+#[test]
+fn stalled_thread_counts_as_not_responding_although_its_heartbeats_continue() {
+    for (voters, stalled, state) in [
+        (&[1, 2][..], 1, ShardState::NoQuorum),
+        (&[1, 2], 2, ShardState::NoQuorum),
+        (&[1, 2, 3], 2, ShardState::Degraded),
+        (&[1, 2, 3], 1, ShardState::NoLeader),
+    ] {
+        let mut scene = Scene::new(voters);
+        scene.lead(1, voters);
+        scene.replica(stalled).is_stalled = true;
+        let health = scene.health();
+        assert_eq!(health.state, state, "node {stalled} of {voters:?}");
+        assert!(health.loss.is_err());
+    }
+}
