@@ -161,6 +161,19 @@ def test_node_with_hung_log_closes_its_connections_and_blocks_no_publishers(clus
     assert_serves(cluster, 2)
 
 
+def test_alarm_of_a_hung_node_that_shards_need_is_reported(cluster: OwnCluster) -> None:
+    assert warrenctl(cluster, "ring", "set", "replicas", "1", "--yes").returncode == 0
+    cluster.settle(1)
+    with disk_alarm(cluster):
+        with disk_fault(cluster, "hang-state", 2):
+            # Every node syncs its state store after a change of users.
+            cluster.api(1).put("users", "operator", body={"password": "secret", "tags": ""})
+            eventually(lambda: any("marking node down" in node.log for node in cluster.nodes), TIMEOUT, "the node is marked down")
+            with pytest.raises(ApiError, match="alarms in effect"):
+                cluster.api(1).get("health", "checks", "alarms")
+        await_preferred_leaders(cluster)
+
+
 def test_node_with_hung_log_exits_after_a_stop_signal(cluster: OwnCluster) -> None:
     node = cluster.nodes[1]
     with disk_fault(cluster, "hang-log", 2):
