@@ -7,7 +7,7 @@ import os
 import random
 import subprocess
 from pathlib import Path
-from typing import Iterator
+from typing import Any, Iterator
 
 import pytest
 
@@ -32,10 +32,10 @@ def small_disk(mount_point: Path, size: int) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def cluster_on_small_disks(folder: Path, nodes: int, disk_bytes: int) -> Iterator[OwnCluster]:
-    """Yields a running cluster with the default limits."""
+def cluster_on_small_disks(folder: Path, nodes: int, disk_bytes: int, limits: dict[str, Any] | None = None) -> Iterator[OwnCluster]:
+    """Yields a running cluster with the default limits, apart from `limits`."""
     from_environment().skip_on("rabbitmq", "the test starts nodes with a configuration of its own")
-    cluster = OwnCluster(folder, nodes)
+    cluster = OwnCluster(folder, nodes, limits)
     with contextlib.ExitStack() as stack:
         for node in cluster.nodes:
             (node.folder / "data").symlink_to(stack.enter_context(small_disk(node.folder / "disk", disk_bytes)))
@@ -51,6 +51,13 @@ def data_dir(cluster: OwnCluster, node: int) -> Path:
 def used_bytes(cluster: OwnCluster, node: int) -> int:
     disk = os.statvfs(data_dir(cluster, node))
     return (disk.f_blocks - disk.f_bfree) * disk.f_frsize
+
+
+def leave_free(cluster: OwnCluster, node: int, free_bytes: int) -> None:
+    """Creates the file `filler`, which takes all but `free_bytes` of the node's disk."""
+    disk = os.statvfs(data_dir(cluster, node))
+    with open(data_dir(cluster, node) / "filler", "wb") as filler:
+        os.posix_fallocate(filler.fileno(), 0, disk.f_bavail * disk.f_frsize - free_bytes)
 
 
 def idle_bytes_max(disk_bytes: int) -> int:

@@ -54,7 +54,7 @@ pub use metadata::{
 };
 pub use raft::blocking::BlockingPool;
 pub use raft::election_log::ElectionLog;
-pub use raft::snapshot_sender::ShardSnapshot;
+pub use raft::snapshot_sender::{IncrementalSnapshot, ShardSnapshot};
 pub use recovery::{
     DataGenerations, RollbackStatus, StateComparison, StateDifference, StateSample, Verdict,
 };

@@ -72,6 +72,9 @@ impl FeatureLevel {
     pub const STATE_CHECKSUMS: FeatureLevel = FeatureLevel(9);
     /// A node reports the state of each of its shard replicas to peers that support it.
     pub const REPLICA_REPORTS: FeatureLevel = FeatureLevel(9);
+    /// Enables the offer that precedes a shard snapshot, the record of a pruned shard state, and the
+    /// snapshot record that announces its size.
+    pub const SNAPSHOT_OFFERS: FeatureLevel = FeatureLevel(9);
     /// Enables the recovery of one shard: its ring commands and its record.
     pub const SHARD_RECOVERY: FeatureLevel = FeatureLevel(9);
     /// Enables [`Command::Barrier`].

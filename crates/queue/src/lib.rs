@@ -35,5 +35,5 @@ pub use format::{entry, stored};
 pub use message::{cause, death, headers};
 pub use queue::{CacheLimit, DeadLetter, DeadLetterOutcome, MemoryUse, PARKED_MAX};
 pub use replica::keys::KeyUpdate;
-pub use replica::{delivery_state, index, refusals, shard};
+pub use replica::{delivery_state, index, refusals, removed, shard};
 pub use stats::MessageCounts;

@@ -201,7 +201,7 @@ impl MetadataCore {
             Request::ReadIndex => reply_to.send(&self.handle_read_index()),
             Request::TableDigest { index } => self.handle_table_digest(index, reply_to),
             Request::NodeUpCheck => reply_to.send(&self.handle_node_up_check(from)),
-            Request::SnapshotBase => reply_to.send(&Reply::Failed(
+            Request::SnapshotBase | Request::SnapshotOffer { .. } => reply_to.send(&Reply::Failed(
                 "request is not supported by the metadata group".into(),
             )),
             Request::Positions => {

@@ -2,7 +2,8 @@
 //!
 //! A blocking thread reads, packs and hashes one part while the previous one is in flight. A part
 //! whose request fails is sent again, so a transfer survives timeouts and broken links. It starts
-//! over only if the peer rejects a part, for example after a restart, or stays unreachable.
+//! over only if the peer rejects a part, for example after a restart or for lack of disk space, or
+//! stays unreachable. An incremental snapshot then omits what the peer has kept.
 //!
 //! Cost: two parts in memory. A part is at most `PART_BYTES` plus one record.
 
@@ -27,9 +28,9 @@ use crate::raft::{SnapshotMeta, TypeConfig, Vote};
 
 /// Size at which a part is full. Small enough not to delay other traffic on its class.
 const PART_BYTES: usize = 256 << 10;
-/// Timeout for a node to install a snapshot after receiving its last part.
+/// Timeout for a node to prepare for a snapshot, and to install it after receiving its last part.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a failed part is retried. A shard frees no disk space while it holds a snapshot.
+/// How long a failed part is retried. The snapshot pins the data that it has yet to send.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -37,9 +38,18 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub enum ShardSnapshot {
     /// The same records for any receiver.
     Complete(Scan),
-    /// Returns the records for a receiver with this [base](crate::Replica::snapshot_base), without
-    /// blocking. Requires feature level 8.
-    Incremental(Box<dyn FnOnce(Bytes) -> Scan + Send>),
+    /// Records that depend on what the receiver has. Requires feature level 8.
+    Incremental(Box<dyn IncrementalSnapshot>),
+}
+
+/// A snapshot that omits what its receiver has. Both methods are called on a blocking thread.
+pub trait IncrementalSnapshot: Send {
+    /// Describes the snapshot, so that the receiver can prepare for it. Must return `None` below
+    /// feature level 9.
+    fn offer(&self) -> Option<Bytes>;
+
+    /// Returns the records for a receiver with this [base](crate::Replica::snapshot_base).
+    fn records(self: Box<Self>, base: &[u8]) -> Scan;
 }
 
 /// Packs the records of a snapshot into parts.
@@ -87,7 +97,7 @@ impl GroupConnection {
         }
         let _slot = self.window.reserve_snapshot().await;
         let reader = PartReader {
-            records: self.records_of(data).await?,
+            records: self.records_of(vote, data).await?,
             part_bytes: PART_BYTES.min(self.network.throttle.burst_bytes()),
             digest: blake3::Hasher::new(),
         };
@@ -127,7 +137,7 @@ impl GroupConnection {
         }
     }
 
-    async fn records_of(&self, data: SnapshotData) -> Result<Scan, RaftRpcError> {
+    async fn records_of(&self, vote: Vote, data: SnapshotData) -> Result<Scan, RaftRpcError> {
         let snapshot = match data {
             SnapshotData::Scan(scan) => return Ok(scan),
             SnapshotData::PendingScan(snapshot) => snapshot.await,
@@ -135,21 +145,32 @@ impl GroupConnection {
                 return Err(Malformed::new("snapshot", "no data to send").into());
             }
         };
-        let records = match snapshot.map_err(|error| Malformed::new("snapshot", error))? {
+        let snapshot = match snapshot.map_err(|error| Malformed::new("snapshot", error))? {
             ShardSnapshot::Complete(scan) => return Ok(scan),
-            ShardSnapshot::Incremental(records) => records,
+            ShardSnapshot::Incremental(snapshot) => snapshot,
         };
-        let (request, timeout) = (Request::SnapshotBase, self.network.config.append_timeout);
-        match self.send_part(request, Bytes::new(), timeout).await? {
-            Reply::SnapshotBase(base) => Ok(records(base.into())),
+        let (offer, snapshot) = self.run_blocking(|| (snapshot.offer(), snapshot)).await?;
+        let (request, bulk) = match offer {
+            Some(offer) => (Request::SnapshotOffer { vote: vote.into() }, offer),
+            None => (Request::SnapshotBase, Bytes::new()),
+        };
+        match self.send_part(request, bulk, INSTALL_TIMEOUT).await? {
+            Reply::SnapshotBase(base) => self.run_blocking(move || snapshot.records(&base)).await,
             _ => Err(RaftRpcError::UnexpectedReply),
         }
     }
 
     async fn read_part(&self, mut reader: PartReader) -> Result<(PartReader, Part), RaftRpcError> {
         let read = move || reader.read().map(|part| (reader, part));
-        let read = self.network.blocking.run(read).await;
-        Ok(read.map_err(|error| Malformed::new("state", error))??)
+        Ok(self.run_blocking(read).await??)
+    }
+
+    async fn run_blocking<T: Send + 'static>(
+        &self,
+        task: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, RaftRpcError> {
+        let result = self.network.blocking.run(task).await;
+        Ok(result.map_err(|error| Malformed::new("state", error))?)
     }
 
     /// Sends a part until the peer replies, for at most `RESUME_TIMEOUT` after the first failure.

@@ -254,6 +254,9 @@ pub(crate) enum Request {
     SnapshotBase,
     /// Requests the digest of the receiver's routing table after the entry at this index.
     TableDigest { index: u64 },
+    /// Like `SnapshotBase`, with a description of the coming snapshot in the bulk. The receiver may
+    /// free the data that the snapshot no longer has.
+    SnapshotOffer { vote: VoteRecord },
 }
 
 /// Identifies the group that a request is addressed to.
@@ -401,7 +404,7 @@ pub(crate) enum Reply {
     Refused(String),
     /// The receiver's Raft positions by log number, and the metadata group's members.
     Positions(Vec<(u64, RaftPosition)>, Members),
-    /// The description that `SnapshotBase` requested.
+    /// The description that `SnapshotBase` or `SnapshotOffer` requested.
     SnapshotBase(Vec<u8>),
     /// The term of the entry that `TableDigest` named, and the first bytes of the digest after it.
     TableDigest { term: u64, checksum: u64 },
@@ -495,7 +498,8 @@ impl Request {
             | Request::Vote(_)
             | Request::PreVote(_)
             | Request::Transfer { .. }
-            | Request::Snapshot { .. } => true,
+            | Request::Snapshot { .. }
+            | Request::SnapshotOffer { .. } => true,
             Request::Propose { .. }
             | Request::Renew { .. }
             | Request::Release { .. }
@@ -529,6 +533,7 @@ impl Request {
             Request::NodeUpCheck => FeatureLevel::CONTINUITY,
             Request::Positions => FeatureLevel::RAFT_POSITIONS,
             Request::SnapshotBase => FeatureLevel::STREAMS,
+            Request::SnapshotOffer { .. } => FeatureLevel::SNAPSHOT_OFFERS,
         }
     }
 }

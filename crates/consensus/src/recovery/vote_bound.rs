@@ -77,7 +77,7 @@ impl RaftPosition {
         let vote = self.vote_record();
         let is_deposed = |leader: &VoteRecord| (leader.term, leader.node) < self.vote;
         match request {
-            Request::Append { vote: leader, .. } => {
+            Request::Append { vote: leader, .. } | Request::SnapshotOffer { vote: leader } => {
                 is_deposed(leader).then_some(Reply::HigherVote(vote))
             }
             Request::Snapshot { end, .. } => {

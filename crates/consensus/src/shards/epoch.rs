@@ -105,6 +105,7 @@ impl ShardGroup {
         | Request::Vote(Candidacy { vote, .. })
         | Request::PreVote(Candidacy { vote, .. })
         | Request::Transfer { from: vote, .. }
+        | Request::SnapshotOffer { vote }
         | Request::Snapshot {
             end: Some(SnapshotEnd { vote, .. }),
             ..

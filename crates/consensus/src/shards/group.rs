@@ -29,7 +29,7 @@ use super::leadership::LogHistory;
 use super::machine::ShardMachine;
 use super::replica::Replica;
 use super::replica_feed::{ReplicaFeed, ShardPosition};
-use super::snapshots::SnapshotTransfer;
+use super::snapshots::SnapshotReceiver;
 use super::status::{ReplicaStatus, ShardStatus};
 use crate::raft::election_gate::ElectionGate;
 use crate::raft::flow_control::Throttle;
@@ -69,8 +69,8 @@ pub(crate) struct ShardGroup {
     pub(super) acks: Arc<FollowerAcks>,
     /// Keeps proposals in order on their way to openraft.
     pub(super) proposals: Arc<CallQueue>,
-    /// The last snapshot transfer to this node. Locked while a part is being processed.
-    pub(super) incoming: Arc<tokio::sync::Mutex<Option<SnapshotTransfer>>>,
+    /// The snapshot transfers to this node. Locked while one of their requests is being processed.
+    pub(super) incoming: Arc<tokio::sync::Mutex<SnapshotReceiver>>,
     /// Where the log ended a moment ago. Maintained while this node leads.
     pub(super) log_history: Mutex<LogHistory>,
     /// Entries below this index may be purged once a checkpoint of the current state is durable.

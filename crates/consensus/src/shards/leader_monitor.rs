@@ -42,6 +42,11 @@ impl LeaderMonitor {
             .store(self.after_node_heartbeat, Ordering::Relaxed);
     }
 
+    /// Whether a leader has been heard within the last few heartbeat intervals.
+    pub(super) fn has_leader(&self) -> bool {
+        self.remaining.load(Ordering::Relaxed) > 0
+    }
+
     /// Counts one heartbeat interval and returns whether the leader is suspected.
     pub(super) fn tick(&self) -> bool {
         let count_down = |remaining: u32| remaining.checked_sub(1);

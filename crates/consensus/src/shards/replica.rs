@@ -34,13 +34,20 @@ pub trait Replica: Send + Sync + 'static {
     fn snapshot(&self) -> BoxFuture<'static, Result<ShardSnapshot, StorageError>>;
 
     /// Describes the data that this replica has, for the sender of a
-    /// [`ShardSnapshot::Incremental`]. Consensus does not interpret it.
-    fn snapshot_base(&self) -> BoxFuture<'static, Result<Bytes, StorageError>> {
+    /// [`ShardSnapshot::Incremental`]. Consensus interprets neither the description nor the sender's
+    /// [offer](crate::IncrementalSnapshot::offer). The call ends any transfer in progress.
+    fn snapshot_base(
+        &self,
+        _offer: Option<Bytes>,
+    ) -> BoxFuture<'static, Result<Bytes, StorageError>> {
         Box::pin(std::future::ready(Ok(Bytes::new())))
     }
 
-    /// Stages records of a snapshot from another node. If `first` is true, discards previously
-    /// staged records.
+    /// Reports that no transfer will continue, so anything that is still staged can be freed.
+    fn abandon_snapshot(&self) {}
+
+    /// Stages records of a snapshot from another node. If `first` is true, they start a new
+    /// snapshot. An error refuses the transfer, which its sender then starts again.
     ///
     /// The records are written as they arrive, but need not be durable before [`Self::install`].
     /// Until then the current state is unaffected, and may still receive entries that precede the

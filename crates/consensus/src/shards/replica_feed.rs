@@ -291,9 +291,18 @@ impl ReplicaFeed {
     }
 
     /// Asks the replica for the data that a snapshot may omit.
-    pub(crate) fn snapshot_base(&self) -> BoxFuture<'static, Result<Bytes, StorageError>> {
+    pub(crate) fn snapshot_base(
+        &self,
+        offer: Option<Bytes>,
+    ) -> BoxFuture<'static, Result<Bytes, StorageError>> {
         let _in_order = self.state.lock();
-        self.replica.snapshot_base()
+        self.replica.snapshot_base(offer)
+    }
+
+    /// Lets the replica free a snapshot whose transfer will not continue.
+    pub(crate) fn abandon_snapshot(&self) {
+        let _in_order = self.state.lock();
+        self.replica.abandon_snapshot();
     }
 
     /// Passes records of a received snapshot to the replica.

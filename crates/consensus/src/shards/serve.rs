@@ -152,7 +152,8 @@ impl ShardGroup {
                 };
                 self.handle_snapshot_part(part, reply_to);
             }
-            Request::SnapshotBase => self.handle_snapshot_base(reply_to),
+            Request::SnapshotBase => self.handle_snapshot_base(None, reply_to),
+            Request::SnapshotOffer { vote } => self.handle_snapshot_offer(vote, bulk, reply_to),
             Request::Propose { .. }
             | Request::Renew { .. }
             | Request::Release { .. }

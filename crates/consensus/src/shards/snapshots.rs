@@ -4,24 +4,48 @@
 //! A new transfer replaces an incomplete one, whose leader may be gone. A transfer outlives its
 //! link: if a reply is lost, the sender repeats the part and gets the same reply. Any other
 //! out-of-sequence part is rejected, and its sender starts again. Only one part is held in memory.
+//!
+//! The replica keeps what it has staged, because the next transfer may build on it. It is told to
+//! give that up when the log has advanced instead, or when the shard has had no leader for a while.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::storage::Snapshot;
+use tokio::time::Instant;
 use warren_model::NodeId;
 use warren_storage::StorageError;
 
 use super::group::ShardGroup;
 use crate::metadata::machine::SnapshotData;
-use crate::raft::entry::Malformed;
+use crate::raft::entry::{Malformed, VoteRecord};
 use crate::raft::wire::{Reply, ReplySender, SnapshotEnd, unpack_records};
 use crate::raft::{LogId, SnapshotMeta};
 
+/// How often a replica that may have staged data checks whether a transfer can still continue.
+const ABANDON_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How long staged data is kept without a leader.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The receiving side of a group's snapshot transfers.
+#[derive(Debug, Default)]
+pub(crate) struct SnapshotReceiver {
+    transfer: Option<SnapshotTransfer>,
+    /// Set while the replica may have staged data, and a task watches for its abandonment.
+    last_request: Option<LastRequest>,
+}
+
+#[derive(Debug)]
+struct LastRequest {
+    /// The last entry of the log when the request had been processed.
+    log_end: Option<LogId>,
+}
+
 /// The progress of a snapshot transfer.
 #[derive(Debug)]
-pub(crate) struct SnapshotTransfer {
+struct SnapshotTransfer {
     from: NodeId,
     transfer: u64,
     /// The last part that was processed: its number, its `end` and the reply to it.
@@ -105,14 +129,39 @@ impl SnapshotPart {
 }
 
 impl ShardGroup {
+    /// Passes a leader's offer to the replica, unless this node would not install its snapshot.
+    pub(super) fn handle_snapshot_offer(
+        self: &Arc<Self>,
+        vote: VoteRecord,
+        offer: Bytes,
+        reply_to: ReplySender,
+    ) {
+        if vote.term < self.with_metrics(|metrics| metrics.current_term) {
+            return reply_to.send(&Reply::Failed("the leader's term has ended".into()));
+        }
+        self.handle_snapshot_base(Some(offer), reply_to);
+    }
+
     /// Reports to the leader the data that its snapshot may omit.
-    pub(super) fn handle_snapshot_base(self: &Arc<Self>, reply_to: ReplySender) {
-        let base = self.feed.snapshot_base();
+    pub(super) fn handle_snapshot_base(
+        self: &Arc<Self>,
+        offer: Option<Bytes>,
+        reply_to: ReplySender,
+    ) {
+        // The lock keeps this request from ending a transfer whose installation has begun.
+        let Ok(mut receiver) = Arc::clone(&self.incoming).try_lock_owned() else {
+            return;
+        };
+        receiver.transfer = None;
+        let (base, group) = (self.feed.snapshot_base(offer), Arc::clone(self));
         drop(self.spawn(async move {
-            reply_to.send(&match base.await {
+            let reply = match base.await {
                 Ok(base) => Reply::SnapshotBase(base.into()),
                 Err(error) => Reply::Failed(error.to_string()),
-            });
+            };
+            group.record_request(&mut receiver);
+            drop(receiver);
+            reply_to.send(&reply);
         }));
     }
 
@@ -122,11 +171,11 @@ impl ShardGroup {
         part: SnapshotPart,
         reply_to: ReplySender,
     ) {
-        let Ok(mut current) = Arc::clone(&self.incoming).try_lock_owned() else {
+        let Ok(mut receiver) = Arc::clone(&self.incoming).try_lock_owned() else {
             // Another part is being processed. Dropping `reply_to` makes the sender try again.
             return;
         };
-        let digest = match part.sequence(current.as_ref()) {
+        let digest = match part.sequence(receiver.transfer.as_ref()) {
             Ok(Sequence::Next(digest)) => *digest,
             Ok(Sequence::Repeated(reply)) => return reply_to.send(&reply),
             Err(error) => return reply_to.send(&Reply::Failed(error.to_string())),
@@ -138,10 +187,46 @@ impl ShardGroup {
                 Ok(progress) => progress.reply.clone(),
                 Err(error) => Reply::Failed(error.to_string()),
             };
-            *current = processed.ok();
-            drop(current);
+            receiver.transfer = processed.ok();
+            group.record_request(&mut receiver);
+            drop(receiver);
             reply_to.send(&reply);
         }));
+    }
+
+    fn record_request(self: &Arc<Self>, receiver: &mut SnapshotReceiver) {
+        let log_end = self.elections.last_log_id();
+        if (receiver.last_request.replace(LastRequest { log_end })).is_none() {
+            drop(self.spawn(Self::watch_for_abandonment(Arc::downgrade(self))));
+        }
+    }
+
+    /// Tells the replica when no transfer will continue. A leader sends either a snapshot or entries,
+    /// so the time between two parts does not matter; a rate limit can make it arbitrarily long.
+    async fn watch_for_abandonment(group: Weak<Self>) {
+        let mut leader_seen_at = Instant::now();
+        loop {
+            tokio::time::sleep(ABANDON_CHECK_INTERVAL).await;
+            let group = group.upgrade();
+            let Some(group) = group.filter(|group| !group.ended.load(Ordering::Acquire)) else {
+                return;
+            };
+            if group.leader_monitor.has_leader() {
+                leader_seen_at = Instant::now();
+            }
+            let Ok(mut receiver) = group.incoming.try_lock() else {
+                continue;
+            };
+            let is_abandoned = |last: &mut LastRequest| {
+                last.log_end != group.elections.last_log_id()
+                    || leader_seen_at.elapsed() >= LEADERLESS_TIMEOUT
+            };
+            if receiver.last_request.take_if(is_abandoned).is_some() {
+                // The reply to the last part may have been lost, and must be repeatable.
+                receiver.transfer.take_if(|transfer| transfer.end.is_none());
+                return group.feed.abandon_snapshot();
+            }
+        }
     }
 
     async fn process_part(

@@ -3,8 +3,8 @@
 use crate::config::ShardLogLimits;
 use crate::streams::convert::to_amqp091;
 use crate::worker::ShardReplica;
-use crate::worker::store::snapshot::{self, SnapshotReader};
-use crate::worker::store::{Generation, MessageReader, checkpoint};
+use crate::worker::store::snapshot::SnapshotReader;
+use crate::worker::store::{Generation, MessageReader, checkpoint, staging};
 use bytes::Bytes;
 use std::io;
 use warren_consensus::offline::StoredShardLog;
@@ -121,8 +121,8 @@ impl StoredShard {
         let log = Box::new(move |index| self.log.payload(index));
         let limits = ShardLogLimits::default();
         SnapshotReader::new(&mut self.replica, self.generation, log, (limits, level))
-            .try_for_each(|record| snapshot::stage(&staged, vec![record?], limits))
-            .and_then(|()| snapshot::install(&staged, &position))
+            .try_for_each(|record| staging::stage(&staged, vec![record?], limits))
+            .and_then(|()| staging::install(&staged, &position))
             .map_err(io::Error::other)?;
         Ok(position)
     }

@@ -60,7 +60,8 @@ impl ChecksumHistory {
 
     fn current(&self, state: &ShardState) -> Option<StateSample> {
         let (index, term) = (self.last_entry).filter(|(index, _)| *index == state.applied())?;
-        Some(StateSample {
+        // A pruned state is ahead of its index in some respects.
+        (!state.is_pruned()).then(|| StateSample {
             index,
             term,
             checksum: state.checksum(),

@@ -55,7 +55,10 @@ impl Worker {
                 state.apply(state.applied(), &payload, &mut |_| ()).unwrap();
             }
             ShardMessage::CreateSnapshot(done) => self.create_snapshot(shard, done),
-            ShardMessage::SnapshotBase(done) => drop(done.send(self.snapshot_base(shard))),
+            ShardMessage::SnapshotBase(offer, done) => {
+                self.prepare_for_snapshot(shard, offer.as_deref(), done)
+            }
+            ShardMessage::AbandonSnapshot => self.discard_snapshot(shard),
             ShardMessage::StageSnapshot {
                 records,
                 first,
@@ -118,9 +121,11 @@ impl Worker {
     fn begin_term(&mut self, shard: ShardId, term: u64) {
         self.step_down(shard);
         let (handles, group) = (self.handles.clone(), QueueGroup::Shard(shard));
-        let Some(ShardReplica { state, .. }) = self.replicas.get(&shard) else {
+        let Some(ShardReplica { state, .. }) = self.replicas.get_mut(&shard) else {
             return;
         };
+        // Only a forced recovery elects a replica that is still pruned. Its state is now the shard's.
+        state.set_pruned_through(None);
         let queues = state.queues().count();
         tracing::info!(shard = shard.0, term, queues, "became shard leader");
         let table = handles.cluster.metadata().table().read();

@@ -105,8 +105,10 @@ pub(crate) enum ShardMessage {
     Diverge(Bytes),
     /// Create a snapshot for another node.
     CreateSnapshot(oneshot::Sender<Result<ShardSnapshot, StorageError>>),
-    /// Describe what a snapshot from another node may omit.
-    SnapshotBase(oneshot::Sender<Result<Bytes, StorageError>>),
+    /// Prepare for a snapshot from another node, given its offer, and describe what it may omit.
+    SnapshotBase(Option<Bytes>, oneshot::Sender<Result<Bytes, StorageError>>),
+    /// Delete a snapshot whose transfer will not continue.
+    AbandonSnapshot,
     /// Stage records of a snapshot from another node.
     StageSnapshot {
         records: Vec<(Bytes, Bytes)>,

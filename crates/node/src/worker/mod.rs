@@ -23,6 +23,7 @@ mod environment;
 mod handles;
 mod key_budget;
 mod leading;
+mod log_retention;
 mod memory;
 mod message;
 mod persistence;

@@ -4,6 +4,7 @@
 //! Each shard has a serial queue on the blocking threads. Its tasks run one at a time and in order,
 //! also across a replacement of the replica, so they need no further synchronisation.
 
+use super::log_retention::entry_needed_by_peers;
 use super::store::checkpoint::{self, Checkpoint};
 use super::store::{Generation, JobResult, LogReader, StoreId, log_group};
 use super::{QueueGroup, ShardMessage, ShardReplica, Worker};
@@ -15,13 +16,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::ShardId;
 use warren_storage::StorageError;
 
 /// How often a shard that has changed is checked for garbage.
 const TICK_INTERVAL: Duration = Duration::from_secs(5);
-/// A lagging replica may delay purging until it is behind by this multiple of the log size limit.
-const LAG_FACTOR_MAX: u64 = 16;
 
 pub(super) type StorageReply = oneshot::Sender<Result<(), StorageError>>;
 /// Receives the log position of a loaded checkpoint.
@@ -190,7 +189,7 @@ impl Worker {
         Some(self.persistence.tick_at? - self.now.monotonic)
     }
 
-    fn schedule_tick(&mut self, shard: ShardId) {
+    pub(super) fn schedule_tick(&mut self, shard: ShardId) {
         self.persistence.unchecked.insert(shard);
         self.persistence
             .tick_at
@@ -198,7 +197,7 @@ impl Worker {
     }
 
     /// Starts the shard's next job, and lets its Raft group checkpoint and purge if that is due.
-    fn execute_plan(&mut self, shard: ShardId) {
+    pub(super) fn execute_plan(&mut self, shard: ShardId) {
         let (handles, level) = (self.handles.clone(), self.now.level);
         let Some(replica) = self.replicas.get_mut(&shard) else {
             return;
@@ -206,9 +205,10 @@ impl Worker {
         let job = replica.next_job(handles.cluster.settings().logs, level, |request| {
             (handles.storage.budget()).try_reserve(request.space, request.purpose)
         });
+        replica.respond_with_base();
         let leads = self.leaders.contains_key(&QueueGroup::Shard(shard));
-        let slowest = |replica: &ShardReplica| {
-            leads.then(|| slowest_match_index(&handles, shard, replica, level))?
+        let slowest = |replica: &mut ShardReplica| {
+            leads.then(|| entry_needed_by_peers(&handles, shard, replica, level))?
         };
         if let Some(through) = replica.take_release(handles.cluster.settings().logs, slowest) {
             handles.shards.release(shard, through);
@@ -261,34 +261,4 @@ pub(super) fn generation_of(
 pub(super) fn log_reader(handles: &Arc<WorkerHandles>, shard: ShardId) -> LogReader {
     let handles = handles.clone();
     Box::new(move |index| handles.shards.read(shard, index))
-}
-
-/// Returns the match index of the slowest linked replica of a shard that this node leads.
-///
-/// Later entries are retained. Otherwise the replica could need one snapshot after another, because
-/// more of the log is purged during each transfer. A replica that is very far behind does not delay
-/// purging. Neither does one that is marked down: its storage may have failed while its link still
-/// works.
-fn slowest_match_index(
-    handles: &WorkerHandles,
-    shard: ShardId,
-    replica: &ShardReplica,
-    level: FeatureLevel,
-) -> Option<u64> {
-    let (status, linked) = (
-        handles.shards.status(shard)?,
-        handles.cluster.linked_peers(),
-    );
-    let table = handles.cluster.metadata().table().read();
-    let is_up = |node: &NodeId| table.node(*node).is_some_and(|record| record.up);
-    let least = (status.replicas.iter())
-        .filter(|replica| linked.contains(&replica.node) && is_up(&replica.node))
-        .map(|replica| replica.matched.unwrap_or(0))
-        .min()?;
-    drop(table);
-    // Sending a snapshot instead pays off only if it is smaller than the missing entries.
-    let limits = handles.cluster.settings().logs;
-    let bytes_max = limits.log_bytes_max.saturating_mul(LAG_FACTOR_MAX);
-    let bytes_max = bytes_max.max(replica.snapshot_bytes(limits, level));
-    (replica.log_bytes_from(least + 1) <= bytes_max).then_some(least)
 }

@@ -82,8 +82,15 @@ impl Replica for WorkerReplicaHandle {
         self.request(ShardMessage::CreateSnapshot)
     }
 
-    fn snapshot_base(&self) -> BoxFuture<'static, Result<Bytes, StorageError>> {
-        self.request(ShardMessage::SnapshotBase)
+    fn snapshot_base(
+        &self,
+        offer: Option<Bytes>,
+    ) -> BoxFuture<'static, Result<Bytes, StorageError>> {
+        self.request(|done| ShardMessage::SnapshotBase(offer, done))
+    }
+
+    fn abandon_snapshot(&self) {
+        self.send(ShardMessage::AbandonSnapshot);
     }
 
     fn stage(

@@ -2,10 +2,14 @@
 //! are in the log and which are in the state store.
 
 use super::checksums::ChecksumHistory;
+use super::snapshots::BaseReply;
 use super::store::ShardStore;
+use super::store::incoming::IncomingSnapshot;
+use super::store::pins::SnapshotPins;
 use crate::stats::queue_rows::ReplicaCounts;
 use bytes::Bytes;
 use std::collections::VecDeque;
+use std::time::Duration;
 use warren_queue::shard::ShardState;
 
 /// Overhead per entry for its framing and the indexes that refer to it, so that a log of small
@@ -29,13 +33,15 @@ pub(crate) struct ShardReplica {
     /// The generation under which the state is stored. Installing a snapshot increments it.
     pub(crate) generation: u32,
     pub(crate) store: ShardStore,
-    /// Pins held by snapshots in transfer. While any is alive, nothing that a snapshot may refer to
-    /// is deleted.
-    pub(crate) snapshot_pins: Vec<std::sync::Weak<()>>,
-    /// The applied index of the snapshot being staged in the next generation, if any.
-    pub(crate) staged: Option<u64>,
-    /// Protects the chunks that the staged snapshot keeps, as one of `snapshot_pins`.
-    pub(crate) kept_chunks_pin: Option<std::sync::Arc<()>>,
+    /// The data that snapshots in transfer have yet to read.
+    pub(crate) pins: SnapshotPins,
+    pub(crate) incoming: IncomingSnapshot,
+    /// A leader's request for the snapshot base, which waits while messages move out of the log.
+    pub(super) base_reply: Option<BaseReply>,
+    /// How often the disk has had no room for a snapshot.
+    pub(super) refused_snapshots: u64,
+    /// Since when, measured from the node's start, this leader's quorum has depended on a snapshot.
+    pub(super) lacks_quorum_since: Option<Duration>,
     /// Set when an entry failed to apply.
     pub(crate) failed: bool,
 }
@@ -113,23 +119,6 @@ impl ShardReplica {
         }
         None
     }
-
-    /// Clears the staged snapshot and returns true if the applied index has reached it.
-    ///
-    /// Applying earlier entries must not discard it: a heartbeat may commit them during the
-    /// transfer, and the Raft group stops if the installation then fails.
-    pub(crate) fn take_obsolete_snapshot(&mut self) -> bool {
-        let applied = self.state.applied();
-        let is_obsolete = self.staged.take_if(|index| *index <= applied).is_some();
-        self.kept_chunks_pin.take_if(|_| is_obsolete);
-        is_obsolete
-    }
-
-    /// Returns whether a snapshot is being sent, or a staged one refers to the current chunks.
-    pub(crate) fn is_sending_snapshot(&mut self) -> bool {
-        self.snapshot_pins.retain(|pin| pin.strong_count() > 0);
-        !self.snapshot_pins.is_empty()
-    }
 }
 
 /// An in-memory cache of the payloads of the newest entries.
@@ -163,22 +152,6 @@ impl RecentEntries {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn staged_snapshot_survives_earlier_entries() {
-        let mut replica = ShardReplica {
-            staged: Some(3),
-            ..ShardReplica::default()
-        };
-        let dropped = [1, 2, 3, 4].map(|index| {
-            replica
-                .state
-                .apply(index, &Bytes::new(), &mut |_| ())
-                .unwrap();
-            replica.take_obsolete_snapshot()
-        });
-        assert_eq!(dropped, [false, false, true, false]);
-    }
 
     #[test]
     fn recent_entries_evict_oldest_beyond_limit() {

@@ -1,15 +1,44 @@
 //! Handles a Raft group's snapshot requests. All disk work runs on the shard's serial queue.
 
+use super::log_retention::is_snapshot_urgent;
 use super::persistence::{StorageReply, generation_of, log_reader};
-use super::store::StoreId;
-use super::store::base::{KeptChunks, SnapshotBase};
-use super::store::snapshot::{self, SnapshotReader};
-use super::{ShardMessage, ShardReplica, Worker};
+use super::store::base::SnapshotBase;
+use super::store::incoming::SnapshotRefusal;
+use super::store::snapshot::SnapshotReader;
+use super::store::staging::{self, StagingTask};
+use super::store::{StoreId, log_group};
+use super::{QueueGroup, ShardMessage, ShardReplica, Worker};
 use bytes::Bytes;
 use tokio::sync::oneshot;
-use warren_consensus::ShardSnapshot;
+use warren_consensus::{IncrementalSnapshot, ShardSnapshot};
 use warren_model::ShardId;
+use warren_queue::removed::RemovedSet;
 use warren_storage::{Scan, Space, StorageError, StorageLocation};
+
+/// A leader repeats a refused snapshot about once per second. The first refusals are normal, because
+/// freeing the space of pruned messages takes a moment.
+const REFUSALS_BEFORE_WARNING: u64 = 15;
+const REFUSALS_PER_WARNING: u64 = 60;
+
+pub(super) type BaseReply = oneshot::Sender<Result<Bytes, StorageError>>;
+
+/// A snapshot whose receiver has yet to report its base.
+struct OutgoingSnapshot {
+    reader: SnapshotReader,
+    is_urgent: bool,
+}
+
+impl IncrementalSnapshot for OutgoingSnapshot {
+    fn offer(&self) -> Option<Bytes> {
+        self.reader.offer()
+    }
+
+    fn records(self: Box<Self>, base: &[u8]) -> Scan {
+        // Without a valid base, the snapshot is complete.
+        let base = SnapshotBase::decode(base).unwrap_or_default();
+        Box::new(self.reader.for_receiver(base, self.is_urgent))
+    }
+}
 
 impl Worker {
     /// Creates a snapshot of the shard's current state.
@@ -24,6 +53,8 @@ impl Worker {
             return;
         };
         let generation = generation_of(&self.handles, shard, replica);
+        let status = self.handles.shards.status(shard);
+        let is_urgent = is_snapshot_urgent(replica, status.as_ref(), self.now.monotonic);
         let format = (self.handles.cluster.settings().logs, self.now.level);
         let reader = SnapshotReader::new(
             replica,
@@ -32,19 +63,43 @@ impl Worker {
             format,
         );
         let _ = done.send(Ok(if reader.wants_base() {
-            // Without a valid base, the snapshot is complete.
-            ShardSnapshot::Incremental(Box::new(|base: Bytes| -> Scan {
-                Box::new(reader.with_base(SnapshotBase::decode(&base).unwrap_or_default()))
-            }))
+            ShardSnapshot::Incremental(Box::new(OutgoingSnapshot { reader, is_urgent }))
         } else {
             ShardSnapshot::Complete(Box::new(reader))
         }));
+        self.schedule_tick(shard);
     }
 
-    /// Describes the messages that a snapshot for this replica may omit.
-    pub(super) fn snapshot_base(&self, shard: ShardId) -> Result<Bytes, StorageError> {
-        let replica = self.replicas.get(&shard).ok_or(StorageError::Closed)?;
-        Ok(SnapshotBase::of(replica).encode())
+    /// Prepares the replica for a snapshot. The response describes the messages that it may omit.
+    pub(super) fn prepare_for_snapshot(
+        &mut self,
+        shard: ShardId,
+        offer: Option<&[u8]>,
+        done: BaseReply,
+    ) {
+        // A deposed leader may not know it yet, and its queues still refer to all messages.
+        let leads = self.leaders.contains_key(&QueueGroup::Shard(shard));
+        let replica = self.replicas.get_mut(&shard).filter(|_| !leads);
+        let Some(replica) = replica.filter(can_receive) else {
+            let _ = done.send(Err(StorageError::Closed));
+            return;
+        };
+        let removed = offer.and_then(RemovedSet::decode);
+        if offer.is_some() && removed.is_none() {
+            let _ = done.send(Err(SnapshotRefusal::Malformed.into()));
+            return;
+        }
+        let storage = &self.handles.storage;
+        let task = replica.prepare_for_snapshot(
+            removed.as_ref(),
+            storage.log().entry_bytes(log_group(shard)),
+            (self.handles.cluster.settings().logs, self.now.level),
+            storage.budget(),
+        );
+        replica.base_reply = Some(done);
+        self.run_staging_task(shard, task, None);
+        self.schedule_tick(shard);
+        self.execute_plan(shard);
     }
 
     /// Stages records of a snapshot received from another node.
@@ -55,48 +110,46 @@ impl Worker {
         first: bool,
         done: StorageReply,
     ) {
-        let replica = self.replicas.get_mut(&shard);
-        // During an installation, the next generation is about to become the current one.
-        let Some(replica) = replica.filter(|replica| !replica.store.is_being_replaced) else {
+        let Some(replica) = self.replicas.get_mut(&shard).filter(can_receive) else {
             let _ = done.send(Err(StorageError::Closed));
             return;
         };
-        if first {
-            replica.staged = snapshot::applied_index(&records);
-            replica.kept_chunks_pin = None;
-        }
-        let Some(kept) = (replica.staged).and_then(|_| KeptChunks::pin(replica, &records)) else {
-            let _ = done.send(Err(incomplete_snapshot()));
-            return;
-        };
-        let staged = generation_of(&self.handles, shard, replica).next();
         let limits = self.handles.cluster.settings().logs;
-        self.run_in_order(shard, move || {
-            let cleared = if first {
-                snapshot::discard_staged(&staged)
-            } else {
-                Ok(())
-            };
-            let written = cleared.and_then(|()| snapshot::stage(&staged, records, limits));
-            let _ = done.send(written.and_then(|()| kept.stage(&staged)));
-        });
+        match replica.receive_part(records, first, limits, self.handles.storage.budget()) {
+            Ok(task) => self.run_staging_task(shard, task, Some(done)),
+            Err(refusal) => {
+                if let SnapshotRefusal::NoSpace { bytes } = refusal {
+                    replica.refused_snapshots += 1;
+                    if replica.refused_snapshots % REFUSALS_PER_WARNING == REFUSALS_BEFORE_WARNING {
+                        tracing::warn!(
+                            shard = shard.0,
+                            needed_bytes = bytes,
+                            "no disk space to catch up a shard replica; it stays behind until the backlog shrinks or the disk has room"
+                        );
+                    }
+                }
+                self.discard_snapshot(shard);
+                let _ = done.send(Err(refusal.into()));
+            }
+        }
     }
 
     /// Starts replacing the current state with the staged snapshot. The Raft group applies no entry
     /// until it has the response.
     pub(super) fn install_snapshot(&mut self, shard: ShardId, position: Bytes, done: StorageReply) {
         let replica = self.replicas.get_mut(&shard);
-        let Some(replica) = replica.filter(|replica| replica.staged.is_some()) else {
-            let _ = done.send(Err(incomplete_snapshot()));
+        let begun = replica.and_then(|replica| Some((replica.begin_installation()?, &*replica)));
+        let Some((chunks, replica)) = begun else {
+            let _ = done.send(Err(SnapshotRefusal::Incomplete.into()));
             return;
         };
-        (replica.staged, replica.store.is_being_replaced) = (None, true);
         let (handles, replaces) = (self.handles.clone(), replica.store.id());
         let staged = generation_of(&handles, shard, replica).next();
         self.step_down(shard);
         let level = self.now.level;
         let install = move || {
-            let replica = snapshot::install(&staged, &position)?;
+            chunks.stage(&staged)?;
+            let replica = staging::install(&staged, &position)?;
             staged.add_checksum(level).map(|()| replica)
         };
         self.run_in_order(shard, move || match install() {
@@ -133,26 +186,61 @@ impl Worker {
 
     /// Deletes a staged snapshot that log replication has made obsolete.
     pub(super) fn drop_obsolete_snapshot(&mut self, shard: ShardId) {
-        if let Some(replica) = self.replicas.get_mut(&shard)
-            && replica.take_obsolete_snapshot()
+        if (self.replicas.get(&shard)).is_some_and(ShardReplica::has_obsolete_snapshot) {
+            self.discard_snapshot(shard);
+        }
+    }
+
+    /// Deletes whatever is staged, and lets the replica move messages out of its log again.
+    pub(super) fn discard_snapshot(&mut self, shard: ShardId) {
+        if let Some(replica) = self.replicas.get_mut(&shard).filter(can_receive) {
+            let task = replica.incoming.discard();
+            self.run_staging_task(shard, task, None);
+            self.schedule_tick(shard);
+        }
+    }
+
+    fn run_staging_task(&mut self, shard: ShardId, task: StagingTask, done: Option<StorageReply>) {
+        let Some(replica) = self.replicas.get(&shard) else {
+            return;
+        };
+        let staged = generation_of(&self.handles, shard, replica).next();
+        let limits = self.handles.cluster.settings().logs;
+        self.run_in_order(shard, move || match (task.run(&staged, limits), done) {
+            (result, Some(done)) => drop(done.send(result)),
+            (Ok(()) | Err(StorageError::Closed), None) => {}
+            (Err(error), None) => {
+                tracing::warn!(shard = shard.0, %error, "failed to delete an obsolete staged snapshot");
+            }
+        });
+    }
+}
+
+impl ShardReplica {
+    /// Responds to a waiting request for the base, if the replica is ready for the snapshot.
+    pub(super) fn respond_with_base(&mut self) {
+        if self.base_reply.is_some()
+            && let Some(base) = self.report_base()
+            && let Some(done) = self.base_reply.take()
         {
-            let staged = generation_of(&self.handles, shard, replica).next();
-            self.run_in_order(shard, move || {
-                if let Err(error) = snapshot::discard_staged(&staged) {
-                    tracing::warn!(shard = shard.0, %error, "failed to delete an obsolete staged snapshot");
-                }
-            });
+            let _ = done.send(Ok(base));
         }
     }
 }
 
-/// Returns the error for a snapshot whose first part was dropped or never arrived, or whose base is
-/// out of date. The sender then restarts the transfer.
-fn incomplete_snapshot() -> StorageError {
-    StorageError::Corrupt {
-        detail: "incomplete shard snapshot".into(),
-        location: StorageLocation::State {
-            space: Space::Queue,
-        },
+/// During an installation, the next generation is about to become the current one.
+fn can_receive(replica: &&mut ShardReplica) -> bool {
+    !replica.store.is_being_replaced && !replica.failed
+}
+
+/// Only the sender sees this error, and restarts the transfer.
+impl From<SnapshotRefusal> for StorageError {
+    fn from(refusal: SnapshotRefusal) -> Self {
+        Self::Corrupt {
+            detail: refusal.to_string(),
+            location: StorageLocation::State {
+                space: Space::Queue,
+            },
+        }
     }
 }

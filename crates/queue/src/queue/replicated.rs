@@ -61,8 +61,8 @@ impl Queue {
         if mutant!(PauseForgotten) {
             queue.paused = false;
         }
-        if let Some(keys) = index.keys().filter(|_| !mutant!(KeysForgotten)) {
-            queue.keyed = Some(Box::new(KeyedState::new(keys.clone())));
+        if let Some(keys) = index.keys_for_leader().filter(|_| !mutant!(KeysForgotten)) {
+            queue.keyed = Some(Box::new(KeyedState::new(keys)));
         }
         queue.consumers.active = index.active();
         queue.expiry.message_ttl_end = index.expiring_to();

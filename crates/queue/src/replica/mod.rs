@@ -1,8 +1,10 @@
-//! The state that every replica of a shard keeps. Only applied log entries change it.
+//! The state that every replica of a shard keeps. Only applied log entries change it, apart from
+//! the early removal of messages in [`removed`].
 
 mod checksum;
 pub mod delivery_state;
 pub mod index;
 pub(crate) mod keys;
 pub mod refusals;
+pub mod removed;
 pub mod shard;

@@ -60,6 +60,8 @@ pub struct ShardState {
     sessions: BTreeMap<SessionId, u64>,
     refusals: Refusals,
     applied: u64,
+    /// See [`ShardState::pruned_through`].
+    pub(super) pruned_through: u64,
     /// Queues deleted since the last call to [`ShardState::take_dropped`].
     dropped: Vec<QueueId>,
     /// Record bytes removed since the last call to [`ShardState::take_removed_bytes`].
@@ -84,6 +86,7 @@ impl ShardState {
             sessions: sessions.into_iter().collect(),
             refusals,
             applied,
+            pruned_through: 0,
             dropped: Vec::new(),
             removed_bytes: 0,
         }

@@ -124,6 +124,21 @@ async fn snapshot_starts_over_after_receiver_restarts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn staged_snapshot_is_kept_during_slow_transfer_and_abandoned_without_leader() {
+    let Backlog {
+        mut world, lagging, ..
+    } = backlog(|config| config.snapshot_bytes_per_second = ENTRY_BYTES as u64 / 100).await;
+    world.start(lagging, None).await;
+    sleep(Duration::from_secs(120)).await;
+    let seen = world.seen(lagging);
+    assert!(seen.staged_records > 0 && seen.installs == 0);
+    assert_eq!(seen.abandoned_snapshots, 0);
+    world.isolate(lagging);
+    sleep(Duration::from_secs(70)).await;
+    assert_eq!(world.seen(lagging).abandoned_snapshots, 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn leader_holds_no_snapshot_for_node_that_stays_down() {
     let Backlog {
         mut world,

@@ -34,6 +34,7 @@ pub(super) struct ReplicaState {
     pub(super) snapshot_readers: Arc<Mutex<Vec<ThreadId>>>,
     /// The number of records staged, over all transfers.
     pub(super) staged_records: usize,
+    pub(super) abandoned_snapshots: usize,
 }
 
 impl ReplicaState {
@@ -266,6 +267,10 @@ impl Replica for ListReplica {
 
     fn install(&self, position: Bytes) -> BoxFuture<'static, Result<(), StorageError>> {
         self.call(|done| Call::Install(position, done))
+    }
+
+    fn abandon_snapshot(&self) {
+        self.seen.lock().abandoned_snapshots += 1;
     }
 
     fn delete_state(&self) -> BoxFuture<'static, Result<(), StorageError>> {

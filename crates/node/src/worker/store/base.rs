@@ -2,21 +2,17 @@
 //!
 //! A queue position holds the same message on every replica, and a removed message never returns.
 //! So the receiver describes its chunks by a [`SnapshotBase`], and the sender omits the messages
-//! below it. The snapshot repeats the base in a record. When the receiver stages that record, it
-//! checks that its chunks still match, and adds them to the staged catalog without copying them.
+//! below it. The snapshot repeats the base in a record, which the [receiver](super::incoming) checks.
 //!
 //! ```text
 //! base  next order (8) { queue (8) end position (8) }*        big endian
 //! ```
 
+use super::Generation;
 use super::chunk::ChunkSummary;
-use super::{Generation, state_keys};
-use crate::worker::ShardReplica;
 use bytes::{Buf, BufMut, Bytes};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use warren_model::{QueueId, mutant};
-use warren_storage::{Space, StorageError};
 
 /// The messages that a replica has in chunks.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -27,40 +23,30 @@ pub(crate) struct SnapshotBase {
     ends: BTreeMap<QueueId, u64>,
 }
 
-/// The chunks that a staged snapshot takes over, by order.
-pub(crate) struct KeptChunks(Vec<(u64, Arc<ChunkSummary>)>);
-
 impl SnapshotBase {
-    /// Returns the base of a replica, which is empty if some of its messages are under keys.
-    pub(crate) fn of(replica: &ShardReplica) -> Self {
-        let mut base = Self::default();
-        if !replica.store.keyed.is_empty() || !Generation::can_be_inherited(replica.generation) {
-            return base;
+    /// Adds a chunk. The chunks that hold the earlier live messages of its queues must be added too.
+    pub(super) fn add(&mut self, order: u64, chunk: &ChunkSummary) {
+        self.next_order = self.next_order.max(order + 1);
+        for section in &chunk.sections {
+            let end = self.ends.entry(section.queue).or_default();
+            *end = section.positions.end.max(*end);
         }
-        for (order, summary) in replica.store.catalog.read().chunks() {
-            base.next_order = order + 1;
-            for section in &summary.sections {
-                let end = base.ends.entry(section.queue).or_default();
-                *end = section.positions.end.max(*end);
-            }
-        }
-        base
     }
 
     pub(super) fn is_empty(&self) -> bool {
         self.ends.is_empty()
     }
 
-    /// Whether the replica needs the message at a position, if that message is live.
-    pub(super) fn lacks(&self, queue: QueueId, position: u64) -> bool {
+    /// Returns the position from which the replica needs the live messages of a queue.
+    pub(super) fn first_lacking(&self, queue: QueueId) -> u64 {
         let end = self.ends.get(&queue).copied().unwrap_or(0);
-        position >= end + u64::from(mutant!(SnapshotOmitsMessage))
+        end.saturating_add(mutant!(SnapshotOmitsMessage).into())
     }
 
     /// Whether the replica may need a message of this chunk.
     pub(super) fn lacks_any(&self, chunk: &ChunkSummary) -> bool {
         let mut sections = chunk.sections.iter();
-        sections.any(|section| self.lacks(section.queue, section.positions.end - 1))
+        sections.any(|section| section.positions.end > self.first_lacking(section.queue))
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -86,41 +72,5 @@ impl SnapshotBase {
             );
         }
         Some(Self { next_order, ends })
-    }
-}
-
-impl KeptChunks {
-    /// Returns the chunks to keep for a part of a snapshot, which are none unless the part has the
-    /// base record. They are not deleted until the snapshot is installed or discarded.
-    ///
-    /// Returns `None` if the replica's chunks have changed since the sender learned the base.
-    pub(crate) fn pin(replica: &mut ShardReplica, records: &[(Bytes, Bytes)]) -> Option<Self> {
-        let Some((_, base)) = (records.iter()).find(|(key, _)| key[..] == [state_keys::BASE])
-        else {
-            return Some(Self(Vec::new()));
-        };
-        if SnapshotBase::of(replica).encode() != base {
-            return None;
-        }
-        let pin = replica.kept_chunks_pin.insert(Arc::new(()));
-        replica.snapshot_pins.push(Arc::downgrade(pin));
-        let catalog = replica.store.catalog.read();
-        let chunks = catalog
-            .chunks()
-            .map(|(order, chunk)| (order, chunk.clone()));
-        Some(Self(chunks.collect()))
-    }
-
-    /// Adds the chunks to the catalog of the next generation. Blocks on the disk.
-    pub(crate) fn stage(self, staged: &Generation) -> Result<(), StorageError> {
-        if self.0.is_empty() {
-            return Ok(());
-        }
-        let writes = self.0.into_iter().map(|(order, summary)| {
-            let mut summary = Arc::unwrap_or_clone(summary);
-            summary.number = staged.inherit(summary.number);
-            state_keys::set_chunk(staged.shard, staged.number, order, Some(&summary))
-        });
-        staged.store.write(Space::Queue, writes.collect())
     }
 }

@@ -34,15 +34,16 @@ impl Checkpoint {
         level: FeatureLevel,
     ) -> Self {
         let (shard, number) = (generation.shard, generation.number);
-        let (mut state, mut messages, mut obsolete_chunks) = (Vec::new(), Vec::new(), Vec::new());
+        let (mut state, mut messages) = (Vec::new(), Vec::new());
+        replica.store.sweep(&replica.state);
         // A snapshot in transfer may still refer to removed messages.
-        if !replica.is_sending_snapshot() {
-            replica.store.sweep(&replica.state);
+        if !replica.pins.holds_keyed_messages() {
             for (queue, run) in replica.store.keyed_deletes.drain(..) {
                 keyed::delete((shard, number, queue), run, &mut messages);
             }
-            obsolete_chunks = replica.store.catalog.write().take_obsolete();
         }
+        let obsolete_chunks = replica.store.catalog.write().take_obsolete();
+        let obsolete_chunks = replica.pins.take_deletable(obsolete_chunks);
         let mut catalog = replica.store.catalog.write();
         for order in catalog.take_changed() {
             let summary = catalog.get(order).map(|summary| &**summary);
@@ -70,6 +71,8 @@ impl Checkpoint {
             number,
             replica.state.refusals(),
         ));
+        let pruned_through = replica.state.pruned_through();
+        state.push(state_keys::put_pruned(shard, number, pruned_through));
         state.extend(state_keys::put_position(
             shard,
             number,

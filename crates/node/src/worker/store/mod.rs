@@ -18,15 +18,18 @@ mod catalog;
 pub(crate) mod checkpoint;
 mod chunk;
 mod chunk_io;
+pub(crate) mod incoming;
 mod index_pages;
 mod jobs;
 mod keyed;
 mod merge;
 mod packer;
+pub(crate) mod pins;
 mod reader;
 mod reclaim;
 mod rewrite;
 pub(crate) mod snapshot;
+pub(crate) mod staging;
 pub(crate) mod state_keys;
 mod stored_sum;
 #[cfg(test)]

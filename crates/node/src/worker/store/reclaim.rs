@@ -9,7 +9,7 @@
 //! - At most one job per shard is in flight. The entries that it reads are not purged meanwhile,
 //!   because a purge waits for a new checkpoint, which queues behind the job.
 //! - A job starts only with a reservation from the disk budget. Messages can always stay where they are.
-//! - Nothing is released or deleted while a snapshot is being sent.
+//! - Nothing is released or deleted that a snapshot reader has [pinned](super::pins).
 //!
 //! Cost: a short-lived message is never written to the store. Apart from the first move, data is
 //! copied only to free at least as many bytes, or to merge small chunks.
@@ -68,7 +68,7 @@ pub(crate) struct SpaceRequest {
 }
 
 impl ReclaimPlan {
-    fn request_checkpoint(&mut self) {
+    pub(super) fn request_checkpoint(&mut self) {
         self.is_overdue = self.wants_checkpoint;
         self.wants_checkpoint = true;
     }
@@ -130,7 +130,9 @@ impl ShardReplica {
         }
         self.store.sweep(&self.state);
         let catalog = self.store.catalog.read();
-        let frees_stored = catalog.has_obsolete() || !self.store.keyed_deletes.is_empty();
+        let frees_stored = catalog.has_obsolete()
+            || self.pins.has_released_chunks()
+            || !self.store.keyed_deletes.is_empty();
         let slack = (catalog.bytes() / STORED_SLACK_DIVISOR).clamp(
             limits.checkpoint_bytes / SLACK_DIVISOR,
             limits.checkpoint_bytes,
@@ -162,7 +164,11 @@ impl ShardReplica {
         if frees_space {
             plan.request_checkpoint();
         }
-        frees_space || plan.running.is_some() || !plan.moves.is_empty() || !plan.rewrites.is_empty()
+        self.pins.tick()
+            || frees_space
+            || plan.running.is_some()
+            || !plan.moves.is_empty()
+            || !plan.rewrites.is_empty()
     }
 
     /// Returns the next job, if one is planned and `claim` finds disk space for it, together with
@@ -211,7 +217,7 @@ impl ShardReplica {
     pub(crate) fn take_release(
         &mut self,
         limits: ShardLogLimits,
-        needed_by_peers: impl FnOnce(&Self) -> Option<u64>,
+        needed_by_peers: impl FnOnce(&mut Self) -> Option<u64>,
     ) -> Option<u64> {
         let plan = &self.store.plan;
         let has_waited = plan.is_overdue || plan.written_bytes >= limits.checkpoint_bytes;
@@ -227,6 +233,8 @@ impl ShardReplica {
         }
         let unused = oldest.map_or(self.state.applied(), |oldest| oldest.saturating_sub(1));
         let unused = needed_by_peers(self).map_or(unused, |matched| unused.min(matched));
+        let pinned = self.pins.oldest_entry();
+        let unused = pinned.map_or(unused, |pinned| unused.min(pinned.saturating_sub(1)));
         self.forget_entries(unused);
         Some(unused)
     }
@@ -249,12 +257,44 @@ impl ShardReplica {
         }
     }
 
-    fn is_paused(&mut self) -> bool {
-        self.failed || self.store.is_being_replaced || self.is_sending_snapshot()
+    /// Plans to move all messages out of the log, or the oldest `bytes_max` of them.
+    pub(super) fn plan_moves_of_whole_log(
+        &mut self,
+        mut bytes_max: u64,
+        limits: ShardLogLimits,
+        level: FeatureLevel,
+    ) {
+        let fitting = self
+            .move_sizes(u64::MAX, level)
+            .map_while(|(entry, bytes)| {
+                bytes_max = bytes_max.checked_sub(bytes)?;
+                Some(entry)
+            });
+        if let Some(through) = fitting.last() {
+            self.plan_moves(through, limits, level);
+        }
+    }
+
+    /// Returns false while moves are making progress. Otherwise drops those that could not start.
+    pub(super) fn try_end_moves(&mut self) -> bool {
+        let plan = &mut self.store.plan;
+        if (plan.running.as_ref()).is_some_and(|job| job.is_move || !plan.moves.is_empty()) {
+            return false;
+        }
+        plan.moves.clear();
+        plan.wants_checkpoint |= plan.written_bytes > 0;
+        true
+    }
+
+    fn is_paused(&self) -> bool {
+        self.failed || self.store.is_being_replaced
     }
 
     /// Replans the moves so that they reach at least `through`, in steps of about one chunk.
     fn plan_moves(&mut self, through: u64, limits: ShardLogLimits, level: FeatureLevel) {
+        if self.incoming.holds_moves() {
+            return;
+        }
         let planned = self.store.plan.moves.back().map_or(0, |(last, _)| *last);
         let mut moves: VecDeque<(u64, u64)> = VecDeque::new();
         for (entry, bytes) in self.move_sizes(through.max(planned), level) {
@@ -303,7 +343,8 @@ impl ShardReplica {
         claim: &mut impl FnMut(SpaceRequest) -> Option<C>,
     ) -> Option<(JobKind, RunningJob, C)> {
         loop {
-            let &(through, bytes) = self.store.plan.moves.front()?;
+            let &(through, bytes) =
+                (self.store.plan.moves.front()).filter(|_| !self.incoming.holds_moves())?;
             let uses_chunks = self.store.uses_chunks(level);
             // Without chunks, each queue gets its own copy of a message.
             let (space, purpose) = if uses_chunks {
@@ -380,6 +421,10 @@ impl ShardReplica {
                 .into_iter()
                 .filter_map(|order| Some((order, catalog.get(order)?)));
             let chunks: Vec<_> = present.collect();
+            // A pinned chunk would stay beside its copy.
+            if (chunks.iter()).any(|(_, summary)| self.pins.holds_chunk(summary.number)) {
+                continue;
+            }
             let total: u64 = chunks.iter().map(|(_, summary)| summary.bytes).sum();
             // A single chunk is rewritten only if that halves it.
             let bytes = if chunks.len() == 1 { total / 2 } else { total };

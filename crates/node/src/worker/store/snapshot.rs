@@ -1,17 +1,20 @@
-//! Snapshots, for a replica that needs entries that the log no longer has: reading one from the
-//! current state, and staging and installing a received one. Everything here blocks on the disk,
-//! except [`SnapshotReader::new`].
+//! Reads a snapshot of a shard's state, for a replica that needs entries that the log no longer has.
+//! Reading blocks on the disk, but [`SnapshotReader::new`] does not.
 //!
 //! A snapshot is a sequence of key-value records, which [`state_keys`] describes. From feature
-//! level 7, messages travel as whole chunks, so a body is sent and stored once.
-//! From level 8, a shard with a stream sends only what the receiver [lacks](super::base).
+//! level 7, messages travel as whole chunks, so a body is sent and stored once. From level 8, it has
+//! only those that the receiver [lacks](super::base).
+//!
+//! Invariant: each queue's messages are sent in ascending order of position. The chunks of an
+//! interrupted transfer are therefore a valid base for the next one.
+//!
+//! Cost: a copy of the queue indexes. The reader [pins](super::pins) only what it has yet to read.
 
 use super::base::SnapshotBase;
-use super::checkpoint;
 use super::chunk::{ChunkBuilder, ChunkSummary};
-use super::chunk_io::{list_chunks, remove_chunks};
 use super::jobs::{ExtentsByEntry, extents_by_entry, read_entry, records_of, value_of};
 use super::packer::ChunkPacker;
+use super::pins::{PinnedData, SnapshotPin};
 use super::rewrite::LiveChunk;
 use super::{Generation, LogReader, corrupt_messages, state_keys};
 use crate::config::ShardLogLimits;
@@ -20,14 +23,24 @@ use bytes::Bytes;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use warren_model::{FeatureLevel, QueueId, mutant};
-use warren_queue::index::ExtentLocation;
+use warren_queue::index::{Extent, ExtentLocation};
+use warren_queue::removed::RemovedSet;
 use warren_queue::shard::ShardState;
-use warren_storage::{Space, StorageError, StorageLocation};
+use warren_storage::{Space, StorageError};
 
 /// The streams' copies of the log may take this multiple of the log size limit.
 const STREAM_COPIES_FACTOR_MAX: u64 = 4;
 
-type Record = (Bytes, Bytes);
+pub(crate) type Record = (Bytes, Bytes);
+
+/// The record by which a receiver decides whether it has room for a snapshot.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct SnapshotSize {
+    /// An estimate of the messages' size.
+    pub(super) bytes: u64,
+    /// Whether the shard has no quorum until a snapshot is installed.
+    pub(super) is_urgent: bool,
+}
 
 /// An iterator over a snapshot's records. Each call reads at most one chunk's worth of messages.
 pub(crate) struct SnapshotReader {
@@ -48,8 +61,9 @@ pub(crate) struct SnapshotReader {
     next_chunk: u64,
     /// The log entry read last, cached because it can hold many extents of a queue.
     entry: Option<(u64, Bytes)>,
-    /// Prevents deletion of the log entries and stored messages that the snapshot refers to.
-    _pin: Arc<()>,
+    /// An upper bound for the size of the log entries that hold messages.
+    log_bytes: u64,
+    pin: SnapshotPin,
 }
 
 enum Step {
@@ -75,8 +89,7 @@ impl SnapshotReader {
         log: LogReader,
         (limits, level): (ShardLogLimits, FeatureLevel),
     ) -> Self {
-        let pin = Arc::new(());
-        replica.snapshot_pins.push(Arc::downgrade(&pin));
+        let has_keyed_messages = !replica.store.keyed.is_empty();
         let uses_chunks = replica.store.uses_chunks(level);
         let (state, catalog) = (replica.state.clone(), replica.store.catalog.read());
         let mut steps = VecDeque::new();
@@ -86,6 +99,15 @@ impl SnapshotReader {
         }
         steps.extend(catalog.summaries().cloned().map(Step::Chunk));
         steps.extend(uses_chunks.then_some(Step::Log(None)));
+        let pin = replica.pins.add(PinnedData {
+            index: state.applied(),
+            chunks: catalog.summaries().map(|chunk| chunk.number).collect(),
+            has_keyed_messages,
+            oldest_entry: state.oldest_entry(),
+            is_resumable: level >= FeatureLevel::SNAPSHOT_OFFERS && !has_keyed_messages,
+            ..PinnedData::default()
+        });
+        let log_bytes_max = limits.log_bytes_max.saturating_add(limits.checkpoint_bytes);
         Self {
             generation,
             log,
@@ -96,29 +118,94 @@ impl SnapshotReader {
             state,
             steps,
             base: SnapshotBase::default(),
-            has_keyed_messages: !replica.store.keyed.is_empty(),
+            has_keyed_messages,
             next_chunk: 0,
             entry: None,
-            _pin: pin,
+            log_bytes: replica.needed_log_bytes().min(log_bytes_max),
+            pin,
         }
     }
 
-    /// Whether to ask the receiver for its base. Streams keep their messages for long, so a
-    /// returning replica has most of them. A stream also proves that the cluster is at level 8.
+    /// Whether the receiver can report a base. A stream proves that the cluster is at level 8, even if
+    /// this node's routing table does not say so yet.
     pub(crate) fn wants_base(&self) -> bool {
-        (self.state.queues()).any(|(_, index)| index.stream().is_some())
+        self.level >= FeatureLevel::STREAMS
+            || (self.state.queues()).any(|(_, index)| index.stream().is_some())
     }
 
-    /// Omits the messages that the receiver has. Must be called before the first record is read.
-    pub(crate) fn with_base(mut self, base: SnapshotBase) -> Self {
+    /// Returns the encoded set of the messages that the receiver may free before the transfer.
+    pub(crate) fn offer(&self) -> Option<Bytes> {
+        let is_supported = self.level >= FeatureLevel::SNAPSHOT_OFFERS;
+        let removed = is_supported.then(|| RemovedSet::of(&self.state))??;
+        Some(removed.encode().into())
+    }
+
+    /// Omits the messages that the receiver has, and announces the size of the others. Must be called
+    /// before the first record is read.
+    pub(crate) fn for_receiver(mut self, base: SnapshotBase, is_urgent: bool) -> Self {
         // A queue's keyed messages must precede all its chunks, including those that are kept.
-        if base.is_empty() || self.has_keyed_messages || self.chunk_bytes.is_none() {
-            return self;
+        if !base.is_empty() && !self.has_keyed_messages && self.chunk_bytes.is_some() {
+            let mut pin = self.pin.lock();
+            self.steps.retain(|step| match step {
+                Step::Chunk(chunk) if !base.lacks_any(chunk) => {
+                    pin.chunks.remove(&chunk.number);
+                    false
+                }
+                Step::Chunk(_)
+                | Step::Index(_)
+                | Step::Messages { .. }
+                | Step::Log(_)
+                | Step::Packed(_) => true,
+            });
+            drop(pin);
+            (self.ready).push_back(record(state_keys::BASE, &[], base.encode()));
+            (self.next_chunk, self.base) = (base.next_order, base);
         }
-        (self.steps).retain(|step| !matches!(step, Step::Chunk(chunk) if !base.lacks_any(chunk)));
-        (self.ready).push_back(record(state_keys::BASE, &[], base.encode()));
-        (self.next_chunk, self.base) = (base.next_order, base);
+        if self.level >= FeatureLevel::SNAPSHOT_OFFERS {
+            let bytes = self.steps.iter().map(|step| self.estimate(step)).sum();
+            let size = SnapshotSize { bytes, is_urgent };
+            (self.ready).push_back(record(state_keys::SIZE, &[], size.encode()));
+        }
         self
+    }
+
+    /// Estimates the size of the messages that a step sends, without reading any.
+    fn estimate(&self, step: &Step) -> u64 {
+        match step {
+            Step::Index(_) | Step::Packed(_) => 0,
+            Step::Messages { queue, until, .. } => {
+                let extents = self.state.queue(*queue).into_iter();
+                let keyed =
+                    (extents.flat_map(|index| index.extents_from(0))).take_while(|extent| {
+                        extent.location == ExtentLocation::Stored && extent.span().end <= *until
+                    });
+                keyed.map(Extent::live_bytes).sum()
+            }
+            Step::Chunk(chunk) => {
+                let lacking = chunk.sections.iter().filter_map(|section| {
+                    let first = section.positions.start;
+                    let first = first.max(self.base.first_lacking(section.queue));
+                    let index = self.state.queue(section.queue)?;
+                    Some(index.live_in(first..section.positions.end))
+                });
+                // Queues may share values, which are sent once.
+                let values = u64::from(chunk.values).max(1);
+                chunk.bytes * lacking.sum::<u64>().min(values) / values
+            }
+            Step::Log(_) => {
+                let (mut shared, mut copies) = (0, 0);
+                for (queue, index) in self.state.queues() {
+                    let lacking = (index.extents_from(self.base.first_lacking(queue)))
+                        .filter(|extent| extent.location != ExtentLocation::Stored);
+                    let bytes: u64 = lacking.map(Extent::live_bytes).sum();
+                    match self.streams.binary_search(&queue) {
+                        Ok(_) => copies += bytes,
+                        Err(_) => shared += bytes,
+                    }
+                }
+                self.log_bytes.min(shared) + copies
+            }
+        }
     }
 
     fn run(&mut self, step: Step) -> Result<(), StorageError> {
@@ -138,13 +225,17 @@ impl SnapshotReader {
                 }
             }
             Step::Chunk(summary) => {
+                // Keyed messages precede all chunks.
+                self.pin.lock().has_keyed_messages = false;
                 let chunk = LiveChunk::new(summary, &self.state);
                 let mut messages = chunk.live_messages(&self.generation)?;
-                messages.retain(|message| self.base.lacks(message.queue, message.position));
+                messages.retain(|m| m.position >= self.base.first_lacking(m.queue));
                 chunk.copy_to(&mut builder, &self.generation, &messages)?;
+                self.pin.lock().chunks.remove(&chunk.summary.number);
             }
             Step::Log(entries) => {
-                self.pack_log(entries.unwrap_or_else(|| extents_by_entry(&self.state, u64::MAX)))?;
+                let entries = entries.unwrap_or_else(|| self.lacking_entries());
+                self.pack_log(entries)?;
             }
             Step::Packed(packed) => builder = packed,
         }
@@ -156,17 +247,34 @@ impl SnapshotReader {
         Ok(())
     }
 
+    /// Lists the messages in the log that the receiver lacks. This changes the copy of the state, so it
+    /// must follow all other steps.
+    fn lacking_entries(&mut self) -> ExtentsByEntry {
+        for (queue, index) in self.state.queues_mut() {
+            index.discard(0..self.base.first_lacking(queue));
+        }
+        extents_by_entry(&self.state, u64::MAX)
+    }
+
     /// Packs about one chunk's worth of the oldest entries, and schedules the rest.
     fn pack_log(&mut self, mut entries: ExtentsByEntry) -> Result<(), StorageError> {
         let (mut packer, mut bytes) = (ChunkPacker::new(self.streams.iter().copied()), 0);
-        while let Some((entry, mut extents)) = entries.pop_first() {
-            // Entries move to chunks whole, so the receiver has all of an extent or none.
-            extents.retain(|(queue, extent)| self.base.lacks(*queue, extent.first));
-            bytes += packer.add_entry(&read_entry(&self.generation, &self.log, entry)?, &extents);
-            if Some(bytes) >= self.chunk_bytes {
-                self.steps.push_front(Step::Log(Some(entries)));
-                break;
+        while bytes < self.chunk_bytes.unwrap_or(0).max(1)
+            && let Some((entry, extents)) = entries.pop_first()
+        {
+            let payload = read_entry(&self.generation, &self.log, entry);
+            // An entry that the shard was allowed to purge is not damaged.
+            if payload.is_err() && self.pin.lock().has_lost_log {
+                return Err(StorageError::Closed);
             }
+            bytes += packer.add_entry(&payload?, &extents);
+        }
+        let mut pin = self.pin.lock();
+        let next = entries.keys().next().copied();
+        (pin.has_keyed_messages, pin.oldest_entry) = (false, next.filter(|_| !pin.has_lost_log));
+        drop(pin);
+        if next.is_some() {
+            self.steps.push_front(Step::Log(Some(entries)));
         }
         for builder in packer.into_builders() {
             self.steps.push_front(Step::Packed(builder));
@@ -234,7 +342,11 @@ impl Iterator for SnapshotReader {
             if let Some(record) = self.ready.pop_front() {
                 return Some(Ok(record));
             }
-            let step = self.steps.pop_front()?;
+            let Some(step) = self.steps.pop_front() else {
+                let mut pin = self.pin.lock();
+                (pin.has_keyed_messages, pin.oldest_entry, pin.is_complete) = (false, None, true);
+                return None;
+            };
             if let Err(error) = self.run(step) {
                 self.steps.clear();
                 return Some(Err(error));
@@ -243,7 +355,23 @@ impl Iterator for SnapshotReader {
     }
 }
 
-/// Returns the shard's streams, or none if they share so many messages in the log that a copy for
+impl SnapshotSize {
+    fn encode(self) -> Vec<u8> {
+        [&self.bytes.to_be_bytes()[..], &[self.is_urgent.into()]].concat()
+    }
+
+    pub(super) fn decode(value: &[u8]) -> Option<Self> {
+        let (bytes, [is_urgent @ (0 | 1)]) = value.split_first_chunk()? else {
+            return None;
+        };
+        Some(Self {
+            bytes: u64::from_be_bytes(*bytes),
+            is_urgent: *is_urgent == 1,
+        })
+    }
+}
+
+/// Returns the shard's streams in ascending order, or none if they share so many messages in the log that a copy for
 /// each could fill the receiver's disk.
 fn separable_streams(state: &ShardState, limits: ShardLogLimits) -> Vec<QueueId> {
     let streams = || state.queues().filter(|(_, index)| index.stream().is_some());
@@ -275,93 +403,17 @@ fn first_records(state: &ShardState) -> VecDeque<Record> {
     if !state.refusals().is_empty() {
         records.push_back(record(state_keys::REFUSALS, &[], state.refusals().encode()));
     }
+    if let Some(index) = state.pruned_through() {
+        records.push_back(record(
+            state_keys::PRUNED,
+            &[],
+            index.to_be_bytes().to_vec(),
+        ));
+    }
     records
 }
 
 fn record(kind: u8, numbers: &[u64], value: impl Into<Bytes>) -> Record {
     let numbers = numbers.iter().flat_map(|number| number.to_be_bytes());
     (std::iter::once(kind).chain(numbers).collect(), value.into())
-}
-
-/// Returns the applied index of a snapshot, given its first records.
-pub(crate) fn applied_index(records: &[Record]) -> Option<u64> {
-    let (_, index) = records
-        .iter()
-        .find(|(key, _)| key[..] == [state_keys::APPLIED])?;
-    Some(u64::from_be_bytes(*index.first_chunk()?))
-}
-
-/// Deletes whatever is staged in a generation that is not current.
-pub(crate) fn discard_staged(staged: &Generation) -> Result<(), StorageError> {
-    let Generation {
-        store,
-        shard,
-        number,
-    } = staged;
-    store.write_spaces(state_keys::delete_generation(*shard, *number))?;
-    let chunks = list_chunks(&**store, *shard)?.into_iter();
-    remove_chunks(&**store, chunks.filter(|chunk| chunk.generation == *number))
-}
-
-/// Writes records of a received snapshot to a generation that is not current. Staging a record
-/// again has no effect.
-pub(crate) fn stage(
-    staged: &Generation,
-    records: Vec<Record>,
-    limits: ShardLogLimits,
-) -> Result<(), StorageError> {
-    let Generation {
-        store,
-        shard,
-        number,
-    } = staged;
-    let mut batches = Vec::new();
-    for (key, value) in records {
-        let (space, write) = match key.split_first() {
-            // `KeptChunks` stages what this record stands for.
-            Some((&state_keys::BASE, [])) => continue,
-            Some((&state_keys::CHUNK, order)) => {
-                let order = order.try_into().map(u64::from_be_bytes).ok();
-                let summary = (order.filter(|order| Generation::is_own(*order)))
-                    .and_then(|order| ChunkSummary::decode(order, &value))
-                    .filter(|summary| summary.bytes == value.len() as u64)
-                    .ok_or_else(|| invalid_record(&key))?;
-                staged.put_chunk(summary.number, value, limits)?;
-                let write = state_keys::set_chunk(*shard, *number, summary.number, Some(&summary));
-                (Space::Queue, write)
-            }
-            Some(_) | None => state_keys::staging_write(*shard, *number, &key, value)
-                .ok_or_else(|| invalid_record(&key))?,
-        };
-        batches.push((space, vec![write]));
-    }
-    store.write_spaces(batches)
-}
-
-/// Atomically and durably makes a staged snapshot current, deletes the previous generation, and
-/// returns the new replica.
-pub(crate) fn install(staged: &Generation, position: &[u8]) -> Result<ShardReplica, StorageError> {
-    let Generation {
-        store,
-        shard,
-        number,
-    } = staged;
-    let applied = state_keys::staged_applied(&**store, *shard, *number)?;
-    let mut batches = state_keys::delete_generation(*shard, number - 1);
-    batches.push((
-        Space::Queue,
-        state_keys::put_position(*shard, *number, applied, position),
-    ));
-    store.write_spaces(batches)?;
-    store.sync()?;
-    Ok(checkpoint::load(store, *shard)?.0)
-}
-
-fn invalid_record(key: &[u8]) -> StorageError {
-    StorageError::Corrupt {
-        detail: format!("invalid record {} in a shard snapshot", key.escape_ascii()),
-        location: StorageLocation::State {
-            space: Space::Queue,
-        },
-    }
 }

@@ -8,6 +8,7 @@
 //! shard (2) 'g' generation (4) 'p' -> applied (8) position (opaque, from the Raft group)
 //! shard (2) 'g' generation (4) 's' -> version (1) { node (8) incarnation (8) number (8) batch (8) }*
 //! shard (2) 'g' generation (4) 'r' -> refusals, if any (from feature level 3)
+//! shard (2) 'g' generation (4) 'u' -> index (8) through which the state is pruned, if it is (from feature level 9)
 //! shard (2) 'g' generation (4) 'q' queue (8) -> queue index
 //! shard (2) 'g' generation (4) 'i' queue (8) end (8) -> page of a stream's offset index, or of a
 //!                                                   queue's journal (from feature level 9)
@@ -29,8 +30,9 @@
 //! ```
 //!
 //! A snapshot has the same records without shard and generation: `'a' -> applied`, `'s'`, `'r'`,
-//! `'q' queue` and `'m' queue position`. Its `'k' order` records hold whole chunks. An incremental
-//! snapshot also has `'b' -> base`.
+//! `'u'`, `'q' queue` and `'m' queue position`. Its `'k' order` records hold whole chunks. An incremental
+//! snapshot also has `'b' -> base` and, from feature level 9, `'z' -> size (8) urgent (1)`. Both precede
+//! the first queue.
 //!
 //! Invariant: the write that completes a state also switches the current generation, so data from
 //! an interrupted transfer is never read.
@@ -68,6 +70,10 @@ pub(crate) const MESSAGE: u8 = b'm';
 pub(crate) const CHUNK: u8 = b'k';
 /// Key tag for the base of an incremental snapshot (from feature level 8).
 pub(crate) const BASE: u8 = b'b';
+/// Key tag for the entry through which the state is pruned. Also used in snapshots.
+pub(crate) const PRUNED: u8 = b'u';
+/// Key tag for the size that a snapshot announces (from feature level 9).
+pub(crate) const SIZE: u8 = b'z';
 /// Key tag for a snapshot's applied index.
 pub(crate) const APPLIED: u8 = b'a';
 
@@ -234,6 +240,14 @@ pub(crate) fn put_refusals(shard: ShardId, generation: u32, refusals: &Refusals)
     }
 }
 
+pub(crate) fn put_pruned(shard: ShardId, generation: u32, through: Option<u64>) -> Write {
+    let key = record_key(shard, generation, PRUNED).into();
+    match through {
+        Some(index) => Write::Put(key, index.to_be_bytes().to_vec().into()),
+        None => Write::Delete(key),
+    }
+}
+
 pub(crate) fn put_queue(shard: ShardId, generation: u32, queue: QueueId, value: Bytes) -> Write {
     Write::Put(queue_key(shard, generation, queue), value)
 }
@@ -330,7 +344,7 @@ pub(crate) fn staging_write(
     let number = |bytes: &[u8]| Some(u64::from_be_bytes(bytes.try_into().ok()?));
     let (kind, rest) = key.split_first()?;
     Some(match *kind {
-        APPLIED | REFUSALS => {
+        APPLIED | REFUSALS | PRUNED => {
             let key = record_key(shard, generation, *kind);
             (Space::Queue, Write::Put(key.into(), value))
         }
@@ -456,7 +470,7 @@ pub(super) fn read_checkpoint(
     let (mut queues, mut sessions, mut position) = (Vec::new(), Vec::new(), None);
     let (mut refusals, mut chunks) = (Refusals::default(), Vec::new());
     let (mut pages, mut paged_marks) = (IndexPages::default(), BTreeMap::<u64, Vec<u8>>::new());
-    let prefix = generation_key(shard, generation);
+    let (prefix, mut pruned_through) = (generation_key(shard, generation), None);
     for record in scan_generation(store, shard, generation)? {
         let (key, value) = record?;
         sum.add(&key, &value);
@@ -497,6 +511,10 @@ pub(super) fn read_checkpoint(
                     .ok_or_else(|| corrupt_record(&key, "invalid log position"))?;
                 position = Some((u64::from_be_bytes(*applied), Bytes::copy_from_slice(rest)));
             }
+            Some((&PRUNED, [])) => {
+                let index = value[..].try_into().map(u64::from_be_bytes);
+                pruned_through = Some(index.map_err(|_| corrupt_record(&key, "invalid index"))?);
+            }
             Some((&APPLIED, [])) => {}
             Some(_) | None => return Err(corrupt_record(&key, "unknown shard record")),
         }
@@ -510,9 +528,11 @@ pub(super) fn read_checkpoint(
     if mutant!(IndexesNotRestored) {
         queues.clear();
     }
+    let mut state = ShardState::restore(queues, sessions, refusals, applied);
+    state.set_pruned_through(pruned_through);
     Ok(Some(StoredCheckpoint {
         generation,
-        state: ShardState::restore(queues, sessions, refusals, applied),
+        state,
         chunks,
         pages,
         position,

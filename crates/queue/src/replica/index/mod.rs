@@ -15,6 +15,7 @@ mod extent;
 mod format;
 mod horizon;
 mod journal;
+mod prune;
 mod stream;
 
 pub use extent::{Extent, ExtentLocation, ExtentSummary};

@@ -4,13 +4,13 @@
 mod integrity;
 mod journals;
 mod streams;
+mod transfers;
 
-use super::base::{KeptChunks, SnapshotBase};
 use super::checkpoint::{self, Checkpoint};
 use super::chunk_io::list_chunks;
 use super::jobs::{StoreJob, records_of, value_of};
-use super::snapshot::{self, SnapshotReader};
-use super::{Generation, JobResult, LogReader, log_group, state_keys};
+use super::snapshot::SnapshotReader;
+use super::{Generation, JobResult, LogReader, log_group, staging, state_keys};
 use crate::config::ShardLogLimits;
 use crate::worker::ShardReplica;
 use bytes::Bytes;
@@ -301,14 +301,13 @@ impl Harness {
             assert!(self.run_task());
         }
         let staged = self.generation().next();
-        snapshot::discard_staged(&staged).unwrap();
         for part in records.chunks(7).chain(records.chunks(50).take(1)) {
-            snapshot::stage(&staged, part.to_vec(), LIMITS).unwrap();
+            staging::stage(&staged, part.to_vec(), LIMITS).unwrap();
         }
         if self.below(4) == 0 {
             return self.crash();
         }
-        self.replace_replica(snapshot::install(&staged, &[]).unwrap());
+        self.replace_replica(staging::install(&staged, &[]).unwrap());
         self.purge(self.replica.state.applied());
         assert!(self.read_all() == at_creation, "the snapshot differs");
         self.replay_log();
@@ -330,32 +329,6 @@ impl Harness {
             4 => self.start_checkpoint(),
             _ => drop(self.tick()),
         }
-    }
-
-    /// Installs an incremental snapshot of the leader, while background work continues. Returns the
-    /// snapshot's size, or `None` if the transfer failed.
-    fn catch_up(&mut self, leader: &mut Self) -> Option<usize> {
-        let base = SnapshotBase::decode(&SnapshotBase::of(&self.replica).encode()).unwrap();
-        leader.begin_snapshot();
-        let (reader, expected) = leader.sending.take().unwrap();
-        let records: Vec<_> = reader.with_base(base).map(Result::unwrap).collect();
-        let staged = self.generation().next();
-        snapshot::discard_staged(&staged).unwrap();
-        for part in records.chunks(2) {
-            self.random_work();
-            let kept = KeptChunks::pin(&mut self.replica, part)?;
-            snapshot::stage(&staged, part.to_vec(), LIMITS).unwrap();
-            kept.stage(&staged).unwrap();
-        }
-        if self.below(5) == 0 {
-            self.crash();
-            return None;
-        }
-        self.finish_work();
-        self.replace_replica(snapshot::install(&staged, &[]).unwrap());
-        self.purge(self.replica.state.applied());
-        self.expected = expected;
-        Some(records.iter().map(|(_, value)| value.len()).sum())
     }
 
     fn read_all(&self) -> Messages {
@@ -501,52 +474,6 @@ fn fanout_stores_each_body_once_also_after_snapshot() {
     harness.delete_queue(0);
     harness.settle();
     harness.check_store_is_empty();
-}
-
-#[test]
-fn incremental_snapshots_lose_no_message_and_leave_no_file() {
-    for seed in 0..15 {
-        println!("seed {seed}");
-        let first_level = [FeatureLevel::CHUNKS, FeatureLevel::CHUNKS, BEFORE_CHUNKS];
-        let [mut leader, mut follower] =
-            [seed, seed + 100].map(|n| Harness::new(n, first_level[seed as usize % 3], 4));
-        for _ in 0..5 {
-            (0..100).for_each(|_| leader.random_step());
-            follower.follow(&leader);
-            (leader.level, follower.level) = (FeatureLevel::CHUNKS, FeatureLevel::CHUNKS);
-            (0..60).for_each(|_| leader.random_step());
-            while follower.catch_up(&mut leader).is_none() {
-                follower.check();
-            }
-            follower.check();
-        }
-        follower.crash();
-        follower.check();
-        follower.remove_where(|_, _| true);
-        follower.settle();
-        follower.check_store_is_empty();
-    }
-}
-
-#[test]
-fn incremental_snapshot_carries_only_what_the_receiver_lacks() {
-    let [mut leader, mut follower] = [1, 2].map(|seed| Harness::new(seed, FeatureLevel::CHUNKS, 1));
-    let publish = |leader: &mut Harness, messages| {
-        for _ in 0..messages {
-            leader.publish(&[QueueId(1)], &[2000]);
-            leader.finish_work();
-        }
-    };
-    publish(&mut leader, 300);
-    follower.follow(&leader);
-    follower.settle();
-    // The second snapshot keeps chunks of two earlier generations.
-    for _ in 0..2 {
-        publish(&mut leader, 20);
-        let sent = (0..9).find_map(|_| follower.catch_up(&mut leader)).unwrap();
-        assert!((40_000..100_000).contains(&sent), "{sent}");
-        follower.check();
-    }
 }
 
 #[test]
