@@ -4,11 +4,12 @@ use std::fs::OpenOptions;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, channel};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use warren_storage::record::{self, Address};
-use warren_storage::{LogBounds, LogEntry, StorageError, StorageLocation};
+use warren_storage::{DiskBudget, LogBounds, LogEntry, StorageError, StorageLocation};
 
 use crate::disk::Faults;
 use crate::frame::FRAME_MAGIC;
@@ -416,6 +417,32 @@ fn full_disk_refuses_writes_until_reopened() {
             let files = open(path).unwrap();
             assert_eq!(all(&files, 1), entries(1, 1..=last + 100), "{case}");
         }
+    }
+}
+
+#[test]
+fn segment_is_created_again_after_the_engine_has_made_room() {
+    const EDQUOT: i32 = 122;
+    for code in [ENOSPC, EDQUOT] {
+        let dir = tempfile::tempdir().unwrap();
+        let log: Arc<OnceLock<Weak<LogFiles>>> = Arc::default();
+        let handled = log.clone();
+        let make_room = move || {
+            let files = handled.get().unwrap().upgrade().unwrap();
+            files.set_faults(Faults::default());
+        };
+        let budget = DiskBudget::with_full_handler(|| None, make_room);
+        let files = Arc::new(LogFiles::open_with_budget(dir.path(), &SMALL, budget).unwrap());
+        log.set(Arc::downgrade(&files)).unwrap();
+        for first in [1, 101, 201] {
+            files.set_faults(Faults {
+                allocate: Some(code),
+                ..Faults::default()
+            });
+            append(&files, 1, first..=first + 99).unwrap();
+        }
+        drop(files);
+        assert_eq!(all(&open(dir.path()).unwrap(), 1), entries(1, 1..=300));
     }
 }
 

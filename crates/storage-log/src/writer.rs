@@ -284,11 +284,29 @@ impl LogWriter {
         let usual = self.shared.segment_bytes.min(free / FREE_SPACE_DIVISOR);
         let moved = self.add_preamble(usual / COMPACTION_DIVISOR)?;
         let beginning = SEGMENT_HEADER_BYTES as u64 + needed + moved;
-        let bytes = beginning.max(usual);
         let segment = self.next_segment;
         self.next_segment += 1;
+        match self.create_or_remove_segment(segment, beginning.max(usual)) {
+            // The released reserve may have room for a small segment.
+            Err(StorageError::Full { .. }) => {
+                let free = self.shared.disk.free_bytes().unwrap_or(u64::MAX);
+                let smaller = usual.min(free / FREE_SPACE_DIVISOR);
+                self.create_or_remove_segment(segment, beginning.max(smaller))
+            }
+            created => created,
+        }
+    }
+
+    fn create_or_remove_segment(
+        &mut self,
+        segment: u32,
+        bytes: u64,
+    ) -> Result<ActiveSegment, StorageError> {
         let _reservation = (self.shared.disk.budget).reserve_essential(DiskSpace::file(bytes));
         let created = self.create_segment(segment, bytes);
+        if matches!(created, Err(StorageError::Full { .. })) {
+            self.shared.disk.budget.report_full();
+        }
         if created.is_err()
             && let Err(error) = self.shared.disk.remove(FileKind::Segment, segment)
         {

@@ -27,10 +27,15 @@ impl ChunkStore for SharedEngine {
     fn put_chunk(&self, id: ChunkId, contents: Bytes) -> Result<(), StorageError> {
         self.writable()?;
         write(&self.path, id, &contents).map_err(|error| {
+            let error = io_error(&self.path, "write a chunk file", &error);
+            // Nothing refers to the chunk yet, so a lack of space loses nothing.
+            if matches!(error, StorageError::Full { .. }) {
+                self.budget.report_full();
+            } else {
+                self.log.stop(&error);
+            }
             // Free the space now. If this fails too, the next start removes the partial file.
             let _ = fs::remove_file(file_path(&self.path, id));
-            let error = io_error(&self.path, "write a chunk file", &error);
-            self.log.stop(&error);
             error
         })
     }

@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, WriteBatch};
+use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, LiveFile, WriteBatch};
 use warren_storage::{FirstCorruption, Space, StorageError, StorageLocation, key};
 
+use crate::compaction::starts_paused;
 use crate::error::{io_error, to_read_error, to_storage_error};
 use crate::manifest::ManifestMark;
 use crate::watermark::SyncWatermark;
@@ -23,6 +24,8 @@ const SYNC_NUMBER_KEY: &[u8] = b"sync";
 pub(crate) struct Database {
     db: DB,
     path: PathBuf,
+    /// Whether automatic compactions were paused when the database was opened.
+    pub(crate) started_paused: bool,
     /// The first corruption that a read has detected.
     corruption: FirstCorruption,
     watermark: SyncWatermark,
@@ -59,14 +62,14 @@ pub(crate) fn family_of(space: Space) -> Family {
 }
 
 impl Family {
-    const ALL: [Family; 4] = [
+    pub(crate) const ALL: [Family; 4] = [
         Family::Layout,
         Family::State,
         Family::Queue,
         Family::Message,
     ];
 
-    fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Family::Layout => LAYOUT_FAMILY,
             Family::State => "state",
@@ -78,24 +81,22 @@ impl Family {
 
 impl Database {
     pub(crate) fn open(path: &Path, settings: &RocksSettings) -> Result<Database, StorageError> {
-        std::fs::create_dir_all(path).map_err(|error| StorageError::Io {
-            path: path.to_owned(),
-            operation: "create the data directory",
-            detail: error.to_string(),
-            remedy: "check that the parent directory exists and is writable",
-        })?;
         record_types::normalize(path)
             .map_err(|error| io_error(path, "check the write-ahead log", &error))?;
         let watermark = SyncWatermark::open(path)
             .map_err(|error| io_error(path, "open the sync watermark file", &error))?;
         verify::check_before_open(path, &watermark)?;
         let [state, queue, message] = settings.families();
-        let families = [
+        let started_paused = starts_paused(path);
+        let mut families = [
             (Family::Layout, rocksdb::Options::default()),
             (Family::State, state),
             (Family::Queue, queue),
             (Family::Message, message),
         ];
+        for (_, options) in &mut families {
+            options.set_disable_auto_compactions(started_paused);
+        }
         let families =
             families.map(|(family, options)| ColumnFamilyDescriptor::new(family.name(), options));
         let db = DB::open_cf_descriptors(&settings.database(), path, families)
@@ -104,6 +105,7 @@ impl Database {
         let database = Database {
             db,
             watermark,
+            started_paused,
             last_sync: Mutex::default(),
             manifest_mark: Mutex::default(),
             corruption: FirstCorruption::default(),
@@ -200,6 +202,29 @@ impl Database {
     pub(crate) fn buffered_bytes(&self) -> Result<u64, StorageError> {
         let size = |family| self.property(family, "rocksdb.cur-size-all-mem-tables");
         Family::ALL.into_iter().map(size).sum()
+    }
+
+    /// Returns the size of a column family's table files.
+    pub(crate) fn table_bytes(&self, family: Family) -> Result<u64, StorageError> {
+        self.property(family, "rocksdb.live-sst-files-size")
+    }
+
+    pub(crate) fn table_files(&self) -> Result<Vec<LiveFile>, StorageError> {
+        let files = self.db.live_files();
+        files.map_err(|error| to_storage_error(&self.path, "list the table files", &error))
+    }
+
+    /// Sets whether RocksDB starts compactions by itself. A running one continues.
+    pub(crate) fn set_automatic_compaction(&self, is_enabled: bool) {
+        let option = [("disable_auto_compactions", &*(!is_enabled).to_string())];
+        for family in Family::ALL {
+            // The option takes effect even if a full disk keeps RocksDB from recording it in a file.
+            if let Ok(family) = self.family(family)
+                && let Err(error) = self.db.set_options_cf(family, &option)
+            {
+                tracing::debug!(%error, is_enabled, "failed to record whether compactions are enabled");
+            }
+        }
     }
 
     pub(crate) fn property(&self, family: Family, name: &str) -> Result<u64, StorageError> {

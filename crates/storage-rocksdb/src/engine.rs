@@ -7,16 +7,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use warren_storage::{
-    DiskBudget, DiskSpace, FirstCorruption, LogStore, Space, StateStore, Storage, StorageError,
-    StorageStats, VolumeState,
+    DiskBudget, FirstCorruption, LogStore, Purpose, Reservation, StateStore, Storage, StorageError,
+    StorageStats, is_out_of_space,
 };
-use warren_storage_log::{LogFiles, measure_volume};
+use warren_storage_log::LogFiles;
 
 use crate::RocksSettings;
-use crate::database::{Database, Family};
+use crate::compaction::CompactionGate;
+use crate::database::Database;
 use crate::error::io_error;
-use crate::reclaim::{Garbage, Reclaimer};
-use crate::reserve::{Reserve, free_bytes};
+use crate::garbage::Garbage;
+use crate::reclaim::Reclaimer;
+use crate::reserve::Reserve;
 
 /// The subdirectory of the storage directory that holds the Raft logs.
 const LOG_DIR: &str = "raft-log";
@@ -38,28 +40,37 @@ pub(crate) struct SharedEngine {
     pub(crate) chunk_corruption: FirstCorruption,
     pub(crate) reserve: Arc<Reserve>,
     pub(crate) budget: DiskBudget,
+    /// The space for flushing the write buffers.
+    pub(crate) unflushed: Mutex<Reservation>,
     pub(crate) garbage: Mutex<Garbage>,
 }
 
 impl RocksStorage {
     /// Opens the directory, creating it if necessary. Only one process can have it open.
     pub fn open(path: &Path, settings: &RocksSettings) -> Result<RocksStorage, StorageError> {
+        create_dir(path)?;
         let reserve = Arc::new(Reserve::open(path, settings.reserve_bytes));
-        let (dir, measured) = (path.to_owned(), reserve.clone());
-        let budget = DiskBudget::new(move || {
-            Some(VolumeState {
-                released_reserve: DiskSpace::bytes(measured.released_bytes()),
-                ..measure_volume(&dir)?
-            })
-        });
-        let database = Database::open(path, settings)?;
-        let log = LogFiles::open_with_budget(&path.join(LOG_DIR), &settings.log, budget.clone())?;
-        reserve.adjust(free_bytes(path).unwrap_or(u64::MAX));
-        // An earlier process may have deleted messages without freeing their space.
-        let mut garbage = Garbage::default();
-        if database.property(Family::Message, "rocksdb.live-sst-files-size")? > 0 {
-            garbage.add_space(Space::Message);
-        }
+        let (measured, released) = (reserve.clone(), reserve.clone());
+        let budget = DiskBudget::with_full_handler(
+            move || measured.measure(),
+            move || released.handle_full(),
+        );
+        let open_files = || {
+            let database = Database::open(path, settings)?;
+            let log =
+                LogFiles::open_with_budget(&path.join(LOG_DIR), &settings.log, budget.clone())?;
+            Ok((database, log))
+        };
+        let (database, log) = match open_files() {
+            Err(StorageError::Full { .. }) => {
+                budget.report_full();
+                open_files()?
+            }
+            opened => opened?,
+        };
+        reserve.restore(&budget);
+        let garbage = Garbage::at_start(&database)?;
+        let gate = CompactionGate::new(budget.clone(), settings, !database.started_paused);
         let shared = Arc::new(SharedEngine {
             database: RwLock::new(Some(Arc::new(database))),
             log,
@@ -67,16 +78,32 @@ impl RocksStorage {
             path: path.to_owned(),
             chunk_corruption: FirstCorruption::default(),
             reserve,
+            unflushed: Mutex::new(budget.empty_reservation(Purpose::Essential)),
             budget,
             garbage: Mutex::new(garbage),
         });
-        let reclaimer = Reclaimer::start(shared.clone(), settings.reclaim_interval)
+        let reclaimer = Reclaimer::start(shared.clone(), gate, settings.reclaim_interval)
             .map_err(|error| io_error(path, "start a thread", &error))?;
         Ok(RocksStorage {
             shared,
             reclaimer: Mutex::new(Some(reclaimer)),
         })
     }
+}
+
+fn create_dir(path: &Path) -> Result<(), StorageError> {
+    std::fs::create_dir_all(path).map_err(|error| {
+        let path = path.to_owned();
+        if is_out_of_space(&error) {
+            return StorageError::Full { path };
+        }
+        StorageError::Io {
+            path,
+            operation: "create the data directory",
+            detail: error.to_string(),
+            remedy: "check that the parent directory exists and is writable",
+        }
+    })
 }
 
 impl SharedEngine {

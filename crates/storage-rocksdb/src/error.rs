@@ -5,6 +5,13 @@ use std::path::Path;
 use rocksdb::ErrorKind;
 use warren_storage::{StorageError, StorageLocation};
 
+/// The messages of a full disk. glibc and musl differ in that of an exceeded quota.
+const FULL_TEXTS: [&str; 3] = [
+    "No space left on device",
+    "Disk quota exceeded",
+    "Quota exceeded",
+];
+
 /// Converts a RocksDB error that occurred during `operation`.
 pub(crate) fn to_storage_error(
     path: &Path,
@@ -53,9 +60,9 @@ fn from_parts(
     detail: String,
 ) -> StorageError {
     let path = path.to_owned();
-    // These two cases can only be recognised by the message: strerror's text for ENOSPC, and
-    // RocksDB's text about its LOCK file.
-    if detail.contains("No space left on device") {
+    // These two cases can only be recognised by the message: strerror's texts for ENOSPC and EDQUOT,
+    // and RocksDB's text about its LOCK file.
+    if FULL_TEXTS.iter().any(|text| detail.contains(text)) {
         return StorageError::Full { path };
     }
     if detail.contains("While lock file") || detail.contains("lock hold by current process") {
@@ -90,6 +97,15 @@ mod tests {
         assert_eq!(
             convert(ErrorKind::IOError, full),
             StorageError::Full { path }
+        );
+        let over_quota = io_error(
+            Path::new("data"),
+            "append",
+            &rustix::io::Errno::DQUOT.into(),
+        );
+        assert!(
+            matches!(over_quota, StorageError::Full { .. }),
+            "{over_quota}"
         );
         let corrupt = convert(ErrorKind::Corruption, "Corruption: block checksum mismatch");
         assert!(matches!(corrupt, StorageError::Corrupt { .. }), "{corrupt}");

@@ -12,14 +12,14 @@
 //! The logs are in the subdirectory `raft-log`. The state is in the column families `state` (small,
 //! long-lived data), `queue` and `message`, with keys as defined in [`warren_storage::key`]. Warren
 //! adds no checksum to the state, because RocksDB verifies every block and write-ahead log record.
-//! Chunks are files in the subdirectory `chunks`, and the file `reserve` holds the disk reserve.
-//! The file `state-synced-mark` proves how much of the write-ahead log and of the manifest was
-//! synced.
+//! Chunks are files in the subdirectory `chunks`, and `reserve` and `reserve-inodes` hold the disk
+//! reserve. The file `state-synced-mark` proves how much of the write-ahead log and of the manifest
+//! was synced.
 //!
 //! # Invariants
 //!
 //! After the first failed write, to either the logs or the state, nothing is written until the
-//! directory is reopened.
+//! directory is reopened. The exception is a chunk for which there is no space.
 //!
 //! # Cost
 //!
@@ -28,10 +28,13 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod allocate;
 mod chunks;
+mod compaction;
 mod database;
 mod engine;
 mod error;
+mod garbage;
 mod manifest;
 mod reclaim;
 mod record_types;
@@ -40,6 +43,7 @@ mod scan;
 mod settings;
 mod state;
 mod verify;
+mod volume;
 mod watermark;
 
 pub use engine::RocksStorage;

@@ -4,8 +4,9 @@
 //! has torn: it forgets the files that the lost records added, deletes them, and replays the newest
 //! write-ahead log on top of the rest. The state then has a hole, although its last sync is intact.
 //!
-//! A manifest only grows, and each open of the database starts a new one. The sync watermark file
-//! therefore records a [`ManifestMark`], which is verified before RocksDB may delete anything.
+//! A manifest only grows, until its size limit or the next open of the database starts a new one. The
+//! sync watermark file therefore records a [`ManifestMark`], which is verified before RocksDB may
+//! delete anything.
 //!
 //! Invariant: a mark covers only bytes that this module has synced, so no power loss can remove
 //! them. A mark for another manifest than the current one is outdated, and proves nothing.

@@ -1,4 +1,4 @@
-//! The engine's memory limits, and their translation to RocksDB options.
+//! The engine's resource limits, and their translation to RocksDB options.
 
 use std::time::Duration;
 
@@ -11,6 +11,8 @@ const DELETIONS_RATIO: f64 = 0.5;
 /// Values of at least this size are stored in blob files.
 const BLOB_BYTES_MIN: u64 = 4096;
 const BLOB_FILE_BYTES: u64 = 64 << 20;
+/// The bounds of the space for which the write-ahead log and compactions are sized.
+const WORKING_BYTES: (u64, u64) = (4 << 20, 64 << 20);
 
 /// Resource limits for the engine. The defaults keep the state's memory well under 100 MB, plus the
 /// log's tail cache.
@@ -25,6 +27,9 @@ pub struct RocksSettings {
     /// Size in bytes of the write-ahead log at which RocksDB flushes its write buffers. It bounds
     /// the time to open the database.
     pub wal_bytes: u64,
+    /// Size in bytes at which RocksDB replaces its manifest by a compact one. It allows more for a
+    /// database whose compact manifest is not much smaller.
+    pub manifest_bytes: usize,
     /// Maximum number of files that RocksDB keeps open.
     pub open_files: i32,
     /// Size of the [disk reserve](warren_storage::reserve) in bytes; 0 disables it.
@@ -40,6 +45,7 @@ impl Default for RocksSettings {
             block_cache_bytes: 8 << 20,
             write_buffers_bytes: 24 << 20,
             wal_bytes: 64 << 20,
+            manifest_bytes: 1 << 20,
             open_files: 256,
             reserve_bytes: 0,
             reclaim_interval: Duration::from_secs(4),
@@ -48,6 +54,26 @@ impl Default for RocksSettings {
 }
 
 impl RocksSettings {
+    /// Returns the size to which RocksDB limits a compaction below level 0, and the target size of
+    /// the level that level 0 is compacted into.
+    pub(crate) fn compaction_bytes(&self) -> u64 {
+        self.working_bytes() / 4
+    }
+
+    /// Returns the target size of a compaction's output files.
+    pub(crate) fn table_file_bytes(&self) -> u64 {
+        self.working_bytes() / 16
+    }
+
+    /// Returns the space that a compaction must fit into. A full disk has only the reserve to offer.
+    fn working_bytes(&self) -> u64 {
+        let (min, max) = WORKING_BYTES;
+        match self.reserve_bytes {
+            0 => max,
+            reserve => reserve.clamp(min, max),
+        }
+    }
+
     /// The database's options.
     pub(crate) fn database(&self) -> Options {
         // RocksDB would preallocate tens of MiB per file, and so use up the disk reserve. The
@@ -62,8 +88,10 @@ impl RocksSettings {
         options.set_wal_recovery_mode(DBRecoveryMode::PointInTime);
         // The watermark checks only the newest sync. This also detects the loss of an earlier log.
         options.set_track_and_verify_wals_in_manifest(true);
-        options.set_max_total_wal_size(self.wal_bytes);
+        options.set_max_total_wal_size(self.wal_bytes.min(self.working_bytes()));
+        options.set_max_manifest_file_size(self.manifest_bytes);
         options.set_db_write_buffer_size(self.write_buffers_bytes);
+        // One flush and one compaction at a time, which is what the disk budget reserves.
         options.set_max_background_jobs(2);
         options.set_max_open_files(self.open_files);
         options.set_bytes_per_sync(1 << 20);
@@ -90,7 +118,11 @@ impl RocksSettings {
             let mut options = Options::default();
             options.set_block_based_table_factory(&blocks);
             options.set_compression_type(DBCompressionType::Lz4);
-            options.set_write_buffer_size(buffer_bytes);
+            // Four buffers make up level 0, which is compacted as a whole.
+            options.set_write_buffer_size(buffer_bytes.min(self.working_bytes() as usize / 8));
+            options.set_max_bytes_for_level_base(self.compaction_bytes());
+            options.set_max_compaction_bytes(self.compaction_bytes());
+            options.set_target_file_size_base(self.table_file_bytes());
             options.set_max_write_buffer_number(3);
             options
         };

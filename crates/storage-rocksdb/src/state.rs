@@ -5,10 +5,11 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use rocksdb::{ReadOptions, WriteBatch};
-use warren_storage::{Scan, Space, StateStore, StorageError, Write, key};
+use warren_storage::{DiskSpace, Scan, Space, StateStore, StorageError, Write, key};
 
 use crate::database::{Database, family_of};
 use crate::engine::SharedEngine;
+use crate::garbage::deleted_queue_bytes;
 use crate::scan;
 
 impl StateStore for SharedEngine {
@@ -21,10 +22,15 @@ impl StateStore for SharedEngine {
             }
         }
         let bytes = batch.size_in_bytes();
+        // The batch goes to the write-ahead log now, and to a table file with the next flush.
+        let space = DiskSpace::bytes(bytes as u64);
+        let _reservation = self.budget.reserve_essential(space);
+        self.unflushed.lock().grow(space);
+        let deleted_bytes = deleted_queue_bytes(&database, &batches);
         database
             .write(batch, "write the state")
             .inspect_err(|error| self.log.stop(error))?;
-        self.garbage.lock().record(&batches, bytes);
+        self.garbage.lock().record(&batches, bytes, deleted_bytes);
         self.state_writes.fetch_add(1, Ordering::Relaxed);
         Ok(())
     }

@@ -98,6 +98,34 @@ fn truncated_or_deleted_file_is_corruption() {
 }
 
 #[test]
+fn manifest_is_replaced_when_it_has_grown_and_its_successor_is_verified() {
+    let settings = RocksSettings {
+        manifest_bytes: 1,
+        write_buffers_bytes: 256 << 10,
+        reclaim_interval: std::time::Duration::from_secs(3600),
+        ..RocksSettings::default()
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let storage = RocksStorage::open(dir.path(), &settings).unwrap();
+    let current = || fs::read_to_string(dir.path().join("CURRENT")).unwrap();
+    let first = current();
+    for number in 0.. {
+        assert!(number < 2000, "the manifest is never replaced");
+        let write = Write::Put(Bytes::from("key"), Bytes::from(vec![0; 128 << 10]));
+        storage.state().write(Space::Queue, vec![write]).unwrap();
+        storage.state().sync().unwrap();
+        if current() != first {
+            break;
+        }
+    }
+    drop(storage);
+    let damaged = copy_files(dir.path());
+    truncate(&damaged.path().join(current().trim_end()), 99);
+    assert_corrupt(damaged.path(), "the new manifest");
+    assert_eq!(count_keys(dir.path()), Ok(1));
+}
+
+#[test]
 fn damaged_manifest_deletes_no_table_file() {
     let intact = killed_after_several_runs();
     let manifest = files(intact.path(), "MANIFEST-").pop_last().unwrap();

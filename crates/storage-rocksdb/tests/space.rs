@@ -37,10 +37,10 @@ fn value(number: u32) -> Bytes {
     words.collect()
 }
 
-fn fill(storage: &RocksStorage) {
+fn fill(storage: &RocksStorage, space: Space) {
     for number in 0..VALUES {
         let put = Write::Put(key(number), value(number));
-        storage.state().write(Space::Message, vec![put]).unwrap();
+        storage.state().write(space, vec![put]).unwrap();
     }
 }
 
@@ -62,7 +62,7 @@ fn wait_until_at_most(dir: &Path, bytes_max: u64) {
 fn deleted_messages_return_their_space_without_further_writes() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open(dir.path(), Duration::from_millis(50));
-    fill(&storage);
+    fill(&storage, Space::Message);
     // Every blob file keeps some live values.
     let most = (0..VALUES)
         .step_by(10)
@@ -82,10 +82,37 @@ fn deleted_messages_return_their_space_without_further_writes() {
 }
 
 #[test]
+fn deleted_inline_chunks_return_their_space_also_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let delete = |storage: &RocksStorage, is_deleted: fn(&u32) -> bool| {
+        let deletes = (0..VALUES)
+            .filter(is_deleted)
+            .map(|n| Write::Delete(key(n)));
+        storage
+            .state()
+            .write(Space::Queue, deletes.collect())
+            .unwrap();
+    };
+    let storage = open(dir.path(), Duration::from_secs(3600));
+    fill(&storage, Space::Queue);
+    delete(&storage, |n| n % 3 == 0);
+    storage.close().unwrap();
+    let storage = open(dir.path(), Duration::from_millis(50));
+    wait_until_at_most(
+        dir.path(),
+        u64::from(VALUES) * 2 / 3 * VALUE_BYTES + (1 << 20),
+    );
+    delete(&storage, |n| *n != 1);
+    wait_until_at_most(dir.path(), 1 << 20);
+    let kept = storage.state().get(Space::Queue, &key(1));
+    assert_eq!(kept.unwrap(), Some(value(1)));
+}
+
+#[test]
 fn messages_deleted_before_restart_return_their_space() {
     let dir = tempfile::tempdir().unwrap();
     let storage = open(dir.path(), Duration::from_secs(3600));
-    fill(&storage);
+    fill(&storage, Space::Message);
     let all = Write::DeleteRange(key(0), key(VALUES));
     storage.state().write(Space::Message, vec![all]).unwrap();
     storage.close().unwrap();

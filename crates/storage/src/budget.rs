@@ -60,6 +60,7 @@ pub struct DiskBudget(Arc<SharedBudget>);
 
 struct SharedBudget {
     measure: Box<dyn Fn() -> Option<VolumeState> + Send + Sync>,
+    on_full: Box<dyn Fn() + Send + Sync>,
     ledger: Mutex<Ledger>,
 }
 
@@ -95,7 +96,16 @@ impl DiskBudget {
     /// Creates a budget for the volume that `measure` describes. While it returns `None`, the volume
     /// counts as unlimited.
     pub fn new(measure: impl Fn() -> Option<VolumeState> + Send + Sync + 'static) -> Self {
+        Self::with_full_handler(measure, || ())
+    }
+
+    /// Like [`Self::new`], for an engine that can make room when [a write fails](Self::report_full).
+    pub fn with_full_handler(
+        measure: impl Fn() -> Option<VolumeState> + Send + Sync + 'static,
+        on_full: impl Fn() + Send + Sync + 'static,
+    ) -> Self {
         Self(Arc::new(SharedBudget {
+            on_full: Box::new(on_full),
             measure: Box::new(measure),
             ledger: Mutex::default(),
         }))
@@ -144,6 +154,12 @@ impl DiskBudget {
         Some(BudgetStatus { volume, ledger })
     }
 
+    /// Reports a write that found no space despite its reservation, because of a quota or another
+    /// program. The engine releases its reserve before this returns, so the write may be retried.
+    pub fn report_full(&self) {
+        (self.0.on_full)();
+    }
+
     /// Returns the least space that work which frees space has lacked since the previous call.
     #[must_use]
     pub fn take_shortfall(&self) -> Option<DiskSpace> {
@@ -185,6 +201,11 @@ impl Reservation {
             self.budget.record_shortfall(lacking);
         }
         false
+    }
+
+    /// Adds space without a check, for a write that is essential.
+    pub fn grow(&mut self, more: DiskSpace) {
+        self.resize(self.space + more);
     }
 
     /// Returns a part of the space, because it has been written or is no longer needed.

@@ -27,6 +27,8 @@ pub trait ChunkStore: Send + Sync + 'static {
     ///
     /// A crash during the call can leave a partial chunk. Callers therefore refer to a chunk only
     /// after this call returns, and remove unreferenced chunks at startup.
+    ///
+    /// The caller reserves the space. [`StorageError::Full`] does not stop the engine.
     fn put_chunk(&self, id: ChunkId, contents: Bytes) -> Result<(), StorageError>;
 
     /// Reads and verifies a range of a chunk, or returns `None` if the chunk does not exist. A

@@ -20,8 +20,8 @@ pub enum StorageError {
         /// The remedy.
         remedy: &'static str,
     },
-    /// No space is left for a write.
-    #[error("no space left in {}; free disk space or enlarge the volume, then restart the node", path.display())]
+    /// No bytes, inodes or quota are left for a write.
+    #[error("no space left in {}; free disk space or inodes, enlarge the volume or raise the quota", path.display())]
     Full {
         /// The storage directory.
         path: PathBuf,

@@ -30,7 +30,8 @@
 //!
 //! The first failed write or sync stops the engine. All later writes fail with
 //! [`StorageError::Stopped`] until the directory is reopened. A failed sync may have lost any
-//! unsynced page, so continuing could acknowledge data that is not on disk. Reads keep working.
+//! unsynced page, so continuing could acknowledge data that is not on disk. Reads keep working. A
+//! chunk for which there is no space is only refused, because nothing refers to it yet.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 

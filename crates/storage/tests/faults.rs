@@ -265,6 +265,33 @@ fn full_disk_stops_engine_until_reopened() {
 }
 
 #[test]
+fn budget_follows_the_capacity_and_a_chunk_beyond_it_stops_nothing() {
+    use warren_storage::{ChunkId, DiskSpace, Purpose};
+    let disk = Disk::new();
+    disk.set_capacity(Some(1000));
+    let storage = disk.open();
+    let fits = |bytes| {
+        (storage
+            .budget()
+            .try_reserve(DiskSpace::bytes(bytes), Purpose::Reclaim))
+        .is_some()
+    };
+    let put = |number, bytes| {
+        let (shard, generation) = (0, 0);
+        let id = ChunkId {
+            shard,
+            generation,
+            number,
+        };
+        storage.state().put_chunk(id, vec![0; bytes].into())
+    };
+    put(0, 600).unwrap();
+    assert!(fits(400) && !fits(401));
+    assert!(matches!(put(1, 401), Err(StorageError::Full { .. })));
+    put(1, 400).unwrap();
+}
+
+#[test]
 fn slow_disk_syncs_on_simulated_clock() {
     let disk = Disk::new();
     let jobs: Arc<Mutex<Vec<(Duration, Job)>>> = Arc::default();

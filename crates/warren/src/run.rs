@@ -1,7 +1,7 @@
 //! Runs a node: opens its storage, starts its listeners and stops it again.
 
 use crate::config::ConfigFile;
-use crate::data_dir::{copy_marker, name_file, permissions, quarantine};
+use crate::data_dir::{copy_marker, name_file, permissions, quarantine, space};
 use crate::definitions::StartupDefinitions;
 use crate::discovery;
 use crate::listen::listener::{self, ListenerKind, Service};
@@ -20,12 +20,9 @@ use warren_node::{
     Node, NodeError, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes, StreamListener,
 };
 use warren_storage::{Space, Storage as _, StorageError};
-use warren_storage_rocksdb::{RocksSettings, RocksStorage, measure_volume};
+use warren_storage_rocksdb::RocksSettings;
 use warren_transport::TokioNetwork;
 
-/// The free disk space that a restart after a storage failure needs. It is enough to open the
-/// storage.
-const RESTART_FREE_BYTES: u64 = 32 << 20;
 /// How long shutdown may take when the node cannot rely on its storage.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -65,7 +62,10 @@ pub(crate) async fn run(
     };
     let files_max = open_files::raise_limit();
     let sockets_max = open_files::reserve_for_storage(files_max, &mut storage_settings);
-    let storage = RocksStorage::open(&file.node.data_dir, &storage_settings);
+    let mut stop = std::pin::pin!(stop_signal());
+    let Some(storage) = space::open_storage(&file, &storage_settings, &mut stop).await? else {
+        return Ok(());
+    };
     let storage = match storage {
         Err(corruption @ StorageError::Corrupt { .. }) => {
             return Err(quarantine_and_restart(&file, corruption));
@@ -73,7 +73,6 @@ pub(crate) async fn run(
         opened => Arc::new(opened?),
     };
     name_file::record(&file.node.data_dir, &file.node.name);
-    let mut stop = std::pin::pin!(stop_signal());
     if let Some(name) = &file.cluster.peers_dns {
         // Unreadable data counts as none here; starting the node reports the error.
         let is_member =
@@ -98,7 +97,15 @@ pub(crate) async fn run(
         Arc::new(TokioNetwork::default()),
         runtimes.clone(),
     );
-    let node = match (node.await, storage.corruption()) {
+    let node = node.await;
+    if let (Err(_), Some(failure @ StorageError::Full { .. })) = (&node, storage.failure()) {
+        space::log_waiting(&failure);
+        tokio::select! {
+            () = space::wait_for_space(&file) => return Err(restart()),
+            signal = &mut stop => return signal.map(drop).map_err(Into::into),
+        }
+    }
+    let node = match (node, storage.corruption()) {
         // Damage did not cause this failure, and only a running node can check that its peers can
         // do without its intact shards.
         (Err(error @ NodeError::Transport(_)), _) => return Err(error.into()),
@@ -241,12 +248,7 @@ impl RecoveryHost for ConfigFile {
     }
 
     fn has_space_to_restart(&self) -> bool {
-        // The released reserve must suffice. The disk alarm then keeps publishers from using it up.
-        let needed = match reserve_bytes(self) {
-            0 => RESTART_FREE_BYTES,
-            reserve => RESTART_FREE_BYTES.min(reserve / 2),
-        };
-        measure_volume(&self.node.data_dir).is_none_or(|volume| volume.free.bytes >= needed)
+        space::is_enough_to_start(self)
     }
 }
 

@@ -190,6 +190,14 @@ impl DiskState {
     /// Checks that a write of `bytes` bytes may proceed. Fails if the engine has stopped, or if the
     /// disk is full, which stops the engine.
     pub(super) fn check_write(&mut self, bytes: u64) -> Result<(), StorageError> {
+        match self.check_room(bytes) {
+            Err(full @ StorageError::Full { .. }) => Err(self.stop(full)),
+            checked => checked,
+        }
+    }
+
+    /// Like [`Self::check_write`], but a full disk does not stop the engine.
+    pub(super) fn check_room(&mut self, bytes: u64) -> Result<(), StorageError> {
         if let Some(cause) = &self.stopped {
             return Err(cause.to_stopped());
         }
@@ -198,7 +206,7 @@ impl DiskState {
             .capacity_bytes
             .is_some_and(|capacity| self.allocated_bytes() + bytes > capacity)
         {
-            return Err(self.stop(StorageError::Full { path: path() }));
+            return Err(StorageError::Full { path: path() });
         }
         Ok(())
     }

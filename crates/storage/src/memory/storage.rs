@@ -274,7 +274,7 @@ impl StateStore for Process {
 impl ChunkStore for Process {
     fn put_chunk(&self, id: ChunkId, contents: Bytes) -> Result<(), StorageError> {
         let mut inner = self.lock_disk()?;
-        inner.check_write(contents.len() as u64)?;
+        inner.check_room(contents.len() as u64)?;
         inner.sync("sync a chunk")?;
         inner.chunk_bytes += contents.len() as u64;
         let replaced = inner.chunks.insert(id, contents);

@@ -1,7 +1,8 @@
 //! The data directory, apart from the storage inside it: file permissions, the node's name, the
-//! marker that detects a copied directory, and the quarantine for unusable data.
+//! marker that detects a copied directory, the quarantine for unusable data, and the space to start.
 
 pub(crate) mod copy_marker;
 pub(crate) mod name_file;
 pub(crate) mod permissions;
 pub(crate) mod quarantine;
+pub(crate) mod space;

@@ -119,7 +119,7 @@ impl Restrictor {
 
 /// Whether the storage engine or the quarantine creates files or directories with this name.
 pub(super) fn is_storage_file(name: &str) -> bool {
-    const NAMES: [&str; 11] = [
+    const NAMES: [&str; 13] = [
         "CURRENT",
         "IDENTITY",
         "LOCK",
@@ -127,6 +127,8 @@ pub(super) fn is_storage_file(name: &str) -> bool {
         "raft-log",
         "chunks",
         "reserve",
+        "reserve-inodes",
+        "reserve-probe",
         "state-synced-mark",
         "damaged",
         "damaged.part",

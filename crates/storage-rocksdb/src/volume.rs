@@ -1,0 +1,132 @@
+//! The volume that holds the data directory, and the space that the node can really use on it.
+//!
+//! The file system's statistics do not show a user's or a group's quota. When a write fails although
+//! they report free space, all of that space therefore counts as *hidden*, and only space that is
+//! freed later is usable. A probe finds out when the quota has been raised.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use warren_storage::{DiskSpace, VolumeState, is_out_of_space};
+use warren_storage_log::measure_volume;
+
+use crate::allocate::{allocate, remove};
+
+const PROBE_FILE: &str = "reserve-probe";
+/// With less free space than this, the statistics explain a failed write.
+const EXPLAINED: DiskSpace = DiskSpace {
+    bytes: 1 << 20,
+    files: 1,
+};
+/// The reported free bytes that a probe leaves.
+const PROBE_MARGIN_BYTES: u64 = 16 << 20;
+
+pub(crate) struct Volume {
+    dir: PathBuf,
+    /// Bytes that the statistics report as free, but that the node cannot use.
+    hidden_bytes: AtomicU64,
+    /// False if the statistics about inodes have proved wrong.
+    counts_files: bool,
+}
+
+impl Volume {
+    pub(crate) fn open(dir: &Path) -> Self {
+        let probe = dir.join(PROBE_FILE);
+        remove(&probe);
+        // Some network and FUSE file systems always report that no inode is free.
+        let reports_none = measure_volume(dir).is_some_and(|volume| volume.free.files == 0);
+        let counts_files = !reports_none || File::create(&probe).is_err();
+        remove(&probe);
+        Self {
+            dir: dir.to_owned(),
+            hidden_bytes: AtomicU64::new(0),
+            counts_files,
+        }
+    }
+
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// Returns the usable space, or `None` if it is unknown.
+    pub(crate) fn measure(&self) -> Option<VolumeState> {
+        let mut volume = self.reported()?;
+        volume.free = volume.free - DiskSpace::bytes(self.hidden_bytes.load(Ordering::Relaxed));
+        Some(volume)
+    }
+
+    /// Records that a write has failed for lack of space, and that `usable_bytes` are left.
+    pub(crate) fn record_full(&self, usable_bytes: u64) {
+        let Some(volume) = self
+            .reported()
+            .filter(|volume| volume.free.covers(EXPLAINED))
+        else {
+            return;
+        };
+        let hidden = volume.free.bytes.saturating_sub(usable_bytes);
+        if self.hidden_bytes.swap(hidden, Ordering::Relaxed) == 0 {
+            tracing::warn!(
+                reported_free_bytes = volume.free.bytes,
+                "a write found no space although the file system reports some; treating the disk as full; check the disk quota"
+            );
+        }
+    }
+
+    /// Trusts the statistics again if `excess_bytes` more than the usable space can be allocated.
+    pub(crate) fn probe_hidden(&self, excess_bytes: u64) {
+        if self.hidden_bytes.load(Ordering::Relaxed) > 0
+            && let Some(volume) = self.measure()
+            && self.probe(volume.free.bytes + excess_bytes) == Some(true)
+        {
+            self.hidden_bytes.store(0, Ordering::Relaxed);
+            tracing::info!("the reported free disk space is usable again");
+        }
+    }
+
+    /// Returns whether `bytes` bytes can be allocated, or `None` if the statistics already rule that
+    /// out or the test fails for another reason.
+    pub(crate) fn probe(&self, bytes: u64) -> Option<bool> {
+        let needed = DiskSpace::file(bytes + PROBE_MARGIN_BYTES);
+        self.reported()
+            .filter(|volume| volume.free.covers(needed))?;
+        let path = self.dir.join(PROBE_FILE);
+        let allocated = allocate(&path, bytes);
+        remove(&path);
+        match allocated {
+            Ok(()) => Some(true),
+            Err(error) => is_out_of_space(&error).then_some(false),
+        }
+    }
+
+    fn reported(&self) -> Option<VolumeState> {
+        let volume = measure_volume(&self.dir)?;
+        Some(if self.counts_files {
+            volume
+        } else {
+            VolumeState::with_free_bytes(volume.free.bytes)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn space_is_hidden_after_an_unexplained_failure_until_a_probe_succeeds() {
+        let dir = tempfile::tempdir().unwrap();
+        let volume = Volume::open(dir.path());
+        let hidden = || volume.hidden_bytes.load(Ordering::Relaxed);
+        volume.record_full(0);
+        assert!(hidden() >= EXPLAINED.bytes);
+        // Other tests write to the same volume, so fix the result.
+        volume.hidden_bytes.store(u64::MAX, Ordering::Relaxed);
+        assert_eq!(volume.measure().unwrap().free.bytes, 0);
+        volume.probe_hidden(1 << 60);
+        assert!(hidden() > 0);
+        volume.probe_hidden(4096);
+        assert_eq!(hidden(), 0);
+        assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
+    }
+}
