@@ -20,11 +20,11 @@ UNSHARE = ["unshare", "--mount"] + ([] if os.geteuid() == 0 else ["--map-root-us
 
 
 @contextlib.contextmanager
-def small_disk(mount_point: Path, size: int) -> Iterator[Path]:
+def small_disk(mount_point: Path, size: int, inodes: int | None = None) -> Iterator[Path]:
     """Mounts a tmpfs in a private namespace, which lasts until its holder's input is closed. Yields a path that leads into it."""
     mount_point.mkdir()
     script = 'mount -t tmpfs -o "size=$1,mode=700" tmpfs "$2" && echo mounted && exec cat'
-    with subprocess.Popen([*UNSHARE, "sh", "-c", script, "sh", str(size), str(mount_point)], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+    with subprocess.Popen([*UNSHARE, "sh", "-c", script, "sh", str(size) + (f",nr_inodes={inodes}" if inodes else ""), str(mount_point)], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
         assert holder.stdout is not None
         if holder.stdout.readline() != b"mounted\n":
             pytest.skip("mount namespaces are not available")
@@ -32,13 +32,13 @@ def small_disk(mount_point: Path, size: int) -> Iterator[Path]:
 
 
 @contextlib.contextmanager
-def cluster_on_small_disks(folder: Path, nodes: int, disk_bytes: int, limits: dict[str, Any] | None = None) -> Iterator[OwnCluster]:
+def cluster_on_small_disks(folder: Path, nodes: int, disk_bytes: int, limits: dict[str, Any] | None = None, inodes: int | None = None) -> Iterator[OwnCluster]:
     """Yields a running cluster with the default limits, apart from `limits`."""
     from_environment().skip_on("rabbitmq", "the test starts nodes with a configuration of its own")
     cluster = OwnCluster(folder, nodes, limits)
     with contextlib.ExitStack() as stack:
         for node in cluster.nodes:
-            (node.folder / "data").symlink_to(stack.enter_context(small_disk(node.folder / "disk", disk_bytes)))
+            (node.folder / "data").symlink_to(stack.enter_context(small_disk(node.folder / "disk", disk_bytes, inodes)))
         stack.callback(cluster.down)
         cluster.up()
         yield cluster

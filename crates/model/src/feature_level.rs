@@ -56,6 +56,8 @@ impl FeatureLevel {
     pub const CLOCK_COMPARISON: FeatureLevel = FeatureLevel(9);
     /// A node can ask a peer that supports this level whether it serves clients.
     pub const SERVING_CHECKS: FeatureLevel = FeatureLevel(9);
+    /// Enables requests for the room that a node has for a history, and reports of an exhausted disk.
+    pub const ROOM_REPORTS: FeatureLevel = FeatureLevel(9);
     /// Enables direct reply-to between nodes.
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
     /// Enables [`Command::Ring`], and with it bounded loads, zones, pins and shard growth.

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
+use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, QueueRef, Refusal, SessionId};
 
 /// Delay between attempts to reach a queue's leader.
@@ -214,6 +215,11 @@ impl QueueBrowser {
         let targets: BTreeSet<QueueRef> = messages.iter().map(|(.., target)| *target).collect();
         for target in targets {
             check_keeps_moved_messages(&self.handles, target)?;
+            if matches!(target.location, QueueLocation::Shard(_))
+                && self.handles.alarms.is_disk_exhausted()
+            {
+                return Err(QueueOperationError::TargetRefused);
+            }
         }
         let (report, mut results) = mpsc::unbounded_channel();
         let publisher = InternalPublisher::start(self.handles.clone(), move |results| {
@@ -328,8 +334,7 @@ async fn execute_once(
         if let InboxMessage::Queue(ToSession::Response { response, .. }) = message {
             return Some(response);
         }
-        let is_queue_shard =
-            |shard| queue.location == warren_model::command::QueueLocation::Shard(shard);
+        let is_queue_shard = |shard| queue.location == QueueLocation::Shard(shard);
         if matches!(&message, InboxMessage::LeaderAnnounced(token) if is_queue_shard(token.shard))
             || matches!(message, InboxMessage::NodeLost(lost) if lost == leader.node)
             || matches!(message, InboxMessage::Close(_))

@@ -260,6 +260,9 @@ pub(crate) async fn execute_request(
             let history = warren_model::QueueId(history);
             serde_json::to_vec(&super::replay::drain(&admin.publish, history, round).await).ok()
         }
+        AdminRequest::ReplayRoom => {
+            serde_json::to_vec(&super::replay::Room::of_node(&admin.alarms)).ok()
+        }
         AdminRequest::Links { after } => {
             let page = admin
                 .links

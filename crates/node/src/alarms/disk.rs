@@ -17,7 +17,12 @@ const BYTES_PER_MS: u64 = 1 << 20;
 impl Alarms {
     /// Returns the free bytes on the data volume, if they can be determined.
     pub fn free_disk_bytes(&self) -> Option<u64> {
-        Some(self.storage.budget().status()?.volume.free.bytes)
+        Some(self.disk_status()?.volume.free.bytes)
+    }
+
+    /// Measures the data volume. Returns `None` if its free space is unknown.
+    pub(crate) fn disk_status(&self) -> Option<BudgetStatus> {
+        self.storage.budget().status()
     }
 
     /// Passes the current watermark on to the disk budget.
@@ -48,10 +53,10 @@ pub(crate) async fn watch_disk(alarms: Arc<Alarms>) {
 }
 
 /// Raises or clears the disk alarm. Returns the available bytes above the next threshold, or `None`
-/// if the alarm is raised. A volume that cannot be measured counts as unlimited.
+/// if there is none left. A volume that cannot be measured counts as unlimited.
 pub(super) fn check_disk(alarms: &Alarms) -> Option<u64> {
     let _check = alarms.watermarks.disk_check.lock();
-    let status = alarms.storage.budget().status();
+    let status = alarms.disk_status();
     let headroom = status.map_or(Some(u64::MAX), |status| status.publisher_headroom());
     let for_streams = status.map_or(Some(u64::MAX), |status| status.stream_headroom());
     alarms.set_low(|low| {
@@ -68,7 +73,8 @@ pub(super) fn check_disk(alarms: &Alarms) -> Option<u64> {
         }
     });
     alarms.check_stream_space(for_streams.is_none());
-    for_streams.or(headroom)
+    let until_exhausted = alarms.check_exhaustion(status.as_ref());
+    for_streams.or(headroom).or(until_exhausted)
 }
 
 fn log_alarm(alarms: &Alarms, status: &BudgetStatus) {

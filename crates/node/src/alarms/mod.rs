@@ -8,6 +8,7 @@
 //! Cost: checking for an alarm is one atomic load.
 
 pub(crate) mod disk;
+pub(crate) mod exhaustion;
 mod stream_space;
 pub(crate) mod watermarks;
 
@@ -92,6 +93,7 @@ pub struct Alarms {
     raised: AlarmState,
     is_withdrawn: AtomicBool,
     stream_space: stream_space::StreamSpace,
+    exhaustion: exhaustion::Exhaustion,
     pub(crate) watermarks: Watermarks,
 }
 
@@ -112,6 +114,7 @@ impl Alarms {
             raised: AlarmState::default(),
             is_withdrawn: AtomicBool::new(false),
             stream_space: Default::default(),
+            exhaustion: exhaustion::Exhaustion::default(),
             cluster,
             messenger,
             storage,
@@ -138,6 +141,18 @@ impl Alarms {
     /// Returns the linked peers whose alarms block this node's publishers.
     pub(crate) fn peers_with_alarms(&self) -> Vec<NodeId> {
         self.raised.state.lock().peers.keys().copied().collect()
+    }
+
+    /// Returns the resources that this node or any linked peer is low on.
+    pub(crate) fn low_on_any_node(&self) -> LowResources {
+        let state = self.raised.state.lock();
+        state
+            .peers
+            .values()
+            .fold(state.own, |any, low| LowResources {
+                memory: any.memory || low.memory,
+                disk: any.disk || low.disk,
+            })
     }
 
     /// Returns whether this node or a linked peer has a memory alarm.
@@ -168,7 +183,7 @@ impl Alarms {
         self.broadcast_stream_space();
     }
 
-    fn is_withdrawn(&self) -> bool {
+    pub(crate) fn is_withdrawn(&self) -> bool {
         self.is_withdrawn.load(Ordering::Relaxed)
     }
 
@@ -217,6 +232,7 @@ impl Alarms {
         let to_peer = |low: &LowResources| self.cluster.send_to_node(peer, alarm_message(*low));
         self.raised.broadcaster.resend(to_peer);
         self.send_stream_space_to(peer);
+        self.send_exhaustion_to(peer);
     }
 
     fn block_or_unblock(&self, changed: Option<Option<&'static str>>) {

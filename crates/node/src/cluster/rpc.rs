@@ -89,6 +89,9 @@ pub(crate) enum AdminRequest {
         history: u64,
         round: u64,
     },
+    /// The disk space and memory that the node has for replaying histories. Sent only from feature
+    /// level 9.
+    ReplayRoom,
     /// The status of the node's shovels and federation links that sort after `after`.
     Links {
         #[serde(default)]

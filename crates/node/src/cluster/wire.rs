@@ -56,6 +56,8 @@ pub(crate) enum NodeMessage {
     /// The state of the sender's disk and links. Requires feature level 9. It is boxed because a
     /// larger variant would change the archived size of all others.
     Condition(Box<NodeCondition>),
+    /// Whether the sender's disk has no room for dead letters. Requires feature level 9.
+    DiskExhausted { is_exhausted: bool },
 }
 
 /// A node's report to its peers, which lets them work around partial failures.

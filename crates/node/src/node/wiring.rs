@@ -261,6 +261,7 @@ impl Handler for NodeCallbacks {
         node.cluster.linked_peers.write().remove(&peer.node);
         node.alarms.set_peer_alarms(peer.node, None);
         node.alarms.set_stream_space(peer.node, false);
+        node.alarms.set_exhausted(peer.node, false);
         node.access.usage.set_peer_usage(peer.node, None);
         node.health.set_peer_condition(peer.node, None);
         // In-flight requests to the peer will get no response, and its sessions' unacked messages
@@ -388,6 +389,9 @@ impl Node {
             }
             NodeMessage::StreamSpace { is_short } => {
                 self.alarms.set_stream_space(from, is_short);
+            }
+            NodeMessage::DiskExhausted { is_exhausted } => {
+                self.alarms.set_exhausted(from, is_exhausted)
             }
             NodeMessage::Condition(condition) => {
                 self.health.set_peer_condition(from, Some(*condition))

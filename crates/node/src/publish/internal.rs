@@ -5,7 +5,8 @@
 //!
 //! Invariants:
 //! - A queue receives each message once and in order, even across leader changes.
-//! - Permissions and alarms do not apply, because the message is already in the broker.
+//! - Permissions and alarms do not apply, because the message is already in the broker. Messages for
+//!   queues on shards only slow down during a disk alarm, and wait while a disk is exhausted.
 //! - The caller bounds the number of messages that await a result.
 
 use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
@@ -18,12 +19,16 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 use warren_model::QueueRef;
+use warren_model::command::QueueLocation;
 
 /// How long an idle session is kept, because opening and closing one adds entries to shard logs.
 const LINGER: Duration = Duration::from_secs(2);
 /// Delay before reopening an interrupted session, so that a node waiting for its sessions to end
 /// sees none.
 const REOPEN_DELAY: Duration = Duration::from_millis(100);
+/// The window during a disk alarm. The windows of all publishers must fit into the space that is left
+/// when a disk becomes exhausted.
+const DISK_ALARM_WINDOW_BYTES: usize = 256 << 10;
 
 /// A message for the internal publisher, addressed to one queue.
 #[derive(Clone, Debug)]
@@ -62,6 +67,7 @@ impl<T: Send + 'static> InternalPublisher<T> {
             messages,
             report: Box::new(report),
             waiting: VecDeque::new(),
+            held: VecDeque::new(),
             in_flight: BTreeMap::new(),
             last_sequence: 0,
             results: Vec::new(),
@@ -85,6 +91,8 @@ struct PublisherTask<T> {
     messages: mpsc::UnboundedReceiver<InternalMessage<T>>,
     report: Report<T>,
     waiting: VecDeque<InternalMessage<T>>,
+    /// Messages that wait for disk space. They precede those in `waiting`.
+    held: VecDeque<InternalMessage<T>>,
     in_flight: BTreeMap<u64, T>,
     last_sequence: u64,
     /// Results not yet reported.
@@ -95,7 +103,7 @@ struct PublisherTask<T> {
 impl<T> PublisherTask<T> {
     async fn run(mut self) {
         loop {
-            if self.waiting.is_empty() {
+            if !self.has_waiting() {
                 let Some(first) = self.messages.recv().await else {
                     return;
                 };
@@ -125,8 +133,9 @@ impl<T> PublisherTask<T> {
         loop {
             self.dispatch(&mut session.publisher);
             self.report();
-            let is_idle = self.waiting.is_empty() && self.in_flight.is_empty();
-            let awaits_lease = !self.waiting.is_empty() && self.unroutable_since.is_some();
+            let is_idle = !self.has_waiting() && self.in_flight.is_empty();
+            let awaits_lease = self.has_waiting() && self.unroutable_since.is_some();
+            let must_poll = awaits_lease || !self.held.is_empty();
             tokio::select! {
                 biased;
                 step = session.drive() => {
@@ -137,7 +146,7 @@ impl<T> PublisherTask<T> {
                     has_sender = message.is_some();
                     self.waiting.extend(message);
                 }
-                () = sleep(LEASE_POLL_INTERVAL), if awaits_lease => {}
+                () = sleep(LEASE_POLL_INTERVAL), if must_poll => {}
                 () = sleep(LINGER), if is_idle => return Ok(()),
             }
         }
@@ -148,7 +157,7 @@ impl<T> PublisherTask<T> {
         while let Ok(message) = self.messages.try_recv() {
             self.waiting.push_back(message);
         }
-        if !self.waiting.is_empty() && !self.handles.cluster.metadata().may_route() {
+        if self.has_waiting() && !self.handles.cluster.metadata().may_route() {
             let since = *self.unroutable_since.get_or_insert_with(Instant::now);
             if since.elapsed() >= self.handles.cluster.settings().unroutable_wait {
                 self.refuse_waiting();
@@ -158,13 +167,39 @@ impl<T> PublisherTask<T> {
         self.unroutable_since = None;
         let assignment = self.handles.cluster.current_assignment();
         while publisher.has_room()
-            && let Some(InternalMessage { tag, record, to }) = self.waiting.pop_front()
+            && let Some(InternalMessage { tag, record, to }) = self.next_message(publisher)
         {
             let hop = publisher.hop(&assignment, to.id, to.location);
             self.last_sequence += 1;
             let (series, sequence) = (0, self.last_sequence);
             publisher.enqueue_record(&record, hop, PublishTag { series, sequence });
             self.in_flight.insert(sequence, tag);
+        }
+        // The caller has ended, and its successor sends these messages again.
+        if !self.held.is_empty() && self.messages.is_closed() {
+            self.refuse_waiting();
+        }
+    }
+
+    fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty() || !self.held.is_empty()
+    }
+
+    /// Returns the oldest message for which the disks have room.
+    fn next_message(&mut self, publisher: &Publisher) -> Option<InternalMessage<T>> {
+        let alarms = &self.handles.alarms;
+        let is_paced = || {
+            publisher.in_flight_bytes >= DISK_ALARM_WINDOW_BYTES && alarms.low_on_any_node().disk
+        };
+        if !alarms.is_active() || !(alarms.is_disk_exhausted() || is_paced()) {
+            return self.held.pop_front().or_else(|| self.waiting.pop_front());
+        }
+        loop {
+            let message = self.waiting.pop_front()?;
+            match message.to.location {
+                QueueLocation::Node(..) => return Some(message),
+                QueueLocation::Shard(_) => self.held.push_back(message),
+            }
         }
     }
 
@@ -182,9 +217,7 @@ impl<T> PublisherTask<T> {
 
     fn refuse_waiting(&mut self) {
         self.unroutable_since = None;
-        let refused = self
-            .waiting
-            .drain(..)
+        let refused = (self.held.drain(..).chain(self.waiting.drain(..)))
             .map(|p| (p.tag, PublishResult::Refused));
         self.results.extend(refused);
     }
