@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+use allocation_counter::measure;
 use warren_amqp10::{DecodeError, Encoder, SectionKind, Sections, Value, from_amqp091, to_amqp091};
 use warren_model::message::Message;
 use warren_protocol::{OwnedTable, OwnedValue, Properties, Table};
@@ -264,4 +265,70 @@ fn mutated_messages_convert_to_valid_messages() {
         assert!(Sections::parse(&back).is_ok(), "{mutated:?}");
     }
     assert!((300..2700).contains(&still_valid), "{still_valid}");
+}
+
+/// Appends a random value. Its arrays may claim billions of elements that occupy no bytes.
+fn random_value(rng: &mut Rng, depth: u32, out: &mut Vec<u8>) {
+    let (mut contents, mut count) = (Vec::new(), rng.below(4) as u32);
+    let format = match rng.below(if depth == 0 { 2 } else { 5 }) {
+        0 => return out.extend([[0x50, 0x52, 0x56][rng.below_usize(3)], rng.byte()]),
+        1 => {
+            count = rng.next_u64() as u32 >> rng.below(32) | 1;
+            contents.push(0x40 + rng.byte() % 6);
+            0xf0
+        }
+        2 => {
+            out.extend([0, 0x44]);
+            return random_value(rng, depth - 1, out);
+        }
+        3 => {
+            (0..count).for_each(|_| random_value(rng, depth - 1, &mut contents));
+            0xd0
+        }
+        _ => return random_map(rng, depth - 1, out),
+    };
+    put_compound(format, count, &contents, out);
+}
+
+fn random_map(rng: &mut Rng, depth: u32, out: &mut Vec<u8>) {
+    let (mut contents, entries) = (Vec::new(), rng.below(4) as u32);
+    for _ in 0..entries {
+        let key = ["x-key", "x-cc", "x-opt-deaths"][rng.below_usize(3)];
+        Encoder::new(&mut contents).value(Value::Symbol(key.as_bytes()));
+        random_value(rng, depth, &mut contents);
+    }
+    put_compound(0xd1, 2 * entries, &contents, out);
+}
+
+fn put_compound(format: u8, count: u32, contents: &[u8], out: &mut Vec<u8>) {
+    out.push(format);
+    out.extend((contents.len() as u32 + 4).to_be_bytes());
+    out.extend(count.to_be_bytes());
+    out.extend(contents);
+}
+
+#[test]
+fn fuzzed_messages_allocate_in_proportion_to_their_size() {
+    let rich = encode(rich_properties(), &rich_headers(), b"hi");
+    let (mut rng, mut valid) = (Rng::new(2), 0);
+    for _ in 0..1500 {
+        let mut generated = Vec::new();
+        for section in [
+            SectionKind::MessageAnnotations,
+            SectionKind::ApplicationProperties,
+        ] {
+            generated.extend([0, 0x53, section as u8]);
+            random_map(&mut rng, 4, &mut generated);
+        }
+        generated.extend(DATA);
+        for message in [rng.mutate(&rich), rng.mutate(&generated), generated] {
+            let parsed = measure(|| valid += usize::from(Sections::parse(&message).is_ok()));
+            assert_eq!(parsed.bytes_total, 0);
+            let converted = measure(|| drop(record(&message)));
+            // The headers may be ten times the message, and exist in three growing buffers.
+            let cap = 64 * message.len() as u64 + (32 << 10);
+            assert!(converted.bytes_max <= cap, "{message:?}");
+        }
+    }
+    assert!((1500..4000).contains(&valid), "{valid}");
 }

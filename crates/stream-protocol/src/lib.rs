@@ -23,6 +23,7 @@
 
 mod frame;
 mod host;
+mod lz4;
 mod session;
 mod sub_batch;
 

@@ -3,8 +3,8 @@
 //! A stream stores and delivers a batch as it was published. The server unpacks it to verify it
 //! when it arrives, and to convert its messages for an AMQP 0-9-1 consumer.
 //!
-//! Cost: decompression stops within one block of the size that the batch declares. The largest
-//! blocks are those of LZ4, with 8 MiB.
+//! Cost: decompression stops within one block of the size that the batch declares, which is 128 KiB at
+//! most. No size in the compressed data's headers determines an allocation of more than a few MiB.
 
 use crate::frame::wire::Reader;
 use std::borrow::Cow;
@@ -71,18 +71,11 @@ impl SubBatch {
         if size > UNCOMPRESSED_MAX {
             return Err(SubBatchError::TooLarge);
         }
-        let (limit, mut out) = (size as u64 + 1, Vec::new());
-        match self.compression {
-            1 => flate2::bufread::MultiGzDecoder::new(data)
-                .take(limit)
-                .read_to_end(&mut out),
-            2 => snap::read::FrameDecoder::new(data)
-                .take(limit)
-                .read_to_end(&mut out),
-            3 => lz4_flex::frame::FrameDecoder::new(data)
-                .take(limit)
-                .read_to_end(&mut out),
-            4 => read_zstd(data, size, &mut out),
+        let out = match self.compression {
+            1 => read_beyond(flate2::bufread::MultiGzDecoder::new(data), size),
+            2 => read_beyond(snap::read::FrameDecoder::new(data), size),
+            3 => crate::lz4::decompress(data, size),
+            4 => read_zstd(data, size),
             unknown => return Err(SubBatchError::UnknownCompression(unknown)),
         }?;
         if out.len() != size {
@@ -105,9 +98,16 @@ fn next_message<'a>(entries: &mut Reader<'a>) -> Option<&'a [u8]> {
     entries.take(len as usize).ok()
 }
 
+/// Reads up to one byte more than `size`, which shows whether the data has that size.
+fn read_beyond(decoder: impl Read, size: usize) -> io::Result<Vec<u8>> {
+    let mut out = Vec::with_capacity(size + 1);
+    decoder.take(size as u64 + 1).read_to_end(&mut out)?;
+    Ok(out)
+}
+
 /// Decompresses one Zstandard frame of at most `size` bytes. The library's reader is not used,
 /// because it decodes a whole window, whose size the client chooses, before it returns any byte.
-fn read_zstd(mut data: &[u8], size: usize, out: &mut Vec<u8>) -> io::Result<usize> {
+fn read_zstd(mut data: &[u8], size: usize) -> io::Result<Vec<u8>> {
     use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
     let mut decoder = FrameDecoder::new();
     // A new decoder allocates only for its output, so the window's size does no harm.
@@ -121,11 +121,12 @@ fn read_zstd(mut data: &[u8], size: usize, out: &mut Vec<u8>) -> io::Result<usiz
     {
         return Err(io::Error::other("data continues after the declared size"));
     }
-    let len = decoder.read_to_end(out)?;
+    let mut out = Vec::with_capacity(decoder.can_collect());
+    decoder.read_to_end(&mut out)?;
     match decoder.get_checksum_from_data() {
         Some(expected) if decoder.get_calculated_checksum() != Some(expected) => {
             Err(io::Error::other("checksum mismatch"))
         }
-        _ => Ok(len),
+        _ => Ok(out),
     }
 }

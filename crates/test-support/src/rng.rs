@@ -38,6 +38,32 @@ impl Rng {
         self.below_usize(n) == 0
     }
 
+    /// Returns a copy of `original` with up to three edits that tend to break a parser: changed bytes,
+    /// extreme lengths, and removed or repeated parts.
+    pub fn mutate(&mut self, original: &[u8]) -> Vec<u8> {
+        let mut data = original.to_vec();
+        for _ in 0..=self.below(3) {
+            let start = self.below_usize(data.len() + 1);
+            let end = data.len().min(start + 1 + self.below_usize(8));
+            let part = match self.below(8) {
+                0 => Vec::new(),
+                1 => data[start..end].repeat(2 + self.below_usize(200)),
+                2 => vec![0xff; end - start],
+                3 => [0x7f, 0xff, 0xff, 0xff]
+                    .into_iter()
+                    .cycle()
+                    .take(end - start)
+                    .collect(),
+                _ => {
+                    let rest = data[start..end].iter().skip(1).copied();
+                    [self.byte()].into_iter().chain(rest).collect()
+                }
+            };
+            data.splice(start..end, part);
+        }
+        data
+    }
+
     /// Returns a number below `bound` with probability 1/3.
     pub fn sometimes(&mut self, bound: u64) -> Option<u64> {
         self.one_in(3).then(|| self.below(bound))

@@ -61,11 +61,9 @@ fn small_requests_with_large_responses_yield() {
     );
 }
 
-/// Mutates a valid conversation. The session must not panic, must write whole frames, and must
-/// behave the same however the input is fragmented.
-#[test]
-fn mutated_input_has_the_same_effect_in_any_fragments() {
-    let conversation = [
+/// Returns valid frames of most kinds.
+pub fn conversation() -> Vec<Frame> {
+    vec![
         declare_publisher(1, "orders"),
         publish(1, &[1, 2], b"body"),
         Frame(vec![0, 2, 0, 2])
@@ -97,8 +95,14 @@ fn mutated_input_has_the_same_effect_in_any_fragments() {
             .u32(1)
             .text("0")
             .pairs(&[("max-age", "1h")]),
-    ];
-    let original = conversation.map(|frame| frame.encode()).concat();
+    ]
+}
+
+/// Mutates a valid conversation. The session must not panic, must write whole frames, and must
+/// behave the same however the input is fragmented.
+#[test]
+fn mutated_input_has_the_same_effect_in_any_fragments() {
+    let original: Vec<u8> = conversation().iter().flat_map(Frame::encode).collect();
     let (mut rng, mut closed) = (Rng::new(1), 0);
     for _ in 0..3000 {
         let mut input = original.clone();

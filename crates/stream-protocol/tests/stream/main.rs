@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod consuming;
+mod fuzz;
 mod groups;
 mod handshake;
 mod hostile;

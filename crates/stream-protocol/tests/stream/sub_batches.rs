@@ -5,7 +5,7 @@ use warren_test_support::Rng;
 
 const TWO_MESSAGES: &[u8] = b"\0\0\0\x05first\0\0\0\x06second";
 
-fn compress(compression: u8, data: &[u8]) -> Vec<u8> {
+pub fn compress(compression: u8, data: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     match compression {
         0 => out.extend_from_slice(data),
@@ -27,7 +27,7 @@ fn compress(compression: u8, data: &[u8]) -> Vec<u8> {
     out
 }
 
-fn header(compression: u8, records: u16, size: usize) -> SubBatch {
+pub fn header(compression: u8, records: u16, size: usize) -> SubBatch {
     SubBatch {
         compression,
         records,
