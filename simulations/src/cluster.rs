@@ -562,6 +562,7 @@ impl Cluster {
             round_trip_max: options.round_trip_max(),
             ring: own.ring,
             snapshot_bytes_per_second: options.snapshot_bytes_per_second(),
+            evictable_bytes_max: options.evictable_bytes_max(),
             append_entries_max: options.append_entries_max(),
             wall_clock_ms: crate::wall_clock::of_node(number),
             ..Settings::default()

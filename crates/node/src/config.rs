@@ -105,6 +105,9 @@ pub struct Settings {
     pub memory_bytes: u64,
     /// Memory that messages may occupy on this node before publishers are blocked.
     pub memory_limit_bytes: u64,
+    /// An upper bound on the memory of idle stream readers, which otherwise follows the watermark.
+    /// Simulations lower it, so that short streams cause evictions.
+    pub evictable_bytes_max: u64,
     /// Minimum free bytes on the data volume. Below this, publishers are blocked.
     pub disk_free_limit_bytes: u64,
     /// Users that may log in from loopback addresses only.
@@ -213,6 +216,11 @@ impl ShardLogLimits {
         self.checkpoint_bytes / 4
     }
 
+    /// Returns the number of extents in the log above which its messages move to the state store.
+    pub(crate) fn log_extents_max(self) -> u64 {
+        (self.checkpoint_bytes / 2048).max(64)
+    }
+
     /// Returns the size up to which a chunk is a value in the state store instead of a file.
     pub(crate) fn inline_chunk_bytes_max(self) -> u64 {
         (self.chunk_bytes() / 32).max(1 << 10)
@@ -236,6 +244,7 @@ impl Default for Settings {
             quorum_default_prefetch: 2000,
             memory_bytes: 2 << 30,
             memory_limit_bytes: 1 << 30,
+            evictable_bytes_max: u64::MAX,
             disk_free_limit_bytes: 50_000_000,
             loopback_users: vec!["guest".into()],
             auth: AuthSettings::default(),

@@ -131,6 +131,12 @@ impl Options {
         }
     }
 
+    /// Returns the memory that idle stream readers may keep. With little, they read their batches
+    /// again.
+    pub(crate) fn evictable_bytes_max(&self) -> u64 {
+        [0, 4 << 10, Settings::default().evictable_bytes_max][(self.seed % 3) as usize]
+    }
+
     /// Returns the most entries in one append to a shard.
     pub(crate) fn append_entries_max(&self) -> u64 {
         let default = Settings::default().append_entries_max;

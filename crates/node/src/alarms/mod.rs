@@ -5,9 +5,13 @@
 //! link is up. A node that has withdrawn because its disk hangs reports no alarm: it receives no
 //! more messages, and could not clear the alarm until the disk returns.
 //!
+//! Owners of memory count it through a [`charge`], or leave it to the node as [`evictable`].
+//!
 //! Cost: checking for an alarm is one atomic load.
 
+pub(crate) mod charge;
 pub(crate) mod disk;
+pub(crate) mod evictable;
 pub(crate) mod exhaustion;
 mod stream_space;
 pub(crate) mod watermarks;
@@ -94,6 +98,7 @@ pub struct Alarms {
     is_withdrawn: AtomicBool,
     stream_space: stream_space::StreamSpace,
     exhaustion: exhaustion::Exhaustion,
+    idle_values: evictable::IdleValues,
     pub(crate) watermarks: Watermarks,
 }
 
@@ -115,6 +120,7 @@ impl Alarms {
             is_withdrawn: AtomicBool::new(false),
             stream_space: Default::default(),
             exhaustion: exhaustion::Exhaustion::default(),
+            idle_values: evictable::IdleValues::default(),
             cluster,
             messenger,
             storage,

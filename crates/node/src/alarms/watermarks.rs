@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use warren_model::NodeId;
+use warren_queue::MemoryUse;
 
 /// The minimum size of a node's process. RabbitMQ's watermark covers the whole process, so
 /// operators set a tiny one to block publishers. A watermark below this size is therefore treated
@@ -84,7 +85,18 @@ impl Alarms {
         self.watermarks.queued_bytes.load(SeqCst)
     }
 
-    /// Records that a worker's or connection's memory use changed from `before` to `after` bytes.
+    /// Records that one owner's memory use has changed.
+    #[inline]
+    pub(crate) fn account(&self, before: MemoryUse, after: MemoryUse) {
+        if before.reclaimable != after.reclaimable {
+            self.account_reclaimable(before.reclaimable, after.reclaimable);
+        }
+        if before.required != after.required {
+            self.account_memory(before.required, after.required);
+        }
+    }
+
+    /// Records that one owner's required memory changed from `before` to `after` bytes.
     pub(crate) fn account_memory(&self, before: u64, after: u64) {
         let bytes = &self.watermarks.queued_bytes;
         bytes.fetch_add(after.wrapping_sub(before), SeqCst);

@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::time::{Instant, Sleep};
+use warren_queue::MemoryUse;
 
 /// The initial read buffer size. It grows while reads fill the buffer.
 const READ_MIN: usize = 8 * 1024;
@@ -26,6 +27,10 @@ pub(super) struct ClientSocket<S> {
     stream: S,
     read: BytesMut,
     read_size: usize,
+    /// The size of the read buffer's allocation. Its capacity excludes the consumed part.
+    read_allocated: usize,
+    /// Whether the socket refused part of the output at the last poll.
+    is_full: bool,
     output: Output,
     /// Whether the client has closed its side of the socket.
     eof: bool,
@@ -43,6 +48,8 @@ pub(super) struct Readiness {
     pub(super) input: bool,
     /// The last pending byte of the output was written.
     pub(super) drained: bool,
+    /// That byte had waited for the client, and was counted as its memory.
+    pub(super) caught_up: bool,
     /// The deadline has passed.
     pub(super) timer: bool,
 }
@@ -76,6 +83,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
             stream,
             read: BytesMut::new(),
             read_size: READ_MIN,
+            read_allocated: 0,
+            is_full: false,
             output: Output::default(),
             eof: false,
             last_read: now,
@@ -110,9 +119,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
             self.traffic.total.writes += wrote.writes;
             self.last_write = Instant::now();
         }
+        let was_full = std::mem::replace(&mut self.is_full, !out.is_empty());
         Ok(Readiness {
             input: wants_input && self.poll_read(cx)?.is_ready(),
             drained: wrote.drained,
+            caught_up: wrote.drained && was_full,
             timer: self.timer.as_mut().poll(cx).is_ready(),
         })
     }
@@ -120,6 +131,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.read.capacity() - self.read.len() < self.read_size / 2 {
             self.read.reserve(self.read_size);
+            self.read_allocated = self.read_allocated.max(self.read.capacity());
         }
         let read = std::task::ready!(pin!(self.stream.read_buf(&mut self.read)).poll(cx))?;
         self.eof = read == 0;
@@ -163,6 +175,47 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
     /// Returns whether the client is keeping up with its output.
     pub(super) fn client_is_reading(&self, out: &[u8]) -> bool {
         self.pending(out) < WRITE_HIGH
+    }
+
+    /// Returns whether the socket refused part of the output at the last poll.
+    pub(super) fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    /// Returns the memory of both buffers. Output is required only while it waits for the client.
+    pub(super) fn memory(&self, out: &Vec<u8>) -> MemoryUse {
+        let is_unread = self.is_full || !self.client_is_reading(out);
+        let unread = usize::from(is_unread) * out.len();
+        MemoryUse {
+            required: unread as u64,
+            reclaimable: (self.read_allocated + out.capacity() - unread) as u64,
+        }
+    }
+
+    /// Returns the size of both buffers.
+    pub(super) fn buffer_bytes(&self, out: &Vec<u8>) -> u64 {
+        (self.read_allocated + out.capacity()) as u64
+    }
+
+    /// Releases the buffers' capacity, unless they use most of it.
+    pub(super) fn shrink_buffers(&mut self, out: &mut Vec<u8>) {
+        if 2 * self.read.len() < self.read_allocated {
+            self.read = BytesMut::from(&self.read[..]);
+            (self.read_size, self.read_allocated) = (READ_MIN, self.read.capacity());
+        }
+        if 2 * out.len() < out.capacity() {
+            out.shrink_to_fit();
+        }
+    }
+
+    /// Returns the bytes that the socket has accepted.
+    pub(super) fn sent_bytes(&self) -> u64 {
+        self.traffic.total.sent
+    }
+
+    /// Returns the bytes that were received and sent.
+    pub(super) fn transferred_bytes(&self) -> u64 {
+        self.traffic.total.received + self.traffic.total.sent
     }
 
     /// Records that `bytes` bytes of deliveries were appended to the output.

@@ -5,6 +5,7 @@
 //! A protocol's task describes its session with a [`SessionView`] after each iteration.
 
 use super::ConnectionHandles;
+use super::memory::ConnectionMemory;
 use super::registry::{self, ClientProtocol, ConnectionInfo, ConnectionOrigin};
 use crate::auth::audit::{self, Actor};
 use crate::auth::login::counts::LoginProtocol;
@@ -17,6 +18,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use warren_model::SessionId;
+use warren_queue::MemoryUse;
 use warren_session::{CloseCause, CloseInitiator, MessageCounts};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -97,8 +99,7 @@ pub(super) struct Lifecycle {
     registered: bool,
     /// Whether the login result has been counted and logged.
     login_reported: bool,
-    /// The bytes last reported for the memory alarm.
-    reported_bytes: u64,
+    pub(super) memory: ConnectionMemory,
     /// The session's message counts as last added to the node's counters.
     reported_counts: MessageCounts,
     /// The span of the whole connection, if traces are exported.
@@ -115,6 +116,7 @@ impl Lifecycle {
         let (sender, inbox) = mpsc::unbounded_channel();
         let lifecycle = Self {
             id: handles.messenger.register_session(sender.clone()),
+            memory: ConnectionMemory::new(handles.alarms.clone()),
             handles,
             protocol,
             origin,
@@ -124,7 +126,6 @@ impl Lifecycle {
             since: Instant::now(),
             registered: false,
             login_reported: false,
-            reported_bytes: 0,
             reported_counts: MessageCounts::default(),
             span: tracing::Span::none(),
         };
@@ -245,14 +246,6 @@ impl Lifecycle {
         );
     }
 
-    /// Reports the message data that this connection holds, for the memory alarm.
-    pub(super) fn report_memory(&mut self, bytes: u64) {
-        if bytes != self.reported_bytes {
-            let before = std::mem::replace(&mut self.reported_bytes, bytes);
-            self.handles.alarms.account_memory(before, bytes);
-        }
-    }
-
     /// Adds the session's new counts to the node's counters. Returns whether there were any.
     pub(super) fn report_counts(&mut self, counts: MessageCounts, now: Instant) -> bool {
         let before = std::mem::replace(&mut self.reported_counts, counts);
@@ -264,7 +257,7 @@ impl Lifecycle {
 
     /// Removes the connection from the registry, before its session releases its resources.
     pub(super) fn withdraw(&mut self) {
-        self.report_memory(0);
+        self.memory.report(MemoryUse::default());
         if self.handles.registry.remove(self.id.number) {
             (self.handles.counters.churn).count(ChurnEvent::ConnectionClosed, 1);
         }

@@ -6,6 +6,7 @@
 //! protocol. The rest is shared:
 //! - [`client_socket`] reads, writes and keeps heartbeats.
 //! - [`lifecycle`] has the timeouts, counters, log and audit records.
+//! - [`memory`] counts buffers, and releases those of idle connections.
 //! - [`admission`] applies the connection limits and the access to virtual hosts.
 //! - [`registry`] lists the open connections for the admin API.
 
@@ -16,6 +17,7 @@ mod events;
 mod exclusives;
 mod lifecycle;
 pub(crate) mod lingering_close;
+mod memory;
 mod output;
 pub(crate) mod registry;
 pub(crate) mod sockets;

@@ -78,13 +78,15 @@ impl OutgoingBatch {
         }
     }
 
-    /// Takes the publishes and reserves capacity for the next batch, which will probably be of
-    /// similar size.
-    fn take_publishes(&mut self) -> (Vec<u8>, Vec<PublishItem>, TaggedItems) {
+    /// Takes the publishes. Unless memory is scarce, reserves capacity for the next batch, which will
+    /// probably be of similar size.
+    fn take_publishes(&mut self, is_scarce: bool) -> (Vec<u8>, Vec<PublishItem>, TaggedItems) {
         let block = std::mem::take(&mut self.block);
         let items = std::mem::take(&mut self.items);
-        self.block.reserve(block.len().min(BATCH_BYTES));
-        self.items.reserve(items.len().min(4096));
+        if !is_scarce {
+            self.block.reserve(block.len().min(BATCH_BYTES));
+            self.items.reserve(items.len().min(4096));
+        }
         (block, items, std::mem::take(&mut self.tagged))
     }
 }
@@ -93,6 +95,7 @@ impl OutgoingBatch {
 pub(super) struct WorkerInFlight {
     node: NodeId,
     bytes: usize,
+    items: usize,
     tagged: TaggedItems,
 }
 
@@ -121,6 +124,7 @@ impl Publisher {
         for index in 0..self.outgoing.len() {
             self.flush_one(index);
         }
+        self.report_memory();
     }
 
     pub(super) fn flush_one(&mut self, index: usize) {
@@ -151,7 +155,7 @@ impl Publisher {
     fn flush_to_worker(&mut self, index: usize, address: WorkerAddress) {
         let out = &mut self.outgoing[index];
         if !out.items.is_empty() {
-            let (mut block, items, tagged) = out.take_publishes();
+            let (mut block, items, tagged) = out.take_publishes(self.is_memory_scarce);
             let bytes = block.len();
             // An in-memory queue keeps the block, and only its length counts for the memory alarm.
             if block.capacity() > bytes + bytes / 8 {
@@ -165,6 +169,7 @@ impl Publisher {
                 WorkerInFlight {
                     node: address.node,
                     bytes,
+                    items: items.len(),
                     tagged,
                 },
             );
@@ -206,7 +211,7 @@ impl Publisher {
             return out.history_writes.clear();
         }
         let _history_writes = std::mem::take(&mut out.history_writes);
-        let (block, items, tagged) = out.take_publishes();
+        let (block, items, tagged) = out.take_publishes(self.is_memory_scarce);
         let settled = std::mem::take(&mut out.settled);
         let receipts = std::mem::take(&mut out.receipts);
         let to = self.to_shards.entry(shard).or_default();
@@ -325,6 +330,7 @@ impl Publisher {
             to.last = from - 1;
             for (_, batch) in refused {
                 self.in_flight_bytes -= batch.batch.block.len();
+                self.unfinished_items -= batch.batch.items.len();
                 self.outcomes.extend(batch.tagged.all_refused());
                 self.receipts
                     .extend(batch.receipts.iter().map(|&r| (r, false)));
@@ -352,9 +358,9 @@ impl Publisher {
     /// Handles a batch's outcome. All items were accepted except those in `refused`, which is
     /// sorted.
     pub(crate) fn handle_outcome(&mut self, shard: Option<ShardId>, number: u64, refused: &[u32]) {
-        let (bytes, tagged) = match shard {
+        let (bytes, items, tagged) = match shard {
             None => match self.in_flight.remove(&number) {
-                Some(batch) => (batch.bytes, batch.tagged),
+                Some(batch) => (batch.bytes, batch.items, batch.tagged),
                 None => return,
             },
             Some(shard) => {
@@ -364,10 +370,15 @@ impl Publisher {
                 };
                 self.receipts
                     .extend(batch.receipts.iter().map(|&r| (r, true)));
-                (batch.batch.block.len(), batch.tagged)
+                (
+                    batch.batch.block.len(),
+                    batch.batch.items.len(),
+                    batch.tagged,
+                )
             }
         };
         self.in_flight_bytes -= bytes;
+        self.unfinished_items -= items;
         let is_accepted = |item| refused.binary_search(&item).is_err();
         self.outcomes.extend(tagged.outcomes(is_accepted));
     }
@@ -383,6 +394,7 @@ impl Publisher {
     fn batch_failed(&mut self, number: u64) {
         if let Some(batch) = self.in_flight.remove(&number) {
             self.in_flight_bytes -= batch.bytes;
+            self.unfinished_items -= batch.items;
             self.outcomes.extend(batch.tagged.all_refused());
         }
     }

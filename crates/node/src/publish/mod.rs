@@ -27,12 +27,14 @@ mod staged;
 mod standalone;
 #[cfg(test)]
 mod tests;
+mod window;
 
 pub(crate) use firehose::TracedDelivery;
 pub(crate) use routing::PublishingUser;
 pub(crate) use staged::StagedMessage;
 
 use crate::alarms::Alarms;
+use crate::alarms::charge::MemoryCharge;
 use crate::auth::AccessControl;
 use crate::cluster::Cluster;
 use crate::cluster::directory::assignment::WorkerAddress;
@@ -56,8 +58,6 @@ use warren_routing::Route;
 
 /// A batch that reaches this size is sent before the end of the iteration.
 const BATCH_BYTES: usize = 256 * 1024;
-/// A publisher's window: the maximum number of bytes without an outcome.
-const IN_FLIGHT_MAX: usize = 1024 * 1024;
 
 /// A message to be published.
 #[derive(Clone, Copy, Debug)]
@@ -119,6 +119,11 @@ pub(crate) struct Publisher {
     in_flight: BTreeMap<u64, WorkerInFlight>,
     to_shards: BTreeMap<ShardId, ShardBatches>,
     in_flight_bytes: usize,
+    /// The items that are in flight or in a batch that is being assembled.
+    unfinished_items: usize,
+    memory: MemoryCharge,
+    /// Whether memory was scarce at the last flush.
+    is_memory_scarce: bool,
     last_batch: u64,
     outcomes: Vec<(PublishTag, bool)>,
     receipts: Vec<(u64, bool)>,
@@ -132,6 +137,8 @@ impl Publisher {
     pub(crate) fn new(handles: Arc<PublishHandles>, id: SessionId) -> Self {
         Self {
             route: handles.cluster.new_route(id.number),
+            memory: MemoryCharge::new(handles.alarms.clone()),
+            is_memory_scarce: false,
             handles,
             id,
             cache: RouteCache::default(),
@@ -142,6 +149,7 @@ impl Publisher {
             in_flight: BTreeMap::new(),
             to_shards: BTreeMap::new(),
             in_flight_bytes: 0,
+            unfinished_items: 0,
             history_count: 0,
             last_batch: 0,
             outcomes: Vec::new(),
@@ -149,12 +157,6 @@ impl Publisher {
             contacted_workers: BTreeSet::new(),
             firehose: firehose::Firehose::default(),
         }
-    }
-
-    /// Returns whether the window has room. If not, the caller must stop taking messages from its
-    /// source.
-    pub(crate) fn has_room(&self) -> bool {
-        self.in_flight_bytes < IN_FLIGHT_MAX
     }
 
     /// Drains the outcomes since the last call, one per publish and queue. True means accepted.
@@ -284,6 +286,7 @@ impl Publisher {
             }
             let queue = hop.queue;
             out.items.push(PublishItem { queue, offset, len });
+            self.unfinished_items += 1;
         }
         for hop in hops {
             if let Some(index) = hop.outgoing

@@ -106,9 +106,17 @@ pub(super) struct RouteCache {
     last: usize,
     /// Total number of hops in all cached routes.
     hops: usize,
+    /// Total size of the keys of all cached routes.
+    key_bytes: usize,
 }
 
 impl RouteCache {
+    /// Returns the approximate memory that the cache takes.
+    pub(super) fn bytes(&self) -> usize {
+        let entries = self.routes.capacity() * (size_of::<CacheEntry>() + 2 * size_of::<u32>());
+        entries + self.key_bytes + self.hops * size_of::<Hop>()
+    }
+
     /// Returns the cached route for a publish. Clears the cache if the routing table version has
     /// changed.
     #[inline]
@@ -141,6 +149,7 @@ impl RouteCache {
             self.clear(version);
         }
         self.hops += route.hops.len() + route.onward.len();
+        self.key_bytes += route_key.exchange.len() + route_key.key.len() + route_key.cc_keys.len();
         let hash = self.hasher.hash_one(route_key);
         self.last = self.routes.len();
         self.routes.push(CacheEntry {
@@ -164,6 +173,7 @@ impl RouteCache {
         self.index.clear();
         self.last = 0;
         self.hops = 0;
+        self.key_bytes = 0;
     }
 }
 

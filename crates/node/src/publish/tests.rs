@@ -193,3 +193,18 @@ async fn resent_batch_is_applied_once() {
     assert!(fixture.client.get("a").await);
     assert!(!fixture.client.get("a").await);
 }
+
+#[tokio::test]
+async fn fanout_fills_the_window_by_its_items() {
+    let fixture = Fixture::new().await;
+    let (node, queue) = (&fixture.node, fixture.queue("a"));
+    let mut publisher = Publisher::new(node.publish.clone(), node.cluster.local.own_session());
+    let hops = [publisher.hop(&node.cluster.current_assignment(), queue.id, queue.location); 1000];
+    let mut messages = 0;
+    while publisher.has_room() {
+        publisher.enqueue_with(&hops, None, |block| block.push(0));
+        messages += 1;
+        assert!(messages < 200);
+    }
+    assert!(messages > 100 && !publisher.has_room_for_items());
+}

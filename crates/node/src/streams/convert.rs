@@ -1,17 +1,177 @@
-//! Converts entries that were published in AMQP 1.0 format for AMQP 0-9-1 consumers.
+//! Turns a stream's entries into messages for AMQP 0-9-1 consumers.
+//!
+//! A sub-batch of a few kilobytes can unpack to 64 MiB. A consumer therefore keeps only a *window* of
+//! its messages, and unpacks the sub-batch again for the next window. Windows grow while the consumer
+//! uses them up, and shrink when they are evicted.
 
-use warren_model::stream::Amqp10Entry;
+use super::StreamBatch;
+use warren_model::message::Message;
+use warren_model::stream::{Amqp10Entry, StreamPayload};
 
-/// Returns one AMQP 0-9-1 message record for each message of an entry, in order. Data that cannot
-/// be decoded becomes a message's body, so that no entry stops a consumer.
+const WINDOW_BYTES_MIN: usize = 16 << 10;
+const FIRST_WINDOW_BYTES: usize = 64 << 10;
+/// The factor by which a window grows or shrinks.
+const WINDOW_FACTOR: usize = 4;
+
+/// The state of one consumer that outlives its batches.
+pub(crate) struct Converter {
+    stream_name: String,
+    /// A window ends with the message that reaches this size.
+    window_bytes: usize,
+    /// The bytes that were unpacked since the last call of [`Self::take_unpacked_bytes`].
+    unpacked_bytes: usize,
+}
+
+/// The messages of a batch that have yet to be delivered.
+pub(crate) struct BatchMessages {
+    batch: StreamBatch,
+    /// Set while the first entry is a sub-batch that has been unpacked.
+    window: Option<Window>,
+}
+
+/// Consecutive messages of a sub-batch, still in AMQP 1.0 format.
+#[derive(Default)]
+struct Window {
+    data: Vec<u8>,
+    /// The end of each message in `data`.
+    ends: Vec<usize>,
+    /// The number of messages that have been removed.
+    removed: usize,
+    /// Whether the sub-batch has further messages.
+    is_partial: bool,
+}
+
+impl Converter {
+    pub(crate) fn new(stream_name: String) -> Self {
+        Self {
+            stream_name,
+            window_bytes: FIRST_WINDOW_BYTES,
+            unpacked_bytes: 0,
+        }
+    }
+
+    /// Records that the consumer's batch was evicted.
+    pub(crate) fn record_eviction(&mut self) {
+        self.window_bytes = WINDOW_BYTES_MIN.max(self.window_bytes / WINDOW_FACTOR);
+    }
+
+    pub(crate) fn take_unpacked_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.unpacked_bytes)
+    }
+
+    fn convert<'a>(&self, encoded: &[u8], record: &'a mut Vec<u8>) -> Option<Message<'a>> {
+        record.clear();
+        warren_amqp10::to_amqp091(encoded, self.stream_name.as_bytes(), record);
+        Message::read(record, 0).ok()
+    }
+
+    /// Returns the window that follows the first `skipped` messages of a sub-batch.
+    fn unpack(&mut self, entry: &Amqp10Entry<'_>, skipped: usize) -> Window {
+        let declared = entry.sub_batch.map_or(0, |batch| batch.uncompressed_bytes);
+        self.unpacked_bytes += declared as usize;
+        with_messages(entry, |messages| {
+            let mut window = Window::default();
+            for message in messages.skip(skipped) {
+                if window.data.len() + size_of_val(&window.ends[..]) >= self.window_bytes {
+                    window.is_partial = true;
+                    break;
+                }
+                window.data.extend_from_slice(message);
+                window.ends.push(window.data.len());
+            }
+            window.data.shrink_to_fit();
+            window
+        })
+    }
+}
+
+impl BatchMessages {
+    pub(crate) fn new(batch: StreamBatch) -> Self {
+        Self {
+            batch,
+            window: None,
+        }
+    }
+
+    /// Returns the memory that the messages take.
+    pub(crate) fn bytes(&self) -> usize {
+        let window = self.window.as_ref();
+        self.batch.bytes() + window.map_or(0, |w| w.data.len() + size_of_val(&w.ends[..]))
+    }
+
+    /// Returns the offset at which the next batch starts, once no message is left.
+    pub(crate) fn finished_at(&self) -> Option<u64> {
+        self.batch.is_empty().then_some(self.batch.next.offset)
+    }
+
+    /// Returns the first message with its offset, or only the offset if the message is unreadable.
+    /// `from` must follow the last removed message; a sub-batch's earlier messages are skipped. A
+    /// converted message is written to `record`.
+    #[inline]
+    pub(crate) fn peek<'a>(
+        &'a mut self,
+        from: u64,
+        converter: &mut Converter,
+        record: &'a mut Vec<u8>,
+    ) -> Option<(u64, Option<Message<'a>>)> {
+        let entry = self.batch.entries().next()?;
+        let encoded = match entry.payload {
+            StreamPayload::Amqp091(message) => return Some((entry.offset, Some(message))),
+            StreamPayload::Amqp10(encoded) => encoded,
+        };
+        if encoded.sub_batch.is_none() {
+            return Some((entry.offset, converter.convert(encoded.data, record)));
+        }
+        let offset = from.max(entry.offset);
+        if (self.window.take_if(|window| window.first().is_none())).is_some() {
+            converter.window_bytes = converter.window_bytes.saturating_mul(WINDOW_FACTOR);
+        }
+        let skipped = (offset - entry.offset) as usize;
+        let window = (self.window).get_or_insert_with(|| converter.unpack(&encoded, skipped));
+        let first = window.first();
+        Some((offset, first.and_then(|m| converter.convert(m, record))))
+    }
+
+    /// Removes the message that [`Self::peek`] has returned.
+    #[inline]
+    pub(crate) fn advance(&mut self) {
+        if let Some(window) = &mut self.window {
+            window.removed += 1;
+            if window.is_partial || window.first().is_some() {
+                return;
+            }
+            self.window = None;
+        }
+        self.batch.skip(1);
+    }
+}
+
+impl Window {
+    fn first(&self) -> Option<&[u8]> {
+        let end = *self.ends.get(self.removed)?;
+        let start = self.ends[..self.removed].last().copied().unwrap_or(0);
+        Some(&self.data[start..end])
+    }
+}
+
+/// Returns one AMQP 0-9-1 message record for each message of an entry, in order.
 pub(crate) fn to_amqp091(stream_name: &str, entry: &Amqp10Entry<'_>) -> Vec<Vec<u8>> {
     let convert = |message: &[u8]| {
         let mut record = Vec::new();
         warren_amqp10::to_amqp091(message, stream_name.as_bytes(), &mut record);
         record
     };
+    with_messages(entry, |messages| messages.map(convert).collect())
+}
+
+/// Passes the encoded messages of an entry to `read`. Data that cannot be unpacked becomes the first
+/// message, so that no entry stops a consumer.
+fn with_messages<R>(
+    entry: &Amqp10Entry<'_>,
+    read: impl FnOnce(&mut dyn Iterator<Item = &[u8]>) -> R,
+) -> R {
     let Some(header) = entry.sub_batch else {
-        return vec![convert(entry.data)];
+        return read(&mut std::iter::once(entry.data));
     };
     let batch = warren_stream_protocol::SubBatch {
         compression: header.compression,
@@ -19,10 +179,11 @@ pub(crate) fn to_amqp091(stream_name: &str, entry: &Amqp10Entry<'_>) -> Vec<Vec<
         uncompressed_bytes: header.uncompressed_bytes,
     };
     match batch.unpack(entry.data) {
-        Ok(unpacked) => unpacked.messages().map(convert).collect(),
+        Ok(unpacked) => read(&mut unpacked.messages()),
         // The stream protocol refuses such a batch, but other callers of `append` need not.
-        Err(_) => (0..header.records)
-            .map(|index| convert(if index == 0 { entry.data } else { b"" }))
-            .collect(),
+        Err(_) => {
+            let message = |index| if index == 0 { entry.data } else { &[][..] };
+            read(&mut (0..header.records).map(message))
+        }
     }
 }

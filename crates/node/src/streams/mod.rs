@@ -7,6 +7,7 @@
 //! Nothing here checks permissions, alarms or the routing lease. That is up to the caller.
 
 pub(crate) mod convert;
+pub(crate) mod output;
 mod session;
 mod subscription;
 pub mod super_streams;
@@ -24,6 +25,7 @@ use crate::publish::PublishHandles;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use tokio::sync::watch;
 use warren_model::{QueueId, QueueRef, SessionId};
 use warren_routing::STREAM;
@@ -50,6 +52,9 @@ pub struct Streams {
     handles: Arc<PublishHandles>,
     /// Dropping a sender notifies those who wait for that stream's deletion.
     watched: Mutex<BTreeMap<QueueId, watch::Sender<()>>>,
+    /// The number of subscriptions on this node.
+    readers: AtomicU64,
+    output: output::OutputTotals,
 }
 
 impl Streams {
@@ -57,6 +62,8 @@ impl Streams {
         Self {
             handles,
             watched: Mutex::default(),
+            readers: AtomicU64::new(0),
+            output: output::OutputTotals::default(),
         }
     }
 

@@ -1,10 +1,13 @@
-//! A reader of one stream. It requests one batch at a time, so a slow client holds no more.
+//! A reader of one stream. It requests one batch at a time, and batches get smaller as the node's
+//! readers get more numerous. A caller keeps a batch that it cannot deliver as [`Evictable`], and
+//! [rewinds](StreamSubscription::rewind) the reader if the node has dropped it.
 //!
 //! A reader that is behind reads from this node's replica if there is one, so a replay causes no
 //! traffic between nodes. At the end of the stream it waits at the leader, which applies entries first.
 
 use super::task::{Command, Target};
 use super::{StreamBatch, StreamError, StreamSession};
+use crate::alarms::evictable::Evictable;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -17,7 +20,12 @@ use warren_queue::stream::{
     ReadRequest, ReaderLabel, ReaderProgress, StreamCursor, StreamRequest, StreamResponse,
 };
 
-type PendingRead = BoxFuture<'static, Result<StreamResponse, StreamError>>;
+/// The least that a reader's share of the node's memory allows it to request.
+const BATCH_BYTES_MIN: u64 = 16 << 10;
+
+type ReadResult = Result<StreamResponse, StreamError>;
+/// Yields `None` if the result was evicted.
+type PendingRead = BoxFuture<'static, Option<ReadResult>>;
 
 /// A place in a stream, which counts as one of its consumers until it is dropped.
 pub struct StreamSubscription {
@@ -27,6 +35,8 @@ pub struct StreamSubscription {
     /// The highest end of the stream that a batch has reported.
     known_end: u64,
     cursor: Option<StreamCursor>,
+    /// The cursor from which the last batch was read.
+    batch_cursor: Option<StreamCursor>,
     filter: Option<StreamFilter>,
     progress: StreamProgress,
     /// The read in flight. The mutex only makes the subscription `Sync`.
@@ -95,6 +105,7 @@ impl StreamSubscription {
             progress.clone(),
         ));
         let attached = session.request(stream, progress.attach_request());
+        session.streams.readers.fetch_add(1, Ordering::Relaxed);
         // Build the value first, so that a failure or a cancellation detaches the reader.
         let subscription = Self {
             deletion: session.streams.watch(stream.id),
@@ -103,6 +114,7 @@ impl StreamSubscription {
             offset,
             known_end: 0,
             cursor: None,
+            batch_cursor: None,
             filter,
             progress,
             read: Mutex::new(None),
@@ -144,7 +156,7 @@ impl StreamSubscription {
                 .read
                 .get_mut()
                 .take()
-                .unwrap_or_else(|| self.start_read(bytes_max));
+                .unwrap_or_else(|| self.start_read(bytes_max).map(Some).boxed());
             let read = self.read.get_mut().insert(read);
             let response = tokio::select! {
                 biased;
@@ -152,9 +164,11 @@ impl StreamSubscription {
                 response = read => response,
             };
             *self.read.get_mut() = None;
+            let Some(response) = response else { continue };
             let StreamResponse::Batch(batch) = response? else {
                 return Err(StreamError::Unavailable);
             };
+            self.batch_cursor = self.cursor;
             (self.offset, self.cursor) = (self.offset.max(batch.next.offset), Some(batch.next));
             self.known_end = self.known_end.max(batch.end_offset);
             if !batch.is_empty() {
@@ -166,24 +180,44 @@ impl StreamSubscription {
     }
 
     /// Starts reading the batch that [`Self::next`] will return, if the stream is known to have it.
-    /// Returns whether it is.
-    pub fn read_ahead(&mut self, bytes_max: usize) -> bool {
-        if self.is_behind() && self.read.get_mut().is_none() {
-            *self.read.get_mut() = Some(self.start_read(bytes_max));
+    /// The batch is evictable until then.
+    pub fn read_ahead(&mut self, bytes_max: usize) {
+        if !self.is_behind() || self.read.get_mut().is_some() {
+            return;
         }
-        self.is_behind()
+        let (read, handles) = (self.start_read(bytes_max), &self.session.streams.handles);
+        let alarms = handles.alarms.clone();
+        let task = handles.cluster.local.runtime.spawn(async move {
+            let mut result = Evictable::new(read.await);
+            result.set_idle(&alarms, |result| match result {
+                Ok(StreamResponse::Batch(batch)) => batch.bytes(),
+                Ok(_) | Err(_) => 0,
+            });
+            result
+        });
+        *self.read.get_mut() = Some(task.map(|result| result.ok()?.into_inner()).boxed());
+    }
+
+    /// Makes the next batch start at `offset`, which must not precede the request for the last one.
+    pub fn rewind(&mut self, offset: u64) {
+        (self.offset, self.cursor) = (offset, self.batch_cursor);
+        *self.read.get_mut() = None;
     }
 
     fn is_behind(&self) -> bool {
         self.offset < self.known_end
     }
 
-    fn start_read(&self, bytes_max: usize) -> PendingRead {
+    fn start_read(&self, bytes_max: usize) -> impl Future<Output = ReadResult> + Send + use<> {
+        let streams = &self.session.streams;
+        // Each reader may hold two batches.
+        let batches = 2 * streams.readers.load(Ordering::Relaxed).max(1);
+        let share = BATCH_BYTES_MIN.max(streams.handles.alarms.idle_bytes_max() / batches);
         let request = StreamRequest::Read(ReadRequest {
             reader: self.progress.reader,
             offset: self.offset,
             cursor: self.cursor,
-            bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
+            bytes_max: u32::try_from(share.min(bytes_max as u64)).unwrap_or(u32::MAX),
             filter: self.filter.clone(),
         });
         let target = if self.is_behind() {
@@ -191,9 +225,7 @@ impl StreamSubscription {
         } else {
             Target::Leader
         };
-        self.session
-            .request_at(target, self.stream, request)
-            .boxed()
+        self.session.request_at(target, self.stream, request)
     }
 
     /// Ends the subscription, and waits briefly until the leader no longer counts it.
@@ -207,6 +239,7 @@ impl StreamSubscription {
 
 impl Drop for StreamSubscription {
     fn drop(&mut self) {
+        (self.session.streams.readers).fetch_sub(1, Ordering::Relaxed);
         let reader = self.progress.reader;
         drop((self.session).request(self.stream, StreamRequest::Detach { reader }));
     }

@@ -1,17 +1,18 @@
 //! Tests of the stream interface against an in-process node.
 
+use super::convert::{BatchMessages, Converter};
 use super::*;
+use crate::node::Node;
 use crate::testing::{TEST_TIMEOUT, start};
 use tokio::time::timeout;
 use warren_model::command::{DeclareQueue, QueueLocation};
-use warren_model::stream::{Amqp10Entry, StreamStart};
+use warren_model::stream::{Amqp10Entry, StreamStart, SubBatch};
 use warren_model::{Command, ShardId};
 use warren_protocol::{TableBuilder, Value};
 
-#[tokio::test]
-async fn session_appends_reads_tracks_and_learns_of_deletion() {
-    let node = start().await;
-    let (streams, own) = (node.streams(), node.cluster.local.own_session());
+/// Declares the stream `s`.
+async fn declare_stream(node: &Node) -> QueueRef {
+    let own = node.cluster.local.own_session();
     let mut arguments = TableBuilder::new();
     arguments.put_value(b"x-queue-type", &Value::LongStr(b"stream"));
     let declare = Command::DeclareQueue(DeclareQueue {
@@ -29,7 +30,14 @@ async fn session_appends_reads_tracks_and_learns_of_deletion() {
         .propose(declare, TEST_TIMEOUT)
         .await
         .unwrap();
-    let (stream, session) = (streams.find("/", "s").unwrap(), streams.session());
+    node.streams().find("/", "s").unwrap()
+}
+
+#[tokio::test]
+async fn session_appends_reads_tracks_and_learns_of_deletion() {
+    let node = start().await;
+    let (streams, own) = (node.streams(), node.cluster.local.own_session());
+    let (stream, session) = (declare_stream(&node).await, streams.session());
 
     let mut entries = StreamAppend::default();
     for id in [1, 2, 2, 3] {
@@ -67,4 +75,55 @@ async fn session_appends_reads_tracks_and_learns_of_deletion() {
     let read = timeout(TEST_TIMEOUT, reader.next(1)).await.unwrap();
     assert_eq!(read.unwrap_err(), StreamError::NotFound);
     assert_eq!(session.stats(stream).await, Err(StreamError::NotFound));
+}
+
+/// Returns an uncompressed sub-batch of AMQP 1.0 messages whose bodies start with their numbers.
+fn sub_batch(numbers: std::ops::Range<u32>) -> Vec<u8> {
+    let message = |n: u32| {
+        let head = [0, 0, 0, 105, 0, 0x53, 0x75, 0xa0, 100];
+        [&head[..], &n.to_be_bytes(), &[0; 96]].concat()
+    };
+    numbers.flat_map(message).collect()
+}
+
+#[tokio::test]
+async fn rewound_reader_converts_each_message_once_through_bounded_windows() {
+    let node = start().await;
+    let (stream, session) = (declare_stream(&node).await, node.streams().session());
+    let mut entries = StreamAppend::default();
+    for numbers in [0..3000, 3000..3001, 3001..5000] {
+        let (records, data) = (numbers.len() as u16, sub_batch(numbers));
+        entries.push(&Amqp10Entry {
+            data: &data,
+            sub_batch: Some(SubBatch {
+                compression: 0,
+                records,
+                uncompressed_bytes: data.len() as u32,
+            }),
+            ..Amqp10Entry::default()
+        });
+    }
+    assert_eq!(session.append(stream, entries).await, Ok(Vec::new()));
+    let subscribed = session.subscribe(stream, StreamStart::Offset(5), None);
+    let (mut reader, mut converter) = (subscribed.await.unwrap(), Converter::new("s".into()));
+    let (mut next, mut record) = (5, Vec::new());
+    while next < 5000 {
+        let batch = reader.next(1).await.unwrap();
+        reader.read_ahead(1);
+        let (batch_bytes, mut messages) = (batch.bytes(), BatchMessages::new(batch));
+        while let Some((offset, message)) = messages.peek(next, &mut converter, &mut record) {
+            assert_eq!(message.unwrap().body[..4], (next as u32).to_be_bytes());
+            assert_eq!(offset, next);
+            messages.advance();
+            next += 1;
+            assert!(next > 500 || messages.bytes() < batch_bytes + (70 << 10));
+            if next % 1700 == 0 {
+                converter.record_eviction();
+                reader.rewind(next);
+                break;
+            }
+        }
+    }
+    let unpacked = converter.take_unpacked_bytes();
+    assert!(unpacked < 4 * 5000 * 109, "{unpacked}");
 }

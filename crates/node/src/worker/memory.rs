@@ -1,12 +1,15 @@
 //! Reports a worker's memory use for the memory alarm, and adapts its caches to the memory that the
 //! node has left.
 //!
-//! Cached records never block publishers. Instead, while the node is near its watermark, each
-//! worker lowers its [`CacheLimit`] and evicts. It raises the limit again gradually.
+//! Cached records and log entries never block publishers. Instead, while the node is near its
+//! watermark, each worker lowers its [`CacheLimit`] and evicts. It raises the limit again gradually.
 
 use super::{Worker, WorkerHandles, WorkerMessage};
+use crate::cluster::wire::QueueResponse;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_model::ShardId;
+use warren_queue::stream::StreamResponse;
 use warren_queue::{CacheLimit, MemoryUse};
 
 /// How often workers are asked to reclaim memory while it is scarce.
@@ -14,6 +17,9 @@ const REQUEST_INTERVAL: Duration = Duration::from_millis(100);
 /// The minimum time before the cache limit rises, or before all queues are visited again under the
 /// lowest limit.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
+/// An iteration holds its responses until it ends, and one entry is copied for every reader that waits
+/// for it. Beyond this size, a blocking thread builds the batches and sends them one at a time.
+const INLINE_READ_BYTES_MAX: usize = 8 << 20;
 
 /// A worker's memory state.
 #[derive(Debug, Default)]
@@ -22,6 +28,23 @@ pub(super) struct WorkerMemory {
     pub(super) cache_limit: CacheLimit,
     /// When memory was last reclaimed or the limit was raised, on the monotonic clock.
     adjusted_at: Duration,
+    /// The size of the stream batches that this iteration has built.
+    inline_read_bytes: usize,
+}
+
+impl WorkerMemory {
+    /// Returns whether the iteration may build another stream batch itself.
+    pub(super) fn may_read_inline(&self) -> bool {
+        self.inline_read_bytes < INLINE_READ_BYTES_MAX
+    }
+
+    pub(super) fn record_inline_read(&mut self, response: &QueueResponse) {
+        if let QueueResponse::Stream(response) = response
+            && let StreamResponse::Batch(batch) = &**response
+        {
+            self.inline_read_bytes += batch.bytes();
+        }
+    }
 }
 
 /// Asks all workers to reclaim memory whenever it is scarce. An idle worker would not notice.
@@ -31,6 +54,7 @@ pub(crate) async fn reclaim_when_scarce(handles: Arc<WorkerHandles>) {
         if handles.cluster.local.is_stopping() {
             return;
         }
+        handles.alarms.evict_idle_values();
         handles.workers.broadcast(|| WorkerMessage::ReclaimMemory);
         tokio::time::sleep(REQUEST_INTERVAL).await;
     }
@@ -69,14 +93,35 @@ impl Worker {
         self.now.monotonic >= self.memory.adjusted_at + SETTLE_TIME
     }
 
-    pub(super) fn report_memory(&mut self, now: MemoryUse) {
+    /// Makes the end of the iteration measure a shard's indexes.
+    pub(super) fn invalidate_index_memory(&mut self, shard: ShardId) {
+        if let Some(replica) = self.replicas.get_mut(&shard) {
+            replica.index_memory.invalidate();
+        }
+    }
+
+    /// Starts to move messages out of the logs whose indexes take too much memory.
+    pub(super) fn review_indexes(&mut self) {
+        let (limits, level) = (self.handles.cluster.settings().logs, self.now.level);
+        let is_scarce = self.handles.alarms.is_memory_scarce();
+        let planned = self.replicas.iter_mut().filter_map(|(shard, replica)| {
+            (replica.review_indexes(limits, level, is_scarce)).then_some(*shard)
+        });
+        for shard in planned.collect::<Vec<_>>() {
+            self.execute_plan(shard);
+        }
+    }
+
+    /// Applies the cache limit to the replicas, and reports their memory with that of the leaders.
+    pub(super) fn report_memory(&mut self, leaders: MemoryUse) {
+        let (mut now, recent_bytes_max) = (leaders, self.memory.cache_limit.bytes() / 2);
+        for replica in self.replicas.values_mut() {
+            replica.recent.shrink_to(recent_bytes_max as usize);
+            now = now + replica.index_memory.memory();
+            now.reclaimable += replica.recent.memory_bytes();
+        }
+        self.memory.inline_read_bytes = 0;
         let before = std::mem::replace(&mut self.memory.reported, now);
-        let alarms = &self.handles.alarms;
-        if before.reclaimable != now.reclaimable {
-            alarms.account_reclaimable(before.reclaimable, now.reclaimable);
-        }
-        if before.required != now.required {
-            alarms.account_memory(before.required, now.required);
-        }
+        self.handles.alarms.account(before, now);
     }
 }

@@ -464,9 +464,11 @@ impl Worker {
             }
         }
         self.send_events();
+        let tick_delay = self.tick_replicas();
+        self.review_indexes();
         self.report_memory(memory);
         self.report_keys();
-        self.tick_replicas().into_iter().chain(next).min()
+        tick_delay.into_iter().chain(next).min()
     }
 
     fn send_events(&mut self) {

@@ -177,6 +177,7 @@ impl Worker {
                 self.handles.cluster.settings().logs,
             );
             for shard in std::mem::take(&mut self.persistence.unchecked) {
+                self.invalidate_index_memory(shard);
                 if let Some(replica) = self.replicas.get_mut(&shard)
                     && replica.tick(log.entry_bytes(log_group(shard)), limits, self.now.level)
                 {

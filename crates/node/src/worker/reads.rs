@@ -53,11 +53,10 @@ impl Worker {
     /// Performs a read of a stream and responds to its session.
     pub(super) fn read_stream(&mut self, shard: ShardId, read: StreamRead) {
         let (session, id, mut reader) = (read.session, read.id, self.shard_reader(shard));
-        if !read.needs_disk() {
-            return self
-                .out
-                .outbox
-                .respond(session, id, read.perform(&mut reader));
+        if !read.needs_disk() && self.memory.may_read_inline() {
+            let response = read.perform(&mut reader);
+            self.memory.record_inline_read(&response);
+            return self.out.outbox.respond(session, id, response);
         }
         self.run_stream_read(shard, move || {
             let response = read.perform(&mut reader);

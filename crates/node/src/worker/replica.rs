@@ -3,9 +3,9 @@
 
 use super::checksums::ChecksumHistory;
 use super::snapshots::BaseReply;
-use super::store::ShardStore;
 use super::store::incoming::IncomingSnapshot;
 use super::store::pins::SnapshotPins;
+use super::store::{IndexMemory, ShardStore};
 use crate::stats::queue_rows::ReplicaCounts;
 use bytes::Bytes;
 use std::collections::VecDeque;
@@ -18,12 +18,15 @@ const ENTRY_OVERHEAD: u32 = 256;
 /// The log size limit divided by this is cached in memory, for queues that lag slightly.
 const RECENT_DIVISOR: u64 = 16;
 const RECENT_BYTES_MAX: u64 = 4 << 20;
+/// The memory of a cached entry beyond its payload.
+const RECENT_OVERHEAD: usize = 96;
 
 /// The local replica of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct ShardReplica {
     pub(crate) state: ShardState,
     pub(crate) recent: RecentEntries,
+    pub(crate) index_memory: IndexMemory,
     pub(crate) checksums: ChecksumHistory,
     /// Bytes of entries applied since the last checkpoint.
     pub(crate) bytes_since_checkpoint: u64,
@@ -67,6 +70,7 @@ impl ShardReplica {
         // Only a checkpoint frees removed messages, so count their size too, however small the
         // entries that remove them.
         self.bytes_since_checkpoint += u64::from(bytes) + self.state.take_removed_bytes();
+        self.index_memory.record_changes(self.state.take_changes());
         let bytes = bytes.saturating_add(ENTRY_OVERHEAD);
         self.log_bytes += u64::from(bytes);
         self.log.push_back((index, bytes));
@@ -132,6 +136,16 @@ impl RecentEntries {
     pub(crate) fn push(&mut self, index: u64, payload: &Bytes, bytes_max: usize) {
         self.bytes += payload.len();
         self.entries.push_back((index, payload.clone()));
+        self.shrink_to(bytes_max);
+    }
+
+    /// Returns the memory that the cache takes.
+    pub(super) fn memory_bytes(&self) -> u64 {
+        (self.bytes + self.entries.len() * RECENT_OVERHEAD) as u64
+    }
+
+    /// Evicts the oldest entries until the payloads take at most `bytes_max`.
+    pub(super) fn shrink_to(&mut self, bytes_max: usize) {
         while self.bytes > bytes_max
             && let Some((_, oldest)) = self.entries.pop_front()
         {

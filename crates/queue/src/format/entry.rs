@@ -39,7 +39,7 @@
 //! stream    24 queue (8) change                      see `StreamChange`
 //! ```
 //!
-//! Runs are in arrival order. A record is written once, however many queues of the shard receive
+//! The runs of a queue are in arrival order. A record is written once, however many queues of the shard receive
 //! it, and is not copied out: each queue's index points to the entry, the run's first item and the
 //! block.
 //!
@@ -165,7 +165,7 @@ pub struct EntryBatch<'a> {
 }
 
 impl EntryBatch<'_> {
-    /// Returns the runs in arrival order.
+    /// Returns the runs. Those of one queue are in arrival order.
     pub fn runs(&self) -> impl Iterator<Item = MessageRun> + '_ {
         let (mut items_at, block_at) = (self.items_at, self.block_at);
         self.runs.chunks_exact(RUN_BYTES).map(move |run| {

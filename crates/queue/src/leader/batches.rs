@@ -9,6 +9,7 @@ use super::{QueueLeader, StepContext};
 use crate::protocol::{PublishBatch, PublishItem, SettlementItem, ShardBatch, ToSession};
 use crate::queue::{Admission, QueueChange};
 use crate::replica::refusals::RefusedItems;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::message::preload;
 use warren_model::stream::StreamPayload;
@@ -58,6 +59,20 @@ fn runs(
             let first = std::mem::replace(next, *next + run.len() as u32);
             Some((run[0].queue, (first..).zip(run)))
         })
+}
+
+/// Returns the items without the `omitted` ones, grouped by queue and in order within each queue.
+///
+/// Each run of an entry takes an extent on every replica. The items of a fanout alternate between its
+/// queues, and would otherwise take one each.
+fn items_to_log<'a>(items: &'a [PublishItem], omitted: &[u32]) -> Cow<'a, [PublishItem]> {
+    if omitted.is_empty() && items.is_sorted_by_key(|item| item.queue) {
+        return items.into();
+    }
+    let kept = ((0..).zip(items)).filter(|(n, _)| omitted.binary_search(n).is_err());
+    let mut kept: Vec<PublishItem> = kept.map(|(_, item)| *item).collect();
+    kept.sort_by_key(|item| item.queue);
+    kept.into()
 }
 
 impl QueueLeader {
@@ -214,10 +229,8 @@ impl QueueLeader {
         if admitted.hit_length_limit {
             entry.refused(session, &RefusedItems::new(number, &admitted.refused));
         }
-        let items = (0..)
-            .zip(&batch.items)
-            .filter(|(n, _)| admitted.omitted.binary_search(n).is_err());
-        let items = items.map(|(_, item)| (item.queue, item.offset, item.len));
+        let logged = items_to_log(&batch.items, &admitted.omitted);
+        let items = (logged.iter()).map(|item| (item.queue, item.offset, item.len));
         entry.batch(session, number, items, &[], &batch.block);
         for (queue, change) in admitted.state_changes {
             term.proposals.add_change(
@@ -372,5 +385,24 @@ impl QueueLeader {
                 .urgently()
                 .incarnation_ended(node, incarnation);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn logged_items_form_one_run_per_queue_in_arrival_order() {
+        let item = |offset: u32| PublishItem {
+            queue: QueueId((2 - offset % 3).into()),
+            offset,
+            len: 1,
+        };
+        let items: Vec<_> = (0..300).map(item).collect();
+        let logged = items_to_log(&items, &[3, 7]);
+        assert_eq!((runs(&logged).count(), logged.len()), (3, 298));
+        assert!(logged.is_sorted_by_key(|item| (item.queue, item.offset)));
+        assert!(logged.iter().all(|item| ![3, 7].contains(&item.offset)));
     }
 }

@@ -73,8 +73,9 @@ impl CacheLimit {
         Self((self.0 * 4).min(Self::MAX.0))
     }
 
+    /// Returns the limit in bytes.
     #[inline]
-    pub(super) fn bytes(self) -> u64 {
+    pub fn bytes(self) -> u64 {
         self.0
     }
 }

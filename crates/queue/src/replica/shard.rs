@@ -14,7 +14,7 @@ use crate::format::entry::{
 };
 use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::DeliveryState;
-use crate::replica::index::{ExtentLocation, ExtentSummary, QueueIndex};
+use crate::replica::index::{ExtentLocation, ExtentSummary, IndexUsage, QueueIndex};
 use crate::replica::keys::KeyUpdate;
 use crate::replica::refusals::Refusals;
 use crate::stream::StreamIndex;
@@ -68,6 +68,8 @@ pub struct ShardState {
     removed_bytes: u64,
     /// The sum of [`QueueIndex::key_bytes`].
     key_bytes: u64,
+    /// See [`ShardState::take_changes`].
+    changes: u64,
 }
 
 impl ShardState {
@@ -89,6 +91,7 @@ impl ShardState {
             pruned_through: 0,
             dropped: Vec::new(),
             removed_bytes: 0,
+            changes: 0,
         }
     }
 
@@ -161,6 +164,12 @@ impl ShardState {
         std::mem::take(&mut self.removed_bytes)
     }
 
+    /// Returns how much the indexes may have grown or shrunk since the last call, in the unit of
+    /// [`IndexUsage::steps`].
+    pub fn take_changes(&mut self) -> u64 {
+        std::mem::take(&mut self.changes)
+    }
+
     /// Applies the entry at log index `index`. An error means that the entry is corrupt; its
     /// remaining operations are not applied.
     pub fn apply(
@@ -189,6 +198,7 @@ impl ShardState {
                     *last = batch.number;
                     // No leader writes an empty run, and an index cannot hold one.
                     for run in batch.runs().filter(|run| run.count > 0) {
+                        self.changes += IndexUsage::steps_of(run.count.into());
                         let queue = self.queues.entry(run.queue).or_default();
                         if let Some(count) = queue.append_to_stream((index, entry), &run, at_ms) {
                             effects(ApplyEffect::StreamChanged(run.queue, count));
@@ -250,6 +260,7 @@ impl ShardState {
                 EntryOp::StateSet(span, state) => {
                     if let Some(index) = self.queues.get_mut(&span.queue) {
                         index.set_state(span.position, span.count, state);
+                        self.changes += IndexUsage::steps_of(span.count.into());
                         effects(ApplyEffect::StateSet(span, state));
                     }
                 }
@@ -306,6 +317,7 @@ impl ShardState {
             index.remove(span.position, span.count);
             self.key_bytes += index.key_bytes();
             self.removed_bytes += before - index.bytes();
+            self.changes += IndexUsage::steps_of(span.count.into());
             effects(ApplyEffect::Removed(*span));
         }
     }

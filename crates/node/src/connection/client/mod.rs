@@ -201,6 +201,8 @@ pub(crate) struct Client {
     unroutable_since: Option<Instant>,
     /// Whether a publish waits for an exchange to replay its history, and since when.
     pub(crate) awaits_replay: bool,
+    /// Whether a publish waits for room in the publisher's window.
+    pub(crate) awaits_window: bool,
     replay_wait_since: Option<Instant>,
     publisher: Publisher,
     transactions: Transactions,
@@ -254,6 +256,7 @@ impl Client {
             now_ms: 0,
             unroutable_since: None,
             awaits_replay: false,
+            awaits_window: false,
             replay_wait_since: None,
             transactions: Transactions::default(),
             reply_addresses: BTreeMap::new(),

@@ -36,6 +36,11 @@ impl Client {
         if self.handles.alarms.is_active() {
             return PublishStatus::Busy;
         }
+        // One read can hold thousands of publishes, each with an item for thousands of queues.
+        if matches!(timing, PublishTiming::Now) && !self.publisher.has_room_for_items() {
+            self.awaits_window = true;
+            return PublishStatus::Busy;
+        }
         let user = PublishingUser {
             principal: &self.principal,
             vhost: &self.vhost,
@@ -100,6 +105,11 @@ impl Client {
             self.replay_wait_since = None;
         }
         std::mem::take(&mut self.awaits_replay)
+    }
+
+    /// Returns whether a publish has waited for the window, and can now be retried.
+    pub(crate) fn has_window_reopened(&self) -> bool {
+        self.awaits_window && self.publisher.has_room_for_items()
     }
 
     /// Sends the publishes and settlements batched in this iteration.

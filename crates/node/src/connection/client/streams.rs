@@ -3,17 +3,22 @@
 //! Each consumer has a task that owns its [`StreamSubscription`] and fetches one batch on demand.
 //! The connection writes that batch as far as the prefetch count and the socket allow, and only
 //! then asks for the next. Every settlement is just prefetch credit, so the leader sees none.
+//!
+//! A batch is [`Evictable`] between iterations. If the node drops it, the consumer fetches its
+//! remaining messages again once it may receive them.
 
 use super::Client;
+use crate::alarms::evictable::Evictable;
 use crate::cluster::inbox::{InboxMessage, StreamEvent};
 use crate::cluster::wire::ToSession;
 use crate::stats::connection::ConsumerInfo;
-use crate::streams::convert::to_amqp091;
-use crate::streams::{StreamBatch, StreamError, StreamSession, StreamSubscription};
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use crate::streams::convert::{BatchMessages, Converter};
+use crate::streams::output::{Allowance, ReaderOutput};
+use crate::streams::{StreamError, StreamSession, StreamSubscription};
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::mpsc;
 use warren_model::message::Message;
-use warren_model::stream::{OFFSET, StreamPayload};
+use warren_model::stream::OFFSET;
 use warren_model::{QueueId, QueueRef, Refusal, Subscription};
 use warren_protocol::{Properties, TableBuilder, Value};
 use warren_routing::{STREAM, stream_consumer};
@@ -23,7 +28,8 @@ use warren_session::{ConsumerDelivery, HostReply, Session};
 const BUDGET_BYTES: usize = 4 << 20;
 const BATCH_BYTES_MIN: usize = 16 << 10;
 const BATCH_BYTES_MAX: usize = 512 << 10;
-/// The output after which the connection writes to its socket before it delivers more.
+/// The bytes, written or unpacked, after which the connection writes to its socket before it delivers
+/// more.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
 
 /// A connection's consumers of streams.
@@ -40,22 +46,23 @@ pub(super) struct StreamConsumers {
     pub(super) delivering: Option<QueueId>,
     /// Whether a [`StreamEvent::Resume`] is in the inbox.
     is_resuming: bool,
-    /// The size of the consumers' batches.
-    bytes: u64,
+    /// The consumers whose next message is too large while the node is congested.
+    waiting: BTreeSet<u32>,
+    /// The consumers whose batches have arrived in this iteration.
+    arrived: Vec<u32>,
     /// Scratch space for a delivery's properties.
     properties: Vec<u8>,
 }
 
 struct StreamConsumer {
     stream: QueueId,
-    name: String,
+    converter: Converter,
     prefetch: u32,
     unacked: u32,
     /// The offset of the next message to deliver. A sub-batch may start before it.
     next_offset: u64,
-    batch: Option<StreamBatch>,
-    /// The undelivered records of the last entry that was converted, each with its offset.
-    converted: VecDeque<(u64, Vec<u8>)>,
+    /// `None` while a batch is being fetched.
+    batch: Option<Evictable<BatchMessages>>,
     /// Dropping this ends the consumer's task.
     task: mpsc::UnboundedSender<TaskCommand>,
 }
@@ -63,6 +70,8 @@ struct StreamConsumer {
 enum TaskCommand {
     /// Fetch a batch of about this size.
     Fetch(usize),
+    /// Start the next batch at this offset.
+    Rewind(u64),
     Delivered {
         next_offset: u64,
         messages: u64,
@@ -103,7 +112,7 @@ impl StreamConsumers {
         let Some(consumer) = self.consumers.remove(&number) else {
             return false;
         };
-        self.bytes -= consumer.batch.map_or(0, |batch| batch.bytes() as u64);
+        self.waiting.remove(&number);
         request.is_some_and(|(channel, id)| {
             consumer.task.send(TaskCommand::Close(channel, id)).is_ok()
         })
@@ -119,11 +128,6 @@ impl Client {
     pub(super) fn is_stream(&self, queue: QueueRef) -> bool {
         let table = self.handles.cluster.metadata().table().read();
         (table.queue_by_id(queue.id)).is_some_and(|view| view.kind == STREAM)
-    }
-
-    /// Returns the size of the batches that wait for delivery.
-    pub(crate) fn stream_bytes(&self) -> u64 {
-        self.streams.bytes
     }
 
     /// Starts a consumer of a stream. Its task replies to the request.
@@ -158,12 +162,11 @@ impl Client {
         let _ = task.send(self.streams.fetch_command());
         let consumer = StreamConsumer {
             stream: stream.id,
-            name,
+            converter: Converter::new(name),
             prefetch: subscription.prefetch,
             unacked: 0,
             next_offset: 0,
             batch: None,
-            converted: VecDeque::new(),
             task,
         };
         self.streams.consumers.insert(number, consumer);
@@ -199,7 +202,8 @@ impl Client {
                 batch,
             } => {
                 if let Some(consumer) = streams.consumers.get_mut(&number) {
-                    streams.bytes += batch.bytes() as u64;
+                    let batch = Evictable::new(BatchMessages::new(batch));
+                    streams.arrived.push(number);
                     (consumer.next_offset, consumer.batch) = (offset, Some(batch));
                     streams.ready.insert(number);
                 }
@@ -207,13 +211,39 @@ impl Client {
         }
     }
 
-    /// Writes deliveries for the consumers that are ready, if the client is reading.
-    pub(crate) fn deliver_from_streams(&mut self, session: &mut Session) {
-        if self.streams.ready.is_empty() || self.withheld.is_some() {
+    /// Writes deliveries for the consumers that are ready, if the client is reading. `is_full` is the
+    /// state of its socket. Returns whether a consumer waits for the node's congestion to end.
+    pub(crate) fn deliver_from_streams(
+        &mut self,
+        session: &mut Session,
+        output: &mut ReaderOutput,
+        is_full: bool,
+    ) -> bool {
+        let streams = &mut self.streams;
+        let has_work = !streams.ready.is_empty() || !streams.waiting.is_empty();
+        let may_deliver = has_work && self.withheld.is_none();
+        if may_deliver {
+            let allowance = output.allowance(is_full, OUTPUT_BYTES_MAX);
+            if !allowance.is_congested {
+                streams.ready.append(&mut streams.waiting);
+            }
+            self.take_turns(session, allowance);
+        }
+        for number in self.streams.arrived.drain(..) {
+            let consumer = self.streams.consumers.get_mut(&number);
+            if let Some(batch) = consumer.and_then(|consumer| consumer.batch.as_mut()) {
+                batch.set_idle(&self.handles.alarms, BatchMessages::bytes);
+            }
+        }
+        may_deliver && !is_full && !self.streams.waiting.is_empty()
+    }
+
+    /// Lets the ready consumers deliver until the allowance is used up.
+    fn take_turns(&mut self, session: &mut Session, mut allowance: Allowance) {
+        if allowance.bytes == 0 {
             return;
         }
-        let output_max = session.out().len() + OUTPUT_BYTES_MAX;
-        while session.out().len() < output_max {
+        while allowance.bytes > 0 {
             let streams = &mut self.streams;
             let later = streams
                 .ready
@@ -227,7 +257,7 @@ impl Client {
             // The session calls back into this client, so the consumer cannot stay borrowed.
             if let Some(mut consumer) = streams.consumers.remove(&number) {
                 self.streams.delivering = Some(consumer.stream);
-                self.deliver_to(session, number, &mut consumer, output_max);
+                self.take_turn(session, number, &mut consumer, &mut allowance);
                 self.streams.delivering = None;
                 self.streams.consumers.insert(number, consumer);
             }
@@ -238,56 +268,69 @@ impl Client {
         }
     }
 
-    fn deliver_to(
+    /// Delivers from a consumer's batch, and fetches another if it is finished or was evicted.
+    fn take_turn(
         &mut self,
         session: &mut Session,
         number: u32,
         consumer: &mut StreamConsumer,
-        output_max: usize,
+        allowance: &mut Allowance,
     ) {
-        let Some(mut batch) = consumer.batch.take() else {
+        let has_credit = consumer.unacked < consumer.prefetch;
+        let Some(mut batch) = consumer.batch.take_if(|_| has_credit) else {
             return;
         };
-        let unacked_before = consumer.unacked;
-        while consumer.unacked < consumer.prefetch {
-            if session.out().len() >= output_max {
-                self.streams.ready.insert(number);
-                break;
-            }
-            let converted = consumer.converted.pop_front();
-            let (offset, message) = match &converted {
-                Some((offset, record)) => (*offset, Message::read(record, 0).ok()),
-                None => match batch.pop().map(|entry| (entry.offset, entry.payload)) {
-                    None => break,
-                    Some((offset, StreamPayload::Amqp091(message))) => (offset, Some(message)),
-                    Some((offset, StreamPayload::Amqp10(entry))) => {
-                        consumer.converted =
-                            (offset..).zip(to_amqp091(&consumer.name, &entry)).collect();
-                        continue;
-                    }
-                },
-            };
-            if let Some(message) = message.filter(|_| offset >= consumer.next_offset) {
-                self.write_delivery(session, number, offset, message);
-                (consumer.unacked, consumer.next_offset) = (consumer.unacked + 1, offset + 1);
-            }
-        }
-        let is_drained = batch.is_empty() && consumer.converted.is_empty();
-        let delivered = TaskCommand::Delivered {
-            next_offset: if is_drained {
-                batch.next.offset
-            } else {
-                consumer.next_offset
-            },
-            messages: (consumer.unacked - unacked_before).into(),
-        };
         // If the task has ended, the consumer's cancellation is in the inbox.
-        let _ = consumer.task.send(delivered);
-        if is_drained {
-            self.streams.bytes -= batch.bytes() as u64;
-            let _ = consumer.task.send(self.streams.fetch_command());
+        if let Some(messages) = batch.get() {
+            let unacked_before = consumer.unacked;
+            self.deliver_to(session, (number, consumer), messages, allowance);
+            let finished_at = messages.finished_at();
+            let _ = consumer.task.send(TaskCommand::Delivered {
+                next_offset: finished_at.unwrap_or(consumer.next_offset),
+                messages: (consumer.unacked - unacked_before).into(),
+            });
+            if finished_at.is_none() {
+                batch.set_idle(&self.handles.alarms, BatchMessages::bytes);
+                consumer.batch = Some(batch);
+                return;
+            }
         } else {
-            consumer.batch = Some(batch);
+            consumer.converter.record_eviction();
+            let _ = (consumer.task).send(TaskCommand::Rewind(consumer.next_offset));
+        }
+        let _ = consumer.task.send(self.streams.fetch_command());
+    }
+
+    fn deliver_to(
+        &mut self,
+        session: &mut Session,
+        (number, consumer): (u32, &mut StreamConsumer),
+        messages: &mut BatchMessages,
+        allowance: &mut Allowance,
+    ) {
+        let mut record = Vec::new();
+        while consumer.unacked < consumer.prefetch {
+            if allowance.bytes == 0 {
+                self.streams.ready.insert(number);
+                return;
+            }
+            let (from, before) = (consumer.next_offset, session.out().len());
+            let Some((offset, message)) = messages.peek(from, &mut consumer.converter, &mut record)
+            else {
+                return;
+            };
+            if let Some(message) = message.filter(|_| offset >= from) {
+                if !allowance.admits(message.properties.len() + message.body.len()) {
+                    self.streams.waiting.insert(number);
+                    return;
+                }
+                self.write_delivery(session, number, offset, message);
+                consumer.unacked += 1;
+            }
+            consumer.next_offset = from.max(offset + 1);
+            messages.advance();
+            let work = session.out().len() - before + consumer.converter.take_unpacked_bytes();
+            allowance.bytes = allowance.bytes.saturating_sub(work);
         }
     }
 
@@ -312,7 +355,9 @@ impl Client {
             credit_batch: 0,
         };
         session.deliver(&delivery, self);
-        self.streams.properties = properties;
+        if properties.capacity() <= BATCH_BYTES_MIN {
+            self.streams.properties = properties;
+        }
     }
 }
 
@@ -333,6 +378,7 @@ async fn serve(
             command = commands.recv() => {
                 match command? {
                     TaskCommand::Fetch(bytes) => wanted = Some(bytes),
+                    TaskCommand::Rewind(offset) => subscription.rewind(offset),
                     TaskCommand::Delivered { next_offset, messages } => progress.delivered(next_offset, messages),
                     TaskCommand::Close(channel, id) => {
                         subscription.close().await;

@@ -7,13 +7,14 @@
 use super::appends::{AppendResult, Appends};
 use super::definitions::Definitions;
 use super::groups::Membership;
-use super::readers::{Fetched, Readers};
+use super::readers::{Delivered, Fetched, Readers};
 use crate::auth::audit::{self, Actor};
 use crate::auth::limits::CountedConnection;
 use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
 use crate::connection::ConnectionHandles;
 use crate::connection::registry::{ClientProtocol, ConnectionOrigin};
+use crate::streams::output::Allowance;
 use crate::streams::{StreamAppend, StreamError, StreamSession, super_streams};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -208,10 +209,11 @@ impl StreamHost {
 
     /// Delivers fetched entries until the output has `output_max` bytes. Returns the number of
     /// messages.
-    pub(super) fn deliver(&mut self, session: &mut Session, output_max: usize) -> u64 {
+    pub(super) fn deliver(&mut self, session: &mut Session, allowance: Allowance) -> Delivered {
         let has_lease = self.unroutable_since.is_none();
         let may_receive = |key| has_lease || !self.memberships.contains_key(&key);
-        self.readers.deliver(session, output_max, may_receive)
+        self.readers
+            .deliver(session, (allowance, &self.handles.alarms), may_receive)
     }
 
     /// Returns whether every operation has finished.

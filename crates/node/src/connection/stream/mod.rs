@@ -5,8 +5,8 @@
 //! [`readers`] have fetched.
 //!
 //! Invariants:
-//! - Memory is bounded: the session limits unconfirmed bytes and pending requests, each
-//!   subscription holds two batches, and deliveries pause while the client is not reading.
+//! - Memory is bounded: the session limits unconfirmed bytes and pending requests, the batches of
+//!   subscriptions are evictable, and deliveries pause while the client is not reading.
 //! - A member of a consumer group receives messages only while this node holds its lease. The
 //!   cluster passes on the turn of an unreachable node's member only after that lease has expired.
 
@@ -26,6 +26,7 @@ use super::output::WRITE_HIGH;
 use super::registry::{ClientProtocol, ConnectionOrigin};
 use crate::cluster::inbox::InboxMessage;
 use crate::stats::meter::Meter;
+use crate::streams::output::ReaderOutput;
 use host::{Completion, StreamHost};
 use std::future::poll_fn;
 use std::io;
@@ -91,6 +92,7 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
     let killed = lifecycle.killed();
     let mut connection = Connection {
         host: StreamHost::new(handles.clone(), lifecycle.id, &lifecycle.origin),
+        reader_output: ReaderOutput::new(handles.streams.clone()),
         handles,
         socket: ClientSocket::new(stream),
         lifecycle,
@@ -191,6 +193,7 @@ struct Connection<S> {
     lifecycle: Lifecycle,
     session: Session,
     host: StreamHost,
+    reader_output: ReaderOutput,
     inbox: mpsc::UnboundedReceiver<InboxMessage>,
     counts: Meter<MessageCounts>,
     events: ConnectionReporter,
@@ -219,14 +222,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 let used = self.session.input(self.socket.input(), &mut self.host);
                 self.socket.consume(used);
             }
-            self.deliver();
+            self.deliver(now);
             if ready.timer {
                 self.session.check_deadlines(&mut self.host);
             }
             if self.session.phase() == Phase::Ending && self.host.is_idle() {
                 self.session.finish();
             }
+            self.release_idle_buffers(now);
             self.report(now);
+            if let Some(reason) = (self.reader_output).check_stall(now, self.socket.sent_bytes()) {
+                return LoopEnd::Aborted(reason);
+            }
             if ready.timer
                 && let Some(reason) = self.check_timeouts()
             {
@@ -249,17 +256,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     ) -> io::Result<Readiness> {
         let (wants_input, can_continue) = (self.wants_input(), self.can_continue());
         let is_output_awaited = !self.socket.client_is_reading(self.session.out())
-            || self.session.phase() == Phase::Closed;
+            || self.session.phase() == Phase::Closed
+            || self.reader_output.awaits_empty_output();
         self.socket.set_deadline(self.next_deadline());
         if can_continue {
             tokio::task::yield_now().await;
         }
         poll_fn(|cx| {
             let ready = self.socket.poll(self.session.out(), wants_input, cx)?;
+            // Writing does not end the wait.
+            self.reader_output
+                .record_remaining(self.session.out().len());
+            if self.socket.is_full() {
+                self.report_memory();
+            }
             let _ = self.inbox.poll_recv_many(cx, messages, BATCH_MAX);
             self.host.poll_completions(completions, cx);
             let has_events = !messages.is_empty() || !completions.is_empty();
-            let has_room = ready.drained && is_output_awaited;
+            let has_room = ready.caught_up || (ready.drained && is_output_awaited);
             if ready.input || ready.timer || has_events || has_room || can_continue {
                 Poll::Ready(Ok(ready))
             } else {
@@ -277,6 +291,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     fn wants_input(&mut self) -> bool {
         let input_max = self.session.frame_limit() + READ_MAX;
+        let is_blocked = self.session.stall() == Some(Stall::Blocked);
+        let input_max = self.lifecycle.memory.input_max(input_max, is_blocked);
         self.socket.has_room(self.session.out(), input_max)
     }
 
@@ -305,12 +321,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     }
 
     /// Delivers chunks until the client has enough output to read.
-    fn deliver(&mut self) {
+    fn deliver(&mut self, now: Instant) {
         let before = self.session.out().len();
-        let room = WRITE_HIGH.saturating_sub(self.socket.pending(self.session.out()));
-        let messages = self.host.deliver(&mut self.session, before + room);
-        self.counts.total.deliver_no_ack += messages;
-        (self.socket).record_deliveries(self.session.out().len() - before);
+        let pending = self.socket.pending(self.session.out());
+        let room = WRITE_HIGH.saturating_sub(pending);
+        let allowance = self.reader_output.allowance(self.socket.is_full(), room);
+        let delivered = self.host.deliver(&mut self.session, allowance);
+        self.reader_output.set_waiting(delivered.is_waiting, now);
+        self.counts.total.deliver_no_ack += delivered.messages;
+        let after = self.session.out().len();
+        if after > before {
+            self.reader_output.record_written(after);
+            self.socket.record_deliveries(after - before);
+        }
+    }
+
+    fn release_idle_buffers(&mut self, now: Instant) {
+        let bytes = self.socket.buffer_bytes(self.session.out());
+        if (self.lifecycle.memory).should_release(now, bytes, self.socket.transferred_bytes()) {
+            self.socket.shrink_buffers(self.session.out());
+        }
     }
 
     /// Updates the node's view of the connection. This precedes the write of the output, so that a
@@ -329,13 +359,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         (self.counts.total.publish, self.counts.total.confirm) = self.session.publish_totals();
         self.lifecycle.report_counts(self.counts.total, now);
         self.socket.report_traffic(&self.handles.registry);
-        let out = self.session.out();
-        let unread = if self.socket.client_is_reading(out) {
-            0
-        } else {
-            out.len()
-        };
-        (self.lifecycle).report_memory((self.host.readers.bytes() + unread) as u64);
+        self.report_memory();
+    }
+
+    fn report_memory(&mut self) {
+        let memory = self.socket.memory(self.session.out());
+        self.lifecycle.memory.report(memory);
     }
 
     fn next_deadline(&self) -> Instant {
@@ -349,6 +378,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 update_ms
                     .map(|at| after(Duration::from_millis(at.saturating_sub(self.host.now_ms())))),
                 self.host.principal.expires_at(),
+                self.reader_output.deadline(),
+                self.lifecycle.memory.deadline(),
             ];
             let heartbeat = self.socket.heartbeat_deadline(self.session.heartbeat_s());
             deadlines

@@ -1,17 +1,22 @@
 //! Fetches entries for a connection's subscriptions, and turns them into chunks.
 //!
-//! A reader delivers one batch while it reads the next, so a slow client holds at most two batches
-//! for each subscription. Readers take turns, one chunk at a time.
+//! A reader delivers one batch while it reads the next. Both are [`Evictable`] between iterations, and
+//! a reader whose batch was dropped reads it again once it has credit. Readers take turns, one chunk at
+//! a time.
 
+use crate::alarms::Alarms;
+use crate::alarms::evictable::Evictable;
+use crate::streams::output::Allowance;
 use crate::streams::{StreamBatch, StreamError, StreamSubscription};
 use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use warren_model::stream::{StreamEntry, StreamPayload};
 use warren_stream_protocol::{
-    ChunkOrigin, Session, StoredEntry, StoredPayload, SubBatch, SubscriptionKey,
+    ChunkOrigin, DeliveredChunk, Session, StoredEntry, StoredPayload, SubBatch, SubscriptionKey,
 };
 
 /// A connection's readers share this many bytes of batches, within the bounds below.
@@ -45,9 +50,17 @@ struct Reader {
 struct ReadyReader {
     key: SubscriptionKey,
     subscription: StreamSubscription,
-    batch: StreamBatch,
-    /// The size that was requested for the next batch, or 0.
-    ahead_bytes: usize,
+    batch: Evictable<StreamBatch>,
+    /// Whether the next entry is too large while the node is congested.
+    is_waiting: bool,
+}
+
+/// The result of [`Readers::deliver`].
+#[derive(Default)]
+pub(super) struct Delivered {
+    pub(super) messages: u64,
+    /// Whether a reader with credit waits for the node's congestion to end.
+    pub(super) is_waiting: bool,
 }
 
 impl Readers {
@@ -94,13 +107,14 @@ impl Readers {
             Ok((mut subscription, Some(batch))) => {
                 // Reading ahead would double the memory that oversized entries take.
                 let bytes_max = self.batch_bytes_max();
-                let reads_ahead =
-                    batch.bytes() < 2 * bytes_max && subscription.read_ahead(bytes_max);
+                if batch.bytes() < 2 * bytes_max {
+                    subscription.read_ahead(bytes_max);
+                }
                 self.ready.push_back(ReadyReader {
-                    ahead_bytes: usize::from(reads_ahead) * bytes_max,
                     key,
                     subscription,
-                    batch,
+                    batch: Evictable::new(batch),
+                    is_waiting: false,
                 });
                 None
             }
@@ -112,34 +126,43 @@ impl Readers {
         }
     }
 
-    /// Delivers chunks until the output has `output_max` bytes, or no reader has both entries and
-    /// credit. Returns the number of messages.
+    /// Delivers chunks until the allowance is used up, or no reader has both entries and credit.
     pub(super) fn deliver(
         &mut self,
         session: &mut Session,
-        output_max: usize,
+        (allowance, alarms): (Allowance, &Arc<Alarms>),
         may_receive: impl Fn(SubscriptionKey) -> bool,
-    ) -> u64 {
-        let (mut messages, mut skipped) = (0, 0);
+    ) -> Delivered {
+        let (mut delivered, mut skipped) = (Delivered::default(), 0);
+        let output_max = session.out().len() + allowance.bytes;
         while skipped < self.ready.len()
             && session.out().len() < output_max
             && let Some(mut ready) = self.ready.pop_front()
         {
-            let origin = ChunkOrigin {
-                epoch: ready.batch.term,
-                committed_chunk: ready.batch.last_chunk_offset,
+            let has_credit = may_receive(ready.key) && session.has_credit(ready.key);
+            ready.is_waiting &= allowance.is_congested;
+            if !has_credit || ready.is_waiting {
+                delivered.is_waiting |= has_credit;
+                skipped += 1;
+                self.ready.push_back(ready);
+                continue;
+            }
+            let Some(batch) = ready.batch.get() else {
+                if let Some(offset) = self.next_offset(ready.key) {
+                    ready.subscription.rewind(offset);
+                }
+                self.fetch_batch(ready.key, ready.subscription);
+                continue;
             };
-            let entries = ready.batch.entries().map(stored_entry);
-            let chunk = may_receive(ready.key).then(|| session.deliver(ready.key, origin, entries));
-            let Some(chunk) = chunk.flatten() else {
+            let Some(chunk) = deliver_chunk(session, ready.key, batch, allowance) else {
+                (ready.is_waiting, delivered.is_waiting) = (true, true);
                 skipped += 1;
                 self.ready.push_back(ready);
                 continue;
             };
-            (messages, skipped) = (messages + u64::from(chunk.messages), 0);
-            ready.batch.skip(chunk.entries.into());
+            (delivered.messages, skipped) = (delivered.messages + u64::from(chunk.messages), 0);
             let progress = ready.subscription.progress();
-            if ready.batch.is_empty() {
+            if batch.is_empty() {
                 // Entries that a filter has skipped do not count as lag.
                 progress.delivered(ready.subscription.next_offset(), chunk.messages.into());
                 self.fetch_batch(ready.key, ready.subscription);
@@ -150,20 +173,15 @@ impl Readers {
                 self.ready.push_back(ready);
             }
         }
-        messages
+        for ready in &mut self.ready {
+            ready.batch.set_idle(alarms, StreamBatch::bytes);
+        }
+        delivered
     }
 
     /// Returns the offset of the next message to deliver to a subscription that is reading.
     pub(super) fn next_offset(&self, key: SubscriptionKey) -> Option<u64> {
         self.by_key.get(&key)?.next_offset
-    }
-
-    /// Returns the size of the batches that wait for delivery.
-    pub(super) fn bytes(&self) -> usize {
-        self.ready
-            .iter()
-            .map(|ready| ready.batch.bytes() + ready.ahead_bytes)
-            .sum()
     }
 
     fn batch_bytes_max(&self) -> usize {
@@ -194,6 +212,38 @@ impl Readers {
         self.fetches.push(fetched);
         self.by_key.insert(key, Reader { fetch, next_offset });
     }
+}
+
+/// Delivers the first entries of a batch as one chunk, and removes them. Returns `None` if the first is
+/// not admitted.
+fn deliver_chunk(
+    session: &mut Session,
+    key: SubscriptionKey,
+    batch: &mut StreamBatch,
+    allowance: Allowance,
+) -> Option<DeliveredChunk> {
+    let origin = ChunkOrigin {
+        epoch: batch.term,
+        committed_chunk: batch.last_chunk_offset,
+    };
+    let entries = batch.entries().map(stored_entry);
+    let chunk = if allowance.is_congested {
+        let mut left = allowance.bytes;
+        let fits = |entry: &StoredEntry<'_>| {
+            let bytes = match entry.payload {
+                StoredPayload::Encoded(data) | StoredPayload::SubBatch(_, data) => data.len(),
+                StoredPayload::Amqp091(message) => message.properties.len() + message.body.len(),
+            };
+            let has_room = left > 0;
+            left = left.saturating_sub(bytes);
+            has_room && allowance.admits(bytes)
+        };
+        session.deliver(key, origin, entries.take_while(fits))
+    } else {
+        session.deliver(key, origin, entries)
+    }?;
+    batch.skip(chunk.entries.into());
+    Some(chunk)
 }
 
 #[inline]

@@ -30,6 +30,7 @@ use crate::connection::registry::{ClientProtocol, ConnectionInfo, ConnectionOrig
 use crate::publish::replies;
 use crate::stats::connection::{ChannelInfo, ConnectionStatus};
 use crate::stats::meter::{self, MessageStats};
+use crate::streams::output::ReaderOutput;
 use inbox::SessionInbox;
 use std::future::poll_fn;
 use std::io;
@@ -97,6 +98,7 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
     }
     let killed = lifecycle.killed();
     let mut connection = Connection {
+        reader_output: ReaderOutput::new(handles.streams.clone()),
         handles,
         socket: ClientSocket::new(stream),
         lifecycle,
@@ -126,6 +128,7 @@ struct Connection<S> {
     session: Session,
     client: Client,
     inbox: SessionInbox,
+    reader_output: ReaderOutput,
     /// When publishing became blocked. Blocked publishes are retried periodically.
     blocked_since: Option<Instant>,
 }
@@ -189,13 +192,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 self.client.cancel_unavailable_consumers(&mut self.session);
             }
             self.client.dispatch_outcomes(&mut self.session);
-            let before = self.session.out().len();
-            self.client.deliver_from_streams(&mut self.session);
-            (self.socket).record_deliveries(self.session.out().len() - before);
+            self.deliver_from_streams(now);
             self.session.flush_confirms();
             self.client.update_usage(&self.session);
+            self.release_idle_buffers(now);
             self.report_counters(now);
             self.track_phase();
+            if let Some(reason) = (self.reader_output).check_stall(now, self.socket.sent_bytes()) {
+                return LoopEnd::Aborted(reason);
+            }
             if ready.timer
                 && let Some(reason) = self.check_timeouts()
             {
@@ -210,6 +215,27 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
+    fn deliver_from_streams(&mut self, now: Instant) {
+        let (before, is_full) = (self.session.out().len(), self.socket.is_full());
+        let output = &mut self.reader_output;
+        let is_waiting = (self.client).deliver_from_streams(&mut self.session, output, is_full);
+        output.set_waiting(is_waiting, now);
+        let after = self.session.out().len();
+        if after > before {
+            output.record_written(after);
+            self.socket.record_deliveries(after - before);
+        }
+    }
+
+    fn release_idle_buffers(&mut self, now: Instant) {
+        let publisher = self.client.publisher();
+        let bytes = self.socket.buffer_bytes(self.session.out()) + publisher.spare_bytes() as u64;
+        if (self.lifecycle.memory).should_release(now, bytes, self.socket.transferred_bytes()) {
+            self.socket.shrink_buffers(self.session.out());
+            publisher.release_spare_memory();
+        }
+    }
+
     /// Adds the session's new counts to the node's counters.
     fn report_counters(&mut self, now: Instant) {
         self.socket.report_traffic(&self.handles.registry);
@@ -219,15 +245,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         }
     }
 
-    /// Reports the message data that this connection holds. The output of a client that keeps up is
-    /// small and short-lived, so it is not counted.
+    /// Reports the memory that this connection holds, apart from its publisher and stream batches.
     fn report_memory(&mut self) {
-        let mut bytes = self.session.unfinished_bytes() + self.inbox.deferred_bytes();
-        bytes += self.client.stream_bytes();
-        if !self.client_is_reading() {
-            bytes += self.session.out().len() as u64;
-        }
-        self.lifecycle.report_memory(bytes);
+        let mut memory = self.socket.memory(self.session.out());
+        memory.required += self.session.unfinished_bytes() + self.inbox.deferred_bytes();
+        self.lifecycle.memory.report(memory);
     }
 
     fn tick(&mut self, now: Instant) {
@@ -313,8 +335,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Returns whether to read from the socket. While publishing is blocked, reading continues
     /// until the buffer is full, so that a disconnect is noticed.
     fn wants_input(&mut self) -> bool {
-        let read_max = self.read_max();
-        self.client.publisher().has_room() && self.socket.has_room(self.session.out(), read_max)
+        let is_blocked = self.blocked_since.is_some();
+        let read_max = self.lifecycle.memory.input_max(self.read_max(), is_blocked);
+        !self.client.awaits_window
+            && self.client.publisher().has_room()
+            && self.socket.has_room(self.session.out(), read_max)
     }
 
     /// Returns the limit on unprocessed bytes in the read buffer: a complete single-frame publish
@@ -336,12 +361,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         poll_fn(|cx| {
             let ready = self.socket.poll(self.session.out(), wants_input, cx)?;
             let has_messages = self.inbox.poll_take(is_reading, messages, cx);
-            if !is_reading {
-                // Deferring a delivery does not end the wait.
+            // Neither writing nor deferring a delivery ends the wait.
+            self.reader_output
+                .record_remaining(self.session.out().len());
+            if !is_reading || self.socket.is_full() {
                 self.report_memory();
             }
             let is_awaited = !is_reading || self.session.phase() == Phase::Closed;
-            if ready.input || has_messages || ready.timer || (ready.drained && is_awaited) {
+            let has_room = ready.caught_up || (ready.drained && is_awaited);
+            if ready.input || has_messages || ready.timer || has_room {
                 Poll::Ready(Ok(ready))
             } else {
                 Poll::Pending
@@ -432,7 +460,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
 
     /// Passes buffered input to the session.
     fn process_input(&mut self) {
-        let was_blocked = self.client.take_replay_wait() || self.blocked_since.is_some();
+        let was_full = std::mem::take(&mut self.client.awaits_window);
+        let was_blocked =
+            self.client.take_replay_wait() || was_full || self.blocked_since.is_some();
         let before = self.socket.input().len();
         if before > 0 || was_blocked {
             if was_blocked {
@@ -456,6 +486,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         if self.blocked_since.is_some() || self.client.awaits_replay {
             return Instant::now() + BLOCKED_RETRY_DELAY;
         }
+        if self.client.has_window_reopened() {
+            return Instant::now();
+        }
         self.lifecycle.deadline().unwrap_or_else(|| {
             let heartbeat = self.socket.heartbeat_deadline(self.session.heartbeat_s());
             let consumer_check = self.client.consumer_check_deadline(&self.session);
@@ -463,7 +496,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                 .client
                 .next_deadline()
                 .into_iter()
-                .chain(consumer_check);
+                .chain(consumer_check)
+                .chain(self.reader_output.deadline())
+                .chain(self.lifecycle.memory.deadline());
             deadlines.fold(heartbeat, Instant::min)
         })
     }

@@ -22,6 +22,9 @@ use warren_storage::{Space, StorageError, StorageLocation, Write};
 
 /// Bytes to accumulate per write batch of keyed messages.
 const WRITE_BYTES: usize = 4 << 20;
+/// A move is planned from average message sizes, which are far too low if only large messages remain.
+/// It therefore ends once its records would fill this many chunks, and leaves the rest to the next.
+const MOVE_CHUNKS_MAX: u64 = 4;
 
 /// The live extents of log entries, keyed by entry index.
 pub(super) type ExtentsByEntry = BTreeMap<u64, Vec<(QueueId, Extent)>>;
@@ -86,8 +89,14 @@ impl StoreJob {
         };
         let outcome = match self.kind {
             JobKind::MoveToChunks(entries, mut packer) => {
+                let bytes_max = MOVE_CHUNKS_MAX * self.limits.chunk_bytes();
+                let mut through = 0;
                 for (entry, extents) in &entries {
                     packer.add_entry(&read_entry(generation, log, *entry)?, extents);
+                    through = *entry;
+                    if packer.record_bytes() >= bytes_max {
+                        break;
+                    }
                 }
                 if mutant!(StoredMessagesLost) {
                     packer = ChunkPacker::default();
@@ -97,7 +106,7 @@ impl StoreJob {
                     chunks.extend(write(number, builder)?);
                 }
                 Outcome::Moved {
-                    through: last_entry(&entries),
+                    through,
                     chunks,
                     keyed: Vec::new(),
                 }
@@ -114,6 +123,7 @@ impl StoreJob {
 impl JobResult {
     /// Points the replica to the new locations. Returns whether a checkpoint would now free chunks.
     pub(super) fn apply(self, replica: &mut ShardReplica) -> bool {
+        replica.index_memory.invalidate();
         let mut catalog = replica.store.catalog.write();
         match self.0 {
             Outcome::Moved {

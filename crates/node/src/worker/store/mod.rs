@@ -18,7 +18,9 @@ mod catalog;
 pub(crate) mod checkpoint;
 mod chunk;
 mod chunk_io;
+mod dense;
 pub(crate) mod incoming;
+mod index_memory;
 mod index_pages;
 mod jobs;
 mod keyed;
@@ -35,6 +37,7 @@ mod stored_sum;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use index_memory::IndexMemory;
 pub(crate) use jobs::JobResult;
 pub(crate) use reader::MessageReader;
 

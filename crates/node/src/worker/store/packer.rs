@@ -5,6 +5,7 @@
 //! deletes them without copying the messages of any other queue.
 
 use super::chunk::ChunkBuilder;
+use super::dense::DenseSource;
 use super::jobs::records_of;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -16,6 +17,7 @@ use warren_queue::index::Extent;
 pub(super) struct ChunkPacker {
     shared: ChunkBuilder,
     streams: BTreeMap<QueueId, ChunkBuilder>,
+    record_bytes: u64,
 }
 
 impl ChunkPacker {
@@ -24,6 +26,7 @@ impl ChunkPacker {
         Self {
             shared: ChunkBuilder::default(),
             streams: streams.map(|id| (id, ChunkBuilder::default())).collect(),
+            record_bytes: 0,
         }
     }
 
@@ -32,17 +35,27 @@ impl ChunkPacker {
         1 + self.streams.len() as u64
     }
 
+    /// Returns the size of the records so far, counting each once. The builders hold at most twice as
+    /// much of their log entries.
+    pub(super) fn record_bytes(&self) -> u64 {
+        self.record_bytes
+    }
+
     /// Adds the live messages of one log entry, and returns the approximate bytes added. Queues that
     /// share a record in the entry also share its value in the shared chunk.
     pub(super) fn add_entry(&mut self, payload: &Bytes, extents: &[(QueueId, Extent)]) -> u64 {
         let (mut handles, mut added) = (BTreeMap::new(), 0);
+        let records = (extents.iter()).flat_map(|(_, extent)| records_of(extent, payload));
+        let dense = DenseSource::new(payload, records.map(|(_, record)| record));
+        self.record_bytes += dense.used_bytes as u64;
         for (queue, extent) in extents {
             let own = self.streams.get_mut(queue);
             let may_share = own.is_none() && extents.len() > 1;
             let builder = own.unwrap_or(&mut self.shared);
-            let (before, source) = (builder.bytes(), builder.add_source(payload.clone()));
+            let (before, source) = (builder.bytes(), builder.add_source(dense.bytes.clone()));
             for (position, record) in records_of(extent, payload) {
                 let key = (record.start, record.end);
+                let record = dense.locate(record);
                 let add = || builder.add_value(source, record, extent.summary.arrived_ms);
                 let handle = match may_share {
                     true => *handles.entry(key).or_insert_with(add),

@@ -68,6 +68,11 @@ pub(crate) struct SpaceRequest {
 }
 
 impl ReclaimPlan {
+    /// Whether a move is planned or running.
+    pub(super) fn has_moves(&self) -> bool {
+        !self.moves.is_empty() || self.running.as_ref().is_some_and(|job| job.is_move)
+    }
+
     pub(super) fn request_checkpoint(&mut self) {
         self.is_overdue = self.wants_checkpoint;
         self.wants_checkpoint = true;
@@ -291,7 +296,7 @@ impl ShardReplica {
     }
 
     /// Replans the moves so that they reach at least `through`, in steps of about one chunk.
-    fn plan_moves(&mut self, through: u64, limits: ShardLogLimits, level: FeatureLevel) {
+    pub(super) fn plan_moves(&mut self, through: u64, limits: ShardLogLimits, level: FeatureLevel) {
         if self.incoming.holds_moves() {
             return;
         }

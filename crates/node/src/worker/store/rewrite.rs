@@ -3,6 +3,7 @@
 
 use super::Generation;
 use super::chunk::{ChunkBuilder, ChunkSummary, Run};
+use super::dense::DenseSource;
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
@@ -89,11 +90,13 @@ impl LiveChunk {
         messages: &[LiveMessage],
     ) -> Result<(), StorageError> {
         let end = messages.iter().map(|message| message.bytes.end).max();
-        let source = builder.add_source(self.read(generation, end.unwrap_or(0))?);
+        let range = |m: &LiveMessage| m.bytes.start as usize..m.bytes.end as usize;
+        let contents = self.read(generation, end.unwrap_or(0))?;
+        let dense = DenseSource::new(&contents, messages.iter().map(range));
+        let source = builder.add_source(dense.bytes.clone());
         let mut handles = vec![None; self.summary.values as usize];
         for message in messages {
-            let range = message.bytes.start as usize..message.bytes.end as usize;
-            let add = || builder.add_value(source, range, 0);
+            let add = || builder.add_value(source, dense.locate(range(message)), 0);
             let handle = *handles[message.value].get_or_insert_with(add);
             builder.add_message(message.queue, message.position, handle);
         }

@@ -3,7 +3,7 @@
 //!
 //! Consecutive messages from one entry form one *extent*. Once they have moved to the state store,
 //! a few thousand messages share an extent. Memory use is therefore proportional to the number of
-//! entries in the log, which is bounded, and is negligible for stored messages.
+//! extents in the log, which the node measures ([`IndexUsage`]) and bounds.
 //!
 //! Invariants: extents are sorted and do not overlap; the first extent has a live message;
 //! positions increase by one per message and are never reused.
@@ -17,11 +17,13 @@ mod horizon;
 mod journal;
 mod prune;
 mod stream;
+mod usage;
 
 pub use extent::{Extent, ExtentLocation, ExtentSummary};
 pub use horizon::DeliveryHorizon;
 pub(crate) use horizon::Sequence;
 pub use journal::JournalUpdate;
+pub use usage::IndexUsage;
 
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::delivery_state::DeliveryStateMap;
@@ -40,6 +42,8 @@ pub const USED_BY_CONSUMERS: u64 = u64::MAX;
 pub const USED_BY_GETS: u64 = u64::MAX - 1;
 /// The number of empty extents tolerated in the middle of the index before it may be compacted.
 const EMPTY_EXTENTS_MAX: usize = 64;
+/// The capacity for extents that an index keeps, however few it has.
+const CAPACITY_KEPT: usize = 8;
 
 /// The replicated index of one queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -279,6 +283,9 @@ impl QueueIndex {
         if self.empty_extents > EMPTY_EXTENTS_MAX && self.empty_extents * 2 > self.extents.len() {
             self.extents.retain(|e| e.live > 0);
             self.empty_extents = 0;
+        }
+        if self.extents.capacity() > CAPACITY_KEPT.max(4 * self.extents.len()) {
+            (self.extents).shrink_to(CAPACITY_KEPT.max(2 * self.extents.len()));
         }
     }
 
@@ -541,6 +548,18 @@ mod tests {
         }
         assert_eq!((index.live(), index.first()), (1, first));
         assert!(index.extents.len() < 200, "{}", index.extents.len());
+    }
+
+    #[test]
+    fn drained_index_releases_its_capacity() {
+        let mut index = QueueIndex::default();
+        for entry in 1..=10_000 {
+            index.append(1, 10, at(entry));
+        }
+        for position in 1..=10_000 {
+            index.remove(position, 1);
+        }
+        assert!(index.extents.capacity() <= CAPACITY_KEPT);
     }
 
     #[test]

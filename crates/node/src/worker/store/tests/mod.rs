@@ -3,6 +3,7 @@
 
 mod integrity;
 mod journals;
+mod memory;
 mod streams;
 mod transfers;
 
@@ -132,6 +133,7 @@ impl Harness {
         if self.replica.plan_after_apply(LIMITS, self.level) {
             self.execute_plan();
         }
+        self.review_indexes();
     }
 
     /// Publishes messages of the given sizes to all of `queues`.
@@ -232,6 +234,13 @@ impl Harness {
     fn complete_job(&mut self) {
         if let Some(result) = self.completed.take() {
             self.replica.finish_job(Some(result));
+            self.execute_plan();
+            self.review_indexes();
+        }
+    }
+
+    fn review_indexes(&mut self) {
+        if self.replica.review_indexes(LIMITS, self.level, false) {
             self.execute_plan();
         }
     }

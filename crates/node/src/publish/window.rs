@@ -1,0 +1,78 @@
+//! A publisher's window, which bounds the memory of its publishes until they have outcomes.
+//!
+//! The window limits bytes and *items*, of which a message has one for each of its queues. With a
+//! large fanout, the items take far more memory than the records. Both limits shrink while memory is
+//! scarce. A publisher's memory is reclaimable, because outcomes arrive without any consumer.
+
+use super::Publisher;
+use super::batches::OutgoingBatch;
+use warren_queue::MemoryUse;
+
+/// The maximum number of bytes without an outcome.
+const BYTES_MAX: usize = 1 << 20;
+/// The maximum number of items without an outcome. Only messages with several queues reach it.
+const ITEMS_MAX: usize = 128 << 10;
+/// Both limits are divided by this while memory is scarce.
+const SCARCE_DIVISOR: usize = 16;
+/// The memory of an item in its batch, in the copy that is sent, and in the list of tags.
+const ITEM_BYTES: usize = 48;
+
+impl Publisher {
+    /// Returns whether the window has room. If not, the caller must stop taking messages from its
+    /// source.
+    pub(crate) fn has_room(&self) -> bool {
+        self.in_flight_bytes < self.limit(BYTES_MAX) && self.has_room_for_items()
+    }
+
+    /// Like [`Self::has_room`], for a caller that already holds the bytes of its next message.
+    #[inline]
+    pub(crate) fn has_room_for_items(&self) -> bool {
+        self.unfinished_items < self.limit(ITEMS_MAX)
+    }
+
+    /// Returns the memory that only speeds up later publishes.
+    pub(crate) fn spare_bytes(&self) -> usize {
+        let batches: usize = self.outgoing.iter().map(OutgoingBatch::spare_bytes).sum();
+        batches + self.cache.bytes() + spare_bytes(&self.outcomes)
+    }
+
+    /// Releases the memory of [`Self::spare_bytes`].
+    pub(crate) fn release_spare_memory(&mut self) {
+        for batch in &mut self.outgoing {
+            batch.block.shrink_to_fit();
+            batch.items.shrink_to_fit();
+        }
+        self.outcomes.shrink_to_fit();
+        self.forget_routes();
+        self.report_memory();
+    }
+
+    /// Updates the node's count, and adapts the window to the memory that the node has left.
+    pub(super) fn report_memory(&mut self) {
+        let bytes = self.in_flight_bytes + self.unfinished_items * ITEM_BYTES + self.spare_bytes();
+        self.memory.set(MemoryUse {
+            required: 0,
+            reclaimable: bytes as u64,
+        });
+        self.is_memory_scarce = self.handles.alarms.is_memory_scarce();
+    }
+
+    #[inline]
+    fn limit(&self, plentiful: usize) -> usize {
+        if self.is_memory_scarce {
+            plentiful / SCARCE_DIVISOR
+        } else {
+            plentiful
+        }
+    }
+}
+
+impl OutgoingBatch {
+    fn spare_bytes(&self) -> usize {
+        spare_bytes(&self.block) + spare_bytes(&self.items)
+    }
+}
+
+fn spare_bytes<T>(buffer: &Vec<T>) -> usize {
+    (buffer.capacity() - buffer.len()) * size_of::<T>()
+}

@@ -1,0 +1,78 @@
+//! Measures the memory of queue indexes, so that a node can count it and move messages out of the
+//! log before their extents take too much.
+//!
+//! Cost: a measurement visits every queue and extent. Applying an entry only counts its changes
+//! ([`ShardState::take_changes`]), from which the caller decides when to measure again.
+
+use super::{Extent, ExtentLocation, QueueIndex};
+use crate::replica::shard::ShardState;
+
+/// An extent, with its share of the spare capacity of its deque.
+const EXTENT_BYTES: u64 = size_of::<Extent>() as u64 * 3 / 2;
+/// A delivery state, with its share of its page.
+const STATE_BYTES: u64 = 24;
+/// This many messages take about as much memory, and time to measure, as one extent.
+const MESSAGES_PER_STEP: u64 = 8;
+
+/// The memory of a shard's queue indexes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct IndexUsage {
+    /// The extents whose live messages are in the log.
+    pub log_extents: u64,
+    /// The queues that have such extents.
+    pub log_queues: u64,
+    /// The memory that is released when messages move out of the log.
+    pub log_bytes: u64,
+    /// The memory that is released only when messages leave their queues. It excludes streams,
+    /// whose consumers remove nothing.
+    pub backlog_bytes: u64,
+    /// The work of the measurement, in the unit of [`ShardState::take_changes`].
+    pub steps: u64,
+}
+
+impl IndexUsage {
+    /// Returns the memory of `extents` extents that have no removed messages and no priorities.
+    pub const fn bytes_of(extents: u64) -> u64 {
+        extents * EXTENT_BYTES
+    }
+
+    /// Returns the weight of a change to consecutive messages.
+    #[inline]
+    pub(crate) fn steps_of(messages: u64) -> u64 {
+        1 + messages / MESSAGES_PER_STEP
+    }
+
+    fn add(&mut self, index: &QueueIndex) {
+        let (states, before) = (index.states.count() as u64, self.log_extents);
+        let mut backlog_bytes = states * STATE_BYTES;
+        for extent in &index.extents {
+            let priorities = &extent.summary.priorities;
+            let spilled = usize::from(priorities.spilled()) * size_of_val(&priorities[..]);
+            let details = (size_of_val(&extent.removed[..]) + spilled) as u64;
+            backlog_bytes += details;
+            match extent.location {
+                ExtentLocation::Entry { .. } => {
+                    self.log_extents += u64::from(extent.live > 0);
+                    self.log_bytes += EXTENT_BYTES;
+                }
+                ExtentLocation::Stored => backlog_bytes += EXTENT_BYTES,
+            }
+        }
+        self.log_queues += u64::from(self.log_extents > before);
+        self.steps += index.extents.len() as u64 + Self::steps_of(states);
+        if index.stream.is_none() {
+            self.backlog_bytes += backlog_bytes;
+        }
+    }
+}
+
+impl ShardState {
+    /// Measures the indexes of all queues, without their message keys.
+    pub fn index_usage(&self) -> IndexUsage {
+        let mut usage = IndexUsage::default();
+        for (_, index) in self.queues() {
+            usage.add(index);
+        }
+        usage
+    }
+}
