@@ -1,0 +1,324 @@
+"""Workloads that each offer a node several times its memory watermark, through one group of features.
+
+`test_memory_budget.py` runs all of them, and fails if the manual or the routing code has a feature
+that neither a workload `covers` nor `BOUNDED` explains.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gzip
+import itertools
+import socket
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from typing import Any
+
+import wire
+from amqp import Channel, Connection
+from own import OwnCluster
+from stream_client import OK, StreamClient, data_section, sized, sub_batch
+from targets import HOST, eventually
+
+KIB, MIB = 1 << 10, 1 << 20
+WATERMARK = 48 * MIB
+#: What a workload offers.
+LOAD = 6 * WATERMARK
+TIMEOUT_S = 180
+STREAM = {"x-queue-type": "stream"}
+
+
+class Driver:
+    """The clients of one workload. They stay connected until `close`."""
+
+    def __init__(self, cluster: OwnCluster, stream_port: int) -> None:
+        self.cluster, self.stream_port = cluster, stream_port
+        self.clients = contextlib.ExitStack()
+        self.control = self.channel()
+
+    def close(self) -> None:
+        self.clients.close()
+
+    def channel(self) -> Channel:
+        """Returns a confirming channel of a new connection, whose kernel buffer takes little."""
+        connection = Connection(self.cluster.amqp(1), timeout=TIMEOUT_S)
+        connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 * KIB)
+        self.clients.callback(connection.drop)
+        channel = connection.channel()
+        channel.confirm_select()
+        return channel
+
+    def stream_client(self) -> StreamClient:
+        client = StreamClient((HOST, self.stream_port))
+        client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 * KIB)
+        self.clients.callback(client.drop)
+        return client
+
+    def declare(self, *names: str, durable: bool = True, arguments: dict[str, Any] | None = None, bound_to: str | None = None) -> None:
+        queues = [{"name": name, "vhost": "/", "durable": durable, "auto_delete": False, "arguments": arguments or {}} for name in names]
+        bindings = [{"source": bound_to, "vhost": "/", "destination": name, "destination_type": "queue", "routing_key": "", "arguments": {}} for name in names if bound_to]
+        if durable:
+            self.cluster.api(1).post("definitions", body={"queues": queues, "bindings": bindings})
+            return
+        for name in names:
+            self.control.queue_declare(name, durable=False, arguments=arguments)
+            if bound_to:
+                self.control.queue_bind(name, bound_to)
+
+    def send(self, channel: Channel, blocks: Iterable[list[bytes]]) -> bool:
+        """Publishes each block of encoded messages and awaits its confirms. Returns False once the connection is blocked."""
+        connection = channel.connection
+        confirms = connection.inbox[channel.number]
+
+        def is_confirmed() -> bool:
+            return any(event.delivery_tag == channel.published for event in confirms)
+
+        for block in blocks:
+            connection.send_raw(b"".join(block))
+            channel.published += len(block)
+            connection.pump_for(TIMEOUT_S, lambda: is_confirmed() or bool(connection.inbox[0]))
+            if connection.inbox[0]:
+                return False
+            assert is_confirmed() and all(event.name == "basic.ack" for event in confirms)
+            confirms.clear()
+        return True
+
+    def flood(self, exchange: str, key: str, size: int = 32 * KIB, total: int = LOAD, **options: Any) -> bool:
+        """Publishes `total` bytes of bodies, or fewer if the connection is blocked."""
+        channel = self.channel()
+        block = [channel.publish_bytes(exchange, key, bytes(size), **options)] * max(1, min(2000, 256 * KIB // size))
+        return self.send(channel, itertools.repeat(block, total // (size * len(block))))
+
+    def stall(self, queue: str, count: int, prefetch: int, arguments: dict[str, Any] | None = None) -> None:
+        """Starts consumers that read nothing."""
+        for _ in range(count):
+            channel = self.channel()
+            channel.qos(prefetch)
+            channel.connection.send_raw(wire.method_frame(channel.number, "basic.consume", queue=queue, consumer_tag="c", arguments=arguments))
+
+    def await_quiet(self) -> None:
+        """Waits until the node has sent nothing to its clients for twenty polls."""
+        seen: list[int] = []
+
+        def is_quiet() -> bool:
+            seen.append(sum(row.get("send_oct", 0) for row in self.cluster.api(1).get("connections")))
+            return seen[-20:] == [seen[-1]] * 20
+
+        eventually(is_quiet, TIMEOUT_S, "the node stops sending")
+
+    def append_compressed(self, stream: str, batches: int, messages: int, size: int) -> None:
+        """Appends gzip sub-batches of messages whose bodies start with their offsets."""
+        client = self.stream_client()
+        assert client.declare_publisher(stream) == OK
+        for first in range(0, batches * messages, messages):
+            plain = b"".join(sized(data_section(offset.to_bytes(4, "big") + bytes(size))) for offset in range(first, first + messages))
+            client.wait_for_confirms(client.send_entries([sub_batch(1, messages, len(plain), gzip.compress(plain, 1))]))
+
+
+@dataclass(frozen=True)
+class Workload:
+    run: Callable[[Driver], None]
+    #: Headings of the manual's `use` pages, and `x-` names.
+    covers: tuple[str, ...]
+    #: Whether consumers could free the memory, so that it may block publishers.
+    may_block: bool
+    nodes: int
+
+
+WORKLOADS: dict[str, Workload] = {}
+
+
+def workload(*covers: str, may_block: bool = False, nodes: int = 1) -> Callable[[Callable[[Driver], None]], None]:
+    def register(run: Callable[[Driver], None]) -> None:
+        WORKLOADS[run.__name__] = Workload(run, covers, may_block, nodes)
+
+    return register
+
+
+def names(count: int) -> list[str]:
+    return [f"q{number}" for number in range(count)]
+
+
+@workload("Queue types", "Default exchange", "Publisher confirms", "x-queue-type", may_block=True)
+def backlog_in_memory(driver: Driver) -> None:
+    driver.declare("q", durable=False)
+    driver.flood("", "q")
+
+
+@workload("Memory", "x-queue-mode", "x-queue-version", "x-max-in-memory-bytes", "x-max-in-memory-length")
+def backlogs_on_disk(driver: Driver) -> None:
+    driver.declare(*names(24))
+    for name in names(24):
+        driver.stall(name, 1, prefetch=1)
+        driver.flood("", name, total=LOAD // 24)
+
+
+@workload("Fanout exchange", "CC and BCC")
+def fanout_in_batches(driver: Driver) -> None:
+    driver.declare(*names(1000), bound_to="amq.fanout")
+    driver.flood("amq.fanout", "", size=10, total=20_000)
+
+
+@workload(nodes=3)
+def fanout_of_single_messages_and_restart(driver: Driver) -> None:
+    driver.declare(*names(1000), bound_to="amq.fanout")
+    channel = driver.channel()
+    driver.send(channel, [[channel.publish_bytes("amq.fanout", "", b"m")]] * 1500)
+    driver.cluster.kill(3)
+    driver.cluster.start(3)
+    driver.cluster.settle()
+
+
+@workload("Consumers", "Consumer acknowledgements", "x-priority", "x-single-active-consumer", may_block=True)
+def stalled_consumers(driver: Driver) -> None:
+    driver.declare("q")
+    driver.flood("", "q")
+    driver.stall("q", 100, prefetch=0)
+
+
+@workload("Delayed messages", "Redelivery and retries", "x-delivery-delay", "x-delay", "x-delayed-*", may_block=True)
+def delayed_messages(driver: Driver) -> None:
+    driver.declare("q")
+    driver.flood("", "q", size=1, total=LOAD // 100, headers={"x-delivery-delay": 3_600_000})
+
+
+@workload("Priorities", "Expiry", "x-max-priority", "x-message-ttl", "x-expiry", may_block=True)
+def priorities_with_deadlines(driver: Driver) -> None:
+    driver.declare("q", arguments={"x-max-priority": 9, "x-expiry": "exact"})
+    channel = driver.channel()
+    block = [channel.publish_bytes("", "q", b"m", properties={"priority": n % 10, "expiration": str(3_600_000 + n)}) for n in range(2000)]
+    driver.send(channel, itertools.repeat(block, LOAD // 100 // len(block)))
+
+
+@workload("Dead letters", "Parked messages", "x-dead-letter-*", "x-max-length*", "x-overflow", "x-delivery-limit", may_block=True)
+def dead_letters(driver: Driver) -> None:
+    driver.declare("target", durable=False)
+    driver.declare("q", arguments={"x-max-length": 1, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "target"})
+    driver.flood("", "q")
+
+
+@workload("Deduplication", "x-message-deduplication", "x-deduplication-header", "x-cache-*")
+def deduplication_keys(driver: Driver) -> None:
+    channel = driver.channel()
+    for name in names(8):
+        driver.declare(name, arguments={"x-message-deduplication": True, "x-cache-ttl": 3_600_000})
+        for first in range(0, 100_000, 2000):
+            block = [channel.publish_bytes("", name, b"m", headers={"x-deduplication-header": n}) for n in range(first, first + 2000)]
+            assert driver.send(channel, [block])
+            driver.control.queue_purge(name)
+
+
+@workload("History and last values", "x-recent-history*", "x-lvc")
+def history_replays(driver: Driver) -> None:
+    driver.control.exchange_declare("history", "x-recent-history", arguments={"x-recent-history-length": 1000})
+    driver.flood("history", "", total=24 * MIB)
+    driver.declare(*names(12))
+    for name in names(12):
+        driver.control.send("queue.bind", queue=name, exchange="history")
+    for _ in names(12):
+        driver.control.wait("queue.bind-ok")
+
+
+@workload("Transactions", may_block=True)
+def uncommitted_transactions(driver: Driver) -> None:
+    driver.declare("q")
+    for _ in range(LOAD // MIB):
+        connection = driver.channel().connection
+        channel = connection.channel()
+        channel.call("tx.select")
+        connection.send_raw(channel.publish_bytes("", "q", bytes(32 * KIB)) * 32)
+        channel.send("basic.qos", prefetch_count=1)
+        connection.pump_for(TIMEOUT_S, lambda c=connection, n=channel.number: bool(c.inbox[n] or c.inbox[0]))
+        if connection.inbox[0]:
+            return
+
+
+@workload("Connect", "Topic exchange", "Direct exchange")
+def idle_connections_after_bursts(driver: Driver) -> None:
+    driver.declare("q")
+    for _ in range(LOAD // (2 * MIB)):
+        channel = driver.channel()
+        assert driver.send(channel, [[channel.publish_bytes("", "q", bytes(MIB))]])
+        assert channel.get("q")
+
+
+@workload("Consuming", "Retention", "Publishing", "Super streams", "x-stream-*", "x-max-age")
+def stalled_stream_readers(driver: Driver) -> None:
+    driver.declare("s", arguments=STREAM)
+    driver.flood("", "s", size=KIB, total=8 * MIB)
+    for _ in range(2):
+        client = driver.stream_client()
+        for subscription in range(250):
+            assert client.subscribe("s", credit=0, id=subscription) == OK
+    for _ in range(150):
+        assert driver.stream_client().subscribe("s", credit=60_000) == OK
+    driver.stall("s", 150, prefetch=1, arguments={"x-stream-offset": "first"})
+
+
+@workload()
+def stalled_readers_of_large_entries(driver: Driver) -> None:
+    driver.declare("s", arguments=STREAM)
+    driver.flood("", "s", size=6 * MIB, total=18 * MIB)
+    for _ in range(25):
+        assert driver.stream_client().subscribe("s", credit=10) == OK
+    driver.stall("s", 25, prefetch=10, arguments={"x-stream-offset": "first"})
+
+
+@workload()
+def large_entry_for_many_waiting_readers(driver: Driver) -> None:
+    driver.declare("s", arguments=STREAM)
+    client = driver.stream_client()
+    for subscription in range(LOAD // (2 * MIB)):
+        assert client.subscribe("s", credit=0, id=subscription) == OK
+    driver.flood("", "s", size=2 * MIB, total=2 * MIB)
+
+
+@workload("Messages of the other protocol")
+def stalled_readers_of_compressed_batches(driver: Driver) -> None:
+    driver.declare("s", arguments=STREAM)
+    driver.append_compressed("s", batches=30, messages=1000, size=10_000)
+    for batch in range(30):
+        driver.stall("s", 1, prefetch=1, arguments={"x-stream-offset": batch * 1000})
+
+
+@workload("Shovels", "Federation", "x-federation-upstream", "x-max-hops", "x-downstream-*", "x-received-from", may_block=True)
+def shovel_into_memory(driver: Driver) -> None:
+    driver.declare("q")
+    driver.declare("target", durable=False)
+    driver.flood("", "q", size=8 * KIB)
+    shovel = {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "target", "dest-predeclared": True}
+    api = driver.cluster.api(1)
+    api.put("parameters", "shovel", "/", "move", body={"value": shovel})
+    eventually(lambda: api.get("nodes", "node1")["mem_alarm"], TIMEOUT_S, "the target raises the alarm")
+
+
+@workload("Direct reply-to", may_block=True)
+def unread_replies(driver: Driver) -> None:
+    driver.declare("requests")
+    for _ in range(20):
+        caller = driver.channel()
+        caller.consume("amq.rabbitmq.reply-to", no_ack=True)
+        if not driver.send(caller, [[caller.publish_bytes("", "requests", b"", properties={"reply_to": "amq.rabbitmq.reply-to"})]]):
+            return
+        address = driver.control.get("requests").properties["reply_to"]
+        if not driver.flood("", address, total=LOAD // 20):
+            return
+
+
+#: The features that need no workload, by the reason why.
+BOUNDED = {
+    "It only selects a message's queues. Its definitions are part of the routing table, which the manual lists as not counted.": (
+        *("Headers exchange", "Consistent-hash exchange", "Modulus-hash exchange", "Random exchanges", "Exchange-to-exchange bindings", "Alternate exchange"),
+        *("x-match", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random"),
+    ),
+    "It is one setting of a queue, consumer or connection.": (
+        *("Arguments and policies", "Leader placement", "Update a secret", "URIs", "x-expires", "x-consumer-*", "x-cancel-on-ha-failover"),
+        *("x-queue-*-locator", "x-initial-cluster-size", "x-quorum-initial-group-size"),
+    ),
+    "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages",),
+    "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating links", "Operating streams"),
+    "The section describes no state of a node.": (
+        *("Example", "Limits", "Guarantees", "Ordering", "Error codes", "Backups", "After an upgrade", "Reconnect to another node"),
+        *("What clients see during a failure", "Addresses and load balancers"),
+    ),
+}
