@@ -58,6 +58,14 @@ groups:
           summary: "Data on {{ $labels.instance }} differs from other nodes' data ({{ $labels.state }}, {{ $labels.verdict }})"
           description: "An outvoted node resyncs by itself once the cluster can do without it. Without a majority, nothing is discarded and an operator must decide. Run `warrenctl doctor`."
 
+      - alert: WarrenLogDamaged
+        expr: warren_log_entries_damaged > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged Raft log entries and has found no intact copy"
+          description: "Check its disk, and start all nodes that are down. Keep its data directory."
+
       - alert: WarrenDataCorrupt
         expr: warren_data_corrupt > 0
         for: 1m
@@ -71,7 +79,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has quarantined unusable data"
-          description: "Read damaged/reason.txt in its data directory, check the disk, then remove the damaged directory. Until then the node cannot recover by itself again."
+          description: "Read damaged/reason.txt in its data directory, and check the disk. Remove the damaged directory only once every queue is available and has all its replicas. Until then the node cannot recover by itself again."
 
       - alert: WarrenLinksMissing
         expr: warren_links < warren_ring_members - 1

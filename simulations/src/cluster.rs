@@ -28,7 +28,6 @@ use warren_node::{
     Survivor,
 };
 use warren_protocol::OwnedTable;
-use warren_storage::Storage;
 use warren_storage::memory::{Completion, Disk, InjectedCorruption, Job};
 
 /// TCP port for AMQP.
@@ -457,7 +456,7 @@ impl Cluster {
         let node = match node.await {
             Ok(node) => node,
             Err(error) => {
-                let Some(corruption) = storage.corruption().or_else(|| error.corruption()) else {
+                let Some(corruption) = error.corruption(&*storage) else {
                     return Err(error.into());
                 };
                 let reason = corruption.to_string();

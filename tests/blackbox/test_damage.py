@@ -1,10 +1,11 @@
-"""Stored data that rots: it is never served, and the node is restored from the others."""
+"""Stored data that rots: it is never served, and the node repairs or restores it from the others."""
 
 import signal
 
 import pytest
 
 from amqp import Connection
+from configured import warrenctl
 from own import own_cluster
 from targets import eventually
 
@@ -40,6 +41,10 @@ def filled(cluster):
             assert ch.publish_confirmed("", QUEUE, body(number), properties={"delivery_mode": 2}).outcome == "ack"
     eventually(lambda: not cluster.api(1).get("ring")["moves"], 20, "nothing moves")
     return owner(cluster)
+
+
+def holds(cluster, node, what):
+    return any(what in path.read_bytes() for path in (cluster.nodes[node - 1].folder / "data" / "raft-log").glob("*.segment"))
 
 
 def rot(cluster, node, what):
@@ -87,20 +92,84 @@ def identity(cluster, node):
     return next(member["node"] for member in cluster.view(node)["members"] if member["name"] == cluster.nodes[node - 1].name)
 
 
+def metric(node, name):
+    return next(float(line.split()[-1]) for line in node.metrics().splitlines() if line.startswith(f"{name} "))
+
+
+def repaired_in_place(cluster, node, before):
+    """The node has fetched damaged log entries, and kept its identity and its data."""
+    this = cluster.nodes[node - 1]
+    eventually(lambda: metric(this, "warren_log_entries_repaired_total") and not metric(this, "warren_log_entries_damaged"), 30, "the entries are repaired")
+    assert identity(cluster, node) == before
+    assert not (this.folder / "data" / "damaged").exists()
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("how", [signal.SIGKILL, signal.SIGTERM], ids=["kill", "stop"])
-def test_a_message_that_rots_is_restored_from_the_others(cluster, how):
-    """A message's octets change on its leader's disk while the node is down: it finds that when it reads it, never delivers it, and is restored."""
-    node = filled(cluster)
-    before = identity(cluster, node)
-    cluster.nodes[node - 1].stop(how)
-    rot(cluster, node, body(COUNT // 2)[:40])
-    cluster.start(node)
-    other = node % 3 + 1
-    if how == signal.SIGTERM:  # it need not read its log to start
-        eventually(lambda: owner(cluster, other) == node, 20, "the node leads the queue again")
-    all_there(cluster, other)
-    restored(cluster, node, before)
+@pytest.mark.parametrize("how", [pytest.param(signal.SIGKILL, id="kill"), pytest.param(signal.SIGTERM, id="stop", marks=pytest.mark.timed)])
+def test_each_node_repairs_a_different_log_entry(cluster, how):
+    """Every node's log is damaged while all are down, and one of the entries is the last message."""
+    filled(cluster)
+    before = {number: identity(cluster, number) for number in cluster.all()}
+    messages = dict(zip(cluster.all(), (0, COUNT // 2, COUNT - 1)))
+    for number in cluster.all():
+        eventually(lambda number=number: holds(cluster, number, body(COUNT - 1)), 20, "the node has all messages")
+    for node in cluster.nodes:
+        node.stop(how)
+    for number, message in messages.items():
+        rot(cluster, number, body(message)[:40])
+    cluster.start(*cluster.all())
+    all_there(cluster, 1)
+    for number in cluster.all():
+        repaired_in_place(cluster, number, before[number])
+
+
+@pytest.mark.slow
+@pytest.mark.timed
+def test_each_node_repairs_a_different_metadata_entry(cluster):
+    """A killed node has not stored its newest routing table, so it needs the declarations in its log."""
+    queues = {number: f"declared-queue-{number}" for number in cluster.all()}
+    before = {number: identity(cluster, number) for number in cluster.all()}
+    with Connection(cluster.amqp(1), timeout=30) as connection:
+        for queue in (*queues.values(), "declared-last"):
+            connection.channel().queue_declare(queue)
+    cluster.kill(*cluster.all())
+    for number, queue in queues.items():
+        rot(cluster, number, queue.encode())
+    cluster.start(*cluster.all())
+    for number, node in enumerate(cluster.nodes, 1):
+        assert "metadata log is readable again" in node.log
+        assert {queue["name"] for queue in cluster.api(number).get("queues")} >= set(queues.values())
+        assert identity(cluster, number) == before[number]
+
+
+@pytest.mark.slow
+@pytest.mark.timed
+def test_node_catches_up_when_its_peers_have_purged_the_damaged_entry(cluster):
+    filled(cluster)
+    before, node = identity(cluster, 3), cluster.nodes[2]
+    eventually(lambda: holds(cluster, 3, body(COUNT - 1)), 20, "the node has all messages")
+    cluster.kill(3)
+    rot(cluster, 3, body(COUNT // 2)[:40])
+    all_there(cluster, 1)
+
+    def purged(peer):
+        return sum(float(line.split()[-1]) for line in peer.metrics().splitlines() if line.startswith("warren_shard_log_purged_index"))
+
+    with Connection(cluster.amqp(1), timeout=30) as connection:
+        ch = connection.channel()
+        ch.confirm_select()
+        for _ in range(20):
+            assert ch.publish_confirmed("", QUEUE, bytes(100_000), properties={"delivery_mode": 2}).outcome == "ack"
+        ch.queue_purge(QUEUE)
+        eventually(lambda: all(purged(peer) > COUNT for peer in cluster.nodes[:2]), 60, "the peers have purged their logs")
+        assert ch.publish_confirmed("", QUEUE, b"last", properties={"delivery_mode": 2}).outcome == "ack"
+    cluster.start(3)
+    eventually(lambda: "discarded the log from there on" in node.log, 30, "the replica discards its damaged tail")
+    eventually(lambda: warrenctl(cluster.nodes[0], "check", "node-is-quorum-critical").returncode == 0, 30, "the replica has caught up")
+    cluster.kill(1)
+    with Connection(cluster.amqp(3), timeout=30) as connection:
+        assert eventually(lambda: connection.channel().get(QUEUE), 20, "the message").body == b"last"
+    assert identity(cluster, 3) == before
 
 
 @pytest.mark.slow

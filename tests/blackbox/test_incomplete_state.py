@@ -1,6 +1,7 @@
 """A node whose state store has lost files resyncs from its peers, or refuses to start if it has none."""
 
 import os
+import struct
 from collections.abc import Callable
 from pathlib import Path
 
@@ -10,7 +11,7 @@ from amqp import Connection
 from configured import warrenctl
 from own import OwnCluster, OwnNode, own_cluster
 from targets import eventually
-from test_damage import COUNT, all_there, body, filled, identity, restored, rot
+from test_damage import all_there, filled, identity, restored
 
 RUNS = 3
 QUEUES_PER_RUN = 4
@@ -64,6 +65,38 @@ def bind_across_restarts(cluster: OwnCluster, number: int) -> list[str]:
     return queues
 
 
+def damage_shard_votes(data: Path) -> None:
+    """Flips a bit in every stored vote of the first shard. The format of a frame is that of `storage-log`."""
+    item = struct.pack("<BQH", 4, 1, 4) + b"vote"
+    for segment in data.glob("raft-log/*.segment"):
+        stored = bytearray(segment.read_bytes())
+        at = 48
+        while stored[at : at + 4] == b"\xd7Wf\xa3":
+            table_bytes, body_bytes = struct.unpack_from("<I4xQ", stored, at + 24)
+            body = at + 40 + table_bytes
+            if item in stored[at:body]:
+                stored[body + record_offset(stored[at + 40 : body], item) + 12] ^= 1
+            at = body + body_bytes
+        segment.write_bytes(stored)
+
+
+def record_offset(table: bytearray, item: bytes) -> int:
+    """Returns the offset in a frame's body of the last record whose table item starts with `item`."""
+    at = offset = found = 0
+    while at < len(table):
+        found = offset if table.startswith(item, at) else found
+        kind, at = table[at], at + 9
+        if kind in (1, 6):
+            (count,) = struct.unpack_from("<I", table, at + 8)
+            offset, at = offset + sum(struct.unpack_from(f"<{count}I", table, at + 12)), at + 12 + 4 * count
+        elif kind == 4:
+            at += 2 + struct.unpack_from("<H", table, at)[0]
+            offset, at = offset + struct.unpack_from("<I", table, at)[0], at + 4
+        else:
+            at += 16 if kind == 5 else 8
+    return found
+
+
 def checks_found(node: OwnNode) -> set[str]:
     return {finding["check"] for finding in node.api().get("doctor")["findings"]}
 
@@ -110,6 +143,23 @@ def test_single_node_with_truncated_manifest_refuses_to_start_and_keeps_its_file
 
 @pytest.mark.slow
 @pytest.mark.timed
+def test_node_that_cannot_start_keeps_its_files_while_a_peer_is_down(tmp_path: Path) -> None:
+    with own_cluster(tmp_path / "cluster") as cluster:
+        node = cluster.nodes[2]
+        data, before = node.folder / "data", identity(cluster, 3)
+        filled(cluster)
+        cluster.kill(2, 3)
+        DAMAGES["no-current"](data)
+        node.start()
+        eventually(lambda: "keeping the data in place" in node.log, 30, "the node waits")
+        assert not (data / "damaged").exists()
+        cluster.start(2)
+        restored(cluster, 3, before)
+        all_there(cluster, 3)
+
+
+@pytest.mark.slow
+@pytest.mark.timed
 def test_first_node_of_grown_cluster_resyncs_although_it_lists_no_peer(tmp_path: Path) -> None:
     with own_cluster(tmp_path / "cluster", 1) as cluster:
         # With lesser names, these nodes must ask the emptied node to dial them.
@@ -120,7 +170,8 @@ def test_first_node_of_grown_cluster_resyncs_although_it_lists_no_peer(tmp_path:
         before = identity(cluster, 1)
         assert warrenctl(cluster.nodes[0], "cluster", "await-ready", "--nodes", "3").returncode == 0
         cluster.kill(1)
-        rot(cluster, 1, body(COUNT // 2)[:40])
+        # Only a node that runs knows its peers, and it starts with a damaged vote of a shard.
+        damage_shard_votes(cluster.nodes[0].folder / "data")
         cluster.start_process(1)
         restored(cluster, 1, before)
         all_there(cluster, 1)

@@ -44,6 +44,7 @@ mod metadata;
 pub mod offline;
 mod raft;
 mod recovery;
+mod repair;
 mod shards;
 #[cfg(test)]
 mod tests;
@@ -58,6 +59,7 @@ pub use raft::snapshot_sender::{IncrementalSnapshot, ShardSnapshot};
 pub use recovery::{
     DataGenerations, RollbackStatus, StateComparison, StateDifference, StateSample, Verdict,
 };
+pub use repair::RepairOutcome;
 pub use shards::{
     ChangeError, Committed, ElectionStatus, Leadership, LogPosition, Replica, ReplicaStatus,
     ShardOpenError, ShardStatus, Shards, ShardsConfig,

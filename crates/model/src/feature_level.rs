@@ -77,6 +77,9 @@ impl FeatureLevel {
     /// Enables the offer that precedes a shard snapshot, the record of a pruned shard state, and the
     /// snapshot record that announces its size.
     pub const SNAPSHOT_OFFERS: FeatureLevel = FeatureLevel(9);
+    /// A node sends log entries to a peer that supports this level and has found its own damaged.
+    /// Once the cluster has the level, a replica may discard what its leader can send again.
+    pub const LOG_REPAIR: FeatureLevel = FeatureLevel(9);
     /// Enables the recovery of one shard: its ring commands and its record.
     pub const SHARD_RECOVERY: FeatureLevel = FeatureLevel(9);
     /// Enables [`Command::Barrier`].

@@ -67,7 +67,7 @@ pub enum NodeError {
     Storage(#[from] StorageError),
     /// The node's stored identity or incarnation is corrupt.
     #[error(
-        "failed to read the node's {key} record: the data directory is corrupt; restore it, or wipe it and let the node rejoin"
+        "failed to read the node's {key} record: the data directory is corrupt; keep it, and see \"Stored data is corrupt\" in the manual"
     )]
     Identity {
         /// Key of the corrupt record.
@@ -82,14 +82,26 @@ pub enum NodeError {
 }
 
 impl NodeError {
-    /// Returns the corruption that prevented the start, if stored data is missing or damaged. Only
-    /// a quarantine or a backup can then bring the node back.
-    pub fn corruption(&self) -> Option<StorageError> {
+    /// Returns the corruption that prevented the start on `storage`, if stored data is missing or
+    /// damaged. Only a quarantine or a backup can then bring the node back.
+    ///
+    /// Corruption that did not cause the failure does not count, because only a running node can
+    /// check that its peers can do without its intact shards.
+    pub fn corruption(&self, storage: &dyn Storage) -> Option<StorageError> {
+        if storage.failure().is_some() {
+            return None;
+        }
         match self {
             Self::Storage(error) | Self::Metadata(OpenError::Storage(error)) => {
                 matches!(error, StorageError::Corrupt { .. }).then(|| error.clone())
             }
-            Self::Identity { .. } | Self::Metadata(_) | Self::Transport(_) => None,
+            // These errors keep only the text of a failed read.
+            Self::Metadata(OpenError::Malformed(_) | OpenError::Table(_) | OpenError::Raft(_)) => {
+                storage.corruption()
+            }
+            Self::Identity { .. } | Self::Metadata(OpenError::Config(_)) | Self::Transport(_) => {
+                None
+            }
         }
     }
 }

@@ -9,13 +9,17 @@
 //! already served with that data.
 //!
 //! [`supervisor`] combines the resulting action with the other storage faults, which include a
-//! replica that [differs from its peers](shard_comparison).
+//! replica that [differs from its peers](shard_comparison). [`log_repair`] handles the damage that
+//! is confined to log entries, which needs no quarantine.
 //! [`stored_cluster`], [`force`] and [`fence`] recover a cluster that has lost its majority.
 
+#[cfg(test)]
+mod damage_tests;
 pub(crate) mod fence;
 mod force;
 pub(crate) mod force_guard;
-mod quarantine_guard;
+pub(crate) mod log_repair;
+pub(crate) mod quarantine_guard;
 pub(crate) mod shard_comparison;
 pub(crate) mod stored_cluster;
 pub(crate) mod stored_shard;
@@ -83,7 +87,9 @@ pub(crate) async fn watch_for_rollback(
     let (mut needed_since, mut logged_remedy) = (None, false);
     while !placement.cluster.local.is_stopping() {
         match placement.query_dependence().await {
-            Dependence::None => return set_action(RecoveryAction::Quarantine),
+            Dependence::None if placement.intact_copies().await.cover_node() => {
+                return set_action(RecoveryAction::Quarantine);
+            }
             Dependence::Permanent if !placement.cluster.metadata().has_diverged() => {
                 let since = *needed_since.get_or_insert_with(Instant::now);
                 if since.elapsed() >= NEEDED_FOR && placement.accept_loss().await {
@@ -97,7 +103,7 @@ pub(crate) async fn watch_for_rollback(
                     );
                 }
             }
-            Dependence::Temporary => needed_since = None,
+            Dependence::None | Dependence::Temporary => needed_since = None,
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

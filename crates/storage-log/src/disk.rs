@@ -39,6 +39,8 @@ pub(crate) struct Faults {
     pub(crate) free: Option<u64>,
     /// Writes fail after writing this number of bytes.
     pub(crate) write: Option<(usize, i32)>,
+    /// Reads fail if they cover this offset of this segment.
+    pub(crate) read: Option<(u32, u64, i32)>,
     pub(crate) sync: Option<i32>,
     pub(crate) sync_dir: Option<i32>,
     pub(crate) panic_in_sync: bool,
@@ -122,8 +124,23 @@ impl LogDirectory {
     }
 
     pub(crate) fn open_for_reading(&self, id: u32) -> Result<File, StorageError> {
-        File::open(self.path(FileKind::Segment, id))
-            .map_err(|error| failed(&self.dir, "open a segment", &error))
+        File::open(self.path(FileKind::Segment, id)).map_err(|error| {
+            match error.kind() == std::io::ErrorKind::NotFound {
+                true => self.corrupt(format!("segment {id:08x} is missing")),
+                false => failed(&self.dir, "open a segment", &error),
+            }
+        })
+    }
+
+    /// Returns the injected error of a read that covers these bytes of a segment.
+    #[cfg(test)]
+    pub(crate) fn check_read(&self, id: u32, bytes: std::ops::Range<u64>) -> std::io::Result<()> {
+        match self.faults.lock().read {
+            Some((segment, at, code)) if segment == id && bytes.contains(&at) => {
+                Err(std::io::Error::from_raw_os_error(code))
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     pub(crate) fn open_for_writing(&self, id: u32) -> Result<File, StorageError> {

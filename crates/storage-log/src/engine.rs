@@ -30,7 +30,7 @@ pub(crate) struct SharedLog {
     pub(crate) work: Condvar,
     pub(crate) counters: Counters,
     pub(crate) disk: LogDirectory,
-    /// The first corruption that a read has detected.
+    /// The first loss of a segment or of a named record.
     pub(crate) corruption: FirstCorruption,
     pub(crate) batch_bytes: usize,
     pub(crate) segment_bytes: u64,
@@ -167,7 +167,7 @@ impl LogFiles {
         state.stopped.clone()
     }
 
-    /// Returns the first corruption that a read has detected, if any.
+    /// Returns the first loss of a segment or of a named record, if a read has detected any.
     #[must_use]
     pub fn corruption(&self) -> Option<StorageError> {
         self.shared.corruption.first()

@@ -22,7 +22,7 @@
 //! 3 purge       last index purged (8)
 //! 4 record      name length (2) name, record size (4)
 //! 5 bounds      last index purged (8) last index (8): the group's bounds before this frame
-//! 6 rewritten   like append, for existing entries that were moved here
+//! 6 rewritten   like append, for existing entries that were moved here or repaired
 //! ```
 //!
 //! Frames are numbered consecutively across segments. Frame n + 1 is written only after frame n is synced, so finding n + 1 proves that n was synced.
@@ -312,7 +312,7 @@ impl FrameBuilder {
         self.entries(APPEND, group, first);
     }
 
-    /// Starts an item of moved entries. [`FrameBuilder::stored`] adds them.
+    /// Starts an item of moved or repaired entries.
     pub(crate) fn rewritten(&mut self, group: u64, first: u64) {
         self.entries(REWRITTEN, group, first);
     }

@@ -18,6 +18,11 @@
 //! is reused or removed, and [`LogFiles::compact`] empties sparse segments while the log is idle.
 //! The `frame` module defines the format, and `recover` describes how a directory is opened.
 //!
+//! # Damage
+//!
+//! An entry that fails a read, a move or a scrub is recorded as damaged, and stays where it is. A
+//! repair appends the entry again in the format of a moved one, so no sector is overwritten.
+//!
 //! # Invariants
 //!
 //! - No write is acknowledged before it is synced.
@@ -40,6 +45,7 @@ mod disk;
 mod engine;
 mod frame;
 mod index;
+mod reads;
 mod recover;
 mod segment_index;
 mod segments;

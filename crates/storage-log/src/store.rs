@@ -10,24 +10,21 @@
 //! holds its file.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::fs::File;
-use std::os::unix::fs::FileExt;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
 use warren_storage::record::{self, Address};
-use warren_storage::{LogBounds, LogEntry, LogStore, StorageError, StorageLocation, WriteCallback};
+use warren_storage::{
+    DamagedEntries, LogBounds, LogDamage, LogEntry, LogStore, ScrubPosition, Scrubbed,
+    StorageError, WriteCallback,
+};
 
 use crate::engine::{Counters, SharedLog};
-use crate::index::{LogIndex, RecordLocation};
+use crate::index::LogIndex;
+use crate::reads::{ReadBudget, ReadRun};
 use crate::segments::SegmentFiles;
 use crate::tail::TailCache;
 use crate::writer::{Change, QueuedWrite};
-
-/// Maximum size of one disk read. It is limited because each returned entry pins the buffer that it
-/// was read into.
-const RUN_BYTES_MAX: u64 = 1 << 20;
 
 /// The state that callers and the writer share under one lock.
 pub(crate) struct LogState {
@@ -45,36 +42,7 @@ pub(crate) struct LogState {
     pub(crate) compaction_due: bool,
     /// The first failure of a write.
     pub(crate) stopped: Option<StorageError>,
-}
-
-/// Records that are contiguous in a segment and can be fetched with one read.
-struct ReadRun {
-    file: Arc<File>,
-    segment: u32,
-    offset: u64,
-    bytes: u64,
-    /// The index of the first entry. `lengths` holds the size of each record.
-    first: u64,
-    lengths: Vec<u32>,
-}
-
-/// The remaining byte limit of a read. The first entry always fits.
-struct ReadBudget {
-    bytes: usize,
-    started: bool,
-}
-
-impl ReadBudget {
-    fn fits(&mut self, bytes: usize) -> bool {
-        if self.started && bytes > self.bytes {
-            // Reject all later entries too.
-            self.bytes = 0;
-            return false;
-        }
-        self.bytes = self.bytes.saturating_sub(bytes);
-        self.started = true;
-        true
-    }
+    pub(crate) damaged: DamagedEntries,
 }
 
 impl LogState {
@@ -94,6 +62,15 @@ impl LogState {
             closing: false,
             compaction_due: false,
             stopped: None,
+            damaged: DamagedEntries::default(),
+        }
+    }
+
+    /// Records that reading an entry has failed with `error`.
+    pub(crate) fn mark_damaged(&mut self, group: u64, index: u64, error: &StorageError) {
+        // A record of a newer release is intact.
+        if !matches!(error, StorageError::NewerFormat { .. }) {
+            self.damaged.insert(group, index, self.bounds(group));
         }
     }
 
@@ -152,47 +129,6 @@ impl SharedLog {
             None => make(state, number),
         });
     }
-
-    /// Adds the on-disk locations of the entries in `indexes` to `runs`, until the budget is
-    /// exhausted.
-    fn plan_reads(
-        &self,
-        state: &mut LogState,
-        group: u64,
-        indexes: std::ops::Range<u64>,
-        budget: &mut ReadBudget,
-        runs: &mut Vec<ReadRun>,
-    ) -> Result<(), StorageError> {
-        let LogState {
-            index, segments, ..
-        } = state;
-        let mut locations = index.entries_from(group, indexes.start);
-        for index in indexes {
-            let Some(location) = locations.next().flatten() else {
-                let entry_location = StorageLocation::LogEntry { group, index };
-                let detail = "the entry is missing".to_owned();
-                return Err(StorageError::Corrupt {
-                    detail,
-                    location: entry_location,
-                });
-            };
-            if !budget.fits(contents_bytes(location)) {
-                break;
-            }
-            match runs.last_mut().filter(|run| run.can_extend(location)) {
-                Some(run) => run.add(location),
-                None => {
-                    let file = segments.get(&self.disk, location.segment)?;
-                    runs.push(ReadRun::new(file, index, location));
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
-fn contents_bytes(location: RecordLocation) -> usize {
-    (location.bytes as usize).saturating_sub(record::HEADER_BYTES)
 }
 
 impl LogStore for SharedLog {
@@ -238,6 +174,7 @@ impl LogStore for SharedLog {
             bounds.last = last_kept;
             state.bounds.insert(group, bounds);
             state.tails.truncate(group, last_kept);
+            state.damaged.truncate(group, last_kept);
             Ok(Change::Truncate { group, last_kept })
         });
     }
@@ -254,6 +191,7 @@ impl LogStore for SharedLog {
             };
             state.bounds.insert(group, bounds);
             state.tails.purge(group, through);
+            state.damaged.remove(group, 0..through.saturating_add(1));
             Ok(Change::Purge { group, through })
         });
     }
@@ -271,16 +209,12 @@ impl LogStore for SharedLog {
         if from >= until {
             return Ok(Vec::new());
         }
-        let mut budget = ReadBudget {
-            bytes: bytes_max,
-            started: false,
-        };
+        let mut budget = ReadBudget::new(bytes_max);
         let (mut runs, mut next) = (Vec::new(), from);
         let cached = state.tails.first(group).unwrap_or(until).clamp(from, until);
         if cached > from {
             Counters::add(&self.counters.log_reads_from_disk, 1);
-            self.plan_reads(&mut state, group, from..cached, &mut budget, &mut runs)
-                .inspect_err(|error| self.corruption.record(error))?;
+            self.plan_reads(&mut state, group, from..cached, &mut budget, &mut runs)?;
             next = runs.last().map_or(from, ReadRun::next);
         }
         let mut cached_entries = Vec::new();
@@ -293,8 +227,7 @@ impl LogStore for SharedLog {
 
         let mut entries = Vec::new();
         for run in runs {
-            run.read(self, group, &mut entries)
-                .inspect_err(|error| self.corruption.record(error))?;
+            run.read(self, group, &mut entries)?;
         }
         if entries.is_empty() {
             return Ok(cached_entries);
@@ -317,14 +250,54 @@ impl LogStore for SharedLog {
         if from < state.tails.first(group)? {
             return None;
         }
-        let mut budget = ReadBudget {
-            bytes: bytes_max,
-            started: false,
-        };
+        let mut budget = ReadBudget::new(bytes_max);
         let until = until.min(state.bounds(group).next());
         Some(Ok(state
             .tails
             .read(group, from, until, |bytes| budget.fits(bytes))))
+    }
+
+    fn damage(&self) -> Vec<LogDamage> {
+        self.state.lock().damaged.list()
+    }
+
+    fn repair(&self, damage: &LogDamage, entries: Vec<LogEntry>, done: WriteCallback) {
+        self.enqueue_write(done, |state, _| {
+            let (group, entries) = (damage.group, state.damaged.replacements(damage, entries));
+            for LogEntry { index, bytes } in &entries {
+                let index = *index;
+                record::check_size(Address::Entry { group, index }, bytes)?;
+            }
+            Ok(match entries.is_empty() {
+                true => Change::Nothing,
+                false => Change::Repair { group, entries },
+            })
+        });
+    }
+
+    fn scrub(&self, from: ScrubPosition, bytes_max: usize) -> Result<Scrubbed, StorageError> {
+        let mut state = self.lock_if_open()?;
+        let next = state.index.groups().find_map(|(group, bounds)| {
+            let skipped = if group == from.group { from.index } else { 0 };
+            let indexes = bounds.first().max(skipped)..bounds.next();
+            (group >= from.group && !indexes.is_empty()).then_some((group, indexes))
+        });
+        let Some((group, indexes)) = next else {
+            return Ok(Scrubbed::default());
+        };
+        let (first, mut runs) = (indexes.start, Vec::new());
+        let mut budget = ReadBudget::new(bytes_max);
+        // Both steps record their failures.
+        let planned = self.plan_reads(&mut state, group, indexes, &mut budget, &mut runs);
+        drop(state);
+        for run in &runs {
+            drop(run.read(self, group, &mut Vec::new()));
+        }
+        let index = runs.last().map_or(first, ReadRun::next) + u64::from(planned.is_err());
+        Ok(Scrubbed {
+            next: Some(ScrubPosition { group, index }),
+            bytes: runs.iter().map(ReadRun::bytes).sum(),
+        })
     }
 
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError> {
@@ -351,94 +324,11 @@ impl LogStore for SharedLog {
         let Some(location) = state.index.record(group, name) else {
             return Ok(None);
         };
-        let file = state.segments.get(&self.disk, location.segment)?;
+        let file = state.segments.get(&self.disk, location.segment);
         drop(state);
-        self.read_stored(&file, location)
+        file.and_then(|file| self.read_stored(&file, location))
             .and_then(|stored| record::decode(Address::Record { group, name }, stored))
             .inspect_err(|error| self.corruption.record(error))
             .map(Some)
-    }
-}
-
-impl SharedLog {
-    /// Reads an encoded record without verifying it.
-    pub(crate) fn read_stored(
-        &self,
-        file: &File,
-        location: RecordLocation,
-    ) -> Result<Bytes, StorageError> {
-        let mut stored = vec![0; location.bytes as usize];
-        self.read_at(file, location.segment, location.offset, &mut stored)?;
-        Ok(Bytes::from(stored))
-    }
-
-    fn read_at(
-        &self,
-        file: &File,
-        segment: u32,
-        offset: u64,
-        bytes: &mut [u8],
-    ) -> Result<(), StorageError> {
-        match file.read_exact_at(bytes, offset) {
-            Ok(()) => Ok(()),
-            Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => {
-                Err(self.disk.corrupt(format!(
-                    "segment {segment:08x} is too short to read {} bytes at offset {offset}",
-                    bytes.len()
-                )))
-            }
-            Err(error) => Err(self.disk.failed("read the log", &error)),
-        }
-    }
-}
-
-impl ReadRun {
-    fn new(file: Arc<File>, first: u64, location: RecordLocation) -> ReadRun {
-        let mut run = ReadRun {
-            file,
-            segment: location.segment,
-            offset: location.offset,
-            bytes: 0,
-            first,
-            lengths: Vec::new(),
-        };
-        run.add(location);
-        run
-    }
-
-    /// Returns whether the record directly follows the run and fits within `RUN_BYTES_MAX`.
-    fn can_extend(&self, location: RecordLocation) -> bool {
-        self.segment == location.segment
-            && self.offset + self.bytes == location.offset
-            && self.bytes + u64::from(location.bytes) <= RUN_BYTES_MAX
-    }
-
-    fn add(&mut self, location: RecordLocation) {
-        self.bytes += u64::from(location.bytes);
-        self.lengths.push(location.bytes);
-    }
-
-    /// Returns the index after the run's last entry.
-    fn next(&self) -> u64 {
-        self.first + self.lengths.len() as u64
-    }
-
-    /// Reads the run with one allocation, which the entries share.
-    fn read(
-        &self,
-        shared: &SharedLog,
-        group: u64,
-        entries: &mut Vec<LogEntry>,
-    ) -> Result<(), StorageError> {
-        let mut stored = vec![0; usize::try_from(self.bytes).unwrap_or(usize::MAX)];
-        shared.read_at(&self.file, self.segment, self.offset, &mut stored)?;
-        let mut stored = Bytes::from(stored);
-        entries.reserve(self.lengths.len());
-        for (index, bytes) in (self.first..).zip(&self.lengths) {
-            let record = stored.split_to((*bytes as usize).min(stored.len()));
-            let bytes = record::decode(Address::Entry { group, index }, record)?;
-            entries.push(LogEntry { index, bytes });
-        }
-        Ok(())
     }
 }

@@ -341,6 +341,7 @@ fn corrupt_entry_is_not_moved_and_stays_detectable() {
         purge(&files, 1, index).unwrap();
     }
     assert!(files.entries_moved() > 0);
+    assert_eq!(damaged(&files), [(7, 1)]);
     drop(files);
     let files = open(dir.path()).unwrap();
     let read = files.log().read(7, 1, 2, 0);
@@ -350,6 +351,62 @@ fn corrupt_entry_is_not_moved_and_stays_detectable() {
         "{read:?}"
     );
     assert_eq!(files.log().read(7, 2, 3, 0).unwrap(), entries(7, 2..=2));
+}
+
+fn damaged(files: &LogFiles) -> Vec<(u64, u64)> {
+    let mut damaged = Vec::new();
+    for damage in files.log().damage() {
+        let indexes = damage.runs.into_iter().flatten();
+        damaged.extend(indexes.map(|index| (damage.group, index)));
+    }
+    damaged
+}
+
+#[test]
+fn unreadable_entry_stops_no_write_and_repair_frees_its_segment() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
+    append(&files, 7, 1..=3).unwrap();
+    let segment = files_with_extension(dir.path(), "segment").remove(0);
+    let header = record::header(Address::Entry { group: 7, index: 2 }, &contents(7, 2));
+    let at = memchr::memmem::find(&std::fs::read(&segment).unwrap(), &header).unwrap();
+    files.set_faults(Faults {
+        read: Some((1, at as u64, EIO)),
+        ..Faults::default()
+    });
+    let error = files.log().read(7, 1, 4, usize::MAX).unwrap_err();
+    assert!(matches!(error, StorageError::Io { .. }), "{error}");
+    assert_eq!(damaged(&files), [(7, 2)]);
+    for index in 1..=200 {
+        append(&files, 1, index..=index).unwrap();
+        purge(&files, 1, index).unwrap();
+    }
+    assert!(files.entries_moved() > 0 && segment.exists());
+
+    let log = files.log();
+    let repaired = begin(|done| log.repair(&log.damage()[0], entries(7, 2..=2), done));
+    wait(&repaired).unwrap();
+    assert_eq!((damaged(&files), files.corruption()), (vec![], None));
+    files.close().unwrap();
+    assert!(!segment.exists());
+    assert_eq!(all(&open(dir.path()).unwrap(), 7), entries(7, 1..=3));
+}
+
+#[test]
+fn read_error_at_end_of_segment_loses_no_named_record() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
+    put(&files, 7, "candidate").unwrap();
+    let segment = std::fs::read(&files_with_extension(dir.path(), "segment")[0]).unwrap();
+    let at = memchr::memmem::find(&segment, b"candidate").unwrap();
+    files.set_faults(Faults {
+        read: Some((1, at as u64, EIO)),
+        ..Faults::default()
+    });
+    append(&files, 1, 1..=200).unwrap_err();
+    drop(files);
+    let vote = open(dir.path()).unwrap().log().get_record(7, "vote");
+    assert_eq!(vote, Ok(Some(Bytes::from("candidate"))));
 }
 
 #[test]

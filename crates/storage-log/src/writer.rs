@@ -61,6 +61,11 @@ pub(crate) enum Change {
         /// The total size of the entries' contents.
         bytes: usize,
     },
+    /// Entries that replace damaged ones.
+    Repair {
+        group: u64,
+        entries: Vec<LogEntry>,
+    },
     Truncate {
         group: u64,
         last_kept: u64,
@@ -181,7 +186,15 @@ impl LogWriter {
                 calls.iter().for_each(|call| call.change.add_to(builder));
             })?;
         }
-        self.shared.state.lock().tails.set_written(last);
+        let mut state = self.shared.state.lock();
+        state.tails.set_written(last);
+        for call in calls {
+            if let Change::Repair { group, entries } = &call.change {
+                for LogEntry { index, .. } in entries {
+                    state.damaged.remove(*group, *index..index + 1);
+                }
+            }
+        }
         Ok(())
     }
 
@@ -352,7 +365,7 @@ impl LogWriter {
     /// up to `move_bytes_max` bytes of moved entries. Returns the approximate total size in bytes.
     fn add_preamble(&mut self, move_bytes_max: u64) -> Result<u64, StorageError> {
         let shared = self.shared.clone();
-        let mut state = shared.state.lock();
+        let state = shared.state.lock();
         let bounds: Vec<(u64, LogBounds)> = state.index.groups().collect();
         let records = state.index.records();
         let records: Vec<(u64, String, RecordLocation)> = records
@@ -366,15 +379,6 @@ impl LogWriter {
             .entries_to_move(move_bytes_max, move_bytes_max, |segment| {
                 Some(segment) != active
             });
-        let mut file = |segment| state.segments.get(&shared.disk, segment);
-        let mut records_with_files = Vec::with_capacity(records.len());
-        for (group, name, location) in records {
-            records_with_files.push((group, name, location, file(location.segment)?));
-        }
-        let mut moving_with_files = Vec::with_capacity(moving.len());
-        for (group, index, location) in moving {
-            moving_with_files.push((group, index, location, file(location.segment)?));
-        }
         drop(state);
 
         let mut bytes = 0;
@@ -383,21 +387,26 @@ impl LogWriter {
                 .bounds(group, bounds.purged_through, bounds.last);
             bytes += ITEM_BYTES;
         }
-        for (group, name, location, file) in records_with_files {
+        for (group, name, location) in records {
             // Copy the record verbatim, so that any corruption remains detectable.
-            let stored = shared.read_stored(&file, location)?;
+            let stored = match shared.open_and_read(location) {
+                // The file is short or missing. An empty record says so without stopping all groups.
+                Err(lost @ StorageError::Corrupt { .. }) => {
+                    shared.corruption.record(&lost);
+                    Bytes::new()
+                }
+                // After an I/O error the record may be intact, so it must not be replaced.
+                read => read?,
+            };
             self.builder.stored_record(group, &name, &stored);
             bytes += ITEM_BYTES + name.len() + stored.len();
         }
         let mut after = None;
-        for (group, index, location, file) in moving_with_files {
-            let stored = shared.read_stored(&file, location)?;
-            let address = Address::Entry { group, index };
-            if let Err(error) = record::decode(address, stored.clone()) {
-                tracing::error!(%error, "corrupt log entry cannot be moved; keeping its segment");
-                after = None;
+        for (group, index, location) in moving {
+            // A damaged entry keeps its segment until it is repaired or purged.
+            let Ok(stored) = shared.read_for_move((group, index), location) else {
                 continue;
-            }
+            };
             if after != Some((group, index)) {
                 self.builder.rewritten(group, index);
                 bytes += ITEM_BYTES;
@@ -510,6 +519,7 @@ fn run_callback(call: QueuedWrite, written: &Result<(), StorageError>) {
     let result = match call.change {
         Change::Nothing => call.result,
         Change::Append { .. }
+        | Change::Repair { .. }
         | Change::Truncate { .. }
         | Change::Purge { .. }
         | Change::Record { .. } => written.clone().and(call.result),
@@ -528,16 +538,20 @@ impl Change {
             Change::Append { entries, bytes, .. } => {
                 ITEM_BYTES + bytes + entries.len() * (record::HEADER_BYTES + 4)
             }
+            Change::Repair { entries, .. } => {
+                let sizes = entries.iter().map(|entry| ITEM_BYTES + entry.bytes.len());
+                sizes.sum()
+            }
             Change::Record { name, value, .. } => ITEM_BYTES + name.len() + value.len(),
             Change::Truncate { .. } | Change::Purge { .. } => ITEM_BYTES,
             Change::Nothing => 0,
         }
     }
 
-    /// Returns whether the change can remove entries.
+    /// Returns whether the change can remove entries from a segment.
     fn removes(&self) -> bool {
         match self {
-            Change::Truncate { .. } | Change::Purge { .. } => true,
+            Change::Repair { .. } | Change::Truncate { .. } | Change::Purge { .. } => true,
             Change::Append { .. } | Change::Record { .. } | Change::Nothing => false,
         }
     }
@@ -553,6 +567,13 @@ impl Change {
                         index: *index,
                     };
                     builder.entry(address, bytes);
+                }
+            }
+            Change::Repair { group, entries } => {
+                for LogEntry { index, bytes } in entries {
+                    let (group, index) = (*group, *index);
+                    builder.rewritten(group, index);
+                    builder.entry(Address::Entry { group, index }, bytes);
                 }
             }
             Change::Truncate { group, last_kept } => builder.truncate(*group, *last_kept),

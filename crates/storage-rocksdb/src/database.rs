@@ -12,7 +12,7 @@ use crate::compaction::starts_paused;
 use crate::error::{io_error, to_read_error, to_storage_error};
 use crate::manifest::ManifestMark;
 use crate::watermark::SyncWatermark;
-use crate::{RocksSettings, record_types, verify};
+use crate::{RocksSettings, damage_marker, record_types, verify};
 
 /// The column family that RocksDB requires. It holds the layout version.
 const LAYOUT_FAMILY: &str = "default";
@@ -26,7 +26,7 @@ pub(crate) struct Database {
     path: PathBuf,
     /// Whether automatic compactions were paused when the database was opened.
     pub(crate) started_paused: bool,
-    /// The first corruption that a read has detected.
+    /// The first corruption that a read or a compaction has detected. Nothing is compacted after it.
     corruption: FirstCorruption,
     watermark: SyncWatermark,
     /// Held during a sync, so that the numbers reach the watermark in order.
@@ -94,6 +94,11 @@ impl Database {
             (Family::Queue, queue),
             (Family::Message, message),
         ];
+        let corruption = FirstCorruption::default();
+        if let Some(recorded) = damage_marker::read(path)? {
+            corruption.record(&recorded);
+        }
+        let started_paused = started_paused || corruption.first().is_some();
         for (_, options) in &mut families {
             options.set_disable_auto_compactions(started_paused);
         }
@@ -108,7 +113,7 @@ impl Database {
             started_paused,
             last_sync: Mutex::default(),
             manifest_mark: Mutex::default(),
-            corruption: FirstCorruption::default(),
+            corruption,
             path: path.to_owned(),
         };
         database.check_watermark()?;
@@ -143,7 +148,7 @@ impl Database {
     ) -> Result<(), StorageError> {
         self.db
             .write(batch)
-            .map_err(|error| to_storage_error(&self.path, operation, &error))
+            .map_err(|error| self.write_error(operation, &error))
     }
 
     /// Syncs the write-ahead log, and with it everything written before.
@@ -160,7 +165,7 @@ impl Database {
         self.write(batch, operation)?;
         self.db
             .flush_wal(true)
-            .map_err(|error| to_storage_error(&self.path, operation, &error))?;
+            .map_err(|error| self.write_error(operation, &error))?;
         self.set_watermark(last.number)?;
         last.idle_sequence = Some(sequence + 1);
         self.mark_manifest();
@@ -192,7 +197,7 @@ impl Database {
     pub(crate) fn flush(&self) -> Result<(), StorageError> {
         Family::ALL.into_iter().try_for_each(|family| {
             let flushed = self.db.flush_cf(self.family(family)?);
-            flushed.map_err(|error| to_storage_error(&self.path, "flush the state", &error))
+            flushed.map_err(|error| self.write_error("flush the state", &error))
         })?;
         self.mark_manifest();
         Ok(())
@@ -260,7 +265,17 @@ impl Database {
         error
     }
 
-    /// Returns the first corruption that a read has detected, if any.
+    /// Converts the error of a failed write. RocksDB reports the failure of a compaction in this way.
+    fn write_error(&self, operation: &'static str, error: &rocksdb::Error) -> StorageError {
+        let converted = to_storage_error(&self.path, operation, error);
+        if matches!(converted, StorageError::Corrupt { .. }) {
+            damage_marker::write(&self.path, error.as_ref());
+            self.corruption.record(&converted);
+        }
+        converted
+    }
+
+    /// Returns the first corruption that a read or a compaction has detected, if any.
     pub(crate) fn corruption(&self) -> Option<StorageError> {
         self.corruption.first()
     }

@@ -68,7 +68,11 @@ fn from_parts(
     if detail.contains("While lock file") || detail.contains("lock hold by current process") {
         return StorageError::Locked { path };
     }
-    if kind == ErrorKind::Corruption {
+    // RocksDB reads only table and blob files in these ways. A compaction that cannot read one fails
+    // a later write with its own message.
+    let is_unreadable = (detail.contains("While pread") && detail.contains("Input/output error"))
+        || (detail.contains("for random read") && detail.contains("No such file or directory"));
+    if kind == ErrorKind::Corruption || is_unreadable {
         let description = format!("failed to {operation}: {detail}");
         return StorageError::Corrupt {
             detail: description,
@@ -109,6 +113,13 @@ mod tests {
         );
         let corrupt = convert(ErrorKind::Corruption, "Corruption: block checksum mismatch");
         assert!(matches!(corrupt, StorageError::Corrupt { .. }), "{corrupt}");
+        for unreadable in [
+            "IO error: While pread offset 0 len 4096: data/000012.sst: Input/output error",
+            "IO error: No such file or directory: While open a file for random read: data/000012.sst",
+        ] {
+            let error = convert(ErrorKind::IOError, unreadable);
+            assert!(matches!(error, StorageError::Corrupt { .. }), "{error}");
+        }
         let sync = convert(
             ErrorKind::IOError,
             "IO error: Input/output error: While fdatasync: data/000004.log",

@@ -31,6 +31,7 @@
 mod allocate;
 mod chunks;
 mod compaction;
+mod damage_marker;
 mod database;
 mod engine;
 mod error;

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tempfile::TempDir;
@@ -191,5 +192,46 @@ fn empty_read_at_end_of_truncated_chunk_is_corruption() {
         let stored = fs::read(&file).unwrap();
         fs::write(&file, &stored[..stored.len() - 1]).unwrap();
         assert!(matches!(read_end(), Err(StorageError::Corrupt { .. })));
+    }
+}
+
+#[test]
+fn damage_found_by_compaction_stops_writes_only_until_reopened() {
+    let dir = tempfile::tempdir().unwrap();
+    let put = |storage: &RocksStorage, run: u8| {
+        // The key ranges of all runs overlap, so a compaction must read every file.
+        let keys = (0..=u8::MAX).map(|key| Bytes::from(vec![key, run]));
+        let value = |key: &Bytes| (0..200).map(|n: u8| n.wrapping_mul(key[0]) ^ run).collect();
+        let writes = keys.map(|key| Write::Put(key.clone(), value(&key)));
+        storage.state().write(Space::Queue, writes.collect())
+    };
+    // Each start moves the previous run's keys to a table file.
+    put(&open(dir.path()).unwrap(), 0).unwrap();
+    drop(open(dir.path()).unwrap());
+    let tables = files(dir.path(), ".sst").into_iter();
+    let tables = tables.map(|name| dir.path().join(name));
+    let table = tables.max_by_key(|path| path.metadata().unwrap().len());
+    let table = table.unwrap();
+    let mut bytes = fs::read(&table).unwrap();
+    bytes[1000] ^= 1;
+    fs::write(&table, bytes).unwrap();
+
+    // The fourth file starts a compaction.
+    (1..4).for_each(|run| put(&open(dir.path()).unwrap(), run).unwrap());
+    let storage = open(dir.path()).unwrap();
+    let until = Instant::now() + Duration::from_secs(30);
+    while put(&storage, 4).is_ok() {
+        assert!(Instant::now() < until, "no compaction has failed");
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    assert!(storage.failure().is_some() && storage.corruption().is_some());
+    drop(storage);
+
+    for run in 5..12 {
+        let storage = open(dir.path()).unwrap();
+        let corruption = storage.corruption().unwrap().to_string();
+        assert!(corruption.contains("checksum mismatch"), "{corruption}");
+        put(&storage, run).unwrap();
+        storage.close().unwrap();
     }
 }

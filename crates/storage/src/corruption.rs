@@ -1,10 +1,11 @@
-//! Records the first corruption that an engine's reads detect, so that the node can query it later.
+//! Records the first corruption that cannot be repaired in place, so that the node can query it
+//! later.
 
 use std::sync::OnceLock;
 
 use crate::StorageError;
 
-/// The first corruption that an engine's reads have detected.
+/// The first corruption that only a resync of the whole node can remedy.
 #[derive(Debug, Default)]
 pub struct FirstCorruption(OnceLock<StorageError>);
 

@@ -21,8 +21,8 @@ pub trait Storage: Send + Sync + 'static {
         None
     }
 
-    /// Returns the first corruption that a read has detected since the engine was opened. Intact
-    /// data can still be read and written.
+    /// Returns the first known corruption that cannot be repaired in place, unlike
+    /// [damaged log entries](LogStore::damage). Intact data can still be read and written.
     fn corruption(&self) -> Option<StorageError> {
         None
     }

@@ -27,7 +27,8 @@ pub enum StorageError {
         path: PathBuf,
     },
     /// Stored bytes differ from those that were written. They are never served. The
-    /// message names no remedy: a node with peers resyncs by itself, and any other needs a backup.
+    /// message names no remedy: the node repairs the data from its peers if it can, and the damaged
+    /// files may hold the only copy of other data.
     #[error("corrupt {location}: {detail}")]
     Corrupt {
         /// A description of the defect.

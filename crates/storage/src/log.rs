@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 
-use crate::StorageError;
+use crate::{LogDamage, StorageError};
 
 /// The completion callback of a log write. It is called once, from any thread, when the write is
 /// durable or has failed.
@@ -51,6 +51,24 @@ impl LogBounds {
     }
 }
 
+/// The entry at which a scrub of the logs continues. The default is the start.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct ScrubPosition {
+    /// The Raft group.
+    pub group: u64,
+    /// The entry's index.
+    pub index: u64,
+}
+
+/// The result of one step of a scrub.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Scrubbed {
+    /// Where the next step starts, or `None` if no entry was left.
+    pub next: Option<ScrubPosition>,
+    /// The size of the entries that were verified.
+    pub bytes: u64,
+}
+
 /// The Raft logs of all groups on one node. Group 0 is the metadata group, and the shards follow.
 ///
 /// Writes return immediately and are immediately visible to reads. Their `done` callback runs once
@@ -81,6 +99,8 @@ pub trait LogStore: Send + Sync + 'static {
     /// Returns as many as fit into `bytes_max`, but at least one if any exists. The range is
     /// clipped to the entries that are stored. An append is visible as soon as `append` has
     /// returned, before it is durable.
+    ///
+    /// The call fails if one of those entries is unreadable, and [`Self::damage`] then lists it.
     fn read(
         &self,
         group: u64,
@@ -97,6 +117,21 @@ pub trait LogStore: Send + Sync + 'static {
         until: u64,
         bytes_max: usize,
     ) -> Option<Result<Vec<LogEntry>, StorageError>>;
+
+    /// Returns the entries that have failed a read, a copy or a scrub since the engine was opened,
+    /// and that are still in the log unrepaired. Never blocks on the disk.
+    fn damage(&self) -> Vec<LogDamage>;
+
+    /// Atomically writes `entries` in place of the damaged ones with their indexes. The caller
+    /// ensures that they are the right entries, as of the time at which `damage` was listed.
+    ///
+    /// An entry that is no longer damaged is skipped. All are skipped if the log has been truncated
+    /// since that time. The entries are readable once `done` has received `Ok`.
+    fn repair(&self, damage: &LogDamage, entries: Vec<LogEntry>, done: WriteCallback);
+
+    /// Verifies about `bytes_max` bytes of one group's entries on the disk, even if they are cached.
+    /// Damaged entries do not fail the call, but appear in [`Self::damage`].
+    fn scrub(&self, from: ScrubPosition, bytes_max: usize) -> Result<Scrubbed, StorageError>;
 
     /// Returns the bounds of the group's log, including the effect of all writes that have
     /// returned. An unknown group has an empty log.

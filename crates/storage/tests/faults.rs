@@ -374,18 +374,16 @@ fn injected_corruption_is_detected_and_can_be_undone() {
     assert_eq!(corruptions.len(), 4);
     assert_eq!(storage.corruption(), None);
     assert!(storage.log().read(1, 1, 2, usize::MAX).is_err());
-    assert!(matches!(
-        storage.corruption(),
-        Some(StorageError::Corrupt { .. })
-    ));
+    assert_eq!(storage.log().damage().len(), 1);
+    assert_eq!(disk.damaged_entries().len(), 4);
     // A new process has not detected the corruption yet.
     let storage = disk.open();
-    assert_eq!(storage.corruption(), None);
+    assert_eq!(storage.log().damage(), []);
     storage.log().truncate_after(1, 3, completions.done("cut"));
     storage
         .log()
         .append(1, entries(4..=4), completions.done("again"));
     disk.undo_corruption(&corruptions);
     assert_eq!(last(&storage), 4);
-    assert_eq!(storage.corruption(), None);
+    assert_eq!(disk.damaged_entries(), []);
 }

@@ -24,6 +24,7 @@ mod offline;
 mod open_files;
 mod peer_tls;
 mod recover;
+mod restart;
 mod run;
 mod setup;
 mod telemetry;
@@ -135,6 +136,7 @@ fn main() -> ExitCode {
         );
         return fail(EX_UNAVAILABLE, &message);
     }
+    restart::restore_process_name();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
         node = file.node.name,

@@ -1,7 +1,7 @@
 //! Runs a node: opens its storage, starts its listeners and stops it again.
 
 use crate::config::ConfigFile;
-use crate::data_dir::{copy_marker, name_file, permissions, quarantine, space};
+use crate::data_dir::{copy_marker, failed_start, name_file, permissions, quarantine, space};
 use crate::definitions::StartupDefinitions;
 use crate::discovery;
 use crate::listen::listener::{self, ListenerKind, Service};
@@ -9,16 +9,14 @@ use crate::listen::local;
 use crate::listen::tls::ClientTls;
 use crate::open_files;
 use crate::peer_tls::PeerTls;
+use crate::restart::restart;
 use crate::setup::{node_config, reserve_bytes};
 use crate::telemetry::certificate_expiry::log_certificate_expiry;
-use crate::telemetry::logging;
 use crate::watchdog;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use warren_node::{
-    Node, NodeError, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes, StreamListener,
-};
+use warren_node::{Node, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes, StreamListener};
 use warren_storage::{Space, Storage as _, StorageError};
 use warren_storage_rocksdb::RocksSettings;
 use warren_transport::TokioNetwork;
@@ -68,7 +66,8 @@ pub(crate) async fn run(
     };
     let storage = match storage {
         Err(corruption @ StorageError::Corrupt { .. }) => {
-            return Err(quarantine_and_restart(&file, corruption));
+            let remedy = failed_start::resync(&file, &peer_tls.tls, corruption);
+            return unless_stopped(remedy, stop).await;
         }
         opened => Arc::new(opened?),
     };
@@ -105,21 +104,12 @@ pub(crate) async fn run(
             signal = &mut stop => return signal.map(drop).map_err(Into::into),
         }
     }
-    let node = match (node, storage.corruption()) {
-        // Damage did not cause this failure, and only a running node can check that its peers can
-        // do without its intact shards.
-        (Err(error @ NodeError::Transport(_)), _) => return Err(error.into()),
-        (Err(error), Some(corruption)) => {
-            tracing::error!(%error, "failed to start the node");
-            return Err(quarantine_and_restart(&file, corruption));
+    let node = match node {
+        Ok(node) => node,
+        Err(error) => {
+            let remedy = failed_start::recover_node(&file, &peer_tls.tls, &*storage, error);
+            return unless_stopped(remedy, stop).await;
         }
-        (Err(error), None) => {
-            return Err(match error.corruption() {
-                Some(corruption) => quarantine_and_restart(&file, corruption),
-                None => error.into(),
-            });
-        }
-        (Ok(node), _) => node,
     };
     node.sockets().set_limit(sockets_max);
     let mut serving = JoinSet::new();
@@ -252,37 +242,17 @@ impl RecoveryHost for ConfigFile {
     }
 }
 
-/// Quarantines corrupt data and restarts, so that the node resyncs from its peers. Returns only if
-/// that is impossible.
-///
-/// A node that cannot start with its data does not consult its peers first. It cannot participate
-/// in Raft either way, and its new identity becomes a member only with the votes of a quorum of the
-/// existing members.
-fn quarantine_and_restart(file: &ConfigFile, corruption: StorageError) -> anyhow::Error {
-    // The stored membership may be unreadable, so only the configuration can name a peer.
-    if file.cluster.peers.len().max(file.cluster.size()) < 2 {
-        return anyhow::anyhow!(
-            "{corruption}; refusing to start with incomplete data, because there is no peer to resync from; restore a backup, or list the other nodes in cluster.peers if this node has any"
-        );
-    }
-    match quarantine::quarantine(&file.node.data_dir, &corruption) {
-        Ok(()) => restart(),
-        Err(error) => error,
-    }
-}
-
-/// Re-executes this program in the same process, so that the node starts again from the data on
-/// disk. Returns only on failure.
-fn restart() -> anyhow::Error {
-    use std::os::unix::process::CommandExt;
-    logging::flush();
-    tracing::warn!("restarting");
-    match std::env::current_exe() {
-        Ok(program) => std::process::Command::new(program)
-            .args(std::env::args_os().skip(1))
-            .exec()
-            .into(),
-        Err(error) => error.into(),
+/// Runs the remedy for a failed start until it gives up or a stop signal arrives.
+async fn unless_stopped(
+    remedy: impl Future<Output = anyhow::Error>,
+    stop: impl Future<Output = std::io::Result<&'static str>>,
+) -> anyhow::Result<()> {
+    tokio::select! {
+        error = remedy => Err(error),
+        signal = stop => {
+            tracing::info!(signal = signal?, "stopping");
+            Ok(())
+        }
     }
 }
 

@@ -11,9 +11,30 @@ use std::time::Duration;
 use warren_auth::AuthSettings;
 use warren_model::ring::NodeProfile;
 use warren_node::{
-    Config, Limits, PasswordHashing, ProcessFiles, RingConfig, Settings, ShardLogLimits,
+    Config, Limits, PasswordHashing, PeerAccess, ProcessFiles, RingConfig, Settings, ShardLogLimits,
 };
 use warren_transport::{PeerAddress, RoundTripMax, Tls};
+
+/// Returns the settings with which a node that is not running probes `peers`.
+pub(crate) fn peer_access<'a>(
+    file: &ConfigFile,
+    peers: impl IntoIterator<Item = &'a config::Peer>,
+    tls: Tls,
+) -> PeerAccess {
+    let peers = peers.into_iter().map(|peer| PeerAddress {
+        name: peer.name.clone(),
+        address: peer.address.clone(),
+    });
+    PeerAccess {
+        bind: file.cluster.listen,
+        tls,
+        peers: peers.collect(),
+        // The value was validated when the file was loaded.
+        round_trip_max: RoundTripMax::from_millis(file.cluster.round_trip_max_ms)
+            .unwrap_or_default(),
+        rng_seed: None,
+    }
+}
 
 /// Loads the TLS configuration for clients, if there is one.
 pub(crate) fn client_tls(

@@ -75,6 +75,14 @@ def test_hung_disk_alerts(tmp_path: Path) -> None:
     check(tmp_path, series, {("WarrenDiskHung", "b")})
 
 
+def test_damaged_log_alerts_unless_it_is_repaired_promptly(tmp_path: Path) -> None:
+    series = {
+        'warren_log_entries_damaged{job="mq", instance="repaired"}': "0x5 1 0x5",
+        'warren_log_entries_damaged{job="mq", instance="waiting"}': "1x11",
+    }
+    check(tmp_path, series, {("WarrenLogDamaged", "waiting")})
+
+
 def test_differing_corrupt_and_quarantined_data_alert(tmp_path: Path) -> None:
     differing = 'warren_differing_states{{job="mq", instance="{}", state="routing_table", verdict="{}"}}'
     series = {

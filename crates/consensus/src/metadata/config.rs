@@ -182,12 +182,12 @@ pub enum OpenError {
     Storage(#[from] StorageError),
     /// Stored data could not be decoded.
     #[error(
-        "failed to read stored metadata: {0}; restore this node from its peers: wipe its data directory and let it join again"
+        "failed to read stored metadata: {0}; keep the data directory, and see \"Stored data is corrupt\" in the manual"
     )]
     Malformed(String),
     /// The stored routing table is inconsistent.
     #[error(
-        "failed to read the stored routing table: {0}; restore this node from its peers: wipe its data directory and let it join again"
+        "failed to read the stored routing table: {0}; keep the data directory, and see \"Stored data is corrupt\" in the manual"
     )]
     Table(String),
     /// openraft failed to start.

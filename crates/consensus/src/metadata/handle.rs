@@ -34,6 +34,7 @@ use crate::metadata::status::Status;
 use crate::raft::election_gate::ElectionGate;
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order;
+use crate::raft::log::RaftLog;
 use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::{LeaderHint, Reply, ReplySender, Request, Wire, WireSlot};
 use crate::raft::{CallbackResponder, LeaderId, Payload, Raft, Spawner, WriteResult};
@@ -62,6 +63,7 @@ pub(crate) struct MetadataCore {
     pub(crate) generations: DataGenerations,
     pub(crate) vote_policy: Mutex<VotePolicy>,
     pub(crate) raft: Raft,
+    pub(super) log: RaftLog,
     pub(crate) elections: ElectionGate,
     pub(crate) heartbeat_acker: Arc<HeartbeatAcker>,
     pub(crate) machine: MetadataMachine,
@@ -133,6 +135,9 @@ impl Metadata {
         core.wire.set(Some(wire));
         // Report generations on links that came up before the transport was set.
         core.broadcast_generations();
+        if self.is_suspended() {
+            return core.start_suspended();
+        }
         core.start_task(|core| async move {
             core.raft.run();
             if !core.config.is_fenced && core.generations.wait_participating().await {
@@ -502,6 +507,7 @@ impl Metadata {
         let core = &self.core;
         core.leaving.store(true, Ordering::Release);
         core.stopped.store(true, Ordering::Release);
+        core.log.stop_waiting();
         core.lease.release();
         core.proposer.stop();
         let tasks = std::mem::take(&mut *core.tasks.lock());
@@ -529,6 +535,16 @@ impl Metadata {
 }
 
 impl MetadataCore {
+    /// Starts only what the links and the shards need. openraft runs, but gets no input.
+    fn start_suspended(self: &Arc<Self>) {
+        if let Some(wire) = self.wire.get() {
+            wire.set_peers(self.peers());
+        }
+        self.start_task(|core| async move { core.raft.run() });
+        self.start_task(|core| async move { core.exchange_generations().await });
+        self.start_task(|core| Arc::clone(&core.proposer).run(core.leader.subscribe()));
+    }
+
     /// Spawns a task that runs until the group stops.
     fn start_task<F>(self: &Arc<Self>, task: impl FnOnce(Arc<MetadataCore>) -> F)
     where

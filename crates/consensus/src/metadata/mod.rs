@@ -3,6 +3,7 @@
 
 mod batcher;
 pub(crate) mod config;
+mod damage;
 mod dedup;
 mod election_timer;
 mod handle;

@@ -24,7 +24,7 @@ use crate::metadata::{Metadata, MetadataCore};
 use crate::raft::election_gate::ElectionGate;
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::log::verify::verify_state;
-use crate::raft::log::{METADATA, RaftLog};
+use crate::raft::log::{METADATA, OpenFailure, RaftLog};
 use crate::raft::network::{GroupNetwork, NetworkConfig};
 use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::{Notification, WireSlot};
@@ -68,19 +68,7 @@ impl Metadata {
         verify_state(&*storage.log(), METADATA, machine.applied(), None)?;
         lease.set_table_trusted(false);
         lease.applied(machine.table().version(), machine.in_service());
-        if config.max_level < FeatureLevel::DATA_GENERATIONS {
-            generations.disable_check();
-        } else {
-            let mut members = awaited_members(&config, &machine, storage.log());
-            if members.is_empty() {
-                members.extend(config.names().into_iter().map(|name| (name, false)));
-            }
-            for witness in generations.witnesses()? {
-                config.may_be_restored = true;
-                members.entry(witness).or_insert(true);
-            }
-            generations.open(&config, members, machine.applied())?;
-        }
+        prepare_rollback_check(&mut config, &generations, &machine)?;
         // This equals the length of openraft's leader lease.
         let heartbeat_acker = Arc::new(HeartbeatAcker::new(config.election_timeout.1));
         let log = RaftLog::new(storage.log(), Arc::clone(&heartbeat_acker), config.blocking);
@@ -94,31 +82,29 @@ impl Metadata {
             throttle: Arc::default(),
             acks: None,
             health: Arc::clone(&config.health),
+            stall: log.replication_stall(),
         };
-        let last_id = log.last_id();
         let spawner = Spawner::new(config.seed ^ config.node.0);
-        let raft = spawner
-            .scope(Raft::build(
-                config.node,
-                Arc::new(raft_config(&config)?),
-                network,
-                log,
-                machine.clone(),
-            ))
-            .await;
-        let raft = raft.map_err(|error| OpenError::Raft(error.to_string()))?;
+        let raft = build_raft(&config, &spawner, &network, &log, &machine).await?;
         generations.add_group(METADATA, raft.metrics());
-        // The metadata log is never cleared: a node that loses it gets a new id.
-        let elections =
-            ElectionGate::new(raft.clone(), METADATA, generations.clone(), last_id, None);
+        let last_cleared = log.last_cleared();
+        let last_cleared = last_cleared.map_err(|error| OpenError::Raft(error.to_string()))?;
+        let elections = ElectionGate::new(
+            raft.clone(),
+            METADATA,
+            generations.clone(),
+            log.last_id(),
+            last_cleared,
+        );
         let batcher = ProposalBatcher::new(Arc::clone(&lease_table));
         let core = MetadataCore {
             proposer: Proposer::new(config.node, config.incarnation),
             incarnation: AtomicU64::new(config.incarnation.0),
             config,
             generations,
-            vote_policy: Mutex::new(VotePolicy::Metadata),
+            vote_policy: Mutex::new(VotePolicy::Metadata { last_cleared }),
             raft,
+            log,
             elections,
             heartbeat_acker,
             machine,
@@ -149,6 +135,64 @@ impl Metadata {
         core.batcher.set_writer(core.entry_writer());
         Ok(Metadata { core })
     }
+}
+
+fn prepare_rollback_check(
+    config: &mut Config,
+    generations: &DataGenerations,
+    machine: &MetadataMachine,
+) -> Result<(), OpenError> {
+    if config.max_level < FeatureLevel::DATA_GENERATIONS {
+        generations.disable_check();
+        return Ok(());
+    }
+    let mut members = awaited_members(config, machine, generations.storage().log());
+    if members.is_empty() {
+        members.extend(config.names().into_iter().map(|name| (name, false)));
+    }
+    for witness in generations.witnesses()? {
+        config.may_be_restored = true;
+        members.entry(witness).or_insert(true);
+    }
+    generations.open(config, members, machine.applied())
+}
+
+/// Builds openraft. If an entry after the stored table is damaged, suspends the log so that a peer
+/// can repair it, or fails if there is no peer.
+async fn build_raft(
+    config: &Config,
+    spawner: &Spawner,
+    network: &GroupNetwork,
+    log: &RaftLog,
+    machine: &MetadataMachine,
+) -> Result<Raft, OpenError> {
+    let raft_config = Arc::new(raft_config(config)?);
+    let build = || {
+        let (raft_config, network) = (Arc::clone(&raft_config), network.clone());
+        spawner.scope(Raft::build(
+            config.node,
+            raft_config,
+            network,
+            log.clone(),
+            machine.clone(),
+        ))
+    };
+    let index = match log.open_around_damage(machine.applied(), build).await {
+        Ok(raft) => return Ok(raft),
+        Err(OpenFailure::Damaged(index)) => index,
+        Err(OpenFailure::Other(reason)) => return Err(OpenError::Raft(reason)),
+    };
+    let members = awaited_members(config, machine, network.generations.storage().log());
+    if members.len().max(config.names().len()) < 2 {
+        log.payload(index)?;
+        return Err(OpenError::Raft(format!("failed to read log entry {index}")));
+    }
+    tracing::error!(
+        index,
+        "metadata log has a damaged entry; not routing until a peer has sent an intact copy"
+    );
+    log.suspend(machine.applied());
+    (build().await).map_err(|error| OpenError::Raft(error.to_string()))
 }
 
 /// Builds the observer that reports each applied index to the lease, the lease table and the

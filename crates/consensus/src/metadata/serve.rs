@@ -126,6 +126,10 @@ impl MetadataCore {
             // Dropping `reply_to` signals to the requester that no reply will come.
             return;
         }
+        if request.is_raft_request() && self.log.is_suspended() {
+            let reason = "the metadata log of this node is waiting for a repair";
+            return reply_to.send(&Reply::Failed(reason.into()));
+        }
         let bound = self.generations.enforced_bound(METADATA);
         if let Some(refusal) = bound.and_then(|bound| bound.refuse_deposed_leader(&request)) {
             return reply_to.send(&refusal);

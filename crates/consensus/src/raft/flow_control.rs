@@ -207,6 +207,7 @@ mod tests {
             throttle: Arc::default(),
             acks: None,
             health: Arc::default(),
+            stall: Arc::default(),
         };
         let mut connection = network.new_client(NodeId(2), &Member::default()).await;
         let leader = LeaderId {

@@ -38,6 +38,7 @@ use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::Malformed;
 use crate::raft::flow_control::{PeerWindow, Reservation, Throttle, transmission_time};
 use crate::raft::follower_acks::FollowerAcks;
+use crate::raft::log::ReplicationStall;
 use crate::raft::vote_policy::{VoteKind, VotePolicy};
 use crate::raft::wire::{
     BulkFormat, Candidacy, GroupId, Reply, Request, WireSlot, pack_entries, single_entry,
@@ -110,6 +111,7 @@ pub(crate) struct GroupNetwork {
     /// The record of acknowledgements, in a group that uses node heartbeats.
     pub(crate) acks: Option<Arc<FollowerAcks>>,
     pub(crate) health: Arc<NodeHealth>,
+    pub(crate) stall: Arc<ReplicationStall>,
 }
 
 const NO_BULK: (BulkFormat, Bytes) = (BulkFormat::Packed, Bytes::new());
@@ -148,6 +150,8 @@ pub(super) enum RaftRpcError {
     Failed(String),
     #[error("unexpected reply type")]
     UnexpectedReply,
+    #[error("the next entry is damaged on this node")]
+    DamagedEntry,
 }
 
 impl From<RaftRpcError> for RPCError<TypeConfig> {
@@ -157,6 +161,7 @@ impl From<RaftRpcError> for RPCError<TypeConfig> {
             RaftRpcError::Request(RequestError::Unreachable)
             | RaftRpcError::Failed(_)
             | RaftRpcError::UnexpectedReply
+            | RaftRpcError::DamagedEntry
             | RaftRpcError::Malformed(_) => RPCError::Unreachable(Unreachable::new(&failure)),
             RaftRpcError::Request(
                 RequestError::LinkLost | RequestError::TimedOut | RequestError::Refused,
@@ -365,9 +370,17 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + Send> AppendSt
 
     /// Sends a request, or holds it until the peer's window has room.
     fn submit(&mut self, request: AppendEntriesRequest<TypeConfig>) {
-        let announces_commits = self.connection.network.config.announces_commits;
-        if request.entries.is_empty() && !self.first && !announces_commits {
-            return;
+        let network = &self.connection.network;
+        if request.entries.is_empty() && !self.first {
+            if (network.stall).is_at(request.prev_log_id.map_or(0, |id| id.index + 1)) {
+                // openraft purges no entry that a stream has yet to send, so the stream must end.
+                let failure = (Err(RaftRpcError::DamagedEntry.into()), 0);
+                self.input = None;
+                return (self.in_flight).push_back(Box::pin(std::future::ready(failure)));
+            }
+            if !network.config.announces_commits {
+                return;
+            }
         }
         let (window, bytes) = (&self.connection.window, payload_bytes(&request.entries));
         match window.try_reserve(bytes) {

@@ -14,8 +14,11 @@ use crate::recovery::vote_bound::RaftPosition;
 /// Decides which vote requests of one group reach openraft.
 #[derive(Debug)]
 pub(crate) enum VotePolicy {
-    /// The metadata group, which checks only the lower bound and the cooldown.
-    Metadata,
+    /// The metadata group, which checks only the lower bound, discarded entries and the cooldown.
+    Metadata {
+        /// The last entry that this node held before it discarded a damaged part of its log.
+        last_cleared: Option<LogId>,
+    },
     /// A shard group, which applies all checks.
     Shard {
         /// The end of the last leader lease that an earlier process may have acknowledged.
@@ -59,7 +62,8 @@ pub(crate) enum VoteRefusal {
     JustRestarted,
     /// openraft does not see node heartbeats, and would let the candidate depose a healthy leader.
     LeaderAlive,
-    /// Other nodes may still count the entries that this replica held before it left the shard.
+    /// Other nodes may still count the entries that this replica held before it left the shard,
+    /// or discarded because of damage.
     LacksClearedEntries,
     /// openraft lets a node with a higher id take over a term that already has a leader. That is
     /// safe for the log, but queues and sessions identify a leader by its term alone.
@@ -86,6 +90,11 @@ impl VotePolicy {
         voter: &Voter,
     ) -> Result<(), VoteRefusal> {
         Self::check_lower_bound(candidacy, voter.lower_bound)?;
+        if let Self::Metadata { last_cleared } = self
+            && candidacy.last.map(LogId::from) < *last_cleared
+        {
+            return Err(VoteRefusal::LacksClearedEntries);
+        }
         if let Self::Shard {
             votes_from,
             last_cleared,
@@ -218,6 +227,10 @@ mod tests {
         }
     }
 
+    fn metadata() -> VotePolicy {
+        VotePolicy::Metadata { last_cleared: None }
+    }
+
     fn shard() -> VotePolicy {
         VotePolicy::for_shard(Instant::now(), None)
     }
@@ -245,7 +258,7 @@ mod tests {
                 ..candidacy(term, B)
             };
             for kind in [PreVote, Vote] {
-                for mut policy in [VotePolicy::Metadata, shard()] {
+                for mut policy in [metadata(), shard()] {
                     let voter = Voter {
                         lower_bound: Some(bound),
                         ..voter(1, A)
@@ -313,10 +326,7 @@ mod tests {
             Err(AlreadyVoted)
         );
         assert_eq!(policy.check(Vote, &candidacy(3, A), &voter), Ok(()));
-        assert_eq!(
-            VotePolicy::Metadata.check(Vote, &candidacy(3, B), &voter),
-            Ok(())
-        );
+        assert_eq!(metadata().check(Vote, &candidacy(3, B), &voter), Ok(()));
     }
 
     #[test]
@@ -335,7 +345,7 @@ mod tests {
 
     #[test]
     fn cooldown_refuses_only_pre_votes() {
-        for mut policy in [VotePolicy::Metadata, shard()] {
+        for mut policy in [metadata(), shard()] {
             let voter = Voter {
                 is_in_cooldown: true,
                 ..voter(1, A)

@@ -378,7 +378,7 @@ impl DataGenerations {
         self.inner.groups.lock().insert(group, metrics);
     }
 
-    pub(super) fn metrics(&self, group: u64) -> Option<MetricsReceiver> {
+    pub(crate) fn metrics(&self, group: u64) -> Option<MetricsReceiver> {
         self.inner.groups.lock().get(&group).cloned()
     }
 

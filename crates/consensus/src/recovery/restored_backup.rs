@@ -137,7 +137,7 @@ impl MetadataCore {
         let store = self.generations.storage().log();
         let was_written = |group: &u64| store.bounds(*group).map_or(true, |log| log.last > 0);
         for group in Self::groups().filter(was_written) {
-            match self.log_of(group).and_then(|log| log.position()) {
+            match self.log_of(group).and_then(|log| log.intact_position()) {
                 Ok(position) if position.last.is_some() && self.may_lead(group) => {
                     positions.push((group, position));
                 }

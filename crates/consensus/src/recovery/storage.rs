@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use tokio::sync::Notify;
 use warren_storage::{
-    DiskBudget, FirstCorruption, LogBounds, LogEntry, LogStore, StateStore, Storage, StorageError,
-    StorageStats, WriteCallback,
+    DiskBudget, FirstCorruption, LogBounds, LogDamage, LogEntry, LogStore, ScrubPosition, Scrubbed,
+    StateStore, Storage, StorageError, StorageStats, WriteCallback,
 };
 
 /// Signals changes that require the generations record to be rewritten.
@@ -139,6 +139,18 @@ impl LogStore for TrackedLog {
         bytes_max: usize,
     ) -> Option<Result<Vec<LogEntry>, StorageError>> {
         self.inner.read_cached(group, from, until, bytes_max)
+    }
+
+    fn damage(&self) -> Vec<LogDamage> {
+        self.inner.damage()
+    }
+
+    fn repair(&self, damage: &LogDamage, entries: Vec<LogEntry>, done: WriteCallback) {
+        self.inner.repair(damage, entries, done);
+    }
+
+    fn scrub(&self, from: ScrubPosition, bytes_max: usize) -> Result<Scrubbed, StorageError> {
+        self.inner.scrub(from, bytes_max)
     }
 
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError> {

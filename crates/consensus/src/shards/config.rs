@@ -131,7 +131,7 @@ pub enum ShardOpenError {
     },
     /// Stored data could not be decoded, or the state and the log are inconsistent.
     #[error(
-        "failed to open shard {shard}: {reason}; restore this node from its peers: wipe its data directory and let it join again",
+        "failed to open shard {shard}: {reason}; keep the data directory: the node resyncs by itself if its peers have all data",
         shard = shard.0
     )]
     Malformed {
@@ -139,6 +139,17 @@ pub enum ShardOpenError {
         shard: ShardId,
         /// The reason.
         reason: String,
+    },
+    /// An entry that the replica has yet to apply is unreadable.
+    #[error(
+        "failed to open shard {shard}: log entry {index} is damaged; the replica waits for an intact copy from another node",
+        shard = shard.0
+    )]
+    DamagedEntry {
+        /// The shard.
+        shard: ShardId,
+        /// The entry's index.
+        index: u64,
     },
     /// The configuration is invalid, or openraft failed to start.
     #[error("failed to start the Raft group of shard {shard}: {reason}", shard = shard.0)]

@@ -36,7 +36,7 @@ use crate::raft::flow_control::Throttle;
 use crate::raft::follower_acks::FollowerAcks;
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order::CallQueue;
-use crate::raft::log::{self, RaftLog};
+use crate::raft::log::{self, OpenFailure, RaftLog};
 use crate::raft::network::{GroupNetwork, NetworkConfig};
 use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::{GroupId, WireSlot};
@@ -186,22 +186,23 @@ impl ShardGroup {
             throttle,
             acks: Some(Arc::clone(&acks)),
             health: Arc::clone(&config.health),
+            stall: log.replication_stall(),
         };
         let seed = config.seed ^ config.node.0 ^ (u64::from(shard.0) + 1).rotate_left(40);
         let spawner = Spawner::new(seed);
-        let raft = spawner
-            .scope(ShardRaft::build(
+        let build = || {
+            let (raft_config, network) = (Arc::clone(&raft_config), network.clone());
+            let raft = ShardRaft::build(
                 config.node,
                 raft_config,
                 network,
                 log.clone(),
-                machine,
-            ))
-            .await
-            .map_err(|error| ShardOpenError::Raft {
-                shard,
-                reason: error.to_string(),
-            })?;
+                machine.clone(),
+            );
+            spawner.scope(raft)
+        };
+        let raft = log.open_around_damage(applied, build).await;
+        let raft = raft.map_err(|failure| open_error(shard, failure))?;
         running.store(true, Ordering::Release);
         generations.add_group(log::group_of(shard), raft.metrics());
         let elections = ElectionGate::new(
@@ -353,7 +354,8 @@ impl ShardGroup {
                 "entries are purged before their checkpoint is durable"
             );
             if let Some(through) = below.checked_sub(1)
-                && self.raft.trigger().purge_log(through).await.is_err()
+                && (self.log.purge_hidden(through).await.is_err()
+                    || self.raft.trigger().purge_log(through).await.is_err())
             {
                 return;
             }
@@ -440,6 +442,7 @@ impl ShardGroup {
     pub(crate) async fn stop(&self) {
         self.stopped.store(true, Ordering::Release);
         self.ended.store(true, Ordering::Release);
+        self.log.stop_waiting();
         let tasks = std::mem::take(&mut *self.tasks.lock());
         for task in tasks {
             task.abort();
@@ -472,6 +475,13 @@ impl ShardGroup {
         let forgotten = self.feed.delete_state().await;
         forgotten.map_err(std::io::Error::other)?;
         self.log.finish_clearing(through).await
+    }
+}
+
+fn open_error(shard: ShardId, failure: OpenFailure) -> ShardOpenError {
+    match failure {
+        OpenFailure::Damaged(index) => ShardOpenError::DamagedEntry { shard, index },
+        OpenFailure::Other(reason) => ShardOpenError::Raft { shard, reason },
     }
 }
 

@@ -24,10 +24,12 @@ use super::heartbeats;
 use super::replica::Replica;
 use super::serve;
 use super::status::ShardStatus;
+use crate::raft::blocking::BlockingPool;
 use crate::raft::flow_control::Throttle;
 use crate::raft::in_order;
 use crate::raft::wire::{ReplySender, Wire, WireSlot};
 use crate::recovery::DataGenerations;
+use crate::repair;
 
 /// Handle to the shard groups running on this node. Clones refer to one set of groups.
 #[derive(Clone)]
@@ -178,7 +180,7 @@ impl Shards {
         Ok(())
     }
 
-    fn open_lock(&self, shard: ShardId) -> Arc<tokio::sync::Mutex<()>> {
+    pub(super) fn open_lock(&self, shard: ShardId) -> Arc<tokio::sync::Mutex<()>> {
         Arc::clone(self.inner.open_locks.lock().entry(shard).or_default())
     }
 
@@ -188,6 +190,14 @@ impl Shards {
 
     pub(super) fn node(&self) -> NodeId {
         self.inner.config.node
+    }
+
+    pub(super) fn wire(&self) -> &WireSlot {
+        &self.inner.wire
+    }
+
+    pub(super) fn blocking_pool(&self) -> BlockingPool {
+        self.inner.config.blocking
     }
 
     pub(super) fn log_store(&self) -> Arc<dyn LogStore> {
@@ -410,6 +420,12 @@ impl Shards {
         frame: Frame,
         reply_to: ReplySender,
     ) {
+        if frame.head == repair::protocol::HEAD {
+            let generations = self.inner.generations.clone();
+            let reply = repair::protocol::respond(generations, self.blocking_pool(), frame.bulk);
+            let send = async move { reply_to.send_frame(reply.await) };
+            return drop(self.inner.runtime.spawn(send));
+        }
         // Use a weak reference: the groups own the gate in which the request may wait.
         let groups = Arc::downgrade(&self.inner.groups);
         self.inner.generations.enter(from, move || {

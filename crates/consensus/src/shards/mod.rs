@@ -15,7 +15,7 @@
 //! - Only entries that the replica has released and checkpointed are purged from the log. openraft
 //!   purges and takes snapshots only on request.
 //! - A group whose storage fails stops without affecting the others, and reports the failure in its
-//!   status.
+//!   status. A damaged log entry stops no group.
 //!
 //! # Cost
 //! An entry wakes no task of this module: it is passed to openraft within `propose` and to the
@@ -23,6 +23,7 @@
 //! several entries are packed into one append. An idle group wakes no task at all.
 
 mod config;
+mod damage;
 mod election_status;
 mod epoch;
 mod group;

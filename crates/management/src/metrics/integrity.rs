@@ -21,6 +21,16 @@ pub(super) fn write(out: &mut Exposition, node: &Node) {
         }
     }
     out.gauge(
+        "warren_log_entries_damaged",
+        "Raft log entries that this node has found damaged and has not repaired or purged yet",
+        report.damaged_log_entries,
+    );
+    out.counter(
+        "warren_log_entries_repaired_total",
+        "Damaged Raft log entries that this node has replaced by intact copies",
+        report.repaired_log_entries,
+    );
+    out.gauge(
         "warren_data_corrupt",
         "1 if this node has detected corrupt data and has not resynced yet",
         u8::from(report.corruption.is_some()),

@@ -6,7 +6,7 @@ use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use warren_consensus::{RollbackStatus, StateDifference, StateSample};
 use warren_model::ShardId;
@@ -25,6 +25,7 @@ pub(crate) struct IntegrityFindings {
     pub(crate) has_quarantined_data: AtomicBool,
     /// Whether this node is about to quarantine its data, so that no other node may.
     pub(crate) is_quarantining: AtomicBool,
+    pub(crate) repaired_log_entries: AtomicU64,
 }
 
 /// A node's report on the integrity of its data.
@@ -33,6 +34,10 @@ pub(crate) struct IntegrityFindings {
 pub struct IntegrityReport {
     /// The first corruption that the node has detected since it started.
     pub corruption: Option<String>,
+    /// The number of Raft log entries that are known to be damaged.
+    pub damaged_log_entries: u64,
+    /// The number of Raft log entries that the node has repaired since it started.
+    pub repaired_log_entries: u64,
     /// The states that differ from other nodes' states, the routing table first.
     pub differences: Vec<DifferingState>,
     /// Whether the data directory holds quarantined data, which prevents another quarantine.
@@ -63,8 +68,12 @@ impl Admin {
         let mut differences = Vec::from_iter(table.map(|table| report(None, &table)));
         let shards = self.integrity.shard_differences.lock().clone();
         differences.extend((shards.iter()).map(|(shard, found)| report(Some(shard.0), found)));
+        let damage = self.storage.log().damage();
+        let runs = damage.iter().flat_map(|damage| &damage.runs);
         IntegrityReport {
             corruption: self.corruption(),
+            damaged_log_entries: runs.map(|run| run.end - run.start).sum(),
+            repaired_log_entries: self.integrity.repaired_log_entries.load(Ordering::Relaxed),
             differences,
             has_quarantined_data: self.integrity.has_quarantined_data.load(Ordering::Acquire),
         }

@@ -201,6 +201,11 @@ impl Health {
         peers.get(&peer).is_some_and(|peer| peer.has_broken_link)
     }
 
+    /// Whether a peer has reported that it should not be given any leadership.
+    pub(crate) fn refuses_leadership(&self, node: NodeId) -> bool {
+        (self.peers.lock().get(&node)).is_some_and(|peer| !peer.accepts_leadership)
+    }
+
     /// Whether `from`, which may be this node, reports that its link to `to` is broken.
     pub(crate) fn is_link_broken(&self, from: NodeId, to: NodeId) -> bool {
         if from == self.cluster.id() {
@@ -385,6 +390,7 @@ impl Health {
             accepts_leadership: !self.cluster.local.is_stopping()
                 && !self.shared.has_stalled_thread()
                 && self.storage.corruption().is_none()
+                && !self.cluster.metadata().is_suspended()
                 && self.cluster.metadata().rollback_status() == RollbackStatus::Participating,
             may_route: self.cluster.metadata().may_route(),
         };

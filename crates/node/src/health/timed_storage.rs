@@ -8,8 +8,8 @@ use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 use warren_storage::{
-    ChunkId, ChunkStore, DiskBudget, LogBounds, LogEntry, LogStore, Scan, Space, StateStore,
-    Storage, StorageError, StorageStats, Write, WriteCallback,
+    ChunkId, ChunkStore, DiskBudget, LogBounds, LogDamage, LogEntry, LogStore, Scan, ScrubPosition,
+    Scrubbed, Space, StateStore, Storage, StorageError, StorageStats, Write, WriteCallback,
 };
 
 /// A storage engine whose operations are timed.
@@ -119,6 +119,18 @@ impl LogStore for Timed<dyn LogStore> {
         bytes_max: usize,
     ) -> Option<Result<Vec<LogEntry>, StorageError>> {
         self.inner.read_cached(group, from, until, bytes_max)
+    }
+
+    fn damage(&self) -> Vec<LogDamage> {
+        self.inner.damage()
+    }
+
+    fn repair(&self, damage: &LogDamage, entries: Vec<LogEntry>, done: WriteCallback) {
+        self.inner.repair(damage, entries, self.timed(false, done));
+    }
+
+    fn scrub(&self, from: ScrubPosition, bytes_max: usize) -> Result<Scrubbed, StorageError> {
+        self.monitor.time(|| self.inner.scrub(from, bytes_max))
     }
 
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError> {

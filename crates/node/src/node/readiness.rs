@@ -52,6 +52,8 @@ impl Node {
             reason
         } else if let RollbackStatus::RolledBack { .. } = rollback_status {
             "data rollback detected (restored backup?); this node is not voting and will resync once its peers are up to date"
+        } else if metadata.is_suspended() {
+            "this node's metadata log has a damaged entry; it is waiting for an intact copy from another node"
         } else if !awaited.is_empty() {
             &format!(
                 "this node's data may be a restored backup, so it is waiting for all other nodes; start {awaited}"

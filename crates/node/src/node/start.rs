@@ -32,6 +32,8 @@ use crate::publish::PublishHandles;
 use crate::publish::events::publish_events;
 use crate::publish::replies::Recipients;
 use crate::recovery::fence::Fence;
+use crate::recovery::log_repair::repair_logs;
+use crate::recovery::quarantine_guard::resolve_deadlocks;
 use crate::recovery::shard_comparison::compare_shards;
 use crate::stats::Counters;
 use crate::streams::Streams;
@@ -223,16 +225,28 @@ impl Node {
         runtime.spawn(watch_disk(node.alarms.clone()));
         runtime.spawn(crate::admin::replay::run(node.publish.clone()));
         runtime.spawn(broadcast_usage(node.access.clone()));
-        let rollback_status = node.metadata().watch_rollback_status();
-        runtime.spawn(crate::recovery::watch_for_rollback(
-            Arc::downgrade(&node.placement),
-            node.recovery_action.clone(),
-            rollback_status,
-        ));
-        runtime.spawn(compare_shards(node.admin.clone()));
+        node.start_recovery_tasks(&runtime);
         runtime.spawn(node.admin.links.clone().run());
         tracing::info!(name = config.name, id = id.to_string(), incarnation = incarnation.0, links = %config.bind, "node started");
         Ok(node)
+    }
+
+    /// Starts the tasks that detect and remedy rolled-back, damaged and differing data.
+    fn start_recovery_tasks(&self, runtime: &tokio::runtime::Handle) {
+        runtime.spawn(crate::recovery::watch_for_rollback(
+            Arc::downgrade(&self.placement),
+            self.recovery_action.clone(),
+            self.metadata().watch_rollback_status(),
+        ));
+        runtime.spawn(compare_shards(self.admin.clone()));
+        // A fenced node has no peers, and its data must stay as it is.
+        if self.fence_reason().is_none() {
+            runtime.spawn(repair_logs(
+                self.admin.clone(),
+                self.recovery_action.clone(),
+            ));
+            runtime.spawn(resolve_deadlocks(self.admin.clone()));
+        }
     }
 
     /// Creates the subsystems, from the first layer to the last. Starts no task.

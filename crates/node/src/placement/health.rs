@@ -2,7 +2,7 @@
 //!
 //! The placer records each failure to open a replica. Health checks report it at once. If the cause
 //! is the replica's stored data, the recovery supervisor also treats it as corruption and resyncs
-//! the node.
+//! the node. A damaged log entry does not count, because it is repaired in place.
 
 use crate::placement::PlacementView;
 use parking_lot::Mutex;
@@ -33,7 +33,9 @@ impl OpenFailures {
             ShardOpenError::Storage { source, .. } => {
                 matches!(source, StorageError::Corrupt { .. })
             }
-            ShardOpenError::Raft { .. } | ShardOpenError::Stopped => false,
+            ShardOpenError::DamagedEntry { .. }
+            | ShardOpenError::Raft { .. }
+            | ShardOpenError::Stopped => false,
         };
         let mut failures = self.0.lock();
         let earlier = failures.get(&shard).map_or(0, |last| last.corrupt_attempts);
@@ -60,6 +62,13 @@ impl OpenFailures {
         self.0.lock().keys().copied().collect()
     }
 
+    fn corrupt_shards(&self) -> Vec<ShardId> {
+        let failures = self.0.lock();
+        let corrupt =
+            (failures.iter()).filter(|(_, last)| last.corrupt_attempts >= CORRUPT_ATTEMPTS_MIN);
+        corrupt.map(|(shard, _)| *shard).collect()
+    }
+
     fn first_with(&self, corrupt_attempts_min: u32) -> Option<String> {
         let failures = self.0.lock();
         let found = (failures.values()).find(|last| last.corrupt_attempts >= corrupt_attempts_min);
@@ -79,6 +88,26 @@ impl PlacementView {
         };
         let unopened = self.inbox.open_failures.first_with(0);
         unopened.or_else(|| self.shards.shards().into_iter().find_map(stopped))
+    }
+
+    /// Whether this node's data or routing table may fail the queues that it leads.
+    pub(super) fn is_unfit_to_lead(&self) -> bool {
+        self.storage.corruption().is_some() || self.cluster.metadata().is_suspended()
+    }
+
+    /// Returns the local replicas that corrupt data keeps from running.
+    pub(crate) fn corrupt_replicas(&self) -> Vec<ShardId> {
+        if self.storage.failure().is_some() {
+            return Vec::new();
+        }
+        let mut shards = self.inbox.open_failures.corrupt_shards();
+        if self.storage.corruption().is_some() {
+            let has_stopped = |shard: &ShardId| {
+                (self.shards.status(*shard)).is_some_and(|status| status.failure.is_some())
+            };
+            shards.extend(self.shards.shards().into_iter().filter(has_stopped));
+        }
+        shards
     }
 
     /// Describes a local replica whose stored data keeps it from opening, if there is one.

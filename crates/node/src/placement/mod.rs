@@ -16,6 +16,7 @@ pub(crate) mod planner;
 pub(crate) mod quorum_critical;
 pub(crate) mod quorum_log;
 mod recoveries;
+pub(crate) mod refills;
 pub(crate) mod status;
 
 use crate::cluster::Cluster;

@@ -12,7 +12,8 @@
 //! Invariants:
 //! - A shard is bootstrapped once, by the nodes of its first placement.
 //! - A replica is deleted only after the shard leader confirms its removal, or the shard is retired
-//!   or [recovered](super::recoveries) from another replica.
+//!   or [recovered](super::recoveries) from another replica. A corrupt one may be
+//!   [refilled](super::refills).
 //! - A node runs one membership change at a time, which paces replica moves.
 
 use crate::cluster::directory::assignment::preferred_leader;
@@ -94,10 +95,28 @@ impl Placer {
         };
         while !placer.placement.cluster.local.is_stopping() {
             placer.planner.propose_changes().await;
+            placer.refill_damaged().await;
             placer.open_and_close().await;
             placer.request_preferred_shards();
             placer.reconcile_led_shards().await;
             let _ = tokio::time::timeout(POLL_INTERVAL, placer.placement.inbox.woken()).await;
+        }
+    }
+
+    /// Discards the damaged data that has been requested. The replicas are then opened again.
+    async fn refill_damaged(&mut self) {
+        for (shard, refill) in self.placement.inbox.take_refills() {
+            let table = self.placement.cluster.metadata().table();
+            if self.recoveries.is_held(&table.read(), shard) {
+                continue;
+            }
+            let was_open = self.placement.shards.is_open(shard);
+            if let Err(error) = self.placement.refill(shard, refill).await {
+                tracing::error!(shard = shard.0, %error, "failed to discard the damaged data of a shard replica; will retry");
+            }
+            if was_open && !self.placement.shards.is_open(shard) {
+                self.left_over.get_or_insert_default().insert(shard);
+            }
         }
     }
 
@@ -235,7 +254,7 @@ impl Placer {
     /// leadership to the preferred leader.
     async fn reconcile_led_shards(&mut self) {
         self.poll_change().await;
-        let is_corrupt = self.placement.storage.corruption().is_some();
+        let is_corrupt = self.placement.is_unfit_to_lead();
         for (shard, _) in self
             .placement
             .cluster
@@ -369,6 +388,7 @@ impl Placer {
             let left = self.evacuated_to.get(&(shard, *node));
             linked.contains(node)
                 && has_caught_up(status, *node)
+                && !self.placement.health.refuses_leadership(*node)
                 && left.is_none_or(|left| left.elapsed() > EVACUATION_BACKOFF)
         };
         let Some(to) = status.voters.iter().copied().find(is_eligible) else {
@@ -441,7 +461,7 @@ impl Placer {
     /// learn about all unacked messages. No request is made while local data is corrupt or may have
     /// been rolled back, nor soon after a disk stall or a broken link.
     fn request_preferred_shards(&self) {
-        if self.placement.storage.corruption().is_some()
+        if self.placement.is_unfit_to_lead()
             || !self.placement.health.may_request_leadership()
             || self.placement.cluster.metadata().rollback_status() != RollbackStatus::Participating
         {

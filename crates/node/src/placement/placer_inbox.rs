@@ -3,6 +3,7 @@
 
 use crate::cluster::wire::LastLogIndex;
 use crate::placement::health::OpenFailures;
+use crate::placement::refills::Refill;
 use crate::worker::LeadershipObserver;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -27,6 +28,7 @@ pub(crate) struct PlacerInbox {
     /// storage.
     pub(crate) unopened: Mutex<Option<usize>>,
     pub(super) open_failures: OpenFailures,
+    refills: Mutex<BTreeMap<ShardId, Refill>>,
     /// The replicas that a recovery has detached, each with the end of its log.
     pub(super) superseded: Mutex<BTreeMap<ShardId, Option<LogPosition>>>,
 }
@@ -58,6 +60,16 @@ impl PlacerInbox {
     pub(crate) fn record_removal(&self, shard: ShardId, last_log: LastLogIndex) {
         self.removals.lock().insert(shard, last_log);
         self.wake();
+    }
+
+    /// Asks the placer to discard damaged data of a replica. Repeat the request while it applies.
+    pub(crate) fn request_refill(&self, shard: ShardId, refill: Refill) {
+        self.refills.lock().insert(shard, refill);
+        self.wake();
+    }
+
+    pub(super) fn take_refills(&self) -> BTreeMap<ShardId, Refill> {
+        std::mem::take(&mut *self.refills.lock())
     }
 
     pub(super) fn take_removals(&self) -> BTreeMap<ShardId, LastLogIndex> {

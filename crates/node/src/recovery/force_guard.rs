@@ -46,6 +46,51 @@ pub enum ForceRefusal {
     Probe(#[from] StartError),
 }
 
+impl PeerAccess {
+    /// Returns how many of the peers serve clients, as far as the node `name` can tell. A node of an
+    /// older release refuses the probe, and counts as serving.
+    ///
+    /// # Errors
+    /// Fails if no socket can be bound.
+    pub async fn count_serving(
+        &self,
+        name: &str,
+        network: &dyn Network,
+    ) -> Result<usize, StartError> {
+        let serves = |result: &&ProbeResult| {
+            matches!(
+                result,
+                ProbeResult::Reported(_, ServiceState::Serving) | ProbeResult::Refused
+            )
+        };
+        // The node's id may be unreadable, and no node has this one.
+        let results = self.probe(NodeId(0), name, network).await?;
+        Ok(results.iter().filter(serves).count())
+    }
+
+    async fn probe(
+        &self,
+        node: NodeId,
+        name: &str,
+        network: &dyn Network,
+    ) -> Result<Vec<ProbeResult>, StartError> {
+        let hello = Hello {
+            cluster: None,
+            node,
+            name: name.to_owned(),
+            incarnation: Incarnation(0),
+            address: String::new(),
+            version: LINK_VERSION,
+            level: FeatureLevel::NEWEST,
+        };
+        let mut config =
+            warren_transport::Config::new(self.bind, hello, self.tls.clone(), self.peers.clone())
+                .with_round_trip_max(self.round_trip_max);
+        config.rng_seed = self.rng_seed;
+        probe_peers(config, network).await
+    }
+}
+
 impl StoredCluster {
     /// Checks that the cluster is not running. Call it before [`Self::force_new_cluster`]. Takes a
     /// few seconds if a node is unreachable.
@@ -68,32 +113,20 @@ impl StoredCluster {
             members.collect()
         };
         let mut peers: Vec<PeerAddress> = members.iter().map(|(_, peer)| peer.clone()).collect();
-        for configured in access.peers {
-            if !peers.contains(&configured) {
-                peers.push(configured);
+        for configured in &access.peers {
+            if !peers.contains(configured) {
+                peers.push(configured.clone());
             }
         }
-        let hello = Hello {
-            cluster: None,
-            node: *node,
-            name: survivor.name.clone(),
-            incarnation: Incarnation(0),
-            address: String::new(),
-            version: LINK_VERSION,
-            level: FeatureLevel::NEWEST,
-        };
-        let mut config =
-            warren_transport::Config::new(access.bind, hello, access.tls, peers.clone())
-                .with_round_trip_max(access.round_trip_max);
-        config.rng_seed = access.rng_seed;
-        let results = probe_peers(config, network).await?;
+        let access = PeerAccess { peers, ..access };
+        let results = access.probe(*node, &survivor.name, network).await?;
         // A node that refuses the probe may run an older release, so it counts as the member that
         // was expected at its address.
         let expected = |peer: &PeerAddress| {
             let member = members.iter().find(|(_, member)| member.name == peer.name);
             member.map(|(id, _)| *id)
         };
-        let probed = peers.iter().zip(results);
+        let probed = access.peers.iter().zip(results);
         let probed = probed.map(|(peer, result)| (expected(peer), peer.name.clone(), result));
         evaluate(
             self.metadata.cluster(),

@@ -89,7 +89,7 @@ pub(crate) async fn supervise(
             Some(RecoveryAction::Quarantine) if !logged_rollback => {
                 logged_rollback = true;
                 tracing::error!(
-                    "data rollback detected (restored backup?), but quarantined data already exists; not participating in Raft; check the disk, then remove the `damaged` directory"
+                    "data rollback detected (restored backup?), but quarantined data already exists; not participating in Raft; check the disk, then move the `damaged` directory out of the data directory"
                 );
             }
             Some(RecoveryAction::Quarantine) | None => {}
@@ -98,9 +98,9 @@ pub(crate) async fn supervise(
             let resync_blocker = if !has_peers() {
                 "there is no peer to resync from"
             } else if host.has_quarantined_data() {
-                "quarantined data already exists; check the disk, then remove the `damaged` directory"
+                "quarantined data already exists; check the disk, then move the `damaged` directory out of the data directory"
             } else if !may_quarantine().await {
-                "the cluster still needs this node; it will resync once all peers are up and have caught up"
+                "the cluster still needs this node; it will resync once all peers are up, have caught up and have an intact copy of everything"
             } else {
                 return RecoveryEvent::Quarantine { reason: corruption };
             };

@@ -20,7 +20,7 @@ use warren_transport::{PeerAddress, TokioNetwork};
 
 const SHARD: ShardId = ShardId(0);
 
-struct HealthyHost;
+pub(super) struct HealthyHost;
 
 impl RecoveryHost for HealthyHost {
     fn has_quarantined_data(&self) -> bool {
@@ -32,12 +32,15 @@ impl RecoveryHost for HealthyHost {
     }
 }
 
-async fn start_on(disk: &Disk, config: Config) -> Result<Arc<Node>, NodeError> {
+pub(super) async fn start_on(disk: &Disk, config: Config) -> Result<Arc<Node>, NodeError> {
     let network = Arc::new(TokioNetwork::default());
     Node::start(config, Arc::new(disk.open()), network, Runtimes::current(1)).await
 }
 
-async fn eventually<T>(description: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
+pub(super) async fn eventually<T>(
+    description: &str,
+    mut check: impl AsyncFnMut() -> Option<T>,
+) -> T {
     let until = Instant::now() + TEST_TIMEOUT;
     loop {
         if let Some(value) = check().await {
@@ -50,23 +53,29 @@ async fn eventually<T>(description: &str, mut check: impl AsyncFnMut() -> Option
 
 /// Starts three nodes with one shard, and waits until any of them may be stopped.
 async fn three_nodes() -> Vec<Arc<Node>> {
+    three_nodes_with(1).await.0
+}
+
+/// Like [`three_nodes`], and also returns their disks.
+pub(super) async fn three_nodes_with(shards: u16) -> (Vec<Arc<Node>>, [Disk; 3]) {
     let base = testing::config(FeatureLevel::NEWEST);
     let sockets = ["a", "b", "c"].map(|name| (name, UdpSocket::bind("127.0.0.1:0").unwrap()));
     let peers = sockets.map(|(name, socket)| PeerAddress {
         name: name.into(),
         address: socket.local_addr().unwrap().to_string(),
     });
-    let mut nodes = Vec::new();
-    for peer in &peers {
+    let (mut nodes, disks) = (Vec::new(), [(); 3].map(|()| Disk::new()));
+    for (peer, disk) in peers.iter().zip(&disks) {
         let config = Config {
             name: peer.name.clone(),
             bind: peer.address.parse().unwrap(),
             address: peer.address.clone(),
             peers: peers.to_vec(),
             tls: base.tls.clone(),
+            shards,
             ..testing::config(FeatureLevel::NEWEST)
         };
-        nodes.push(start_on(&Disk::new(), config).await.unwrap());
+        nodes.push(start_on(disk, config).await.unwrap());
     }
     for node in &nodes {
         let is_redundant = async || {
@@ -75,7 +84,7 @@ async fn three_nodes() -> Vec<Arc<Node>> {
         };
         eventually("the cluster is redundant", is_redundant).await;
     }
-    nodes
+    (nodes, disks)
 }
 
 /// Publishes three messages, and returns the followers once all replicas have applied them.
@@ -191,5 +200,5 @@ async fn lost_incarnation_is_not_reused_and_lost_identity_is_corruption() {
 
     delete("identity");
     let error = start_on(&disk, config()).await.err().unwrap();
-    assert!(error.corruption().is_some(), "{error}");
+    assert!(error.corruption(&disk.open()).is_some(), "{error}");
 }

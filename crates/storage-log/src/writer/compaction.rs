@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use warren_storage::record::{self, Address};
 use warren_storage::{DiskSpace, Purpose, Reservation, StorageError};
 
 use super::{FREE_SPACE_DIVISOR, ITEM_BYTES, LogWriter};
@@ -30,7 +29,7 @@ pub(super) struct Compaction {
     previous_active: Option<u32>,
     /// The segments that the current pass has yet to empty.
     remaining: BTreeSet<u32>,
-    /// Segments with an entry that cannot be read. They stay until that entry is purged.
+    /// Segments with an entry that cannot be read. They stay until no entry is damaged.
     unreadable: BTreeSet<u32>,
 }
 
@@ -43,10 +42,14 @@ impl Compaction {
 impl LogWriter {
     /// Starts a pass.
     pub(super) fn begin_compaction(&mut self) -> Result<(), StorageError> {
-        let segments = self.shared.state.lock().index.segments().clone();
+        let (segments, has_damage) = {
+            let state = self.shared.state.lock();
+            (state.index.segments().clone(), !state.damaged.is_empty())
+        };
         let active = self.active.as_ref().map(|active| active.header.segment);
         let pass = &mut self.compaction;
-        pass.unreadable.retain(|id| segments.contains_key(id));
+        pass.unreadable
+            .retain(|id| has_damage && segments.contains_key(id));
         pass.remaining = (segments.iter())
             .filter(|(id, live)| live.is_sparse() && !pass.unreadable.contains(id))
             .filter(|(id, live)| Some(**id) != active && pass.previous.get(id) == Some(live))
@@ -132,18 +135,10 @@ impl LogWriter {
 
     /// Returns the group, index and verified record of the segment's first live entries.
     fn read_live_entries(&self, segment: u32) -> Result<Vec<(u64, u64, Bytes)>, StorageError> {
-        let shared = &self.shared;
-        let mut state = shared.state.lock();
-        let locations = state.index.entries_in(segment, self.step_bytes());
-        if locations.is_empty() {
-            return Ok(Vec::new());
-        }
-        let file = state.segments.get(&shared.disk, segment)?;
-        drop(state);
+        let locations = (self.shared.state.lock().index).entries_in(segment, self.step_bytes());
         let mut entries = Vec::with_capacity(locations.len());
         for (group, index, location) in locations {
-            let stored = shared.read_stored(&file, location)?;
-            record::decode(Address::Entry { group, index }, stored.clone())?;
+            let stored = self.shared.read_for_move((group, index), location)?;
             entries.push((group, index, stored));
         }
         Ok(entries)

@@ -11,6 +11,7 @@
 )]
 
 mod files;
+mod log_damage;
 mod logs;
 mod model;
 mod states;
@@ -22,6 +23,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 pub use self::files::{copy_in_use, corrupt_record_in};
+pub use self::log_damage::*;
 pub use self::logs::*;
 pub use self::model::random_calls_agree_with_a_model;
 pub use self::states::*;
@@ -70,6 +72,8 @@ macro_rules! conformance_tests {
             long_history_survives_reopen
             idle_group_survives_busy_group
             corrupt_bytes_are_never_served
+            damaged_entries_are_listed_and_repaired
+            removed_entries_are_not_repaired
             waiting_groups_share_syncs
             closed_storage_refuses_calls
             state_is_sorted_and_spaces_are_isolated

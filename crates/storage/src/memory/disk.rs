@@ -15,7 +15,10 @@ use parking_lot::Mutex;
 use super::logs::{Change, Logs};
 use super::spaces::{Batch, Spaces};
 use super::{Completion, MemoryStorage};
-use crate::{ChunkId, DiskSpace, StorageError, StorageStats, VolumeState, WriteCallback, reserve};
+use crate::{
+    ChunkId, DamagedEntries, DiskSpace, StorageError, StorageStats, VolumeState, WriteCallback,
+    reserve,
+};
 
 /// The interval at which a hung sync checks whether it may complete.
 const HANG_POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -46,6 +49,8 @@ pub(super) struct DiskState {
     pub(super) stats: StorageStats,
     /// Set by the first failed write or sync of this process.
     pub(super) stopped: Option<StorageError>,
+    /// The log entries that this process has failed to read.
+    pub(super) damaged: DamagedEntries,
 
     pub(super) completion: Completion,
     pub(super) sync_delay: Duration,
@@ -182,6 +187,7 @@ impl DiskState {
         self.closed = true;
         self.syncing = false;
         self.stopped = None;
+        self.damaged = DamagedEntries::default();
         self.stats = StorageStats::default();
         self.state_unsynced.clear();
         std::mem::take(&mut self.waiting)
@@ -222,6 +228,33 @@ impl DiskState {
             detail: "simulated read error".to_owned(),
             remedy: "check the disk, then restart the node",
         })
+    }
+
+    /// Records that a log entry could not be read.
+    pub(super) fn mark_damaged(&mut self, group: u64, index: u64) {
+        self.damaged.insert(group, index, self.logs.bounds(group));
+    }
+
+    /// Makes a log write visible to reads.
+    pub(super) fn apply(&mut self, change: &Change) {
+        match change {
+            Change::Repair { group, stored } => {
+                for (index, _) in stored {
+                    self.damaged.remove(*group, *index..index + 1);
+                }
+            }
+            Change::Truncate { group, last_kept } => {
+                let bounds = self.logs.bounds(*group);
+                if bounds.last > bounds.purged_through.max(*last_kept) {
+                    self.damaged.truncate(*group, *last_kept);
+                }
+            }
+            Change::Purge { group, through } => {
+                self.damaged.remove(*group, 0..through.saturating_add(1));
+            }
+            Change::Append { .. } | Change::Record { .. } => {}
+        }
+        self.logs.apply(change);
     }
 
     pub(super) fn used_bytes(&self) -> u64 {

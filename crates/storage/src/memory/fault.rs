@@ -11,7 +11,7 @@ use super::disk::DiskState;
 use super::logs::Change;
 use super::{Completion, Disk};
 use crate::record::{self, Address};
-use crate::{Space, Write};
+use crate::{ScrubPosition, Space, Write};
 
 /// Offset of the checksum in a stored record, after the version and the length.
 const CHECKSUM_AT: usize = 5;
@@ -60,6 +60,24 @@ impl Disk {
     pub fn peek_entry(&self, group: u64, index: u64) -> Option<Bytes> {
         let stored = self.inner.lock().logs.entry(group, index)?.clone();
         record::decode(Address::Entry { group, index }, stored).ok()
+    }
+
+    /// Returns the group, index and stored size of each durable log entry.
+    #[must_use]
+    pub fn durable_entries(&self) -> Vec<(u64, u64, usize)> {
+        self.inner.lock().logs_synced.entry_sizes()
+    }
+
+    /// Returns the group and index of each durable log entry that fails its checksum, whether or
+    /// not the process has noticed.
+    #[must_use]
+    pub fn damaged_entries(&self) -> Vec<(u64, u64)> {
+        let inner = self.inner.lock();
+        let entries = inner.logs_synced.entries_from(ScrubPosition::default());
+        let damaged = entries.filter(|&(group, index, stored)| {
+            record::decode(Address::Entry { group, index }, stored.clone()).is_err()
+        });
+        damaged.map(|(group, index, _)| (group, index)).collect()
     }
 
     /// Like [`Disk::peek_entry`], for a group's named record.
@@ -299,7 +317,10 @@ fn tear(change: &Change, draw: &mut impl FnMut(u64) -> u64) -> Option<Change> {
                 stored: left,
             })
         }
-        Change::Truncate { .. } | Change::Purge { .. } | Change::Record { .. } => None,
+        Change::Repair { .. }
+        | Change::Truncate { .. }
+        | Change::Purge { .. }
+        | Change::Record { .. } => None,
     }
 }
 

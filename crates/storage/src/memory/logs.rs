@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::record::{self, Address};
-use crate::{LogBounds, LogEntry, StorageError, StorageLocation};
+use crate::{LogBounds, LogEntry, ScrubPosition, StorageError, StorageLocation};
 
 /// The change that one log write makes.
 #[derive(Debug, Clone)]
@@ -16,6 +16,11 @@ pub(super) enum Change {
         group: u64,
         first: u64,
         stored: Vec<Bytes>,
+    },
+    /// Encoded entries that replace damaged ones, with their indexes.
+    Repair {
+        group: u64,
+        stored: Vec<(u64, Bytes)>,
     },
     Truncate {
         group: u64,
@@ -51,6 +56,7 @@ impl Change {
     pub(super) fn bytes(&self) -> u64 {
         match self {
             Change::Append { stored, .. } => stored.iter().map(size).sum(),
+            Change::Repair { stored, .. } => stored.iter().map(|(_, entry)| size(entry)).sum(),
             Change::Record { stored, .. } => size(stored),
             Change::Truncate { .. } | Change::Purge { .. } => 0,
         }
@@ -61,6 +67,7 @@ impl Logs {
     pub(super) fn apply(&mut self, change: &Change) {
         let (group, bytes) = match change {
             Change::Append { group, .. }
+            | Change::Repair { group, .. }
             | Change::Truncate { group, .. }
             | Change::Purge { group, .. }
             | Change::Record { group, .. } => {
@@ -72,6 +79,13 @@ impl Logs {
             Change::Append { first, stored, .. } => {
                 group.entries.extend((*first..).zip(stored.iter().cloned()));
                 0
+            }
+            Change::Repair { stored, .. } => {
+                let replace = |(index, entry): &(u64, Bytes)| match group.entries.get_mut(index) {
+                    Some(old) => size(&std::mem::replace(old, entry.clone())),
+                    None => size(entry),
+                };
+                stored.iter().map(replace).sum()
             }
             Change::Truncate { last_kept, .. } => group
                 .entries
@@ -137,17 +151,30 @@ impl Logs {
                     location,
                 });
             }
-            let contents = record::decode(Address::Entry { group, index }, stored.clone())?;
-            bytes = bytes.saturating_add(contents.len());
+            bytes = bytes.saturating_add(stored.len().saturating_sub(record::HEADER_BYTES));
             if bytes > bytes_max && !entries.is_empty() {
                 break;
             }
+            let contents = record::decode(Address::Entry { group, index }, stored.clone())?;
             entries.push(LogEntry {
                 index,
                 bytes: contents,
             });
         }
         Ok(entries)
+    }
+
+    /// Returns the stored entries from `from` on, with their groups and indexes.
+    pub(super) fn entries_from(
+        &self,
+        from: ScrubPosition,
+    ) -> impl Iterator<Item = (u64, u64, &Bytes)> {
+        let groups = self.groups.range(from.group..);
+        groups.flat_map(move |(&group, log)| {
+            let first = if group == from.group { from.index } else { 0 };
+            let entries = log.entries.range(first..);
+            entries.map(move |(index, stored)| (group, *index, stored))
+        })
     }
 
     pub(super) fn record(&self, group: u64, name: &str) -> Result<Option<Bytes>, StorageError> {

@@ -11,8 +11,9 @@ use super::logs::Change;
 use super::{Completion, Disk, spaces};
 use crate::record::{self, Address};
 use crate::{
-    ChunkId, ChunkStore, DiskBudget, FirstCorruption, LogBounds, LogEntry, LogStore, Scan, Space,
-    StateStore, Storage, StorageError, StorageLocation, StorageStats, Write, WriteCallback,
+    ChunkId, ChunkStore, DiskBudget, FirstCorruption, LogBounds, LogDamage, LogEntry, LogStore,
+    Scan, ScrubPosition, Scrubbed, Space, StateStore, Storage, StorageError, StorageLocation,
+    StorageStats, Write, WriteCallback,
 };
 
 /// Only this many of the newest entries count as cached, so that simulations take both paths.
@@ -115,7 +116,7 @@ impl Process {
             Err(refused) => (None, Err(refused)),
         };
         if let Some(change) = &change {
-            inner.logs.apply(change);
+            inner.apply(change);
         }
         inner.waiting.push_back(PendingWrite {
             change,
@@ -193,13 +194,24 @@ impl LogStore for Process {
         if inner.read_to_miss.take_if(|of| *of == group).is_some() {
             return Ok(Vec::new());
         }
-        if inner.logs.bounds(group).last.saturating_sub(from) >= CACHED_ENTRIES {
-            inner.check_read()?;
+        let bounds = inner.logs.bounds(group);
+        let first = from.max(bounds.first());
+        if first < until && bounds.last.saturating_sub(first) >= CACHED_ENTRIES {
+            (inner.check_read()).inspect_err(|_| inner.mark_damaged(group, first))?;
         }
-        inner
-            .logs
-            .read(group, from, until, bytes_max)
-            .inspect_err(|error| self.corruption.record(error))
+        let read = inner.logs.read(group, from, until, bytes_max);
+        if let Err(error) = &read
+            && let StorageError::Corrupt {
+                location: StorageLocation::LogEntry { index, .. },
+                ..
+            } = error
+        {
+            match inner.logs.entry(group, *index) {
+                Some(_) => inner.mark_damaged(group, *index),
+                None => self.corruption.record(error),
+            }
+        }
+        read
     }
 
     fn read_cached(
@@ -212,6 +224,45 @@ impl LogStore for Process {
         let last = self.bounds(group).map_or(0, |bounds| bounds.last);
         (last.saturating_sub(from) < CACHED_ENTRIES)
             .then(|| self.read(group, from, until, bytes_max))
+    }
+
+    fn damage(&self) -> Vec<LogDamage> {
+        self.lock_disk()
+            .map_or_else(|_| Vec::new(), |inner| inner.damaged.list())
+    }
+
+    fn repair(&self, damage: &LogDamage, entries: Vec<LogEntry>, done: WriteCallback) {
+        self.submit(done, |inner| {
+            let (group, mut stored) = (damage.group, Vec::new());
+            for LogEntry { index, bytes } in inner.damaged.replacements(damage, entries) {
+                let address = Address::Entry { group, index };
+                record::check_size(address, &bytes)?;
+                stored.push((index, record::encode(address, &bytes)));
+            }
+            Ok((!stored.is_empty()).then_some(Change::Repair { group, stored }))
+        });
+    }
+
+    fn scrub(&self, from: ScrubPosition, bytes_max: usize) -> Result<Scrubbed, StorageError> {
+        let mut inner = self.lock_disk()?;
+        let (mut scrubbed, mut damaged) = (Scrubbed::default(), Vec::new());
+        for (group, index, stored) in inner.logs.entries_from(from) {
+            let is_full = scrubbed.bytes >= bytes_max as u64;
+            if (scrubbed.next).is_some_and(|next| is_full || next.group != group) {
+                break;
+            }
+            let decoded = record::decode(Address::Entry { group, index }, stored.clone());
+            if decoded.is_err() {
+                damaged.push((group, index));
+            }
+            scrubbed.bytes += stored.len() as u64;
+            let index = index + 1;
+            scrubbed.next = Some(ScrubPosition { group, index });
+        }
+        for (group, index) in damaged {
+            inner.mark_damaged(group, index);
+        }
+        Ok(scrubbed)
     }
 
     fn bounds(&self, group: u64) -> Result<LogBounds, StorageError> {

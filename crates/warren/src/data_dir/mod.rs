@@ -2,6 +2,7 @@
 //! marker that detects a copied directory, the quarantine for unusable data, and the space to start.
 
 pub(crate) mod copy_marker;
+pub(crate) mod failed_start;
 pub(crate) mod name_file;
 pub(crate) mod permissions;
 pub(crate) mod quarantine;

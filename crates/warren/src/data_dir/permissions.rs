@@ -119,7 +119,7 @@ impl Restrictor {
 
 /// Whether the storage engine or the quarantine creates files or directories with this name.
 pub(super) fn is_storage_file(name: &str) -> bool {
-    const NAMES: [&str; 13] = [
+    const NAMES: [&str; 14] = [
         "CURRENT",
         "IDENTITY",
         "LOCK",
@@ -130,6 +130,7 @@ pub(super) fn is_storage_file(name: &str) -> bool {
         "reserve-inodes",
         "reserve-probe",
         "state-synced-mark",
+        "state-damaged",
         "damaged",
         "damaged.part",
         super::name_file::NAME_FILE,

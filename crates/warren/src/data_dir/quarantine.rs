@@ -37,13 +37,8 @@ pub(crate) fn finish_interrupted(data_dir: &Path) -> anyhow::Result<()> {
 /// Moves the contents of the data directory into quarantine, except for entries that belong to the
 /// volume. Fails if it already contains quarantined data.
 pub(crate) fn quarantine(data_dir: &Path, reason: &dyn Display) -> anyhow::Result<()> {
+    check_unused(data_dir, reason)?;
     let quarantine_dir = data_dir.join(QUARANTINE_DIR);
-    if quarantine_dir.exists() {
-        anyhow::bail!(
-            "{reason}; cannot quarantine the data because {} already exists: check the disk, then remove that directory so that this node can resync from its peers",
-            quarantine_dir.display()
-        );
-    }
     tracing::error!(%reason, quarantine_dir = %quarantine_dir.display(), "quarantining unusable data; this node will resync if its peers have a quorum; keep the quarantine directory until then, and check the disk");
     fs::create_dir(data_dir.join(PARTIAL_DIR))
         .and_then(|()| move_all(data_dir))
@@ -53,6 +48,16 @@ pub(crate) fn quarantine(data_dir: &Path, reason: &dyn Display) -> anyhow::Resul
     if let Err(error) = fs::write(quarantine_dir.join(REASON_FILE), format!("{reason}\n")) {
         tracing::warn!(%error, "failed to record the reason in the quarantine directory");
     }
+    Ok(())
+}
+
+/// Fails if the data directory already contains quarantined data.
+pub(super) fn check_unused(data_dir: &Path, reason: &dyn Display) -> anyhow::Result<()> {
+    anyhow::ensure!(
+        !has_quarantined_data(data_dir),
+        "{reason}; cannot quarantine the data because {} already exists: check the disk, then move that directory elsewhere so that this node can resync from its peers",
+        data_dir.join(QUARANTINE_DIR).display()
+    );
     Ok(())
 }
 

@@ -3,12 +3,12 @@
 use super::{read_cluster, report};
 use crate::config::ConfigFile;
 use crate::peer_tls::PeerTls;
+use crate::setup::peer_access;
 use anyhow::Context as _;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use warren_node::PeerAccess;
-use warren_transport::{PeerAddress, RoundTripMax, TokioNetwork};
+use warren_transport::TokioNetwork;
 
 /// Prints the report, and rewrites the data if `is_confirmed` and the cluster is not running.
 /// `config` is the path of `file`.
@@ -35,29 +35,14 @@ pub(crate) fn run(
         .build()?;
     // A node without certificates has no peers.
     if file.tls.is_some() {
-        let (access, network) = (peer_access(file, config)?, TokioNetwork::default());
+        let tls = PeerTls::load(file, config)
+            .context("failed to check whether the other nodes are running")?;
+        let access = peer_access(file, &file.cluster.peers, tls.tls);
+        let network = TokioNetwork::default();
         runtime.block_on(cluster.check_replaceable(access, &network))?;
     }
     runtime.block_on(cluster.force_new_cluster(&address, random))?;
     print(&format!(
         "\nNode '{name}' is now the only member of a new cluster. Start it, then start the other nodes with\nempty data directories, and with this node in their cluster.peers. A node that\nstarts with its old data is fenced."
     ))
-}
-
-fn peer_access(file: &ConfigFile, config: Option<&Path>) -> anyhow::Result<PeerAccess> {
-    let peers = file.cluster.peers.iter().map(|peer| PeerAddress {
-        name: peer.name.clone(),
-        address: peer.address.clone(),
-    });
-    Ok(PeerAccess {
-        bind: file.cluster.listen,
-        tls: PeerTls::load(file, config)
-            .context("failed to check whether the other nodes are running")?
-            .tls,
-        peers: peers.collect(),
-        // The value was validated when the file was loaded.
-        round_trip_max: RoundTripMax::from_millis(file.cluster.round_trip_max_ms)
-            .unwrap_or_default(),
-        rng_seed: None,
-    })
 }

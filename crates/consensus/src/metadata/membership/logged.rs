@@ -38,7 +38,7 @@ pub(crate) fn awaited_members(
             logged.apply(config, entry).map_err(Malformed::io)
         })
     });
-    // The group reads the same entries when it starts, and its recovery handles the failure.
+    // The log store now knows of the damage, so the group opens suspended.
     if let Err(error) = replayed {
         tracing::warn!(%error, "failed to read the membership from the metadata log");
     }

@@ -105,7 +105,7 @@ impl MetadataCore {
     ///
     /// A node whose address changes announces it to the others. If all addresses change at once,
     /// only the configuration has the new ones, so its addresses are listed second as a fallback.
-    fn peers(&self) -> Vec<PeerAddress> {
+    pub(crate) fn peers(&self) -> Vec<PeerAddress> {
         let mut peers: BTreeMap<String, String> = BTreeMap::new();
         {
             let metrics = self.raft.metrics();

@@ -12,6 +12,7 @@
 //! Cost: an entry is encoded once when appended and decoded on each read. The store's tail cache
 //! makes reading recent entries cheap. openraft's other reads run on the blocking pool.
 
+mod damage;
 mod offline;
 mod records;
 mod storage;
@@ -36,6 +37,8 @@ use crate::raft::entry::{LogIdRecord, Malformed, decode_entry, decode_log_id, en
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Membership};
 use crate::recovery::vote_bound::RaftPosition;
+use damage::Workarounds;
+pub(crate) use damage::{OpenFailure, ReplicationStall};
 use records::{BASE, CLEARED, LAST_CLEARED, PURGED, VOTE};
 
 /// The metadata group's log number in the log store.
@@ -88,6 +91,7 @@ pub(crate) struct RaftLog {
     /// The store's entries up to this index are known to be durable.
     synced: Arc<AtomicU64>,
     last_id: LastLogId,
+    workarounds: Arc<Workarounds>,
 }
 
 impl RaftLog {
@@ -107,6 +111,7 @@ impl RaftLog {
             blocking,
             synced: Arc::default(),
             last_id: LastLogId::default(),
+            workarounds: Arc::default(),
         }
     }
 
@@ -129,6 +134,7 @@ impl RaftLog {
             blocking,
             synced: Arc::default(),
             last_id: LastLogId::default(),
+            workarounds: Arc::default(),
         };
         if let Some(through) = log.number(CLEARED)? {
             log.finish_clearing(through).await?;
@@ -157,12 +163,32 @@ impl RaftLog {
         Arc::clone(&self.last_id)
     }
 
+    /// Returns the number of this log in the log store.
+    pub(crate) fn group(&self) -> u64 {
+        self.group
+    }
+
     /// Returns the vote and the last log id. Entries that are being cleared do not count.
     pub(crate) fn position(&self) -> io::Result<RaftPosition> {
+        self.position_with(|| self.last(self.purged()?))
+    }
+
+    /// Like [`Self::position`], but unreadable entries at the end of the log do not count either.
+    pub(crate) fn intact_position(&self) -> io::Result<RaftPosition> {
+        self.position_with(|| {
+            self.last(self.purged()?)
+                .or_else(|_| self.last_intact_before(u64::MAX))
+        })
+    }
+
+    fn position_with(
+        &self,
+        last: impl FnOnce() -> io::Result<Option<LogId>>,
+    ) -> io::Result<RaftPosition> {
         let vote = self.vote()?.map(|vote| vote.leader_id);
         let last = match self.number(CLEARED)? {
             Some(_) => None,
-            None => self.last(self.purged()?)?,
+            None => last()?,
         };
         Ok(RaftPosition {
             vote: vote.map_or((0, NodeId(0)), |vote| (vote.term, vote.node_id)),
@@ -232,7 +258,11 @@ impl RaftLog {
     /// The vote and the last log id ([`Self::last_cleared`]) are kept, because other nodes may
     /// still rely on them.
     pub(crate) async fn begin_clearing(&self) -> io::Result<u64> {
-        let last = self.clone().get_log_state().await?.last_log_id;
+        let last = match self.clone().get_log_state().await {
+            Ok(state) => state.last_log_id,
+            // The group has been running, so the id is known even if the entry is damaged.
+            Err(error) => Some((*self.last_id.lock()).ok_or(error)?),
+        };
         self.raise_last_cleared(last).await?;
         let last = self
             .store

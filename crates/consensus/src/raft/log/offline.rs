@@ -24,6 +24,17 @@ impl RaftLog {
         Self::open_read_only(store, group, acker, BlockingPool::Threads)
     }
 
+    /// Opens a log whose records may be unreadable. It can only be discarded.
+    pub(crate) fn open_for_discarding(store: Arc<dyn LogStore>, group: u64) -> Self {
+        let acker = Arc::new(HeartbeatAcker::new(Duration::ZERO));
+        let log = Self::new(store, acker, BlockingPool::Threads);
+        Self { group, ..log }
+    }
+
+    pub(crate) fn with_blocking_pool(self, blocking: BlockingPool) -> Self {
+        Self { blocking, ..self }
+    }
+
     /// Passes every entry after `applied` to `apply`, whether or not it is known to be committed.
     /// Returns the id of the last entry that the state then includes.
     pub(crate) fn replay(
@@ -65,6 +76,26 @@ impl RaftLog {
         let bounds = self.store.bounds(self.group).map_err(io::Error::other)?;
         self.put_number(CLEARED, Some(bounds.last)).await?;
         Ok(bounds.last)
+    }
+
+    /// Removes the entries from `from` on, and remembers that the log may have reached `last`.
+    pub(crate) async fn discard_from(&self, from: u64, last: Option<LogId>) -> io::Result<()> {
+        self.raise_last_cleared(last).await?;
+        self.durable(|done| (self.store).truncate_after(self.group, self.base + from, done))
+            .await
+    }
+
+    /// Like [`Self::skip_to`], but lowers neither record unless it is unreadable.
+    pub(crate) async fn assume_held(&self, id: LogId) -> io::Result<()> {
+        let earlier = self.last_cleared().ok().flatten();
+        let highest = earlier.map_or(id, |earlier| earlier.max(id));
+        self.put(LAST_CLEARED, &LogIdRecord::from(highest)).await?;
+        let leader = id.committed_leader_id();
+        if self.voted_for().is_ok_and(|voted| voted >= *leader) {
+            return Ok(());
+        }
+        let vote = Vote::new(leader.term, leader.node_id);
+        self.put(VOTE, &VoteRecord::from(vote)).await
     }
 
     /// Makes an empty log behave as if it had held `id`, and had voted in its term.

@@ -5,6 +5,7 @@ use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use futures::{Stream, StreamExt};
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
@@ -20,6 +21,8 @@ use crate::raft::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 
 /// Maximum bytes per read of entries to be applied.
 const APPLY_BYTES_MAX: usize = 4 << 20;
+/// How often a read that waits for the repair of an entry checks for it.
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl RaftLog {
     /// Reads entries from the store's cache, or else on the blocking pool.
@@ -42,13 +45,69 @@ impl RaftLog {
             .collect()
     }
 
+    /// Like `read`, but stops before a damaged entry. Returns `None` if the first one is damaged.
+    async fn read_before_damage(
+        &self,
+        from: u64,
+        mut until: u64,
+        bytes_max: usize,
+    ) -> io::Result<Option<Vec<Entry>>> {
+        // A repair may complete between a failed read and the search for its cause.
+        let mut may_retry = true;
+        loop {
+            let error = match self.read(from, until, bytes_max).await {
+                Ok(entries) => return Ok(Some(entries)),
+                Err(error) => error,
+            };
+            match self.damaged_run_from(from).filter(|run| run.start < until) {
+                Some(run) if run.start == from => return Ok(None),
+                Some(run) => until = run.start,
+                None if std::mem::take(&mut may_retry) => {}
+                None => return Err(error),
+            }
+        }
+    }
+
+    /// Reads the next entries to be applied. Waits while the first is damaged.
+    async fn read_when_repaired(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
+        loop {
+            if let Some(entries) = (self.read_before_damage(from, until, APPLY_BYTES_MAX)).await? {
+                return Ok(entries);
+            }
+            loop {
+                tokio::time::sleep(REPAIR_POLL_INTERVAL).await;
+                if self.workarounds.is_stopped.load(Ordering::Acquire) {
+                    return Err(io::Error::other(StorageError::Closed));
+                }
+                if (self.damaged_run_from(from)).is_none_or(|run| run.start != from) {
+                    break;
+                }
+            }
+        }
+    }
+
+    /// Records a purge, and starts it.
+    ///
+    /// The store keeps writes in order, so the purge is not durable before its record. Neither is
+    /// awaited, because openraft would do nothing else in the meantime, not even heartbeats. Entries
+    /// left by a crash are purged when the log is opened, and a failed store reports its error at
+    /// the next write.
+    pub(super) fn start_purge(&self, through: LogId) -> io::Result<()> {
+        let record = LogIdRecord::from(through).bytes().map_err(Malformed::io)?;
+        self.store
+            .put_record(self.group, PURGED, record, Box::new(drop));
+        let through = self.base + through.index + 1;
+        self.store.purge(self.group, through, Box::new(drop));
+        Ok(())
+    }
+
     /// Reads the next chunk of committed entries, and fails if the first is missing. openraft
     /// itself would skip missing entries and count them as applied.
     async fn read_committed(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
         if mutant!(MissingPassedOver) {
-            return self.read(from, until, APPLY_BYTES_MAX).await;
+            return self.read_when_repaired(from, until).await;
         }
-        let entries = self.read(from, until, APPLY_BYTES_MAX).await?;
+        let entries = self.read_when_repaired(from, until).await?;
         let first = entries.first().map(|first| first.log_id.index);
         if first == Some(from) {
             return Ok(entries);
@@ -130,7 +189,9 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
-        let mut entries = self.read(start, end, self.read_bytes_max).await?;
+        let entries = (self.read_before_damage(start, end, self.read_bytes_max)).await?;
+        self.workarounds.stall.update(start, entries.is_none());
+        let mut entries = entries.unwrap_or_default();
         // The first entries may have been purged during the read. The rest would not follow the
         // append's previous log id, whereas openraft sends an empty result as a heartbeat.
         if entries
@@ -188,9 +249,11 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             self.durable(|done| self.store.purge(self.group, stored_at(purged), done))
                 .await?;
         }
-        let log = self.clone();
-        let last = self.blocking.run(move || log.last(purged)).await;
-        let last_log_id = last.map_err(io::Error::other)??;
+        let purged = purged.max(*self.workarounds.hidden.lock());
+        let last_log_id = match self.is_suspended() {
+            true => purged,
+            false => self.run_blocking(move |log| log.last(purged)).await??,
+        };
         *self.last_id.lock() = last_log_id;
         Ok(LogState {
             last_purged_log_id: purged,
@@ -258,20 +321,12 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
-        let record = LogIdRecord::from(through).bytes().map_err(Malformed::io)?;
         {
             // An installed snapshot may reach beyond the log.
             let mut last_id = self.last_id.lock();
             *last_id = Some(through).max(*last_id);
         }
-        // The store keeps writes in order, so the purge is not durable before its record. Neither
-        // is awaited, because openraft would do nothing else in the meantime, not even heartbeats.
-        // Entries left by a crash are purged when the log is opened, and a failed store reports its
-        // error at the next write.
-        self.store
-            .put_record(self.group, PURGED, record, Box::new(drop));
-        let through = self.base + through.index + 1;
-        self.store.purge(self.group, through, Box::new(drop));
-        Ok(())
+        *self.workarounds.hidden.lock() = None;
+        self.start_purge(through)
     }
 }

@@ -13,7 +13,7 @@ use warren_storage::{LogStore, Storage};
 
 use super::list_replica::{ListReplica, ReplicaState};
 use super::net::Net;
-use crate::{BlockingPool, DataGenerations, Shards, ShardsConfig};
+use crate::{BlockingPool, DataGenerations, ShardOpenError, Shards, ShardsConfig};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const SHARD: ShardId = ShardId(3);
@@ -79,7 +79,8 @@ impl ShardCluster {
         world
     }
 
-    /// Starts a node on its existing disk, or on a new one.
+    /// Starts a node on its existing disk, or on a new one. The shard stays closed if an entry that
+    /// it must apply is damaged.
     pub(super) async fn start(&mut self, node: u64, bootstrap_members: Option<&[u64]>) {
         self.starts += 1;
         let seed = self.seed * 1_000 + self.starts;
@@ -97,10 +98,11 @@ impl ShardCluster {
         (self.adjust)(&mut config);
         let shards = Shards::new(config, DataGenerations::unchecked(storage));
         self.net.add(NodeId(node), &shards);
-        shards
-            .open(SHARD, replica.clone(), bootstrap_members.map(ids))
-            .await
-            .unwrap();
+        let opened = shards.open(SHARD, replica.clone(), bootstrap_members.map(ids));
+        match opened.await {
+            Ok(()) | Err(ShardOpenError::DamagedEntry { .. }) => {}
+            Err(error) => panic!("{error}"),
+        }
         entry.running = Some((shards, replica));
     }
 

@@ -4,6 +4,7 @@
 mod catch_up;
 mod changes;
 mod cluster;
+mod damage;
 mod disks;
 mod epochs;
 mod failover;

@@ -18,6 +18,7 @@ pub(super) enum Check {
     StorageFailed,
     RoutingTableDiffers,
     ReplicaDiffers,
+    LogDamaged,
     DataCorrupt,
     ShardLost,
     ShardsUnavailable,

@@ -14,6 +14,14 @@ pub(super) fn check(cluster: &Availability, findings: &mut Findings) {
         for state in &report.differences {
             findings.add(differing_state(cluster, name, state));
         }
+        if report.damaged_log_entries > 0 {
+            let summary = format!("The Raft logs on {name} have damaged entries.");
+            let remedy = format!(
+                "Check the disk of {name}, and start all nodes that are down: {name} fetches the \
+                 entries from them. Keep its data directory."
+            );
+            findings.add(Finding::error(Check::LogDamaged, summary, remedy).on_node(name));
+        }
         let is_outvoted = report.differences.iter().any(|state| state.is_outvoted);
         if let Some(corruption) = report.corruption.as_ref().filter(|_| !is_outvoted) {
             let cause = findings.for_monitor(format!(" ({corruption})"));
@@ -26,8 +34,8 @@ pub(super) fn check(cluster: &Availability, findings: &mut Findings) {
                 "{name} has quarantined unusable data, and cannot recover by itself a second time."
             );
             let remedy = format!(
-                "Read `damaged/reason.txt` in the data directory of {name}, check its disk, then \
-                 remove `damaged`."
+                "Read `damaged/reason.txt` in the data directory of {name}, and check its disk. \
+                 Remove `damaged` only once every queue is available and has all its replicas."
             );
             findings.add(Finding::warning(Check::DataQuarantined, summary, remedy).on_node(name));
         }
@@ -96,7 +104,7 @@ mod tests {
         let found = findings_for(IntegrityReport {
             corruption: Some("follows from the outvoted table".into()),
             differences: vec![state(None, &[2, 3], true), state(Some(4), &[3], false)],
-            has_quarantined_data: false,
+            ..IntegrityReport::default()
         });
         let table = "The routing table on node1 differs from that on node2 and node3, which are \
              the majority.";
@@ -108,6 +116,22 @@ mod tests {
                 (Check::RoutingTableDiffers, table.to_owned()),
                 (Check::ReplicaDiffers, shard.to_owned())
             ]
+        );
+    }
+
+    #[test]
+    fn damaged_log_entries_are_reported_until_repaired() {
+        let with = |damaged_log_entries| {
+            findings_for(IntegrityReport {
+                damaged_log_entries,
+                repaired_log_entries: 3,
+                ..IntegrityReport::default()
+            })
+        };
+        let summary = "The Raft logs on node1 have damaged entries.".to_owned();
+        assert_eq!(
+            (with(2), with(0)),
+            (vec![(Check::LogDamaged, summary)], vec![])
         );
     }
 

@@ -7,7 +7,7 @@
 //!
 //! Each node describes its own replicas ([`report`]). [`survey`] collects those reports, [`shard`]
 //! derives a [`shard::ShardHealth`] from them without I/O, and [`loss`] decides whether a shard is
-//! lost for good.
+//! lost for good. [`intact_copies`] decides whether this node may give up its data.
 //!
 //! Invariants:
 //! - A shard is available only if its leader has responded, and a majority of each voter set
@@ -16,6 +16,7 @@
 //!
 //! Cost: one request per node, or two if a node does not respond. A report has one entry per replica.
 
+mod intact_copies;
 pub(crate) mod loss;
 pub(crate) mod report;
 pub(crate) mod shard;

@@ -18,6 +18,10 @@ pub(crate) struct NodeReport {
     pub(crate) is_starting: bool,
     /// Whether the node's data is an older copy, with which it never votes.
     pub(crate) is_rolled_back: bool,
+    /// The cluster's feature level according to the node's routing table.
+    pub(crate) level: u8,
+    /// Whether the node has found corruption that only a resync can remedy.
+    pub(crate) is_corrupt: bool,
     /// The peers that the node has a link to.
     pub(crate) linked: BTreeSet<u64>,
     pub(crate) replicas: BTreeMap<u16, ReplicaReport>,
@@ -30,6 +34,8 @@ pub(crate) struct ReplicaReport {
     pub(crate) condition: Condition,
     /// Whether the replica's thread has stalled for long. It may still acknowledge heartbeats.
     pub(crate) is_stalled: bool,
+    /// Whether the replica has damage that it has yet to repair from its peers.
+    pub(crate) is_damaged: bool,
     pub(crate) term: u64,
     /// The term and index of the last log entry.
     pub(crate) log_end: Option<(u64, u64)>,
@@ -121,6 +127,7 @@ impl PlacementView {
     /// Describes this node's replica of the shard `only`, or all its replicas.
     pub(crate) fn local_report(&self, only: Option<ShardId>) -> NodeReport {
         let is_wanted = |shard: &ShardId| only.is_none_or(|only| only == *shard);
+        let damaged = self.shards.with_damaged_log();
         // Read in the order in which a replica passes through these states, so that none is missed.
         let is_unscanned = self.inbox.unopened.lock().is_none();
         let superseded = self.inbox.superseded.lock().clone();
@@ -134,7 +141,7 @@ impl PlacementView {
         });
         let unopened = self.inbox.open_failures.shards().into_iter().map(|shard| {
             let report = ReplicaReport {
-                condition: self.failed_condition(),
+                condition: self.failed_condition(damaged.contains(&shard)),
                 ..ReplicaReport::default()
             };
             (shard, report)
@@ -146,14 +153,18 @@ impl PlacementView {
             let link = links.iter().find(|link| link.hello.node == replica.node);
             (link.zip(replica.acked_ago)).is_some_and(|(link, ago)| ago <= link.since.elapsed())
         };
-        let open = (self.shards.shards().into_iter().filter(is_wanted))
-            .filter_map(|shard| Some((shard, self.replica_report(shard, has_acked_on_link)?)));
+        let open = (self.shards.shards().into_iter().filter(is_wanted)).filter_map(|shard| {
+            let report = self.replica_report(shard, damaged.contains(&shard), has_acked_on_link);
+            Some((shard, report?))
+        });
         let replicas = superseded.chain(unopened).chain(open);
         let rollback = self.cluster.metadata().rollback_status();
         NodeReport {
             may_route: self.cluster.metadata().may_route() && !self.cluster.local.is_stopping(),
             is_starting: is_unscanned || rollback == RollbackStatus::Pending,
             is_rolled_back: matches!(rollback, RollbackStatus::RolledBack { .. }),
+            level: self.cluster.level().0,
+            is_corrupt: self.is_corrupt(),
             linked: links.iter().map(|link| link.hello.node.0).collect(),
             replicas: (replicas.filter(|(shard, _)| is_wanted(shard)))
                 .map(|(shard, report)| (shard.0, report))
@@ -175,6 +186,7 @@ impl PlacementView {
     fn replica_report(
         &self,
         shard: ShardId,
+        has_damaged_log: bool,
         is_reachable: impl Fn(&ReplicaStatus) -> bool,
     ) -> Option<ReplicaReport> {
         let (status, election) = (
@@ -196,10 +208,11 @@ impl PlacementView {
         let has_failed = status.failure.is_some() || self.storage.failure().is_some();
         Some(ReplicaReport {
             condition: match has_failed {
-                true => self.failed_condition(),
+                true => self.failed_condition(has_damaged_log),
                 false => Condition::Running,
             },
             is_stalled: self.shards.is_thread_stalled(shard),
+            is_damaged: has_damaged_log,
             term: status.term,
             log_end: election.log_end.map(|end| (end.term, end.index)),
             is_complete: election.is_complete,
@@ -210,8 +223,12 @@ impl PlacementView {
         })
     }
 
-    fn failed_condition(&self) -> Condition {
-        match self.storage.corruption().is_some() || self.replica_corruption().is_some() {
+    fn is_corrupt(&self) -> bool {
+        self.storage.corruption().is_some() || self.replica_corruption().is_some()
+    }
+
+    fn failed_condition(&self, has_damaged_log: bool) -> Condition {
+        match has_damaged_log || self.is_corrupt() {
             true => Condition::Corrupt,
             false => Condition::Failed,
         }

@@ -1,0 +1,97 @@
+//! Discards the damaged part of one local replica, so that its leader sends it again. The placer does
+//! this on request of [`crate::recovery`], because it alone opens and closes replicas.
+//!
+//! Invariant: the conditions are checked after the replica has stopped, so it acknowledges nothing
+//! that they do not cover.
+
+use crate::placement::PlacementView;
+use crate::worker::{ShardMessage, load_replica};
+use std::io;
+use std::ops::Range;
+use tokio::sync::oneshot;
+use warren_model::{NodeId, ShardId};
+use warren_storage::StorageError;
+
+/// What to discard.
+#[derive(Debug)]
+pub(crate) enum Refill {
+    /// The log from the first of the `missing` entries that is not applied. Without a successor the
+    /// replica only stops, so that another one can lead.
+    Tail {
+        missing: Vec<Range<u64>>,
+        successor: Option<NodeId>,
+    },
+    /// The whole replica, which corrupt data keeps from running.
+    Replica,
+}
+
+impl PlacementView {
+    /// Carries out a request if it still applies. The replica may be left detached.
+    pub(super) async fn refill(&self, shard: ShardId, refill: Refill) -> io::Result<()> {
+        match refill {
+            Refill::Tail { missing, successor } => {
+                self.discard_tail(shard, &missing, successor).await
+            }
+            Refill::Replica => self.discard_replica(shard).await,
+        }
+    }
+
+    async fn discard_tail(
+        &self,
+        shard: ShardId,
+        missing: &[Range<u64>],
+        successor: Option<NodeId>,
+    ) -> io::Result<()> {
+        let applied = self.shards.status(shard).and_then(|status| status.applied);
+        if applied.is_some_and(|applied| missing.iter().all(|run| run.end <= applied + 1)) {
+            return Ok(());
+        }
+        self.detach(shard).await;
+        let Some(successor) = successor else {
+            return Ok(());
+        };
+        let position = load_replica(&self.workers, shard).await;
+        let position = position.map_err(io::Error::other)?;
+        let discarded =
+            (self.shards).discard_damaged_tail(shard, position.as_deref(), missing, successor);
+        if let Some(index) = discarded.await? {
+            tracing::warn!(
+                shard = shard.0,
+                index,
+                "no peer has the damaged log entry any more; discarded the log from there on, and catching up from the leader"
+            );
+        }
+        Ok(())
+    }
+
+    async fn discard_replica(&self, shard: ShardId) -> io::Result<()> {
+        if !self.corrupt_replicas().contains(&shard) {
+            return Ok(());
+        }
+        self.detach(shard).await;
+        let has_lost_vote = self.shards.stored_epoch(shard).is_err();
+        let copies = self.intact_copies().await;
+        let Some(leader) = copies.covering_leader(shard, has_lost_vote) else {
+            return Ok(());
+        };
+        let delete_state = async {
+            let (done, deleted) = oneshot::channel();
+            (self.workers).send_to_shard(shard, ShardMessage::DeleteReplica(done));
+            self.workers.send_to_shard(shard, ShardMessage::Closed);
+            deleted.await.unwrap_or(Err(StorageError::Closed))
+        };
+        if (self.shards.discard_replica(shard, leader, delete_state)).await? {
+            self.inbox.open_failures.clear(shard);
+            tracing::warn!(
+                shard = shard.0,
+                "discarded a corrupt shard replica, because another node needs a resync too; refilling it from the leader"
+            );
+        }
+        Ok(())
+    }
+
+    async fn detach(&self, shard: ShardId) {
+        self.shards.detach(shard).await;
+        self.workers.send_to_shard(shard, ShardMessage::Closed);
+    }
+}

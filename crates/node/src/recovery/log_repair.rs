@@ -1,0 +1,257 @@
+//! The task that repairs damaged Raft log entries, whichever read has found them.
+//!
+//! Each round asks the peers for all damaged entries. For an entry that none of them has sent:
+//!
+//! | The entry | Remedy |
+//! |---|---|
+//! | is applied | The log is purged through it, once its live messages are stored elsewhere. |
+//! | is not applied, and an intact peer is at least as up-to-date | The log is truncated before it, and the leader refills it. |
+//! | is not applied, and this node leads or its reads keep failing | The replica stops, so that others take over. |
+//! | otherwise | Nothing is discarded, and the next round asks again. |
+//!
+//! Below [`FeatureLevel::LOG_REPAIR`], such an entry counts as corruption instead.
+//!
+//! Cost: without damage, one lock of the log store four times per second.
+
+use super::RecoveryAction;
+use crate::admin::Admin;
+use crate::placement::refills::Refill;
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_consensus::{RepairOutcome, RollbackStatus};
+use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_storage::StorageError;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The additional pause after a round that has left damage.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long a remedy waits for peers that are down or damaged themselves. They may have the entry,
+/// or need one that the remedy removes.
+const PEER_WAIT: Duration = Duration::from_secs(10);
+/// How long an I/O error must last before entries are discarded. Unlike a failed checksum, it may pass.
+const IO_ERROR_WAIT: Duration = Duration::from_secs(60);
+
+/// A shard's group, or `None` for the metadata group.
+type Group = Option<ShardId>;
+
+struct LogRepairer {
+    admin: Arc<Admin>,
+    action: Arc<OnceLock<RecoveryAction>>,
+    damaged: BTreeMap<Group, DamagedLog>,
+}
+
+#[derive(Default)]
+struct DamagedLog {
+    /// The time of the first round in a row that left entries missing.
+    missing_since: Option<Instant>,
+    has_logged_missing: bool,
+}
+
+/// Runs until the node stops. Sets `action` if the node must restart.
+pub(crate) async fn repair_logs(admin: Arc<Admin>, action: Arc<OnceLock<RecoveryAction>>) {
+    let mut repairer = LogRepairer {
+        admin: admin.clone(),
+        action,
+        damaged: BTreeMap::new(),
+    };
+    let metadata = admin.cluster.metadata();
+    while !admin.cluster.local.is_stopping() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_rolled_back = matches!(
+            metadata.rollback_status(),
+            RollbackStatus::RolledBack { .. }
+        );
+        if is_rolled_back || admin.storage.failure().is_some() {
+            continue;
+        }
+        if !admin.storage.log().damage().is_empty() {
+            repairer.run_round().await;
+        }
+        let next = metadata.applied_index().map_or(0, |applied| applied + 1);
+        if metadata.is_suspended() && (metadata.damaged_entries().iter()).all(|run| run.end <= next)
+        {
+            tracing::warn!("metadata log is readable again; restarting to apply it");
+            return repairer.restart();
+        }
+        match admin.storage.log().damage().is_empty() {
+            true => repairer.damaged.clear(),
+            false => tokio::time::sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
+impl LogRepairer {
+    async fn run_round(&mut self) {
+        let admin = self.admin.clone();
+        let (cluster, metadata) = (&admin.cluster, admin.cluster.metadata());
+        let mut groups: Vec<Group> =
+            (admin.shards.with_damaged_log().into_iter().map(Some)).collect();
+        groups.extend((!metadata.damaged_entries().is_empty()).then_some(None));
+        self.damaged.retain(|group, _| groups.contains(group));
+        for group in groups
+            .iter()
+            .filter(|group| !self.damaged.contains_key(group))
+        {
+            let shard = group.map(|shard| shard.0);
+            tracing::warn!(
+                shard,
+                "Raft log has damaged entries; fetching them from the peers; check the disk"
+            );
+        }
+        let can_send = |node: &NodeId| {
+            let level = cluster
+                .transport()
+                .and_then(|links| links.peer_level(*node));
+            level.is_some_and(|level| level >= FeatureLevel::LOG_REPAIR)
+        };
+        let peers: Vec<NodeId> = cluster
+            .linked_peers()
+            .into_iter()
+            .filter(can_send)
+            .collect();
+        let repair = async |group: Group| match group {
+            Some(shard) => admin.shards.repair_log(shard, &peers).await,
+            None => metadata.repair_log(&peers).await,
+        };
+        let outcomes = join_all(groups.iter().copied().map(&repair)).await;
+        for (group, outcome) in groups.into_iter().zip(outcomes) {
+            self.damaged.entry(group).or_default();
+            if let Err(error) = async { self.follow_up(group, outcome?).await }.await {
+                let shard = group.map(|shard| shard.0);
+                tracing::warn!(shard, %error, "failed to repair the Raft log; will retry");
+            }
+        }
+    }
+
+    async fn follow_up(&mut self, group: Group, mut outcome: RepairOutcome) -> io::Result<()> {
+        let (shard, entries) = (group.map(|shard| shard.0), outcome.repaired);
+        if entries > 0 {
+            (self.admin.integrity.repaired_log_entries).fetch_add(entries, Ordering::Relaxed);
+            tracing::info!(shard, entries, "repaired damaged Raft log entries");
+        }
+        let is_conclusive = !outcome.is_inconclusive && self.are_replicas_linked(group);
+        let log = self.damaged.entry(group).or_default();
+        let Some(cause) = outcome.cause.take() else {
+            log.missing_since = None;
+            return Ok(());
+        };
+        let waited = log.missing_since.get_or_insert_with(Instant::now).elapsed();
+        if !is_conclusive && waited < PEER_WAIT {
+            return Ok(());
+        }
+        if !std::mem::replace(&mut log.has_logged_missing, true) {
+            tracing::error!(shard, %cause, "no reachable peer has a damaged Raft log entry; keeping all data that is still needed");
+        }
+        if self.admin.cluster.level() < FeatureLevel::LOG_REPAIR {
+            // After a crash, the local table may date from before the level rose.
+            let peers = self.admin.placement.intact_copies().await;
+            match peers.has_level(FeatureLevel::LOG_REPAIR) {
+                Some(true) => {}
+                Some(false) => {
+                    self.admin.cluster.metadata().report_corruption(&cause);
+                    return Ok(());
+                }
+                None => return Ok(()),
+            }
+        }
+        let is_corrupt = matches!(cause, StorageError::Corrupt { .. });
+        let has_failing_disk = !is_corrupt && waited >= IO_ERROR_WAIT;
+        let successor = outcome.successor.filter(|_| is_corrupt || has_failing_disk);
+        match group {
+            Some(shard) => {
+                self.remedy_shard(shard, outcome.missing, successor, &cause, has_failing_disk);
+                Ok(())
+            }
+            None => self.remedy_metadata(&outcome.missing, successor).await,
+        }
+    }
+
+    /// Whether the routing table is current, and all replicas of the group are linked.
+    fn are_replicas_linked(&self, group: Group) -> bool {
+        let cluster = &self.admin.cluster;
+        let (linked, is_current) = (cluster.linked_peers(), cluster.metadata().may_route());
+        let table = cluster.metadata().table().read();
+        let nodes: Vec<NodeId> = match group {
+            Some(shard) => (table.placement(shard)).map_or_else(Vec::new, |p| p.replicas.clone()),
+            None => table.nodes().map(|node| node.id).collect(),
+        };
+        let is_linked = |node: &NodeId| *node == cluster.id() || linked.contains(node);
+        is_current && nodes.iter().all(is_linked)
+    }
+
+    fn remedy_shard(
+        &self,
+        shard: ShardId,
+        missing: Vec<Range<u64>>,
+        successor: Option<NodeId>,
+        cause: &StorageError,
+        has_failing_disk: bool,
+    ) {
+        let status = self.admin.shards.status(shard);
+        let applied = status.as_ref().and_then(|status| status.applied);
+        if last_applied(&missing, applied).is_some() {
+            self.admin.cluster.metadata().report_corruption(cause);
+        }
+        let me = self.admin.cluster.id();
+        let blocks_others =
+            status.is_some_and(|status| status.leader == Some(me) && status.voters.len() > 1);
+        // On a disk that fails all reads, a follower would store entries for ever and apply none.
+        let must_stop = blocks_others || has_failing_disk;
+        if has_unapplied(&missing, applied) && (successor.is_some() || must_stop) {
+            let refill = Refill::Tail { missing, successor };
+            self.admin.placement.inbox.request_refill(shard, refill);
+        }
+    }
+
+    async fn remedy_metadata(
+        &self,
+        missing: &[Range<u64>],
+        successor: Option<NodeId>,
+    ) -> io::Result<()> {
+        let (me, metadata) = (self.admin.cluster.id(), self.admin.cluster.metadata());
+        if metadata.is_suspended() {
+            if let Some(successor) = successor
+                && let Some(index) = metadata.discard_damaged_tail(missing, successor).await?
+            {
+                tracing::warn!(
+                    index,
+                    "no peer has the damaged metadata log entry any more; discarded the log from there on"
+                );
+            }
+            return Ok(());
+        }
+        let applied = metadata.applied_index();
+        if let Some(index) = last_applied(missing, applied) {
+            metadata.purge_through(index).await?;
+        }
+        let blocks_others = metadata.leader() == Some(me) && metadata.status().members.len() > 1;
+        if has_unapplied(missing, applied) && (successor.is_some() || blocks_others) {
+            // The group cannot be reopened within the process.
+            self.restart();
+        }
+        Ok(())
+    }
+
+    fn restart(&self) {
+        self.action.get_or_init(|| RecoveryAction::Restart);
+    }
+}
+
+/// Returns the last of the `missing` entries that is applied.
+fn last_applied(missing: &[Range<u64>], applied: Option<u64>) -> Option<u64> {
+    let applied = applied?;
+    let run = missing.iter().rfind(|run| run.start <= applied)?;
+    Some(applied.min(run.end - 1))
+}
+
+fn has_unapplied(missing: &[Range<u64>], applied: Option<u64>) -> bool {
+    missing
+        .last()
+        .is_some_and(|run| Some(run.end - 1) > applied)
+}
