@@ -33,7 +33,9 @@ mod testing;
 
 pub use format::{entry, stored};
 pub use message::{cause, death, headers};
-pub use queue::{CacheLimit, DeadLetter, DeadLetterOutcome, MemoryUse, PARKED_MAX};
+pub use queue::{
+    CacheLimit, DeadLetter, DeadLetterOutcome, MemoryUse, OrderProperties, PARKED_MAX,
+};
 pub use replica::keys::KeyUpdate;
 pub use replica::{delivery_state, index, refusals, removed, shard};
 pub use stats::MessageCounts;

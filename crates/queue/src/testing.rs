@@ -93,7 +93,7 @@ thread_local! {
     static STEPS: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Counts one visit to a consumer or a waiting request.
+/// Counts one visit to a consumer, a waiting request or a rank of ready messages.
 pub(crate) fn count_step() {
     STEPS.set(STEPS.get() + 1);
 }

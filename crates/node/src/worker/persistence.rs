@@ -6,7 +6,7 @@
 
 use super::log_retention::entry_needed_by_peers;
 use super::store::checkpoint::{self, Checkpoint};
-use super::store::{Generation, JobResult, LogReader, StoreId, log_group};
+use super::store::{ChunkLayout, Generation, JobResult, LogReader, StoreId, log_group};
 use super::{QueueGroup, ShardMessage, ShardReplica, Worker};
 use crate::alarms::disk;
 use crate::worker::WorkerHandles;
@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
-use warren_model::ShardId;
+use warren_model::{FeatureLevel, ShardId};
 use warren_storage::StorageError;
 
 /// How often a shard that has changed is checked for garbage.
@@ -94,7 +94,10 @@ impl Worker {
     pub(super) fn set_replica(&mut self, shard: ShardId, replica: Option<ShardReplica>) {
         self.step_down(shard);
         match replica {
-            Some(replica) => self.replicas.insert(shard, replica),
+            Some(mut replica) => {
+                replica.store.layout = chunk_layout(&self.handles);
+                self.replicas.insert(shard, replica)
+            }
             None => self.replicas.remove(&shard),
         };
         self.schedule_tick(shard);
@@ -257,6 +260,16 @@ pub(super) fn generation_of(
         shard,
         number: replica.generation,
     }
+}
+
+/// Returns the layout that follows the queues' settings in the routing table.
+fn chunk_layout(handles: &WorkerHandles) -> ChunkLayout {
+    let cluster = handles.cluster.clone();
+    ChunkLayout::by_delivery(move |queue| {
+        let table = cluster.metadata().table();
+        let table = (table.level() >= FeatureLevel::ORDERED_CHUNKS).then(|| table.read())?;
+        Some(table.queue_settings(&table.queue_by_id(queue)?))
+    })
 }
 
 pub(super) fn log_reader(handles: &Arc<WorkerHandles>, shard: ShardId) -> LogReader {

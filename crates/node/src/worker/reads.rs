@@ -10,7 +10,7 @@ use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
 use warren_model::{QueueId, ShardId};
-use warren_queue::leader::{DiskRead, RecordSource};
+use warren_queue::leader::{DiskRead, RecordSource, RecordStorage};
 use warren_queue::stream::{StoredValues, StreamRead, StreamStorage};
 use warren_storage::StorageError;
 
@@ -19,7 +19,7 @@ impl Worker {
     pub(super) fn begin_read(&self, shard: ShardId, term: u64, read: DiskRead) {
         let mut reader = self.shard_reader(shard);
         self.handles.cluster.local.spawn_blocking(move || {
-            let contents = read.perform(|source| reader.read(source));
+            let contents = read.perform(&mut reader);
             (reader.handles.workers)
                 .send_to_shard(shard, ShardMessage::ReadCompleted { term, contents });
         });
@@ -103,6 +103,22 @@ impl ShardReader {
             tracing::error!(shard = self.shard.0, ?source, %error, "failed to read messages from disk");
             None
         })
+    }
+}
+
+impl RecordStorage for ShardReader {
+    fn read(&mut self, source: RecordSource) -> Option<Bytes> {
+        Self::read(self, source)
+    }
+
+    fn read_stored(
+        &mut self,
+        queue: QueueId,
+        positions: &[u64],
+        bytes_max: u64,
+        each: &mut dyn FnMut(u64, &[u8]),
+    ) {
+        self.stored.get_many(queue, positions, bytes_max, each);
     }
 }
 

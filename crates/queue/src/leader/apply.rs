@@ -27,8 +27,10 @@ impl QueueLeader {
                 self.with_queue(queue, step, |served, _| served.queue.horizon_applied());
             }
         }
-        for effect in effects {
-            match *effect {
+        // Messages that leave out of order have one removal each.
+        let queue_of = |effect: &ApplyEffect| removal(effect).map(|span| span.queue);
+        for group in effects.chunk_by(|a, b| queue_of(a).is_some() && queue_of(a) == queue_of(b)) {
+            match group[0] {
                 ApplyEffect::Arrived {
                     run,
                     position,
@@ -39,7 +41,9 @@ impl QueueLeader {
                 }
                 ApplyEffect::Removed(span) => {
                     self.with_queue(span.queue, step, |served, _| {
-                        served.queue.removal_applied(positions(span))
+                        for span in group.iter().filter_map(removal) {
+                            served.queue.removal_applied(positions(span));
+                        }
                     });
                 }
                 ApplyEffect::StateSet(span, state) => {
@@ -135,6 +139,15 @@ impl QueueLeader {
             DeferredAction::HandOver => step.out.may_hand_over = true,
             DeferredAction::Delete(request) => self.delete_requested(request, step),
         }
+    }
+}
+
+#[inline]
+fn removal(effect: &ApplyEffect) -> Option<MessageSpan> {
+    if let ApplyEffect::Removed(span) = effect {
+        Some(*span)
+    } else {
+        None
     }
 }
 

@@ -155,21 +155,14 @@ fn read_entry(
     })
 }
 
-/// Returns the position and offset of each live message of `extent` that is wanted. The priority
-/// matters only in the state store, because a log entry is read whole.
+/// Returns the position and offset of each live message of `extent` that is wanted.
 pub(super) fn wanted_positions(
     extent: &Extent,
     want: &WantedRecords,
 ) -> impl Iterator<Item = (u64, u32)> {
-    let priority = (want.priority.as_ref()).filter(|_| extent.location == ExtentLocation::Stored);
-    let has_priority = move |n| {
-        priority.is_none_or(|(wanted, settings)| {
-            settings.priority(extent.summary.priority(n)) == *wanted
-        })
-    };
     (want.positions.start.max(extent.first)..want.positions.end.min(extent.end()))
         .map(|position| (position, (position - extent.first) as u32))
-        .filter(move |(_, n)| extent.is_live(*n) && has_priority(*n))
+        .filter(|(_, n)| extent.is_live(*n))
 }
 
 impl QueueEnv for QueueContext<'_> {

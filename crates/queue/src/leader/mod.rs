@@ -42,7 +42,7 @@ mod waiting;
 pub use consumer_recovery::ConsumerRecovery;
 pub use deletion::{DeletionReason, QueueDeletion};
 pub use outbox::Outbox;
-pub use reads::{DiskRead, DiskReadResult, RecordSource};
+pub use reads::{DiskRead, DiskReadResult, RecordSource, RecordStorage};
 pub use requests::REQUEST_TIMEOUT;
 pub use step::{DeadLetterBatch, LeaderEnv, LeaderOutput, QueueDefinition, StepContext, StepTime};
 

@@ -8,13 +8,16 @@
 //! Messages may be removed or moved to the state store during a read, so each is looked up again
 //! when the result arrives.
 
+mod window;
+
 use super::context::{QueueContext, wanted_positions};
 use super::{QueueLeader, ServedQueue, StepContext};
-use crate::queue::WantedRecords;
+use crate::queue::{RecordWindow, WantedRecords};
 use crate::replica::index::{ExtentLocation, QueueIndex};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use warren_model::QueueId;
+use window::{WindowRead, find_near};
 
 /// The fixed cost of one lookup in the log or the store, expressed in bytes.
 const LOOKUP_COST: usize = 512;
@@ -36,6 +39,22 @@ pub enum RecordSource {
     Stored(QueueId, u64),
 }
 
+/// The disk, as a [`DiskRead`] uses it. Its methods may block.
+pub trait RecordStorage {
+    /// Returns the bytes of a source, or `None` if it cannot be read.
+    fn read(&mut self, source: RecordSource) -> Option<Bytes>;
+
+    /// Passes the stored values at `positions` to `each`, in any order, until they reach
+    /// `bytes_max`. The queue needs them in the order of `positions`. Any value may be left out.
+    fn read_stored(
+        &mut self,
+        queue: QueueId,
+        positions: &[u64],
+        bytes_max: u64,
+        each: &mut dyn FnMut(u64, &[u8]),
+    );
+}
+
 /// A batch of disk lookups requested by a leader.
 #[derive(Debug)]
 pub struct DiskRead {
@@ -51,6 +70,8 @@ struct QueueReads {
     awaited: Vec<RecordSource>,
     /// Sources that are read ahead while the budget lasts.
     ahead: Vec<RecordSource>,
+    /// Windows, each with the position and source of its first record, which the queue waits for.
+    windows: Vec<(u64, RecordSource, WindowRead)>,
 }
 
 /// The result of a [`DiskRead`].
@@ -58,7 +79,9 @@ struct QueueReads {
 pub struct DiskReadResult {
     /// The bytes of each source, or `None` if it could not be read.
     read: BTreeMap<RecordSource, Option<Bytes>>,
-    served: Vec<QueueId>,
+    served: Vec<(QueueId, Vec<RecordWindow>)>,
+    /// The log bytes that later windows will have to read again.
+    reread_bytes: u64,
     /// Queues that did not fit into the read's budget.
     deferred: Vec<QueueId>,
 }
@@ -81,21 +104,29 @@ impl ReadScheduler {
 }
 
 impl DiskRead {
-    /// Performs the lookups by calling `disk`, which may block.
-    pub fn perform(self, mut disk: impl FnMut(RecordSource) -> Option<Bytes>) -> DiskReadResult {
+    /// Performs the lookups.
+    pub fn perform(self, disk: &mut impl RecordStorage) -> DiskReadResult {
         let (mut result, mut cost) = (DiskReadResult::default(), 0);
-        for part in self.queues {
+        for mut part in self.queues {
             // Queues behind a fanout need the same entries, which are read only once.
             let is_read = |source| result.read.contains_key(source);
-            if cost >= BYTES_MAX && !part.awaited.iter().all(is_read) {
+            if cost >= BYTES_MAX && !(part.windows.is_empty() && part.awaited.iter().all(is_read)) {
                 result.deferred.push(part.queue);
                 continue;
             }
-            result.served.push(part.queue);
+            let mut windows = Vec::new();
+            for (position, source, read) in part.windows {
+                let window = read.perform(part.queue, disk, (&mut result, &mut cost));
+                // Only a lookup of its own shows whether a missing record is unreadable.
+                let is_missing = window.positions().binary_search(&position).is_err();
+                part.awaited.extend(is_missing.then_some(source));
+                windows.push(window);
+            }
+            result.served.push((part.queue, windows));
             for (n, source) in part.awaited.iter().chain(&part.ahead).enumerate() {
                 let is_due = n < part.awaited.len() || cost < BYTES_MAX;
                 if is_due && !result.read.contains_key(source) {
-                    let read = disk(*source);
+                    let read = disk.read(*source);
                     cost += LOOKUP_COST + read.as_ref().map_or(0, Bytes::len);
                     result.read.insert(*source, read);
                 }
@@ -146,11 +177,19 @@ impl QueueLeader {
             if let (Some(served), Some(index)) =
                 (self.open_or_deleted_queue(id), step.state.queue(id))
             {
-                let awaited = served.queue.awaited().iter();
-                part.awaited
-                    .extend(awaited.filter_map(|at| source_of((id, index), *at)));
-                for want in served.queue.wants() {
+                let queue = &served.queue;
+                for want in queue.wants() {
+                    (part.awaited).extend(source_of((id, index), want.positions.start));
                     cost += locate((id, index), &want, &mut part.ahead);
+                }
+                for (positions, bytes) in queue.wanted_windows() {
+                    let Some(source) = source_of((id, index), positions[0]) else {
+                        continue;
+                    };
+                    let is_scattered = queue.is_scattered();
+                    let read = WindowRead::new((index, step.env), positions, bytes, is_scattered);
+                    cost += read.cost();
+                    part.windows.push((positions[0], source, read));
                 }
             }
             queues.push(part);
@@ -166,7 +205,7 @@ impl QueueLeader {
             self.reads.waiting.push_front(*id);
         }
         let (term, state, mut taken) = (self.term(), step.state, 0);
-        for &id in &result.served {
+        for &(id, ref windows) in &result.served {
             self.reads.listed.remove(&id);
             let Some(served) = self.open_or_deleted_queue(id) else {
                 continue;
@@ -177,16 +216,18 @@ impl QueueLeader {
             };
             let awaited = served.queue.awaited().iter().copied();
             step.out.unreadable.extend(awaited.filter_map(failed));
+            let (mut windows, index, mut last) = (windows.clone(), state.queue(id), None);
+            for window in &mut windows {
+                window.retain(|at| index.is_some_and(|i| find_near(i, at, &mut last).is_some()));
+            }
             let context = &mut QueueContext::new(id, term, step).with_read_result(result);
-            taken += served
-                .queue
-                .complete_read(|at| failed(at).is_some(), context);
+            taken += (served.queue).complete_read(windows, |at| failed(at).is_some(), context);
             // Mark the queue dirty so that its next tick resumes the work. A deleted queue resumes
             // now.
             self.with_queue(id, step, |_, _| ());
             self.flush_dead_letters(id, step);
         }
-        step.out.wasted_bytes += result.wasted_bytes(taken);
+        step.out.wasted_bytes += result.wasted_bytes(taken).max(result.reread_bytes);
     }
 
     fn open_or_deleted_queue(&mut self, id: QueueId) -> Option<&mut ServedQueue> {

@@ -5,13 +5,14 @@
 //! Cost: by default only the head of the queue is checked. With exact expiry the queue keeps 16
 //! bytes per ready message, which a new leader rebuilds by reading the messages incrementally.
 
-use super::lookup::{LookupMiss, UNREADABLE_RETRY_MS};
+use super::lookup::{LOOKAHEAD_MS, LookupMiss, UNREADABLE_RETRY_MS};
 use super::{MessageInfo, Queue, QueueEnv, TICK_BUDGET};
 use crate::message::cause::ChangeCause;
 use crate::protocol::UnackedAge;
 use crate::replica::delivery_state::{DeathReason, DeliveryPhase, DeliveryState, deadline_after};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::collections::binary_heap::PeekMut;
 use std::ops::Range;
 use warren_model::{ConsumerId, ConsumerOptions, QueueSettings, mutant};
 
@@ -53,14 +54,20 @@ impl Expiry {
         self.deadlines.len() as u64
     }
 
-    /// Returns the positions of up to `count` messages whose deadlines have passed, earliest first.
-    fn expired(&mut self, now_ms: u64, count: usize) -> Vec<u64> {
-        let first: Vec<_> = std::iter::from_fn(|| self.deadlines.pop())
-            .take(count)
-            .collect();
+    /// Returns the positions of up to `count` messages that expire by `until_ms`, earliest first.
+    fn expiring(&mut self, until_ms: u64, count: usize) -> Vec<u64> {
+        let pop = || {
+            let first = self.deadlines.peek_mut();
+            first
+                .filter(|first| first.0.0 <= until_ms)
+                .map(PeekMut::pop)
+        };
+        let first: Vec<_> = std::iter::from_fn(pop).take(count).collect();
         self.deadlines.extend(&first);
-        let expired = first.iter().filter(|Reverse((at, _))| *at <= now_ms);
-        expired.map(|Reverse((_, position))| *position).collect()
+        first
+            .iter()
+            .map(|Reverse((_, position))| *position)
+            .collect()
     }
 
     /// Schedules the consumer timeout for a message that has been unacked since `since_ms`.
@@ -221,7 +228,9 @@ impl Queue {
         {
             let info = self.lookup_ready(position, context);
             if matches!(info, Err(LookupMiss::Awaited)) {
-                self.hint_next(position, |queue, count| queue.expiry.expired(now_ms, count));
+                self.hint_next(position, |queue, count| {
+                    queue.expiry.expiring(now_ms + LOOKAHEAD_MS, count)
+                });
                 self.is_behind = true;
                 return NEVER;
             }
@@ -290,6 +299,7 @@ impl Queue {
 
     /// Delays a detached message until the time in `state`.
     pub(super) fn delay(&mut self, position: u64, state: DeliveryState, body_bytes: u32) {
+        self.has_delays = true;
         self.states.insert(position, state);
         self.delayed_bytes += u64::from(body_bytes);
         self.delayed.insert((state.at, position));
@@ -320,8 +330,8 @@ impl Queue {
                 }
                 Err(LookupMiss::Awaited) => {
                     self.hint_next(position, |queue, count| {
-                        let due = queue.delayed.range(..=(now_ms, u64::MAX)).take(count);
-                        due.map(|(_, position)| *position).collect()
+                        let due = queue.delayed.range(..=(now_ms + LOOKAHEAD_MS, u64::MAX));
+                        due.take(count).map(|(_, position)| *position).collect()
                     });
                     return self.is_behind = true;
                 }
@@ -345,6 +355,8 @@ impl Queue {
             let priority = self.priority(info.metadata.priority);
             self.make_ready(position, priority, info.metadata.body_bytes, state);
             self.track_deadline(&info);
+            // The message was admitted long ago, so it is no reason to hold publishers back.
+            self.min_len_while_behind = self.min_len_while_behind.map(|len| len + 1);
         }
     }
 

@@ -238,11 +238,13 @@ impl Queue {
         let Some(replicated) = &mut self.replicated else {
             return DeliveryHorizon::default();
         };
-        let mut bounds = Vec::new();
+        // Consumers reach a lower priority only with what the higher ones leave of the lead.
+        let (mut bounds, mut left) = (Vec::new(), base);
         for queue in self.ready.priorities() {
             let sequence = Sequence::of_priority(queue.rank);
             let progress = replicated.horizon.progress(sequence, replicated.inherited);
-            let lead = base + progress.pace(elapsed_ms);
+            let lead = left.max(LEAD_MIN) + progress.pace(elapsed_ms);
+            left = lead.saturating_sub(queue.len());
             let keys = queue.positions_from(progress.reached);
             bounds.push((sequence, progress.next_bound(keys, lead)));
         }

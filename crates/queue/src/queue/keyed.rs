@@ -14,7 +14,7 @@
 //!   does so. Another would have to read every due message, and has no record of earlier checks.
 
 use super::admission::Admission;
-use super::{Queue, QueueChange};
+use super::{Queue, QueueChange, ServiceMode};
 use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::DeliveryState;
 use crate::replica::keys::{KeyHolder, KeyIndex, KeyUpdate, MessageKey, WITH_MESSAGE};
@@ -100,8 +100,9 @@ impl Queue {
         };
         let is_exempt = RecordFlags::of(record).has(RecordFlags::DEAD_LETTER | RecordFlags::MOVED);
         let holder = self.holder_of(claim.key, now_ms).filter(|_| !is_exempt);
-        let may_be_retry_of =
-            |holder| RecordMetadata::of(record).delay_ms > 0 && self.has_been_deliverable(holder);
+        let may_be_retry_of = |holder| {
+            RecordMetadata::of(record).delay_ms > 0 && self.has_been_deliverable(holder, now_ms)
+        };
         if holder.is_some_and(|holder| !may_be_retry_of(holder)) {
             self.keyed.get_or_insert_default().duplicates += 1;
             return Admission::Duplicate;
@@ -120,11 +121,16 @@ impl Queue {
         admission
     }
 
-    /// Whether a message is past the log and its initial delay.
-    fn has_been_deliverable(&self, position: u64) -> bool {
+    /// Whether a message may be past the log and its initial delay.
+    fn has_been_deliverable(&self, position: u64, now_ms: u64) -> bool {
         let state = self.states.get(position).filter(|state| state.returns == 0);
-        let due_ms = state.and_then(DeliveryState::due_ms);
-        position < self.next && !due_ms.is_some_and(|ms| self.delayed.contains(&(ms, position)))
+        // The end of a delay is not logged, so a new leader lists every such message as delayed.
+        let is_waiting = (state.and_then(DeliveryState::due_ms))
+            .is_some_and(|ms| ms > now_ms && self.delayed.contains(&(ms, position)));
+        // Until its consumer has reattached, only the earlier leader's clock could tell.
+        let may_be_claimed = self.mode == ServiceMode::Suspended
+            && (self.replicated.as_ref()).is_some_and(|r| position < r.inherited);
+        position < self.next && (!is_waiting || may_be_claimed)
     }
 
     /// Makes the deferred check of a detached message whose delay has ended, if it needs one. Returns

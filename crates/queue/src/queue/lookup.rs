@@ -4,24 +4,28 @@
 //! as awaited, and the work that needs it stops. The leader then has it read from disk, calls
 //! [`Queue::complete_read`] and ticks the queue, which resumes the work.
 //!
+//! A read fetches more than the awaited record. A scan in position order continues a
+//! [stream](super::read_ahead). Any other work lists the positions that it needs next, which are read
+//! as a [window](super::window). Both grow with their use, so little is read in vain.
+//!
 //! Work that cannot wait, such as a settlement, uses [`Queue::estimate`] instead.
 
 use super::read_ahead::ReadAhead;
-use super::{MessageInfo, Queue, QueueEnv, Record, RecordBuffer};
+use super::{MessageInfo, Queue, QueueEnv, Record, RecordBuffer, RecordWindow, WINDOW_OVERHEAD};
 use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
-use warren_model::QueueSettings;
 use warren_model::metadata::RecordMetadata;
 
 /// How long a queue without consumers keeps the records that it has read.
 const CACHE_IDLE_MS: u64 = 1000;
 /// The delay before an unreadable message is tried again.
 pub(super) const UNREADABLE_RETRY_MS: u64 = 1000;
-/// Maximum non-sequential records read together with an awaited one.
-const HINTS_MAX: usize = 2048;
-/// Maximum positions that a read searches for messages of one priority.
-const PRIORITY_SCAN_MAX: u64 = 1 << 17;
+/// A window includes the messages that become due or expire within this time.
+pub(super) const LOOKAHEAD_MS: u64 = CACHE_IDLE_MS / 2;
+/// A window has at most this many times the records that were used since the previous one.
+const WINDOW_GROWTH: u64 = 8;
+/// Maximum windows per read. They share the queue's cache limit.
+const WINDOWS_MAX: usize = 8;
 
 /// Why a message lookup failed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -37,9 +41,6 @@ pub(super) enum LookupMiss {
 pub(crate) struct WantedRecords {
     pub(crate) positions: Range<u64>,
     pub(crate) bytes: usize,
-    /// The only priority that is needed soon, with the settings that define it. Without this, a
-    /// queue would read all of its stored messages once for each priority.
-    pub(crate) priority: Option<(i16, Arc<QueueSettings>)>,
 }
 
 /// The state of a queue's disk reads.
@@ -48,18 +49,22 @@ pub(super) struct ReadState {
     ahead: ReadAhead,
     /// Positions at which work is waiting for a record.
     awaited: Vec<u64>,
-    /// Position and priority of the last miss in delivery order, if the queue has priorities.
-    in_order: Option<(u64, i16)>,
-    /// Non-sequential positions that the waiting work will need next.
-    hints: Vec<u64>,
-    /// The current limit of `hints`. It grows with each read that continues no stream.
-    hints_max: usize,
+    /// The positions that waiting work needs, in that order. Each list starts with an awaited one.
+    windows: Vec<Vec<u64>>,
+    /// The average memory of a record in the last read, or 0 before the first.
+    record_bytes: u64,
     unreadable: BTreeSet<u64>,
     /// When the `unreadable` positions are tried again.
     retry_ms: u64,
     read_ms: u64,
     /// Whether records have arrived from disk since the last tick.
     is_fresh: bool,
+}
+
+impl ReadState {
+    fn has_window_at(&self, position: u64) -> bool {
+        (self.windows.iter()).any(|positions| positions.first() == Some(&position))
+    }
 }
 
 impl MessageInfo {
@@ -113,17 +118,12 @@ impl Queue {
         position: u64,
         context: &mut impl QueueEnv,
     ) -> Result<MessageInfo, LookupMiss> {
-        if self.has_priorities
-            && let Some((metadata, _)) = context.estimate_from_index(position)
-            && let priority = self.settings.priority(metadata.priority)
-            && let Some(reading) = self.read_state_mut()
-        {
-            reading.in_order = Some((position, priority));
-        }
         self.lookup(position, context).inspect_err(|_| {
+            let soon = (context.now_ms() + LOOKAHEAD_MS, u64::MAX);
             self.hint_next(position, |queue, count| {
-                let next = queue.ready.iter_after(None, u64::MAX).take(count);
-                next.map(|cursor| cursor.position).collect()
+                let due_soon = queue.delayed.range(..=soon).map(|(_, position)| *position);
+                let next = queue.ready.iter_from_head(position).chain(due_soon);
+                next.take(count).collect()
             });
         })
     }
@@ -186,26 +186,39 @@ impl Queue {
         LookupMiss::Awaited
     }
 
-    /// Adds read hints for work that is waiting at `awaited`. `next` returns up to the given number
-    /// of positions that the work will need afterwards.
+    /// Requests a window for work that is waiting at `awaited`, unless it continues a stream. `next`
+    /// returns up to the given number of positions that the work will need afterwards.
     pub(super) fn hint_next(
         &mut self,
         awaited: u64,
         next: impl FnOnce(&mut Self, usize) -> Vec<u64>,
     ) {
-        let Some(reading) = self.read_state_mut().filter(|reading| {
-            reading.hints.is_empty()
+        let Some(reading) = self.read_state().filter(|reading| {
+            let is_random = reading.record_bytes > 0 && reading.ahead.bytes_at(awaited) == 0;
+            (is_random || self.is_scattered())
+                && reading.windows.len() < WINDOWS_MAX
                 && reading.awaited.contains(&awaited)
-                && reading.ahead.bytes_at(awaited) == 0
+                && !reading.has_window_at(awaited)
         }) else {
             return;
         };
-        let count = reading.hints_max;
-        let mut hints = next(self, count);
-        hints.retain(|at| *at != awaited && self.records.get(*at).is_none());
+        // The first read shows how large the records are.
+        let fitting = (self.cache_limit.bytes().checked_div(reading.record_bytes)).unwrap_or(0);
+        let count = fitting.min(WINDOW_GROWTH * self.records.window_uses().max(1));
+        let mut positions = next(self, count as usize);
+        positions.retain(|at| *at != awaited && !self.records.contains(*at));
+        positions.insert(0, awaited);
         if let Some(reading) = self.read_state_mut() {
-            reading.hints = hints;
+            reading.windows.push(positions);
         }
+    }
+
+    /// Whether the queue may need its messages in another order than that of their positions. The
+    /// store then keeps them in that order, so even a scan by position reads no stream from disk.
+    pub(crate) fn is_scattered(&self) -> bool {
+        self.has_priorities
+            || self.has_delays
+            || (self.settings.exact_expiry && self.expiry.message_ttl_end > 0)
     }
 
     fn read_state_mut(&mut self) -> Option<&mut ReadState> {
@@ -220,12 +233,8 @@ impl Queue {
     fn want_at(&self, position: u64) -> Option<WantedRecords> {
         self.replicated.as_ref()?;
         let ahead = self.read_state().map_or(0, |r| r.ahead.bytes_at(position));
-        let in_order = self.read_state().and_then(|reading| reading.in_order);
-        let in_order = in_order.filter(|(at, _)| *at == position);
-        let end = in_order.map_or(self.next, |_| self.next.min(position + PRIORITY_SCAN_MAX));
         Some(WantedRecords {
-            positions: position..self.records.next_chunk(position).min(end),
-            priority: in_order.map(|(_, priority)| (priority, self.settings.clone())),
+            positions: position..self.records.next_chunk(position).min(self.next),
             bytes: ahead.min(self.cache_limit.bytes() as usize / 8),
         })
     }
@@ -240,18 +249,29 @@ impl Queue {
         self.read_state().is_some_and(|reading| reading.is_fresh)
     }
 
-    /// Returns the records that the next read should fetch for this queue.
+    /// Returns the records that the next read should fetch for this queue, apart from its windows.
     pub(crate) fn wants(&self) -> impl Iterator<Item = WantedRecords> {
         self.read_state().into_iter().flat_map(|reading| {
-            let awaited = reading.awaited.iter().filter_map(|at| self.want_at(*at));
-            awaited.chain(reading.hints.iter().map(|at| WantedRecords::single(*at)))
+            let awaited = (reading.awaited.iter()).filter(|at| !reading.has_window_at(**at));
+            awaited.filter_map(|&at| match self.is_scattered() {
+                true => Some(WantedRecords::single(at)),
+                false => self.want_at(at),
+            })
         })
     }
 
-    /// Takes the records of a completed read from `context` and returns the bytes used. Records
-    /// that are still missing are requested again on the next tick.
+    /// Returns the positions of each window that the next read should fetch, and its size limit.
+    pub(crate) fn wanted_windows(&self) -> impl Iterator<Item = (&[u64], usize)> {
+        let windows = self.read_state().map_or(&[][..], |r| &r.windows);
+        let bytes = self.cache_limit.bytes() as usize / windows.len().max(1);
+        windows.iter().map(move |positions| (&positions[..], bytes))
+    }
+
+    /// Takes the records of a completed read from `windows` and `context`, and returns the bytes
+    /// used. Records that are still missing are requested again on the next tick.
     pub(crate) fn complete_read(
         &mut self,
+        windows: Vec<RecordWindow>,
         has_failed: impl Fn(u64) -> bool,
         context: &mut impl QueueEnv,
     ) -> u64 {
@@ -260,10 +280,8 @@ impl Queue {
             return 0;
         };
         let awaited = std::mem::take(&mut reading.awaited);
-        let hints = std::mem::take(&mut reading.hints);
-        if awaited.iter().any(|at| reading.ahead.bytes_at(*at) == 0) {
-            reading.hints_max = (4 * reading.hints_max).clamp(2, HINTS_MAX);
-        }
+        reading.windows = Vec::new();
+        reading.record_bytes = reading.record_bytes.max(WINDOW_OVERHEAD as u64);
         for position in awaited.iter().filter(|at| has_failed(**at)) {
             if reading.unreadable.is_empty() {
                 reading.retry_ms = context.now_ms() + UNREADABLE_RETRY_MS;
@@ -271,9 +289,9 @@ impl Queue {
             reading.unreadable.insert(*position);
         }
         (reading.read_ms, reading.is_fresh) = (context.now_ms(), true);
-        let mut taken = 0;
+        let mut taken = self.add_windows(windows, &awaited);
         for position in awaited {
-            if self.records.get(position).is_none()
+            if !self.records.contains(position)
                 && let Some(want) = self.want_at(position)
             {
                 let read = context.read(&want);
@@ -281,18 +299,33 @@ impl Queue {
                 self.merge(&want, read, context.now_ms());
             }
         }
-        for position in hints {
-            if self.records.get(position).is_none() {
-                let read = context.read(&WantedRecords::single(position));
-                taken += read.bytes();
-                self.records.merge(read);
-                if let Some(reading) = self.read_state_mut() {
+        self.cache_oldest();
+        taken
+    }
+
+    /// Caches the windows that were read, and returns their record bytes.
+    fn add_windows(&mut self, mut windows: Vec<RecordWindow>, awaited: &[u64]) -> u64 {
+        windows.retain(|window| !window.is_empty());
+        let records: usize = windows.iter().map(|window| window.positions().len()).sum();
+        let bytes: u64 = windows.iter().map(RecordWindow::bytes).sum();
+        let is_scattered = self.is_scattered();
+        let Some(reading) = self.read_state_mut().filter(|_| records > 0) else {
+            return 0;
+        };
+        reading.record_bytes = bytes / records as u64 + WINDOW_OVERHEAD as u64;
+        // Work that turns out to be sequential continues as a stream.
+        for window in windows.iter().filter(|_| !is_scattered) {
+            for &position in window.positions() {
+                if awaited.contains(&position) {
+                    reading.ahead.record_read(position..position + 1, 0);
+                } else {
                     reading.ahead.extend_to(position + 1);
                 }
             }
         }
-        self.cache_oldest();
-        taken
+        let limit = self.cache_limit.bytes();
+        self.records.add_windows(windows, limit + limit / 4);
+        bytes
     }
 
     fn evict_if_full(&mut self) {
@@ -358,7 +391,6 @@ impl WantedRecords {
         Self {
             positions: position..position + 1,
             bytes: 0,
-            priority: None,
         }
     }
 }

@@ -27,6 +27,7 @@ mod horizon;
 mod keyed;
 mod lookup;
 mod memory;
+mod order;
 mod read_ahead;
 mod ready;
 mod records;
@@ -38,6 +39,7 @@ mod shared_block;
 #[cfg(test)]
 mod tests;
 mod unacked;
+mod window;
 
 pub(crate) use admission::Admission;
 pub(crate) use consumers::consumers_of;
@@ -45,8 +47,10 @@ pub(crate) use context::{Delivery, EventSink, QueueChange, QueueEnv};
 pub use dead_letter::{DeadLetter, DeadLetterOutcome, PARKED_MAX};
 pub(crate) use lookup::WantedRecords;
 pub use memory::{CacheLimit, MemoryUse};
+pub use order::OrderProperties;
 pub(crate) use records::{Record, RecordBuffer};
 pub(crate) use shared_block::{SharedBlock, SharedBlocks};
+pub(crate) use window::{RecordWindow, WINDOW_OVERHEAD, WindowBuilder};
 
 use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::DeliveryState;
@@ -140,6 +144,8 @@ pub(crate) struct Queue {
     min_len_while_behind: Option<u64>,
     /// Whether any message has had a non-default priority.
     has_priorities: bool,
+    /// Whether any message has been delayed.
+    has_delays: bool,
     /// The remaining work budget; see [`TICK_BUDGET`].
     budget: u64,
     /// The value of `next` at the last tick.

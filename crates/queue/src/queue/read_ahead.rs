@@ -3,7 +3,7 @@
 //! A queue scans its messages at several positions at once, for delivery, expiry and
 //! dead-lettering. Each scan is a *stream* whose read size doubles while it stays sequential. A
 //! miss that continues no stream, as with out-of-order delays or deadlines, reads only its own
-//! record and those that the caller names as needed next.
+//! record and the [window](super::window) that the caller names as needed next.
 
 use std::ops::Range;
 

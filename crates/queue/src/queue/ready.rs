@@ -17,6 +17,7 @@ pub(super) const REQUEUED_RANK: Rank = 256;
 #[derive(Debug, Default)]
 pub(super) struct RankQueue {
     pub(super) rank: Rank,
+    len: u64,
     /// Messages whose delay has ended, as due time and position.
     due: BTreeSet<(u64, u64)>,
     runs: PositionSet,
@@ -29,6 +30,10 @@ pub(super) struct RankQueue {
 }
 
 impl RankQueue {
+    pub(super) fn len(&self) -> u64 {
+        self.len
+    }
+
     #[inline]
     pub(super) fn first(&self) -> Option<u64> {
         let due = self.due.first().map(|(_, position)| *position);
@@ -65,6 +70,8 @@ impl RankQueue {
 pub(super) struct ReadyMessages {
     /// One queue for each rank that has ever been used, highest rank first.
     pub(super) ranks: Vec<RankQueue>,
+    /// The number of leading ranks that are empty.
+    top: usize,
     len: u64,
     /// Total body bytes. Messages admitted by an earlier leader are estimated, unless the queue has
     /// a byte limit.
@@ -79,7 +86,7 @@ impl ReadyMessages {
 
     #[inline]
     pub(super) fn first(&self) -> Option<u64> {
-        self.ranks.iter().find_map(RankQueue::first)
+        self.ranks.get(self.top)?.first()
     }
 
     /// Returns the ranks that are priorities.
@@ -89,8 +96,10 @@ impl ReadyMessages {
             .filter(|queue| queue.rank != REQUEUED_RANK)
     }
 
+    /// Counts `count` new messages, of which there must be at least one, and returns their rank.
     #[inline]
-    fn rank_mut(&mut self, rank: Rank) -> &mut RankQueue {
+    fn grow(&mut self, rank: Rank, count: u64) -> &mut RankQueue {
+        debug_assert!(count > 0, "no message is added");
         let at = self.ranks.partition_point(|queue| queue.rank > rank);
         if self.ranks.get(at).is_none_or(|queue| queue.rank != rank) {
             // Most queues only ever have one rank.
@@ -103,21 +112,22 @@ impl ReadyMessages {
                 },
             );
         }
+        self.top = self.top.min(at);
+        self.len += count;
+        self.ranks[at].len += count;
         &mut self.ranks[at]
     }
 
     #[inline]
     pub(super) fn insert(&mut self, rank: Rank, run: Range<u64>, bytes: u64) {
-        self.len += run.end - run.start;
         self.bytes += bytes;
-        self.rank_mut(rank).runs.insert(run);
+        self.grow(rank, run.end - run.start).runs.insert(run);
     }
 
     /// Adds a message whose delay ended at `due_ms`.
     pub(super) fn insert_due(&mut self, rank: Rank, due_ms: u64, position: u64, bytes: u64) {
-        self.len += 1;
         self.bytes += bytes;
-        let is_new = self.rank_mut(rank).due.insert((due_ms, position));
+        let is_new = self.grow(rank, 1).due.insert((due_ms, position));
         debug_assert!(is_new, "message {position} is already ready");
     }
 
@@ -125,11 +135,20 @@ impl ReadyMessages {
     /// it had one.
     #[inline]
     pub(super) fn remove(&mut self, position: u64, due_ms: Option<u64>, bytes: u32) -> bool {
-        let found = self.ranks.iter_mut().any(|queue| match due_ms {
-            Some(due_ms) => queue.due.remove(&(due_ms, position)),
-            None => queue.runs.remove(position),
+        let found = self.ranks[self.top..].iter_mut().any(|queue| {
+            #[cfg(test)]
+            crate::testing::count_step();
+            let found = match due_ms {
+                Some(due_ms) => queue.due.remove(&(due_ms, position)),
+                None => queue.runs.remove(position),
+            };
+            queue.len -= u64::from(found);
+            found
         });
         if found {
+            while self.ranks.get(self.top).is_some_and(|queue| queue.len == 0) {
+                self.top += 1;
+            }
             self.len -= 1;
             let left = self.bytes.saturating_sub(u64::from(bytes));
             self.bytes = if self.len == 0 { 0 } else { left };
@@ -151,7 +170,7 @@ impl ReadyMessages {
 
     pub(super) fn contains(&self, position: u64, due_ms: Option<u64>) -> bool {
         let key = (due_ms.unwrap_or(u64::MAX), position);
-        (self.ranks.iter()).any(|queue| queue.starting_at(key).next() == Some(key))
+        (self.ranks[self.top..].iter()).any(|queue| queue.starting_at(key).next() == Some(key))
     }
 
     /// Returns the messages that follow `cursor` and precede the position `before`, in delivery
@@ -176,6 +195,14 @@ impl ReadyMessages {
                     position,
                 })
         })
+    }
+
+    /// Returns the positions in delivery order from `head`, which is the first message of a rank.
+    pub(super) fn iter_from_head(&self, head: u64) -> impl Iterator<Item = u64> {
+        let ranks = self.ranks[self.top..].iter();
+        (ranks.skip_while(move |queue| queue.first() != Some(head)))
+            .flat_map(|queue| queue.starting_at((0, 0)))
+            .map(|(_, position)| position)
     }
 
     /// Returns all positions as sorted runs.

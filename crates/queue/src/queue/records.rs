@@ -5,9 +5,12 @@
 //! are copied out only if the queue would otherwise pin much more memory than it uses, either on
 //! arrival or later, when most of their neighbours have been released.
 //!
+//! Records that were read out of position order are in [windows](super::window) instead.
+//!
 //! Invariant: chunks are sorted and do not overlap.
 
 use super::shared_block::SharedBlock;
+use super::window::RecordWindow;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
@@ -33,6 +36,8 @@ const CHUNK_MAX: usize = 4096;
 const CHUNKS_MAX: usize = 16_384;
 /// The number of empty chunks that is always tolerated before the deque is compacted.
 const EMPTY_MIN: usize = 64;
+/// The most windows that stay when new ones are added.
+const WINDOWS_KEPT_MAX: usize = 8;
 /// Records preloaded together: about the number of cache misses that a core can overlap.
 const PRELOADED: usize = 16;
 
@@ -193,22 +198,31 @@ pub(crate) struct RecordBuffer {
     waste_kept: u64,
     /// The index of the last chunk found, which is likely to be needed next.
     hint: usize,
+    /// None is empty. A record may be in several windows, and in a chunk.
+    windows: Vec<RecordWindow>,
+    /// The records of windows that were first used since windows were last added.
+    window_uses: u64,
 }
 
 impl RecordBuffer {
     /// Returns the total bytes of all records.
+    #[inline]
     pub(crate) fn bytes(&self) -> u64 {
-        self.bytes
+        self.bytes + self.windows.iter().map(RecordWindow::bytes).sum::<u64>()
     }
 
     /// Returns the memory that the records keep alive.
     pub(super) fn pinned_bytes(&self) -> u64 {
-        self.allocated.pinned
+        self.allocated.pinned + self.window_bytes()
+    }
+
+    fn window_bytes(&self) -> u64 {
+        self.windows.iter().map(RecordWindow::pinned_bytes).sum()
     }
 
     /// Returns the memory that the records keep alive, without shared blocks.
     pub(super) fn footprint(&self) -> u64 {
-        self.allocated.pinned - self.allocated.shared
+        self.pinned_bytes() - self.allocated.shared
     }
 
     fn waste(&self) -> u64 {
@@ -358,17 +372,56 @@ impl RecordBuffer {
         Some(self.hint)
     }
 
+    /// Returns the index of the chunk that has a record, and the record's slot.
     #[inline]
-    pub(crate) fn get(&mut self, position: u64) -> Option<Record<'_>> {
+    fn find_slot(&mut self, position: u64) -> Option<(usize, Slot)> {
         let at = self.find(position)?;
         let chunk = &self.chunks[at];
         let slot = chunk.slots[(position - chunk.first) as usize];
-        slot.is_filled().then_some(Record {
-            block: &chunk.block,
+        slot.is_filled().then_some((at, slot))
+    }
+
+    #[inline]
+    pub(crate) fn get(&mut self, position: u64) -> Option<Record<'_>> {
+        let Some((at, slot)) = self.find_slot(position) else {
+            return self.get_from_window(position);
+        };
+        Some(Record {
+            block: &self.chunks[at].block,
             offset: slot.offset,
             len: slot.len,
             arrived_ms: slot.arrived_ms,
         })
+    }
+
+    fn get_from_window(&mut self, position: u64) -> Option<Record<'_>> {
+        let mut windows = self.windows.iter_mut().rev();
+        let (at, window) = windows.find_map(|window| Some((window.find(position)?, window)))?;
+        let (record, is_first_use) = window.use_slot(at);
+        self.window_uses += u64::from(is_first_use);
+        Some(record)
+    }
+
+    /// Whether a record is present. Unlike [`Self::get`], this does not count as a use.
+    pub(super) fn contains(&mut self, position: u64) -> bool {
+        self.find_slot(position).is_some()
+            || (self.windows.iter_mut()).any(|window| window.find(position).is_some())
+    }
+
+    /// Returns how many records of windows have been used since windows were last added.
+    pub(super) fn window_uses(&self) -> u64 {
+        self.window_uses
+    }
+
+    /// Adds windows that were read. Of the earlier ones, those with the fewest unused records are
+    /// evicted until the rest takes at most `kept_bytes`.
+    pub(super) fn add_windows(&mut self, mut windows: Vec<RecordWindow>, kept_bytes: u64) {
+        self.windows.sort_by_key(RecordWindow::unused);
+        while self.windows.len() > WINDOWS_KEPT_MAX || self.window_bytes() > kept_bytes {
+            self.windows.remove(0);
+        }
+        self.windows.append(&mut windows);
+        self.window_uses = 0;
     }
 
     /// Preloads the records after `position` into the CPU cache. Call it for each record; it acts
@@ -417,6 +470,21 @@ impl RecordBuffer {
     /// Releases a record if it is present.
     #[inline]
     pub(super) fn release(&mut self, position: u64) {
+        if !self.windows.is_empty() {
+            self.release_from_windows(&(position..position + 1));
+        }
+        self.release_from_chunk(position);
+    }
+
+    fn release_from_windows(&mut self, run: &Range<u64>) {
+        self.windows.retain_mut(|window| {
+            window.release_run(run);
+            !window.is_empty()
+        });
+    }
+
+    #[inline]
+    fn release_from_chunk(&mut self, position: u64) {
         let Some(at) = self.find(position) else {
             return;
         };
@@ -435,9 +503,10 @@ impl RecordBuffer {
     /// Releases the records in `run`. The cost depends on how many are present, not on the run's
     /// length.
     pub(super) fn release_run(&mut self, mut run: Range<u64>) {
+        self.release_from_windows(&run);
         while !run.is_empty() {
             if self.find(run.start).is_some() {
-                self.release(run.start);
+                self.release_from_chunk(run.start);
                 run.start += 1;
             } else {
                 run.start = self.next_chunk(run.start);

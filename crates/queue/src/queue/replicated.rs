@@ -97,6 +97,7 @@ impl Queue {
                 queue.restore_with_state((extent, n), state, &mut delayed);
             }
         }
+        queue.has_delays = !delayed.is_empty();
         delayed.sort_unstable();
         queue.delayed = delayed.into_iter().collect();
         queue.reset_deadlines();

@@ -57,6 +57,14 @@ impl PositionSet {
     pub(super) fn remove(&mut self, position: u64) -> bool {
         let start = if self.last.contains(&position) {
             std::mem::replace(&mut self.last.start, position + 1)
+        } else if let Some(mut first) = self.earlier.first_entry()
+            && *first.get() == position
+        {
+            *first.get_mut() += 1;
+            if first.get() == first.key() {
+                first.remove();
+            }
+            position
         } else {
             let following = self.earlier.range_mut(position.saturating_add(1)..).next();
             let Some((&end, start)) = following.filter(|(_, start)| **start <= position) else {

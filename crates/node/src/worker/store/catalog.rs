@@ -20,6 +20,9 @@ use warren_model::QueueId;
 use warren_queue::index::QueueIndex;
 use warren_queue::shard::ShardState;
 
+/// A chunk is being drained if it will be empty within this many reviews at its current pace.
+const DRAIN_REVIEWS_MAX: u64 = 12;
+
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
     chunks: BTreeMap<u64, Chunk>,
@@ -38,6 +41,9 @@ struct Chunk {
     live: u64,
     /// The value of `live` when the chunk was last found to be not worth rewriting.
     live_when_checked: u64,
+    /// The value of `live` at the last call of [`Catalog::review_drains`], and its result.
+    live_when_reviewed: u64,
+    is_being_drained: bool,
 }
 
 #[derive(Debug, Default)]
@@ -125,6 +131,8 @@ impl Catalog {
         let chunk = Chunk {
             live: total,
             live_when_checked: summary.messages(),
+            live_when_reviewed: total,
+            is_being_drained: false,
             summary: Arc::new(summary),
         };
         self.chunks.insert(order, chunk);
@@ -167,6 +175,22 @@ impl Catalog {
             !queue.sections.is_empty()
         });
         dead.into_iter().for_each(|order| self.remove(order));
+    }
+
+    /// Finds the chunks that a drain in delivery order is about to empty, and returns whether there
+    /// are any. Call it at regular intervals.
+    ///
+    /// Such a drain takes from all chunks at once. Rewriting each one whenever it is half empty would
+    /// copy the whole backlog.
+    pub(super) fn review_drains(&mut self) -> bool {
+        let mut has_any = false;
+        for chunk in self.chunks.values_mut() {
+            let lost = std::mem::replace(&mut chunk.live_when_reviewed, chunk.live) - chunk.live;
+            chunk.is_being_drained =
+                lost * DRAIN_REVIEWS_MAX > chunk.live && chunk.summary.has_lists();
+            has_any |= chunk.is_being_drained;
+        }
+        has_any
     }
 
     /// Returns the groups of chunks that may be worth rewriting as one chunk: neighbours that are
@@ -215,7 +239,7 @@ impl Catalog {
 
 impl Chunk {
     fn may_be_sparse(&self) -> bool {
-        if self.live >= self.live_when_checked {
+        if self.live >= self.live_when_checked || self.is_being_drained {
             return false;
         }
         let messages = self.summary.messages();
@@ -255,18 +279,6 @@ fn count_live(index: &QueueIndex, positions: Range<u64>) -> u64 {
     let extents = index.extents_from(positions.start);
     let counts = extents
         .take_while(|extent| extent.first < positions.end)
-        .map(|extent| {
-            let span = extent.span();
-            let overlap = span.start.max(positions.start)..span.end.min(positions.end);
-            if overlap == span {
-                extent.live().into()
-            } else if u64::from(extent.live()) == span.end - span.start {
-                overlap.end.saturating_sub(overlap.start)
-            } else {
-                overlap
-                    .filter(|at| extent.is_live((at - extent.first) as u32))
-                    .count() as u64
-            }
-        });
+        .map(|extent| u64::from(extent.live_within(&positions)));
     counts.sum()
 }

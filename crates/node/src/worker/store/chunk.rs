@@ -15,14 +15,25 @@
 //! Sections and their runs are sorted by queue. Values are in the order of their first use, so a
 //! queue is read sequentially. The catalog keeps the summary in memory, which lets a lookup read
 //! only one queue's runs, two offsets and the value.
+//!
+//! From feature level 9, a queue uses its values in [delivery order](super::layout). If that breaks
+//! up its runs, a [list] takes their place. The top bit of the section's `runs` is then set, and the
+//! chunk has version 2.
 
-use bytes::{Buf, BufMut, Bytes};
-use std::collections::BTreeMap;
+mod builder;
+mod list;
+
+pub(super) use builder::ChunkBuilder;
+pub(super) use list::ListCursors;
+
+use bytes::{Buf, BufMut};
 use std::ops::Range;
 use warren_model::QueueId;
-use warren_queue::stored;
 
 const VERSION: u8 = 1;
+const VERSION_WITH_LISTS: u8 = 2;
+/// Marks a section that has a list, in its number of runs.
+const HAS_LIST: u32 = 1 << 31;
 const SUMMARY_BYTES: u64 = 17;
 const SECTION_BYTES: u64 = 32;
 pub(super) const RUN_BYTES: u64 = 16;
@@ -46,6 +57,8 @@ pub(super) struct Section {
     pub(super) messages: u32,
     /// The section's part of the chunk's list of runs.
     runs: Range<u32>,
+    /// Set if that part holds a [list].
+    pub(super) cursors: Option<ListCursors>,
 }
 
 /// Messages with consecutive positions and consecutive values.
@@ -59,10 +72,7 @@ pub(super) struct Run {
 impl ChunkSummary {
     /// Decodes the summary at the start of `bytes`. Returns `None` if it is malformed.
     pub(super) fn decode(number: u64, mut bytes: &[u8]) -> Option<Self> {
-        bytes
-            .try_get_u8()
-            .ok()
-            .filter(|version| *version == VERSION)?;
+        let version = bytes.try_get_u8().ok()?;
         let mut summary = Self {
             number,
             bytes: bytes.try_get_u32_le().ok()?.into(),
@@ -72,11 +82,19 @@ impl ChunkSummary {
         };
         for _ in 0..bytes.try_get_u32_le().ok()? {
             let first_run = summary.runs();
+            let queue = QueueId(bytes.try_get_u64_le().ok()?);
+            let positions = bytes.try_get_u64_le().ok()?..bytes.try_get_u64_le().ok()?;
+            let (messages, runs) = (bytes.try_get_u32_le().ok()?, bytes.try_get_u32_le().ok()?);
+            let (has_list, runs) = (runs & HAS_LIST != 0, runs & !HAS_LIST);
+            if has_list && runs != list::size_in_runs(messages) {
+                return None;
+            }
             let section = Section {
-                queue: QueueId(bytes.try_get_u64_le().ok()?),
-                positions: bytes.try_get_u64_le().ok()?..bytes.try_get_u64_le().ok()?,
-                messages: bytes.try_get_u32_le().ok()?,
-                runs: first_run..first_run.checked_add(bytes.try_get_u32_le().ok()?)?,
+                queue,
+                positions,
+                messages,
+                runs: first_run..first_run.checked_add(runs)?,
+                cursors: has_list.then(ListCursors::default),
             };
             let is_sorted = (summary.sections.last()).is_none_or(|last| last.queue < section.queue);
             if !is_sorted || section.positions.is_empty() {
@@ -84,11 +102,23 @@ impl ChunkSummary {
             }
             summary.sections.push(section);
         }
-        (summary.offsets().end <= summary.bytes).then_some(summary)
+        (version == summary.version() && summary.offsets().end <= summary.bytes).then_some(summary)
+    }
+
+    pub(super) fn has_lists(&self) -> bool {
+        (self.sections.iter()).any(|section| section.cursors.is_some())
+    }
+
+    fn version(&self) -> u8 {
+        if self.has_lists() {
+            VERSION_WITH_LISTS
+        } else {
+            VERSION
+        }
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
-        out.put_u8(VERSION);
+        out.put_u8(self.version());
         let sections = self.sections.len() as u32;
         for n in [self.bytes as u32, self.values, self.largest_value, sections] {
             out.put_u32_le(n);
@@ -102,7 +132,8 @@ impl ChunkSummary {
                 out.put_u64_le(n);
             }
             out.put_u32_le(section.messages);
-            out.put_u32_le(section.runs.end - section.runs.start);
+            let flag = section.cursors.as_ref().map_or(0, |_| HAS_LIST);
+            out.put_u32_le((section.runs.end - section.runs.start) | flag);
         }
     }
 
@@ -119,6 +150,11 @@ impl ChunkSummary {
     /// Returns the byte range of a section's runs.
     pub(super) fn runs_of(&self, section: &Section) -> Range<u64> {
         self.run_at(section.runs.start)..self.run_at(section.runs.end)
+    }
+
+    /// Returns the byte range of some entries of a section's list.
+    pub(super) fn entries_of(&self, section: &Section, entries: &Range<u32>) -> Range<u64> {
+        list::bytes_of(self.run_at(section.runs.start), entries)
     }
 
     /// Returns the byte range of the offsets. The values follow it.
@@ -151,9 +187,33 @@ impl ChunkSummary {
     }
 }
 
+impl Section {
+    /// Decodes the bytes at [`ChunkSummary::entries_of`] into positions and value numbers.
+    pub(super) fn decode_entries(&self, bytes: &[u8]) -> impl Iterator<Item = (u64, u32)> {
+        list::decode_entries(self.positions.start, bytes)
+    }
+}
+
 impl Run {
-    /// Decodes the bytes at [`ChunkSummary::runs_of`].
+    fn single(position: u64, value: u32) -> Self {
+        Self {
+            position,
+            value,
+            count: 1,
+        }
+    }
+
+    fn encode(&self, out: &mut Vec<u8>) {
+        out.put_u64_le(self.position);
+        out.put_u32_le(self.value);
+        out.put_u32_le(self.count);
+    }
+
+    /// Decodes the bytes at [`ChunkSummary::runs_of`], which may be a list.
     pub(super) fn decode_all(bytes: &[u8]) -> Vec<Self> {
+        if let Some(runs) = list::decode_as_runs(bytes) {
+            return runs;
+        }
         let runs = bytes.chunks_exact(RUN_BYTES as usize).map(|mut run| Self {
             position: run.get_u64_le(),
             value: run.get_u32_le(),
@@ -176,136 +236,10 @@ impl Run {
     }
 }
 
-/// A value that has yet to be copied into a chunk.
-struct PendingValue {
-    source: usize,
-    range: Range<usize>,
-    arrived_ms: u64,
-}
-
-impl PendingValue {
-    fn len(&self) -> usize {
-        stored::value_len(self.range.len(), self.arrived_ms)
-    }
-}
-
-/// Assembles a chunk. It refers to its sources, and copies each value once at the end.
-#[derive(Default)]
-pub(super) struct ChunkBuilder {
-    sources: Vec<Bytes>,
-    values: Vec<PendingValue>,
-    /// For each queue, the position of each message and its index in `values`.
-    queues: BTreeMap<QueueId, Vec<(u64, usize)>>,
-    bytes: u64,
-}
-
-impl ChunkBuilder {
-    /// Adds a log entry or a chunk, and returns its handle for [`Self::add_value`].
-    pub(super) fn add_source(&mut self, source: Bytes) -> usize {
-        self.sources.push(source);
-        self.sources.len() - 1
-    }
-
-    /// Adds a value and returns its handle for [`Self::add_message`]. It consists of a range of a
-    /// source, followed by `arrived_ms` unless that is 0.
-    pub(super) fn add_value(
-        &mut self,
-        source: usize,
-        range: Range<usize>,
-        arrived_ms: u64,
-    ) -> usize {
-        let value = PendingValue {
-            source,
-            range,
-            arrived_ms,
-        };
-        self.bytes += value.len() as u64;
-        self.values.push(value);
-        self.values.len() - 1
-    }
-
-    /// Adds a message. A queue's messages must be added in ascending order of position.
-    pub(super) fn add_message(&mut self, queue: QueueId, position: u64, value: usize) {
-        self.bytes += OFFSET_BYTES;
-        self.queues
-            .entry(queue)
-            .or_default()
-            .push((position, value));
-    }
-
-    /// Returns the approximate size of the chunk so far.
-    pub(super) fn bytes(&self) -> u64 {
-        self.bytes
-    }
-
-    /// Returns the chunk and its summary, or `None` if no message was added.
-    pub(super) fn finish(self, number: u64) -> Option<(ChunkSummary, Bytes)> {
-        let (sections, runs, values) = self.lay_out();
-        let mut summary = ChunkSummary {
-            number,
-            bytes: 0,
-            values: values.len() as u32,
-            largest_value: values.iter().map(|value| value.len() as u32).max()?,
-            sections,
-        };
-        let mut offset = summary.offsets().end;
-        summary.bytes = offset + values.iter().map(|value| value.len() as u64).sum::<u64>();
-        let mut out = Vec::with_capacity(summary.bytes as usize);
-        summary.encode(&mut out);
-        for run in runs {
-            out.put_u64_le(run.position);
-            out.put_u32_le(run.value);
-            out.put_u32_le(run.count);
-        }
-        out.put_u32_le(offset as u32);
-        for value in &values {
-            offset += value.len() as u64;
-            out.put_u32_le(offset as u32);
-        }
-        for value in values {
-            let record = &self.sources[value.source][value.range.clone()];
-            stored::append_value(&mut out, record, value.arrived_ms);
-        }
-        Some((summary, out.into()))
-    }
-
-    /// Numbers the values in the order of their first use, and groups the messages into runs.
-    fn lay_out(&self) -> (Vec<Section>, Vec<Run>, Vec<&PendingValue>) {
-        let (mut sections, mut runs, mut values) = (Vec::new(), Vec::<Run>::new(), Vec::new());
-        let mut numbers = vec![None; self.values.len()];
-        for (&queue, messages) in &self.queues {
-            let (first_run, mut end) = (runs.len(), 0);
-            for &(position, handle) in messages {
-                let value = *numbers[handle].get_or_insert_with(|| {
-                    values.push(&self.values[handle]);
-                    values.len() as u32 - 1
-                });
-                match runs[first_run..].last_mut() {
-                    Some(run) if position == end && value == run.value + run.count => {
-                        run.count += 1
-                    }
-                    Some(_) | None => runs.push(Run {
-                        position,
-                        value,
-                        count: 1,
-                    }),
-                }
-                end = position + 1;
-            }
-            sections.push(Section {
-                queue,
-                positions: runs[first_run].position..end,
-                messages: messages.len() as u32,
-                runs: first_run as u32..runs.len() as u32,
-            });
-        }
-        (sections, runs, values)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use bytes::Bytes;
 
     fn sample() -> (ChunkSummary, Bytes) {
         let mut builder = ChunkBuilder::default();

@@ -7,7 +7,7 @@
 use super::chunk::{ChunkBuilder, ChunkSummary};
 use super::packer::ChunkPacker;
 use super::rewrite::LiveChunk;
-use super::{Generation, LogReader, state_keys};
+use super::{ChunkLayout, Generation, LogReader, state_keys};
 use crate::config::ShardLogLimits;
 use crate::worker::ShardReplica;
 use bytes::Bytes;
@@ -35,6 +35,7 @@ pub(crate) struct StoreJob {
     /// The number of the first chunk that the job may write.
     pub(super) number: u64,
     pub(super) limits: ShardLogLimits,
+    pub(super) layout: ChunkLayout,
 }
 
 pub(super) enum JobKind {
@@ -81,7 +82,7 @@ impl StoreJob {
         log: &LogReader,
     ) -> Result<JobResult, StorageError> {
         let write = |number, builder: ChunkBuilder| {
-            let Some((summary, contents)) = builder.finish(number) else {
+            let Some((summary, contents)) = builder.finish_in_order(number, &self.layout) else {
                 return Ok(None);
             };
             generation.put_chunk(number, contents, self.limits)?;

@@ -24,6 +24,7 @@ mod index_memory;
 mod index_pages;
 mod jobs;
 mod keyed;
+mod layout;
 mod merge;
 mod packer;
 pub(crate) mod pins;
@@ -39,6 +40,7 @@ mod tests;
 
 pub(crate) use index_memory::IndexMemory;
 pub(crate) use jobs::JobResult;
+pub(crate) use layout::ChunkLayout;
 pub(crate) use reader::MessageReader;
 
 use bytes::Bytes;
@@ -68,6 +70,7 @@ pub(crate) struct ShardStore {
     catalog: Arc<RwLock<Catalog>>,
     next_chunk: u64,
     pages: IndexPages,
+    pub(crate) layout: ChunkLayout,
     /// The queues that have messages under keys of their own.
     keyed: BTreeMap<QueueId, StoredRanges>,
     /// The keyed messages that the next checkpoint deletes.

@@ -3,6 +3,11 @@
 //! A reader serves one batch of lookups on a blocking thread. It reads ahead while the lookups are
 //! sequential, so draining a queue takes few reads and random lookups read little.
 
+mod batch;
+
+#[cfg(test)]
+pub(super) use batch::{Wanted, read_section};
+
 use super::catalog::Catalog;
 use super::chunk::{ChunkSummary, OFFSET_BYTES, Run};
 use super::{Generation, state_keys};

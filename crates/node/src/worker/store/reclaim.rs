@@ -98,7 +98,7 @@ impl ShardReplica {
     /// messages in those entries.
     ///
     /// When the waste equals the cost of moving the oldest entries' messages to the store, where
-    /// each can be read individually, they are moved. This keeps the cost of any read order within
+    /// they are in delivery order, they are moved. This keeps the cost of any read order within
     /// a constant factor of the message bytes.
     pub(crate) fn record_wasted_reads(
         &mut self,
@@ -116,7 +116,10 @@ impl ShardReplica {
         // Recent entries are cached in memory, so moving them gains nothing.
         let oldest = self.state.oldest_entry();
         if let Some(oldest) = oldest.filter(|oldest| self.recent.get(*oldest).is_none()) {
-            let through = self.entry_after_bytes(oldest, bytes).unwrap_or(oldest);
+            let mut entries = oldest..=self.state.applied();
+            let through = (self.entry_after_bytes(oldest, bytes))
+                .or_else(|| entries.rfind(|entry| self.recent.get(*entry).is_none()))
+                .unwrap_or(oldest);
             self.plan_moves(through, limits, level);
             self.bytes_since_checkpoint += bytes;
         }
@@ -134,6 +137,7 @@ impl ShardReplica {
             return !self.failed;
         }
         self.store.sweep(&self.state);
+        let is_draining = self.store.catalog.write().review_drains();
         let catalog = self.store.catalog.read();
         let frees_stored = catalog.has_obsolete()
             || self.pins.has_released_chunks()
@@ -171,6 +175,7 @@ impl ShardReplica {
         }
         self.pins.tick()
             || frees_space
+            || is_draining
             || plan.running.is_some()
             || !plan.moves.is_empty()
             || !plan.rewrites.is_empty()
@@ -197,6 +202,7 @@ impl ShardReplica {
                 kind,
                 number,
                 limits,
+                layout: self.store.layout.clone(),
             },
             claim,
         ))

@@ -16,7 +16,7 @@ use super::jobs::{ExtentsByEntry, extents_by_entry, read_entry, records_of, valu
 use super::packer::ChunkPacker;
 use super::pins::{PinnedData, SnapshotPin};
 use super::rewrite::LiveChunk;
-use super::{Generation, LogReader, corrupt_messages, state_keys};
+use super::{ChunkLayout, Generation, LogReader, corrupt_messages, state_keys};
 use crate::config::ShardLogLimits;
 use crate::worker::ShardReplica;
 use bytes::Bytes;
@@ -46,6 +46,7 @@ pub(super) struct SnapshotSize {
 pub(crate) struct SnapshotReader {
     generation: Generation,
     log: LogReader,
+    layout: ChunkLayout,
     level: FeatureLevel,
     /// The size of the chunks into which log entries are packed, or `None` if the receiver cannot
     /// read chunks.
@@ -111,6 +112,7 @@ impl SnapshotReader {
         Self {
             generation,
             log,
+            layout: replica.store.layout.clone(),
             level,
             chunk_bytes: uses_chunks.then(|| limits.chunk_bytes()),
             ready: first_records(&state),
@@ -239,7 +241,7 @@ impl SnapshotReader {
             }
             Step::Packed(packed) => builder = packed,
         }
-        if let Some((_, chunk)) = builder.finish(self.next_chunk) {
+        if let Some((_, chunk)) = builder.finish_in_order(self.next_chunk, &self.layout) {
             self.ready
                 .push_back(record(state_keys::CHUNK, &[self.next_chunk], chunk));
             self.next_chunk += 1;

@@ -250,6 +250,25 @@ fn delayed_retry_arrives_if_its_original_is_acknowledged_before_it_is_due() {
 }
 
 #[test]
+fn delayed_retry_of_a_once_delayed_message_survives_a_failover() {
+    // The new leader's clock may be behind.
+    for behind_ms in [0, 1000] {
+        let mut rig = Rig::replicated(settings(None, 10));
+        rig.publish([delayed(1, 100)]);
+        rig.advance(200);
+        let original = rig.get().unwrap();
+        rig.now.wall_ms -= behind_ms;
+        rig.elect();
+        assert_eq!(rig.publish([delayed(2, 5000)]), Some(vec![]));
+        rig.reattach(GETTER, None, &[original.position]);
+        rig.finish_recovery();
+        rig.settle(&original, Settlement::Accept);
+        rig.advance(6000);
+        assert_eq!(rig.ready(), [2]);
+    }
+}
+
+#[test]
 fn repeat_of_a_message_that_is_still_delayed_is_dropped_at_once() {
     for mut rig in all_kinds(|settings| settings) {
         rig.publish([delayed(1, 100_000), delayed(2, 101_000)]);

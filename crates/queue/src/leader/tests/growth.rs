@@ -2,6 +2,7 @@
 //! bytes allocated, so their results do not depend on the machine.
 
 use super::harness::{GETTER, QUEUE, Rig, SESSION, prefetch};
+use crate::CacheLimit;
 use crate::protocol::{QueueRequest, QueueRequestKind, UnackedAge};
 use crate::testing::{TestMessage, plain, steps_of};
 use warren_model::{QueueSettings, SessionId, Subscription};
@@ -133,6 +134,72 @@ fn delayed_backlog_is_read_once() {
     };
     let read = [1000, 10_000].map(|count| percent_read(count, with_delay));
     assert!(read.iter().all(|percent| *percent < 130), "{read:?}");
+}
+
+/// A cache limit that holds about 1,500 small messages.
+fn small_cache() -> CacheLimit {
+    CacheLimit::MIN.raised()
+}
+
+/// Returns a new leader's queue of small messages that are out of order in the given way.
+fn scattered_backlog(count: u64, shape: impl Fn(TestMessage, u64) -> TestMessage) -> Rig {
+    let mut rig = Rig::replicated(QueueSettings {
+        priority_max: Some(255),
+        exact_expiry: true,
+        ..QueueSettings::default()
+    });
+    for first in (0..count).step_by(500) {
+        rig.publish((first..first + 500).map(|n| shape(plain(n), n * 7919 % 5003)));
+    }
+    rig.move_to_store();
+    rig.fail_over();
+    rig.leader.set_cache_limit(small_cache());
+    rig
+}
+
+fn prioritized(message: TestMessage, random: u64) -> TestMessage {
+    TestMessage {
+        priority: Some(random as u8),
+        ..message
+    }
+}
+
+fn delayed(message: TestMessage, random: u64) -> TestMessage {
+    message.with_header("x-delay", 1000 + random as i64)
+}
+
+#[test]
+fn scattered_backlog_drains_in_full_windows_and_bounded_memory() {
+    for shape in [prioritized, delayed] {
+        for count in [2000, 20_000] {
+            let mut rig = scattered_backlog(count, shape);
+            rig.now.wall_ms += 7000;
+            rig.consume(1, 500, 0);
+            let mut messages = 0;
+            let steps = steps_of(|| {
+                while !rig.received.is_empty() {
+                    messages += rig.received.len() as u64;
+                    rig.accept_received();
+                    assert!(rig.leader.memory().reclaimable < 3 * small_cache().bytes());
+                }
+            });
+            assert_eq!(messages, count);
+            assert!(rig.reads as u64 <= 8 + count / 1000, "{} reads", rig.reads);
+            assert!(steps < 5 * count, "{steps} steps for {count} messages");
+        }
+    }
+}
+
+#[test]
+fn scattered_deadlines_expire_in_full_windows() {
+    for count in [2000, 20_000] {
+        let mut rig = scattered_backlog(count, |message, random| message.with_ttl(9000 + random));
+        rig.advance(3000);
+        (rig.reads, rig.now.wall_ms) = (0, rig.now.wall_ms + 15_000);
+        rig.act(|_, _| ());
+        assert_eq!(rig.stats().0.ready, 0);
+        assert!(rig.reads as u64 <= 8 + count / 1000, "{} reads", rig.reads);
+    }
 }
 
 #[test]

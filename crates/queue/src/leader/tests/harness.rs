@@ -4,7 +4,7 @@
 use crate::format::entry::record_at;
 use crate::leader::{
     ConsumerRecovery, DiskRead, LeaderEnv, LeaderOutput, QueueDefinition, QueueLeader,
-    RecordSource, StepContext, StepTime,
+    RecordSource, RecordStorage, StepContext, StepTime,
 };
 use crate::protocol::*;
 use crate::replica::delivery_state::DeathReason;
@@ -60,6 +60,31 @@ impl TestEnv {
         self.read_bytes
             .update(|sum| sum + read.map_or(0, Bytes::len));
         read.cloned()
+    }
+}
+
+impl RecordStorage for &TestEnv {
+    fn read(&mut self, source: RecordSource) -> Option<Bytes> {
+        TestEnv::read(self, source)
+    }
+
+    fn read_stored(
+        &mut self,
+        queue: QueueId,
+        positions: &[u64],
+        bytes_max: u64,
+        each: &mut dyn FnMut(u64, &[u8]),
+    ) {
+        let (mut positions, mut bytes) = (positions.to_vec(), 0);
+        positions.sort_unstable();
+        for position in positions {
+            if bytes < bytes_max
+                && let Some(value) = TestEnv::read(self, RecordSource::Stored(queue, position))
+            {
+                bytes += value.len() as u64;
+                each(position, &value);
+            }
+        }
     }
 }
 
@@ -269,7 +294,7 @@ impl Rig {
     /// Performs the pending read, and runs `meanwhile` before the leader receives the result.
     pub(super) fn read_while(&mut self, meanwhile: impl FnOnce(&mut Self)) {
         let wanted = self.pending_read.take().unwrap();
-        let result = wanted.perform(|source| self.env.read(source));
+        let result = wanted.perform(&mut &self.env);
         self.reads += 1;
         meanwhile(self);
         self.step(|leader, step| leader.complete_read(&result, step));

@@ -1,6 +1,8 @@
 //! Tests of the cost of reading a replicated queue's records, in order and out of order.
 
 use super::harness::Rig;
+use crate::CacheLimit;
+use crate::protocol::QueueRequestKind;
 use crate::testing::{TestMessage, plain};
 use warren_model::{QueueSettings, Settlement};
 
@@ -49,19 +51,73 @@ fn out_of_order_stored_messages_are_read_individually() {
 }
 
 #[test]
-fn out_of_order_entry_reads_are_bounded_and_report_waste() {
+fn window_reads_each_entry_once_and_reports_the_rereads() {
     let mut rig = filled(jittered_with_ttl);
     rig.now.wall_ms += 7000;
     rig.step(|_, _| ());
     assert_eq!(rig.env.read_bytes.get(), 0);
-    for _ in 0..3 {
+    for _ in 0..2 {
         rig.read();
     }
     (rig.env.read_bytes, rig.out.wasted_bytes) = Default::default();
     rig.read();
-    let read = rig.env.read_bytes.get() as u64;
-    assert!((8 << 20..10 << 20).contains(&read), "{read}");
-    assert_eq!(rig.out.wasted_bytes, read);
+    let read = rig.env.read_bytes.get();
+    assert!((BYTES / 2..BYTES * 11 / 10).contains(&read), "{read}");
+    // The worker moves one byte out of the log for every 16 that are wasted.
+    assert_eq!(rig.out.wasted_bytes, 16 * read as u64);
+}
+
+#[test]
+fn window_omits_messages_that_were_purged_during_the_read() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    rig.publish((0..100).map(|n| jittered(plain(n))));
+    rig.move_to_store();
+    rig.advance(7000);
+    rig.has_slow_disk = true;
+    rig.consume(1, 0, 0);
+    rig.read();
+    rig.accept_received();
+    rig.read_while(|rig| drop(rig.request(QueueRequestKind::Purge)));
+    assert_eq!(rig.delivered(), []);
+    assert_eq!(rig.leader.memory().reclaimable, 0);
+}
+
+#[test]
+fn unreadable_message_in_a_window_is_reported_and_retried() {
+    for is_stored in [false, true] {
+        let mut rig = Rig::replicated(QueueSettings::default());
+        rig.publish((0..100).map(|n| jittered(plain(n))));
+        if is_stored {
+            rig.move_to_store();
+        }
+        rig.advance(7000);
+        rig.get().unwrap();
+        rig.env.is_corrupt = true;
+        assert!(rig.get().is_none());
+        assert_eq!(rig.out.unreadable.len(), 1);
+        rig.env.is_corrupt = false;
+        rig.advance(1000);
+        assert_eq!(rig.ready().len(), 99);
+    }
+}
+
+#[test]
+fn due_messages_that_wait_for_the_disk_block_no_publisher() {
+    let mut rig = Rig::replicated(QueueSettings {
+        message_ttl_ms: Some(3_600_000),
+        ..QueueSettings::default()
+    });
+    rig.publish((0..COUNT).map(|n| jittered(plain(n))));
+    rig.move_to_store();
+    rig.has_slow_disk = true;
+    rig.now.wall_ms += 7000;
+    rig.act(|_, _| ());
+    // Keep the windows small, so that the queue is still behind after thousands of messages.
+    rig.leader.set_cache_limit(CacheLimit::MIN);
+    while rig.stats().1.delayed > COUNT / 2 {
+        rig.read();
+    }
+    assert_eq!(rig.publish([plain(0)]), Some(vec![]));
 }
 
 #[test]

@@ -141,6 +141,29 @@ impl Extent {
         self.live
     }
 
+    /// Returns the number of live messages at `positions`.
+    pub fn live_within(&self, positions: &Range<u64>) -> u32 {
+        let span = self.span();
+        let [from, until] = [positions.start, positions.end]
+            .map(|position| (position.clamp(span.start, span.end) - self.first) as u32);
+        if from >= until {
+            return 0;
+        }
+        if (from, until) == (self.prefix, self.count) {
+            return self.live;
+        }
+        let words = (0..).zip(&self.removed).skip(from as usize / 64);
+        let words = words.take_while(|(number, _)| number * 64 < u64::from(until));
+        let removed = words.map(|(number, word): (u64, &u64)| {
+            let from_bit = |n: u32| {
+                let bit = u64::from(n).saturating_sub(number * 64);
+                if bit < 64 { u64::MAX << bit } else { 0 }
+            };
+            (word & from_bit(from) & !from_bit(until)).count_ones()
+        });
+        until - from - removed.sum::<u32>()
+    }
+
     /// Returns the record bytes of the live messages. This is an estimate if some were removed.
     pub fn live_bytes(&self) -> u64 {
         self.bytes

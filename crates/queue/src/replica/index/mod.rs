@@ -380,17 +380,14 @@ impl QueueIndex {
     /// Counts the live messages at or after `position`.
     #[cfg(test)]
     fn live_from(&self, position: u64) -> u64 {
-        if position >= self.next {
-            return 0;
-        }
+        let parts = [position..position + 70, position + 70..u64::MAX];
         let live = |extent: &Extent| {
-            if extent.first >= position {
-                return u64::from(extent.live);
-            }
-            let from = (position - extent.first) as u32;
-            (from..extent.count).filter(|n| extent.is_live(*n)).count() as u64
+            parts
+                .iter()
+                .map(|part| extent.live_within(part))
+                .sum::<u32>()
         };
-        self.extents_from(position).map(live).sum()
+        self.extents_from(position).map(live).map(u64::from).sum()
     }
 
     /// Returns the extents stored in log entries up to index `through`, each with its entry's

@@ -4,6 +4,7 @@
 mod integrity;
 mod journals;
 mod memory;
+mod ordering;
 mod streams;
 mod transfers;
 
@@ -54,6 +55,8 @@ struct Harness {
     storage: MemoryStorage,
     replica: ShardReplica,
     level: FeatureLevel,
+    /// Whether messages have priorities, delays and TTLs.
+    has_ordered_messages: bool,
     has_room: bool,
     has_room_for_streams: bool,
     tasks: VecDeque<Task>,
@@ -75,6 +78,7 @@ impl Harness {
             disk,
             replica: ShardReplica::default(),
             level,
+            has_ordered_messages: false,
             has_room: true,
             has_room_for_streams: true,
             tasks: VecDeque::new(),
@@ -145,6 +149,9 @@ impl Harness {
             // The leading zeros make the record a valid message without properties.
             let mut record = vec![0; 32 + *size as usize];
             self.random.fill_bytes(&mut record[32..]);
+            if self.has_ordered_messages {
+                record = ordering::random_record(self.below(1000), &record);
+            }
             for queue in queues {
                 let next = self
                     .replica
@@ -189,6 +196,9 @@ impl Harness {
     }
 
     fn execute_plan(&mut self) {
+        if self.level >= FeatureLevel::ORDERED_CHUNKS {
+            self.replica.store.layout = ordering::layout();
+        }
         let job = (self.replica).next_job(LIMITS, self.level, |space| {
             let may_grow = self.has_room_for_streams || space.purpose != Purpose::Streams;
             (self.has_room && may_grow).then_some(())
