@@ -11,7 +11,7 @@ use super::{QueueGroup, Worker, WorkerHandles, WorkerMessage};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use warren_model::QueueId;
 use warren_queue::shard::ShardState;
 
@@ -22,9 +22,11 @@ const BUDGET_BYTES_MIN: u64 = 4 << 20;
 const HEADROOM_DIVISOR: u64 = 16;
 /// The minimum time between two evictions.
 const EVICTION_INTERVAL: Duration = Duration::from_millis(50);
+/// The time between attempts while the excess is in queues that other nodes lead.
+const FUTILE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a stalled worker may delay the evictions of the others.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
-/// The minimum time between a worker's warnings about evictions.
+/// The minimum time between two warnings of one kind.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// A worker's state for the budget.
@@ -37,6 +39,7 @@ pub(super) struct WorkerKeys {
 
 /// Makes the workers evict keys whenever the node's keys exceed their budget.
 pub(crate) async fn enforce_key_budget(handles: Arc<WorkerHandles>) {
+    let mut warn_at = Instant::now();
     loop {
         handles.counters.keys.over_budget.notified().await;
         if handles.cluster.local.is_stopping() {
@@ -49,10 +52,32 @@ pub(crate) async fn enforce_key_budget(handles: Arc<WorkerHandles>) {
         while let Ok(Some(report)) = timeout(REPORT_TIMEOUT, reports.recv()).await {
             sizes.extend(report);
         }
-        if let Some(bytes_max) = queue_limit(sizes, budget(&handles)) {
+        let (keys, budget) = (&handles.counters.keys, budget(&handles));
+        let (limit, evicted) = (queue_limit(sizes, budget), keys.evicted());
+        if let Some(bytes_max) = limit {
             (handles.workers).broadcast(|| WorkerMessage::LimitKeys(bytes_max));
         }
         sleep(EVICTION_INTERVAL).await;
+        // An excess that this node cannot evict must not keep its workers busy. Growth ends the wait.
+        let (bytes, until) = (keys.bytes(), Instant::now() + FUTILE_INTERVAL);
+        while limit.is_some()
+            && keys.evicted() == evicted
+            && (budget + 1..=bytes + budget / HEADROOM_DIVISOR).contains(&keys.bytes())
+        {
+            let now = Instant::now();
+            if now >= until {
+                if now >= warn_at {
+                    warn_at = now + WARNING_INTERVAL;
+                    tracing::warn!(
+                        bytes,
+                        budget,
+                        "the deduplication and last-value keys of queues that other nodes lead exceed half of the memory watermark; raise the watermark, or lower x-cache-size or x-cache-ttl"
+                    );
+                }
+                break;
+            }
+            sleep(EVICTION_INTERVAL).await;
+        }
     }
 }
 
