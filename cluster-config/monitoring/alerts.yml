@@ -81,6 +81,28 @@ groups:
           summary: "{{ $labels.instance }} has quarantined unusable data"
           description: "Read damaged/reason.txt in its data directory, and check the disk. Remove the damaged directory only once every queue is available and has all its replicas. Until then the node cannot recover by itself again."
 
+      - alert: WarrenMessagesDamaged
+        expr: warren_message_sources_damaged > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has damaged messages and cannot repair them yet"
+          description: "The affected queues wait for an intact copy. Start all nodes that are down, remove none, and run `warrenctl doctor`."
+
+      - alert: WarrenMessagesRepaired
+        expr: increase(warren_messages_repaired_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has repaired damaged messages from other replicas"
+          description: "Nothing was lost, but the node's disk may be failing. Check the disk and the kernel log."
+
+      - alert: WarrenMessagesSetAside
+        expr: warren_messages_set_aside > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has set aside {{ $value }} messages that had no intact copy"
+          description: "Read the notes in chunks/set-aside in its data directory, check the disk, then remove that directory."
+
       - alert: WarrenLinksMissing
         expr: warren_links < warren_ring_members - 1
         for: 2m

@@ -87,8 +87,9 @@ def test_returning_replica_keeps_its_chunks_and_a_torn_one_is_restored(tmp_path)
         identity = member(cluster, other, name)["node"]
         os.truncate(kept, kept.stat().st_size // 2)
         replay(cluster, other, range(before + missed))
-        eventually(lambda: member(cluster, other, name)["node"] != identity, 60, "the node rejoins")
-        assert "quarantining unusable data" in cluster.nodes[node - 1].log
+        eventually(lambda: not kept.exists(), 60, "the chunk is replaced")
+        assert member(cluster, other, name)["node"] == identity
+        assert "quarantining unusable data" not in cluster.nodes[node - 1].log
 
 
 def test_stream_is_refused_before_the_disk_alarm_and_queues_continue(tmp_path):

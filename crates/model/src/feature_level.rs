@@ -142,6 +142,9 @@ impl FeatureLevel {
     /// Makes queues exempt moved messages from deduplication, and lets shard log entries name a
     /// duplicate as the cause of a removal.
     pub const DEDUPLICATION_EXEMPTIONS: FeatureLevel = FeatureLevel(9);
+    /// Lets replicas fetch damaged messages from each other, and lets a leader remove those that
+    /// have no intact copy, also from the middle of a stream.
+    pub const MESSAGE_REPAIR: FeatureLevel = FeatureLevel(9);
     /// Enables the exchange types `x-recent-history` and `x-lvc`, and [`Command::Replay`].
     pub const EXCHANGE_HISTORY: FeatureLevel = FeatureLevel(8);
     /// Adds the event exchange and the firehose, and lets nodes share their open connections.

@@ -140,6 +140,10 @@ pub struct Settings {
     pub stuck_consumer_after: Duration,
     /// Rate limit for all shard snapshots that this node sends; 0 means unlimited.
     pub snapshot_bytes_per_second: u64,
+    /// The time between the starts of two passes of the scrub. `None` disables the scrub.
+    pub scrub_interval: Option<Duration>,
+    /// Rate limit for the scrub's reads; 0 means unlimited.
+    pub scrub_bytes_per_second: u64,
     /// The most entries in one append to a shard. Simulations lower it, so that a short log takes
     /// many appends to copy.
     pub append_entries_max: u64,
@@ -259,6 +263,8 @@ impl Default for Settings {
             http_path_prefix: String::new(),
             stuck_consumer_after: Duration::from_secs(60),
             snapshot_bytes_per_second: 100 << 20,
+            scrub_interval: Some(Duration::from_secs(24 * 3600)),
+            scrub_bytes_per_second: 4 << 20,
             append_entries_max: warren_consensus::ShardsConfig::APPEND_ENTRIES_MAX,
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,

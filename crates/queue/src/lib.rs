@@ -31,7 +31,7 @@ pub mod stream;
 #[cfg(test)]
 mod testing;
 
-pub use format::{entry, stored};
+pub use format::{entry, stand_in, stored};
 pub use message::{cause, death, headers};
 pub use queue::{
     CacheLimit, DeadLetter, DeadLetterOutcome, MemoryUse, OrderProperties, PARKED_MAX,

@@ -11,15 +11,16 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use warren_storage::{ChunkId, ChunkStore, StorageError, StorageLocation};
+use warren_storage::{CHUNK_BLOCK_BYTES, ChunkId, ChunkStore, StorageError, StorageLocation};
 
 use crate::engine::SharedEngine;
 use crate::error::io_error;
+use crate::evidence;
 
 const CHUNKS_DIR: &str = "chunks";
-const BLOCK_BYTES: usize = 4096;
+const BLOCK_BYTES: usize = CONTENTS_BYTES + CHECKSUM_BYTES;
 const CHECKSUM_BYTES: usize = 4;
-const CONTENTS_BYTES: usize = BLOCK_BYTES - CHECKSUM_BYTES;
+const CONTENTS_BYTES: usize = CHUNK_BLOCK_BYTES;
 /// Few enough to stay in the CPU's cache between their checksums and their write.
 const BLOCKS_PER_WRITE: usize = 64;
 
@@ -47,12 +48,11 @@ impl ChunkStore for SharedEngine {
             Ok(contents) => Ok(Some(contents)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) if error.kind() == ErrorKind::InvalidData => {
-                let error = StorageError::Corrupt {
+                evict_from_page_cache(&path);
+                Err(StorageError::Corrupt {
                     detail: error.to_string(),
                     location: StorageLocation::Files { path },
-                };
-                self.chunk_corruption.record(&error);
-                Err(error)
+                })
             }
             Err(error) => Err(io_error(&self.path, "read a chunk file", &error)),
         }
@@ -60,7 +60,12 @@ impl ChunkStore for SharedEngine {
 
     fn remove_chunk(&self, id: ChunkId) -> Result<(), StorageError> {
         self.database()?;
-        match fs::remove_file(file_path(&self.path, id)) {
+        let path = file_path(&self.path, id);
+        let removed = match path.is_dir() && !path.is_symlink() {
+            true => fs::remove_dir(path),
+            false => fs::remove_file(path),
+        };
+        match removed {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 Err(io_error(&self.path, "remove a chunk file", &error))
             }
@@ -82,6 +87,24 @@ impl ChunkStore for SharedEngine {
         }
         ids.sort_unstable();
         Ok(ids)
+    }
+
+    fn keep_evidence(
+        &self,
+        name: &str,
+        note: Bytes,
+        chunk: Option<ChunkId>,
+    ) -> Result<(), StorageError> {
+        self.database()?;
+        let file = chunk.map(|id| file_path(&self.path, id));
+        evidence::keep(&self.path.join(CHUNKS_DIR), name, &note, file.as_deref())
+            .map_err(|error| io_error(&self.path, "keep evidence of lost messages", &error))
+    }
+
+    fn evidence_notes(&self) -> Result<Vec<Bytes>, StorageError> {
+        self.database()?;
+        evidence::notes(&self.path.join(CHUNKS_DIR))
+            .map_err(|error| io_error(&self.path, "list the evidence of lost messages", &error))
     }
 }
 
@@ -125,10 +148,18 @@ fn read(path: &Path, id: ChunkId, range: Range<u64>) -> io::Result<Bytes> {
     let invalid = |detail: String| io::Error::new(ErrorKind::InvalidData, detail);
     let too_short = || invalid(format!("{id} ends before byte {}", range.end));
     let file = File::open(path)?;
+    let metadata = file.metadata()?;
+    // The size of a directory must not pass for that of a truncated chunk.
+    if !metadata.is_file() {
+        return Err(io::Error::other(format!(
+            "{} is not a file",
+            path.display()
+        )));
+    }
     let (per_block, block_bytes) = (CONTENTS_BYTES as u64, BLOCK_BYTES as u64);
     if range.is_empty() {
         let checksums = range.end.div_ceil(per_block) * CHECKSUM_BYTES as u64;
-        if file.metadata()?.len() < range.end.saturating_add(checksums) {
+        if metadata.len() < range.end.saturating_add(checksums) {
             return Err(too_short());
         }
         return Ok(Bytes::new());
@@ -136,7 +167,7 @@ fn read(path: &Path, id: ChunkId, range: Range<u64>) -> io::Result<Bytes> {
     let first = range.start / per_block;
     let end = range.end.div_ceil(per_block).saturating_mul(block_bytes);
     let start = first.saturating_mul(block_bytes);
-    let stored = end.min(file.metadata()?.len()).checked_sub(start);
+    let stored = end.min(metadata.len()).checked_sub(start);
     let mut buffer = vec![0; stored.ok_or_else(too_short)? as usize];
     file.read_exact_at(&mut buffer, start)?;
     let mut filled = 0;
@@ -157,6 +188,17 @@ fn read(path: &Path, id: ChunkId, range: Range<u64>) -> io::Result<Bytes> {
         return Err(too_short());
     }
     Ok(Bytes::from(buffer).slice(from as usize..until as usize))
+}
+
+/// Makes the next read of a file come from the device, in case only the cached copy is corrupt.
+fn evict_from_page_cache(path: &Path) {
+    #[cfg(target_os = "linux")]
+    if let Ok(file) = File::open(path) {
+        // This is only advice, and the read has failed either way.
+        let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed);
+    }
+    #[cfg(not(target_os = "linux"))]
+    let _ = path;
 }
 
 fn checksum(id: ChunkId, block: u64, contents: &[u8]) -> [u8; CHECKSUM_BYTES] {

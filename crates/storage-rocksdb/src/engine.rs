@@ -7,8 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 use warren_storage::{
-    DiskBudget, FirstCorruption, LogStore, Purpose, Reservation, StateStore, Storage, StorageError,
-    StorageStats, is_out_of_space,
+    DiskBudget, LogStore, Purpose, Reservation, StateStore, Storage, StorageError, StorageStats,
+    is_out_of_space,
 };
 use warren_storage_log::LogFiles;
 
@@ -37,7 +37,6 @@ pub(crate) struct SharedEngine {
     pub(crate) log: LogFiles,
     pub(crate) state_writes: AtomicU64,
     pub(crate) path: PathBuf,
-    pub(crate) chunk_corruption: FirstCorruption,
     pub(crate) reserve: Arc<Reserve>,
     pub(crate) budget: DiskBudget,
     /// The space for flushing the write buffers.
@@ -76,7 +75,6 @@ impl RocksStorage {
             log,
             state_writes: AtomicU64::new(0),
             path: path.to_owned(),
-            chunk_corruption: FirstCorruption::default(),
             reserve,
             unflushed: Mutex::new(budget.empty_reservation(Purpose::Essential)),
             budget,
@@ -143,8 +141,7 @@ impl Storage for RocksStorage {
 
     fn corruption(&self) -> Option<StorageError> {
         let state_corruption = || self.shared.database.read().as_ref()?.corruption();
-        let found = self.shared.log.corruption().or_else(state_corruption);
-        found.or_else(|| self.shared.chunk_corruption.first())
+        self.shared.log.corruption().or_else(state_corruption)
     }
 
     fn budget(&self) -> &DiskBudget {

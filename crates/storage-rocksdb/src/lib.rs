@@ -35,6 +35,7 @@ mod damage_marker;
 mod database;
 mod engine;
 mod error;
+mod evidence;
 mod garbage;
 mod manifest;
 mod reclaim;

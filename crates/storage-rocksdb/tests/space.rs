@@ -141,5 +141,33 @@ fn corrupt_chunk_block_is_never_served() {
         read(4000..4200),
         Err(StorageError::Corrupt { .. })
     ));
-    assert!(storage.corruption().is_some());
+    assert_eq!(storage.corruption(), None, "one chunk condemns the node");
+}
+
+#[test]
+fn evidence_outlives_its_chunk_and_a_directory_is_no_truncated_chunk() {
+    let dir = tempfile::tempdir().unwrap();
+    let state = open(dir.path(), Duration::from_secs(3600));
+    let (store, path) = (state.state(), dir.path().join("chunks/1/2-3.chunk"));
+    let id = ChunkId {
+        shard: 1,
+        generation: 2,
+        number: 3,
+    };
+    store.put_chunk(id, value(0)).unwrap();
+    let raw = std::fs::read(&path).unwrap();
+    for note in ["first", "again"] {
+        store.keep_evidence("b", note.into(), Some(id)).unwrap();
+    }
+    store.remove_chunk(id).unwrap();
+    store.keep_evidence("a", "gone".into(), Some(id)).unwrap();
+    assert_eq!(store.evidence_notes().unwrap(), ["gone", "again"]);
+    let kept = std::fs::read(dir.path().join("chunks/set-aside/b.bin"));
+    assert!(kept.unwrap() == raw);
+
+    std::fs::create_dir(&path).unwrap();
+    let read = store.read_chunk(id, 9000..9001);
+    assert!(matches!(read, Err(StorageError::Io { .. })), "{read:?}");
+    store.remove_chunk(id).unwrap();
+    assert!(!path.exists());
 }

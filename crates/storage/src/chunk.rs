@@ -10,6 +10,9 @@ use bytes::Bytes;
 
 use crate::StorageError;
 
+/// The bytes of a chunk that share one checksum. Damage makes whole blocks unreadable.
+pub const CHUNK_BLOCK_BYTES: usize = 4092;
+
 /// Identifies a chunk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ChunkId {
@@ -33,6 +36,8 @@ pub trait ChunkStore: Send + Sync + 'static {
 
     /// Reads and verifies a range of a chunk, or returns `None` if the chunk does not exist. A
     /// range that ends beyond the chunk's end is reported as corruption, even if it is empty.
+    ///
+    /// The caller repairs a damaged chunk, so [`crate::Storage::corruption`] does not report it.
     fn read_chunk(&self, id: ChunkId, range: Range<u64>) -> Result<Option<Bytes>, StorageError>;
 
     /// Removes a chunk if it exists. The chunk may reappear after a power loss.
@@ -40,6 +45,19 @@ pub trait ChunkStore: Send + Sync + 'static {
 
     /// Returns the ids of a shard's chunks in ascending order.
     fn list_chunks(&self, shard: u16) -> Result<Vec<ChunkId>, StorageError>;
+
+    /// Durably stores a note about lost messages under `name`, replacing any with that name. If
+    /// `chunk` exists, its raw contents are kept with the note, also after the chunk is removed.
+    /// Only an operator deletes evidence. A failure does not stop the engine.
+    fn keep_evidence(
+        &self,
+        name: &str,
+        note: Bytes,
+        chunk: Option<ChunkId>,
+    ) -> Result<(), StorageError>;
+
+    /// Returns the notes that [`Self::keep_evidence`] has stored, ordered by name.
+    fn evidence_notes(&self) -> Result<Vec<Bytes>, StorageError>;
 }
 
 impl fmt::Display for ChunkId {

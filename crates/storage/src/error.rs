@@ -3,7 +3,7 @@
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::Space;
+use crate::{ChunkId, Space};
 
 /// A storage engine's failure. It is `Clone` because one failed sync completes many pending writes.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -87,6 +87,15 @@ pub enum StorageError {
         bytes: usize,
         /// The largest size in bytes.
         bytes_max: usize,
+    },
+    /// A chunk that is in use is corrupt, missing or cannot be read. The replica repairs that one
+    /// chunk, so this is no reason to distrust the node's other data.
+    #[error("failed to read {chunk}: {detail}")]
+    UnreadableChunk {
+        /// The chunk.
+        chunk: ChunkId,
+        /// The cause.
+        detail: String,
     },
 }
 

@@ -53,7 +53,7 @@ mod space;
 mod state;
 
 pub use budget::{BudgetLimits, BudgetStatus, DiskBudget, Purpose, Reservation};
-pub use chunk::{ChunkId, ChunkStore};
+pub use chunk::{CHUNK_BLOCK_BYTES, ChunkId, ChunkStore};
 pub use corruption::FirstCorruption;
 pub use engine::{Storage, StorageStats};
 pub use error::{StorageError, StorageLocation};

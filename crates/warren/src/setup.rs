@@ -142,6 +142,9 @@ pub(crate) fn node_config(
             unroutable_wait: Duration::from_millis(limits.unroutable_wait_ms),
             quorum_default_prefetch: limits.quorum_default_prefetch,
             snapshot_bytes_per_second: limits.snapshot_bytes_per_second,
+            scrub_interval: (limits.scrub_interval_s > 0)
+                .then(|| Duration::from_secs(limits.scrub_interval_s.into())),
+            scrub_bytes_per_second: limits.scrub_bytes_per_second,
             // The value was validated when the file was loaded.
             round_trip_max: RoundTripMax::from_millis(file.cluster.round_trip_max_ms)
                 .unwrap_or_default(),

@@ -83,6 +83,17 @@ def test_damaged_log_alerts_unless_it_is_repaired_promptly(tmp_path: Path) -> No
     check(tmp_path, series, {("WarrenLogDamaged", "waiting")})
 
 
+def test_damaged_repaired_and_set_aside_messages_alert(tmp_path: Path) -> None:
+    series = {
+        'warren_message_sources_damaged{job="mq", instance="brief"}': "0x10 1",
+        'warren_message_sources_damaged{job="mq", instance="stuck"}': "1x11",
+        'warren_messages_repaired_total{job="mq", instance="fine"}': "0x11",
+        'warren_messages_repaired_total{job="mq", instance="healed"}': "0x5 3x5",
+        'warren_messages_set_aside{job="mq", instance="alone"}': "2x11",
+    }
+    check(tmp_path, series, {("WarrenMessagesDamaged", "stuck"), ("WarrenMessagesRepaired", "healed"), ("WarrenMessagesSetAside", "alone")})
+
+
 def test_differing_corrupt_and_quarantined_data_alert(tmp_path: Path) -> None:
     differing = 'warren_differing_states{{job="mq", instance="{}", state="routing_table", verdict="{}"}}'
     series = {

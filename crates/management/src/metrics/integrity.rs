@@ -1,7 +1,7 @@
 //! Metrics of corrupt and quarantined data, and of states that differ between nodes.
 
 use crate::exposition::Exposition;
-use warren_node::{DifferingState, Node};
+use warren_node::{DifferingState, Node, RepairReport};
 
 pub(super) fn write(out: &mut Exposition, node: &Node) {
     let report = node.admin().integrity();
@@ -39,5 +39,42 @@ pub(super) fn write(out: &mut Exposition, node: &Node) {
         "warren_data_quarantined",
         "1 while the data directory holds quarantined data",
         u8::from(report.has_quarantined_data),
+    );
+    write_repairs(out, &report.repairs);
+}
+
+fn write_repairs(out: &mut Exposition, report: &RepairReport) {
+    let damaged = || report.damaged.iter();
+    out.gauge(
+        "warren_message_sources_damaged",
+        "Chunks and log entries with messages that this node has not repaired yet",
+        damaged().map(|replica| replica.sources).sum::<u64>(),
+    );
+    out.gauge(
+        "warren_messages_damaged",
+        "Damaged messages of which this node has not found an intact copy yet",
+        damaged()
+            .map(|replica| replica.lacking_messages)
+            .sum::<u64>(),
+    );
+    out.counter(
+        "warren_messages_repaired_total",
+        "Damaged messages that this node has fetched from other replicas",
+        report.fetched_messages,
+    );
+    out.gauge(
+        "warren_messages_set_aside",
+        "Messages that this node has removed because no replica had an intact copy, while it keeps their evidence",
+        report.set_aside_messages,
+    );
+    out.counter(
+        "warren_scrub_bytes_total",
+        "Bytes that the scrub has verified",
+        report.scrubbed_bytes,
+    );
+    out.counter(
+        "warren_scrub_passes_total",
+        "Passes over all stored data that the scrub has completed",
+        report.scrub_passes,
     );
 }

@@ -2,6 +2,7 @@
 //! [`crate::recovery`] determines the status and acts on it.
 
 use crate::admin::Admin;
+use crate::stats::repairs::RepairReport;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -42,6 +43,8 @@ pub struct IntegrityReport {
     pub differences: Vec<DifferingState>,
     /// Whether the data directory holds quarantined data, which prevents another quarantine.
     pub has_quarantined_data: bool,
+    /// Damaged messages, their repair and the scrub.
+    pub repairs: RepairReport,
 }
 
 /// A routing table or shard replica that differs from those of other nodes.
@@ -76,6 +79,7 @@ impl Admin {
             repaired_log_entries: self.integrity.repaired_log_entries.load(Ordering::Relaxed),
             differences,
             has_quarantined_data: self.integrity.has_quarantined_data.load(Ordering::Acquire),
+            repairs: self.counters.repairs.report(),
         }
     }
 

@@ -278,8 +278,15 @@ pub(crate) async fn execute_request(
             serde_json::to_vec(&admin.shard_checksums(&shards).await).ok()
         }
         AdminRequest::IsQuarantining => {
-            serde_json::to_vec(&admin.integrity.is_quarantining.load(Ordering::SeqCst)).ok()
+            let is_quarantining = admin.integrity.is_quarantining.load(Ordering::SeqCst);
+            serde_json::to_vec(&(is_quarantining || admin.counters.repairs.has_damage())).ok()
         }
+        AdminRequest::Messages { shard, term, runs } => Some(
+            admin
+                .workers
+                .messages_for_peer(ShardId(shard), term, &runs)
+                .await,
+        ),
         AdminRequest::BucketSums => {
             serde_json::to_vec(&admin.scan_table(table_diff::sums).await?).ok()
         }

@@ -107,8 +107,17 @@ pub(crate) enum AdminRequest {
     ShardChecksums {
         shards: BTreeSet<u16>,
     },
-    /// Whether the node is about to quarantine its data. Sent only from feature level 9.
+    /// Whether the node is about to quarantine its data, or needs its peers' data for a repair. Sent
+    /// only from feature level 9.
     IsQuarantining,
+    /// Stored messages for a repair, as runs of a queue, a first position and a count. `term` is the
+    /// newest of the shard that the sender knows. The response is binary. Sent only from feature
+    /// level 9.
+    Messages {
+        shard: u16,
+        term: u64,
+        runs: Vec<(u64, u64, u32)>,
+    },
     /// A checksum for each bucket of routing table records.
     #[serde(rename = "sums")]
     BucketSums,

@@ -199,4 +199,17 @@ impl ChunkStore for Timed<dyn StateStore> {
     fn list_chunks(&self, shard: u16) -> Result<Vec<ChunkId>, StorageError> {
         self.inner.list_chunks(shard)
     }
+
+    fn keep_evidence(
+        &self,
+        name: &str,
+        note: Bytes,
+        chunk: Option<ChunkId>,
+    ) -> Result<(), StorageError> {
+        (self.monitor).time(|| self.inner.keep_evidence(name, note, chunk))
+    }
+
+    fn evidence_notes(&self) -> Result<Vec<Bytes>, StorageError> {
+        self.inner.evidence_notes()
+    }
 }

@@ -187,6 +187,8 @@ impl Node {
             });
         }
         runtime.spawn(enforce_key_budget(handles.clone()));
+        runtime.spawn(crate::worker::run_scrub(Arc::downgrade(&handles)));
+        runtime.spawn(crate::worker::watch_evidence(handles.clone()));
         runtime.spawn(reclaim_when_scarce(handles));
         let hello = Hello {
             cluster: cluster.map(|(cluster, _)| cluster),
@@ -302,6 +304,7 @@ impl Node {
         });
         let placement = Arc::new(PlacementView {
             cluster: cluster.clone(),
+            counters: counters.clone(),
             health: health.clone(),
             storage: storage.clone(),
             shards: shards.clone(),

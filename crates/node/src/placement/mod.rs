@@ -21,6 +21,7 @@ pub(crate) mod status;
 
 use crate::cluster::Cluster;
 use crate::health::Health;
+use crate::stats::Counters;
 use crate::worker::WorkerInboxes;
 use placer_inbox::PlacerInbox;
 use std::sync::Arc;
@@ -30,6 +31,7 @@ use warren_storage::Storage;
 /// Queries about replica placement, and about which nodes the cluster can do without.
 pub struct PlacementView {
     pub(crate) cluster: Arc<Cluster>,
+    pub(crate) counters: Arc<Counters>,
     pub(crate) health: Arc<Health>,
     pub(crate) storage: Arc<dyn Storage>,
     pub(crate) shards: Arc<Shards>,

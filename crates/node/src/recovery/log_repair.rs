@@ -16,6 +16,7 @@
 use super::RecoveryAction;
 use crate::admin::Admin;
 use crate::placement::refills::Refill;
+use crate::worker::store::repair::DamagedSource;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::io;
@@ -165,7 +166,7 @@ impl LogRepairer {
         let successor = outcome.successor.filter(|_| is_corrupt || has_failing_disk);
         match group {
             Some(shard) => {
-                self.remedy_shard(shard, outcome.missing, successor, &cause, has_failing_disk);
+                self.remedy_shard(shard, outcome.missing, successor, has_failing_disk);
                 Ok(())
             }
             None => self.remedy_metadata(&outcome.missing, successor).await,
@@ -190,13 +191,12 @@ impl LogRepairer {
         shard: ShardId,
         missing: Vec<Range<u64>>,
         successor: Option<NodeId>,
-        cause: &StorageError,
         has_failing_disk: bool,
     ) {
         let status = self.admin.shards.status(shard);
         let applied = status.as_ref().and_then(|status| status.applied);
-        if last_applied(&missing, applied).is_some() {
-            self.admin.cluster.metadata().report_corruption(cause);
+        if let Some(index) = last_applied(&missing, applied) {
+            (self.admin.workers).report_damage(shard, DamagedSource::Entry(index));
         }
         let me = self.admin.cluster.id();
         let blocks_others =

@@ -56,6 +56,10 @@ impl StoredShard {
         let store = storage.state();
         let (mut replica, checkpoint) =
             checkpoint::load(&store, shard).map_err(io::Error::other)?;
+        // A stopped node cannot repair itself, so another survivor's replica must be preferred.
+        if let Some(source) = replica.store.damage.sources().next() {
+            return Err(io::Error::other(format!("{source} is missing")));
+        }
         let apply = |index, entry: &[u8]| {
             let applied = replica.state.apply(index, entry, &mut |_| {});
             applied.map_err(|error| io::Error::other(format!("entry {index}: {error}")))

@@ -7,6 +7,7 @@ pub(crate) mod latency;
 pub(crate) mod meter;
 pub(crate) mod publish_totals;
 pub(crate) mod queue_rows;
+pub(crate) mod repairs;
 pub(crate) mod traffic;
 pub(crate) mod unroutable;
 
@@ -16,6 +17,7 @@ use latency::{CommitLatency, Latency};
 use meter::{MessageStats, Meter};
 use parking_lot::Mutex;
 use publish_totals::PublishTotals;
+use repairs::RepairStats;
 use std::sync::Arc;
 use tokio::time::Instant;
 use traffic::ExchangeTraffic;
@@ -28,6 +30,7 @@ pub struct Counters {
     pub(crate) commits: Arc<CommitLatency>,
     /// The memory and evictions of deduplication and last-value keys.
     pub keys: KeyCounters,
+    pub(crate) repairs: RepairStats,
     /// Publish counts per exchange.
     pub(crate) traffic: ExchangeTraffic,
     pub(crate) unroutable: UnroutableLog,
@@ -41,6 +44,7 @@ impl Counters {
             churn: Churn::new(now),
             commits: Arc::default(),
             keys: KeyCounters::default(),
+            repairs: RepairStats::default(),
             traffic: ExchangeTraffic::default(),
             unroutable: UnroutableLog::default(),
             messages: Mutex::new(Meter::new(now)),

@@ -43,6 +43,7 @@ impl Worker {
             ShardMessage::DeleteReplica(done) => self.delete_replica(shard, done),
             ShardMessage::Closed => self.set_replica(shard, None),
             ShardMessage::JobCompleted(store, result) => self.complete_job(shard, &store, *result),
+            ShardMessage::Repair(message) => self.handle_repair_message(shard, message),
             ShardMessage::Checkpoint(position, done) => self.checkpoint(shard, &position, done),
             ShardMessage::Checksums(reply) => {
                 if let Some(replica) = self.replicas.get(&shard).filter(|replica| !replica.failed) {

@@ -29,7 +29,9 @@ mod message;
 mod persistence;
 mod raft_adapter;
 mod reads;
+mod repair;
 mod replica;
+mod scrub;
 mod snapshots;
 pub(crate) mod store;
 
@@ -38,7 +40,9 @@ pub(crate) use key_budget::enforce_key_budget;
 pub(crate) use memory::reclaim_when_scarce;
 pub(crate) use message::{ShardMessage, WorkerMessage};
 pub(crate) use raft_adapter::{load_replica, open_replica};
+pub(crate) use repair::watch_evidence;
 pub(crate) use replica::ShardReplica;
+pub(crate) use scrub::run_scrub;
 
 use crate::cluster::wire::{QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader};
 use crate::stats::queue_rows::QueueStatsReport;
@@ -48,6 +52,7 @@ use environment::WorkerEnvironment;
 use key_budget::WorkerKeys;
 use memory::WorkerMemory;
 use persistence::Persistence;
+use repair::RepairSchedule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -101,6 +106,7 @@ pub(crate) struct Worker {
     out: LeaderOutput,
     deferred: DeferredMessages,
     persistence: Persistence,
+    repairs: RepairSchedule,
     memory: WorkerMemory,
     keys: WorkerKeys,
     /// In-flight deletions of unused queues, keyed by the session whose release triggered them.
@@ -123,6 +129,7 @@ impl Worker {
             out: LeaderOutput::default(),
             deferred: DeferredMessages::default(),
             persistence: Persistence::default(),
+            repairs: RepairSchedule::default(),
             memory: WorkerMemory::default(),
             keys: WorkerKeys::default(),
             deletions: BTreeMap::new(),
@@ -402,7 +409,12 @@ impl Worker {
         if !self.out.unreadable.is_empty() {
             let (shard, lost) = (group.shard(), std::mem::take(&mut self.out.unreadable));
             let (shard, first, count) = (shard.map(|shard| shard.0), lost.first(), lost.len());
-            tracing::error!(shard, ?first, count, "messages are missing from disk");
+            tracing::warn!(
+                shard,
+                ?first,
+                count,
+                "queues are waiting for messages that cannot be read"
+            );
         }
         if let (Some(shard), bytes @ 1..) =
             (group.shard(), std::mem::take(&mut self.out.wasted_bytes))
@@ -468,7 +480,8 @@ impl Worker {
         self.review_indexes();
         self.report_memory(memory);
         self.report_keys();
-        tick_delay.into_iter().chain(next).min()
+        let delays = [tick_delay, self.tick_repairs(), next];
+        delays.into_iter().flatten().min()
     }
 
     fn send_events(&mut self) {

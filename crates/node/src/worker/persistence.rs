@@ -6,6 +6,7 @@
 
 use super::log_retention::entry_needed_by_peers;
 use super::store::checkpoint::{self, Checkpoint};
+use super::store::repair::DamagedSource;
 use super::store::{ChunkLayout, Generation, JobResult, LogReader, StoreId, log_group};
 use super::{QueueGroup, ShardMessage, ShardReplica, Worker};
 use crate::alarms::disk;
@@ -101,6 +102,7 @@ impl Worker {
             None => self.replicas.remove(&shard),
         };
         self.schedule_tick(shard);
+        self.schedule_repairs(shard);
         self.report_unwritten_bytes();
     }
 
@@ -164,6 +166,7 @@ impl Worker {
             && *error != StorageError::Closed
             && !replica.store.is_being_replaced
         {
+            self.handles.workers.report_read_error(shard, error);
             tracing::error!(shard = shard.0, %error, "failed to copy messages to the store; they remain where they are");
         }
         replica.finish_job(result.ok());
@@ -219,8 +222,9 @@ impl Worker {
         }
         if let Some((job, reservation)) = job {
             let (generation, store) = (generation_of(&handles, shard, replica), replica.store.id());
+            let log = log_reader(&handles, shard, replica);
             self.run_in_order(shard, move || {
-                let result = job.run(&generation, &log_reader(&handles, shard));
+                let result = job.run(&generation, &log);
                 drop(reservation);
                 handles
                     .workers
@@ -272,7 +276,28 @@ fn chunk_layout(handles: &WorkerHandles) -> ChunkLayout {
     })
 }
 
-pub(super) fn log_reader(handles: &Arc<WorkerHandles>, shard: ShardId) -> LogReader {
+/// Returns a reader for the entries that hold the replica's messages as of now. It has a damaged
+/// entry repaired, and returns its stand-in if there is one.
+pub(super) fn log_reader(
+    handles: &Arc<WorkerHandles>,
+    shard: ShardId,
+    replica: &ShardReplica,
+) -> LogReader {
+    let (handles, stand_ins) = (handles.clone(), replica.store.damage.stand_ins());
+    Box::new(move |index| {
+        if let Some(stand_in) = stand_ins.get(&index) {
+            return Ok(Some(stand_in.clone()));
+        }
+        let read = handles.shards.read(shard, index);
+        if !matches!(read, Ok(Some(_)) | Err(StorageError::Closed)) {
+            (handles.workers).report_damage(shard, DamagedSource::Entry(index));
+        }
+        read
+    })
+}
+
+/// Returns a reader for the entries as the log has them.
+pub(super) fn stored_entries(handles: &Arc<WorkerHandles>, shard: ShardId) -> LogReader {
     let handles = handles.clone();
     Box::new(move |index| handles.shards.read(shard, index))
 }

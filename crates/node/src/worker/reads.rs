@@ -1,8 +1,8 @@
 //! Reads message records on blocking threads, so that disk I/O does not stall the worker.
 
 use super::environment::WorkerEnvironment;
-use super::persistence::generation_of;
-use super::store::MessageReader;
+use super::persistence::{generation_of, log_reader};
+use super::store::{LogReader, MessageReader};
 use super::{QueueGroup, ShardMessage, Worker};
 use crate::cluster::wire::{QueueRequest, ToSession};
 use crate::worker::WorkerHandles;
@@ -70,6 +70,8 @@ impl Worker {
         ShardReader {
             handles: self.handles.clone(),
             shard,
+            log: log_reader(&self.handles, shard, replica),
+            last_error: None,
             stored: replica
                 .store
                 .reader(generation_of(&self.handles, shard, replica)),
@@ -82,25 +84,32 @@ impl Worker {
 struct ShardReader {
     handles: Arc<WorkerHandles>,
     shard: ShardId,
+    log: LogReader,
     stored: MessageReader,
+    /// The last error that was reported. One damaged chunk can fail thousands of lookups.
+    last_error: Option<StorageError>,
 }
 
 impl ShardReader {
     fn read(&mut self, source: RecordSource) -> Option<Bytes> {
         let read = match source {
-            RecordSource::Entry(index) => self.handles.shards.read(self.shard, index),
+            RecordSource::Entry(index) => (self.log)(index),
             RecordSource::Stored(queue, position) => self.stored.get(queue, position),
         };
-        self.log_failure(source, read)
+        self.report_failure(source, read)
     }
 
-    fn log_failure<T>(
-        &self,
+    fn report_failure<T>(
+        &mut self,
         source: RecordSource,
         read: Result<Option<T>, StorageError>,
     ) -> Option<T> {
         read.unwrap_or_else(|error| {
-            tracing::error!(shard = self.shard.0, ?source, %error, "failed to read messages from disk");
+            if self.last_error.as_ref() != Some(&error) {
+                tracing::error!(shard = self.shard.0, ?source, %error, "failed to read messages from disk");
+                self.handles.workers.report_read_error(self.shard, &error);
+                self.last_error = Some(error);
+            }
             None
         })
     }
@@ -135,6 +144,6 @@ impl StreamStorage for ShardReader {
     ) -> Option<StoredValues> {
         let source = RecordSource::Stored(queue, positions.start);
         let read = self.stored.get_run(queue, positions, bytes_max as u64);
-        self.log_failure(source, read)
+        self.report_failure(source, read)
     }
 }

@@ -7,7 +7,7 @@ use super::store::incoming::SnapshotRefusal;
 use super::store::snapshot::SnapshotReader;
 use super::store::staging::{self, StagingTask};
 use super::store::{StoreId, log_group};
-use super::{QueueGroup, ShardMessage, ShardReplica, Worker};
+use super::{QueueGroup, ShardMessage, ShardReplica, Worker, WorkerInboxes};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use warren_consensus::{IncrementalSnapshot, ShardSnapshot};
@@ -26,6 +26,8 @@ pub(super) type BaseReply = oneshot::Sender<Result<Bytes, StorageError>>;
 struct OutgoingSnapshot {
     reader: SnapshotReader,
     is_urgent: bool,
+    workers: WorkerInboxes,
+    shard: ShardId,
 }
 
 impl IncrementalSnapshot for OutgoingSnapshot {
@@ -36,7 +38,8 @@ impl IncrementalSnapshot for OutgoingSnapshot {
     fn records(self: Box<Self>, base: &[u8]) -> Scan {
         // Without a valid base, the snapshot is complete.
         let base = SnapshotBase::decode(base).unwrap_or_default();
-        Box::new(self.reader.for_receiver(base, self.is_urgent))
+        let records = self.reader.for_receiver(base, self.is_urgent);
+        self.workers.report_read_errors(self.shard, records)
     }
 }
 
@@ -56,16 +59,18 @@ impl Worker {
         let status = self.handles.shards.status(shard);
         let is_urgent = is_snapshot_urgent(replica, status.as_ref(), self.now.monotonic);
         let format = (self.handles.cluster.settings().logs, self.now.level);
-        let reader = SnapshotReader::new(
-            replica,
-            generation,
-            log_reader(&self.handles, shard),
-            format,
-        );
+        let log = log_reader(&self.handles, shard, replica);
+        let reader = SnapshotReader::new(replica, generation, log, format);
+        let workers = self.handles.workers.clone();
         let _ = done.send(Ok(if reader.wants_base() {
-            ShardSnapshot::Incremental(Box::new(OutgoingSnapshot { reader, is_urgent }))
+            ShardSnapshot::Incremental(Box::new(OutgoingSnapshot {
+                reader,
+                is_urgent,
+                workers,
+                shard,
+            }))
         } else {
-            ShardSnapshot::Complete(Box::new(reader))
+            ShardSnapshot::Complete(workers.report_read_errors(shard, reader))
         }));
         self.schedule_tick(shard);
     }
@@ -180,6 +185,7 @@ impl Worker {
             let _ = done.send(Err(StorageError::Closed));
             return;
         }
+        self.report_damaged_chunks_again(shard);
         self.set_replica(shard, Some(replica));
         let _ = done.send(Ok(()));
     }

@@ -78,7 +78,7 @@ const STREAM: u8 = 24;
 /// Size of a batch header, excluding the op code.
 const BATCH_HEADER_BYTES: usize = 24 + 8 + 4 * 4;
 const RUN_BYTES: usize = 12;
-const ITEM_BYTES: usize = 8;
+pub(super) const ITEM_BYTES: usize = 8;
 const SPAN_BYTES: usize = 20;
 
 /// Consecutive positions in one queue.

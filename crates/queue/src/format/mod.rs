@@ -5,4 +5,5 @@ pub(crate) mod codec;
 pub mod entry;
 #[cfg(test)]
 mod golden;
+pub mod stand_in;
 pub mod stored;

@@ -23,6 +23,7 @@ mod apply;
 mod batches;
 mod consumer_recovery;
 mod context;
+mod damage;
 mod deletion;
 mod idle;
 mod keys;

@@ -25,6 +25,8 @@ use warren_model::{ConsumerId, QueueId, SessionId, Subscription, mutant};
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(9);
 /// How long a request other than a get waits for the queue to expire or drop overdue messages.
 pub(super) const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(100);
+/// How long a get waits for the repair of the first message, before it finds the queue empty.
+const REPAIR_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// When the response to a request is sent.
 enum Disposition {
@@ -225,7 +227,8 @@ impl ServedQueue {
         if is_get {
             return !(self.queue.is_busy()
                 || self.queue.is_behind()
-                || self.queue.awaits_head(context));
+                || self.queue.awaits_head(context)
+                || (waited < REPAIR_TIMEOUT && self.queue.is_head_unreadable()));
         }
         let is_early =
             self.queue.is_behind() || (self.queue.is_busy() && *kind == QueueRequestKind::Count);

@@ -45,11 +45,13 @@ pub enum ChangeCause {
     LinkLost,
     /// The queue knew the message's deduplication key when its delay ended.
     Duplicate,
+    /// No replica had an intact copy of the message. It occurs only from feature level 9.
+    Damaged,
 }
 
 impl ChangeCause {
     /// All causes, indexed by their stored codes.
-    pub(crate) const ALL: [Self; 18] = [
+    pub(crate) const ALL: [Self; 19] = [
         Self::Accepted,
         Self::Taken,
         Self::Purged,
@@ -68,13 +70,17 @@ impl ChangeCause {
         Self::NodeLost,
         Self::LinkLost,
         Self::Duplicate,
+        Self::Damaged,
     ];
 
     /// Returns the closest cause that all nodes at `level` can decode.
     pub(crate) fn at_level(self, level: FeatureLevel) -> Self {
-        match self == Self::Duplicate && level < FeatureLevel::DEDUPLICATION_EXEMPTIONS {
-            true => Self::Maxlen,
-            false => self,
+        if self == Self::Duplicate && level < FeatureLevel::DEDUPLICATION_EXEMPTIONS {
+            Self::Maxlen
+        } else if self == Self::Damaged && level < FeatureLevel::MESSAGE_REPAIR {
+            Self::ByOperator
+        } else {
+            self
         }
     }
 

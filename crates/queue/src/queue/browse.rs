@@ -251,7 +251,7 @@ impl Queue {
         removed
     }
 
-    fn take_if_ready(&mut self, position: u64, context: &mut impl QueueEnv) -> bool {
+    pub(super) fn take_if_ready(&mut self, position: u64, context: &mut impl QueueEnv) -> bool {
         if !self.ready.contains(position, self.due_ms(position)) {
             return false;
         }

@@ -12,7 +12,7 @@ use super::{Queue, QueueEnv};
 use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use bytes::Bytes;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use warren_model::mutant;
 use warren_model::queue_settings::DeadLetterStrategy;
@@ -123,6 +123,27 @@ impl DeadLetterState {
             run.get_mut().0 += 1;
             if run.get().0 == run.key().1 {
                 run.remove();
+            }
+        }
+    }
+
+    /// Returns those of `positions` that are waiting to be sent.
+    pub(super) fn unsent_among(&self, positions: &BTreeSet<u64>) -> BTreeSet<u64> {
+        let runs = self.unsent.iter();
+        runs.flat_map(|((_, end), (start, _))| positions.range(start..end))
+            .copied()
+            .collect()
+    }
+
+    /// Detaches those of `positions` that are waiting to be sent.
+    pub(super) fn withdraw_unsent(&mut self, positions: &BTreeSet<u64>) {
+        for ((number, end), (mut start, reason)) in std::mem::take(&mut self.unsent) {
+            for &until in positions.range(start..end).chain([&end]) {
+                if start < until {
+                    self.queue_for_sending(start..until, number, reason);
+                }
+                self.dead_lettering -= u64::from(until < end);
+                start = until + 1;
             }
         }
     }

@@ -245,6 +245,24 @@ impl Queue {
         self.read_state().map_or(&[], |reading| &reading.awaited)
     }
 
+    /// Whether the first ready message could not be read, and waits for a repair.
+    pub(crate) fn is_head_unreadable(&self) -> bool {
+        let head = self.read_state().zip(self.ready.first());
+        head.is_some_and(|(reading, head)| reading.unreadable.contains(&head))
+    }
+
+    /// Makes the next lookups read the unreadable messages again. Returns whether there are any.
+    pub(crate) fn forget_unreadable(&mut self) -> bool {
+        let reading = (self.replicated.as_mut()).and_then(|state| state.reading.as_mut());
+        reading.is_some_and(|reading| !std::mem::take(&mut reading.unreadable).is_empty())
+    }
+
+    /// Returns when the unreadable messages are tried again, if that is in the future.
+    pub(super) fn unreadable_retry_ms(&self, now_ms: u64) -> Option<u64> {
+        let reading = self.read_state()?;
+        (!reading.unreadable.is_empty() && reading.retry_ms > now_ms).then_some(reading.retry_ms)
+    }
+
     pub(super) fn is_fresh(&self) -> bool {
         self.read_state().is_some_and(|reading| reading.is_fresh)
     }

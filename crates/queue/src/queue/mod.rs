@@ -34,6 +34,7 @@ mod records;
 mod recount;
 mod replicated;
 mod runs;
+mod set_aside;
 mod settlement;
 mod shared_block;
 #[cfg(test)]
@@ -225,6 +226,7 @@ impl Queue {
             self.is_busy().then_some(now_ms),
             due_ms.filter(|due_ms| !self.is_behind || *due_ms > now_ms),
             self.expiry.timeout_ms,
+            self.unreadable_retry_ms(now_ms),
             self.evict_idle_records(now_ms),
             self.sweep_keys(now_ms),
         ];

@@ -9,7 +9,8 @@
 //! queue worker performs. A follower can do the same for the offsets that it has applied.
 //!
 //! Invariant: offsets are assigned when an entry is applied. They start at 0, have no gaps and
-//! never change, and only applied entries can be read.
+//! never change, and only applied entries can be read. Only damage to every copy of an entry leaves
+//! a gap.
 
 mod batch;
 mod format;

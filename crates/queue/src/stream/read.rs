@@ -6,14 +6,17 @@
 //!
 //! Cost: a read scans a few MiB at most, however few entries match its filter.
 
+mod gap;
+
 use super::{ReadRequest, StreamBatch, StreamCursor, StreamIndex, StreamRequest, StreamResponse};
 use crate::format::entry::record_at;
 use crate::format::stored;
 use crate::leader::LeaderEnv;
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
-use crate::replica::index::{ExtentLocation, QueueIndex};
+use crate::replica::index::{Extent, ExtentLocation, QueueIndex};
 use crate::replica::shard::ShardState;
 use bytes::Bytes;
+use gap::Gap;
 use std::ops::Range;
 use warren_model::stream::{StreamFilter, StreamPayload};
 use warren_model::{QueueId, SessionId};
@@ -79,6 +82,7 @@ pub struct StreamRead {
     expected_bytes: usize,
     /// The result so far. Its `next` is the place of the scan.
     batch: StreamBatch,
+    gap: Option<Gap>,
 }
 
 #[derive(Debug)]
@@ -172,17 +176,15 @@ impl<'a> ReadSource<'a> {
         offset: u64,
         goal: Goal,
     ) -> StreamRead {
+        let gap = self.first_gap(start.position..until);
+        let until = gap.as_ref().map_or(until, |gap| gap.positions.start);
         let extents = self.index.extents_from(start.position);
         let extents = extents.take_while(|extent| extent.first < until);
-        let parts = extents.take(extents_max).map(|extent| Part {
-            positions: extent.first.max(start.position)..extent.end().min(until),
-            first: extent.first,
-            location: extent.location,
-            arrived_ms: extent.summary.arrived_ms,
-            cached: match extent.location {
-                ExtentLocation::Entry { index, .. } => self.env.recent_entry(index).cloned(),
-                ExtentLocation::Stored => None,
-            },
+        let parts = extents.take(extents_max).map(|extent| {
+            self.part(
+                extent,
+                extent.first.max(start.position)..extent.end().min(until),
+            )
         });
         let mut batch = StreamBatch::default();
         (batch.next, batch.term) = (start, self.term);
@@ -197,6 +199,20 @@ impl<'a> ReadSource<'a> {
             goal,
             expected_bytes: 0,
             batch,
+            gap,
+        }
+    }
+
+    fn part(&self, extent: &Extent, positions: Range<u64>) -> Part {
+        Part {
+            positions,
+            first: extent.first,
+            location: extent.location,
+            arrived_ms: extent.summary.arrived_ms,
+            cached: match extent.location {
+                ExtentLocation::Entry { index, .. } => self.env.recent_entry(index).cloned(),
+                ExtentLocation::Stored => None,
+            },
         }
     }
 }
@@ -222,7 +238,7 @@ impl StreamRead {
 
     /// Whether [`Self::perform`] may read from the disk.
     pub fn needs_disk(&self) -> bool {
-        self.parts.iter().any(|part| part.cached.is_none())
+        self.gap.is_some() || self.parts.iter().any(|part| part.cached.is_none())
     }
 
     /// Performs the scan by calling `disk`, which may block. If it makes no progress, the response
@@ -235,7 +251,10 @@ impl StreamRead {
             (_, Goal::Entries { .. }) if self.batch.next != start => {
                 StreamResponse::Batch(self.batch)
             }
-            (_, Goal::Timestamp(_) | Goal::Entries { .. }) => return QueueResponse::NotLeader,
+            (_, Goal::Timestamp(_) | Goal::Entries { .. }) => match self.pass_gap(disk) {
+                Some(response) => response,
+                None => return QueueResponse::NotLeader,
+            },
         };
         QueueResponse::Stream(Box::new(response))
     }

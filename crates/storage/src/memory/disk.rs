@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 
 use super::logs::{Change, Logs};
 use super::spaces::{Batch, Spaces};
-use super::{Completion, MemoryStorage};
+use super::{ChunkFault, Completion, MemoryStorage};
 use crate::{
     ChunkId, DamagedEntries, DiskSpace, StorageError, StorageStats, VolumeState, WriteCallback,
     reserve,
@@ -46,6 +46,10 @@ pub(super) struct DiskState {
     /// Chunks are durable as soon as they are written.
     pub(super) chunks: BTreeMap<ChunkId, Bytes>,
     pub(super) chunk_bytes: u64,
+    /// The injected faults that make reads of a chunk fail.
+    pub(super) chunk_faults: BTreeMap<ChunkId, Vec<ChunkFault>>,
+    /// The notes about lost messages, by name.
+    pub(super) evidence: BTreeMap<String, Bytes>,
     pub(super) stats: StorageStats,
     /// Set by the first failed write or sync of this process.
     pub(super) stopped: Option<StorageError>,

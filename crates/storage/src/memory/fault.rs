@@ -172,6 +172,8 @@ impl Disk {
             state_synced: inner.state_synced.clone(),
             chunks: inner.chunks.clone(),
             chunk_bytes: inner.chunk_bytes,
+            chunk_faults: inner.chunk_faults.clone(),
+            evidence: inner.evidence.clone(),
             completion: inner.completion.clone(),
             sync_delay: inner.sync_delay,
             ..DiskState::default()

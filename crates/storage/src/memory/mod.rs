@@ -18,6 +18,7 @@
 //! Data is kept twice, as written and as synced, but the two copies share their bytes. A crash
 //! clones only the maps.
 
+mod chunk_faults;
 mod completion;
 mod disk;
 mod fault;
@@ -25,6 +26,7 @@ mod logs;
 mod spaces;
 mod storage;
 
+pub use chunk_faults::ChunkFault;
 pub use completion::{Completion, Job, Spawner};
 pub use disk::Disk;
 pub use fault::InjectedCorruption;

@@ -328,33 +328,19 @@ impl ChunkStore for Process {
         inner.check_room(contents.len() as u64)?;
         inner.sync("sync a chunk")?;
         inner.chunk_bytes += contents.len() as u64;
+        inner.chunk_faults.remove(&id);
         let replaced = inner.chunks.insert(id, contents);
         inner.chunk_bytes -= replaced.map_or(0, |old| old.len() as u64);
         Ok(())
     }
 
     fn read_chunk(&self, id: ChunkId, range: Range<u64>) -> Result<Option<Bytes>, StorageError> {
-        self.lock_disk()?.check_read()?;
-        let Some(chunk) = self.lock_disk()?.chunks.get(&id).cloned() else {
-            return Ok(None);
-        };
-        if range.end > chunk.len() as u64 {
-            let error = StorageError::Corrupt {
-                detail: format!("{id} ends before byte {}", range.end),
-                location: StorageLocation::Files {
-                    path: super::disk::path(),
-                },
-            };
-            self.corruption.record(&error);
-            return Err(error);
-        }
-        Ok(Some(chunk.slice(
-            range.start.min(range.end) as usize..range.end as usize,
-        )))
+        self.lock_disk()?.read_chunk(id, range)
     }
 
     fn remove_chunk(&self, id: ChunkId) -> Result<(), StorageError> {
         let mut inner = self.lock_disk()?;
+        inner.chunk_faults.remove(&id);
         let removed = inner.chunks.remove(&id);
         inner.chunk_bytes -= removed.map_or(0, |old| old.len() as u64);
         Ok(())
@@ -368,5 +354,19 @@ impl ChunkStore for Process {
             .filter(|id| id.shard == shard)
             .copied()
             .collect())
+    }
+
+    fn keep_evidence(
+        &self,
+        name: &str,
+        note: Bytes,
+        _: Option<ChunkId>,
+    ) -> Result<(), StorageError> {
+        self.lock_disk()?.evidence.insert(name.to_owned(), note);
+        Ok(())
+    }
+
+    fn evidence_notes(&self) -> Result<Vec<Bytes>, StorageError> {
+        Ok(self.lock_disk()?.evidence.values().cloned().collect())
     }
 }

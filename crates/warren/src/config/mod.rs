@@ -446,6 +446,12 @@ pub struct LimitsSection {
     /// Rate limit for all snapshots that this node sends to lagging replicas; 0 means unlimited.
     #[serde(deserialize_with = "units::bytes")]
     pub snapshot_bytes_per_second: u64,
+    /// Seconds between the starts of two passes of the scrub; 0 disables the scrub.
+    #[serde(deserialize_with = "units::seconds")]
+    pub scrub_interval_s: u32,
+    /// Rate limit for the scrub's reads; 0 means unlimited.
+    #[serde(deserialize_with = "units::bytes")]
+    pub scrub_bytes_per_second: u64,
     /// Users that may connect from loopback addresses only.
     pub loopback_users: Vec<String>,
     /// Failed logins per minute, per address or user, after which responses are delayed; 0 means
@@ -467,6 +473,8 @@ impl Default for LimitsSection {
             unroutable_wait_ms: 5_000,
             quorum_default_prefetch: 2000,
             snapshot_bytes_per_second: 100 << 20,
+            scrub_interval_s: 24 * 3600,
+            scrub_bytes_per_second: 4 << 20,
             loopback_users: vec!["guest".into()],
             login_failures_per_minute: 60,
         }

@@ -19,6 +19,7 @@ mod finding;
 mod integrity;
 mod partial_failures;
 mod queues;
+mod repairs;
 mod resources;
 mod routing;
 mod shards;
@@ -86,6 +87,7 @@ pub(crate) async fn get(
     cluster::check(&node, &cluster, &mut findings);
     partial_failures::check(&cluster, &mut findings);
     integrity::check(&cluster, &mut findings);
+    repairs::check(&cluster, &mut findings);
     resources::check(&cluster, SystemTime::now(), &mut findings);
     clocks::check(&cluster, &mut findings);
     if access.is_administrator() {
@@ -115,6 +117,7 @@ pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Value {
     cluster::check(node, cluster, &mut findings);
     partial_failures::check(cluster, &mut findings);
     integrity::check(cluster, &mut findings);
+    repairs::check(cluster, &mut findings);
     resources::check(cluster, SystemTime::now(), &mut findings);
     let mut errors = findings.into_sorted();
     errors.retain(|finding| finding.severity == Severity::Error);

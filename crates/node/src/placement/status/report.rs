@@ -212,7 +212,7 @@ impl PlacementView {
                 false => Condition::Running,
             },
             is_stalled: self.shards.is_thread_stalled(shard),
-            is_damaged: has_damaged_log,
+            is_damaged: has_damaged_log || self.counters.repairs.is_damaged(shard),
             term: status.term,
             log_end: election.log_end.map(|end| (end.term, end.index)),
             is_complete: election.is_complete,

@@ -12,6 +12,8 @@
 
 use super::chunk::ChunkSummary;
 use super::merge;
+use super::repair::Patch;
+use bytes::Bytes;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -32,6 +34,8 @@ pub(super) struct Catalog {
     changed: BTreeSet<u64>,
     /// The numbers of the files that the next checkpoint will no longer refer to.
     obsolete: Vec<u64>,
+    /// The values that have been recovered for each damaged chunk, by its number.
+    patches: BTreeMap<u64, Arc<Patch>>,
 }
 
 #[derive(Debug)]
@@ -81,6 +85,38 @@ impl Catalog {
 
     pub(super) fn get(&self, order: u64) -> Option<&Arc<ChunkSummary>> {
         self.chunks.get(&order).map(|chunk| &chunk.summary)
+    }
+
+    /// Whether the chunk with this order has this number.
+    pub(super) fn contains(&self, (order, number): (u64, u64)) -> bool {
+        self.get(order).is_some_and(|chunk| chunk.number == number)
+    }
+
+    /// Marks the chunk with this order and number as damaged, or as intact if `patch` is `None`.
+    pub(super) fn set_patch(&mut self, chunk: (u64, u64), patch: Option<Arc<Patch>>) {
+        match patch.filter(|_| self.contains(chunk)) {
+            Some(patch) => self.patches.insert(chunk.1, patch),
+            None => self.patches.remove(&chunk.1),
+        };
+    }
+
+    pub(super) fn is_damaged(&self, chunk: &ChunkSummary) -> bool {
+        self.patches.contains_key(&chunk.number)
+    }
+
+    /// Returns a message of a damaged chunk, if it has been recovered.
+    pub(super) fn patched(
+        &self,
+        chunk: &ChunkSummary,
+        queue: QueueId,
+        position: u64,
+    ) -> Option<&Bytes> {
+        self.patches.get(&chunk.number)?.get(&(queue, position))
+    }
+
+    /// Has a chunk that was never in the catalog deleted after the next checkpoint.
+    pub(super) fn discard(&mut self, number: u64) {
+        self.obsolete.push(number);
     }
 
     /// Returns all chunks in order.
@@ -154,6 +190,7 @@ impl Catalog {
         self.bytes -= summary.bytes;
         debug_assert!(!self.chunks.is_empty() || self.bytes == 0);
         self.changed.insert(order);
+        self.patches.remove(&summary.number);
         self.obsolete.push(summary.number);
     }
 
@@ -207,6 +244,9 @@ impl Catalog {
         let sparse =
             chunks.filter(|(order, chunk)| chunk.may_be_sparse() && !merged.contains(order));
         groups.extend(sparse.map(|(order, _)| vec![*order]));
+        // A damaged chunk would fail its job, and with it all that are planned after it.
+        let is_damaged = |order: &u64| self.get(*order).is_some_and(|chunk| self.is_damaged(chunk));
+        groups.retain(|group| !group.iter().any(is_damaged));
         groups.sort_unstable();
         groups
     }

@@ -4,17 +4,17 @@
 use super::catalog::Catalog;
 use super::chunk_io::{list_chunks, remove_chunks};
 use super::keyed::{self, StoredRanges};
+use super::repair::startup::short_chunks;
 use super::state_keys::StoredCheckpoint;
 use super::{Generation, state_keys};
 use crate::worker::ShardReplica;
 use crate::worker::checksums::ChecksumHistory;
 use bytes::Bytes;
 use parking_lot::RwLock;
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use warren_consensus::offline::verify_checkpoint;
 use warren_model::{FeatureLevel, ShardId, mutant};
-use warren_storage::{ChunkId, Space, StateStore, Storage, StorageError, Write};
+use warren_storage::{Space, StateStore, Storage, StorageError, Write};
 
 /// An encoded checkpoint that has yet to be written.
 pub(crate) struct Checkpoint {
@@ -106,9 +106,9 @@ impl Checkpoint {
     }
 }
 
-/// Like [`load`], but first verifies that the log and the chunks hold everything that the
-/// checkpoint needs. Deletes nothing unless they do: the chunks that an outdated checkpoint does
-/// not refer to may hold the only copies of messages.
+/// Like [`load`], but first verifies that the log holds everything that the checkpoint needs.
+/// Deletes nothing unless it does: the chunks that an outdated checkpoint does not refer to may
+/// hold the only copies of messages.
 pub(crate) fn load_verified(
     storage: &dyn Storage,
     shard: ShardId,
@@ -120,33 +120,20 @@ pub(crate) fn load_verified(
     let oldest_needed = (stored.as_ref().filter(|stored| stored.has_checksum))
         .and_then(|stored| stored.state.oldest_entry());
     verify_checkpoint(&*storage.log(), shard, position, oldest_needed)?;
-    if let Some(stored) = stored.as_ref().filter(|_| !mutant!(StoredStateTrusted)) {
-        verify_chunk_sizes(&store, shard, stored)?;
-    }
-    restore(&store, shard, stored)
-}
-
-/// Fails if a chunk is missing, and makes the engine record a truncated one as corruption. Reads no
-/// contents of a file.
-fn verify_chunk_sizes(
-    store: &Arc<dyn StateStore>,
-    shard: ShardId,
-    stored: &StoredCheckpoint,
-) -> Result<(), StorageError> {
     let generation = Generation {
         store: store.clone(),
         shard,
-        number: stored.generation,
+        number: stored.as_ref().map_or(0, |stored| stored.generation),
     };
-    for (_, summary) in &stored.chunks {
-        match generation.read_chunk(summary.number, summary.bytes..summary.bytes) {
-            Ok(Some(_)) => {}
-            Ok(None) => return Err(generation.missing_chunk(summary.number)),
-            // The shard's other messages can still be served.
-            Err(error) => tracing::error!(shard = shard.0, %error, "failed to verify a chunk"),
-        }
+    let verified = stored.as_ref().filter(|_| !mutant!(StoredStateTrusted));
+    let short = verified
+        .map(|stored| short_chunks(&generation, stored))
+        .transpose()?;
+    let (mut replica, position) = restore(&store, shard, stored)?;
+    for chunk in short.into_iter().flatten() {
+        replica.store.suspect_chunk(&generation, chunk);
     }
-    Ok(())
+    Ok((replica, position))
 }
 
 /// Loads a shard's checkpoint and its log position, or an empty replica if there is none. Deletes
@@ -182,7 +169,7 @@ fn restore(
         shard,
         number: replica.generation,
     };
-    let orphans = orphaned_chunks(&generation, &replica.store.catalog.read())?;
+    let orphans = replica.store.orphaned_chunks(&generation)?;
     for queue in state_keys::queues_with_keyed_messages(&**store, shard, generation.number)? {
         replica.store.keyed.insert(queue, StoredRanges::unbounded());
     }
@@ -204,21 +191,6 @@ fn restore(
         remove_chunks(&**store, orphans)?;
     }
     Ok((replica, position))
-}
-
-/// Returns the shard's chunks that are not in the catalog. Fails if one that is in the catalog
-/// is missing.
-fn orphaned_chunks(
-    generation: &Generation,
-    catalog: &Catalog,
-) -> Result<BTreeSet<ChunkId>, StorageError> {
-    let mut files = list_chunks(&*generation.store, generation.shard)?;
-    for summary in catalog.summaries() {
-        if !files.remove(&generation.chunk_id(summary.number)) {
-            return Err(generation.missing_chunk(summary.number));
-        }
-    }
-    Ok(files)
 }
 
 /// Durably deletes all data of a shard.

@@ -6,6 +6,7 @@
 //! that has reappeared after a power loss.
 
 use super::Generation;
+use super::repair::with_directory_copy;
 use super::state_keys::{inline_chunk_keys, inline_chunks};
 use crate::config::ShardLogLimits;
 use bytes::Bytes;
@@ -35,7 +36,7 @@ impl Generation {
     ) -> Result<(), StorageError> {
         let id = self.chunk_id(number);
         if contents.len() as u64 > limits.inline_chunk_bytes_max() {
-            return self.store.put_chunk(id, contents);
+            return self.store.put_chunk(id, with_directory_copy(contents));
         }
         let [name, value] = inline_chunk_keys(id);
         let writes = vec![Write::Put(name, Bytes::new()), Write::Put(value, contents)];

@@ -238,6 +238,11 @@ impl IncomingSnapshot {
         self.reported.is_some() || self.transfer.is_some() || !self.staged.by_order.is_empty()
     }
 
+    /// Returns the chunks in the next generation. The newest may not be written yet.
+    pub(super) fn staged_chunks(&self) -> impl Iterator<Item = &ChunkSummary> {
+        self.staged.by_order.values()
+    }
+
     /// Ends any transfer, and returns the task that deletes everything staged.
     pub(crate) fn discard(&mut self) -> StagingTask {
         let has_written = self.has_written || self.has_failed.load(Ordering::Acquire);

@@ -3,7 +3,8 @@
 //! A message stays in its log entry until that part of the log is reclaimed. It then moves to an
 //! immutable [chunk], which the [catalog] tracks. Queues share chunks, and each stream has its own
 //! ([packer]). Below feature level 7 a message moves to a key of its own instead ([keyed]).
-//! [reclaim] decides when, and [jobs] do the work.
+//! [reclaim] decides when, and [jobs] do the work. [repair] recovers from damage to a chunk
+//! or an entry.
 //!
 //! Nothing here knows the node or the worker. Functions that take a [`Generation`] or a store block
 //! on the disk. The worker runs those that write on the shard's serial queue, in order.
@@ -30,6 +31,7 @@ mod packer;
 pub(crate) mod pins;
 mod reader;
 mod reclaim;
+pub(crate) mod repair;
 mod rewrite;
 pub(crate) mod snapshot;
 pub(crate) mod staging;
@@ -49,6 +51,7 @@ use index_pages::IndexPages;
 use keyed::StoredRanges;
 use parking_lot::RwLock;
 use reclaim::ReclaimPlan;
+use repair::list::DamageList;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -76,6 +79,7 @@ pub(crate) struct ShardStore {
     /// The keyed messages that the next checkpoint deletes.
     keyed_deletes: Vec<(QueueId, Range<u64>)>,
     plan: ReclaimPlan,
+    pub(crate) damage: DamageList,
     /// Set while a snapshot is being installed. No further job starts.
     pub(crate) is_being_replaced: bool,
 }
@@ -164,8 +168,20 @@ impl Generation {
         }
     }
 
-    fn missing_chunk(&self, number: u64) -> StorageError {
-        corrupt_messages(format!("{} is missing", self.chunk_id(number)))
+    /// Reads a range of a chunk that is in the catalog. Every failure names the chunk, so that
+    /// whichever operation meets it can have the chunk repaired.
+    fn read_used_chunk(&self, number: u64, range: Range<u64>) -> Result<Bytes, StorageError> {
+        match self.read_chunk(number, range) {
+            Ok(Some(contents)) => Ok(contents),
+            Ok(None) => Err(self.unreadable_chunk(number, "it is missing".into())),
+            Err(StorageError::Closed) => Err(StorageError::Closed),
+            Err(error) => Err(self.unreadable_chunk(number, error.to_string())),
+        }
+    }
+
+    fn unreadable_chunk(&self, number: u64, detail: String) -> StorageError {
+        let chunk = self.chunk_id(number);
+        StorageError::UnreadableChunk { chunk, detail }
     }
 
     fn malformed_chunk(&self, number: u64) -> StorageError {

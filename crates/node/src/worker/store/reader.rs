@@ -2,6 +2,9 @@
 //!
 //! A reader serves one batch of lookups on a blocking thread. It reads ahead while the lookups are
 //! sequential, so draining a queue takes few reads and random lookups read little.
+//!
+//! A bad block fails only the lookups that need it. A damaged chunk's messages come from its
+//! [patch](super::repair) once they have been recovered.
 
 mod batch;
 
@@ -58,10 +61,11 @@ impl MessageReader {
         queue: QueueId,
         position: u64,
     ) -> Result<Option<Bytes>, StorageError> {
-        let mut tried = None;
+        let mut failed = None;
         loop {
-            let chunk = self.catalog.read().find(queue, position).cloned();
-            let Some(chunk) = chunk else {
+            let catalog = self.catalog.read();
+            let Some(chunk) = catalog.find(queue, position).cloned() else {
+                drop(catalog);
                 let Generation {
                     store,
                     shard,
@@ -70,12 +74,17 @@ impl MessageReader {
                 let key = state_keys::message_key(*shard, *number, queue, position);
                 return store.get(Space::Message, &key);
             };
-            if tried.replace(chunk.number) == Some(chunk.number) {
-                return Ok(None);
+            if let Some(value) = catalog.patched(&chunk, queue, position) {
+                return Ok(Some(value.clone()));
             }
-            // If the file is gone, a rewritten chunk may have replaced it since the lookup.
-            if let Some(value) = self.read_value(&chunk, queue, position)? {
-                return Ok(Some(value));
+            drop(catalog);
+            if let Some((_, error)) = failed.take_if(|(number, _)| *number == chunk.number) {
+                return Err(error);
+            }
+            // If the read fails, another chunk may have replaced this one since the lookup.
+            match self.read_value(&chunk, queue, position) {
+                Ok(value) => return Ok(value),
+                Err(error) => failed = Some((chunk.number, error)),
             }
         }
     }
@@ -88,16 +97,20 @@ impl MessageReader {
         positions: Range<u64>,
         bytes_max: u64,
     ) -> Result<Option<StoredValues>, StorageError> {
-        let chunk = self.catalog.read().find(queue, positions.start).cloned();
+        let catalog = self.catalog.read();
+        let chunk = catalog.find(queue, positions.start);
+        let chunk = chunk.filter(|chunk| !catalog.is_damaged(chunk)).cloned();
+        drop(catalog);
+        // After a failure, the first value alone may be readable. If not, that read reports it.
         if let Some(chunk) = chunk
-            && let Some(values) = self.find_values(&chunk, queue, positions.start)?
+            && let Ok(Some(values)) = self.find_values(&chunk, queue, positions.start)
         {
             let fitting = 1 + bytes_max * u64::from(chunk.values) / chunk.bytes;
             let count = (positions.end - positions.start)
                 .min(fitting)
                 .min(values.len() as u64);
-            if let Some(run) =
-                self.read_run(&chunk, values.start..values.start + count as u32, bytes_max)?
+            if let Ok(run) =
+                self.read_run(&chunk, values.start..values.start + count as u32, bytes_max)
             {
                 return Ok(Some(run));
             }
@@ -111,18 +124,15 @@ impl MessageReader {
         chunk: &ChunkSummary,
         values: Range<u32>,
         bytes_max: u64,
-    ) -> Result<Option<StoredValues>, StorageError> {
+    ) -> Result<StoredValues, StorageError> {
         let malformed = || self.generation.malformed_chunk(chunk.number);
         let bounds = chunk
             .offsets_of(values.start)
             .zip(chunk.offsets_of(values.end - 1));
         let (first, last) = bounds.ok_or_else(malformed)?;
-        let Some(offsets) = self
+        let offsets = self
             .offsets
-            .read(&self.generation, chunk, first.start..last.end)?
-        else {
-            return Ok(None);
-        };
+            .read(&self.generation, chunk, first.start..last.end)?;
         let mut range = chunk.value_range(&offsets).ok_or_else(malformed)?;
         let mut sizes = Vec::with_capacity(values.len());
         for n in 0..values.len() {
@@ -135,8 +145,8 @@ impl MessageReader {
                 break;
             }
         }
-        let bytes = self.generation.read_chunk(chunk.number, range)?;
-        Ok(bytes.map(|bytes| StoredValues { bytes, sizes }))
+        let bytes = self.generation.read_used_chunk(chunk.number, range)?;
+        Ok(StoredValues { bytes, sizes })
     }
 
     fn read_value(
@@ -150,11 +160,9 @@ impl MessageReader {
         };
         let malformed = || self.generation.malformed_chunk(chunk.number);
         let offsets = chunk.offsets_of(values.start).ok_or_else(malformed)?;
-        let Some(offsets) = self.offsets.read(&self.generation, chunk, offsets)? else {
-            return Ok(None);
-        };
+        let offsets = self.offsets.read(&self.generation, chunk, offsets)?;
         let value = chunk.value_range(&offsets).ok_or_else(malformed)?;
-        self.values.read(&self.generation, chunk, value)
+        self.values.read(&self.generation, chunk, value).map(Some)
     }
 
     /// Returns the numbers of the consecutive values from a position on.
@@ -171,8 +179,8 @@ impl MessageReader {
             };
             let runs = self
                 .generation
-                .read_chunk(chunk.number, chunk.runs_of(section))?;
-            self.runs = runs.map(|runs| (key, Run::decode_all(&runs)));
+                .read_used_chunk(chunk.number, chunk.runs_of(section))?;
+            self.runs = Some((key, Run::decode_all(&runs)));
         }
         Ok((self.runs.as_ref()).and_then(|(_, runs)| Run::values_from(runs, position)))
     }
@@ -184,19 +192,21 @@ impl Window {
         generation: &Generation,
         chunk: &ChunkSummary,
         range: Range<u64>,
-    ) -> Result<Option<Bytes>, StorageError> {
+    ) -> Result<Bytes, StorageError> {
         let end = self.start + self.bytes.len() as u64;
         let is_ahead = self.chunk == Some(chunk.number) && range.start >= self.start;
         if !is_ahead || range.end > end {
             let is_sequential = is_ahead && range.start <= end + GAP_BYTES_MAX;
             let ahead = u64::from(is_sequential) * READ_AHEAD_BYTES_MAX.min(4 * (end - self.start));
             let wanted = range.start..chunk.bytes.min(range.end + ahead);
-            let Some(bytes) = generation.read_chunk(chunk.number, wanted)? else {
-                return Ok(None);
+            let bytes = match generation.read_used_chunk(chunk.number, wanted) {
+                // The bad block may lie in the part that was read ahead.
+                Err(_) if ahead > 0 => generation.read_used_chunk(chunk.number, range.clone())?,
+                read => read?,
             };
             (self.chunk, self.start, self.bytes) = (Some(chunk.number), range.start, bytes);
         }
         let within = (range.start - self.start) as usize..(range.end - self.start) as usize;
-        Ok(Some(self.bytes.slice(within)))
+        Ok(self.bytes.slice(within))
     }
 }

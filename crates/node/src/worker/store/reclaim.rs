@@ -94,6 +94,17 @@ impl ShardReplica {
         true
     }
 
+    /// Plans the moves and the checkpoint after which the entries up to `through` are purged.
+    pub(crate) fn plan_release(
+        &mut self,
+        through: u64,
+        limits: ShardLogLimits,
+        level: FeatureLevel,
+    ) {
+        self.plan_moves(through, limits, level);
+        self.store.plan.request_checkpoint();
+    }
+
     /// Records log bytes that the leader read but did not need, because it wanted only a few of the
     /// messages in those entries.
     ///
@@ -243,7 +254,10 @@ impl ShardReplica {
             oldest = None;
         }
         let unused = oldest.map_or(self.state.applied(), |oldest| oldest.saturating_sub(1));
-        let unused = needed_by_peers(self).map_or(unused, |matched| unused.min(matched));
+        // A lagging replica cannot get past a damaged entry, so it needs a snapshot anyway.
+        let unreadable = self.store.damage.last_unreadable_entry();
+        let unused =
+            needed_by_peers(self).map_or(unused, |matched| unused.min(matched.max(unreadable)));
         let pinned = self.pins.oldest_entry();
         let unused = pinned.map_or(unused, |pinned| unused.min(pinned.saturating_sub(1)));
         self.forget_entries(unused);

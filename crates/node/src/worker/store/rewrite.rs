@@ -44,6 +44,14 @@ impl LiveChunk {
         }
     }
 
+    /// Returns the queue and position of each live message in the chunk's ranges, in order.
+    pub(super) fn keys(&self) -> impl Iterator<Item = (QueueId, u64)> {
+        let sections = self.summary.sections.iter().zip(&self.extents);
+        sections.flat_map(|(section, extents)| {
+            live_positions(extents, &section.positions).map(|position| (section.queue, position))
+        })
+    }
+
     /// Lists the live messages, reading everything but the values.
     pub(super) fn live_messages(
         &self,
@@ -104,8 +112,7 @@ impl LiveChunk {
     }
 
     fn read(&self, generation: &Generation, end: u64) -> Result<Bytes, StorageError> {
-        let number = self.summary.number;
-        (generation.read_chunk(number, 0..end)?).ok_or_else(|| generation.missing_chunk(number))
+        generation.read_used_chunk(self.summary.number, 0..end)
     }
 }
 

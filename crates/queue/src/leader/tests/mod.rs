@@ -2,6 +2,7 @@
 
 mod causes;
 mod clocks;
+mod damage;
 mod deduplication;
 mod failover;
 mod growth;

@@ -101,11 +101,11 @@ fn unreadable_message_is_reported_and_retried() {
     let mut rig = Rig::replicated(QueueSettings::default());
     rig.publish([plain(1)]);
     rig.env.is_corrupt = true;
-    assert!(rig.get().is_none() && rig.get().is_none());
+    assert!(rig.get().is_none() && rig.responses.is_empty());
     assert_eq!(rig.out.unreadable, [RecordSource::Entry(0)]);
     rig.env.is_corrupt = false;
     rig.advance(1000);
-    assert_eq!(rig.get().unwrap().number, 1);
+    assert_eq!(rig.delivered(), [(GETTER, 1)]);
 }
 
 #[test]

@@ -341,3 +341,47 @@ fn truncation_is_exact() {
         Some(QueueResponse::Counts { messages: 12, .. })
     ));
 }
+
+#[test]
+fn readers_skip_lost_entries_and_other_offsets_stay() {
+    // Blocks have about ten entries. Entry `n` has position `n + 1`, and is a batch if `n` is odd.
+    let gaps: [&[u64]; 6] = [
+        &[1],
+        &[4],
+        &[30],
+        &[8, 9, 10, 11, 12, 13],
+        &[2, 5, 7],
+        &[4, 16],
+    ];
+    for (lost, is_stored) in gaps
+        .into_iter()
+        .flat_map(|lost| [(lost, false), (lost, true)])
+    {
+        let mut rig = stream(UNLIMITED);
+        for n in 0..30 {
+            let sub_batch = (n % 2 == 1).then_some(SubBatch {
+                compression: 0,
+                records: 3,
+                uncompressed_bytes: 1,
+            });
+            rig.append(&[Amqp10Entry {
+                sub_batch,
+                ..entry(&[n; 85])
+            }]);
+            rig.advance(10);
+        }
+        let (mut expected, now_ms) = (rig.replay(0, None), rig.now.wall_ms);
+        expected.retain(|(_, data)| !lost.contains(&(u64::from(data[0]) + 1)));
+        if is_stored {
+            rig.move_to_store();
+        }
+        assert_eq!(rig.set_aside(lost), lost);
+        rig.fail_over();
+        assert_eq!(rig.replay(0, None), expected, "{lost:?}");
+        for (at, (offset, data)) in expected.iter().enumerate() {
+            assert_eq!(rig.replay(*offset, None), expected[at..], "{lost:?}");
+            let arrived_ms = now_ms - 10 * (30 - u64::from(data[0]));
+            assert!(rig.resolve(StreamStart::Timestamp(arrived_ms)) <= *offset);
+        }
+    }
+}

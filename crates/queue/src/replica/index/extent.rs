@@ -7,7 +7,7 @@ use std::ops::Range;
 /// Maximum positions that merging may put into one stored extent. An extent that came from a single
 /// entry may be larger.
 const STORED_MAX: u64 = 4096;
-/// The same for a stream, which removes only prefixes and therefore never needs a bitmap.
+/// The same for a stream, which needs a bitmap only after a loss of damaged messages.
 const STREAM_STORED_MAX: u64 = 1 << 18;
 
 /// Where the records of an extent are stored.

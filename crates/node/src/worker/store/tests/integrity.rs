@@ -100,8 +100,18 @@ fn loss_of_any_record_fails_load_and_deletes_no_chunk() {
     for (key, value) in records.collect::<Vec<_>>() {
         (store.write(Space::Queue, vec![Write::Delete(key.clone())])).unwrap();
         let loaded = checkpoint::load_verified(&harness.storage, SHARD).map(drop);
-        let is_corrupt = matches!(loaded, Err(StorageError::Corrupt { .. }));
-        assert!(is_corrupt, "{key:?}: {loaded:?}");
+        if key == state_keys::inline_chunk_keys(id)[1] {
+            // Loading reads no contents. The first read has the chunk repaired.
+            let read =
+                loaded.and_then(|()| harness.generation().read_used_chunk(first.number, 0..1));
+            assert!(
+                matches!(read, Err(StorageError::UnreadableChunk { .. })),
+                "{read:?}"
+            );
+        } else {
+            let is_corrupt = matches!(loaded, Err(StorageError::Corrupt { .. }));
+            assert!(is_corrupt, "{key:?}: {loaded:?}");
+        }
         assert_eq!(store.list_chunks(SHARD.0).unwrap(), chunks);
         (store.write(Space::Queue, vec![Write::Put(key, value)])).unwrap();
     }
@@ -118,18 +128,4 @@ fn lost_checkpoint_of_purged_log_deletes_no_chunk() {
     let error = checkpoint::load_verified(&harness.storage, SHARD).unwrap_err();
     assert!(error.to_string().contains("older than the log"), "{error}");
     assert!(!store.list_chunks(SHARD.0).unwrap().is_empty());
-}
-
-#[test]
-fn truncated_chunk_is_recorded_as_corruption_at_load() {
-    let mut harness = Harness::new(1, LEVEL, 1);
-    (0..20).for_each(|_| harness.publish(&[QueueId(1)], &[4000]));
-    harness.settle();
-    let store = harness.storage.state();
-    let id = store.list_chunks(SHARD.0).unwrap()[0];
-    let start = store.read_chunk(id, 0..100).unwrap().unwrap();
-    store.put_chunk(id, start).unwrap();
-    assert_eq!(harness.storage.corruption(), None);
-    checkpoint::load_verified(&harness.storage, SHARD).unwrap();
-    assert!(harness.storage.corruption().is_some());
 }

@@ -5,6 +5,7 @@ mod integrity;
 mod journals;
 mod memory;
 mod ordering;
+mod repair;
 mod streams;
 mod transfers;
 
@@ -534,17 +535,4 @@ fn moves_wait_for_disk_space_and_count_as_unwritten() {
         assert_eq!(harness.replica.unwritten_bytes(), 0);
         harness.check_store_is_empty();
     }
-}
-
-#[test]
-fn missing_chunk_file_fails_load() {
-    let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 1);
-    (0..20).for_each(|_| harness.publish(&[QueueId(1)], &[4000]));
-    harness.settle();
-    let store = harness.storage.state();
-    store
-        .remove_chunk(store.list_chunks(SHARD.0).unwrap()[0])
-        .unwrap();
-    let error = checkpoint::load(&store, SHARD).unwrap_err().to_string();
-    assert!(error.contains("is missing"), "{error}");
 }

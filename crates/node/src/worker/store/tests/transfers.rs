@@ -34,6 +34,12 @@ impl Harness {
         is_complete.then(|| self.install(transfer))
     }
 
+    /// Receives all of a snapshot without installing it.
+    pub(super) fn stage_from(&mut self, leader: &mut Self) {
+        let mut transfer = self.begin_transfer(leader, false);
+        assert!(self.receive(&mut transfer, u64::MAX).unwrap());
+    }
+
     /// Exchanges the offer and the base.
     fn begin_transfer(&mut self, leader: &mut Self, is_urgent: bool) -> Transfer {
         leader.begin_snapshot();

@@ -1,0 +1,118 @@
+//! The state of a node's repairs and of its scrub. Workers update it, and the metrics, `doctor` and
+//! the quarantine guard read it.
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use tokio::sync::Notify;
+use warren_model::ShardId;
+
+/// Maximum queues that a report names. Its total covers all.
+const LISTED_QUEUES_MAX: usize = 100;
+
+#[derive(Default)]
+pub(crate) struct RepairStats {
+    report: Mutex<RepairReport>,
+    /// Notified when a worker has kept new evidence of lost messages.
+    pub(crate) evidence_changed: Notify,
+}
+
+/// A node's report on its damaged messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RepairReport {
+    /// The replicas with damage that is not repaired yet.
+    pub damaged: Vec<DamagedReplica>,
+    /// The messages that peers have supplied since the node started.
+    pub fetched_messages: u64,
+    /// The messages that this node has set aside, as long as it has their evidence.
+    pub set_aside_messages: u64,
+    /// The first of the queues that have lost them.
+    pub set_aside: Vec<SetAsideMessages>,
+    /// The bytes that the scrub has read since the node started.
+    pub scrubbed_bytes: u64,
+    /// The passes that the scrub has completed since the node started.
+    pub scrub_passes: u64,
+}
+
+/// A shard replica with damaged messages.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DamagedReplica {
+    /// The shard.
+    pub shard: u16,
+    /// The number of damaged chunks and log entries.
+    pub sources: u64,
+    /// The messages of which no intact copy has been found yet.
+    pub lacking_messages: u64,
+    /// The error of the source that lacks the most messages.
+    pub cause: String,
+}
+
+/// The messages that one queue has lost. Notes on disk have these fields, so their names are fixed.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SetAsideMessages {
+    /// The virtual host.
+    pub vhost: String,
+    /// The queue's name.
+    pub queue: String,
+    /// The number of messages.
+    pub messages: u64,
+}
+
+impl RepairStats {
+    pub(crate) fn report(&self) -> RepairReport {
+        self.report.lock().clone()
+    }
+
+    /// Whether a local replica depends on its peers for a repair.
+    pub(crate) fn has_damage(&self) -> bool {
+        !self.report.lock().damaged.is_empty()
+    }
+
+    /// Whether the local replica of a shard has damage that is not repaired yet.
+    pub(crate) fn is_damaged(&self, shard: ShardId) -> bool {
+        let report = self.report.lock();
+        report
+            .damaged
+            .iter()
+            .any(|replica| replica.shard == shard.0)
+    }
+
+    pub(crate) fn set_damage(&self, shard: ShardId, status: Option<DamagedReplica>) {
+        let damaged = &mut self.report.lock().damaged;
+        damaged.retain(|replica| replica.shard != shard.0);
+        damaged.extend(status);
+        damaged.sort_unstable_by_key(|replica| replica.shard);
+    }
+
+    pub(crate) fn set_losses(&self, losses: impl Iterator<Item = SetAsideMessages>) {
+        let mut totals = BTreeMap::<_, u64>::new();
+        for loss in losses {
+            let total = totals.entry((loss.vhost, loss.queue)).or_default();
+            *total = total.saturating_add(loss.messages);
+        }
+        let mut report = self.report.lock();
+        report.set_aside_messages = totals.values().copied().fold(0, u64::saturating_add);
+        let listed = totals.into_iter().take(LISTED_QUEUES_MAX);
+        let loss = |((vhost, queue), messages)| SetAsideMessages {
+            vhost,
+            queue,
+            messages,
+        };
+        report.set_aside = listed.map(loss).collect();
+    }
+
+    pub(crate) fn count_fetched(&self, messages: u64) {
+        self.report.lock().fetched_messages += messages;
+    }
+
+    pub(crate) fn count_scrubbed(&self, bytes: u64) {
+        self.report.lock().scrubbed_bytes += bytes;
+    }
+
+    pub(crate) fn count_scrub_pass(&self) {
+        self.report.lock().scrub_passes += 1;
+    }
+}

@@ -1,0 +1,67 @@
+//! The leader's part in the repair of stored messages: it resumes the queues that a repair has
+//! unblocked, and removes the messages that no replica can supply.
+//!
+//! The queue worker establishes that a message is lost. The removal is an ordinary log operation,
+//! so all replicas apply it alike. In a stream it leaves a gap, which readers skip.
+
+use super::{QueueLeader, StepContext};
+use crate::message::cause::ChangeCause;
+use crate::queue::QueueChange;
+use std::collections::BTreeSet;
+use warren_model::{FeatureLevel, QueueId};
+
+impl QueueLeader {
+    /// Retries the reads that have failed, because their messages may have been repaired.
+    pub fn retry_failed_reads(&mut self, step: &mut StepContext<'_>) {
+        for id in self.queues() {
+            if (self.queues.get_mut(&id)).is_some_and(|served| served.queue.forget_unreadable()) {
+                self.with_queue(id, step, |_, _| ());
+            }
+        }
+    }
+
+    /// Returns those of a queue's `positions` that [`Self::set_aside`] would remove now.
+    pub fn removable_among(
+        &mut self,
+        queue: QueueId,
+        positions: &BTreeSet<u64>,
+        step: &mut StepContext<'_>,
+    ) -> BTreeSet<u64> {
+        // Until consumers have reattached, a message that counts as ready may be unacked.
+        let may_remove = step.now.level >= FeatureLevel::MESSAGE_REPAIR && self.can_deliver();
+        let index = step.state.queue(queue);
+        let Some(index) = index.filter(|_| may_remove && self.open(queue, step)) else {
+            return BTreeSet::new();
+        };
+        let live = positions.iter().filter(|at| index.find(**at).is_some());
+        let live = live.copied().collect();
+        match self.queues.get_mut(&queue) {
+            Some(served) if index.stream().is_none() => served.queue.blocked_among(&live),
+            Some(_) | None => live,
+        }
+    }
+
+    /// Proposes the removal of a queue's lost messages, and returns those that it removes. A message
+    /// that may still reach a client stays.
+    pub fn set_aside(
+        &mut self,
+        queue: QueueId,
+        positions: &BTreeSet<u64>,
+        step: &mut StepContext<'_>,
+    ) -> BTreeSet<u64> {
+        let removable = self.removable_among(queue, positions, step);
+        if step.state.stream(queue).is_none() {
+            let removed = self.with_queue(queue, step, |served, context| {
+                served.queue.set_aside(&removable, context)
+            });
+            return removed.unwrap_or_default();
+        }
+        if let Some(term) = &mut self.term {
+            for &position in &removable {
+                let change = QueueChange::Removed(position..position + 1, ChangeCause::Damaged);
+                term.proposals.add_change(queue, change, step.now.level);
+            }
+        }
+        removable
+    }
+}

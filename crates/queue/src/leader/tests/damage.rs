@@ -1,0 +1,104 @@
+//! Tests of queues whose messages are repaired or set aside.
+
+use super::harness::{QUEUE, Rig};
+use crate::DeadLetterOutcome;
+use crate::protocol::QueueResponse;
+use crate::testing::plain;
+use warren_model::queue_settings::DeadLetterTarget;
+use warren_model::{FeatureLevel, QueueSettings, Settlement};
+
+impl Rig {
+    /// Sets messages aside, waits for the log, and returns those that the leader has removed.
+    pub(super) fn set_aside(&mut self, positions: &[u64]) -> Vec<u64> {
+        let positions = positions.iter().copied().collect();
+        let removed = self.act(|leader, step| leader.set_aside(QUEUE, &positions, step));
+        self.advance(5);
+        removed.into_iter().collect()
+    }
+}
+
+fn unreadable(settings: QueueSettings, count: u64) -> Rig {
+    let mut rig = Rig::replicated(settings);
+    rig.publish((1..=count).map(plain));
+    rig.env.is_corrupt = true;
+    rig
+}
+
+#[test]
+fn waiting_consumer_resumes_after_repair_or_by_itself() {
+    for is_notified in [true, false] {
+        let mut rig = unreadable(QueueSettings::default(), 1);
+        rig.consume(1, 0, 0);
+        rig.advance(2500);
+        assert_eq!(rig.delivered(), []);
+        rig.env.is_corrupt = false;
+        match is_notified {
+            true => rig.act(|leader, step| leader.retry_failed_reads(step)),
+            false => rig.advance(1000),
+        }
+        assert_eq!(rig.delivered(), [(1, 1)]);
+    }
+}
+
+#[test]
+fn get_finds_queue_empty_if_repair_takes_long() {
+    let mut rig = unreadable(QueueSettings::default(), 1);
+    assert!(rig.get().is_none());
+    rig.advance(4500);
+    assert!(rig.responses.is_empty());
+    rig.advance(1000);
+    assert!(matches!(rig.responses[..], [QueueResponse::Empty]));
+}
+
+#[test]
+fn ready_message_is_set_aside_and_unacked_one_only_once_requeued() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    rig.publish((1..=3).map(plain));
+    let got = rig.get().unwrap();
+    rig.advance(2000);
+    rig.env.is_corrupt = true;
+    rig.now.level = FeatureLevel(8);
+    assert!(rig.set_aside(&[1, 2]).is_empty());
+    rig.now.level = FeatureLevel::MESSAGE_REPAIR;
+    assert_eq!(rig.set_aside(&[1, 2, 9]), [2]);
+    rig.settle(&got, Settlement::Requeue);
+    assert_eq!(rig.set_aside(&[1, 2]), [1]);
+    rig.env.is_corrupt = false;
+    rig.fail_over();
+    assert_eq!(rig.ready(), [3]);
+}
+
+#[test]
+fn new_leader_sets_nothing_aside_until_consumers_have_reattached() {
+    let mut rig = unreadable(QueueSettings::default(), 1);
+    rig.elect();
+    assert!(rig.set_aside(&[1]).is_empty());
+    rig.finish_recovery();
+    assert_eq!(rig.set_aside(&[1]), [1]);
+}
+
+#[test]
+fn lost_dead_letter_does_not_block_the_others() {
+    let settings = QueueSettings {
+        dead_letters: Some(DeadLetterTarget::default()),
+        ..QueueSettings::default()
+    };
+    let mut rig = Rig::replicated(settings);
+    rig.publish((1..=4).map(plain));
+    let unacked = [(); 4].map(|()| rig.get().unwrap());
+    rig.advance(2000);
+    rig.env.is_corrupt = true;
+    for got in &unacked {
+        rig.settle(got, Settlement::Discard);
+    }
+    assert_eq!(rig.stats().1.dead_lettering, 4);
+    assert_eq!(rig.set_aside(&[1, 3]), [1, 3]);
+    rig.env.is_corrupt = false;
+    rig.advance(1000);
+    let forwarded = rig.forward(DeadLetterOutcome::Unroutable);
+    assert_eq!(Vec::from_iter(forwarded.iter().map(|(n, _)| *n)), [2, 4]);
+    rig.advance(2000);
+    assert_eq!(rig.set_aside(&[2]), [2]);
+    let (_, gauges) = rig.stats();
+    assert_eq!((gauges.dead_lettering, gauges.parked), (0, 1));
+}

@@ -1,0 +1,199 @@
+"""Damaged chunk files: replicas repair them from each other, and only messages without any intact copy are set aside.
+
+The nodes have small disks, which makes their logs small, so a few megabytes reach the chunk files.
+"""
+
+import json
+import os
+import re
+import shutil
+
+import pytest
+
+from amqp import Connection
+from small_disks import MIB, body, cluster_on_small_disks, consume_exactly, data_dir, publish_confirmed
+from targets import eventually
+
+DISK_BYTES = 256 * MIB
+SIZE = 32 << 10
+COUNT = 12 * MIB // SIZE
+#: Messages that are in different chunks once `COUNT` have been published.
+FIRST, SECOND, THIRD = 5, 55, 105
+FAST_SCRUB = {"scrub_interval_s": 1, "scrub_bytes_per_second": 0}
+NO_SCRUB = {"scrub_interval_s": 0}
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+def fill(cluster, queue, kind="classic", numbers=range(COUNT)):
+    with Connection(cluster.amqp(1), timeout=60) as connection:
+        channel = connection.channel()
+        channel.queue_declare(queue, durable=True, arguments={"x-queue-type": kind})
+        channel.confirm_select()
+        publish_confirmed(channel, "", queue, numbers, SIZE)
+
+
+def locate(cluster, node, number):
+    """Returns the one chunk file that holds a message, and an offset well within its body."""
+    # A block's checksum can interrupt one of two neighbouring pieces, but not both.
+    pieces = [body(number, SIZE)[at : at + 32] for at in (SIZE // 2, SIZE // 2 + 32)]
+
+    def search():
+        try:
+            files = {path: path.read_bytes() for path in data_dir(cluster, node).glob("chunks/*/*.chunk")}
+        except FileNotFoundError:
+            return None
+        found = [(path, at) for path, data in files.items() if (at := max(map(data.find, pieces))) >= 0]
+        return len(found) == 1 and found[0]
+
+    return eventually(search, 60, f"message {number} is in a chunk on node {node}")
+
+
+def flip(path, at):
+    with open(path, "r+b") as file:
+        os.pwrite(file.fileno(), bytes([os.pread(file.fileno(), 1, at)[0] ^ 1]), at)
+
+
+def metric(cluster, node, name):
+    return int(re.search(rf"^warren_{name} (\d+)", cluster.nodes[node - 1].metrics(), re.MULTILINE)[1])
+
+
+def findings(cluster, node):
+    return {finding["check"]: finding["summary"] for finding in cluster.api(node).get("doctor")["findings"]}
+
+
+def leader(cluster, queue, seen_by=1):
+    return cluster.number_of(eventually(lambda: cluster.api(seen_by).get("queues", "/", queue).get("leader"), 30, "the queue has a leader"))
+
+
+def drain(cluster, node, queue, numbers):
+    with Connection(cluster.amqp(node), timeout=60) as connection:
+        consume_exactly(connection.channel(), queue, numbers, SIZE)
+
+
+def await_repair(cluster, damaged):
+    eventually(lambda: not any(path.exists() for path in damaged), 60, "the damaged files are deleted")
+    for node in cluster.all():
+        eventually(lambda node=node: metric(cluster, node, "message_sources_damaged") == 0, 60, "no damage is left")
+        assert "quarantining" not in cluster.nodes[node - 1].log
+
+
+def test_scrub_repairs_different_damage_on_every_node(tmp_path):
+    with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES, FAST_SCRUB) as cluster:
+        cluster.settle()
+        fill(cluster, "q")
+        places = {node: [locate(cluster, node, number) for number in (FIRST, SECOND, THIRD)] for node in cluster.all()}
+        # Each of the three messages keeps one intact copy.
+        places[1][0][0].unlink()
+        flip(*places[2][0])
+        os.truncate(*places[2][1])
+        flip(*places[3][1])
+        flip(places[3][1][0], 60)
+        places[3][2][0].unlink()
+        places[3][2][0].mkdir()
+        flip(*places[1][2])
+        await_repair(cluster, [places[node][n][0] for node, n in [(1, 0), (2, 0), (2, 1), (3, 1), (3, 2), (1, 2)]])
+        for node in cluster.all():
+            eventually(lambda node=node: metric(cluster, node, "messages_repaired_total") >= 2, 60, "the node has fetched messages")
+            assert metric(cluster, node, "scrub_bytes_total") > 0
+        drain(cluster, 1, "q", range(COUNT))
+
+
+@pytest.mark.timed
+def test_only_copy_on_stopped_node_is_awaited_and_message_without_copy_is_set_aside(tmp_path):
+    with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES, NO_SCRUB) as cluster:
+        cluster.settle()
+        fill(cluster, "q")
+        first = leader(cluster, "q")
+        second, stopped = first % 3 + 1, (first + 1) % 3 + 1
+        places = [locate(cluster, node, FIRST) for node in (first, second)] + [locate(cluster, node, THIRD) for node in cluster.all()]
+        cluster.kill(stopped)
+        for place in places:
+            flip(*place)
+        with Connection(cluster.amqp(first), timeout=60) as connection:
+            channel = connection.channel()
+            channel.qos(64)
+            channel.consume("q")
+
+            def receive(numbers):
+                for number in numbers:
+                    delivery = channel.wait("basic.deliver", timeout=60)
+                    is_intact = delivery.body == body(number, SIZE)
+                    assert is_intact, f"message {number} is missing or wrong"
+                    channel.ack(delivery.delivery_tag)
+
+            receive(range(FIRST))
+            # Each failed attempt logs a line, a second apart. The loss would be confirmed after two.
+            eventually(lambda: cluster.nodes[first - 1].log.count("queues are waiting for messages") > 10, 60, "the leader keeps trying")
+            assert [metric(cluster, node, "messages_damaged") for node in (first, second)] == [1, 1]
+            assert "No intact copy of 1 message is reachable" in findings(cluster, first)["messages-damaged"]
+            assert metric(cluster, first, "messages_set_aside") == 0
+            cluster.start(stopped)
+            receive(number for number in range(FIRST, COUNT) if number != THIRD)
+        await_repair(cluster, [path for path, _ in places])
+        assert sum(metric(cluster, node, "messages_set_aside") for node in cluster.all()) == 1
+
+
+def test_single_node_sets_aside_exactly_the_damaged_messages(tmp_path):
+    with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, NO_SCRUB) as cluster:
+        fill(cluster, "q")
+        fill(cluster, "s", "stream", range(COUNT, 2 * COUNT))
+        places = [locate(cluster, 1, number) for number in (FIRST, COUNT + SECOND)]
+        for place in places:
+            flip(*place)
+        damaged = {path.read_bytes() for path, _ in places}
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            channel = connection.channel()
+            channel.qos(COUNT)
+            channel.consume("s", arguments={"x-stream-offset": "first"})
+            drain(cluster, 1, "q", [number for number in range(COUNT) if number != FIRST])
+            for offset in (offset for offset in range(COUNT) if offset != SECOND):
+                delivery = channel.wait("basic.deliver", timeout=60)
+                assert (delivery.headers["x-stream-offset"], delivery.body == body(COUNT + offset, SIZE)) == (offset, True)
+        await_repair(cluster, [path for path, _ in places])
+
+        evidence = data_dir(cluster, 1) / "chunks" / "set-aside"
+        notes = [json.loads(path.read_text()) for path in evidence.glob("*.json")]
+        assert {note["queue"]: note["positions"] for note in notes} == {"q": [[FIRST + 1] * 2], "s": [[SECOND + 1] * 2]}
+        is_kept = {path.read_bytes() for path in evidence.glob("*.bin")} == damaged
+        assert is_kept
+        assert "set aside damaged messages" in cluster.nodes[0].log
+        cluster.kill(1)
+        cluster.start(1)
+        eventually(lambda: metric(cluster, 1, "messages_set_aside") == 2, 30, "the loss is still reported")
+        assert "1 from queue 'q'" in findings(cluster, 1)["messages-set-aside"]
+
+
+@pytest.mark.timed
+def test_single_node_waits_for_unreadable_file_and_gives_up_missing_one(tmp_path):
+    with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, FAST_SCRUB) as cluster:
+        fill(cluster, "q")
+        (unreadable, _), (missing, _) = (locate(cluster, 1, number) for number in (FIRST, THIRD))
+        cluster.stop(1)
+        contents = missing.read_bytes()
+        lost = {number for number in range(COUNT) if any(body(number, SIZE)[at : at + 32] in contents for at in (0, 32))}
+        missing.unlink()
+        away = unreadable.rename(unreadable.with_name("away"))
+        unreadable.mkdir()
+        cluster.start(1)
+        eventually(lambda: metric(cluster, 1, "messages_set_aside") == len(lost), 60, "the missing file's messages are set aside")
+        assert "messages-damaged" in findings(cluster, 1)
+        unreadable.rmdir()
+        away.rename(unreadable)
+        drain(cluster, 1, "q", [number for number in range(COUNT) if number not in lost])
+        shutil.rmtree(data_dir(cluster, 1) / "chunks" / "set-aside")
+        eventually(lambda: not {"messages-damaged", "messages-set-aside"} & findings(cluster, 1).keys(), 60, "the findings end")
+
+
+@pytest.mark.timed
+def test_snapshot_for_new_replica_continues_after_damage_is_set_aside(tmp_path):
+    with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, NO_SCRUB) as cluster:
+        fill(cluster, "q")
+        flip(*locate(cluster, 1, SECOND))
+        for name in ("node2", "node3"):
+            cluster.add(name)
+        cluster.settle()
+        assert metric(cluster, 1, "messages_set_aside") == 1
+        cluster.kill(1)
+        eventually(lambda: leader(cluster, "q", 2) != 1, 60, "another replica leads")
+        drain(cluster, 2, "q", [number for number in range(COUNT) if number != SECOND])
