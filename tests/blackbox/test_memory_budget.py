@@ -37,6 +37,7 @@ def peak_rss(pid: int) -> int:
 
 
 @pytest.mark.timed
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("name", WORKLOADS)
 def test_resident_size_stays_near_the_watermark(tmp_path: Path, name: str) -> None:
     workload = WORKLOADS[name]
