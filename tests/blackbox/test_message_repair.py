@@ -197,3 +197,21 @@ def test_snapshot_for_new_replica_continues_after_damage_is_set_aside(tmp_path):
         cluster.kill(1)
         eventually(lambda: leader(cluster, "q", 2) != 1, 60, "another replica leads")
         drain(cluster, 2, "q", [number for number in range(COUNT) if number != SECOND])
+
+
+@pytest.mark.timed
+def test_single_node_sets_aside_the_messages_of_a_damaged_log_entry(tmp_path):
+    # Enough for a checkpoint, so that a start need not apply the entry, but too few to leave the log.
+    numbers = range(110)
+    with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, NO_SCRUB) as cluster:
+        for part in (numbers[:FIRST], numbers[FIRST : FIRST + 1], numbers[FIRST + 1 :]):
+            fill(cluster, "q", numbers=part)
+        eventually(lambda: metric(cluster, 1, "shard_log_purged_index") > 0, 30, "the shard has a checkpoint")
+        cluster.stop(1)
+        for path in data_dir(cluster, 1).glob("raft-log/*.segment"):
+            if (at := path.read_bytes().find(body(FIRST, SIZE))) >= 0:
+                flip(path, at)
+        cluster.start(1)
+        drain(cluster, 1, "q", [number for number in numbers if number != FIRST])
+        await_repair(cluster, [])
+        eventually(lambda: metric(cluster, 1, "messages_set_aside") == 1, 30, "the loss is reported")
