@@ -52,7 +52,8 @@ const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay before the next snapshot, per consecutive failure. Each attempt copies the shard's indexes.
 const SNAPSHOT_BACKOFF_STEP: Duration = Duration::from_millis(50);
-const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Below the 5 s after which a shard forgets that it has tried to send a snapshot.
+const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(4);
 /// An append of at least this size is too expensive to read again after each of openraft's backoffs.
 const LARGE_APPEND_BYTES: usize = 1 << 20;
 

@@ -126,7 +126,11 @@ impl Worker {
             return;
         };
         // Only a forced recovery elects a replica that is still pruned. Its state is now the shard's.
-        state.set_pruned_through(None);
+        if state.is_pruned() {
+            state.set_pruned_through(None);
+            // New replicas must receive it as a snapshot, instead of replaying the log from its start.
+            handles.shards.release(shard, 0);
+        }
         let queues = state.queues().count();
         tracing::info!(shard = shard.0, term, queues, "became shard leader");
         let table = handles.cluster.metadata().table().read();

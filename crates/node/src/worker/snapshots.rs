@@ -15,10 +15,10 @@ use warren_model::ShardId;
 use warren_queue::removed::RemovedSet;
 use warren_storage::{Scan, Space, StorageError, StorageLocation};
 
-/// A leader repeats a refused snapshot about once per second. The first refusals are normal, because
+/// A leader repeats a refused snapshot at growing intervals. The first refusals are normal, because
 /// freeing the space of pruned messages takes a moment.
 const REFUSALS_BEFORE_WARNING: u64 = 15;
-const REFUSALS_PER_WARNING: u64 = 60;
+const REFUSALS_PER_WARNING: u64 = 30;
 
 pub(super) type BaseReply = oneshot::Sender<Result<Bytes, StorageError>>;
 

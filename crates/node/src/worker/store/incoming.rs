@@ -1,8 +1,8 @@
 //! The receiver's side of a snapshot transfer: what the replica keeps, frees and reserves. It does no
 //! I/O, and returns the disk work as [`StagingTask`]s.
 //!
-//! 1. The leader offers the set of its removed messages. The replica prunes its state, so that
-//!    ordinary reclamation frees their space, and moves the rest of its log to chunks.
+//! 1. The leader offers the set of its removed messages. If disk space may become short, the replica
+//!    prunes its state, so that ordinary reclamation frees them. It moves the rest of its log to chunks.
 //! 2. It reports its [base](super::base): those chunks, and any that an interrupted transfer staged.
 //! 3. The snapshot announces its size. The replica reserves all of it or refuses, so that concurrent
 //!    transfers cannot fill the disk and all stay incomplete.
@@ -28,6 +28,9 @@ use warren_model::FeatureLevel;
 use warren_queue::removed::RemovedSet;
 use warren_storage::{DiskBudget, DiskSpace, Purpose, Reservation};
 
+/// A replica is not pruned while the disk has room for this many like it. Several may be catching up.
+const AMPLE_ROOM_FACTOR: u64 = 16;
+
 /// A replica's progress towards its next generation.
 #[derive(Debug, Default)]
 pub(crate) struct IncomingSnapshot {
@@ -52,6 +55,8 @@ struct Transfer {
     /// The space for the rest of the snapshot, if it has announced its size.
     reservation: Option<Reservation>,
     received_bytes: u64,
+    /// The received bytes up to which parts may go below the watermark, if the size was announced.
+    admitted_bytes: Option<u64>,
 }
 
 /// The chunks in the next generation, which outlive a transfer.
@@ -89,7 +94,15 @@ impl ShardReplica {
         (limits, level): (ShardLogLimits, FeatureLevel),
         budget: &DiskBudget,
     ) -> StagingTask {
-        if offer.is_some_and(|removed| self.state.prune(removed)) {
+        let room = budget
+            .status()
+            .map(|disk| disk.available(Purpose::Growth).bytes);
+        // A removal may be half of a move, whose other half only the snapshot brings. Until then a
+        // forced recovery would lose the message, so prune only if the space is needed.
+        let own_bytes = self.store.catalog.read().bytes() + log_bytes;
+        let has_ample_room = self.refused_snapshots == 0
+            && room.is_some_and(|room| room / AMPLE_ROOM_FACTOR >= own_bytes);
+        if !has_ample_room && offer.is_some_and(|removed| self.state.prune(removed)) {
             self.tick(log_bytes, limits, level);
             self.store.plan.request_checkpoint();
         }
@@ -105,8 +118,7 @@ impl ShardReplica {
         self.incoming.offered = offer.map_or(0, RemovedSet::applied);
         if self.can_keep_chunks() && self.store.uses_chunks(level) {
             // The log keeps its copy for a while, which must not raise the disk alarm.
-            let room = budget.status().map(|disk| disk.available(Purpose::Growth));
-            self.plan_moves_of_whole_log(room.map_or(u64::MAX, |room| room.bytes), limits, level);
+            self.plan_moves_of_whole_log(room.unwrap_or(u64::MAX), limits, level);
         }
         task
     }
@@ -330,11 +342,17 @@ impl Transfer {
         };
         let reservation = reserve(budget, space, is_urgent || bytes <= limits.chunk_bytes());
         self.reservation = Some(reservation.ok_or(SnapshotRefusal::NoSpace { bytes })?);
+        let margin = if is_urgent {
+            u64::MAX
+        } else {
+            limits.checkpoint_bytes
+        };
+        self.admitted_bytes = Some(bytes.saturating_add(margin));
         Ok(())
     }
 
     /// Reserves the space for one part. The announced size is an estimate, so an admitted snapshot
-    /// may finish below the watermark. So may one of unknown size, up to `replaced_bytes`.
+    /// may go slightly below the watermark. One of unknown size may do so up to `replaced_bytes`.
     fn reserve_part(
         &mut self,
         space: DiskSpace,
@@ -349,7 +367,7 @@ impl Transfer {
                 return Ok(part);
             }
         }
-        let is_needed = self.reservation.is_some() || self.received_bytes <= replaced_bytes;
+        let is_needed = self.received_bytes <= self.admitted_bytes.unwrap_or(replaced_bytes);
         let bytes = space.bytes;
         reserve(budget, space, is_needed).ok_or(SnapshotRefusal::NoSpace { bytes })
     }

@@ -26,7 +26,7 @@ use warren_model::{FeatureLevel, QueueId, mutant};
 use warren_queue::index::{Extent, ExtentLocation};
 use warren_queue::removed::RemovedSet;
 use warren_queue::shard::ShardState;
-use warren_storage::{Space, StorageError};
+use warren_storage::{DiskSpace, Space, StorageError};
 
 /// The streams' copies of the log may take this multiple of the log size limit.
 const STREAM_COPIES_FACTOR_MAX: u64 = 4;
@@ -36,7 +36,7 @@ pub(crate) type Record = (Bytes, Bytes);
 /// The record by which a receiver decides whether it has room for a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct SnapshotSize {
-    /// An estimate of the messages' size.
+    /// An estimate of the disk space that the snapshot takes.
     pub(super) bytes: u64,
     /// Whether the shard has no quorum until a snapshot is installed.
     pub(super) is_urgent: bool,
@@ -171,10 +171,13 @@ impl SnapshotReader {
         self
     }
 
-    /// Estimates the size of the messages that a step sends, without reading any.
+    /// Estimates the disk space for the records of a step, without reading any message.
     fn estimate(&self, step: &Step) -> u64 {
         match step {
-            Step::Index(_) | Step::Packed(_) => 0,
+            Step::Index(queue) => (self.state.queue(*queue)).map_or(0, |index| {
+                DiskSpace::state(index.keys_and_states_bytes()).bytes
+            }),
+            Step::Packed(_) => 0,
             Step::Messages { queue, until, .. } => {
                 let extents = self.state.queue(*queue).into_iter();
                 let keyed =
@@ -190,9 +193,10 @@ impl SnapshotReader {
                     let index = self.state.queue(section.queue)?;
                     Some(index.live_in(first..section.positions.end))
                 });
-                // Queues may share values, which are sent once.
-                let values = u64::from(chunk.values).max(1);
-                chunk.bytes * lacking.sum::<u64>().min(values) / values
+                // The dead messages may be the small ones, so an average could be far too low.
+                let directory = chunk.offsets().end.div_ceil(chunk.messages().max(1));
+                let message_bytes_max = u64::from(chunk.largest_value) + directory;
+                (chunk.bytes).min(lacking.sum::<u64>().saturating_mul(message_bytes_max))
             }
             Step::Log(_) => {
                 let (mut shared, mut copies) = (0, 0);

@@ -25,6 +25,11 @@ impl QueueIndex {
             .sum()
     }
 
+    /// Estimates the encoded size of the keys and delivery states, which dominate a large index.
+    pub fn keys_and_states_bytes(&self) -> u64 {
+        self.states.encoded_bytes_before(u64::MAX) + self.keys().map_or(0, KeyIndex::encoded_bytes)
+    }
+
     /// Removes messages without a log entry that says so.
     ///
     /// Their keys stay until the log removes the messages. The number of keys decides which ones

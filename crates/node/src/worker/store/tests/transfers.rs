@@ -251,6 +251,32 @@ fn receiver_frees_consumed_backlog_before_it_stores_the_new_one() {
 }
 
 #[test]
+fn receiver_with_ample_room_frees_nothing_before_the_installation() {
+    let [mut leader, mut follower] = replicas_with_backlog(50);
+    follower.limit_disk(5000);
+    leader.remove_where(|_, _| true);
+    drop(follower.begin_transfer(&mut leader, false));
+    follower.settle();
+    follower.check();
+}
+
+#[test]
+fn announced_size_covers_large_messages_among_dead_small_ones() {
+    let [mut leader, mut follower] = replicas_with_backlog(0);
+    for _ in 0..40 {
+        leader.publish(&[QueueId(2)], &[8; 40]);
+        leader.publish(&[QUEUE], &[5 * MESSAGE_BYTES]);
+        leader.finish_work();
+    }
+    leader.remove_where(|queue, _| queue != QUEUE);
+    follower.limit_disk(150);
+    let mut transfer = follower.begin_transfer(&mut leader, false);
+    let refused = follower.receive(&mut transfer, u64::MAX);
+    assert!(matches!(refused, Err(SnapshotRefusal::NoSpace { .. })));
+    assert_eq!(transfer.messages, 0);
+}
+
+#[test]
 fn pruned_state_stays_marked_across_restart_and_snapshot() {
     let [mut leader, mut follower] = replicas_with_backlog(100);
     leader.remove_where(|_, position| position <= 50);
