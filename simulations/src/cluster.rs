@@ -563,6 +563,9 @@ impl Cluster {
             snapshot_bytes_per_second: options.snapshot_bytes_per_second(),
             evictable_bytes_max: options.evictable_bytes_max(),
             append_entries_max: options.append_entries_max(),
+            scrub_interval: options
+                .scrub_interval()
+                .or(Settings::default().scrub_interval),
             wall_clock_ms: crate::wall_clock::of_node(number),
             ..Settings::default()
         };

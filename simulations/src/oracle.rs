@@ -67,6 +67,8 @@ pub(crate) struct OracleState {
     operations: u64,
     /// The effect of the active faults.
     pub(crate) conditions: Conditions,
+    /// Whether several nodes have damage that they have not repaired yet.
+    pub(crate) has_scattered_damage: bool,
     /// Whether a random operator changes the cluster. Leaders then move for many reasons, and a shard
     /// may have too few replicas to survive one fault.
     pub(crate) has_operator: bool,
@@ -144,6 +146,7 @@ impl Oracle {
             clients_done: 0,
             operations: 0,
             conditions: Conditions::default(),
+            has_scattered_damage: false,
             has_operator: false,
             performed: Vec::new(),
             availability: Availability::default(),

@@ -501,7 +501,11 @@ impl<'a> Run<'a> {
                 .report_if_failed(CommittedEntries::NAME, verdict);
         }
         if self.options.exploration.is_some() && !self.oracle.is_stopping() {
-            let (now, conditions) = (self.sim.elapsed(), self.oracle.state().conditions.clone());
+            let (now, mut conditions) =
+                (self.sim.elapsed(), self.oracle.state().conditions.clone());
+            // The fault may have struck the node with the only intact copy.
+            conditions.may_stall |=
+                conditions.has_faults && self.oracle.state().has_scattered_damage;
             let verdict = (self.oracle.state().availability).check(&running, &conditions, now);
             self.oracle.report_if_failed(Availability::NAME, verdict);
         }

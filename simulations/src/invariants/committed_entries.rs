@@ -12,6 +12,14 @@ use warren_storage::memory::Disk;
 /// The metadata group's number in a node's log store. Shard `n` has the number `n + 1`.
 pub(crate) const METADATA_GROUP: u64 = 0;
 
+/// Returns the index under which a disk stores a group's entry 0. A cleared log continues after its
+/// old store indexes.
+pub(crate) fn first_store_index(disk: &Disk, group: u64) -> u64 {
+    let base = disk.peek_record(group, "base");
+    let base = base.and_then(|base| base[..].try_into().ok());
+    base.map_or(0, u64::from_le_bytes) + 1
+}
+
 /// The hash of every entry that was observed after it was applied.
 #[derive(Debug, Default)]
 pub struct CommittedEntries {
@@ -42,10 +50,7 @@ impl CommittedEntries {
         });
         let of_metadata = (applied > 0).then_some((METADATA_GROUP, applied));
         for (group, applied) in of_metadata.into_iter().chain(of_shards) {
-            // A cleared log continues after its old store indexes.
-            let base = disk.peek_record(group, "base");
-            let base = base.and_then(|base| base[..].try_into().ok());
-            let first = base.map_or(0, u64::from_le_bytes) + 1;
+            let first = first_store_index(disk, group);
             let read = |index| disk.peek_entry(group, first + index);
             self.check(number, group, applied, read)?;
         }

@@ -36,7 +36,7 @@ mod unacked;
 
 pub use availability::Availability;
 pub use committed_entries::CommittedEntries;
-pub(crate) use committed_entries::METADATA_GROUP;
+pub(crate) use committed_entries::{METADATA_GROUP, first_store_index};
 pub use consumer_groups::ConsumerGroups;
 pub(crate) use deadlines::Deadline;
 pub use declares::{Declares, Fact};
@@ -66,7 +66,11 @@ pub(crate) use streams::{StreamModel, StreamReading};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 33] = [
+pub const ALL: [(&str, &str); 34] = [
+    (
+        crate::random_operator::DAMAGE_HEALS,
+        "damaged log entries and chunks are found and repaired while one copy of each survives",
+    ),
     (
         crate::random_operator::GUARDS,
         "retiring or recovering a shard, and forcing a new cluster, are refused while the data is intact",

@@ -5,7 +5,7 @@
 use super::Options;
 use super::draws::{drifts, pick};
 use crate::faults::{self, Fault, FaultKind};
-use crate::random_operator::Operation;
+use crate::random_operator::{Operation, SCRUB_INTERVAL};
 use crate::workloads::{ConsumeMode, Workload};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -132,6 +132,19 @@ impl Options {
         if !options.workloads.iter().all(models_losses) {
             operations.retain(|operation| !operation.is_lossy());
         }
+        let damage_rng = &mut StdRng::seed_from_u64(seed ^ 0x5ca77e2);
+        if damage_rng.random_bool(0.3) {
+            operations.extend([Operation::ScatterDamage; 3]);
+            // Small logs put the backlogs into chunk files.
+            let bytes = *pick(
+                damage_rng,
+                &[8 << 10, 32 << 10, options.logs.checkpoint_bytes],
+            );
+            options.logs = ShardLogLimits {
+                checkpoint_bytes: bytes,
+                log_bytes_max: bytes,
+            };
+        }
         options.exploration = Some(Exploration {
             hosts,
             zones: *pick(rng, &[0, 0, 2, 3, 3]),
@@ -150,6 +163,12 @@ impl Options {
             append_entries_max: *pick(rng, &[4, 32, ShardsConfig::APPEND_ENTRIES_MAX]),
         });
         options
+    }
+
+    /// Returns the scrub's interval, if the run damages data that only the scrub may find.
+    pub(crate) fn scrub_interval(&self) -> Option<Duration> {
+        let operations = &self.exploration.as_ref()?.operations;
+        (operations.contains(&Operation::ScatterDamage)).then_some(SCRUB_INTERVAL)
     }
 }
 
@@ -221,7 +240,8 @@ mod tests {
                 pairs.extend(operations.map(|operation| (*operation, other)));
             }
         }
+        // Two operations of `ALL` are lossy, and `ScatterDamage` is not among them.
         let others = Workload::ALL.len() + SCHEDULED_FAULTS.len();
-        assert_eq!(pairs.len(), (Operation::ALL.len() - 2) * others);
+        assert_eq!(pairs.len(), (Operation::ALL.len() - 1) * others);
     }
 }

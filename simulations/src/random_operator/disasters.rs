@@ -184,11 +184,7 @@ impl Operator {
     /// Suspends the faults until all replicas are current, so that it is known what each one holds.
     /// Returns the time up to which they have every message.
     async fn begin_disaster(&mut self) -> Duration {
-        self.cluster.hold_faults(true);
-        while self.oracle.state().conditions.has_faults {
-            sleep(POLL_INTERVAL).await;
-        }
-        self.await_ready().await;
+        self.suspend_faults().await;
         sleep(REPLICATION_DELAY_MAX).await;
         self.oracle.now() - REPLICATION_DELAY_MAX
     }

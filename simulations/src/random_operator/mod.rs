@@ -10,8 +10,10 @@ mod disasters;
 mod inspection;
 mod membership;
 mod ring;
+mod scattered_damage;
 
 pub(crate) use disasters::GUARDS;
+pub(crate) use scattered_damage::{DAMAGE_HEALS, SCRUB_INTERVAL};
 
 use crate::cluster::Cluster;
 use crate::faults::{Fault, FaultKind};
@@ -67,9 +69,12 @@ pub(crate) enum Operation {
     LoseShard,
     /// Loses all nodes but one, and forces a new cluster.
     ForceNewCluster,
+    /// Damages different log entries and chunks on all nodes, and waits for their repair.
+    ScatterDamage,
 }
 
 impl Operation {
+    /// The operations of which a run draws a subset. Another generator decides on the others.
     pub(crate) const ALL: [Self; 17] = [
         Self::Join,
         Self::Drain,
@@ -180,6 +185,7 @@ impl Operator {
             Operation::Misuse => self.try_destructive_command(node).await,
             Operation::LoseShard => self.lose_shard().await,
             Operation::ForceNewCluster => self.force_new_cluster(node).await,
+            Operation::ScatterDamage => self.scatter_damage().await,
         }
     }
 
@@ -238,6 +244,16 @@ impl Operator {
             self.oracle.record(HOST, text);
         };
         result.inspect_err(record).ok()
+    }
+
+    /// Starts no further faults until [`Cluster::hold_faults`] allows it, and waits for a ready
+    /// cluster without any.
+    async fn suspend_faults(&mut self) {
+        self.cluster.hold_faults(true);
+        while self.oracle.state().conditions.has_faults {
+            sleep(POLL_INTERVAL).await;
+        }
+        self.await_ready().await;
     }
 
     /// Injects a fault and waits for its end.
