@@ -13,8 +13,6 @@
 //! is confined to log entries, which needs no quarantine.
 //! [`stored_cluster`], [`force`] and [`fence`] recover a cluster that has lost its majority.
 
-#[cfg(test)]
-mod damage_tests;
 pub(crate) mod fence;
 mod force;
 pub(crate) mod force_guard;

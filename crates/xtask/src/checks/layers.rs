@@ -56,7 +56,7 @@ pub fn violations(source: &Path) -> Result<Vec<String>> {
 /// Checks one file, given the components of its path without the extension.
 fn check_module(file: &[&str], text: &str) -> Vec<String> {
     let layer = match file {
-        [] | ["lib" | "testing"] | [.., "tests"] => return Vec::new(),
+        [] | ["lib" | "testing"] | [.., "tests"] | [.., "tests", _] => return Vec::new(),
         [layer, ..] => layer,
     };
     let Some(rank) = LAYERS.iter().position(|name| name == layer) else {

@@ -1,6 +1,6 @@
 //! Tests of whole nodes with damaged Raft logs.
 
-use super::tests::{HealthyHost, eventually, start_on, three_nodes_with};
+use super::{HealthyHost, eventually, start_on, three_nodes_with};
 use crate::config::Config;
 use crate::node::Node;
 use crate::recovery::supervisor::RecoveryEvent;

@@ -1,5 +1,7 @@
 //! Tests of whole nodes whose data is incomplete or differs from their peers'.
 
+mod damage;
+
 use crate::admin::integrity::DifferingState;
 use crate::config::{Config, Runtimes};
 use crate::node::{Node, NodeError};
@@ -20,7 +22,7 @@ use warren_transport::{PeerAddress, TokioNetwork};
 
 const SHARD: ShardId = ShardId(0);
 
-pub(super) struct HealthyHost;
+struct HealthyHost;
 
 impl RecoveryHost for HealthyHost {
     fn has_quarantined_data(&self) -> bool {
@@ -32,15 +34,12 @@ impl RecoveryHost for HealthyHost {
     }
 }
 
-pub(super) async fn start_on(disk: &Disk, config: Config) -> Result<Arc<Node>, NodeError> {
+async fn start_on(disk: &Disk, config: Config) -> Result<Arc<Node>, NodeError> {
     let network = Arc::new(TokioNetwork::default());
     Node::start(config, Arc::new(disk.open()), network, Runtimes::current(1)).await
 }
 
-pub(super) async fn eventually<T>(
-    description: &str,
-    mut check: impl AsyncFnMut() -> Option<T>,
-) -> T {
+async fn eventually<T>(description: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
     let until = Instant::now() + TEST_TIMEOUT;
     loop {
         if let Some(value) = check().await {
@@ -57,7 +56,7 @@ async fn three_nodes() -> Vec<Arc<Node>> {
 }
 
 /// Like [`three_nodes`], and also returns their disks.
-pub(super) async fn three_nodes_with(shards: u16) -> (Vec<Arc<Node>>, [Disk; 3]) {
+async fn three_nodes_with(shards: u16) -> (Vec<Arc<Node>>, [Disk; 3]) {
     let base = testing::config(FeatureLevel::NEWEST);
     let sockets = ["a", "b", "c"].map(|name| (name, UdpSocket::bind("127.0.0.1:0").unwrap()));
     let peers = sockets.map(|(name, socket)| PeerAddress {
