@@ -31,6 +31,9 @@ const PAUSE_FACTOR: u32 = 4;
 /// The passes for which a reserve that was released for some work stays released, so that the work
 /// finds the space when it tries again.
 const RELEASED_PASSES: u32 = 3;
+/// The passes between two probes of a quota. A probe that fails fills the quota for a moment, which can
+/// make a concurrent write fail.
+const PROBE_PASSES: u32 = 15;
 /// Bytes written to RocksDB that justify a flush, which frees its write-ahead log.
 const FLUSH_BYTES: u64 = 4 << 20;
 /// The free space that a flush needs besides the size of the write buffers. It creates a table file
@@ -80,7 +83,7 @@ fn run(
         let mut compaction: Option<ScopedJoinHandle<'_, Instant>> = None;
         let started = Instant::now();
         let (mut next_pass, mut next_compaction) = (started + interval, started);
-        let (mut released_until, mut is_first) = (started, true);
+        let (mut released_until, mut next_probe, mut is_first) = (started, started, true);
         loop {
             let (status, now) = (engine.budget.status(), Instant::now());
             let shortfall = engine.budget.take_shortfall();
@@ -115,7 +118,8 @@ fn run(
             if is_pass {
                 next_pass = now + interval;
                 engine.log.compact();
-                if is_short {
+                if is_short && now >= next_probe {
+                    next_probe = now + interval * PROBE_PASSES;
                     engine.reserve.probe_quota();
                 }
             }

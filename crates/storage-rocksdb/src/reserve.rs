@@ -6,6 +6,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use warren_storage::reserve::should_hold;
@@ -19,6 +20,8 @@ const FILE: &str = "reserve";
 const INODES_DIR: &str = "reserve-inodes";
 /// The reserve holds this multiple of the essential inodes: for a start, a compaction and the log.
 const FILES_FACTOR: u64 = 3;
+/// A write that is reported as failed this soon after the release may have failed before it.
+const RELEASE_GRACE: Duration = Duration::from_secs(1);
 
 pub(crate) struct Reserve {
     volume: Volume,
@@ -26,8 +29,8 @@ pub(crate) struct Reserve {
     is_held: AtomicBool,
     /// Set if the reserve cannot be created although there is space. The node then runs without it.
     is_unsupported: AtomicBool,
-    /// Held while the files are created or removed.
-    changing: Mutex<()>,
+    /// When the reserve was last released. Locked while the files are created or removed.
+    released_at: Mutex<Option<Instant>>,
 }
 
 impl Reserve {
@@ -43,7 +46,7 @@ impl Reserve {
             size: DiskSpace { bytes, files },
             is_held: AtomicBool::new(false),
             is_unsupported: AtomicBool::new(false),
-            changing: Mutex::new(()),
+            released_at: Mutex::new(None),
         };
         let can_be_spared = measured.is_none_or(|state| state.free.covers(reserve.size));
         if bytes > 0 && can_be_spared && is_allocated(&dir.join(FILE), bytes) {
@@ -96,7 +99,12 @@ impl Reserve {
     /// Makes room after a write has failed for lack of space.
     pub(crate) fn handle_full(&self) {
         if self.is_enabled() {
-            self.volume.record_full(0);
+            // The space that a release has just freed is no sign of a quota.
+            let released_at = self.released_at.lock();
+            if released_at.is_none_or(|at| at.elapsed() >= RELEASE_GRACE) {
+                self.volume.record_full(0);
+            }
+            drop(released_at);
             self.release();
         }
     }
@@ -107,7 +115,7 @@ impl Reserve {
     }
 
     pub(crate) fn release(&self) {
-        let _changing = self.changing.lock();
+        let mut released_at = self.released_at.lock();
         if self.is_held.swap(false, Ordering::SeqCst) {
             let free = self.volume.measure().map(|volume| volume.free);
             tracing::warn!(
@@ -117,6 +125,7 @@ impl Reserve {
                 "disk is full; releasing the reserve"
             );
             self.remove_files();
+            *released_at = Some(Instant::now());
         }
     }
 
@@ -130,7 +139,7 @@ impl Reserve {
     }
 
     fn take(&self) {
-        let _changing = self.changing.lock();
+        let _changing = self.released_at.lock();
         let Err(error) = self.create_files() else {
             return self.is_held.store(true, Ordering::SeqCst);
         };
@@ -237,6 +246,21 @@ mod tests {
             reserve.release_if_needed(free, Some(DiskSpace::bytes(lacking)));
             assert_eq!(is_held(&reserve), expected);
         }
+    }
+
+    #[test]
+    fn failure_that_may_precede_the_release_hides_no_space() {
+        let dir = tempfile::tempdir().unwrap();
+        let reserve = held_reserve(dir.path());
+        reserve.release();
+        assert!(reserve.released_at.lock().is_some());
+        // A slow test machine must not use up the grace period.
+        *reserve.released_at.lock() = Some(Instant::now() + 60 * RELEASE_GRACE);
+        reserve.handle_full();
+        assert!(!reserve.volume.has_hidden_space());
+        *reserve.released_at.lock() = None;
+        reserve.handle_full();
+        assert!(reserve.volume.has_hidden_space());
     }
 
     #[test]

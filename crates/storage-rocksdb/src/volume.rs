@@ -73,12 +73,20 @@ impl Volume {
         }
     }
 
+    pub(crate) fn has_hidden_space(&self) -> bool {
+        self.hidden_bytes.load(Ordering::Relaxed) > 0
+    }
+
     /// Trusts the statistics again if `excess_bytes` more than the usable space can be allocated.
     pub(crate) fn probe_hidden(&self, excess_bytes: u64) {
-        if self.hidden_bytes.load(Ordering::Relaxed) > 0
-            && let Some(volume) = self.measure()
-            && self.probe(volume.free.bytes + excess_bytes) == Some(true)
-        {
+        let Some(volume) = self.measure().filter(|_| self.has_hidden_space()) else {
+            return;
+        };
+        // The probe must fit into the reported space.
+        let hidden_bytes = self.hidden_bytes.load(Ordering::Relaxed);
+        let excess_bytes = excess_bytes.min(hidden_bytes.saturating_sub(2 * PROBE_MARGIN_BYTES));
+        // If too little is hidden to test it, the next failed write hides it again.
+        if excess_bytes == 0 || self.probe(volume.free.bytes + excess_bytes) == Some(true) {
             self.hidden_bytes.store(0, Ordering::Relaxed);
             tracing::info!("the reported free disk space is usable again");
         }
@@ -127,6 +135,9 @@ mod tests {
         assert!(hidden() > 0);
         volume.probe_hidden(4096);
         assert_eq!(hidden(), 0);
+        (volume.hidden_bytes).store(PROBE_MARGIN_BYTES, Ordering::Relaxed);
+        volume.probe_hidden(1 << 60);
+        assert_eq!(hidden(), 0, "too little is hidden for a probe");
         assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 0);
     }
 }
