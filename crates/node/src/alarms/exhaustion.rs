@@ -11,7 +11,7 @@ use crate::cluster::wire::NodeMessage;
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
 use warren_model::{FeatureLevel, NodeId};
-use warren_storage::{BudgetStatus, Purpose};
+use warren_storage::{BudgetStatus, DiskSpace, Purpose};
 
 /// The broker's own messages leave half of the watermark, up to this many bytes.
 const KEPT_BYTES_MAX: u64 = 16 << 20;
@@ -49,6 +49,14 @@ impl Alarms {
             let spare = status.limits().floor * u64::from(was_exhausted);
             status.publisher_headroom().is_none() && bytes_until_exhausted(status) <= spare
         });
+        if is_exhausted
+            && let Some(status) = status.filter(|status| status.volume.released_reserve.bytes == 0)
+        {
+            // Dead letters may be the only way to drain a backlog. A refused reservation makes the
+            // engine release the reserve.
+            let more = DiskSpace::bytes(status.available(Purpose::Reclaim).bytes + 1);
+            drop(self.storage.budget().try_reserve(more, Purpose::Reclaim));
+        }
         if is_exhausted != was_exhausted {
             self.set_exhausted(own, is_exhausted);
             if is_exhausted {
