@@ -15,6 +15,7 @@ from memory_workloads import BOUNDED, KIB, MIB, STREAM, TIMEOUT_S, WATERMARK, WO
 from ports import free_ports
 from stream_client import CREDIT, OK, at_offset
 from targets import HOST, REPOSITORY, eventually
+from wire import method_frame
 
 #: What a node may add to the watermark: the fixed caches of its storage engine, the messages that each
 #: thread is working on, and pages that the allocator keeps.
@@ -105,5 +106,18 @@ def test_fanout_beyond_the_publisher_window_keeps_order(tmp_path: Path) -> None:
         driver.declare(*names(200), bound_to="amq.fanout")
         channel, bodies = driver.channel(), [str(number).encode() for number in range(1000)]
         assert driver.send(channel, [[channel.publish_bytes("amq.fanout", "", body) for body in bodies]])
+        driver.control.consume("q137", no_ack=True)
+        assert [event.body for event in driver.control.deliveries(len(bodies))] == bodies
+
+
+def test_close_waits_for_publishes_beyond_the_publisher_window(tmp_path: Path) -> None:
+    with driven_cluster(tmp_path, shards=2) as driver:
+        driver.declare(*names(200), bound_to="amq.fanout")
+        channel, bodies = driver.channel(), [str(number).encode() for number in range(1000)]
+        # The publishes queue up behind the bind, which has no reply.
+        bind = method_frame(channel.number, "queue.bind", queue="q0", exchange="amq.direct", routing_key="key", nowait=True)
+        publishes = b"".join(channel.publish_bytes("amq.fanout", "", body) for body in bodies)
+        channel.connection.send_raw(bind + publishes + method_frame(0, "connection.close", reply_code=200))
+        channel.connection.wait(0, "connection.close-ok", timeout=60)
         driver.control.consume("q137", no_ack=True)
         assert [event.body for event in driver.control.deliveries(len(bodies))] == bodies
