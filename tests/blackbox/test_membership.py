@@ -72,7 +72,9 @@ class Load:
         with Connection(self.cluster.amqp(asked[-1]), timeout=30) as connection:
             ch = connection.channel()
             for number in range(QUEUES):
-                assert [int(event.body.split(b".")[0]) for event in ch.drain(f"kept{number}")] == list(range(self.kept))
+                ch.consume(f"kept{number}", no_ack=True)
+                assert [int(event.body.split(b".")[0]) for event in ch.deliveries(self.kept, timeout=60)] == list(range(self.kept))
+                assert ch.get(f"kept{number}") is None
 
 
 def leads(cluster, node, name):
