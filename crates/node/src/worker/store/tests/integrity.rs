@@ -100,10 +100,12 @@ fn loss_of_any_record_fails_load_and_deletes_no_chunk() {
     for (key, value) in records.collect::<Vec<_>>() {
         (store.write(Space::Queue, vec![Write::Delete(key.clone())])).unwrap();
         let loaded = checkpoint::load_verified(&harness.storage, SHARD).map(drop);
-        if key == state_keys::inline_chunk_keys(id)[1] {
+        let is_value_of = |number: &u64| {
+            key == state_keys::inline_chunk_keys(harness.generation().chunk_id(*number))[1]
+        };
+        if let Some(number) = (0..harness.replica.store.next_chunk).find(is_value_of) {
             // Loading reads no contents. The first read has the chunk repaired.
-            let read =
-                loaded.and_then(|()| harness.generation().read_used_chunk(first.number, 0..1));
+            let read = loaded.and_then(|()| harness.generation().read_used_chunk(number, 0..1));
             assert!(
                 matches!(read, Err(StorageError::UnreadableChunk { .. })),
                 "{read:?}"
