@@ -97,7 +97,8 @@ fn unreadable_message_in_a_window_is_reported_and_retried() {
         assert_eq!(rig.out.unreadable.len(), 1);
         rig.env.is_corrupt = false;
         rig.advance(1000);
-        assert_eq!(rig.ready().len(), 99);
+        assert_eq!(rig.received.len(), 1, "the get has waited for the retry");
+        assert_eq!(rig.ready().len(), 98);
     }
 }
 
