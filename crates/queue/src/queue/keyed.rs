@@ -32,6 +32,8 @@ const SWEEP_DELAY_MS: u64 = 1000;
 /// Maximum keys that one call of [`Queue::limit_keys`] evicts, so that neither the leader nor a
 /// replica stalls.
 const EVICTED_KEYS_MAX: u64 = 1 << 16;
+/// How far the previous leader's clock may have been ahead. Nodes agree on the time within a second.
+const LEADER_SKEW_MAX_MS: u64 = 5000;
 /// The approximate memory of a deferred claim, including node slack.
 const DEFERRED_CLAIM_BYTES: u64 = 96;
 
@@ -124,13 +126,14 @@ impl Queue {
     /// Whether a message may be past the log and its initial delay.
     fn has_been_deliverable(&self, position: u64, now_ms: u64) -> bool {
         let state = self.states.get(position).filter(|state| state.returns == 0);
-        // The end of a delay is not logged, so a new leader lists every such message as delayed.
-        let is_waiting = (state.and_then(DeliveryState::due_ms))
-            .is_some_and(|ms| ms > now_ms && self.delayed.contains(&(ms, position)));
         // Until its consumer has reattached, only the earlier leader's clock could tell.
         let may_be_claimed = self.mode == ServiceMode::Suspended
             && (self.replicated.as_ref()).is_some_and(|r| position < r.inherited);
-        position < self.next && (!is_waiting || may_be_claimed)
+        let latest_ms = now_ms.saturating_add(u64::from(may_be_claimed) * LEADER_SKEW_MAX_MS);
+        // The end of a delay is not logged, so a new leader lists every such message as delayed.
+        let is_waiting = (state.and_then(DeliveryState::due_ms))
+            .is_some_and(|ms| ms > latest_ms && self.delayed.contains(&(ms, position)));
+        position < self.next && !is_waiting
     }
 
     /// Makes the deferred check of a detached message whose delay has ended, if it needs one. Returns

@@ -279,6 +279,16 @@ fn repeat_of_a_message_that_is_still_delayed_is_dropped_at_once() {
 }
 
 #[test]
+fn repeat_of_a_message_that_is_still_delayed_is_dropped_during_consumer_recovery() {
+    let mut rig = Rig::replicated(settings(None, 10));
+    rig.publish([delayed(1, 100_000)]);
+    rig.elect();
+    assert_eq!(rig.publish([delayed(2, 100_000)]), Some(vec![]));
+    rig.finish_recovery();
+    assert_eq!(rig.stats().1.delayed, 1);
+}
+
+#[test]
 fn purge_frees_the_memory_of_deferred_checks() {
     for mut rig in Rig::both(&settings(None, 10)) {
         rig.publish([keyed(1, "a")]);
