@@ -20,6 +20,8 @@ pub(crate) struct Garbage {
     pub(crate) deleted: BTreeMap<Vec<u8>, (Vec<u8>, Vec<u8>)>,
     /// An estimate of the bytes deleted from the queue space, which holds the inline chunks.
     pub(crate) queue_bytes: u64,
+    /// The most that an earlier process may have deleted from the queue space.
+    inherited_queue_bytes: u64,
     pub(crate) written_bytes: u64,
 }
 
@@ -27,13 +29,18 @@ impl Garbage {
     /// Returns the garbage that an earlier process may have left.
     pub(crate) fn at_start(database: &Database) -> Result<Self, StorageError> {
         let mut garbage = Self {
-            queue_bytes: database.table_bytes(Family::Queue)?,
+            inherited_queue_bytes: database.table_bytes(Family::Queue)?,
             ..Self::default()
         };
         if database.table_bytes(Family::Message)? > 0 {
             garbage.add_space(Space::Message);
         }
         Ok(garbage)
+    }
+
+    /// Begins to count the garbage that an earlier process may have left in the queue space.
+    pub(crate) fn count_inherited(&mut self) {
+        self.queue_bytes += std::mem::take(&mut self.inherited_queue_bytes);
     }
 
     /// Records a completed write of `bytes` bytes, which deleted `queue_bytes` from the queue space.

@@ -34,6 +34,9 @@ const RELEASED_PASSES: u32 = 3;
 /// The passes between two probes of a quota. A probe that fails fills the quota for a moment, which can
 /// make a concurrent write fail.
 const PROBE_PASSES: u32 = 15;
+/// The passes after which the garbage of an earlier process counts, unless space is short. Its size is
+/// unknown, and a node that is catching up should not also rewrite its whole queue space.
+const STARTUP_PASSES: u32 = 60;
 /// Bytes written to RocksDB that justify a flush, which frees its write-ahead log.
 const FLUSH_BYTES: u64 = 4 << 20;
 /// The free space that a flush needs besides the size of the write buffers. It creates a table file
@@ -96,6 +99,9 @@ fn run(
                 next_compaction = finished.join().unwrap_or(now);
             }
             let is_short = status.is_some_and(|status| status.stream_headroom().is_none());
+            if is_short || now >= started + interval * STARTUP_PASSES {
+                engine.garbage.lock().count_inherited();
+            }
             let is_due = is_pass && compaction.is_none() && now >= next_compaction;
             let work = is_due.then(|| Work::find(engine, is_short)).flatten();
             let manual = match (&compaction, work) {
