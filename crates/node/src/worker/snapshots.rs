@@ -197,7 +197,7 @@ impl Worker {
         }
     }
 
-    /// Deletes whatever is staged, and lets the replica move messages out of its log again.
+    /// Deletes the staged data, and lets the replica move messages out of its log again.
     pub(super) fn discard_snapshot(&mut self, shard: ShardId) {
         if let Some(replica) = self.replicas.get_mut(&shard).filter(can_receive) {
             let task = replica.incoming.discard();

@@ -126,7 +126,7 @@ impl Queue {
     /// Whether a message may be past the log and its initial delay.
     fn has_been_deliverable(&self, position: u64, now_ms: u64) -> bool {
         let state = self.states.get(position).filter(|state| state.returns == 0);
-        // Until its consumer has reattached, only the earlier leader's clock could tell.
+        // The previous leader may have delivered it early, to a consumer that has yet to reattach.
         let may_be_claimed = self.mode == ServiceMode::Suspended
             && (self.replicated.as_ref()).is_some_and(|r| position < r.inherited);
         let latest_ms = now_ms.saturating_add(u64::from(may_be_claimed) * LEADER_SKEW_MAX_MS);

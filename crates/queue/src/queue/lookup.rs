@@ -6,7 +6,7 @@
 //!
 //! A read fetches more than the awaited record. A scan in position order continues a
 //! [stream](super::read_ahead). Any other work lists the positions that it needs next, which are read
-//! as a [window](super::window). Both grow with their use, so little is read in vain.
+//! as a [window](super::window). Both grow with their use, so few unneeded bytes are read.
 //!
 //! Work that cannot wait, such as a settlement, uses [`Queue::estimate`] instead.
 

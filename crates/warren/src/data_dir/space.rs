@@ -9,7 +9,7 @@ use warren_storage_rocksdb::{RocksSettings, RocksStorage, measure_volume};
 
 /// The free bytes that a restart after a storage failure needs. They are enough to open the storage.
 const RESTART_FREE_BYTES: u64 = 32 << 20;
-/// The interval between attempts. Only an attempt can tell whether a quota has been raised.
+/// The interval between attempts. Only an attempt reveals whether a quota has been raised.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Opens the storage, and keeps trying while the disk is full. Returns `None` if `stop` reports a

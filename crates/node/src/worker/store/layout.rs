@@ -1,4 +1,4 @@
-//! Tells a job in which order each queue's messages should be in a chunk.
+//! Selects the order in which a job writes each queue's messages to a chunk.
 //!
 //! The order follows the queue's current settings. It is local to the replica and affects only the
 //! cost of reads, so an outdated routing table does no harm.

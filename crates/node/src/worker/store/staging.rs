@@ -2,7 +2,7 @@
 //! here blocks on the disk. [`super::incoming`] decides what to write and what to keep.
 //!
 //! Invariant: nothing refers to the staged generation until one atomic write makes it current.
-//! Loading the shard deletes whatever a crash has left of it.
+//! Loading the shard deletes the parts that a crash has left.
 
 use super::chunk::ChunkSummary;
 use super::chunk_io::{list_chunks, remove_chunks};
@@ -26,7 +26,7 @@ pub(crate) struct StagingTask {
     pub(super) records: Vec<Record>,
     /// Covers `records`.
     pub(super) reservation: Option<Reservation>,
-    /// Tells the replica that it cannot rely on what is staged.
+    /// Notifies the replica that it cannot rely on the staged data.
     pub(super) has_failed: Arc<AtomicBool>,
 }
 

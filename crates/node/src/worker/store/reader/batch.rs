@@ -1,4 +1,4 @@
-//! Reads many stored messages of one queue at once, whatever their positions.
+//! Reads many stored messages of one queue at once, at any positions.
 //!
 //! Each chunk is visited once, and neighbouring values are read together. If the chunk is in the
 //! order in which the queue needs its messages, its share of a batch is therefore one piece of its
@@ -35,7 +35,7 @@ impl MessageReader {
     /// Passes the values at `positions` to `each`, in any order, until they reach `bytes_max`.
     /// `positions` is in the order in which the messages are needed.
     ///
-    /// Messages that are deleted or unreadable are left out. [`Self::get`] tells the two apart.
+    /// Messages that are deleted or unreadable are left out. [`Self::get`] distinguishes the two.
     pub(crate) fn get_many(
         &mut self,
         queue: QueueId,

@@ -1,4 +1,4 @@
-//! Reads whatever is left of a chunk, block by block.
+//! Reads the intact blocks of a damaged chunk.
 //!
 //! One bad block in a chunk's *directory*, its runs and offsets, would make many intact values
 //! impossible to find. A chunk file therefore ends with a second copy of the directory. It lies

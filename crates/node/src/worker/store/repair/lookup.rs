@@ -35,7 +35,7 @@ pub(crate) enum Answer {
     NotReceived,
     /// The response had no room for the message.
     Deferred,
-    /// The message has been removed, or the replica cannot tell yet whether it has a copy.
+    /// The message has been removed, or the replica does not know yet whether it has a copy.
     Unknown,
 }
 
