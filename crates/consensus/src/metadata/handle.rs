@@ -535,7 +535,7 @@ impl Metadata {
 }
 
 impl MetadataCore {
-    /// Starts only what the links and the shards need. openraft runs, but gets no input.
+    /// Starts only the tasks that the links and the shards need. openraft runs, but gets no input.
     fn start_suspended(self: &Arc<Self>) {
         if let Some(wire) = self.wire.get() {
             wire.set_peers(self.peers());

@@ -3,7 +3,7 @@
 //! A blocking thread reads, packs and hashes one part while the previous one is in flight. A part
 //! whose request fails is sent again, so a transfer survives timeouts and broken links. It starts
 //! over only if the peer rejects a part, for example after a restart or for lack of disk space, or
-//! stays unreachable. An incremental snapshot then omits what the peer has kept.
+//! stays unreachable. An incremental snapshot then omits the data that the peer has kept.
 //!
 //! Cost: two parts in memory. A part is at most `PART_BYTES` plus one record.
 
@@ -38,11 +38,11 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 pub enum ShardSnapshot {
     /// The same records for any receiver.
     Complete(Scan),
-    /// Records that depend on what the receiver has. Requires feature level 8.
+    /// Records that depend on the receiver's data. Requires feature level 8.
     Incremental(Box<dyn IncrementalSnapshot>),
 }
 
-/// A snapshot that omits what its receiver has. Both methods are called on a blocking thread.
+/// A snapshot that omits its receiver's data. Both methods are called on a blocking thread.
 pub trait IncrementalSnapshot: Send {
     /// Describes the snapshot, so that the receiver can prepare for it. Must return `None` below
     /// feature level 9.

@@ -12,7 +12,7 @@ use super::protocol::Offer;
 use crate::raft::log::RaftLog;
 use crate::raft::{Entry, LeaderId, LogId};
 
-/// What the readable part of a log reveals about a run of damaged entries.
+/// The evidence about a run of damaged entries in the readable part of a log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Identity {
     /// The log has this entry at or after the end of the run.

@@ -3,7 +3,7 @@
 //!
 //! Both sides work on the stored logs, so neither group has to be running or have a leader. The node
 //! calls `repair_log` on [`crate::Shards`] and [`crate::Metadata`] while its log store lists damage,
-//! and decides what to do about the entries that no peer has sent.
+//! and chooses a remedy for the entries that no peer has sent.
 //!
 //! [`protocol`] is the exchange with a peer, and [`identity`] decides whether a peer's entries are
 //! the damaged ones.

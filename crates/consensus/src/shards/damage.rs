@@ -56,7 +56,7 @@ impl Shards {
         repair.discard_tail(applied, missing, successor).await
     }
 
-    /// Empties the replica of a detached shard, whatever its condition, so that the leader refills
+    /// Empties the replica of a detached shard, in any condition, so that the leader refills
     /// it. `delete_state` is polled once the intent is durable. Returns false if `leader` has damage.
     ///
     /// `leader` must have led the shard after the replica stopped, so that its log covers all that

@@ -5,7 +5,7 @@
 //! link: if a reply is lost, the sender repeats the part and gets the same reply. Any other
 //! out-of-sequence part is rejected, and its sender starts again. Only one part is held in memory.
 //!
-//! The replica keeps what it has staged, because the next transfer may build on it. It is told to
+//! The replica keeps its staged data, because the next transfer may build on it. It is asked to
 //! give that up when the log has advanced instead, or when the shard has had no leader for a while.
 
 use std::sync::atomic::Ordering;
@@ -201,7 +201,7 @@ impl ShardGroup {
         }
     }
 
-    /// Tells the replica when no transfer will continue. A leader sends either a snapshot or entries,
+    /// Notifies the replica when no transfer will continue. A leader sends either a snapshot or entries,
     /// so the time between two parts does not matter; a rate limit can make it arbitrarily long.
     async fn watch_for_abandonment(group: Weak<Self>) {
         let mut leader_seen_at = Instant::now();

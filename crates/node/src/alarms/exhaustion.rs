@@ -2,7 +2,7 @@
 //!
 //! Dead letters, moved messages and small histories continue during the alarm, because consumers may
 //! need them in order to clear it. They can multiply data, so they stop once a node's disk is
-//! *exhausted*: the space below its watermark is down to what it needs to keep running. The node
+//! *exhausted*: the space below its watermark is down to the minimum that it needs to keep running. The node
 //! tells its linked peers, because any of them may lead a shard that it replicates.
 
 use super::Alarms;

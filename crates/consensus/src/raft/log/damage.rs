@@ -2,7 +2,7 @@
 //!
 //! openraft stops a group at the first failed read, so no such failure may reach it:
 //! - When it opens a log, openraft reads some applied entries to find where the terms change. If
-//!   one of them is damaged, all are *hidden*: openraft is told that they are purged.
+//!   one of them is damaged, all are *hidden*: the log reports them to openraft as purged.
 //! - It searches the other entries for memberships, so the group does not open while one of those is
 //!   known to be damaged.
 //! - Applying waits until the entry is repaired, and replication pauses before it.

@@ -27,7 +27,7 @@ const SMALL: Amount = Amount {
 };
 /// A small replay may fill this much memory even under a tiny watermark.
 const SMALL_MEMORY_LIMIT_MIN: u64 = 16 << 20;
-/// An upper bound for what a queue adds to a message's record.
+/// An upper bound for the bytes that a queue adds to a message's record.
 const MESSAGE_OVERHEAD_BYTES: u64 = 128;
 /// A message is written to the log, and to a chunk before that part of the log is freed.
 const DISK_COPIES: u64 = 2;
@@ -40,7 +40,7 @@ pub(super) struct Amount {
     pub(super) memory: u64,
 }
 
-/// What a node can take. It is the response to [`AdminRequest::ReplayRoom`].
+/// The room that a node has for a replay. It is the response to [`AdminRequest::ReplayRoom`].
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(in crate::admin) struct Room {
     large: Amount,
