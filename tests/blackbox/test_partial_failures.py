@@ -71,11 +71,11 @@ def disk_fault(cluster: OwnCluster, fault: str, *nodes: int) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def stalled_shard_threads(cluster: OwnCluster, node: int) -> Iterator[None]:
-    """Stops a node's shard threads with ptrace, while its other threads keep running."""
+def stalled_threads(cluster: OwnCluster, node: int, prefix: str = "warren-shard") -> Iterator[None]:
+    """Stops the threads of a node whose names have this prefix with ptrace, while its other threads keep running."""
     seize, interrupt, detach, any_thread, ptrace = 0x4206, 0x4207, 17, 0x40000000, ctypes.CDLL(None).ptrace
     tasks = Path(f"/proc/{cluster.pid(node)}/task").iterdir()
-    threads = [int(task.name) for task in tasks if (task / "comm").read_text().startswith("warren-shard")]
+    threads = [int(task.name) for task in tasks if (task / "comm").read_text().startswith(prefix)]
     with contextlib.ExitStack() as stopped:
         for thread in threads:
             if ptrace(seize, thread, None, None) != 0:
@@ -201,7 +201,7 @@ def test_stalled_shard_threads_cause_no_election_that_the_peer_cannot_win(tmp_pa
         cluster.settle(2)
         eventually(lambda: leaders(cluster, 1).count("node2") == 6, TIMEOUT, "each node leads six shards")
         before = elections(cluster)
-        with stalled_shard_threads(cluster, 2):
+        with stalled_threads(cluster, 2):
             eventually(lambda: "a shard thread is not responding" in cluster.nodes[1].log, FAILOVER, "the node logs the stall")
             # Long enough for many leader leases to expire.
             time.sleep(8)
@@ -211,8 +211,22 @@ def test_stalled_shard_threads_cause_no_election_that_the_peer_cannot_win(tmp_pa
         assert elections(cluster) == before
 
 
+def test_short_stall_of_the_control_thread_causes_no_election(cluster: OwnCluster) -> None:
+    before = sum(node.log.count("became shard leader") for node in cluster.nodes)
+    with connect(cluster, "order-service", 1) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        for node in cluster.all():
+            with stalled_threads(cluster, node, "warren-control"):
+                # Longer than the election timeout.
+                time.sleep(0.5)
+            for queue in QUEUES:
+                assert channel.routed("", queue, b"order", timeout=FAILOVER)
+    assert sum(node.log.count("became shard leader") for node in cluster.nodes) == before
+
+
 def test_node_with_stalled_shard_threads_loses_its_shards_reports_itself_and_returns(cluster: OwnCluster) -> None:
-    with stalled_shard_threads(cluster, 2):
+    with stalled_threads(cluster, 2):
         eventually(lambda: "a shard thread is not responding" in cluster.nodes[1].log, FAILOVER, "the node logs the stall")
         eventually(lambda: not {"node2", None} & set(leaders(cluster, 1)), FAILOVER, "the shards have moved")
         assert_serves(cluster, 1)

@@ -67,6 +67,8 @@ pub struct Runtimes {
     pub work: Handle,
     /// Run the shards' Raft groups, their replication and the queue workers.
     pub shards: ShardThreads,
+    /// Reports stalls of the runtime that starts the node. It must have a thread of its own.
+    pub standby: Option<Handle>,
 }
 
 impl Runtimes {
@@ -75,6 +77,7 @@ impl Runtimes {
         Self {
             work: Handle::current(),
             shards: ShardThreads::on_current_runtime(threads),
+            standby: None,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use crate::{Hello, RoundTripMax, ShardThreads, Tls};
 use std::{net::SocketAddr, time::Duration};
+use tokio::runtime::Handle;
 
 /// The name and address of a peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,6 +36,9 @@ pub struct Config {
     pub threads: Option<ShardThreads>,
     /// The UDP port of the first thread, which the others follow. With 0, the system chooses.
     pub first_thread_port: u16,
+    /// The runtime that reports stalls of the main runtime to the peers. With `None`, no stall is
+    /// reported.
+    pub standby: Option<Handle>,
     /// The seed for QUIC's random number generator, for simulation. `None` uses system randomness.
     pub rng_seed: Option<[u8; 32]>,
     /// Resource limits.
@@ -54,6 +58,7 @@ impl Config {
             round_trip_max: RoundTripMax::default(),
             threads: None,
             first_thread_port: 0,
+            standby: None,
             rng_seed: None,
             limits: TransportLimits::default(),
         }

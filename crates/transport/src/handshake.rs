@@ -19,7 +19,7 @@ use crate::{
     link::Streams,
     peers, probe,
     quic::EndpointRole,
-    succession, thread_links,
+    stalls, succession, thread_links,
     tls::SERVER_NAME,
     transport::TransportState,
 };
@@ -42,6 +42,8 @@ pub(crate) enum Purpose {
     ThreadLink,
     /// Query the node's state without opening a link.
     Probe,
+    /// Report that the main runtime has stalled, without opening a link.
+    StallNotice,
 }
 
 /// A connection whose handshake is complete.
@@ -59,6 +61,7 @@ impl Purpose {
             Purpose::DialBack => 2,
             Purpose::ThreadLink => 3,
             Purpose::Probe => 4,
+            Purpose::StallNotice => 5,
         }
     }
 
@@ -68,6 +71,7 @@ impl Purpose {
             2 => Some(Purpose::DialBack),
             3 => Some(Purpose::ThreadLink),
             4 => Some(Purpose::Probe),
+            5 => Some(Purpose::StallNotice),
             _ => None,
         }
     }
@@ -355,6 +359,10 @@ async fn acceptor_handshake(
     if requested == Some(Purpose::Probe) {
         return probe::reply(inner, connection, send).await.map(|()| None);
     }
+    if requested == Some(Purpose::StallNotice) {
+        stalls::receive(inner, connection, &hello);
+        return Ok(None);
+    }
     succession::check(inner, connection, &own, &hello)?;
     if let Some(claim) = &options.claim {
         claim::check(inner, &own, &hello, claim);
@@ -383,7 +391,7 @@ async fn acceptor_handshake(
                 "only the node with the lesser name may request a dial-back".into(),
             ));
         }
-        (Some(Purpose::Probe) | None, _) => {
+        (Some(Purpose::Probe | Purpose::StallNotice) | None, _) => {
             return Err(refuse(
                 connection,
                 format!("unknown connection purpose {}", purpose[0]),

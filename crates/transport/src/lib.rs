@@ -66,6 +66,7 @@ mod restart;
 mod round_trip;
 #[cfg(feature = "turmoil")]
 mod sim;
+mod stalls;
 mod succession;
 mod thread_links;
 mod threads;

@@ -11,6 +11,7 @@ use crate::{
     frame::{CLASSES, Decoder, Encoder, Envelope, FrameKind},
     handler::ReplyTo,
     queue::{PushError, SendQueue},
+    stalls::StallNotices,
     thread_links::{PacketCounts, ThreadLinks},
     traffic::{ClassTraffic, Counters},
 };
@@ -20,6 +21,7 @@ use quinn::{Connection, RecvStream, SendStream};
 use std::{
     collections::BTreeMap,
     fmt,
+    net::SocketAddr,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicBool, Ordering},
@@ -81,6 +83,9 @@ pub(crate) struct Link {
     /// The ports of the peer's shard threads. Empty on a thread link.
     pub thread_ports: Vec<u16>,
     pub thread_links: ThreadLinks,
+    /// A copy of the connection's address. Reading that takes a lock, which a stalled thread may hold.
+    pub remote_address: SocketAddr,
+    pub stalls: StallNotices,
     dialled: bool,
     since: Instant,
     limits: TransportLimits,
@@ -112,6 +117,8 @@ impl Link {
         Self {
             id,
             hello,
+            remote_address: connection.remote_address(),
+            stalls: StallNotices::default(),
             connection,
             thread_ports: Vec::new(),
             thread_links: ThreadLinks::default(),

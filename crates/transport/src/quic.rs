@@ -15,6 +15,8 @@ pub(crate) enum EndpointRole {
     Main,
     /// The thread links of the shard thread with this index.
     Thread(usize),
+    /// Stall notices, which the standby thread dials.
+    Standby,
 }
 
 /// Binds an endpoint and returns it with its address. Its tasks run on the caller's runtime.
@@ -84,7 +86,7 @@ const CLASSES: u32 = TrafficClass::ALL.len() as u32;
 
 fn quic_config(config: &Config, role: EndpointRole) -> Result<Arc<TransportConfig>, StartError> {
     let (keep_alive, idle) = match role {
-        EndpointRole::Main => (config.heartbeat, config.idle_timeout),
+        EndpointRole::Main | EndpointRole::Standby => (config.heartbeat, config.idle_timeout),
         EndpointRole::Thread(_) => (KEEP_ALIVE, KEEP_ALIVE * 3),
     };
     let window = config.limits.stream_window_bytes;

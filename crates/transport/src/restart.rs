@@ -75,10 +75,12 @@ impl ConnectionIds {
         hasher.update(&hello.node.0.to_le_bytes());
         hasher.update(&hello.incarnation.0.to_le_bytes());
         hasher.update(&rng_seed.unwrap_or_default());
-        if let EndpointRole::Thread(index) = role {
-            // Equal ids on two endpoints would have equal reset tokens.
-            hasher.update(&(index as u64).to_le_bytes());
-        }
+        // Equal ids on two endpoints would have equal reset tokens.
+        match role {
+            EndpointRole::Main => &mut hasher,
+            EndpointRole::Thread(index) => hasher.update(&(index as u64).to_le_bytes()),
+            EndpointRole::Standby => hasher.update(b"standby"),
+        };
         Self {
             key: *hasher.finalize().as_bytes(),
             next: 0,

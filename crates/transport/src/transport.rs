@@ -15,6 +15,7 @@ use crate::{
     loopback::Loopback,
     peers::{self, Peers},
     quic::{self, EndpointRole},
+    stalls::{self, LastTick, StallNotices},
     thread_links::{self, ThreadEndpoint},
 };
 use futures::FutureExt;
@@ -75,6 +76,10 @@ pub(crate) struct TransportState {
     pub handler: Arc<dyn Handler>,
     pub network: Arc<dyn Network>,
     pub endpoint: Endpoint,
+    /// The endpoint of the standby thread, if there is one.
+    standby: Option<Endpoint>,
+    pub last_tick: LastTick,
+    pub own_stalls: StallNotices,
     pub runtime: runtime::Handle,
     pub peers: Mutex<Peers>,
     hello: Mutex<Hello>,
@@ -114,6 +119,7 @@ impl Transport {
         let (endpoint, local) =
             quic::bind(&config, &*network, config.bind, EndpointRole::Main).await?;
         let threads = thread_links::bind_endpoints(&config, &network).await?;
+        let standby = stalls::bind_endpoint(&config, &network).await?;
         let options = LinkOptions {
             round_trip_max: config.round_trip_max,
             thread_ports: thread_links::announced_ports(&config, local, &threads),
@@ -135,6 +141,9 @@ impl Transport {
             handler,
             network,
             endpoint,
+            standby,
+            last_tick: LastTick::new(),
+            own_stalls: StallNotices::default(),
             runtime,
             peers: Mutex::default(),
             hello: Mutex::new(config.hello),
@@ -149,6 +158,9 @@ impl Transport {
         inner.runtime.spawn(accept(EndpointRole::Main));
         for (index, thread) in inner.threads.iter().enumerate() {
             thread.runtime.spawn(accept(EndpointRole::Thread(index)));
+        }
+        if let Some(standby) = &config.standby {
+            standby.spawn(stalls::watch_ticks(inner.clone()));
         }
         peers::set(&inner, config.peers);
         Ok(Transport { inner })
@@ -185,8 +197,7 @@ impl Transport {
     /// Replaces this node's certificate and the trusted CAs. Established links stay up, unless they
     /// relied on a CA that is no longer trusted. Whether names are checked does not change.
     pub fn set_tls(&self, tls: Tls) -> Result<(), StartError> {
-        let links = || self.inner.links.read().values().cloned().collect();
-        credentials::replace(&self.inner, tls, links)
+        credentials::replace(&self.inner, tls, || self.inner.all_links())
     }
 
     /// Queues a one-way message without waiting. Frames for one node and class arrive in order, or
@@ -276,10 +287,25 @@ impl Transport {
     }
 
     /// Returns the number of datagrams received on the link to a node, or `None` if there is no
-    /// link. Keep-alives increase the count while the node is running.
+    /// link. Keep-alives and stall notices increase the count while the node is running.
     pub fn datagrams_received(&self, from: NodeId) -> Option<u64> {
         let link = self.inner.link(from)?;
-        Some(link.connection.stats().udp_rx.datagrams)
+        Some(link.connection.stats().udp_rx.datagrams + link.stalls.count())
+    }
+
+    /// Records that the main runtime is running. After the first call, a gap of more than 100 ms,
+    /// scaled like the shard timers, is reported to the peers as a stall.
+    pub fn record_tick(&self) {
+        self.inner.last_tick.record();
+    }
+
+    /// Returns whether a node, which may be this one, has just reported a stall of its main runtime.
+    /// Even during an endless stall, this is true for only about one second at a time.
+    pub fn is_stalled(&self, node: NodeId) -> bool {
+        if node == self.inner.node_id {
+            return self.inner.own_stalls.is_stalled();
+        }
+        (self.inner.link(node)).is_some_and(|link| link.stalls.is_stalled())
     }
 
     /// Returns the number of bytes queued for a node and class. It grows when the node reads more
@@ -315,7 +341,8 @@ impl Transport {
         // This cannot fail, because `inner` owns the sender.
         let _ = changes.wait_for(|_| inner.links.read().is_empty()).await;
         let threads = inner.threads.iter().map(|thread| &thread.endpoint);
-        let closed = threads.chain([&inner.endpoint]).map(|endpoint| {
+        let endpoints = threads.chain(&inner.standby).chain([&inner.endpoint]);
+        let closed = endpoints.map(|endpoint| {
             endpoint.close(CloseCode::Shutdown.value(), SHUTTING_DOWN.as_bytes());
             endpoint.wait_idle()
         });
@@ -355,7 +382,12 @@ impl TransportState {
         match role {
             EndpointRole::Main => &self.endpoint,
             EndpointRole::Thread(index) => &self.threads[index].endpoint,
+            EndpointRole::Standby => self.standby.as_ref().unwrap_or(&self.endpoint),
         }
+    }
+
+    pub(crate) fn all_links(&self) -> Vec<Arc<Link>> {
+        self.links.read().values().cloned().collect()
     }
 
     pub(crate) fn hello(&self) -> Hello {

@@ -1,4 +1,4 @@
-//! Tests of thread links, and of the round-trip setting that peers must share.
+//! Tests of thread links, stall notices, and the round-trip setting that peers must share.
 #![allow(clippy::unwrap_used, missing_docs)]
 
 mod common;
@@ -74,4 +74,24 @@ async fn peers_with_different_round_trip_settings_do_not_link() {
     until("the dial is refused", || !b.log.refusals().is_empty()).await;
     assert!(b.log.refusals()[0].contains("cluster.round_trip_max_ms"));
     assert!(!a.is_linked(&b));
+}
+
+#[tokio::test]
+async fn overdue_tick_is_reported_to_the_peer_until_ticks_resume() {
+    let standby = || Some(tokio::runtime::Handle::current());
+    let with_standby = |config, _: &str| Config {
+        standby: standby(),
+        ..config
+    };
+    let (a, b) = pair_with(with_standby).await;
+    until("both are linked", || a.is_linked(&b) && b.is_linked(&a)).await;
+    a.transport.record_tick();
+    until("the stall is reported", || b.transport.is_stalled(a.id)).await;
+    assert!(!a.transport.is_stalled(b.id), "b has never ticked");
+    until("the notice expires", || {
+        a.transport.record_tick();
+        !b.transport.is_stalled(a.id) && !a.transport.is_stalled(a.id)
+    })
+    .await;
+    assert_eq!((a.log.ups(), b.log.ups()), (1, 1));
 }

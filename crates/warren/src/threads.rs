@@ -14,12 +14,14 @@ pub(crate) struct Threads {
     /// Runs the main peer links, the metadata group and all heartbeats. It is separate so that they
     /// stay on time when queues and clients saturate the others.
     pub(crate) control: Runtime,
+    /// Reports stalls of the control thread to the peers.
+    standby: Runtime,
     work: Runtime,
     shards: Vec<Runtime>,
 }
 
 impl Threads {
-    /// Starts the control thread, `count` shard threads and `count` threads for clients.
+    /// Starts the control and standby threads, `count` shard threads and `count` threads for clients.
     pub(crate) fn start(count: usize) -> io::Result<Self> {
         let runtime = |name: &str, threads| {
             let mut builder = Builder::new_multi_thread();
@@ -29,6 +31,7 @@ impl Threads {
         let shards = (0..count).map(|index| runtime(&format!("warren-shard-{index}"), 1));
         Ok(Self {
             control: runtime("warren-control", 1)?,
+            standby: runtime("warren-standby", 1)?,
             work: runtime("warren-work", count)?,
             shards: shards.collect::<io::Result<_>>()?,
         })
@@ -40,12 +43,13 @@ impl Threads {
         Ok(Runtimes {
             work: self.work.handle().clone(),
             shards: ShardThreads::new(handles.collect()).ok_or(io::ErrorKind::InvalidInput)?,
+            standby: Some(self.standby.handle().clone()),
         })
     }
 
     pub(crate) fn shutdown(self) {
         let all = [self.work].into_iter().chain(self.shards);
-        for runtime in all.chain([self.control]) {
+        for runtime in all.chain([self.standby, self.control]) {
             runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
         }
     }

@@ -56,6 +56,12 @@ pub(crate) trait Wire: Send + Sync + 'static {
     fn round_trip(&self, node: NodeId) -> Option<Duration>;
     /// Whether a link to the node is up.
     fn is_linked(&self, to: NodeId) -> bool;
+    /// Records that the heartbeat task is running.
+    fn record_tick(&self) {}
+    /// Whether a node, which may be this one, has just reported that its heartbeat task stalls.
+    fn is_stalled(&self, _node: NodeId) -> bool {
+        false
+    }
     /// Sets the nodes to keep links to.
     fn set_peers(&self, peers: Vec<PeerAddress>);
     /// Sets the id of the cluster that this node belongs to.
@@ -162,6 +168,14 @@ impl Wire for Transport {
 
     fn is_linked(&self, to: NodeId) -> bool {
         Transport::is_linked(self, to)
+    }
+
+    fn record_tick(&self) {
+        Transport::record_tick(self);
+    }
+
+    fn is_stalled(&self, node: NodeId) -> bool {
+        Transport::is_stalled(self, node)
     }
 
     fn set_peers(&self, peers: Vec<PeerAddress>) {

@@ -93,6 +93,7 @@ pub(crate) struct ShardGroup {
     /// Counts heartbeat intervals without a message from the leader.
     pub(super) leader_monitor: LeaderMonitor,
     pub(super) elections: ElectionGate,
+    pub(super) wire: Arc<WireSlot>,
     /// Consecutive heartbeat intervals in which this leader had slow links and no lease.
     pub(super) stalled_ticks: AtomicU32,
     spawner: Spawner,
@@ -179,7 +180,7 @@ impl ShardGroup {
         let running = machine.running();
         let acks = Arc::new(FollowerAcks::new(config.lease));
         let network = GroupNetwork {
-            wire,
+            wire: Arc::clone(&wire),
             config: network_config(shard, &config),
             generations: generations.clone(),
             blocking: config.blocking,
@@ -222,6 +223,7 @@ impl ShardGroup {
             shard,
             epoch,
             leader_monitor: LeaderMonitor::new(&config, seed),
+            wire,
             config,
             generations,
             metrics: raft.metrics(),

@@ -52,6 +52,7 @@ pub(super) async fn run(groups: Weak<Groups>, wire: Arc<WireSlot>, config: Arc<S
         let (Some(groups), Some(wire)) = (groups.upgrade(), wire.get()) else {
             return;
         };
+        wire.record_tick();
         let mut batches = Batches::new();
         for group in groups.read().values() {
             group.heartbeat_tick(&*wire, &mut batches);
@@ -116,12 +117,21 @@ impl ShardGroup {
             let leads = metrics.state == ServerState::Leader;
             leads.then(|| self.add_heartbeats(metrics, wire, batches))
         });
-        let suspects_leader = self.leader_monitor.tick() && needs_raft.is_none();
+        let suspects_leader =
+            !self.awaits_stalled_leader(wire) && self.leader_monitor.tick() && needs_raft.is_none();
         self.elections
             .set_paused(!suspects_leader || self.config.health.is_disk_hung());
         if needs_raft == Some(true) {
             self.send_raft_heartbeat();
         }
+    }
+
+    /// Whether this follower postpones suspecting its leader, which has reported a stall.
+    fn awaits_stalled_leader(&self, wire: &dyn Wire) -> bool {
+        self.leader_monitor.is_about_to_suspect()
+            && self
+                .with_metrics(|metrics| metrics.current_leader)
+                .is_some_and(|leader| wire.is_stalled(leader))
     }
 
     /// Whether this group's thread has stalled for so long that the other replicas should take over, and

@@ -47,6 +47,11 @@ impl LeaderMonitor {
         self.remaining.load(Ordering::Relaxed) > 0
     }
 
+    /// Whether the leader is not suspected yet, but will be after the next interval.
+    pub(super) fn is_about_to_suspect(&self) -> bool {
+        self.remaining.load(Ordering::Relaxed) == 1
+    }
+
     /// Counts one heartbeat interval and returns whether the leader is suspected.
     pub(super) fn tick(&self) -> bool {
         let count_down = |remaining: u32| remaining.checked_sub(1);

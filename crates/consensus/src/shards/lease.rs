@@ -21,6 +21,17 @@ impl ShardGroup {
         self.feed.leading().is_some() && self.is_acked_within(lease)
     }
 
+    /// Whether this node is the leader, and a voter has reported a stall. The lease may then have
+    /// expired although no election is due.
+    pub(super) fn has_stalled_voter(&self) -> bool {
+        let wire = self.wire.get().filter(|_| self.feed.leading().is_some());
+        wire.is_some_and(|wire| {
+            self.with_metrics(|metrics| {
+                (metrics.membership_config.voter_ids()).any(|node| wire.is_stalled(node))
+            })
+        })
+    }
+
     /// Like [`Self::has_leader_lease`], but also true for a leader that may not propose.
     pub(super) fn is_acked_within(&self, lease: Duration) -> bool {
         self.with_metrics(|metrics| {
@@ -123,7 +134,7 @@ impl ShardGroup {
     /// Lets openraft renew its own lease, without which it rejects writes. That lease runs out in an
     /// idle group, because openraft does not see node heartbeats. Renewing it takes no round trip if
     /// the followers are settled. Gives up after one lease period, or at once if the real lease
-    /// has expired.
+    /// has expired, unless a reported stall explains that.
     pub(super) async fn renew_raft_lease(&self) {
         let lease = self.config.lease;
         // The limit is fixed now, so that the reply to the heartbeat counts however slow it is.
@@ -134,10 +145,13 @@ impl ShardGroup {
                 || Self::is_only_voter(metrics) == Some(true)
                 || self.feed.leading() != Some(metrics.current_term)
         };
-        if !self.with_metrics(is_renewed)
-            && self.has_leader_lease(lease)
-            && self.raft.trigger().heartbeat().await.is_ok()
-        {
+        if self.with_metrics(is_renewed) {
+            return;
+        }
+        while !self.has_leader_lease(lease) && self.has_stalled_voter() {
+            tokio::time::sleep(self.config.heartbeat / 4).await;
+        }
+        if self.has_leader_lease(lease) && self.raft.trigger().heartbeat().await.is_ok() {
             let renewed = |metrics: &Metrics| is_renewed(metrics).then_some(());
             // After a timeout, openraft decides whether it accepts the write.
             let _ = self.wait_for_metrics(lease, renewed).await;

@@ -127,7 +127,8 @@ impl ShardGroup {
             error,
             ClientWriteError::ForwardToLeader(to) if to.reason == ForwardReason::LeaseExpired
         );
-        if !has_raft_lease_expired || !self.has_leader_lease(self.config.lease) {
+        let may_keep_term = self.has_leader_lease(self.config.lease) || self.has_stalled_voter();
+        if !has_raft_lease_expired || !may_keep_term {
             tracing::debug!(term, %error, "failed to append an entry; fencing the term");
             self.feed.fence(term);
         } else if self.feed.unstored.request_resubmission() {

@@ -208,6 +208,7 @@ impl Node {
         .with_round_trip_max(round_trip_max);
         links.threads = Some(threads.clone());
         links.first_thread_port = config.settings.first_thread_port;
+        links.standby = runtimes.standby;
         links.rng_seed = quic_seed;
         let transport = Transport::start(links, network, wiring).await?;
         let _ = node.cluster.transport.set(transport.clone());

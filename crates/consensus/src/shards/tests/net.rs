@@ -38,6 +38,8 @@ struct State {
     queues: BTreeMap<(NodeId, NodeId, u8), Queue>,
     /// Extra one-way latency to and from these nodes.
     extra_latency: BTreeMap<NodeId, Duration>,
+    /// Nodes that report a stall.
+    stalled: BTreeSet<NodeId>,
     /// Bytes sent per traffic class.
     sent: BTreeMap<u8, usize>,
 }
@@ -123,6 +125,11 @@ impl Net {
     /// Adds latency to all traffic to and from `node`.
     pub(super) fn set_extra_latency(&self, node: NodeId, by: Duration) {
         self.state.lock().extra_latency.insert(node, by);
+    }
+
+    /// Sets the nodes that report a stall.
+    pub(super) fn set_stalled(&self, nodes: &[u64]) {
+        self.state.lock().stalled = nodes.iter().copied().map(NodeId).collect();
     }
 
     fn latency(&self, a: NodeId, b: NodeId) -> Duration {
@@ -304,6 +311,10 @@ impl Wire for Endpoint {
 
     fn is_linked(&self, to: NodeId) -> bool {
         !self.net.is_down(self.me, to)
+    }
+
+    fn is_stalled(&self, node: NodeId) -> bool {
+        self.net.state.lock().stalled.contains(&node)
     }
 
     fn set_peers(&self, _: Vec<PeerAddress>) {}

@@ -76,6 +76,40 @@ async fn proposals_rejected_after_a_stall_are_applied_once_in_order() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reported_stall_of_the_leader_only_delays_writes() {
+    let world = reporting_cluster(&[1, 2, 3]).await;
+    let (leader, term) = world.leader().await;
+    sleep(Duration::from_secs(1)).await;
+    world.net.set_stalled(&[leader]);
+    world.isolate(leader);
+    sleep(Duration::from_millis(400)).await;
+    assert!(world.at(leader).propose(SHARD, term, bytes("during")));
+    sleep(Duration::from_millis(400)).await;
+    world.net.heal();
+    sleep(Duration::from_millis(200)).await;
+    world.net.set_stalled(&[]);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(world.leader().await, (leader, term));
+    let entries = world.converged(&[1, 2, 3]).await;
+    assert_eq!(texts(&entries), ["before", "during"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn leader_is_replaced_once_its_reported_stall_expires() {
+    let world = reporting_cluster(&[1, 2, 3]).await;
+    let (old, term) = world.leader().await;
+    let others: Vec<u64> = (1..=3).filter(|node| *node != old).collect();
+    world.net.set_stalled(&[old]);
+    world.isolate(old);
+    sleep(Duration::from_secs(1)).await;
+    assert!(others.iter().all(|node| world.leading(*node).is_none()));
+    world.net.set_stalled(&[]);
+    let expired = Instant::now();
+    assert!(world.leader_among(&others).await.1 > term);
+    assert!(expired.elapsed() < Duration::from_secs(1));
+}
+
+#[tokio::test(start_paused = true)]
 async fn leader_with_hung_disk_hands_over_and_catches_up_afterwards() {
     let world = reporting_cluster(&[1, 2, 3]).await;
     let (old, term) = world.leader().await;

@@ -1,0 +1,197 @@
+//! Stall notices, which let peers distinguish a short stall of the main runtime from a failed node.
+//!
+//! The main runtime sends all heartbeats, and can block on a lock whose holder the operating system
+//! has suspended. A standby thread therefore watches the ticks of that runtime. While a tick is
+//! overdue, it opens a connection with [`Purpose::StallNotice`] to each peer, and sends its hello.
+//!
+//! A notice is only a hint that delays elections, so a lost or late one is harmless. The notices are
+//! rate-limited, so a lasting stall delays a failover by about one second.
+
+use crate::close::CloseCode;
+use crate::handshake::Purpose;
+use crate::hello::LinkOptions;
+use crate::quic::{self, EndpointRole};
+use crate::transport::TransportState;
+use crate::{Config, Hello, Network, SERVER_NAME, StartError};
+use parking_lot::Mutex;
+use quinn::Endpoint;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+use warren_model::FeatureLevel;
+
+/// The time after a tick at which the next is overdue, and the interval between notices.
+const INTERVAL: Duration = Duration::from_millis(100);
+/// The number of intervals for which a notice is valid.
+const VALID_INTERVALS: u32 = 3;
+/// The number of notices that may follow each other at once.
+const BURST: u32 = 8;
+/// The number of intervals in which one further notice is earned.
+const REFILL_INTERVALS: u32 = 10;
+
+/// The stall notices of one node.
+#[derive(Default)]
+pub(crate) struct StallNotices {
+    count: AtomicU64,
+    valid_until: Mutex<Option<Instant>>,
+}
+
+impl StallNotices {
+    fn record(&self, inner: &TransportState) {
+        self.count.fetch_add(1, Ordering::Relaxed);
+        *self.valid_until.lock() = Some(Instant::now() + interval(inner) * VALID_INTERVALS);
+    }
+
+    pub(crate) fn count(&self) -> u64 {
+        self.count.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_stalled(&self) -> bool {
+        (self.valid_until.lock()).is_some_and(|until| Instant::now() < until)
+    }
+}
+
+/// The time of the main runtime's last tick. It needs no lock, which a suspended thread could hold.
+pub(crate) struct LastTick {
+    origin: Instant,
+    /// Microseconds since `origin`, or 0 before the first tick.
+    micros: AtomicU64,
+}
+
+impl LastTick {
+    pub(crate) fn new() -> Self {
+        Self {
+            origin: Instant::now(),
+            micros: AtomicU64::new(0),
+        }
+    }
+
+    pub(crate) fn record(&self) {
+        let micros = u64::try_from(self.origin.elapsed().as_micros()).unwrap_or(u64::MAX);
+        self.micros.store(micros.max(1), Ordering::Relaxed);
+    }
+
+    /// Returns the time since the last tick, which is zero before the first.
+    fn age(&self) -> Duration {
+        match self.micros.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            micros => (self.origin.elapsed()).saturating_sub(Duration::from_micros(micros)),
+        }
+    }
+}
+
+/// A token bucket for notices, stored as the time at which it is full again.
+struct NoticeBudget {
+    refill: Duration,
+    full_at: Instant,
+}
+
+impl NoticeBudget {
+    fn try_take(&mut self, now: Instant) -> bool {
+        let full_at = self.full_at.max(now) + self.refill;
+        let is_allowed = full_at <= now + self.refill * BURST;
+        if is_allowed {
+            self.full_at = full_at;
+        }
+        is_allowed
+    }
+}
+
+fn interval(inner: &TransportState) -> Duration {
+    inner.options.round_trip_max.scale_shard_timer(INTERVAL)
+}
+
+/// Binds the standby thread's endpoint, if there is such a thread. The endpoint only dials.
+pub(crate) async fn bind_endpoint(
+    config: &Config,
+    network: &Arc<dyn Network>,
+) -> Result<Option<Endpoint>, StartError> {
+    let Some(runtime) = &config.standby else {
+        return Ok(None);
+    };
+    let mut address = config.bind;
+    address.set_port(0);
+    let (config, network) = (config.clone(), network.clone());
+    let bind = async move { quic::bind(&config, &*network, address, EndpointRole::Standby).await };
+    let (endpoint, _) = (runtime.spawn(bind).await).map_err(|error| StartError::Bind {
+        address,
+        source: error.into(),
+    })??;
+    endpoint.set_server_config(None);
+    Ok(Some(endpoint))
+}
+
+/// Sends notices while a tick is overdue, until the transport shuts down. Runs on the standby thread.
+pub(crate) async fn watch_ticks(inner: Arc<TransportState>) {
+    let interval = interval(&inner);
+    let mut budget = NoticeBudget {
+        refill: interval * REFILL_INTERVALS,
+        full_at: Instant::now(),
+    };
+    loop {
+        let until_overdue = interval.checked_sub(inner.last_tick.age());
+        if until_overdue.is_none() && budget.try_take(Instant::now()) {
+            notify_peers(&inner);
+        }
+        // The endpoint accepts no connection, so `accept` returns only when it is closed.
+        tokio::select! {
+            () = sleep(until_overdue.unwrap_or(interval)) => {}
+            _ = inner.endpoint_for(EndpointRole::Standby).accept() => return,
+        }
+    }
+}
+
+fn notify_peers(inner: &Arc<TransportState>) {
+    inner.own_stalls.record(inner);
+    let peers = inner.all_links().into_iter();
+    for link in peers.filter(|link| link.hello.level >= FeatureLevel::NODE_CONDITIONS) {
+        let validity = interval(inner) * VALID_INTERVALS;
+        let notice = send_notice(inner.clone(), link.remote_address);
+        tokio::spawn(timeout(validity, notice));
+    }
+}
+
+async fn send_notice(inner: Arc<TransportState>, target: SocketAddr) -> Option<()> {
+    let role = EndpointRole::Standby;
+    let client = inner.credentials.client_config(role).ok()?;
+    let connecting = (inner.endpoint_for(role)).connect_with(client, target, SERVER_NAME);
+    let connection = connecting.ok()?.await.ok()?;
+    let (mut send, _recv) = connection.open_bi().await.ok()?;
+    let mut notice = vec![Purpose::StallNotice.byte()];
+    notice.extend(inner.hello().encode(&LinkOptions::default()));
+    send.write_all(&notice).await.ok()?;
+    // Dropping the connection now would discard the notice.
+    connection.closed().await;
+    Some(())
+}
+
+/// Records a notice from an authenticated peer, if a link to the same process is up.
+pub(crate) fn receive(inner: &TransportState, connection: &quinn::Connection, peer: &Hello) {
+    if let Some(link) = inner.link(peer.node)
+        && (link.hello.incarnation, &link.hello.name) == (peer.incarnation, &peer.name)
+    {
+        link.stalls.record(inner);
+    }
+    connection.close(CloseCode::Requested.value(), b"");
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endless_stall_gets_a_burst_of_notices_and_then_gaps() {
+        let start = Instant::now();
+        let mut budget = NoticeBudget {
+            refill: INTERVAL * REFILL_INTERVALS,
+            full_at: start,
+        };
+        let sent = (0..35).filter(|step| budget.try_take(start + INTERVAL * *step));
+        assert_eq!(
+            sent.collect::<Vec<_>>(),
+            [0, 1, 2, 3, 4, 5, 6, 7, 10, 20, 30]
+        );
+    }
+}
