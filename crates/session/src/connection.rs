@@ -548,10 +548,12 @@ impl Session {
     }
 
     /// Returns whether `frame` is a connection.close that would drop frames queued behind a pending
-    /// no-wait request, such as a declare. The client cannot know that those frames are still
-    /// waiting, so the close must wait too.
+    /// no-wait request, such as a declare, or behind a publish that the host has deferred. The client
+    /// cannot know that those frames are still waiting, so the close must wait too.
     fn close_would_drop_backlog(&self, frame: &RawFrame<'_>) -> bool {
-        let waits = |c: &Channel| !c.backlog.is_empty() && c.pending.iter().any(|p| p.no_wait);
+        let waits = |c: &Channel| {
+            !c.backlog.is_empty() && (c.pending.is_empty() || c.pending.iter().any(|p| p.no_wait))
+        };
         frame.kind == FrameKind::Method
             && matches!(
                 Method::decode(frame.payload),

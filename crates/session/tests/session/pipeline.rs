@@ -323,6 +323,28 @@ fn connection_close_waits_for_publish_after_no_wait_declare() {
 }
 
 #[test]
+fn connection_close_waits_for_deferred_publish_in_backlog() {
+    let mut peer = Peer::open();
+    let declare = QueueDeclare {
+        no_wait: true,
+        ..declare("new")
+    };
+    peer.method(1, declare);
+    peer.send(&publish(1, "", "new", false, b"m"));
+    peer.host.defer_all = true;
+    peer.reply_all();
+    peer.method(0, wire::ConnectionClose::default());
+    peer.host.defer_all = false;
+    peer.session.resume(&mut peer.host);
+    let calls = peer.calls();
+    assert!(
+        calls
+            .iter()
+            .any(|call| matches!(call, Call::Publish { .. }))
+    );
+}
+
+#[test]
 fn pipelined_refusal_follows_earlier_replies() {
     let mut peer = Peer::open();
     for key in ["1", "2", "3"] {

@@ -468,11 +468,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             if was_blocked {
                 self.session.resume(&mut self.client);
             }
-            // A close must not overtake the publishes that wait in a channel's backlog.
-            let done = match self.client.awaits_window {
-                true => 0,
-                false => self.session.input(self.socket.input(), &mut self.client),
-            };
+            let done = self.session.input(self.socket.input(), &mut self.client);
             self.socket.consume(done);
             // If complete frames remain, the session is waiting for the timer or for an inbox
             // message.
