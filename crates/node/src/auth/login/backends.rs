@@ -3,8 +3,8 @@
 //! The first backend that accepts the credentials decides who the user is. A token goes only to
 //! backends that check tokens, so it is never hashed, or sent to a service as a password.
 //!
-//! A slow external backend does not hold up the others: after [`PATIENCE`], the next backend is
-//! tried while the slow one continues. Until the slow one answers again, nobody waits for it.
+//! An external backend that hangs does not hold up the others: the next backend is then tried as
+//! well. [`super::responsiveness`] decides when.
 
 use super::FAILURE_DELAY;
 use crate::auth::AccessControl;
@@ -14,13 +14,8 @@ use futures::stream::FuturesUnordered;
 use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use warren_auth::{Backend, BackendEntry, BackendError, Credentials, as_token};
-
-/// How long a login waits for an external backend before it also tries the next one.
-const PATIENCE: Duration = Duration::from_secs(1);
 
 /// What each backend made of a login.
 #[derive(Debug, Default)]
@@ -231,12 +226,18 @@ impl AccessControl {
         let mut report = LoginReport::default();
         let mut running = FuturesUnordered::new();
         for (position, &newest) in order.iter().enumerate() {
-            running.push(async move { (newest, self.try_entry(newest, credentials, peer).await) });
+            running.push(async move {
+                let (started, backend) = (Instant::now(), &self.logins.responsiveness[newest]);
+                let result = self.try_entry(newest, credentials, peer).await;
+                match result {
+                    Ok(_) | Err(BackendError::Refused(_)) => backend.record_answer(),
+                    Err(BackendError::Unavailable(_)) => backend.record_failure(started.elapsed()),
+                }
+                (newest, result)
+            });
             let is_last = position + 1 == order.len();
             let collect = async {
                 while let Some((index, result)) = running.next().await {
-                    let is_down = matches!(result, Err(BackendError::Unavailable(_)));
-                    self.logins.slow_backends[index].store(is_down, Ordering::Relaxed);
                     match result {
                         Ok((principal, notes)) => {
                             (report.principal, report.notes) = (Some(principal), notes);
@@ -255,11 +256,7 @@ impl AccessControl {
             if is_last || self.is_internal(newest) {
                 collect.await;
             } else {
-                let is_slow = &self.logins.slow_backends[newest];
-                let patience = PATIENCE * u32::from(!is_slow.load(Ordering::Relaxed));
-                if timeout(patience, collect).await.is_err() {
-                    is_slow.store(true, Ordering::Relaxed);
-                }
+                self.logins.responsiveness[newest].wait_for(collect).await;
             }
             if report.principal.is_some() {
                 break;
@@ -283,7 +280,17 @@ impl AccessControl {
             return Ok((principal, notes));
         };
         let user = Credentials::Verified(principal.name());
-        let looked_up = self.try_backend(other, user, peer).await;
+        let mut looked_up = self.try_backend(other, user, peer).await;
+        // A directory ignores case, so the other backend may know the user by the client's spelling.
+        if let (Err(BackendError::Refused(_)), Credentials::Password { user, .. }) =
+            (&looked_up, credentials)
+            && let Ok(typed) = std::str::from_utf8(user)
+            && typed != principal.name()
+            && typed.to_lowercase() == principal.name().to_lowercase()
+        {
+            let user = Credentials::Verified(typed);
+            looked_up = self.try_backend(other, user, peer).await;
+        }
         let (source, other_notes) = looked_up.map_err(|error| match error {
             BackendError::Refused(reason) => BackendError::Refused(format!(
                 "the credentials are valid, but {} has no permissions for them: {reason}",

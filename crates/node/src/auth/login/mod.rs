@@ -27,17 +27,18 @@ pub(crate) mod counts;
 pub(crate) mod failed_logins;
 mod guesses;
 pub(crate) mod priority_semaphore;
+mod responsiveness;
 
 use crate::auth::AccessControl;
 use crate::auth::login::cache::LoginCache;
 use crate::auth::login::failed_logins::{FailedLogins, LoginSource};
 use crate::auth::login::guesses::{GuessTracker, LoginAttempt};
 use crate::auth::login::priority_semaphore::PrioritySemaphore;
+use crate::auth::login::responsiveness::Responsiveness;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::command::{PasswordHashing, User};
@@ -62,8 +63,8 @@ pub(crate) struct Logins {
     wrong: LoginCache,
     recent_failures: FailedLogins,
     guesses: GuessTracker,
-    /// For each configured backend, whether its latest login failed or has taken too long.
-    slow_backends: Vec<AtomicBool>,
+    /// For each configured backend, whether it has been answering.
+    responsiveness: Vec<Responsiveness>,
 }
 
 /// The result of [`crate::AccessControl::begin_login`].
@@ -150,7 +151,7 @@ impl Logins {
             wrong: LoginCache::default(),
             recent_failures: FailedLogins::default(),
             guesses: GuessTracker::default(),
-            slow_backends: (0..backends).map(|_| AtomicBool::default()).collect(),
+            responsiveness: (0..backends).map(|_| Responsiveness::default()).collect(),
         }
     }
 
