@@ -9,7 +9,9 @@ import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
+from datetime import datetime, timedelta, timezone
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl
@@ -18,7 +20,8 @@ import jwt
 import pika
 import pytest
 import requests
-from cryptography.hazmat.primitives import serialization
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from pika.adapters.blocking_connection import BlockingChannel
 from servers import WARRENCTL, Server
@@ -61,8 +64,20 @@ def server_certificate(directory: Path) -> ssl.SSLContext:
     return context
 
 
+def self_signed_certificate(directory: Path) -> ssl.SSLContext:
+    """Writes self-signed.{pem,key} for the loopback address. Like `openssl req -x509`, it marks the certificate as a CA."""
+    key, name, now = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=provider"), datetime.now(timezone.utc)
+    builder = x509.CertificateBuilder(name, name, key.public_key(), 1, now - timedelta(days=1), now + timedelta(days=1))
+    builder = builder.add_extension(x509.BasicConstraints(True, None), True).add_extension(x509.SubjectAlternativeName([x509.IPAddress(ip_address(HOST))]), False)
+    (directory / "self-signed.pem").write_bytes(builder.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM))
+    (directory / "self-signed.key").write_bytes(key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()))
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(directory / "self-signed.pem", directory / "self-signed.key")
+    return context
+
+
 class WebService:
-    """An HTTP server on loopback that records its requests. `respond` returns a body, or a status and a body."""
+    """An HTTP server on loopback that records its requests. `respond` returns a body, or a status, a body and any headers."""
 
     def __init__(self, respond: Callable[[str, dict[str, str]], Any], tls: ssl.SSLContext | None = None) -> None:
         self.respond = respond
@@ -76,12 +91,14 @@ class WebService:
                 parameters = dict(parse_qsl(form or query, keep_blank_values=True))
                 service.requests.append((self.command, path, parameters))
                 result = service.respond(path, parameters)
-                status, body = result if isinstance(result, tuple) else (200, result)
+                status, body, *headers = result if isinstance(result, tuple) else (200, result)
                 body = (body if isinstance(body, str) else json.dumps(body)).encode()
                 # The node may have given up.
                 with contextlib.suppress(OSError):
                     self.send_response(status)
                     self.send_header("Content-Length", str(len(body)))
+                    for header in headers:
+                        self.send_header(*header)
                     self.end_headers()
                     self.wfile.write(body)
 

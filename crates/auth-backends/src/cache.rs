@@ -1,7 +1,8 @@
 //! A bounded cache of a service's positive answers, which also merges concurrent requests.
 //!
 //! Entries are found by a keyed hash of the request, so the cache holds no password. A refusal or a
-//! failure is shared with the requests that were waiting for it, and is then forgotten.
+//! failure is shared with the requests that were waiting for it. After that, a refusal is reused only
+//! on request, and a failure never.
 
 use parking_lot::Mutex;
 use ring::hmac;
@@ -19,6 +20,13 @@ const ENTRIES_MAX: usize = 10_000;
 type Answer<V> = Arc<OnceCell<Result<V, BackendError>>>;
 /// An answer, with the time at which it was requested.
 type Entry<V> = (Instant, Answer<V>);
+
+/// The answers that a request accepts from the cache.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reuse {
+    Positive,
+    PositiveAndRefusals,
+}
 
 pub(crate) struct Cache<V> {
     lifetime: Duration,
@@ -42,34 +50,51 @@ impl<V: Clone> Cache<V> {
         request: &[&[u8]],
         fetch: impl Future<Output = Result<V, BackendError>>,
     ) -> Result<V, BackendError> {
+        let answer = self.get_with_lifetime(request, Reuse::Positive, fetch);
+        answer.await.map(|(value, _)| value)
+    }
+
+    /// Like [`Self::get`], but also returns the rest of the answer's lifetime.
+    pub(crate) async fn get_with_lifetime(
+        &self,
+        request: &[&[u8]],
+        reuse: Reuse,
+        fetch: impl Future<Output = Result<V, BackendError>>,
+    ) -> Result<(V, Duration), BackendError> {
         let Some(key) = &self.key else {
-            return fetch.await;
+            return Ok((fetch.await?, self.lifetime));
         };
         let mut hasher = hmac::Context::with_key(key);
         for part in request {
             hasher.update(&(part.len() as u64).to_le_bytes());
             hasher.update(part);
         }
-        let answer = self.entry(hasher.sign().as_ref().to_vec());
-        answer.get_or_init(|| fetch).await.clone()
+        let (since, answer) = self.entry(hasher.sign().as_ref().to_vec(), reuse);
+        let value = answer.get_or_init(|| fetch).await.clone()?;
+        Ok((value, self.lifetime.saturating_sub(since.elapsed())))
     }
 
-    fn entry(&self, fingerprint: Vec<u8>) -> Answer<V> {
+    fn entry(&self, fingerprint: Vec<u8>, reuse: Reuse) -> Entry<V> {
         let mut entries = self.entries.lock();
-        let is_usable = |(since, answer): &Entry<V>| {
-            since.elapsed() < self.lifetime && !matches!(answer.get(), Some(Err(_)))
+        let is_usable = |(since, answer): &Entry<V>, reuse| {
+            let is_reusable = match answer.get() {
+                None | Some(Ok(_)) => true,
+                Some(Err(BackendError::Refused(_))) => reuse == Reuse::PositiveAndRefusals,
+                Some(Err(BackendError::Unavailable(_))) => false,
+            };
+            is_reusable && since.elapsed() < self.lifetime
         };
-        if let Some((_, answer)) = entries.get(&fingerprint).filter(|entry| is_usable(entry)) {
-            return answer.clone();
+        if let Some(entry) = (entries.get(&fingerprint)).filter(|entry| is_usable(entry, reuse)) {
+            return entry.clone();
         }
         if entries.len() >= ENTRIES_MAX {
             // Free at least half, so that the cost is spread over many insertions.
             let mut kept = 0..ENTRIES_MAX / 2;
-            entries.retain(|_, entry| is_usable(entry) && kept.next().is_some());
+            entries.retain(|_, entry| is_usable(entry, Reuse::Positive) && kept.next().is_some());
         }
-        let answer = Answer::default();
-        entries.insert(fingerprint, (Instant::now(), answer.clone()));
-        answer
+        let entry = (Instant::now(), Answer::default());
+        entries.insert(fingerprint, entry.clone());
+        entry
     }
 }
 
@@ -102,11 +127,20 @@ mod tests {
         assert_eq!(disabled.get(&[], async { Ok(2) }).await, Ok(2));
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn reuse_does_not_extend_lifetime() {
+        let cache = Cache::new(HOUR);
+        let get = |value| cache.get_with_lifetime(&[], Reuse::Positive, async move { Ok(value) });
+        assert_eq!(get(1).await, Ok((1, HOUR)));
+        tokio::time::advance(HOUR / 4).await;
+        assert_eq!(get(2).await, Ok((1, HOUR * 3 / 4)));
+    }
+
     #[test]
     fn size_is_bounded() {
         let cache = Cache::<()>::new(HOUR);
         for n in 0..3 * ENTRIES_MAX {
-            cache.entry(n.to_le_bytes().to_vec());
+            cache.entry(n.to_le_bytes().to_vec(), Reuse::Positive);
         }
         assert!(cache.entries.lock().len() <= ENTRIES_MAX);
     }

@@ -114,6 +114,8 @@ pub struct SsoSection {
     pub client_id: String,
     /// The client's secret, unless it is a public client.
     pub client_secret: Option<Secret>,
+    /// How the secret is sent. Without it, the methods that the provider supports are tried.
+    pub token_endpoint_auth_method: Option<ClientAuthMethod>,
     /// The scopes to request, separated by spaces, in place of `openid profile`.
     pub scopes: Option<String>,
     /// Further parameters of the authorization request.
@@ -122,6 +124,16 @@ pub struct SsoSection {
     pub token_endpoint_params: BTreeMap<String, String>,
     /// Whether the login page also offers the password form.
     pub password_form: bool,
+}
+
+/// `auth.sso.token_endpoint_auth_method`
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ClientAuthMethod {
+    /// In the `Authorization` header.
+    ClientSecretBasic,
+    /// In the form.
+    ClientSecretPost,
 }
 
 /// `[auth.ldap]`
@@ -146,6 +158,10 @@ pub struct LdapSection {
     pub bind_dn: Option<String>,
     /// The service account's password.
     pub bind_password: Option<Secret>,
+    /// Who searches for the user's entry, in place of the service account.
+    pub dn_lookup_bind: Option<LdapBind>,
+    /// Who searches for groups, in place of the service account.
+    pub other_bind: Option<LdapBind>,
     /// Where to search for groups, in place of `dn_lookup_base`.
     pub group_lookup_base: Option<String>,
     /// The attribute of a group that lists its members.
@@ -172,6 +188,8 @@ impl Default for LdapSection {
             dn_lookup_attribute: None,
             bind_dn: None,
             bind_password: None,
+            dn_lookup_bind: None,
+            other_bind: None,
             group_lookup_base: None,
             group_member_attribute: "member".to_owned(),
             nested_group_depth: 0,
@@ -182,8 +200,18 @@ impl Default for LdapSection {
     }
 }
 
+/// `auth.ldap.dn_lookup_bind` and `auth.ldap.other_bind`
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LdapBind {
+    /// The user who is logging in.
+    AsUser,
+    /// An anonymous client.
+    Anon,
+}
+
 /// `[auth.http]`
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct HttpBackendSection {
     /// The URL that checks a login.
@@ -198,8 +226,25 @@ pub struct HttpBackendSection {
     pub http_method: HttpMethod,
     /// The CAs of the service's certificate, in place of the system's.
     pub ca: Option<PathBuf>,
+    /// Maximum number of connections for logins, and as many for permissions.
+    pub pool_size: u16,
     /// Whether the service's users may log in with a client certificate.
     pub certificate_logins: bool,
+}
+
+impl Default for HttpBackendSection {
+    fn default() -> Self {
+        Self {
+            user_path: String::new(),
+            vhost_path: String::new(),
+            resource_path: String::new(),
+            topic_path: None,
+            http_method: HttpMethod::default(),
+            ca: None,
+            pool_size: 64,
+            certificate_logins: false,
+        }
+    }
 }
 
 /// `auth.http.http_method`

@@ -1,9 +1,9 @@
 //! The HTTP backend: a web service decides on each login and permission, in the request format of
 //! RabbitMQ's `rabbitmq_auth_backend_http`.
 
-use crate::cache::Cache;
+use crate::cache::{Cache, Reuse};
 use crate::config::{Common, HttpBackendSection, HttpMethod, InvalidKey};
-use crate::web::{Form, Url, WebClient, encode};
+use crate::web::{Form, Response, Url, WebClient, encode};
 use crate::{NAME_BYTES_MAX, excerpt, trust};
 use futures::future::BoxFuture;
 use std::net::IpAddr;
@@ -11,6 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use warren_auth::BackendError::{self, Refused, Unavailable};
 use warren_auth::{Authorizer, Credentials, ExternalBackend, Grants, Identity, Question};
+
+/// Maximum number of tags that are taken from a response.
+const TAGS_MAX: usize = 64;
 
 /// The backend `http`.
 #[derive(Debug)]
@@ -26,7 +29,9 @@ struct Service {
     resource: Url,
     topic: Option<Url>,
     method: HttpMethod,
-    client: WebClient,
+    /// Anybody can cause logins, so they must not delay the requests of established connections.
+    login_client: WebClient,
+    permission_client: WebClient,
     /// The words that followed `allow`.
     cache: Cache<Vec<String>>,
     cache_lifetime: Duration,
@@ -49,7 +54,11 @@ impl HttpBackend {
     /// If a URL or the CA file is invalid.
     pub fn new(section: &HttpBackendSection, common: Common<'_>) -> Result<Self, InvalidKey> {
         let url = |key, text: &str| Url::parse(text).map_err(|why| InvalidKey::new(key, why));
-        let roots = trust::load_roots(common.dir, section.ca.as_deref())?;
+        if section.pool_size == 0 {
+            return Err(InvalidKey::new("pool_size", "must be at least 1"));
+        }
+        let tls = trust::client_config(common.dir, section.ca.as_deref())?;
+        let client = || WebClient::new(tls.clone(), section.pool_size.into(), common.timeout);
         let topic = section.topic_path.as_deref();
         let service = Service {
             user: url("user_path", &section.user_path)?,
@@ -57,7 +66,8 @@ impl HttpBackend {
             resource: url("resource_path", &section.resource_path)?,
             topic: topic.map(|text| url("topic_path", text)).transpose()?,
             method: section.http_method,
-            client: WebClient::new(&roots, common.timeout),
+            login_client: client(),
+            permission_client: client(),
             cache: Cache::new(common.cache_lifetime),
             cache_lifetime: common.cache_lifetime,
         };
@@ -88,10 +98,7 @@ impl ExternalBackend for HttpBackend {
             if let Some(password) = password {
                 form = form.with("password", password);
             }
-            let tags = self
-                .service
-                .ask(&self.service.user, &form, password)
-                .await?;
+            let tags = self.service.log_in(&form, password).await?;
             let user = ServiceUser {
                 service: self.service.clone(),
                 name: name.to_owned(),
@@ -110,10 +117,10 @@ impl ExternalBackend for HttpBackend {
 }
 
 impl Authorizer for ServiceUser {
-    fn ask<'a>(&'a self, question: &'a Question) -> BoxFuture<'a, Result<(), BackendError>> {
+    fn ask<'a>(&'a self, question: &'a Question) -> BoxFuture<'a, Result<Duration, BackendError>> {
         let (service, form) = (&self.service, Form::default().with("username", &self.name));
         let (url, form) = match question {
-            Question::Vhost(vhost) => {
+            Question::Vhost(vhost) | Question::ListedVhost(vhost) => {
                 let form = form.with("vhost", vhost).with("ip", self.peer.to_string());
                 (Some(&service.vhost), form)
             }
@@ -150,10 +157,16 @@ impl Authorizer for ServiceUser {
             }
         };
         let form = form.with("tags", &self.tags);
+        let reuse = match question {
+            Question::ListedVhost(_) => Reuse::PositiveAndRefusals,
+            Question::Vhost(_) | Question::Resource { .. } | Question::Topic { .. } => {
+                Reuse::Positive
+            }
+        };
         Box::pin(async move {
             match url {
-                Some(url) => service.ask(url, &form, None).await.map(drop),
-                None => Ok(()),
+                Some(url) => service.authorize(url, &form, reuse).await,
+                None => Ok(service.cache_lifetime),
             }
         })
     }
@@ -167,57 +180,151 @@ impl Authorizer for ServiceUser {
     }
 }
 
+// The four kinds of request have different parameters, so the form identifies one in the cache.
 impl Service {
-    /// Sends a request unless its answer is cached. Returns the words that follow `allow`.
+    /// Returns the user's tags.
+    async fn log_in(
+        &self,
+        form: &Form,
+        password: Option<&[u8]>,
+    ) -> Result<Vec<String>, BackendError> {
+        let fetch = self.ask(&self.login_client, &self.user, form, password);
+        self.cache.get(&[form.as_bytes()], fetch).await
+    }
+
+    /// Returns how long the permission holds.
+    async fn authorize(
+        &self,
+        url: &Url,
+        form: &Form,
+        reuse: Reuse,
+    ) -> Result<Duration, BackendError> {
+        let fetch = self.ask(&self.permission_client, url, form, None);
+        let request = [form.as_bytes()];
+        let (_, lifetime) = self.cache.get_with_lifetime(&request, reuse, fetch).await?;
+        Ok(lifetime)
+    }
+
+    /// Sends a request, and returns the words that follow `allow`.
     async fn ask(
         &self,
+        client: &WebClient,
         url: &Url,
         form: &Form,
         password: Option<&[u8]>,
     ) -> Result<Vec<String>, BackendError> {
-        let fetch = async {
-            let response = match self.method {
-                HttpMethod::Post => self.client.post(url, form, None).await,
-                HttpMethod::Get => self.client.get(url, form).await,
-            };
-            let response = response.map_err(Unavailable)?;
-            if !matches!(response.status, 200 | 201) {
-                return Err(Unavailable(format!(
-                    "{url} returned status {}",
-                    response.status
-                )));
-            }
-            parse_answer(url, &String::from_utf8_lossy(&response.body), password)
+        let response = match self.method {
+            HttpMethod::Post => client.post(url, form, None).await,
+            HttpMethod::Get => client.get(url, form).await,
         };
-        // The four kinds of request have different parameters, so the form identifies a request.
-        self.cache.get(&[form.as_bytes()], fetch).await
+        parse_answer(url, &response.map_err(Unavailable)?, password)
     }
 }
 
 fn parse_answer(
     url: &Url,
-    body: &str,
+    response: &Response,
     password: Option<&[u8]>,
 ) -> Result<Vec<String>, BackendError> {
+    let (status, body) = (response.status, String::from_utf8_lossy(&response.body));
     let body = body.trim();
     let (verdict, rest) = body.split_once(char::is_whitespace).unwrap_or((body, ""));
-    if verdict.eq_ignore_ascii_case("allow") {
-        let tags = rest
-            .split_whitespace()
-            .filter(|tag| tag.len() <= NAME_BYTES_MAX);
-        return Ok(tags.map(str::to_lowercase).collect());
+    if verdict.eq_ignore_ascii_case("deny") {
+        let repeats_password = password.is_some_and(|password| {
+            rest.contains(&*String::from_utf8_lossy(password)) || rest.contains(&encode(password))
+        });
+        return Err(Refused(if rest.is_empty() || repeats_password {
+            format!("{url} answered deny")
+        } else {
+            format!("{url} answered deny: {}", excerpt(rest))
+        }));
     }
-    if !verdict.eq_ignore_ascii_case("deny") {
-        return Err(Unavailable(format!(
+    match status {
+        200 | 201 if verdict.eq_ignore_ascii_case("allow") => {
+            let tags = rest
+                .split_whitespace()
+                .filter(|tag| tag.len() <= NAME_BYTES_MAX);
+            Ok(tags.take(TAGS_MAX).map(str::to_lowercase).collect())
+        }
+        200 | 201 => Err(Unavailable(format!(
             "{url} answered neither allow nor deny"
-        )));
+        ))),
+        // A client error is a decision on the request, unless it asks to try again later.
+        400..=499 if !matches!(status, 408 | 425 | 429) => {
+            Err(Refused(format!("{url} returned status {status}")))
+        }
+        _ => Err(Unavailable(format!("{url} returned status {status}"))),
     }
-    let repeats_password = password.is_some_and(|password| {
-        rest.contains(&*String::from_utf8_lossy(password)) || rest.contains(&encode(password))
-    });
-    Err(Refused(if rest.is_empty() || repeats_password {
-        format!("{url} answered deny")
-    } else {
-        format!("{url} answered deny: {}", excerpt(rest))
-    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::web::test_service::{TestService, response};
+    use std::path::Path;
+
+    /// Logs a user in at a service that responds to `vhost=STATUS-BODY` accordingly.
+    async fn user() -> (TestService, Arc<dyn Authorizer>) {
+        let service = TestService::start(|request, _| {
+            let vhost = (request.split('&')).find_map(|pair| pair.strip_prefix("vhost="));
+            let (status, body) = vhost.unwrap_or("200-allow").split_once('-')?;
+            Some(response(status.parse().unwrap(), body))
+        });
+        let url = service.url("/").to_string();
+        let section = HttpBackendSection {
+            user_path: url.clone(),
+            vhost_path: url.clone(),
+            resource_path: url,
+            ..HttpBackendSection::default()
+        };
+        let hour = Duration::from_secs(3600);
+        let common = Common {
+            dir: Path::new(""),
+            timeout: hour,
+            cache_lifetime: hour,
+            key_refresh: hour,
+            clock_skew: hour,
+        };
+        let backend = HttpBackend::new(&section, common).unwrap();
+        let login = backend.log_in(Credentials::Verified("ann"), [127, 0, 0, 1].into());
+        match login.await.unwrap().grants {
+            Grants::Remote(authorizer) => (service, authorizer),
+            Grants::Scopes(_) => panic!("the service decides on each permission"),
+        }
+    }
+
+    #[tokio::test]
+    async fn denial_is_distinguished_from_outage() {
+        let (_service, user) = user().await;
+        for (expected, answers) in [
+            ("allowed", "200-allow 201-Allow"),
+            ("denied", "200-deny 403-deny 500-deny 401- 403-allow 404-"),
+            ("failed", "200- 500-allow 503- 408- 429- 302-allow"),
+        ] {
+            for answer in answers.split(' ') {
+                let result = match user.ask(&Question::Vhost(answer.to_owned())).await {
+                    Ok(_) => "allowed",
+                    Err(Refused(_)) => "denied",
+                    Err(Unavailable(_)) => "failed",
+                };
+                assert_eq!(result, expected, "{answer}");
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn denial_is_reused_only_for_listings() {
+        let (service, user) = user().await;
+        for (question, expected) in [
+            (Question::ListedVhost("200-deny".into()), 1),
+            (Question::Vhost("200-deny".into()), 3),
+            (Question::ListedVhost("503-".into()), 3),
+        ] {
+            let before = service.requests().len();
+            for _ in 0..3 {
+                assert!(user.ask(&question).await.is_err());
+            }
+            assert_eq!(service.requests().len() - before, expected, "{question:?}");
+        }
+    }
 }

@@ -7,7 +7,7 @@
 //! # Invariants
 //!
 //! - Every exchange with a service is limited in time, size and concurrency, and a failure refuses
-//!   the login.
+//!   the login. Requests beyond the concurrency wait for as long as the service keeps responding.
 //! - No response of a service can cause a panic.
 //! - Errors and logs contain no password or token.
 //! - Certificates are always verified.
@@ -19,6 +19,8 @@ pub mod config;
 mod http;
 mod ldap;
 mod oauth2;
+mod tcp;
+mod throttle;
 mod trust;
 mod web;
 
@@ -30,6 +32,9 @@ use warren_auth::{BackendError, Credentials};
 
 /// Maximum length of a user name in bytes, as in AMQP.
 const NAME_BYTES_MAX: usize = 255;
+
+/// Maximum number of connections to an identity provider, for keys and for single sign-on each.
+pub const PROVIDER_POOL_SIZE: usize = 16;
 
 /// Shortens text from a client or a service, for an error message.
 fn excerpt(text: &str) -> String {
@@ -59,6 +64,13 @@ fn user_and_password(credentials: Credentials<'_>) -> Result<(&str, Option<&[u8]
     // servers end the password at a NUL.
     if password.is_some_and(|password| password.is_empty() || password.contains(&0)) {
         return refuse("the password is empty or contains a NUL");
+    }
+    if user.contains(&0) {
+        return refuse("the user name contains a NUL");
+    }
+    // The reasons for a refusal quote the name, and are logged.
+    if warren_auth::as_token(user).is_some() {
+        return refuse("the user name is a token");
     }
     match std::str::from_utf8(user) {
         Ok(name) if (1..=NAME_BYTES_MAX).contains(&name.len()) => Ok((name, password)),

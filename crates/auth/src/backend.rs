@@ -61,8 +61,8 @@ impl Backend {
 
 /// Checks credentials against a service outside the cluster.
 ///
-/// An implementation never blocks its thread, ends every call within a timeout, and keeps secrets
-/// out of its errors and its `Debug` output.
+/// An implementation never blocks its thread, fails a call once its service has not responded for a
+/// timeout, and keeps secrets out of its errors and its `Debug` output.
 pub trait ExternalBackend: Debug + Send + Sync {
     /// Returns the backend's name in the configuration.
     fn name(&self) -> &'static str;

@@ -54,10 +54,11 @@ pub enum Grants {
 
 /// Asks a service about one user's permissions.
 pub trait Authorizer: Debug + Send + Sync {
-    /// Succeeds if the user has the permission. The call ends within a timeout.
-    fn ask<'a>(&'a self, question: &'a Question) -> BoxFuture<'a, Result<(), BackendError>>;
+    /// Succeeds if the user has the permission, and returns how long that answer may be used. The
+    /// call fails once the service has not responded for a timeout.
+    fn ask<'a>(&'a self, question: &'a Question) -> BoxFuture<'a, Result<Duration, BackendError>>;
 
-    /// Returns the age at which a granted permission should be confirmed again.
+    /// Returns how long a new answer may be used.
     fn recheck_after(&self) -> Duration;
 
     /// Returns whether the service restricts the routing keys of topic exchanges.
@@ -69,6 +70,9 @@ pub trait Authorizer: Debug + Send + Sync {
 pub enum Question {
     /// Access to this virtual host.
     Vhost(String),
+    /// Access to this virtual host, for a listing. A listing asks about every virtual host, so a
+    /// recent denial may be reused.
+    ListedVhost(String),
     /// Access to a queue or an exchange.
     Resource {
         /// The virtual host.

@@ -3,7 +3,7 @@
 //! Cost: a check is linear in the number of scopes. The publish path checks once per cached route.
 
 use crate::Access;
-use crate::wildcard::Wildcard;
+use crate::wildcard::{self, Wildcard};
 
 /// The tags and permissions of one user.
 #[derive(Clone, Debug, Default)]
@@ -19,6 +19,25 @@ struct Permission {
     vhost: Wildcard,
     name: Wildcard,
     key: Option<Wildcard>,
+    /// The value of `{vhost}`, in any letter case. Without one, it is the accessed virtual host.
+    vhost_value: Option<String>,
+}
+
+impl Permission {
+    /// If the permission applies to `vhost`, returns the value of `{vhost}` with which it does.
+    fn applies_to<'a>(&'a self, vhost: &'a str) -> Option<&'a str> {
+        let value = self.vhost_value.as_deref().unwrap_or(vhost);
+        if self.vhost.matches(vhost, value) {
+            return Some(value);
+        }
+        if self.vhost_value.is_none() || !self.vhost.has_vhost() {
+            return None;
+        }
+        let lowercase = |text: &'a str| text.chars().flat_map(char::to_lowercase);
+        let starts = vhost.char_indices().map(|(start, _)| start);
+        let mut parts = starts.filter_map(|start| vhost.get(start..start + value.len()));
+        parts.find(|part| lowercase(part).eq(lowercase(value)) && self.vhost.matches(vhost, part))
+    }
 }
 
 /// The reason why a scope grants nothing.
@@ -48,6 +67,21 @@ impl Scopes {
         scope: &str,
         variables: &dyn Fn(&str) -> Option<String>,
     ) -> Result<(), ScopeError> {
+        self.add_with_vhost(scope, variables, None)
+    }
+
+    /// Adds a scope in which `{vhost}` stands for `vhost`, if given. That value matches the name of
+    /// a virtual host in any letter case, because it comes from a directory that ignores case.
+    ///
+    /// # Errors
+    /// See [`ScopeError`]. Nothing is added.
+    pub fn add_with_vhost(
+        &mut self,
+        scope: &str,
+        variables: &dyn Fn(&str) -> Option<String>,
+        vhost: Option<&str>,
+    ) -> Result<(), ScopeError> {
+        let vhost_value = vhost.map(str::to_owned);
         let (kind, pattern) = scope.split_once(':').ok_or(ScopeError::Kind)?;
         let access = match kind {
             "configure" => Access::Configure,
@@ -73,6 +107,7 @@ impl Scopes {
             vhost: parse(vhost)?,
             name: parse(name)?,
             key: key.map(parse).transpose()?,
+            vhost_value,
         });
         Ok(())
     }
@@ -89,7 +124,8 @@ impl Scopes {
 
     /// Returns whether the user has `access` to any name in the virtual host.
     pub fn allows_any(&self, vhost: &str, access: Access) -> bool {
-        self.in_vhost(vhost).any(|scope| scope.access == access)
+        self.in_vhost(vhost)
+            .any(|(scope, _)| scope.access == access)
     }
 
     /// Returns whether the user has `access` to the queue or exchange.
@@ -100,34 +136,39 @@ impl Scopes {
     /// Returns whether the user may use `key` with a topic exchange. As in RabbitMQ, a scope
     /// without a key pattern allows no key.
     pub fn allows_topic(&self, vhost: &str, access: Access, exchange: &str, key: &str) -> bool {
-        let scopes = self.on_resource(vhost, access, exchange);
-        (scopes.filter_map(|scope| scope.key.as_ref())).any(|pattern| pattern.matches(key, vhost))
+        (self.on_resource(vhost, access, exchange)).any(|(scope, value)| {
+            (scope.key.as_ref()).is_some_and(|pattern| pattern.matches(key, value))
+        })
     }
 
     /// Returns the permissions as scopes, with the values of their variables.
     pub fn permissions(&self) -> impl Iterator<Item = String> {
         self.permissions.iter().map(|scope| {
             let (access, vhost, name) = (scope.access.name(), &scope.vhost, &scope.name);
-            match &scope.key {
+            let text = match &scope.key {
                 Some(key) => format!("{access}:{vhost}/{name}/{key}"),
                 None => format!("{access}:{vhost}/{name}"),
+            };
+            match &scope.vhost_value {
+                Some(value) => text.replace("{vhost}", &wildcard::encode(value)),
+                None => text,
             }
         })
     }
 
-    fn in_vhost(&self, vhost: &str) -> impl Iterator<Item = &Permission> {
-        let applies = move |scope: &&Permission| scope.vhost.matches(vhost, vhost);
-        self.permissions.iter().filter(applies)
+    /// Returns the permissions in the virtual host, each with its value of `{vhost}`.
+    fn in_vhost<'a>(&'a self, vhost: &'a str) -> impl Iterator<Item = (&'a Permission, &'a str)> {
+        (self.permissions.iter()).filter_map(move |scope| Some((scope, scope.applies_to(vhost)?)))
     }
 
-    fn on_resource(
-        &self,
-        vhost: &str,
+    fn on_resource<'a>(
+        &'a self,
+        vhost: &'a str,
         access: Access,
-        name: &str,
-    ) -> impl Iterator<Item = &Permission> {
+        name: &'a str,
+    ) -> impl Iterator<Item = (&'a Permission, &'a str)> {
         self.in_vhost(vhost)
-            .filter(move |scope| scope.access == access && scope.name.matches(name, vhost))
+            .filter(move |(scope, value)| scope.access == access && scope.name.matches(name, value))
     }
 }
 
@@ -152,6 +193,27 @@ mod tests {
         assert!(!scopes.allows("/", Access::Read, "x"));
         assert!(!scopes.allows("other", Access::Read, "q1"));
         assert_eq!(scopes.tags(), ["monitoring"]);
+    }
+
+    #[test]
+    fn only_the_given_vhost_ignores_case() {
+        for (scope, vhost, name, expected) in [
+            ("read:{vhost}/*", "büro", "q", true),
+            ("read:{vhost}/*", "BÜRO", "q", true),
+            ("read:{vhost}/*", "büro2", "q", false),
+            ("read:dev-{vhost}/{vhost}.*", "dev-büro", "büro.q", true),
+            ("read:dev-{vhost}/*", "DEV-büro", "q", false),
+            ("read:{vhost}/q", "büro", "Q", false),
+            ("read:*/{vhost}.*", "other", "Büro.q", true),
+            ("read:*/{vhost}.*", "other", "other.q", false),
+        ] {
+            let mut scopes = Scopes::default();
+            let added = scopes.add_with_vhost(scope, &|_| None, Some("Büro"));
+            assert_eq!(added, Ok(()));
+            let is_allowed = scopes.allows(vhost, Access::Read, name);
+            assert_eq!(is_allowed, expected, "{scope} in {vhost}");
+            assert!(scopes.permissions().eq([scope.replace("{vhost}", "Büro")]));
+        }
     }
 
     #[test]

@@ -29,6 +29,11 @@ impl Wildcard {
         })
     }
 
+    /// Returns whether the pattern contains `{vhost}`.
+    pub(crate) fn has_vhost(&self) -> bool {
+        self.segments.iter().any(|pieces| pieces.len() > 1)
+    }
+
     pub(crate) fn matches(&self, name: &str, vhost: &str) -> bool {
         let mut segments = self.segments.iter().map(|pieces| match &pieces[..] {
             [only] => Cow::Borrowed(only.as_str()),
@@ -74,16 +79,18 @@ fn decode(text: &str) -> Result<Cow<'_, str>, ScopeError> {
     decoded.map_err(|_| ScopeError::Encoding)
 }
 
+/// Escapes literal text for a pattern.
+pub(crate) fn encode(text: &str) -> String {
+    let escapes = [("%", "%25"), ("/", "%2F"), ("*", "%2A"), ("{", "%7B")];
+    let escape = |text: String, (from, to): &(&str, &str)| text.replace(from, to);
+    escapes.iter().fold(text.to_owned(), escape)
+}
+
 /// Writes the pattern with the values of its variables.
 impl fmt::Display for Wildcard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let encode = |piece: &String| {
-            let escapes = [("%", "%25"), ("/", "%2F"), ("*", "%2A"), ("{", "%7B")];
-            let escape = |text: String, (from, to): &(&str, &str)| text.replace(from, to);
-            escapes.iter().fold(piece.clone(), escape)
-        };
         let segment = |pieces: &Vec<String>| {
-            let pieces: Vec<_> = pieces.iter().map(encode).collect();
+            let pieces: Vec<_> = pieces.iter().map(|piece| encode(piece)).collect();
             pieces.join("{vhost}")
         };
         let segments: Vec<_> = self.segments.iter().map(segment).collect();

@@ -60,6 +60,8 @@ pub(crate) async fn run(
     };
     let files_max = open_files::raise_limit();
     let sockets_max = open_files::reserve_for_storage(files_max, &mut storage_settings);
+    // The login backends must not use up the storage's descriptors either.
+    let sockets_max = sockets_max - file.auth.connections_max().min(sockets_max / 2);
     let mut stop = std::pin::pin!(stop_signal());
     let Some(storage) = space::open_storage(&file, &storage_settings, &mut stop).await? else {
         return Ok(());

@@ -16,12 +16,14 @@ from servers import WARRENCTL, run
 from targets import HOST, eventually
 
 PEOPLE, GROUPS = "ou=people,dc=example", "ou=groups,dc=example"
-USERS = {"ann": "ann", "Bob": "Bob", "guest": "guest", "o,dd*(x)": r"o\,dd*(x)"}
+USERS = {"ann": "ann", "Bob": "Bob", "guest": "guest", "o,dd*(x)": r"o\,dd*(x)", "many": "many"}
 MEMBERS = {
     "admins": [f"uid=ann,{PEOPLE}"],
     "shop-users": [f"uid=Bob,{PEOPLE}"],
     "team": [f"uid=Bob,{PEOPLE}", rf"uid=o\,dd*(x),{PEOPLE}", f"cn=readers,{GROUPS}"],
-    "readers": [f"cn=team,{GROUPS}"],
+    "readers": [f"cn=team,{GROUPS}", f"cn=g599,{GROUPS}"],
+    **{f"g{n}": [f"uid=many,{PEOPLE}"] for n in range(600)},
+    **{f"V{n}-Users": [f"uid=many,{PEOPLE}"] for n in range(501)},
 }
 RIGHTS = f"""
 group_lookup_base = "{GROUPS}"
@@ -38,7 +40,7 @@ TRUST = 'ca = "{}/certificates/ca.pem"\n'
 
 
 class Slapd:
-    """OpenLDAP on loopback. Like Active Directory, it reports success for a bind with an empty password."""
+    """OpenLDAP on loopback. Like Active Directory, it reports success for a bind with an empty password, and also with an empty name."""
 
     def __init__(self, directory):
         packages = Path(os.environ["WARREN_PACKAGES"])
@@ -51,14 +53,14 @@ class Slapd:
         (directory / "db").mkdir()
         schemas = "".join(f"include {packages}/slapd/etc/ldap/schema/{name}.schema\n" for name in ("core", "cosine", "inetorgperson"))
         (directory / "slapd.conf").write_text(
-            f"{schemas}modulepath {packages}/slapd/usr/lib/ldap\nmoduleload back_mdb.so\nallow bind_anon_dn\n"
+            f"{schemas}modulepath {packages}/slapd/usr/lib/ldap\nmoduleload back_mdb.so\nallow bind_anon_dn bind_anon_cred\n"
             "TLSCertificateFile certificates/provider.pem\nTLSCertificateKeyFile certificates/provider.key\n"
-            "database mdb\nsuffix dc=example\ndirectory db\nrootdn cn=service,dc=example\nrootpw service-secret\n"
+            "database mdb\nsuffix dc=example\ndirectory db\nrootdn cn=service,dc=example\nrootpw service-secret\nindex objectClass,member eq\n"
         )
         entries = ["dn: dc=example\nobjectClass: domain\n", f"dn: {PEOPLE}\nobjectClass: organizationalUnit\n", f"dn: {GROUPS}\nobjectClass: organizationalUnit\n"]
         entries += [f"dn: uid={rdn},{PEOPLE}\nobjectClass: inetOrgPerson\ncn: c\nsn: s\nuserPassword: ldap-secret\n" for rdn in USERS.values()]
         entries += [f"dn: cn={name},{GROUPS}\nobjectClass: groupOfNames\n" + "".join(f"member: {dn}\n" for dn in dns) for name, dns in MEMBERS.items()]
-        subprocess.run([self.program, "-T", "add", "-f", "slapd.conf"], input="\n".join(entries).encode(), cwd=directory, env=self.environment, check=True)
+        subprocess.run([self.program, "-T", "add", "-q", "-f", "slapd.conf"], input="\n".join(entries).encode(), cwd=directory, env=self.environment, check=True)
 
     def start(self):
         with (self.directory / "slapd.log").open("ab") as log:
@@ -89,7 +91,7 @@ def ldap_node(directory, servers, settings, auth=""):
 @pytest.fixture(scope="module", params=["pattern over StartTLS", "search over LDAPS"])
 def node(request, slapd, tmp_path_factory):
     server, settings = (slapd.ldap, BY_PATTERN + "use_starttls = true\n") if "pattern" in request.param else (slapd.ldaps, BY_SEARCH)
-    with ldap_node(tmp_path_factory.mktemp("ldap"), [server], TRUST.format(slapd.directory) + settings + RIGHTS) as node:
+    with ldap_node(tmp_path_factory.mktemp("ldap"), [server], TRUST.format(slapd.directory) + settings + RIGHTS, 'timeout_ms = "60s"') as node:
         yield node
 
 
@@ -99,6 +101,47 @@ def test_groups_become_tags_and_permissions(node):
     assert (bob["name"], bob["tags"], sorted(bob["permissions"])) == ("Bob", ["management"], ["configure:%2F/Bob.*", "read:%2F/*", "write:shop/*"])
     with node.connect("bob", "ldap-secret") as connection:
         assert [is_permitted(connection, lambda channel: channel.queue_declare(name)) for name in ("Bob.q", "ann.q")] == [True, False]
+
+
+def test_group_names_a_virtual_host_in_any_letter_case(node):
+    for vhost in ("Shop", "shops"):
+        node.api().put("vhosts", vhost)
+    assert explain(node, user="bob", password="ldap-secret")["user"]["vhosts"] == ["/", "Shop"]
+
+
+def test_user_may_be_in_more_groups_than_one_search_returns(node):
+    many = explain(node, user="many", password="ldap-secret")["user"]
+    assert many["tags"] == ["management"]
+    assert {scope for scope in many["permissions"] if scope.startswith("write")} == {f"write:V{n}/*" for n in range(501)}
+
+
+def test_many_groups_without_nesting_are_narrowed_to_those_with_scopes(tmp_path, slapd):
+    rights = RIGHTS.replace("nested_group_depth = 5", "").replace("cn=missing", "cn=G598")
+    with ldap_node(tmp_path, [slapd.ldap], BY_PATTERN + rights, 'timeout_ms = "60s"') as node:
+        report = explain(node, user="many", password="ldap-secret")
+        assert (report["user"]["tags"], len(report["user"]["permissions"])) == (["monitoring"], 501)
+        assert "member of 452 more groups" in last_details(report)
+
+
+def test_empty_bind_name_is_refused(tmp_path, slapd):
+    with ldap_node(tmp_path, [slapd.ldap], BY_PATTERN + 'user_bind_pattern = "${ad_user}"\ngroups = { "*" = ["read:*/*"] }') as node:
+        for name in ("corp\\", "corp\\ ", " ", "corp\\\0"):
+            assert explain(node, user=name, password="wrong").get("user") is None, repr(name)
+        assert logs_in(node, f"corp\\uid=ann,{PEOPLE}", "ldap-secret")
+
+
+def test_converted_configuration_looks_users_up_anonymously(tmp_path, slapd):
+    (tmp_path / "rabbitmq.conf").write_text(
+        f"auth_backends.1 = internal\nauth_backends.2 = ldap\nauth_ldap.servers.1 = {HOST}\nauth_ldap.port = {slapd.ports[0]}\n"
+        f"auth_ldap.dn_lookup_base = {PEOPLE}\nauth_ldap.dn_lookup_attribute = uid\nauth_ldap.dn_lookup_bind = anon\n"
+        f"auth_ldap.other_bind = anon\nauth_ldap.group_lookup_base = {GROUPS}\n"
+    )
+    converted = run(WARRENCTL, "config", "from-rabbitmq", "rabbitmq.conf", cwd=tmp_path).stdout
+    with node_with(tmp_path, converted + RIGHTS[RIGHTS.index("\n[auth.ldap.groups]") :]) as node:
+        anonymous_binds = slapd.count('BIND dn="" method')
+        assert logs_in(node, "ann", "ldap-secret") and not logs_in(node, "ann", "wrong-secret")
+        assert slapd.count('BIND dn="" method') == anonymous_binds + 3
+        assert explain(node, user="ann")["user"]["tags"] == ["administrator"]
 
 
 def test_directory_user_does_not_inherit_from_internal_user(node):
@@ -176,6 +219,8 @@ def test_converted_configuration_takes_permissions_from_internal_users(tmp_path,
         node.api().put("users", "Bob", body={"password_hash": "", "tags": "monitoring"})
         assert node.api("bob", "ldap-secret").get("whoami")["tags"] == ["monitoring"]
         assert "internal has no permissions for them" in str(explain(node, user="ann", password="ldap-secret"))
+        node.api().put("users", "ANN", body={"password_hash": "", "tags": "policymaker"})
+        assert node.api("ANN", "ldap-secret").get("whoami")["tags"] == ["policymaker"]
 
 
 def test_certificate_login_looks_user_up(tmp_path, slapd):

@@ -5,10 +5,11 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import requests
 from identity import FULL_ACCESS, SigningKey, WebService, closed_with, explain, is_permitted, last_details
-from identity import logs_in, node_with, server_certificate, warrenctl, with_token, written_by
-from servers import WARREN, run
-from targets import ApiError, eventually
+from identity import logs_in, node_with, self_signed_certificate, server_certificate, warrenctl, with_token, written_by
+from servers import WARREN, WARRENCTL, run
+from targets import HOST, ApiError, eventually
 
 KEY = SigningKey("k1", "ES256")
 ADMINISTRATOR = f"{FULL_ACCESS} warren.tag:administrator"
@@ -169,6 +170,35 @@ def test_provider_with_untrusted_certificate_is_refused(tmp_path):
     with Provider(server_certificate(tmp_path)) as provider, node_with(tmp_path, OAUTH2.format(auth="") + f'jwks_uri = "{provider.url}/keys"') as node:
         assert not logs_in(node, "", KEY.token())
         assert "certificate" in last_details(explain(node, token=KEY.token())) and not provider.requests
+
+
+def test_provider_may_redirect_and_have_a_self_signed_certificate(tmp_path):
+    with Provider(self_signed_certificate(tmp_path)) as provider:
+        provider.respond = lambda path, _: (301, "", ("Location", "keys")) if path == "/moved" else provider.document(path, _)
+        with node_with(tmp_path, OAUTH2.format(auth="") + f'jwks_uri = "{provider.url}/moved"\nca = "self-signed.pem"') as node:
+            assert logs_in(node, "", KEY.token())
+
+
+@pytest.mark.parametrize(("is_converted", "attempts"), [(True, 1), (False, 2)])
+def test_single_sign_on_works_for_client_registered_with_secret_in_form(tmp_path, is_converted, attempts):
+    def respond(path, form):
+        if path == "/token":
+            return {"access_token": "issued"} if form.get("client_secret") == "s3cret" else (401, {"error": "invalid_client"})
+        methods = ["client_secret_basic", "client_secret_post"]
+        return {"jwks_uri": f"{provider.url}/keys", "token_endpoint": f"{provider.url}/token", "token_endpoint_auth_methods_supported": methods}
+
+    with WebService(respond) as provider:
+        configuration = OAUTH2.format(auth="") + f'issuer = "{provider.url}"\n[auth.sso]\nclient_id = "ui"\nclient_secret = "s3cret"'
+        if is_converted:
+            (tmp_path / "rabbitmq.conf").write_text(
+                f"auth_backends.1 = internal\nauth_backends.2 = oauth2\nauth_oauth2.resource_server_id = warren\nauth_oauth2.issuer = {provider.url}\n"
+                "management.oauth_enabled = true\nmanagement.oauth_client_id = ui\nmanagement.oauth_client_secret = s3cret\n"
+            )
+            configuration = run(WARRENCTL, "config", "from-rabbitmq", "rabbitmq.conf", cwd=tmp_path).stdout
+        with node_with(tmp_path, configuration) as node:
+            ui_url = f"http://{HOST}:{node.http}/"
+            tokens = requests.post(f"{ui_url}api/auth/sso/token", json={"ui_url": ui_url, "code": "c", "verifier": "v"}, timeout=30).json()
+            assert (tokens.get("access_token"), len(provider.asked("/token"))) == ("issued", attempts)
 
 
 def test_unknown_key_ids_cause_few_fetches_and_delay_no_other_login(tmp_path):

@@ -24,6 +24,8 @@ auth_oauth2.preferred_username_claims.2 = sub
 auth_oauth2.scope_aliases.reader = warren.read:*/* warren.tag:monitoring
 auth_oauth2.scope_aliases.1.alias = api://app.writer
 auth_oauth2.scope_aliases.1.scope = warren.write:*/*
+auth_oauth2.scope_aliases.2.alias = warren.write:*/amq.fanout
+auth_oauth2.scope_aliases.2.scope = warren.read:*/orders
 """
 
 
@@ -147,6 +149,7 @@ PERMISSIONS = [
     ({"scope": "warren.read:*/{team}", "team": "orders"}, "get"),
     ({"scope": "warren.write:*/orders warren.read:*/amq.*/k"}, "bind"),
     ({"scope": "reader"}, "get"),
+    ({"scope": "warren.write:*/amq.fanout"}, "get fanout"),
     ({"scope": None, "roles": ["api://app.writer"]}, "default fanout"),
     ({"scope": None, "realm_access": {"roles": ["warren.read:*/*"]}}, "get"),
     ({"scope": None, "authorization": {"permissions": [{"scopes": ["warren.read:*/*"]}]}}, "get"),

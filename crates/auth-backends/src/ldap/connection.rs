@@ -1,20 +1,22 @@
 //! A connection to an LDAP server (RFC 4511), with the operations that a login needs: StartTLS,
 //! simple bind and search. One operation runs at a time, and the caller limits its duration.
 //!
-//! Filters are encoded directly rather than parsed from text, so no value can change their
-//! structure. Referrals are ignored.
+//! Referrals are ignored.
 
 use super::ber::{self, BOOLEAN, ENUMERATED, INTEGER, Reader, SEQUENCE, SET, element, string};
+use super::filter::Filter;
 use crate::excerpt;
+use crate::tcp::{self, Stream};
 use rustls::pki_types::ServerName;
 use std::io;
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::TlsConnector;
 
 const MESSAGE_BYTES_MAX: usize = 256 * 1024;
 /// Maximum size of all responses to one search.
 const SEARCH_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of entries that a search asks for.
+const ENTRIES_MAX: u16 = 1000;
 const START_TLS_OID: &[u8] = b"1.3.6.1.4.1.1466.20037";
 
 const BIND_REQUEST: u8 = 0x60;
@@ -27,12 +29,14 @@ const EXTENDED_REQUEST: u8 = 0x77;
 const EXTENDED_RESPONSE: u8 = 0x78;
 /// The tag of a simple bind's password, and of an extended request's name.
 const CONTEXT_0: u8 = 0x80;
-const FILTER_OR: u8 = 0xa1;
-const FILTER_EQUAL: u8 = 0xa3;
-const FILTER_PRESENT: u8 = 0x87;
+const SCOPE_BASE: u8 = 0;
+const SCOPE_SUBTREE: u8 = 2;
 
 /// The result codes of a search that found nothing: referral, noSuchObject and invalidDNSyntax.
 const NOTHING_FOUND: [u32; 3] = [10, 32, 34];
+/// The result codes of a search that found too much: sizeLimitExceeded and adminLimitExceeded.
+const LIMIT_EXCEEDED: [u32; 2] = [4, 11];
+const INSUFFICIENT_ACCESS: u32 = 50;
 
 /// The reason why a server is unusable. The connection must be dropped.
 #[derive(Debug, thiserror::Error)]
@@ -43,6 +47,8 @@ pub(super) enum LdapError {
     Malformed,
     #[error("the response is too large")]
     TooLarge,
+    #[error("the user's groups exceed the server's size limit; raise that limit")]
+    SizeLimit,
     #[error("{0} failed with {1}")]
     Failed(&'static str, Outcome),
 }
@@ -63,13 +69,12 @@ pub(super) struct Entry {
     pub(super) values: Vec<String>,
 }
 
-/// The scope and filter of a search.
-#[derive(Clone, Copy)]
-pub(super) enum Search<'a> {
-    /// The base entry itself.
-    Base,
-    /// The entries below the base in which this attribute has any of these values.
-    Subtree(&'a str, &'a [String]),
+/// The result of a search.
+#[derive(Debug)]
+pub(super) struct Found {
+    pub(super) entries: Vec<Entry>,
+    /// False if more entries match than were returned.
+    pub(super) is_complete: bool,
 }
 
 /// The address of a server.
@@ -83,7 +88,7 @@ pub(super) struct Server {
 
 impl Server {
     pub(super) fn parse(url: &str) -> Option<Self> {
-        let uri: ureq::http::Uri = url.parse().ok()?;
+        let uri: ureq_proto::http::Uri = url.parse().ok()?;
         let (is_ldaps, port) = match uri.scheme_str()? {
             "ldap" => (false, 389),
             "ldaps" => (true, 636),
@@ -100,10 +105,6 @@ impl Server {
     }
 }
 
-trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
-
-impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
-
 pub(super) struct Connection {
     /// Not buffered, so that no bytes from before StartTLS can pass for encrypted ones.
     stream: Box<dyn Stream>,
@@ -116,8 +117,7 @@ impl Connection {
         tls: &TlsConnector,
         use_starttls: bool,
     ) -> Result<Self, LdapError> {
-        let tcp = TcpStream::connect((&*server.name.to_str(), server.port)).await?;
-        tcp.set_nodelay(true)?;
+        let tcp = tcp::connect(&server.name.to_str(), server.port).await?;
         let mut connection = Self {
             stream: Box::new(tcp),
             last_id: 0,
@@ -148,37 +148,41 @@ impl Connection {
         self.receive_outcome(BIND_RESPONSE).await
     }
 
-    /// Returns the matching entries, with the values of `attribute` if one is given.
-    pub(super) async fn search(
+    /// Returns the entry with this DN, if it exists and may be read.
+    pub(super) async fn read(&mut self, dn: &str) -> Result<Option<Entry>, LdapError> {
+        let filter = Filter::present("objectClass");
+        match self.search(dn, SCOPE_BASE, &filter, None).await {
+            Err(LdapError::Failed(_, outcome)) if outcome.code == INSUFFICIENT_ACCESS => Ok(None),
+            found => Ok(found?.entries.pop()),
+        }
+    }
+
+    /// Returns the matching entries below `base`, with the values of `attribute` if one is given.
+    pub(super) async fn search_subtree(
         &mut self,
         base: &str,
-        search: Search<'_>,
+        filter: &Filter,
         attribute: Option<&str>,
-    ) -> Result<Vec<Entry>, LdapError> {
-        let (scope, filter) = match search {
-            Search::Base => (0, element(FILTER_PRESENT, b"objectClass")),
-            Search::Subtree(attribute, values) => {
-                let equal =
-                    |value| element(FILTER_EQUAL, &[string(attribute), string(value)].concat());
-                (
-                    2,
-                    element(
-                        FILTER_OR,
-                        &values.iter().flat_map(equal).collect::<Vec<_>>(),
-                    ),
-                )
-            }
-        };
+    ) -> Result<Found, LdapError> {
+        self.search(base, SCOPE_SUBTREE, filter, attribute).await
+    }
+
+    async fn search(
+        &mut self,
+        base: &str,
+        scope: u8,
+        filter: &Filter,
+        attribute: Option<&str>,
+    ) -> Result<Found, LdapError> {
         let request = [
             string(base),
             element(ENUMERATED, &[scope]),
-            // Aliases are not followed, the server's limits on size and time apply, and values are
-            // returned.
+            // Aliases are not followed, the server's time limit applies, and values are returned.
             element(ENUMERATED, &[0]),
-            element(INTEGER, &[0]),
+            element(INTEGER, &ENTRIES_MAX.to_be_bytes()),
             element(INTEGER, &[0]),
             element(BOOLEAN, &[0]),
-            filter,
+            filter.0.clone(),
             // "1.1" requests no attribute.
             element(SEQUENCE, &string(attribute.unwrap_or("1.1"))),
         ];
@@ -192,10 +196,15 @@ impl Connection {
                 SEARCH_REFERENCE => {}
                 SEARCH_DONE => {
                     let outcome = parse_outcome(&content).ok_or(LdapError::Malformed)?;
-                    if outcome.code != 0 && !NOTHING_FOUND.contains(&outcome.code) {
+                    let is_complete = outcome.code == 0 || NOTHING_FOUND.contains(&outcome.code);
+                    let is_cut = LIMIT_EXCEEDED.contains(&outcome.code) && !entries.is_empty();
+                    if !is_complete && !is_cut {
                         return Err(LdapError::Failed("the search", outcome));
                     }
-                    return Ok(entries);
+                    return Ok(Found {
+                        entries,
+                        is_complete,
+                    });
                 }
                 _ => return Err(LdapError::Malformed),
             }
@@ -273,7 +282,9 @@ mod tests {
             stream: Box::new(stream),
             last_id: 0,
         };
-        connection.search("", Search::Base, Some("uid")).await
+        let filter = Filter::present("uid");
+        let found = connection.search_subtree("", &filter, Some("uid")).await;
+        found.map(|found| found.entries)
     }
 
     fn message(tag: u8, parts: &[Vec<u8>]) -> Vec<u8> {

@@ -1,19 +1,16 @@
-//! The layout of a directory: how a user is found and authenticated, which groups the user is in,
-//! and which scopes those groups have.
+//! The layout of a directory: how a user is found and authenticated, and who searches for what.
 
-use super::connection::{Connection, LdapError, Search};
+use super::connection::{Connection, LdapError};
 use super::dn::{self, Dn};
+use super::filter::Filter;
+use super::groups::GroupRules;
 use crate::NAME_BYTES_MAX;
-use crate::config::{InvalidKey, LdapSection};
-use std::collections::BTreeSet;
+use crate::config::{InvalidKey, LdapBind, LdapSection};
 use std::sync::Arc;
-use warren_auth::{Grants, Identity, Scopes};
+use warren_auth::{Grants, Identity};
 
 const USERNAME: &str = "${username}";
-const VHOST: &str = "${vhost}";
-/// The entry in `groups` that applies to all users.
-const EVERYONE: &str = "*";
-const GROUPS_MAX: usize = 4096;
+const NO_SEARCHER: &str = "requires bind_dn, or other_bind = \"anon\"";
 /// The result codes with which a server refuses a user's bind, as opposed to failing:
 /// constraintViolation, noSuchObject, invalidDNSyntax, inappropriateAuthentication,
 /// invalidCredentials, insufficientAccessRights and unwillingToPerform.
@@ -32,14 +29,25 @@ pub(super) enum LoginFailure {
 #[derive(Debug)]
 pub(super) struct Directory {
     section: LdapSection,
-    /// The scopes of each group. `None` stands for all users.
-    groups: Vec<(Option<Dn>, Vec<String>)>,
+    /// Who searches for the user's entry.
+    user_searcher: Searcher,
+    /// Who searches for groups.
+    group_searcher: Searcher,
+    groups: GroupRules,
+}
+
+/// The identity with which a search runs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Searcher {
+    User,
+    ServiceAccount,
+    Anonymous,
 }
 
 /// A user's entry, and the user's name as the directory spells it.
-struct User {
-    dn: String,
-    name: String,
+pub(super) struct User {
+    pub(super) dn: String,
+    pub(super) name: String,
 }
 
 impl Directory {
@@ -60,8 +68,11 @@ impl Directory {
                 "requires dn_lookup_base",
             ));
         }
-        if section.certificate_logins && section.bind_dn.is_none() {
-            return Err(InvalidKey::new("certificate_logins", "requires bind_dn"));
+        if section.dn_lookup_bind.is_some() && section.dn_lookup_attribute.is_none() {
+            return Err(InvalidKey::new(
+                "dn_lookup_bind",
+                "requires dn_lookup_attribute",
+            ));
         }
         for (key, pattern) in [
             ("user_dn_pattern", Some(&section.user_dn_pattern)),
@@ -75,17 +86,19 @@ impl Directory {
                 ));
             }
         }
-        let groups = section
-            .groups
-            .iter()
-            .map(|(group, scopes)| parse_group(group, scopes));
-        let groups = groups.collect::<Result<_, _>>();
+        let searcher = |bind| match bind {
+            Some(LdapBind::Anon) => Searcher::Anonymous,
+            None if section.bind_dn.is_some() => Searcher::ServiceAccount,
+            Some(LdapBind::AsUser) | None => Searcher::User,
+        };
         let directory = Self {
-            groups: groups.map_err(|problem| InvalidKey::new("groups", problem))?,
+            user_searcher: searcher(section.dn_lookup_bind),
+            group_searcher: searcher(section.other_bind),
+            groups: GroupRules::new(section)?,
             section: section.clone(),
         };
-        if directory.needs_groups() && directory.group_base().is_none() {
-            return Err(InvalidKey::new("groups", "requires group_lookup_base"));
+        if section.certificate_logins && directory.without_password(Searcher::User).is_none() {
+            return Err(InvalidKey::new("certificate_logins", NO_SEARCHER));
         }
         Ok(directory)
     }
@@ -98,36 +111,9 @@ impl Directory {
         name: &str,
         password: Option<&[u8]>,
     ) -> Result<Identity, LoginFailure> {
-        let section = &self.section;
-        let has_service_account = self.bind_service_account(connection).await?;
-        let user = match (password, &section.dn_lookup_attribute) {
-            (None, _) if !has_service_account => {
-                let reason = "a lookup without a password requires auth.ldap.bind_dn";
-                return Err(LoginFailure::Refused(reason.to_owned()));
-            }
-            (None, _) => self.find_user(connection, name).await?,
-            (Some(password), Some(_)) => {
-                if !has_service_account {
-                    bind_user(connection, &self.bind_name(name), password).await?;
-                }
-                let user = self.find_user(connection, name).await?;
-                // Only this proves that the password belongs to the entry that was found.
-                bind_user(connection, &user.dn, password).await?;
-                self.bind_service_account(connection).await?;
-                user
-            }
-            (Some(password), None) => {
-                bind_user(connection, &self.bind_name(name), password).await?;
-                self.bind_service_account(connection).await?;
-                match self.find_user(connection, name).await {
-                    // The bind name need not be a DN, and users may be unable to read their entry.
-                    Err(LoginFailure::Refused(_)) => User {
-                        dn: fill_name(&section.user_dn_pattern, name),
-                        name: name.trim().to_lowercase(),
-                    },
-                    found => found?,
-                }
-            }
+        let user = match password {
+            Some(password) => self.authenticate(connection, name, password).await?,
+            None => self.look_up(connection, name).await?,
         };
         if !(1..=NAME_BYTES_MAX).contains(&user.name.len()) {
             let reason = format!(
@@ -136,21 +122,92 @@ impl Directory {
             );
             return Err(LoginFailure::Refused(reason));
         }
-        let groups = self.find_groups(connection, &user).await?;
-        Ok(self.identity(user, &groups))
+        let groups = self.groups.find(connection, &user).await?;
+        let mut notes = vec![format!("the user's entry is '{}'", user.dn)];
+        let scopes = self.groups.scopes(&user.name, &groups, &mut notes);
+        Ok(Identity {
+            name: user.name,
+            tags: scopes.tags().to_vec(),
+            grants: Grants::Scopes(Arc::new(scopes)),
+            expires_at_ms: None,
+            notes,
+        })
     }
 
-    /// Returns false if there is no service account.
-    async fn bind_service_account(&self, connection: &mut Connection) -> Result<bool, LdapError> {
-        let (Some(dn), Some(password)) = (&self.section.bind_dn, &self.section.bind_password)
-        else {
-            return Ok(false);
-        };
-        let outcome = connection.bind(dn, password.0.as_bytes()).await?;
-        if outcome.code != 0 {
-            return Err(LdapError::Failed("the bind as auth.ldap.bind_dn", outcome));
+    /// Checks the password, and leaves the connection bound for the search for groups.
+    async fn authenticate(
+        &self,
+        connection: &mut Connection,
+        name: &str,
+        password: &[u8],
+    ) -> Result<User, LoginFailure> {
+        if self.section.dn_lookup_attribute.is_none() {
+            bind_user(connection, &self.bind_name(name), password).await?;
+            self.switch_to(self.group_searcher, connection).await?;
+            return match self.find_user(connection, name).await {
+                // The bind name need not be a DN, and users may be unable to read their entry.
+                Err(LoginFailure::Refused(_)) => Ok(User {
+                    dn: fill_name(&self.section.user_dn_pattern, name),
+                    name: name.trim().to_lowercase(),
+                }),
+                found => found,
+            };
         }
-        Ok(true)
+        if self.user_searcher == Searcher::User {
+            bind_user(connection, &self.bind_name(name), password).await?;
+        }
+        self.switch_to(self.user_searcher, connection).await?;
+        let user = self.find_user(connection, name).await?;
+        // Only this proves that the password belongs to the entry that was found.
+        bind_user(connection, &user.dn, password).await?;
+        self.switch_to(self.group_searcher, connection).await?;
+        Ok(user)
+    }
+
+    /// Finds a user without a password, and leaves the connection bound for the search for groups.
+    async fn look_up(&self, connection: &mut Connection, name: &str) -> Result<User, LoginFailure> {
+        let searchers = [self.user_searcher, self.group_searcher];
+        let [Some(for_user), Some(for_groups)] = searchers.map(|s| self.without_password(s)) else {
+            let reason = format!("a lookup without a password {NO_SEARCHER}");
+            return Err(LoginFailure::Refused(reason));
+        };
+        self.switch_to(for_user, connection).await?;
+        let user = self.find_user(connection, name).await?;
+        if for_groups != for_user {
+            self.switch_to(for_groups, connection).await?;
+        }
+        Ok(user)
+    }
+
+    /// Returns who searches in place of `searcher` if the user has given no password.
+    fn without_password(&self, searcher: Searcher) -> Option<Searcher> {
+        let candidates = [searcher, self.group_searcher, self.user_searcher];
+        candidates
+            .into_iter()
+            .find(|other| *other != Searcher::User)
+    }
+
+    /// Binds as the service account or anonymously. The user's own bind is left in place.
+    async fn switch_to(
+        &self,
+        searcher: Searcher,
+        connection: &mut Connection,
+    ) -> Result<(), LdapError> {
+        let account = (self.section.bind_dn.as_ref()).zip(self.section.bind_password.as_ref());
+        match (searcher, account) {
+            (Searcher::User, _) => {}
+            (Searcher::ServiceAccount, Some((dn, password))) => {
+                let outcome = connection.bind(dn, password.0.as_bytes()).await?;
+                if outcome.code != 0 {
+                    return Err(LdapError::Failed("the bind as auth.ldap.bind_dn", outcome));
+                }
+            }
+            // A refused bind leaves the connection anonymous too (RFC 4511, section 4.2.1).
+            (Searcher::Anonymous | Searcher::ServiceAccount, _) => {
+                connection.bind("", b"").await?;
+            }
+        }
+        Ok(())
     }
 
     fn bind_name(&self, name: &str) -> String {
@@ -171,7 +228,9 @@ impl Directory {
             &self.section.dn_lookup_base,
         ) else {
             let dn = fill_name(pattern, name);
-            let entry = connection.search(&dn, Search::Base, None).await?.pop();
+            // The entry with the empty DN describes the server.
+            let entry = connection.read(&dn).await?;
+            let entry = entry.filter(|entry| !entry.dn.is_empty());
             let entry =
                 entry.ok_or_else(|| LoginFailure::Refused(format!("there is no entry '{dn}'")))?;
             let parsed = Dn::parse(pattern).zip(Dn::parse(&entry.dn));
@@ -182,12 +241,14 @@ impl Directory {
             return Ok(User { dn: entry.dn, name });
         };
         let wanted = dn::fill(pattern, name, false);
-        let search = Search::Subtree(attribute, std::slice::from_ref(&wanted));
-        let entries = connection.search(base, search, Some(attribute)).await?;
-        let [entry] = &entries[..] else {
+        let filter = Filter::equal(attribute, &wanted);
+        let found = connection.search_subtree(base, &filter, Some(attribute));
+        let found = found.await?;
+        let ([entry], true) = (&found.entries[..], found.is_complete) else {
+            let more = if found.is_complete { "" } else { "more than " };
             return Err(LoginFailure::Refused(format!(
-                "{} entries under '{base}' have {attribute} '{wanted}'",
-                entries.len()
+                "{more}{} entries under '{base}' have {attribute} '{wanted}'",
+                found.entries.len()
             )));
         };
         let lowercase = wanted.trim().to_lowercase();
@@ -203,95 +264,6 @@ impl Directory {
                 .to_owned(),
         })
     }
-
-    /// Returns the DNs of the user's groups, with one search for each level of nesting.
-    async fn find_groups(
-        &self,
-        connection: &mut Connection,
-        user: &User,
-    ) -> Result<BTreeSet<String>, LoginFailure> {
-        let (mut groups, attribute) = (BTreeSet::new(), &self.section.group_member_attribute);
-        let Some(base) = self.group_base().filter(|_| self.needs_groups()) else {
-            return Ok(groups);
-        };
-        // POSIX groups list names instead of DNs.
-        let is_posix = attribute.eq_ignore_ascii_case("memberUid");
-        let mut members = vec![if is_posix { &user.name } else { &user.dn }.clone()];
-        for _ in 0..=self.section.nested_group_depth {
-            let found = connection
-                .search(base, Search::Subtree(attribute, &members), None)
-                .await?;
-            members = found.into_iter().map(|entry| entry.dn).collect();
-            members.retain(|group| groups.insert(group.clone()));
-            if groups.len() > GROUPS_MAX {
-                let reason = format!("'{}' is in more than {GROUPS_MAX} groups", user.dn);
-                return Err(LoginFailure::Refused(reason));
-            }
-            if members.is_empty() {
-                break;
-            }
-        }
-        Ok(groups)
-    }
-
-    fn identity(&self, user: User, groups: &BTreeSet<String>) -> Identity {
-        let mut scopes = Scopes::default();
-        let mut grant = |granted: &[String], vhost: Option<&str>| {
-            let variables = |name: &str| match name {
-                "username" => Some(user.name.clone()),
-                "vhost" => vhost.map(str::to_owned),
-                _ => None,
-            };
-            for scope in granted {
-                // The scopes were validated at startup.
-                let _ = scopes.add(scope, &variables);
-            }
-        };
-        for (_, granted) in self.groups.iter().filter(|(group, _)| group.is_none()) {
-            grant(granted, None);
-        }
-        let mut notes = vec![format!("the user's entry is '{}'", user.dn)];
-        for group in groups {
-            let (dn, mut suffix) = (Dn::parse(group), ", which is not in auth.ldap.groups");
-            for (pattern, granted) in &self.groups {
-                let both = pattern.as_ref().zip(dn.as_ref());
-                if let Some(vhost) = both.and_then(|(pattern, dn)| pattern.capture(VHOST, dn)) {
-                    grant(granted, vhost);
-                    suffix = "";
-                }
-            }
-            notes.push(format!("member of '{group}'{suffix}"));
-        }
-        Identity {
-            name: user.name,
-            tags: scopes.tags().to_vec(),
-            grants: Grants::Scopes(Arc::new(scopes)),
-            expires_at_ms: None,
-            notes,
-        }
-    }
-
-    fn needs_groups(&self) -> bool {
-        self.groups.iter().any(|(group, _)| group.is_some())
-    }
-
-    fn group_base(&self) -> Option<&String> {
-        (self.section.group_lookup_base.as_ref()).or(self.section.dn_lookup_base.as_ref())
-    }
-}
-
-fn parse_group(group: &str, scopes: &[String]) -> Result<(Option<Dn>, Vec<String>), String> {
-    // Scopes write variables without the dollar sign, but both forms are accepted here.
-    let scopes: Vec<_> = scopes
-        .iter()
-        .map(|scope| scope.replace("${", "{"))
-        .collect();
-    for scope in &scopes {
-        let added = Scopes::default().add(scope, &|name| (name == "username").then(String::new));
-        added.map_err(|error| format!("invalid scope '{scope}': {error}"))?;
-    }
-    let dn = (group != EVERYONE).then(|| Dn::parse(group).ok_or(format!("'{group}' is not a DN")));
-    Ok((dn.transpose()?, scopes))
 }
 
 /// Fills a pattern that is either a DN or another bind name, such as `${username}@example.org`.
@@ -304,6 +276,11 @@ async fn bind_user(
     name: &str,
     password: &[u8],
 ) -> Result<(), LoginFailure> {
+    // A server may take a bind without a name for an anonymous one, whatever the password.
+    if name.trim().is_empty() {
+        let reason = "the name for the bind is empty";
+        return Err(LoginFailure::Refused(reason.to_owned()));
+    }
     let outcome = connection.bind(name, password).await?;
     match outcome.code {
         0 => Ok(()),

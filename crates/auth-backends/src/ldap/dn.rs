@@ -51,19 +51,24 @@ impl Dn {
         Some(Self(parts))
     }
 
+    /// Returns the first attribute and its value, which name the entry within its parent.
+    pub(super) fn first(&self) -> Option<&(String, String)> {
+        self.0.first()
+    }
+
     /// Compares `dn` with this pattern, ignoring case. If they match, returns the text that stands
     /// in place of `variable`, provided that the pattern contains it.
     pub(super) fn capture<'a>(&self, variable: &str, dn: &'a Self) -> Option<Option<&'a str>> {
         if self.0.len() != dn.0.len() {
             return None;
         }
-        let mut captured = None;
+        let mut captured: Option<&str> = None;
         for ((attribute, pattern), (other, value)) in self.0.iter().zip(&dn.0) {
             let matches = if pattern.contains(variable) {
                 let text = capture(pattern, variable, value)?;
-                *captured.get_or_insert(text) == text
+                is_same(captured.get_or_insert(text), text)
             } else {
-                pattern.to_lowercase() == value.to_lowercase()
+                is_same(pattern, value)
             };
             if !matches || attribute != other {
                 return None;
@@ -78,7 +83,11 @@ pub(super) fn capture<'a>(pattern: &str, variable: &str, value: &'a str) -> Opti
     let (prefix, suffix) = pattern.split_once(variable)?;
     let (start, rest) = value.split_at_checked(prefix.len())?;
     let (middle, end) = rest.split_at_checked(rest.len().checked_sub(suffix.len())?)?;
-    (start.eq_ignore_ascii_case(prefix) && end.eq_ignore_ascii_case(suffix)).then_some(middle)
+    (is_same(start, prefix) && is_same(end, suffix)).then_some(middle)
+}
+
+fn is_same(one: &str, other: &str) -> bool {
+    one.to_lowercase() == other.to_lowercase()
 }
 
 /// Unescapes a value, and returns it with the text from its delimiter on.
@@ -142,5 +151,8 @@ mod tests {
                 expected
             );
         }
+        let pattern = Dn::parse("cn=büro-${vhost},ou=${vhost}").unwrap();
+        let group = Dn::parse("cn=BÜRO-Shop,ou=shop").unwrap();
+        assert_eq!(pattern.capture("${vhost}", &group), Some(Some("Shop")));
     }
 }

@@ -7,21 +7,21 @@ mod ber;
 mod connection;
 mod directory;
 mod dn;
+mod filter;
+mod groups;
 
 use crate::cache::Cache;
 use crate::config::{Common, InvalidKey, LdapSection};
+use crate::throttle::Throttle;
 use crate::trust;
 use connection::{Connection, Server};
 use directory::{Directory, LoginFailure};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use rustls::{ClientConfig, RootCertStore};
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsConnector;
 use warren_auth::BackendError::{self, Refused, Unavailable};
@@ -40,7 +40,7 @@ pub struct LdapBackend {
     use_starttls: bool,
     certificate_logins: bool,
     timeout: Duration,
-    permits: Semaphore,
+    throttle: Throttle,
     /// Idle connections, with their server's index and the time of their last use.
     idle: Mutex<Vec<(usize, Instant, Connection)>>,
     cache: Cache<Identity>,
@@ -68,23 +68,18 @@ impl LdapBackend {
         if section.pool_size == 0 {
             return Err(InvalidKey::new("pool_size", "must be at least 1"));
         }
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(trust::load_roots(common.dir, section.ca.as_deref())?);
-        let tls =
-            ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
-                .with_safe_default_protocol_versions()
-                .map_err(|error| InvalidKey::new("ca", error.to_string()))?
-                .with_root_certificates(roots)
-                .with_no_client_auth();
+        let tls = trust::client_config(common.dir, section.ca.as_deref())?;
+        let attempts = u32::try_from(servers.len()).unwrap_or(1);
         Ok(Self {
             directory: Directory::new(section)?,
             servers,
             preferred: AtomicUsize::new(0),
-            tls: Arc::new(tls).into(),
+            tls: tls.into(),
             use_starttls: section.use_starttls,
             certificate_logins: section.certificate_logins,
             timeout: common.timeout,
-            permits: Semaphore::new(section.pool_size.into()),
+            // A login may wait for every server before one responds.
+            throttle: Throttle::new(section.pool_size.into(), common.timeout * attempts),
             idle: Mutex::default(),
             cache: Cache::new(common.cache_lifetime),
         })
@@ -96,9 +91,8 @@ impl LdapBackend {
         password: Option<&[u8]>,
     ) -> Result<Identity, BackendError> {
         let no_response = || format!("no response within {} ms", self.timeout.as_millis());
-        let permit = timeout(self.timeout, self.permits.acquire()).await;
-        let _permit =
-            permit.map_err(|_| Unavailable("all connections to the directory are busy".into()))?;
+        let permit = self.throttle.acquire().await;
+        let _permit = permit.ok_or_else(|| Unavailable(no_response()))?;
         let (first, mut failures) = (self.preferred.load(Ordering::Relaxed), Vec::new());
         for index in (first..self.servers.len()).chain(0..first) {
             let cause = match timeout(self.timeout, self.ask_server(index, name, password)).await {
@@ -137,6 +131,7 @@ impl LdapBackend {
                 Err(LoginFailure::Server(_)) if is_reused => {}
                 failure @ Err(LoginFailure::Server(_)) => return failure,
                 decision @ (Ok(_) | Err(LoginFailure::Refused(_))) => {
+                    self.throttle.record_response();
                     self.preferred.store(index, Ordering::Relaxed);
                     self.idle.lock().push((index, Instant::now(), connection));
                     return decision;

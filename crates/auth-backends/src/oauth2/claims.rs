@@ -5,6 +5,7 @@ use super::token::Claims;
 use crate::config::Oauth2Section;
 use crate::{NAME_BYTES_MAX, excerpt};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_auth::{Grants, Identity, Scopes};
@@ -148,17 +149,21 @@ impl ClaimRules {
             (value.len() <= NAME_BYTES_MAX).then(|| value.to_owned())
         };
         let (mut scopes, prefix) = (Scopes::default(), &self.prefix);
-        for scope in &found {
-            let aliased = self.section.scope_aliases.get(scope);
+        let mut seen = BTreeSet::new();
+        for name in &found {
+            let aliased = self.section.scope_aliases.get(name);
             if let Some(aliased) = aliased {
-                notes.push(format!("'{scope}' is an alias of {}", aliased.join(" ")));
+                notes.push(format!("'{name}' is an alias of {}", aliased.join(" ")));
             }
-            for scope in aliased.map_or(std::slice::from_ref(scope), Vec::as_slice) {
+            // An alias adds scopes to its name, which may be a scope too.
+            let all = std::iter::once(name).chain(aliased.into_iter().flatten());
+            for scope in all.filter(|scope| seen.insert(*scope)) {
                 let problem = match scope
                     .strip_prefix(prefix)
                     .map(|s| scopes.add(s, &variables))
                 {
                     Some(Ok(())) => continue,
+                    Some(Err(_)) | None if aliased.is_some() && scope == name => continue,
                     Some(Err(error)) => error.to_string(),
                     None => format!("it does not start with '{prefix}'"),
                 };

@@ -57,8 +57,8 @@ impl Oauth2Backend {
         if algorithms.is_empty() {
             algorithms = ALGORITHMS.map(str::to_owned).into();
         }
-        let roots = trust::load_roots(common.dir, section.ca.as_deref())?;
-        let provider = Arc::new(Provider::new(section, roots, common.timeout)?);
+        let tls = trust::client_config(common.dir, section.ca.as_deref())?;
+        let provider = Arc::new(Provider::new(section, tls, common.timeout)?);
         Ok(Self {
             keys: Arc::new(KeySet::new(section, provider.clone(), common)?),
             provider,

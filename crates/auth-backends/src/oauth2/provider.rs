@@ -1,9 +1,10 @@
 //! The identity provider's published documents: its OpenID Connect metadata and its keys.
 
+use crate::PROVIDER_POOL_SIZE;
 use crate::cache::Cache;
 use crate::config::{InvalidKey, Oauth2Section};
 use crate::web::{Form, Url, WebClient};
-use rustls::pki_types::CertificateDer;
+use rustls::ClientConfig;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +16,7 @@ const METADATA_LIFETIME: Duration = Duration::from_secs(600);
 pub(super) struct Provider {
     pub(super) discovery: Option<Url>,
     jwks: Option<Url>,
-    pub(super) roots: Vec<CertificateDer<'static>>,
+    pub(super) tls: Arc<ClientConfig>,
     client: WebClient,
     metadata: Cache<Arc<Value>>,
 }
@@ -23,7 +24,7 @@ pub(super) struct Provider {
 impl Provider {
     pub(super) fn new(
         section: &Oauth2Section,
-        roots: Vec<CertificateDer<'static>>,
+        tls: Arc<ClientConfig>,
         timeout: Duration,
     ) -> Result<Self, InvalidKey> {
         let url = |key, text: Option<&String>| {
@@ -43,8 +44,8 @@ impl Provider {
         Ok(Self {
             discovery,
             jwks: url("jwks_uri", section.jwks_uri.as_ref())?,
-            client: WebClient::new(&roots, timeout),
-            roots,
+            client: WebClient::new(tls.clone(), PROVIDER_POOL_SIZE, timeout),
+            tls,
             metadata: Cache::new(METADATA_LIFETIME),
         })
     }

@@ -5,14 +5,16 @@
 
 use super::Oauth2Backend;
 use super::provider::Provider;
+use crate::config::ClientAuthMethod::{self, ClientSecretBasic, ClientSecretPost};
 use crate::config::{Common, InvalidKey, SsoSection};
-use crate::excerpt;
 use crate::web::{Form, Url, WebClient, encode};
+use crate::{PROVIDER_POOL_SIZE, excerpt};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use futures::future::BoxFuture;
 use ring::digest::{SHA256, digest};
 use ring::rand::{SecureRandom as _, SystemRandom};
+use serde::Deserialize as _;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,6 +22,9 @@ use warren_auth::BackendError::{self, Refused, Unavailable};
 use warren_auth::sign_on::{
     CALLBACK_PATH, Grant, SignOnClient, SignOnRequest, SignOnTokens, SingleSignOn,
 };
+
+/// The errors with which providers refuse a client's method of authentication.
+const CLIENT_ERRORS: [&str; 3] = ["invalid_client", "unauthorized_client", "invalid_request"];
 
 /// Single sign-on at the OpenID Connect provider of the `oauth2` backend.
 #[derive(Debug)]
@@ -47,6 +52,12 @@ impl OpenIdSignOn {
                 "set it to the UI's client id at the provider",
             ));
         }
+        if section.token_endpoint_auth_method.is_some() && section.client_secret.is_none() {
+            return Err(InvalidKey::new(
+                "token_endpoint_auth_method",
+                "requires client_secret",
+            ));
+        }
         let (provider, oauth2) = (backend.provider.clone(), &backend.rules.section);
         let (Some(issuer), Some(discovery)) = (&oauth2.issuer, &provider.discovery) else {
             return Err(InvalidKey::new(
@@ -63,7 +74,7 @@ impl OpenIdSignOn {
                 password_form: section.password_form,
             },
             section: section.clone(),
-            client: WebClient::new(&provider.roots, common.timeout),
+            client: WebClient::new(provider.tls.clone(), PROVIDER_POOL_SIZE, common.timeout),
             provider,
         })
     }
@@ -110,25 +121,16 @@ impl OpenIdSignOn {
                 .with("grant_type", "refresh_token")
                 .with("refresh_token", token),
         };
-        let (form, header) = self.authenticate_client(form, origin).await?;
-        let response = self
-            .client
-            .post(&endpoint, &form, header)
-            .await
-            .map_err(Unavailable)?;
-        let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        let (status, body) = self.post_as_client(&endpoint, form, origin).await?;
         let text = |name: &str| body[name].as_str().map(str::to_owned);
-        let Some(access_token) = text("access_token").filter(|_| response.status == 200) else {
+        let Some(access_token) = text("access_token").filter(|_| status == 200) else {
             // The error's description is left out, because some providers quote the grant in it.
-            return Err(match text("error").filter(|_| response.status < 500) {
+            return Err(match text("error").filter(|_| status < 500) {
                 Some(error) => Refused(format!(
                     "the provider refused the login: {}",
                     excerpt(&error)
                 )),
-                None => Unavailable(format!(
-                    "{endpoint} returned status {} and no token",
-                    response.status
-                )),
+                None => Unavailable(format!("{endpoint} returned status {status} and no token")),
             });
         };
         let lifetime = &body["expires_in"];
@@ -142,28 +144,63 @@ impl OpenIdSignOn {
         })
     }
 
-    /// Adds the client's credentials to a token request, in its form or as a header.
-    async fn authenticate_client(
+    /// Sends a token request with the client's credentials, and returns the status and the body.
+    async fn post_as_client(
         &self,
+        endpoint: &Url,
         form: Form,
         origin: String,
-    ) -> Result<(Form, Option<(&'static str, String)>), BackendError> {
+    ) -> Result<(u16, Value), BackendError> {
         let id = &self.section.client_id;
         let Some(secret) = &self.section.client_secret else {
             // Entra ID serves a public client only if the request has its registered origin.
-            return Ok((form.with("client_id", id), Some(("Origin", origin))));
+            let header = Some(("Origin", origin));
+            return self
+                .post(endpoint, form.with("client_id", id), header)
+                .await;
         };
-        let metadata = self.provider.metadata().await?;
-        let methods = metadata["token_endpoint_auth_methods_supported"].as_array();
-        if methods.is_some_and(|methods| !methods.contains(&"client_secret_basic".into())) {
-            return Ok((
-                form.with("client_id", id).with("client_secret", &secret.0),
-                None,
-            ));
+        let methods = self.auth_methods().await?;
+        if methods.contains(&ClientSecretBasic) {
+            let credentials = format!("{}:{}", encode(id.as_bytes()), encode(secret.0.as_bytes()));
+            let value = format!("Basic {}", STANDARD.encode(credentials));
+            let header = Some(("Authorization", value));
+            let (status, body) = self.post(endpoint, form.clone(), header).await?;
+            let error = body["error"].as_str().unwrap_or_default();
+            let is_client_refused = status == 401 || CLIENT_ERRORS.contains(&error);
+            if !is_client_refused || !methods.contains(&ClientSecretPost) {
+                return Ok((status, body));
+            }
         }
-        let credentials = format!("{}:{}", encode(id.as_bytes()), encode(secret.0.as_bytes()));
-        let value = format!("Basic {}", STANDARD.encode(credentials));
-        Ok((form, Some(("Authorization", value))))
+        let form = form.with("client_id", id).with("client_secret", &secret.0);
+        self.post(endpoint, form, None).await
+    }
+
+    /// Returns the methods for which the client may be registered. The provider's metadata does not
+    /// say which of the supported methods that is.
+    async fn auth_methods(&self) -> Result<Vec<ClientAuthMethod>, BackendError> {
+        if let Some(method) = self.section.token_endpoint_auth_method {
+            return Ok(vec![method]);
+        }
+        let metadata = self.provider.metadata().await?;
+        let supported = metadata["token_endpoint_auth_methods_supported"].as_array();
+        Ok(match supported {
+            Some(names) => (names.iter())
+                .filter_map(|name| ClientAuthMethod::deserialize(name).ok())
+                .collect(),
+            None => vec![ClientSecretBasic, ClientSecretPost],
+        })
+    }
+
+    async fn post(
+        &self,
+        endpoint: &Url,
+        form: Form,
+        header: Option<(&'static str, String)>,
+    ) -> Result<(u16, Value), BackendError> {
+        let response = self.client.post(endpoint, &form, header).await;
+        let response = response.map_err(Unavailable)?;
+        let body = serde_json::from_slice(&response.body).unwrap_or_default();
+        Ok((response.status, body))
     }
 
     async fn logout_url(&self, ui_url: &str, id_token: Option<String>) -> Option<String> {

@@ -52,6 +52,14 @@ impl Principal {
         self.vhost_verdict(table, vhost) == Verdict::Allowed
     }
 
+    /// Like [`Self::may_access_vhost`], for a listing. A backend's recent denial may be reused.
+    pub fn may_list_vhost(&self, table: &Table, vhost: &str) -> bool {
+        if let Rights::Remote(decisions) = &self.rights {
+            return decisions.verdict(Question::ListedVhost(vhost.to_owned())) == Verdict::Allowed;
+        }
+        self.may_access_vhost(table, vhost)
+    }
+
     /// Returns a 403 refusal unless the user may open the virtual host.
     pub(crate) fn check_vhost(&self, table: &Table, vhost: &str) -> Result<(), Refusal> {
         self.require(self.vhost_verdict(table, vhost), || {
@@ -69,6 +77,22 @@ impl Principal {
         name: &str,
     ) -> bool {
         self.resource_verdict(table, vhost, access, kind, name) == Verdict::Allowed
+    }
+
+    /// Returns whether the user's messages may enter `queue`. If the backend cannot say, the result
+    /// is a 403 refusal, because a message that skips a queue is still confirmed.
+    pub(crate) fn check_destination(
+        &self,
+        table: &Table,
+        vhost: &str,
+        queue: &str,
+    ) -> Result<bool, Refusal> {
+        let verdict = self.resource_verdict(table, vhost, Access::Write, "queue", queue);
+        if verdict == Verdict::Denied {
+            return Ok(false);
+        }
+        self.require(verdict, || format!("queue '{queue}' in vhost '{vhost}'"))?;
+        Ok(true)
     }
 
     /// Returns a 403 refusal unless the user has `access` to the resource. The default exchange is
@@ -178,7 +202,15 @@ impl Principal {
     ) -> Result<(), Refusal> {
         self.check(table, vhost, Access::Write, "exchange", exchange)?;
         let may = |key: &&[u8]| self.check_topic(table, vhost, Access::Write, exchange, key);
-        keys.iter().try_for_each(may)
+        // Check every key, so that an authorization backend gets all questions at once.
+        let mut result = Ok(());
+        for key in keys {
+            result = result.and(may(key));
+            if result.is_err() && !self.has_open_questions() {
+                break;
+            }
+        }
+        result
     }
 
     /// Authorizes (403) a bind or unbind. Checks, in order: write on the destination, that neither

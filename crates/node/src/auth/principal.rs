@@ -8,7 +8,8 @@
 //! - End the connection at [`Principal::expires_at`].
 //! - End it when its user is deleted, if [`Principal::is_internal`].
 //! - Run checks through [`Principal::decide`], because a backend may have to be asked first.
-//!   Otherwise such a backend's users are refused.
+//!   Otherwise such a backend's users are refused. An owner that asks the open questions itself
+//!   must call `Principal::expire_answers` before its checks.
 
 use super::decisions::Decisions;
 use super::permissions::PatternCache;
@@ -86,9 +87,15 @@ impl Principal {
         }
     }
 
-    /// Replaces the tags and permissions with those of `other`.
+    /// Replaces the tags and permissions with those of `other`. An internal user's are found by its
+    /// name, so the name takes that spelling.
     pub(super) fn with_rights_of(self, other: Self) -> Self {
         Self {
+            name: if other.is_internal() {
+                other.name
+            } else {
+                self.name
+            },
             tags: other.tags,
             rights: other.rights,
             ..self
@@ -135,6 +142,7 @@ impl Principal {
     /// answered everything that it needs. Only then is its result final, so `check` must have no
     /// effect when a permission is missing. Most backends never make this wait.
     pub async fn decide<T>(&self, mut check: impl FnMut() -> T) -> T {
+        self.expire_answers(Instant::now());
         loop {
             let result = check();
             if !self.has_open_questions() {
@@ -149,13 +157,18 @@ impl Principal {
         self.decisions().is_some()
     }
 
+    /// Returns whether a check has failed only because the backend could not be asked.
+    pub fn is_backend_unavailable(&self) -> bool {
+        self.decisions().into_iter().any(|d| d.is_unavailable())
+    }
+
     /// Returns whether a check has failed only because the backend has not been asked yet.
-    pub(crate) fn has_open_questions(&self) -> bool {
+    pub fn has_open_questions(&self) -> bool {
         self.decisions().is_some_and(|d| d.has_open_questions())
     }
 
     /// Takes the open questions, and returns a future that gets them answered.
-    pub(crate) fn ask_open_questions(&self) -> impl Future<Output = ()> + Send + use<> {
+    pub fn ask_open_questions(&self) -> impl Future<Output = ()> + Send + use<> {
         let answers = self.decisions().map(Decisions::ask_open_questions);
         async move {
             if let Some(answers) = answers {
@@ -164,10 +177,10 @@ impl Principal {
         }
     }
 
-    /// Returns how long the result of a check may be reused, if the routing table's version and
-    /// this principal are not all that it depends on.
-    pub(crate) fn recheck_after(&self) -> Option<Duration> {
-        self.decisions().map(|decisions| decisions.recheck_after())
+    /// Lets the backend's answers expire that are due at `now`. Returns a number that changes when
+    /// the results of earlier checks may no longer be used.
+    pub(crate) fn expire_answers(&self, now: Instant) -> u64 {
+        self.decisions().into_iter().map(|d| d.expire(now)).sum()
     }
 
     fn decisions(&self) -> Option<&Arc<Decisions>> {

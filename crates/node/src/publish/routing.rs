@@ -6,7 +6,6 @@
 use super::routes::{CachedRoute, Hop, RouteCache, RouteKey};
 use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, cc_keys, interceptors};
 use crate::auth::audit::{self, Actor};
-use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
 use crate::cluster::directory::assignment::{RingAssignment, WorkerAddress, slot_of_queue};
 use crate::cluster::inbox::ReplyHeader;
@@ -334,7 +333,7 @@ impl Publisher {
             if self.route.histories().contains(&queue.id) {
                 continue;
             }
-            if checks && self.is_denied(publishing_user, &table, queue.id, &exchange) {
+            if checks && self.is_denied(publishing_user, &table, queue.id, &exchange)? {
                 denied += 1;
             } else {
                 hops.push(Hop {
@@ -399,19 +398,19 @@ impl Publisher {
         table: &Table,
         queue: QueueId,
         exchange: &str,
-    ) -> bool {
+    ) -> Result<bool, Refusal> {
         let Some(view) = table.queue_by_id(queue) else {
-            return false;
+            return Ok(false);
         };
         let (user, vhost, name) = (publishing_user.principal, publishing_user.vhost, view.name);
-        let is_allowed = user.allows(table, vhost, Access::Write, "queue", name);
+        let is_allowed = user.check_destination(table, vhost, name)?;
         if !is_allowed && !user.has_open_questions() {
             self.handles
                 .access
                 .denials
                 .log(publishing_user.actor, vhost, exchange, name);
         }
-        !is_allowed
+        Ok(!is_allowed)
     }
 }
 

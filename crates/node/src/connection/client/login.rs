@@ -52,7 +52,9 @@ impl Client {
         }
         let (cluster, vhost) = (self.handles.cluster.clone(), self.vhost.clone());
         let (secret, peer) = (secret.to_vec(), self.peer.ip());
-        let queues: Vec<_> = self.attachments.values().map(|a| a.queue.id).collect();
+        let streams = self.streams.streams().map(|(_, id)| id);
+        let queues = self.attachments.values().map(|a| a.queue.id);
+        let queues: Vec<_> = queues.chain(streams).collect();
         let accepted = self.expect_principal();
         self.reply_later(0, id, async move {
             let new = match access.renew(&current, &secret, peer).await {
@@ -79,7 +81,7 @@ impl Client {
         let next = self.next_principal.take();
         if let Some(principal) = next.and_then(|mut next| next.try_recv().ok()) {
             self.principal = principal;
-            self.forget_permissions(Instant::now());
+            self.forget_permissions(0);
         }
     }
 
@@ -95,8 +97,12 @@ impl Client {
         if self.principal.expires_at().is_some_and(|at| now >= at) {
             session.force_close("credential expired", self);
         }
-        if self.recheck_at.is_some_and(|at| now >= at) {
-            self.forget_permissions(now);
+        // The review at the end of a renewal needs the answers that the renewal has obtained.
+        if self.next_principal.is_none() {
+            let generation = self.principal.expire_answers(now);
+            if generation != self.answer_generation {
+                self.forget_permissions(generation);
+            }
         }
     }
 
@@ -107,9 +113,9 @@ impl Client {
         }
     }
 
-    fn forget_permissions(&mut self, now: Instant) {
+    fn forget_permissions(&mut self, generation: u64) {
         self.publisher.forget_routes();
-        self.recheck_at = self.principal.recheck_after().map(|after| now + after);
+        self.answer_generation = generation;
     }
 
     fn expect_principal(&mut self) -> oneshot::Sender<Principal> {

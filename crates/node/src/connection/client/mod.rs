@@ -190,8 +190,8 @@ pub(crate) struct Client {
     principal: Principal,
     /// Receives the principal of a login or renewal that is being checked.
     next_principal: Option<oneshot::Receiver<Principal>>,
-    /// When the permissions in cached routes must be checked again.
-    recheck_at: Option<Instant>,
+    /// The generation of an authorization backend's answers on which the cached routes rely.
+    answer_generation: u64,
     /// This connection's entry in the usage counts, while it is open.
     usage: Option<CountedConnection>,
     /// Whether this node may route. Refreshed in each iteration.
@@ -250,7 +250,7 @@ impl Client {
             user: String::new(),
             principal: Principal::internal(""),
             next_principal: None,
-            recheck_at: None,
+            answer_generation: 0,
             usage: None,
             routable: false,
             now_ms: 0,

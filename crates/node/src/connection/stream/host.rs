@@ -107,6 +107,7 @@ impl StreamHost {
         if self.principal.expires_at().is_some_and(|at| now >= at) {
             session.abort("credential expired", self);
         }
+        self.principal.expire_answers(now);
         // Its group may soon have another active member.
         if !self.memberships.is_empty()
             && let Err(reason) = self.may_look_up()

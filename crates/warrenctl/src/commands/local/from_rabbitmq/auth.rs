@@ -62,12 +62,14 @@ const LDAP: &[Rule] = &[
     ("user_bind_pattern", "user_bind_pattern", Text),
     ("dn_lookup_base", "dn_lookup_base", Text),
     ("dn_lookup_attribute", "dn_lookup_attribute", Text),
-    ("other_bind.user_dn", "bind_dn", Text),
-    ("other_bind.password", "bind_password", Text),
-    ("dn_lookup_bind.user_dn", "bind_dn", Text),
-    ("dn_lookup_bind.password", "bind_password", Text),
+    ("dn_lookup_bind", "dn_lookup_bind", Text),
+    ("other_bind", "other_bind", Text),
     ("group_lookup_base", "group_lookup_base", Text),
     ("connection_pool_size", "pool_size", Number),
+];
+const LDAP_ACCOUNT: &[Rule] = &[
+    ("user_dn", "bind_dn", Text),
+    ("password", "bind_password", Text),
 ];
 const HTTP: &[Rule] = &[
     ("user_path", "user_path", Text),
@@ -79,6 +81,7 @@ const HTTP: &[Rule] = &[
 ];
 
 const NO_GROUPS: &str = "LDAP users have no tags or permissions until you map their groups to scopes in auth.ldap.groups.";
+const ONE_ACCOUNT: &str = "Warren has one LDAP service account. The account of auth_ldap.dn_lookup_bind also searches for groups.";
 
 impl Conversion {
     pub(super) fn convert_auth(&mut self) -> Result<(), Failure> {
@@ -200,6 +203,11 @@ impl Conversion {
         }
         if self.take_flag("management.oauth_enabled")? == Some(true) {
             let mut sso = self.apply("management", SSO)?;
+            if sso.contains_key("client_secret") {
+                // RabbitMQ uses this method, so the client is registered for it.
+                let method = "client_secret_post".into();
+                sso.insert("token_endpoint_auth_method".to_owned(), method);
+            }
             if self.take_flag("management.oauth_disable_basic_auth")? == Some(false) {
                 sso.insert("password_form".to_owned(), true.into());
             }
@@ -249,6 +257,20 @@ impl Conversion {
 
     fn convert_ldap(&mut self) -> Result<Table, Failure> {
         let mut section = self.apply("auth_ldap", LDAP)?;
+        if !section.contains_key("dn_lookup_attribute") {
+            // RabbitMQ ignores it too.
+            section.remove("dn_lookup_bind");
+        }
+        let other_account = self.apply("auth_ldap.other_bind", LDAP_ACCOUNT)?;
+        let lookup_account = self.apply("auth_ldap.dn_lookup_bind", LDAP_ACCOUNT)?;
+        if (lookup_account
+            .get("bind_dn")
+            .zip(other_account.get("bind_dn")))
+        .is_some_and(|(one, other)| one != other)
+        {
+            self.notes.push(ONE_ACCOUNT);
+        }
+        section.extend(other_account.into_iter().chain(lookup_account));
         let use_ssl = self.take_flag("auth_ldap.use_ssl")? == Some(true);
         let port = self
             .settings
