@@ -1,6 +1,7 @@
 """The HTTP backend, and the order of backends."""
 
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pika
@@ -14,7 +15,7 @@ KEY = SigningKey("k1", "ES256")
 
 
 class Service(WebService):
-    """Accepts PASSWORD, and grants everything except the names in `denied`. Answers about the name `slow` wait for `released`."""
+    """Accepts PASSWORD, and grants everything except the names in `denied`. Answers about names that start with `slow` wait for `released`."""
 
     def __init__(self):
         super().__init__(self.decide)
@@ -22,7 +23,7 @@ class Service(WebService):
 
     def decide(self, path, parameters):
         names = {parameters.get(key) for key in ("username", "vhost", "name", "routing_key")}
-        if "slow" in names:
+        if any(name.startswith("slow") for name in names if name):
             self.released.wait(60)
         if "broken" in names:
             return 500, "allow"
@@ -150,6 +151,48 @@ def test_http_api_asks_service(node):
         api.put("queues", "/", "secret")
 
 
+def test_http_api_asks_only_about_the_virtual_hosts_that_it_needs(node, service):
+    node.api().put("vhosts", "secret")
+    api = node.api("frugal", PASSWORD)
+
+    def asked():
+        return sorted(request["vhost"] for request in service.asked("/vhost") if request["username"] == "frugal")
+
+    assert api.get("whoami") and asked() == []
+    assert api.get("exchanges", "/") and asked() == ["/"]
+    for _ in range(3):
+        assert {exchange["vhost"] for exchange in api.get("exchanges")} == {"/"}
+        assert api.get("overview")["object_totals"]["exchanges"] == len(api.get("exchanges", "/"))
+    assert asked() == ["/", "secret"]
+
+
+def test_http_api_reports_failed_service_instead_of_missing_objects(node):
+    node.api().put("vhosts", "broken")
+    try:
+        for path in (["queues"], ["queues", "broken"], ["overview"]):
+            with pytest.raises(ApiError, match="503"):
+                node.api("web", PASSWORD).get(*path)
+    finally:
+        node.api().delete("vhosts", "broken")
+
+
+def test_publish_is_not_confirmed_if_service_fails_on_its_queue(node):
+    node.api().put("queues", "/", "broken")
+    with node.connect("ann", PASSWORD) as connection:
+        assert not is_permitted(connection, lambda channel: channel.basic_publish("", "broken", b""))
+
+
+def test_burst_of_logins_is_queued_and_delays_no_permission(node, service):
+    with node.connect("ann", PASSWORD) as connection, ThreadPoolExecutor(70) as pool:
+        logins = [pool.submit(node.api(f"slow-{n}", PASSWORD).get, "whoami") for n in range(70)]
+        try:
+            eventually(lambda: sum(asked["username"].startswith("slow-") for asked in service.asked("/user")) == 64, 20, "the pool is full")
+            assert is_permitted(connection, lambda channel: channel.queue_declare("meanwhile"))
+        finally:
+            service.released.set()
+        assert all(login.result() for login in logins)
+
+
 def test_refused_logins_keep_secrets_out_of_logs_and_tokens_from_service(node, service):
     for user, password in [("ann", "wr0ng-password"), ("broken", PASSWORD), ("json", PASSWORD)]:
         assert not logs_in(node, user, password)
@@ -193,3 +236,18 @@ def test_converted_configuration_revokes_permissions_and_survives_outage(tmp_pat
             assert "no response within 4000 ms" in last_details(explain(node, user="slow", password=PASSWORD))
             assert "s3cret" not in written_by(node)
             service.released.set()
+
+
+def test_service_decides_again_after_a_failure_and_after_the_cache_time(tmp_path):
+    with Service() as service, node_with(tmp_path, f'[auth]\nbackends = ["http", "internal"]\ncache_s = 0\n{service.section()}') as node:
+        node.api().put("users", "both", body={"password": PASSWORD, "tags": "monitoring"})
+        for respond, tag in [(lambda *_: (503, ""), "monitoring"), (service.decide, "management")]:
+            service.respond = respond
+            assert node.api("both", PASSWORD).get("whoami")["tags"] == [tag]
+        operations = [lambda channel: channel.queue_declare("q"), lambda channel: channel.basic_publish("amq.fanout", "", b"")]
+        connections = [node.connect("ann", PASSWORD) for _ in operations]
+        assert all(map(is_permitted, connections, operations))
+        service.respond = lambda *_: (403, "")
+        # A connection keeps an answer for at least one second.
+        time.sleep(1.1)
+        assert not any(map(is_permitted, connections, operations))

@@ -79,6 +79,16 @@ impl Access {
         require(allowed, "Not policymaker user")
     }
 
+    /// Fails with 503 if the user's authorization backend has not answered. A 404 or a shorter list
+    /// would tell the client that its objects are gone.
+    pub(crate) fn require_backend(&self) -> Result<(), Error> {
+        if self.principal.is_backend_unavailable() {
+            let reason = "the authorization backend is unavailable; the node's log has the cause";
+            return Err(Error::unavailable(reason));
+        }
+        Ok(())
+    }
+
     /// Returns a key that distinguishes the caller from all other users.
     pub(crate) fn key(&self) -> String {
         format!("{}:{}", self.principal.backend(), self.name)
@@ -110,16 +120,16 @@ impl Access {
         self.require_administrator()
     }
 
-    /// Returns whether the user may see the contents of `vhost`.
+    /// Returns whether a listing may show the contents of `vhost` to the user.
     pub(crate) fn can_access_vhost(&self, table: &Table, vhost: &str) -> bool {
-        self.is_administrator() || self.principal.may_access_vhost(table, vhost)
+        self.is_administrator() || self.principal.may_list_vhost(table, vhost)
     }
 
     /// Fails with 404 if `vhost` does not exist or the user may not access it.
     pub(crate) fn require_vhost_access(&self, table: &Table, vhost: &str) -> Result<(), Error> {
         if !table.vhost_exists(vhost) {
             Err(Error::no_vhost(vhost))
-        } else if self.can_access_vhost(table, vhost) {
+        } else if self.is_administrator() || self.principal.may_access_vhost(table, vhost) {
             Ok(())
         } else {
             Err(Error::hidden_vhost(vhost))
@@ -328,12 +338,6 @@ async fn identify(
         let why = "Not management user";
         report_refused_login(node, &access.name, peer, why);
         return Err(Error::not_authorised(why));
-    }
-    if principal.asks_backend() {
-        // Handlers filter by virtual host without waiting, so get those answers now.
-        principal
-            .decide(|| access.listed_vhosts(&table(), None))
-            .await;
     }
     let login = HttpLogin {
         user,

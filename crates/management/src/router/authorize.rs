@@ -4,6 +4,9 @@
 //! authenticates the request and checks the user's tags. `authorize_vhost` runs once the routing
 //! table is up to date, and checks the user's permissions in the virtual host named in the path.
 //!
+//! An authorization backend is asked only about the virtual hosts that a request needs: the one in
+//! its path, and those about which `ask_backend_on_demand` finds that a handler wanted to know.
+//!
 //! An operation without a rule is refused, so a new route cannot be left open by mistake.
 
 use crate::auth::access::{self, Access};
@@ -11,6 +14,7 @@ use crate::auth::rights::AccessRule;
 use crate::error::Error;
 use crate::openapi::operations;
 use axum::Extension;
+use axum::body::Body;
 use axum::extract::rejection::RawPathParamsRejection;
 use axum::extract::{MatchedPath, RawPathParams, Request, State};
 use axum::middleware::Next;
@@ -70,7 +74,35 @@ pub(crate) async fn authorize_vhost(
         {
             return Ok(next.run(request).await);
         }
-        rule.check_vhost(&access, &node.metadata().table().read(), vhost)?;
+        let check = || rule.check_vhost(&access, &node.metadata().table().read(), vhost);
+        let checked = access.principal.decide(check).await;
+        access.require_backend()?;
+        checked?;
     }
     Ok(next.run(request).await)
+}
+
+/// Middleware that runs a read-only handler again if its permission checks, which cannot wait, have
+/// left questions for an authorization backend.
+pub(crate) async fn ask_backend_on_demand(
+    access: Option<Extension<Access>>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Error> {
+    let access = access.filter(|access| access.principal.asks_backend());
+    let (Some(Extension(access)), true) = (access, request.method().is_safe()) else {
+        return Ok(next.run(request).await);
+    };
+    let (head, _) = request.into_parts();
+    loop {
+        let request = Request::from_parts(head.clone(), Body::empty());
+        let response = next.clone().run(request).await;
+        access.require_backend()?;
+        if !access.principal.has_open_questions() {
+            return Ok(response);
+        }
+        // The response may hold a permit that the next run needs.
+        drop(response);
+        access.principal.ask_open_questions().await;
+    }
 }

@@ -137,6 +137,7 @@ fn with_middleware(
     timeout: Duration,
 ) -> Router<Arc<Node>> {
     let routes = routes
+        .route_layer(from_fn(authorize::ask_backend_on_demand))
         .route_layer(from_fn_with_state(node.clone(), samples::add_samples))
         .route_layer(from_fn_with_state(node.clone(), authorize::authorize_vhost));
     let routes = match consistency {

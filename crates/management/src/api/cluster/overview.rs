@@ -33,7 +33,9 @@ pub(crate) async fn overview(
         connections::totals(&node, &access),
     );
     let cluster_name = node.cluster_name();
-    let vhosts = access.visible_vhosts(&node.metadata().table().read());
+    // Wait for an authorization backend here, or provisional totals would distort the rates.
+    let visible = || access.visible_vhosts(&node.metadata().table().read());
+    let vhosts = access.principal.decide(visible).await;
     let totals = QueueTotals::sum(&node, &counts, &vhosts, !access.is_monitor()).await;
     let (ready, unacked, mut stats) = (totals.ready, totals.unacked, totals.stats.clone());
     let table = node.metadata().table().read();
