@@ -158,8 +158,8 @@ async fn read_v2(
         return Err(io::Error::from(io::ErrorKind::UnexpectedEof).into());
     }
     let endpoints = match family {
-        // The proxy itself is the client, as in a health check.
-        _ if is_local => Some(socket),
+        // Meant for health checks, but HAProxy also sends it for the clients of a Unix socket.
+        _ if is_local => Some(with_unknown_client(socket)),
         0x11 => parse_v2_addresses::<4>(&addresses),
         0x21 => parse_v2_addresses::<16>(&addresses),
         // An unspecified family, or a Unix socket.
@@ -239,7 +239,8 @@ mod tests {
             ),
             (v2(0x21, 0x21, &ipv6), "[::2]:7 [::3]:256"),
             (v2(0x21, 0x31, &[0; 216]), "0.0.0.0:9 10.0.0.9:5672"),
-            (v2(0x20, 0x11, &ipv4), "[::1]:9 10.0.0.9:5672"),
+            (v2(0x20, 0x11, &ipv4), "0.0.0.0:9 10.0.0.9:5672"),
+            (v2(0x20, 0x00, &[]), "0.0.0.0:9 10.0.0.9:5672"),
         ] {
             assert_eq!(resolve("[::1]:9", &header).await.as_deref(), Ok(expected));
         }
