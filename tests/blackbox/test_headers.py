@@ -40,6 +40,12 @@ def test_a07_integers_match_in_any_width(nodes, target):
         assert matches(nodes, {"n": V("d", 1.0)}, "q1") == []
 
 
+def test_bindings_do_not_see_bcc(nodes):
+    """A match would tell the queue's consumer about a blind copy."""
+    make(nodes, value={"BCC": ["audit"]}, presence={"BCC": None}, visible={"CC": ["audit"]})
+    assert matches(nodes, {"BCC": ["audit"], "CC": ["audit"]}, "value", "presence", "visible") == ["visible"]
+
+
 def test_a36_bindings_made_over_http(nodes):
     """JSON has fewer types than headers: its numbers are integers of any width, its texts are texts."""
     ch = nodes.channel(1)

@@ -256,7 +256,8 @@ pub(crate) struct Message<'a> {
 
 /// A message's parsed properties and headers.
 pub(crate) struct ParsedProperties<'a> {
-    /// Sorted by key. Entries with equal keys keep their original order.
+    /// Sorted by key. Entries with equal keys keep their original order. `BCC` is omitted, because
+    /// a binding that depends on it would reveal the blind copies to its consumer.
     headers: SmallVec<[(&'a [u8], Value<'a>); 8]>,
     pub properties: Properties<'a>,
 }
@@ -296,6 +297,7 @@ impl<'a> ParsedProperties<'a> {
             .iter()
             .flat_map(|table| table.iter())
             .map(|(key, value)| (key.as_bytes(), value))
+            .filter(|(key, _)| *key != b"BCC")
             .collect();
         headers.sort_by_key(|(key, _)| *key);
         Ok(Self {
