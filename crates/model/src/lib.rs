@@ -1,5 +1,5 @@
 //! Data types shared by Warren's state machines and wire formats: ids, commands, queue settings and
-//! message records. The crate has no behaviour beyond encoding and simple accessors.
+//! message records. The crate has no behaviour beyond encoding, simple accessors and [`redact`].
 //!
 //! A session (one client connection) turns a client's request into a [`Command`]. The metadata Raft
 //! group orders the commands, and every node applies them to its routing table and gets the same
@@ -27,6 +27,7 @@ pub mod metadata;
 pub mod mutant;
 pub mod outcome;
 pub mod queue_settings;
+pub mod redact;
 pub mod ring;
 pub mod stream;
 

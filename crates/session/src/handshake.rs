@@ -124,7 +124,8 @@ impl Session {
         // Truncate the name so that a client cannot flood the log.
         let shown = &user[..user.len().min(USER_BYTES_MAX)];
         self.core.user = String::from_utf8_lossy(shown).into_owned();
-        if shown.len() < user.len() {
+        // A client may send its token in both fields. The token then names the user.
+        if shown.len() < user.len() && user != password {
             let reason = format!("user name is too long ({} bytes)", user.len());
             return self.apply_login_result(Err(reason), host);
         }

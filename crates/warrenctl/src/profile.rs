@@ -97,8 +97,10 @@ fn load_profile(connection: &ConnectionOptions) -> Result<Profile, Failure> {
     let text = text::read_file(&path).map_err(|error| {
         Failure::Config(format!("failed to read profiles from {shown}: {error}"))
     })?;
-    let mut all: BTreeMap<String, Profile> = toml::from_str(&text)
-        .map_err(|error| Failure::Config(format!("invalid profiles file {shown}: {error}")))?;
+    let mut all: BTreeMap<String, Profile> = toml::from_str(&text).map_err(|error| {
+        let error = warren_model::redact::toml_error(&error.to_string());
+        Failure::Config(format!("invalid profiles file {shown}: {error}"))
+    })?;
     let Some(mut profile) = all.remove(requested.unwrap_or(DEFAULT_PROFILE)) else {
         let available: Vec<&str> = all.keys().map(String::as_str).collect();
         let reason = match available.as_slice() {

@@ -68,6 +68,23 @@ def test_unsuitable_new_secret_closes_connection(node, secret, text):
         connection.update_secret(secret(), "renewal")
 
 
+def test_token_in_the_user_name_is_accepted_and_never_logged(node):
+    valid, refused = KEY.token(padding="x" * 200), KEY.token(aud="other")
+    assert logs_in(node, valid, valid)
+    node.api().put("queues", "/", "logins", body={"durable": True})
+    node.api().post("bindings", "/", "e", "amq.rabbitmq.event", "q", "logins", body={"routing_key": "user.authentication.failure"})
+    names = [refused, refused[:70], f"Bearer {refused}", "9f86d081884c7d659a2feaa0c55ad015"]
+    for name in names:
+        assert not logs_in(node, name, name) and not logs_in(node, name, "p")
+        with pytest.raises(ApiError, match="HTTP 401"):
+            node.api(name, name).get("whoami")
+    eventually(lambda: node.api().get("queues", "/", "logins")["messages"] >= 3 * len(names), 30)
+    events = node.api().post("queues", "/", "logins", "get", body={"count": 99, "ackmode": "ack_requeue_false", "encoding": "auto"})
+    node.api().delete("queues", "/", "logins")
+    written = written_by(node) + str(events)
+    assert "[redacted]" in written and not any(name[-30:] in written or name[:30] in written for name in [valid, *names])
+
+
 def test_token_user_is_not_the_internal_user_of_the_same_name(node):
     api = node.api()
     api.put("users", "twin", body={"password": "p", "tags": "administrator"})

@@ -349,6 +349,8 @@ async fn identify(
 }
 
 fn report_refused_login(node: &Node, user: &str, peer: SocketAddr, reason: &str) {
+    let (user, reason) = warren_model::redact::refused_login(user, reason);
+    let reason = reason.as_str();
     audit::login_refused(&http_actor(user, peer), reason);
     (node.events()).emit(|| warren_node::Event::login(user, peer, "HTTP", Some(reason)));
     tracing::warn!(%peer, user, reason, "HTTP API login refused");

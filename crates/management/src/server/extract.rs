@@ -187,6 +187,9 @@ impl JsonBody {
         match self.0.get(key) {
             None | Some(Value::Null) => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
+            Some(_) if warren_model::redact::is_secret_key(key) => {
+                Err(Error::bad_request(format!("{key} must be a string")))
+            }
             Some(other) => Err(Error::bad_request(format!(
                 "{key} must be a string, not {other}"
             ))),

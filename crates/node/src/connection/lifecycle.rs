@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
-use warren_model::SessionId;
+use warren_model::{SessionId, redact};
 use warren_queue::MemoryUse;
 use warren_session::{CloseCause, CloseInitiator, MessageCounts};
 
@@ -197,13 +197,17 @@ impl Lifecycle {
             ClientProtocol::Amqp091 => (LoginProtocol::Amqp, "AMQP"),
             ClientProtocol::Stream => (LoginProtocol::Stream, "stream"),
         };
+        let (user, reason) = match session.refused_login {
+            None => (session.user, String::new()),
+            Some(reason) => redact::refused_login(session.user, reason),
+        };
         // Sessions opened by the HTTP API reuse a login that it has already counted.
         if let Some(local) = self.origin.local {
             self.handles.access.count_login(counted_as, succeeded);
             self.handles.cluster.events.emit(|| {
                 let origin = &self.origin;
-                let error = (!succeeded).then(|| session.refused_login.unwrap_or_default());
-                Event::login(session.user, origin.peer, self.protocol.name(), error)
+                let error = (!succeeded).then_some(reason.as_str());
+                Event::login(user, origin.peer, self.protocol.name(), error)
                     .with("connection_name", registry::name(self.id.number, origin))
                     .with("connection_type", "network")
                     .with("auth_mechanism", session.mechanism)
@@ -211,8 +215,8 @@ impl Lifecycle {
                     .with_local(local)
             });
         }
-        if let Some(reason) = session.refused_login {
-            let actor = self.actor(session);
+        if session.refused_login.is_some() {
+            let (actor, reason) = (self.actor(session), reason.as_str());
             audit::login_refused(&actor, reason);
             tracing::warn!(peer = %self.origin.peer, user = actor.user, client = session.client, reason, "{label} login refused");
         }
@@ -288,7 +292,7 @@ impl Lifecycle {
             ($level:ident, $message:literal) => {
                 tracing::$level!(
                     peer = %self.origin.peer,
-                    user = session.user,
+                    user = self.logged_user(session),
                     vhost = session.vhost,
                     client = session.client,
                     session = %self.id,
@@ -325,10 +329,18 @@ impl Lifecycle {
         }
     }
 
+    /// Returns the user name to log. During the handshake it is unverified client input.
+    fn logged_user<'a>(&self, session: &SessionView<'a>) -> &'a str {
+        match self.registered {
+            true => session.user,
+            false => redact::user_name(session.user),
+        }
+    }
+
     /// Returns the client's identity for the audit log.
     fn actor(&self, session: &SessionView<'_>) -> Actor {
         Actor {
-            user: session.user.to_owned(),
+            user: self.logged_user(session).to_owned(),
             peer: self.origin.peer.to_string(),
             via: self.protocol.audit_name(),
         }

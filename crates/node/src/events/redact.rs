@@ -1,18 +1,16 @@
 //! Converts a parameter's JSON value to an AMQP value without its credentials.
 
 use serde_json::Value;
+use warren_model::redact::{self, REDACTED};
 use warren_protocol::OwnedValue;
-
-const REDACTED: &str = "[redacted]";
-/// A field whose name contains one of these words is redacted.
-const SECRET_WORDS: [&str; 4] = ["password", "secret", "token", "credential"];
 
 /// Returns the value for a `parameter.set` event.
 pub(super) fn parameter_value(json: &[u8]) -> OwnedValue {
-    serde_json::from_slice(json).map_or(OwnedValue::Void, convert)
+    serde_json::from_slice(json).map_or(OwnedValue::Void, |value| convert(value, false))
 }
 
-fn convert(value: Value) -> OwnedValue {
+/// `is_uri` is true below a key that should hold URIs, however they are written.
+fn convert(value: Value, is_uri: bool) -> OwnedValue {
     match value {
         Value::Null => OwnedValue::Void,
         Value::Bool(flag) => flag.into(),
@@ -20,34 +18,27 @@ fn convert(value: Value) -> OwnedValue {
             Some(integer) => integer.into(),
             None => number.as_f64().unwrap_or_default().into(),
         },
-        Value::String(text) => without_credentials(text).into(),
-        Value::Array(items) => OwnedValue::Array(items.into_iter().map(convert).collect()),
+        Value::String(text) if is_uri => redact::uri(&text).into(),
+        Value::String(text) => redact::value(&text).into_owned().into(),
+        Value::Array(items) => {
+            OwnedValue::Array(items.into_iter().map(|v| convert(v, is_uri)).collect())
+        }
         Value::Object(fields) => {
             let fields = fields.into_iter();
             let fields = fields.filter(|(name, _)| name.len() <= usize::from(u8::MAX));
-            OwnedValue::Table(fields.map(convert_field).collect())
+            OwnedValue::Table(fields.map(|field| convert_field(field, is_uri)).collect())
         }
     }
 }
 
-fn convert_field((name, value): (String, Value)) -> (String, OwnedValue) {
-    let lowercase = name.to_ascii_lowercase();
-    match SECRET_WORDS.iter().any(|word| lowercase.contains(word)) {
-        true => (name, REDACTED.into()),
-        false => (name, convert(value)),
+fn convert_field((name, value): (String, Value), is_uri: bool) -> (String, OwnedValue) {
+    if redact::is_secret_key(&name) {
+        return (name, REDACTED.into());
     }
-}
-
-/// Removes the user information and the query from a URI, since both can hold passwords.
-fn without_credentials(text: String) -> String {
-    let Some((scheme, rest)) = text.split_once("://") else {
-        return text;
-    };
-    // A password may contain unescaped delimiters, so keep only what precedes the first `?` and
-    // also follows the last `@`.
-    let start = rest.rfind('@').map_or(0, |at| at + 1);
-    let end = rest.find('?').unwrap_or(rest.len());
-    format!("{scheme}://{}", rest.get(start..end).unwrap_or(REDACTED))
+    let lowercase = name.to_ascii_lowercase();
+    let suffixes = ["uri", "uris", "url", "urls"];
+    let is_uri = is_uri || suffixes.iter().any(|suffix| lowercase.ends_with(suffix));
+    (name, convert(value, is_uri))
 }
 
 #[cfg(test)]
@@ -55,16 +46,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn uris_lose_their_credentials() {
-        for (uri, expected) in [
-            ("amqp://u:hush@host:5672/v", "amqp://host:5672/v"),
-            ("amqp://u:h@u/sh@host", "amqp://host"),
-            ("amqps://host?password=hush", "amqps://host"),
-            ("amqps://host?password=a@hush", "amqps://[redacted]"),
-            ("amqp://u:hu?sh@host", "amqp://[redacted]"),
-            ("me@example.org", "me@example.org"),
-        ] {
-            assert_eq!(without_credentials(uri.to_owned()), expected);
-        }
+    fn malformed_uris_lose_their_credentials() {
+        let json = r#"{"src-uri": ["u:hush", {"pass": "hush"}], "other": "u:hush@host",
+            "Password": 1, "dest-uri": "amqp://u:hush@host", "queue": "a:b"}"#;
+        let expected = r#"{"src-uri": ["[redacted]", {"pass": "[redacted]"}], "other": "[redacted]",
+            "Password": "[redacted]", "dest-uri": "amqp://host", "queue": "a:b"}"#;
+        let (mut shown, value) = (Vec::new(), parameter_value(json.as_bytes()));
+        value.encode(&mut shown);
+        let shown = String::from_utf8_lossy(&shown);
+        assert!(!shown.contains("hush") && shown.contains("a:b") && shown.contains("amqp://host"));
+        assert_eq!(value, parameter_value(expected.as_bytes()));
     }
 }

@@ -79,10 +79,12 @@ impl Session {
                 } else {
                     parse_amqplain
                 };
-                let credentials = parse(response).filter(|(user, _)| user.len() <= NAME_MAX);
+                // A client may send its token in both fields. The token then names the user.
+                let credentials = parse(response)
+                    .filter(|(user, password)| user.len() <= NAME_MAX || user == password);
                 let (user, password) = credentials.ok_or_else(malformed)?;
                 host.authenticate(user, password);
-                String::from_utf8_lossy(user).into_owned()
+                String::from_utf8_lossy(&user[..user.len().min(NAME_MAX)]).into_owned()
             }
             "EXTERNAL" => {
                 let user = host.certificate_user().ok_or_else(unknown)?;

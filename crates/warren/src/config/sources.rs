@@ -15,6 +15,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
+use warren_model::redact;
 
 const CONFIG_BYTES_MAX: u64 = 4 << 20;
 /// The size limit of a file that contains one value.
@@ -201,7 +202,7 @@ impl Sources {
         let hint = is_unquoted.then_some("strings must be enclosed in quotes");
         ConfigError::Parse {
             path: self.path.clone().unwrap_or_default(),
-            message: format!("{error}{}", hint.unwrap_or_default()),
+            message: redact::toml_error(&error.to_string()) + hint.unwrap_or_default(),
         }
     }
 }

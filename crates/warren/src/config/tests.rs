@@ -51,6 +51,30 @@ fn example_files_list_every_limit_with_its_default() {
 }
 
 #[test]
+fn errors_do_not_quote_a_secret_that_does_not_parse() {
+    for (line, expected) in [
+        ("password = hush", "password = [redacted]"),
+        ("password = \"hush", "password = [redacted]"),
+        ("password hush", "password = [redacted]"),
+        ("password = 987654", "expected a string"),
+        ("pasword = \"hush\"", "unknown field `pasword`"),
+        ("user = http://u:hush@host", "user = [redacted]"),
+    ] {
+        let message = error(&format!("[default]\n{line}\n"));
+        assert!(
+            message.contains("line 2") && message.contains(expected),
+            "{message}"
+        );
+        assert!(
+            !message.contains("hush") && !message.contains("987654"),
+            "{message}"
+        );
+    }
+    let message = error("[tracing]\notlp_endpoint = \"http:/u:hush@host\"\n");
+    assert!(!message.contains("hush"), "{message}");
+}
+
+#[test]
 fn listen_address_accepts_host_name() {
     let file: ConfigFile = toml::from_str("[amqp]\nlisten = \"localhost:5672\"").unwrap();
     assert_eq!(file.amqp.listen, ListenAddresses::loopback(5672));

@@ -281,6 +281,11 @@ impl ConfigFile {
         value: String,
         allowed: String,
     ) -> Result<(), ConfigError> {
+        // A URL may contain a login.
+        let value = match value.contains('@') {
+            true => warren_model::redact::value(&value).into_owned(),
+            false => value,
+        };
         Err(ConfigError::Value {
             origin: self.sources.origin(key),
             key,

@@ -73,7 +73,11 @@ impl<'a> MakeWriter<'a> for AuditFile {
 
 impl Write for AuditLineWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<usize> {
-        self.0.file.write(bytes)
+        // The subscriber writes each line at once, so no token is split between two calls.
+        let line = String::from_utf8_lossy(bytes);
+        let shown = warren_model::redact::tokens(&line);
+        self.0.file.write_all(shown.as_bytes())?;
+        Ok(bytes.len())
     }
 
     fn flush(&mut self) -> Result<()> {

@@ -8,7 +8,7 @@ use tracing::field::{Field, Visit};
 use tracing::{Event, Metadata};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::{FormatTime as _, SystemTime};
-use warren_model::NodeId;
+use warren_model::{NodeId, redact};
 
 /// Longer text is cut off, because clients choose some of it.
 const TEXT_BYTES_MAX: usize = 4096;
@@ -151,12 +151,12 @@ impl Visit for FieldVisitor<'_> {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let text = self.names.replace_ids(format!("{value:?}"));
         self.fields
-            .push((field.name(), FieldValue::Formatted(truncated(&text))));
+            .push((field.name(), FieldValue::Formatted(sanitized(&text))));
     }
 
     fn record_str(&mut self, field: &Field, value: &str) {
         self.fields
-            .push((field.name(), FieldValue::Quoted(truncated(value))));
+            .push((field.name(), FieldValue::Quoted(sanitized(value))));
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
@@ -176,7 +176,9 @@ impl Visit for FieldVisitor<'_> {
     }
 }
 
-fn truncated(text: &str) -> String {
+/// Removes tokens, which a client may put into any name, and limits the length.
+fn sanitized(text: &str) -> String {
+    let text = &*redact::tokens(text);
     match text.floor_char_boundary(TEXT_BYTES_MAX) {
         end if end < text.len() => format!("{}...", &text[..end]),
         _ => text.to_owned(),

@@ -13,6 +13,14 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 
 /// Normalizes `address` to scheme, host and port. A bare `host:port` means HTTP.
 pub(super) fn base_url(address: &str) -> Result<String, Failure> {
+    // A login in the address is not used, and must not appear in messages.
+    let address = &match address.rsplit_once('@') {
+        Some((login, host)) => match login.split_once("://") {
+            Some((scheme, _)) => format!("{scheme}://{host}"),
+            None => host.to_owned(),
+        },
+        None => address.to_owned(),
+    };
     let trimmed = || address.trim_end_matches('/').to_owned();
     match address.split_once("://") {
         None if !address.is_empty() => Ok(format!("http://{}", trimmed())),
@@ -56,6 +64,15 @@ mod tests {
     fn segment_encodes_reserved_characters() {
         assert_eq!(segment("/"), "%2F");
         assert_eq!(segment("a b/ü~.-_"), "a%20b%2F%C3%BC~.-_");
+    }
+
+    #[test]
+    fn base_url_drops_a_login() {
+        for address in ["http://u:hu@sh@node1:15672", "u:hush@node1:15672"] {
+            assert_eq!(base_url(address).ok().unwrap(), "http://node1:15672");
+        }
+        let error = base_url("amqp://u:hush@node1").err().unwrap().to_string();
+        assert!(error.contains("'amqp://node1'"), "{error}");
     }
 
     #[test]

@@ -258,7 +258,8 @@ impl AccessControl {
             let table = self.cluster.metadata().table().read();
             let Some(record) = table.user(name) else {
                 // Truncate, so that a client cannot flood the log with a long name.
-                let shown: String = name.chars().take(LOGGED_NAME_MAX).collect();
+                let shown = warren_model::redact::user_name(name).chars();
+                let shown: String = shown.take(LOGGED_NAME_MAX).collect();
                 return StoredCredential::Denied(format!("there is no user '{shown}'"));
             };
             (record.hashing, record.password_hash.clone())
