@@ -10,9 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use warren_links::LinkId;
-use warren_model::Command;
+use warren_model::author::{Author, Authored, AuthoredChange};
 use warren_model::command::{ApplyTo, Policy};
 use warren_model::link::{LinkAction, LinkChange};
+use warren_model::{Command, FeatureLevel};
 use warren_node::browse::{self, Bookmark, QueueBrowser};
 use warren_node::{Node, Principal};
 use warren_protocol::OwnedTable;
@@ -114,7 +115,14 @@ impl OperatorRequest {
         };
         node.metadata().propose(put, ACTION_TIMEOUT).await.ok()?;
         let action = LinkAction::Resume { value };
-        let start = Command::ChangeLink(Box::new(LinkChange { parameter, action }));
+        let change = AuthoredChange::Link(LinkChange { parameter, action });
+        let start = if node.metadata().table().level() >= FeatureLevel::LINK_AUTHORS {
+            // Unlike `Author::Administrator`, a named author is checked while the shovel runs.
+            let author = Author::Internal("guest".into());
+            Command::Authored(Box::new(Authored { author, change }))
+        } else {
+            Command::from(change)
+        };
         node.metadata()
             .propose(start, ACTION_TIMEOUT)
             .await

@@ -154,7 +154,7 @@ def test_uri_without_host_needs_the_permissions_of_whoever_starts_it(cluster, si
     assert "may not connect to vhost '/'" in refusal(maker, site, a_to_b(site, dest_uri="amqp://"))
     assert "queue 'b'" in refusal(maker, site, a_to_b(site, src_queue="b"))
     assert "impersonator" in refusal(maker, site, a_to_b(site, dest_publish_properties={"user_id": "guest"}))
-    assert "every queue" in refusal(maker, site, {"uri": site.local_uri}, "federation-upstream")
+    assert "may not connect to vhost '/'" in refusal(maker, site, {"uri": "amqp:///%2F"}, "federation-upstream")
     assert maker.put("parameters", "shovel", site.vhost, "s", body={"value": a_to_b(site)}) == 201
     site.put("shovel", "s", a_to_b(site, src_queue="b", dest_queue="a"))
     with pytest.raises(ApiError, match="HTTP 400"):

@@ -114,6 +114,15 @@ impl ExternalBackend for HttpBackend {
             })
         })
     }
+
+    fn authorizer(&self, name: &str, tags: &[String], peer: IpAddr) -> Option<Arc<dyn Authorizer>> {
+        Some(Arc::new(ServiceUser {
+            service: self.service.clone(),
+            name: name.to_owned(),
+            tags: tags.join(" "),
+            peer: peer.to_canonical(),
+        }))
+    }
 }
 
 impl Authorizer for ServiceUser {

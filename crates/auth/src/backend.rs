@@ -1,7 +1,7 @@
 //! Backends, and the ordered list in which a node tries them.
 
 use crate::sign_on::SingleSignOn;
-use crate::{Credentials, Identity};
+use crate::{Authorizer, Credentials, Identity};
 use futures::future::BoxFuture;
 use std::fmt::Debug;
 use std::net::IpAddr;
@@ -77,6 +77,17 @@ pub trait ExternalBackend: Debug + Send + Sync {
         credentials: Credentials<'a>,
         peer: IpAddr,
     ) -> BoxFuture<'a, Result<Identity, BackendError>>;
+
+    /// Returns the authorizer of a user whom this backend has accepted earlier, without another
+    /// login. Returns `None` if the backend determines all permissions at login.
+    fn authorizer(
+        &self,
+        _name: &str,
+        _tags: &[String],
+        _peer: IpAddr,
+    ) -> Option<Arc<dyn Authorizer>> {
+        None
+    }
 }
 
 /// The reason why a backend did not grant a login or a permission.

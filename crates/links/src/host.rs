@@ -1,7 +1,9 @@
 //! What links need from the node that runs them.
 
+use crate::authority::{Authority, PermissionCheck, Requirement};
 use crate::definition::uri::Address;
 use crate::settings::Settings;
+use crate::status::End;
 use futures::future::BoxFuture;
 use parking_lot::RwLockReadGuard;
 use std::{fmt, io};
@@ -56,9 +58,16 @@ pub trait Host: Send + Sync {
     /// priority is not negative could take a message.
     fn has_idle_consumer<'a>(&'a self, vhost: &'a str, queue: &'a str) -> BoxFuture<'a, bool>;
 
-    /// Opens an AMQP connection to this node that accepts the EXTERNAL mechanism and has every
-    /// permission.
-    fn connect_locally(&self) -> Box<dyn Stream>;
+    /// Opens an AMQP connection to this node that accepts the EXTERNAL mechanism and has the
+    /// rights of `authority` at one end of a link.
+    fn connect_locally(&self, authority: &Authority, end: End) -> Box<dyn Stream>;
+
+    /// Returns a check of whether the authors of `authority` meet a link's requirements.
+    fn permission_check(
+        &self,
+        authority: &Authority,
+        requirements: Vec<Requirement>,
+    ) -> Box<dyn PermissionCheck>;
 
     /// Commits a change to the routing table. The error describes why that failed.
     fn propose(&self, change: LinkChange) -> BoxFuture<'static, Result<(), String>>;

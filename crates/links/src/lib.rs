@@ -7,6 +7,7 @@
 //! | `definition` | parses and validates parameters and URIs |
 //! | `settings`, `host` | what a link may dial, and what it needs from its node |
 //! | `plan` | derives all links, and the node that runs each, from the routing table |
+//! | `authority` | whose rights a link has, and which permissions it needs |
 //! | `client` | an AMQP connection |
 //! | `status` | what a running link reports |
 //! | `run` | the task of one link |
@@ -16,6 +17,7 @@
 //!
 //! - A node runs a link only while it holds its lease and the plan names it.
 //! - In `on-confirm` mode, a delivery is acknowledged only after the destination has confirmed it.
+//! - Within this cluster, a link has only the rights of its authors.
 //! - No error, log line or status contains a password.
 //! - A link's memory is bounded, whatever its peers send.
 //!
@@ -23,6 +25,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod authority;
 mod client;
 mod definition;
 mod host;
@@ -32,6 +35,7 @@ mod settings;
 mod status;
 mod supervisor;
 
+pub use authority::{Authority, Permission, PermissionCheck, Requirement};
 pub use definition::shovel::{Destination, Shovel, Source};
 pub use definition::upstream::{POLICY_KEYS, Upstream};
 pub use definition::uri::{Address, TlsOptions, Uri, Uris};

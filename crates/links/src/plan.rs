@@ -3,6 +3,7 @@
 //! Cost: the link parameters, plus every exchange and queue of the virtual hosts that have a
 //! federation policy. The table is locked for one chunk of those at a time.
 
+use crate::authority::{Authority, FederationAuthors};
 use crate::definition::DefinitionError;
 use crate::definition::shovel::Shovel;
 use crate::definition::upstream::{MEMBER_KEY, POLICY_KEYS, Upstream, with_overrides};
@@ -116,6 +117,8 @@ pub struct Link {
     pub revision: u64,
     /// What it does. Imports and older releases may have stored an invalid parameter.
     pub definition: Result<Definition, DefinitionError>,
+    /// Whose rights it has in this cluster.
+    pub authority: Arc<Authority>,
 }
 
 /// The node that runs a link.
@@ -225,10 +228,13 @@ fn parameters<'a>(
 fn shovels<'a>(table: &'a Table, vhost: &'a str) -> impl Iterator<Item = (LinkId, Link)> {
     parameters(table, vhost, SHOVEL).map(move |(key, value)| {
         let state = table.link_state(key);
+        let definition = Shovel::parse(&value).map(|shovel| Definition::Shovel(shovel.into()));
+        let authority = Authority::new([table.parameter_author(key)], definition.as_ref().ok());
         let link = Link {
             runner: Runner::new(state, None),
             revision: state.map_or(0, |state| state.revision),
-            definition: Shovel::parse(&value).map(|shovel| Definition::Shovel(shovel.into())),
+            definition,
+            authority: Arc::new(authority),
         };
         (LinkId::shovel(vhost, &key.name), link)
     })
@@ -283,6 +289,8 @@ struct Member {
     /// The value, with the overrides of its set.
     value: Value,
     definition: Result<Definition, DefinitionError>,
+    exchange_authority: Arc<Authority>,
+    queue_authority: Arc<Authority>,
 }
 
 impl Member {
@@ -306,6 +314,10 @@ impl Member {
             runner: Runner::new(self.state, object.location),
             revision: self.state.map_or(0, |state| state.revision),
             definition: self.definition.clone(),
+            authority: match object.location {
+                Some(_) => self.queue_authority.clone(),
+                None => self.exchange_authority.clone(),
+            },
         };
         (id, link)
     }
@@ -321,34 +333,56 @@ fn federation_policies(table: &Table, vhost: &str) -> BTreeMap<String, Vec<Membe
     }
     let names: Vec<&str> = upstreams.keys().copied().collect();
     let policies = table.policies(vhost, false).filter_map(|policy| {
-        let member = |(name, overrides): (String, Map<String, Value>)| {
-            let (key, value) = upstreams.get(name.as_str())?;
-            let value = with_overrides(value, &overrides);
+        let (set, selected) = select_upstreams(table, vhost, &policy.definition, &names)?;
+        let set_author = set.map(|set| table.parameter_author(set));
+        let policy_author = table.policy_author(vhost, &policy.name);
+        let member = |(name, overrides): Selected| {
+            let (key, original) = upstreams.get(name.as_str())?;
+            let value = with_overrides(original, &overrides);
             let definition = Upstream::parse(&value).map(|upstream| {
                 let policy = policy.name.clone();
                 Definition::Federated(Arc::new(Federated { upstream, policy }))
             });
+            let authors = FederationAuthors {
+                upstream: table.parameter_author(key),
+                policy: policy_author,
+                set: set_author.as_slice(),
+            };
+            let [exchange_authority, queue_authority] =
+                [LinkKind::Exchange, LinkKind::Queue].map(|kind| {
+                    let definition = definition.as_ref().ok();
+                    Arc::new(Authority::federated(
+                        &authors,
+                        kind,
+                        [original, &value],
+                        definition,
+                    ))
+                });
             Some(Member {
                 name,
                 state: table.link_state(key),
                 value,
                 definition,
+                exchange_authority,
+                queue_authority,
             })
         };
-        let selected = select_upstreams(table, vhost, &policy.definition, &names)?;
         let members: Vec<Member> = selected.into_iter().filter_map(member).collect();
         (!members.is_empty()).then(|| (policy.name.clone(), members))
     });
     policies.collect()
 }
 
-/// Returns the names that a policy's definition selects, each with the keys that its set overrides.
-fn select_upstreams(
-    table: &Table,
-    vhost: &str,
+/// The name of an upstream, and the keys that its set overrides.
+type Selected = (String, Map<String, Value>);
+
+/// Returns the set that a policy's definition names, if any, and the upstreams that it selects.
+fn select_upstreams<'a>(
+    table: &'a Table,
+    vhost: &'a str,
     definition: &[u8],
     names: &[&str],
-) -> Option<Vec<(String, Map<String, Value>)>> {
+) -> Option<(Option<&'a ParameterKey>, Vec<Selected>)> {
     let definition = FieldTable::parse(definition).ok()?;
     let plain = |name: &&str| ((*name).to_owned(), Map::new());
     let texts = POLICY_KEYS.map(|key| {
@@ -358,10 +392,10 @@ fn select_upstreams(
         std::str::from_utf8(text).ok()
     });
     Some(match texts {
-        [Some(name), _, _] => vec![plain(&name)],
-        [None, Some(ALL), _] => names.iter().map(plain).collect(),
+        [Some(name), _, _] => (None, vec![plain(&name)]),
+        [None, Some(ALL), _] => (None, names.iter().map(plain).collect()),
         [None, Some(set), _] => {
-            let (_, members) =
+            let (key, members) =
                 parameters(table, vhost, UPSTREAM_SET).find(|(key, _)| key.name == set)?;
             let named = |member: &Value| {
                 Some((
@@ -369,15 +403,13 @@ fn select_upstreams(
                     member.as_object()?.clone(),
                 ))
             };
-            members.as_array()?.iter().filter_map(named).collect()
+            let members = members.as_array()?.iter().filter_map(named);
+            (Some(key), members.collect())
         }
         [None, None, Some(pattern)] => {
             let pattern = Pattern::new(pattern).ok()?;
-            names
-                .iter()
-                .filter(|name| pattern.is_match(name))
-                .map(plain)
-                .collect()
+            let matching = names.iter().filter(|name| pattern.is_match(name));
+            (None, matching.map(plain).collect())
         }
         [None, None, None] => return None,
     })

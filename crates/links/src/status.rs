@@ -80,6 +80,8 @@ pub struct Status {
     pub is_blocked: bool,
     /// Whether the destination has nacked messages that await another try.
     pub is_refused: bool,
+    /// Whether the link is paused because an author lacks a permission. The phase has the reason.
+    pub lacks_permission: bool,
 }
 
 /// The status of one of a node's links.

@@ -118,6 +118,7 @@ impl Supervisor {
             };
             if !runs_here(link)
                 || link.revision != task.revision
+                || link.authority != task.authority
                 || link.definition.as_ref() != Ok(definition)
             {
                 task.request_stop(Stop::Suspended);
@@ -132,12 +133,12 @@ impl Supervisor {
                 && !running.contains_key(id)
                 && runs_here(link)
             {
-                running.insert(id.clone(), self.start(id, link.revision, definition));
+                running.insert(id.clone(), self.start(id, link, definition));
             }
         }
     }
 
-    fn start(&self, id: &LinkId, revision: u64, definition: &Definition) -> Running {
+    fn start(&self, id: &LinkId, link: &Link, definition: &Definition) -> Running {
         let status = Status {
             since: self.host.unix_time(),
             // Spreads links over the URIs of a list.
@@ -146,14 +147,15 @@ impl Supervisor {
         };
         let task = Arc::new(Task {
             id: id.clone(),
-            revision,
+            revision: link.revision,
+            authority: link.authority.clone(),
             host: self.host.clone(),
             status: Mutex::new(status),
             stop: watch::Sender::new(None),
             totals: self.totals.clone(),
         });
         Running {
-            handle: tokio::spawn(task.clone().run(definition.clone())),
+            handle: tokio::spawn(task.clone().run_while_permitted(definition.clone())),
             definition: definition.clone(),
             task,
         }

@@ -214,6 +214,8 @@ pub enum Command {
     ChangeConsumerGroup(Box<crate::consumer_group::GroupChange>),
     /// Changes an input of shard placement.
     Ring(Box<RingCommand>),
+    /// Changes a definition of a shovel or federation link, and records its author.
+    Authored(Box<crate::author::Authored>),
 }
 
 /// A step in replaying the history of an exchange to its new bindings. The exchange is identified by

@@ -120,6 +120,7 @@ impl TryFrom<Command> for Definition {
             | Command::DrainNode { .. }
             | Command::DeleteParameter(_)
             | Command::ChangeLink(_)
+            | Command::Authored(_)
             | Command::Import { .. }
             | Command::Barrier
             | Command::Replay(_)

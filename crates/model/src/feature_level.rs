@@ -52,6 +52,8 @@ impl FeatureLevel {
     /// Enables [`Command::ChangeLink`], requests for the status of shovels and federation links,
     /// and the exchange type `x-federation-upstream`.
     pub const LINKS: FeatureLevel = FeatureLevel(8);
+    /// Enables [`Command::Authored`] and the records of authors.
+    pub const LINK_AUTHORS: FeatureLevel = FeatureLevel(9);
     /// A node reports its clocks to a peer that supports this level, whatever the cluster's level.
     pub const CLOCK_COMPARISON: FeatureLevel = FeatureLevel(9);
     /// A node can ask a peer that supports this level whether it serves clients.
@@ -207,6 +209,7 @@ impl Command {
             Command::Barrier => FeatureLevel::BARRIERS,
             Command::Replay(_) => FeatureLevel::EXCHANGE_HISTORY,
             Command::ChangeLink(_) => FeatureLevel::LINKS,
+            Command::Authored(_) => FeatureLevel::LINK_AUTHORS,
             Command::ChangeConsumerGroup(_) => FeatureLevel::CONSUMER_GROUPS,
         }
     }

@@ -15,6 +15,7 @@
 #![allow(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+pub mod author;
 pub mod command;
 pub mod consumer;
 pub mod consumer_group;

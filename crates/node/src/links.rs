@@ -1,10 +1,11 @@
 //! The node's side of shovels and federation, which `warren_links` runs.
 //!
 //! A link reaches this cluster through an ordinary AMQP session on an in-memory pipe, so that its
-//! publishes and deliveries behave like those of any client.
+//! publishes and deliveries behave like those of any client, and are authorized in the same way.
 
 use crate::auth::audit::Actor;
-use crate::auth::principal::Principal;
+use crate::auth::link_authors::LINK_USER;
+use crate::auth::link_check::LinkCheck;
 use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::connection::ConnectionHandles;
 use crate::connection::registry::ConnectionOrigin;
@@ -15,7 +16,7 @@ use parking_lot::RwLockReadGuard;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::sync::oneshot;
-use warren_links::{Host, Settings, Stream};
+use warren_links::{Authority, End, Host, PermissionCheck, Requirement, Settings, Stream};
 use warren_model::command::QueueLocation;
 use warren_model::link::LinkChange;
 use warren_model::{Command, NodeId};
@@ -23,8 +24,6 @@ use warren_routing::Table;
 
 /// Buffer size of the pipe in each direction.
 const PIPE_BYTES: usize = 256 * 1024;
-/// The user name of links in connection listings and logs.
-const USER: &str = "(link)";
 
 /// What links use of the rest of the node.
 pub(crate) struct LinkHost {
@@ -92,21 +91,33 @@ impl Host for LinkHost {
         })
     }
 
-    fn connect_locally(&self) -> Box<dyn Stream> {
+    fn connect_locally(&self, authority: &Authority, end: End) -> Box<dyn Stream> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let origin = ConnectionOrigin {
             peer: (Ipv4Addr::LOCALHOST, 0).into(),
             local: None,
             tls: None,
         };
-        let principal = Some(Principal::unrestricted(USER));
-        tokio::spawn(serve_as(self.connections.clone(), far, origin, principal));
+        let (connections, authority) = (self.connections.clone(), authority.clone());
+        tokio::spawn(async move {
+            let principal = connections.access.link_principal(&authority, end).await;
+            serve_as(connections, far, origin, Some(principal)).await;
+        });
         Box::new(near)
+    }
+
+    fn permission_check(
+        &self,
+        authority: &Authority,
+        requirements: Vec<Requirement>,
+    ) -> Box<dyn PermissionCheck> {
+        let access = self.connections.access.clone();
+        Box::new(LinkCheck::new(access, &authority.authors, requirements))
     }
 
     fn propose(&self, change: LinkChange) -> BoxFuture<'static, Result<(), String>> {
         let actor = || Actor {
-            user: USER.into(),
+            user: LINK_USER.into(),
             peer: self.connections.cluster.local.config.name.clone(),
             via: "link",
         };

@@ -4,9 +4,10 @@
 
 mod world;
 
-use warren_model::command::ParameterKey;
+use warren_model::author::{Author, Authored, AuthoredChange, ExternalAuthor, ExternalRights};
+use warren_model::command::{ApplyTo, ParameterKey, Policy};
 use warren_model::link::{LinkAction, LinkChange};
-use warren_model::{Command, FeatureLevel, NodeId};
+use warren_model::{Command, Definition, FeatureLevel, NodeId};
 use warren_protocol::{OwnedTable, OwnedValue};
 use warren_routing::{FEDERATION_UPSTREAM, LinkState};
 use world::{TableFixture, args, exchange, node_down, node_up, text};
@@ -52,6 +53,83 @@ fn only_the_value_that_was_started_has_a_state() {
     assert_eq!(world.run_refused(stale).code, 406);
     world.assert_consistent();
     world.run_ok(Command::DeleteParameter(key("s")));
+    assert_eq!(world.table.digest(), empty);
+}
+
+fn authored(author: &Author, change: AuthoredChange) -> Command {
+    let author = author.clone();
+    Command::Authored(Box::new(Authored { author, change }))
+}
+
+fn policy(vhost: &str, pattern: &str) -> Policy {
+    Policy {
+        vhost: vhost.into(),
+        operator: false,
+        name: "p".into(),
+        pattern: pattern.into(),
+        apply_to: ApplyTo::All,
+        priority: 0,
+        definition: Vec::new(),
+    }
+}
+
+#[test]
+fn every_kind_of_author_is_stored_with_the_value_that_it_started() {
+    let external = |rights| {
+        Author::External(Box::new(ExternalAuthor {
+            name: "u".into(),
+            backend: "ldap".into(),
+            address: "::1".into(),
+            tags: vec!["policymaker".into(), String::new()],
+            rights,
+        }))
+    };
+    let start = |value: &str| {
+        AuthoredChange::Link(LinkChange {
+            parameter: key("s"),
+            action: LinkAction::Start {
+                value: value.into(),
+            },
+        })
+    };
+    let mut world = TableFixture::new();
+    let empty = world.table.digest();
+    world.run_ok(put("s", "1"));
+    for author in [
+        Author::Internal("u".into()),
+        external(ExternalRights::Remote),
+        external(ExternalRights::LookedUp),
+        external(ExternalRights::Scopes(vec!["read:*/*".into(); 2])),
+    ] {
+        world.run_ok(authored(&author, start("1")));
+        world.run_refused(authored(&Author::Administrator, start("2")));
+        assert_eq!(world.table.parameter_author(&key("s")), Some(&author));
+        world.assert_consistent();
+    }
+    world.run_ok(put("s", "2"));
+    assert_eq!(world.table.parameter_author(&key("s")), None);
+    world.run_ok(Command::DeleteParameter(key("s")));
+    assert_eq!(world.table.digest(), empty);
+}
+
+#[test]
+fn policy_author_survives_a_refused_import_and_goes_with_its_vhost() {
+    let mut world = TableFixture::new();
+    let (empty, author) = (world.table.digest(), Author::Internal("u".into()));
+    world.run_ok(Command::PutVhost { name: "v".into() });
+    world.run_ok(authored(&author, AuthoredChange::Policy(policy("v", "a"))));
+    let definitions = [policy("v", "b"), policy("missing", "b")].map(Definition::Policy);
+    world.run_refused(Command::Import {
+        definitions: definitions.into(),
+    });
+    world.run_ok(Command::DeletePolicy {
+        vhost: "v".into(),
+        operator: true,
+        name: "p".into(),
+    });
+    assert_eq!(world.table.policy_author("v", "p"), Some(&author));
+    world.assert_consistent();
+    world.run_ok(Command::DeleteVhost { name: "v".into() });
     assert_eq!(world.table.digest(), empty);
 }
 

@@ -2,6 +2,7 @@
 
 use super::decoder::Decoder;
 use super::{CHANNEL, Connection, Peer, READ_MIN, short, table};
+use crate::authority::Authority;
 use crate::definition::uri::Uri;
 use crate::host::{Host, Stream};
 use crate::status::{End, Failure};
@@ -24,12 +25,14 @@ impl Connection {
     /// Connects to `vhost` at `uri` under the connection name `name`, and opens [`CHANNEL`].
     pub(crate) async fn open(
         host: &dyn Host,
+        authority: &Authority,
         end: End,
         (uri, vhost): (&Uri, &str),
         name: &str,
     ) -> Result<Self, Failure> {
         let open = async {
-            let mut connection = Self::new(end, dial(host, uri).await?, host.message_max());
+            let stream = dial(host, authority, end, uri).await?;
+            let mut connection = Self::new(end, stream, host.message_max());
             let opened = connection.handshake(uri, vhost, name).await;
             opened.map_err(|failure| failure.reason)?;
             Ok(connection)
@@ -121,9 +124,14 @@ impl Connection {
     }
 }
 
-async fn dial(host: &dyn Host, uri: &Uri) -> Result<Box<dyn Stream>, String> {
+async fn dial(
+    host: &dyn Host,
+    authority: &Authority,
+    end: End,
+    uri: &Uri,
+) -> Result<Box<dyn Stream>, String> {
     let Some(address) = &uri.address else {
-        return Ok(host.connect_locally());
+        return Ok(host.connect_locally(authority, end));
     };
     // Checked on every attempt, because the nodes' settings may differ or may have changed.
     let address = host.settings().check(address)?;

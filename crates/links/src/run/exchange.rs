@@ -370,7 +370,8 @@ impl ExchangeTransfer<'_> {
         let attempt = task.status.lock().attempt;
         let uri = pick_uris(&link.upstream.uris, &self.local, attempt)[0].clone();
         let (endpoint, name) = (task.endpoint(&uri), task.federation_name(link));
-        let mut upstream = Connection::open(&*task.host, End::Source, endpoint, &name).await?;
+        let mut upstream =
+            Connection::open(&*task.host, &task.authority, End::Source, endpoint, &name).await?;
         if self.site.queue.is_empty() {
             self.set_site(&upstream, endpoint);
         }

@@ -3,12 +3,14 @@
 
 mod exchange;
 mod headers;
+mod permissions;
 mod pump;
 #[cfg(test)]
 mod pump_tests;
 mod queue;
 mod shovel;
 
+use crate::authority::Authority;
 use crate::client::{Connection, Delivery, Message};
 use crate::definition::TransferOptions;
 use crate::definition::uri::{Uri, Uris};
@@ -38,6 +40,7 @@ pub(crate) enum Stop {
 pub(crate) struct Task {
     pub(crate) id: LinkId,
     pub(crate) revision: u64,
+    pub(crate) authority: Arc<Authority>,
     pub(crate) host: Arc<dyn Host>,
     pub(crate) status: Mutex<Status>,
     pub(crate) stop: watch::Sender<Option<Stop>>,
@@ -89,7 +92,7 @@ trait Transfer: Send + Sync {
 
 impl Task {
     /// Runs the link until it is told to stop.
-    pub(crate) fn run(self: Arc<Self>, definition: Definition) -> BoxFuture<'static, ()> {
+    fn run(self: Arc<Self>, definition: Definition) -> BoxFuture<'static, ()> {
         match (definition, self.id.kind) {
             (Definition::Shovel(shovel), _) => {
                 Box::pin(async move { shovel::run(&self, &shovel).await })
@@ -149,9 +152,9 @@ impl Task {
         let uris = crate::status::pick_uris(sources, destinations, attempt).map(Uri::clone);
         let [source, destination] = uris.each_ref().map(|uri| self.endpoint(uri));
         let connect = async {
-            let host = &*self.host;
-            let source = Connection::open(host, End::Source, source, &name).await?;
-            match Connection::open(host, End::Destination, destination, &name).await {
+            let (host, authority) = (&*self.host, &*self.authority);
+            let source = Connection::open(host, authority, End::Source, source, &name).await?;
+            match Connection::open(host, authority, End::Destination, destination, &name).await {
                 Ok(destination) => Ok((source, destination)),
                 Err(failure) => {
                     source.close().await;

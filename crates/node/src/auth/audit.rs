@@ -424,6 +424,7 @@ impl AuditAction {
                     parameter.component.clone(),
                 )
             }
+            Command::Authored(authored) => Self::from_command(&authored.change.clone().into()),
             Command::DeleteParameter(parameter) => {
                 let component = parameter.component.clone();
                 Self::new(

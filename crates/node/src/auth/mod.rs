@@ -8,6 +8,8 @@ pub mod audit;
 mod decisions;
 pub(crate) mod denials;
 pub(crate) mod limits;
+pub(crate) mod link_authors;
+pub(crate) mod link_check;
 pub(crate) mod login;
 pub(crate) mod permissions;
 pub(crate) mod principal;

@@ -2,7 +2,8 @@
 //!
 //! An internal user has RabbitMQ's three regular expressions over resource names: configure, write
 //! and read. Each session compiles a pattern once, and recompiles it when its text changes in the
-//! routing table. An external user has scopes, or the answers of a remote authorizer.
+//! routing table. An external user has scopes, or the answers of a remote authorizer. A link's
+//! session has the permissions that all of its authors have.
 //!
 //! Cost: for an internal user, a check is a map lookup, a string comparison and a regex match. The
 //! publish path checks once per cached route.
@@ -14,6 +15,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 pub(crate) use warren_auth::Access;
 use warren_auth::Question;
+use warren_links::End;
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination};
 use warren_model::{Command, Refusal};
 use warren_protocol::{Table as FieldTable, Value};
@@ -24,6 +26,8 @@ use warren_routing::{
 
 /// Maximum number of compiled topic permission patterns per session.
 const TOPICS_MAX: usize = 64;
+/// The prefix of the queue names that the broker generates.
+const GENERATED_PREFIX: &str = "amq.gen-";
 
 /// A session's cache of compiled patterns. A pattern is recompiled when its text changes in the
 /// routing table.
@@ -44,7 +48,18 @@ struct CompiledPattern {
 impl Principal {
     /// Returns whether the user may publish messages with another user's name in `user_id`.
     pub fn may_impersonate(&self, table: &Table) -> bool {
-        self.tags(table).iter().any(|tag| tag == "impersonator")
+        let Rights::Link(link) = &self.rights else {
+            return self.has_tag(table, "impersonator");
+        };
+        link.has_local_source || link.restricting(table).all(|a| a.may_impersonate(table))
+    }
+
+    /// Returns whether the user may see the activity of all virtual hosts.
+    fn may_monitor(&self, table: &Table) -> bool {
+        let Rights::Link(link) = &self.rights else {
+            return self.has_tag(table, "monitoring") || self.is_administrator(table);
+        };
+        !link.has_unknown_author && link.restricting(table).all(|a| a.may_monitor(table))
     }
 
     /// Returns whether the user may open the virtual host.
@@ -246,8 +261,13 @@ impl Principal {
         key: &[u8],
     ) -> Result<(), Refusal> {
         let is_topic = || (table.exchange(vhost, exchange)).is_some_and(|x| x.kind == "topic");
-        let key = || String::from_utf8_lossy(key);
+        let (key_bytes, key) = (key, || String::from_utf8_lossy(key));
         let verdict = match &self.rights {
+            Rights::Link(link) => {
+                let mut authors = link.restricting(table);
+                return authors
+                    .try_for_each(|a| a.check_topic(table, vhost, access, exchange, key_bytes));
+            }
             Rights::Internal(patterns) => {
                 let (user, writes) = (self.name(), access == Access::Write);
                 let permission = table.topic_permission(user, vhost, exchange);
@@ -266,7 +286,7 @@ impl Principal {
                     key: key().into_owned(),
                     access,
                 }),
-            Rights::Scopes(_) | Rights::Remote(_) | Rights::Unrestricted => Verdict::Allowed,
+            Rights::Scopes(_) | Rights::Remote(_) => Verdict::Allowed,
         };
         self.require(verdict, || {
             format!(
@@ -279,7 +299,10 @@ impl Principal {
     fn vhost_verdict(&self, table: &Table, vhost: &str) -> Verdict {
         match &self.rights {
             Rights::Internal(_) => table.permission(self.name(), vhost).is_some().into(),
-            Rights::Unrestricted => Verdict::Allowed,
+            Rights::Link(link) => all_allowed(
+                link.restricting(table)
+                    .map(|a| a.vhost_verdict(table, vhost)),
+            ),
             Rights::Scopes(scopes) => scopes.allows_vhost(vhost).into(),
             Rights::Remote(decisions) => decisions.verdict(Question::Vhost(vhost.to_owned())),
         }
@@ -303,7 +326,19 @@ impl Principal {
                 });
                 Verdict::from(text.is_some_and(|text| patterns.matches(access, text, name)))
             }
-            Rights::Unrestricted => Verdict::Allowed,
+            // A shovel consumes from an exchange through a temporary queue. A queue that a link's
+            // definition names is one of its requirements, and is checked without this exception.
+            Rights::Link(link)
+                if link.end == End::Source
+                    && kind == "queue"
+                    && name.starts_with(GENERATED_PREFIX) =>
+            {
+                Verdict::Allowed
+            }
+            Rights::Link(link) => {
+                let authors = link.restricting(table);
+                all_allowed(authors.map(|a| a.resource_verdict(table, vhost, access, kind, name)))
+            }
             Rights::Scopes(scopes) => scopes.allows(vhost, access, name).into(),
             Rights::Remote(decisions) => decisions.verdict(Question::Resource {
                 vhost: vhost.to_owned(),
@@ -323,9 +358,28 @@ impl Principal {
         Err(Refusal::access_refused(format!(
             "access to {} refused for user '{}'{cause}",
             object(),
-            self.name()
+            self.refused_name()
         )))
     }
+
+    /// Returns the name for a refusal. For a link, it names the authors.
+    fn refused_name(&self) -> String {
+        let authors = match &self.rights {
+            Rights::Link(link) => &link.authors[..],
+            Rights::Internal(_) | Rights::Scopes(_) | Rights::Remote(_) => &[],
+        };
+        let names: Vec<&str> = authors.iter().map(Self::name).collect();
+        match names.is_empty() {
+            true => self.name().to_owned(),
+            false => names.join("' or '"),
+        }
+    }
+}
+
+/// Returns the first verdict that does not allow, if there is one.
+fn all_allowed(mut verdicts: impl Iterator<Item = Verdict>) -> Verdict {
+    let refusal = verdicts.find(|verdict| *verdict != Verdict::Allowed);
+    refusal.unwrap_or(Verdict::Allowed)
 }
 
 impl PatternCache {
@@ -400,21 +454,21 @@ impl AccessControl {
         user.check_publish(table, vhost, exchange, &[key])
     }
 
-    /// Returns a 403 refusal if the binding's source is the event exchange, which reveals the
+    /// Returns a 403 refusal if a binding's `source` is the event exchange, which reveals the
     /// activity of all virtual hosts, and the user may not monitor the cluster.
-    pub(crate) fn check_event_binding(
+    pub(crate) fn check_event_source(
         &self,
         table: &Table,
         user: &Principal,
-        binding: &Binding,
+        source: &str,
     ) -> Result<(), Refusal> {
-        let (mut tags, user) = (user.tags(table).iter(), user.name());
-        if binding.source != EVENT_EXCHANGE
+        if source != EVENT_EXCHANGE
             || self.cluster.settings().open_event_exchange
-            || tags.any(|tag| tag == "monitoring" || tag == "administrator")
+            || user.may_monitor(table)
         {
             return Ok(());
         }
+        let user = user.refused_name();
         Err(Refusal::access_refused(format!(
             "access to exchange '{EVENT_EXCHANGE}' refused for user '{user}': it needs the tag monitoring or administrator"
         )))
@@ -486,7 +540,7 @@ impl AccessControl {
                 user.check(&table, vhost, Access::Configure, "queue", name)
             } else if let Command::Bind(binding) | Command::Unbind(binding) = command {
                 user.check_binding(&table, &binding.vhost, binding)?;
-                self.check_event_binding(&table, user, binding)
+                self.check_event_source(&table, user, &binding.source)
             } else {
                 Err(Refusal::access_refused(
                     "permissions do not cover this operation",

@@ -13,10 +13,12 @@
 
 use super::decisions::Decisions;
 use super::permissions::PatternCache;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_auth::{Grants, Identity, Scopes};
+use warren_links::End;
 use warren_routing::Table;
 
 /// An authenticated user with tags and permissions. Clones are cheap and share their caches.
@@ -37,8 +39,27 @@ pub(super) enum Rights {
     Internal(Arc<PatternCache>),
     Scopes(Arc<Scopes>),
     Remote(Arc<Decisions>),
-    /// Every permission in every virtual host.
-    Unrestricted,
+    Link(Arc<LinkRights>),
+}
+
+/// The rights of a link's session: those that all of its authors have.
+#[derive(Debug)]
+pub(super) struct LinkRights {
+    /// Empty if only administrators or unknown authors have defined the link.
+    pub(super) authors: Vec<Principal>,
+    pub(super) end: End,
+    pub(super) has_unknown_author: bool,
+    pub(super) has_local_source: bool,
+}
+
+impl LinkRights {
+    /// Returns the authors who restrict the link, which are those who are not administrators now.
+    pub(super) fn restricting<'a>(
+        &'a self,
+        table: &'a Table,
+    ) -> impl Iterator<Item = &'a Principal> {
+        (self.authors.iter()).filter(|author| !author.is_administrator(table))
+    }
 }
 
 impl Principal {
@@ -53,20 +74,36 @@ impl Principal {
         }
     }
 
-    /// Returns a principal with every permission, for a client inside the broker.
-    pub(crate) fn unrestricted(name: &str) -> Self {
+    /// Returns the principal of a link's session.
+    pub(super) fn link(name: &str, rights: LinkRights) -> Self {
+        Self {
+            rights: Rights::Link(Arc::new(rights)),
+            ..Self::without_rights(name)
+        }
+    }
+
+    /// Returns a principal that has the administrator tag and no permissions of its own.
+    pub(super) fn administrator(name: &str) -> Self {
+        Self {
+            tags: ["administrator".to_owned()].into(),
+            ..Self::without_rights(name)
+        }
+    }
+
+    /// Returns a principal without tags or permissions.
+    pub(super) fn without_rights(name: &str) -> Self {
         Self {
             name: name.into(),
             backend: "broker",
             expires_at: None,
-            tags: ["impersonator".to_owned()].into(),
-            rights: Rights::Unrestricted,
+            tags: Arc::default(),
+            rights: Rights::Scopes(Arc::default()),
         }
     }
 
-    /// Returns whether this is the principal of a client inside the broker.
-    pub(crate) fn is_unrestricted(&self) -> bool {
-        matches!(self.rights, Rights::Unrestricted)
+    /// Returns whether this is the principal of a shovel or federation link.
+    pub(crate) fn is_link(&self) -> bool {
+        matches!(self.rights, Rights::Link(_))
     }
 
     /// Returns the principal for an identity that `backend` has accepted.
@@ -126,15 +163,33 @@ impl Principal {
     pub fn tags<'a>(&'a self, table: &'a Table) -> &'a [String] {
         match self.rights {
             Rights::Internal(_) => table.user(&self.name).map_or(&[], |user| &user.tags),
-            Rights::Scopes(_) | Rights::Remote(_) | Rights::Unrestricted => &self.tags,
+            Rights::Scopes(_) | Rights::Remote(_) | Rights::Link(_) => &self.tags,
         }
+    }
+
+    pub(super) fn has_tag(&self, table: &Table, tag: &str) -> bool {
+        self.tags(table).iter().any(|own| own == tag)
+    }
+
+    pub(super) fn is_administrator(&self, table: &Table) -> bool {
+        self.has_tag(table, "administrator")
+    }
+
+    /// Returns whether two external users have the same tags and scopes.
+    pub(super) fn has_same_scopes(&self, other: &Self) -> bool {
+        let sorted = |user: &Self| {
+            let scopes = user.scopes().into_iter().flat_map(Scopes::permissions);
+            let all = scopes.chain(user.tags.iter().cloned());
+            all.collect::<BTreeSet<_>>()
+        };
+        sorted(self) == sorted(other)
     }
 
     /// Returns the scopes, if the permissions were determined at login.
     pub fn scopes(&self) -> Option<&Scopes> {
         match &self.rights {
             Rights::Scopes(scopes) => Some(scopes),
-            Rights::Internal(_) | Rights::Remote(_) | Rights::Unrestricted => None,
+            Rights::Internal(_) | Rights::Remote(_) | Rights::Link(_) => None,
         }
     }
 
@@ -154,24 +209,27 @@ impl Principal {
 
     /// Returns whether checks may have to wait for a backend.
     pub fn asks_backend(&self) -> bool {
-        self.decisions().is_some()
+        self.decisions().next().is_some()
     }
 
     /// Returns whether a check has failed only because the backend could not be asked.
     pub fn is_backend_unavailable(&self) -> bool {
-        self.decisions().into_iter().any(|d| d.is_unavailable())
+        self.decisions().any(|d| d.is_unavailable())
     }
 
     /// Returns whether a check has failed only because the backend has not been asked yet.
     pub fn has_open_questions(&self) -> bool {
-        self.decisions().is_some_and(|d| d.has_open_questions())
+        self.decisions().any(|d| d.has_open_questions())
     }
 
     /// Takes the open questions, and returns a future that gets them answered.
     pub fn ask_open_questions(&self) -> impl Future<Output = ()> + Send + use<> {
-        let answers = self.decisions().map(Decisions::ask_open_questions);
+        let all: Vec<_> = self
+            .decisions()
+            .map(Decisions::ask_open_questions)
+            .collect();
         async move {
-            if let Some(answers) = answers {
+            for answers in all {
                 answers.await;
             }
         }
@@ -180,13 +238,20 @@ impl Principal {
     /// Lets the backend's answers expire that are due at `now`. Returns a number that changes when
     /// the results of earlier checks may no longer be used.
     pub(crate) fn expire_answers(&self, now: Instant) -> u64 {
-        self.decisions().into_iter().map(|d| d.expire(now)).sum()
+        self.decisions().map(|d| d.expire(now)).sum()
     }
 
-    fn decisions(&self) -> Option<&Arc<Decisions>> {
-        match &self.rights {
+    /// Returns the remote answers that this principal's checks depend on.
+    fn decisions(&self) -> impl Iterator<Item = &Arc<Decisions>> {
+        let users = match &self.rights {
+            Rights::Link(link) => &link.authors[..],
+            Rights::Internal(_) | Rights::Scopes(_) | Rights::Remote(_) => {
+                std::slice::from_ref(self)
+            }
+        };
+        users.iter().filter_map(|user| match &user.rights {
             Rights::Remote(decisions) => Some(decisions),
-            Rights::Internal(_) | Rights::Scopes(_) | Rights::Unrestricted => None,
-        }
+            Rights::Internal(_) | Rights::Scopes(_) | Rights::Link(_) => None,
+        })
     }
 }

@@ -92,7 +92,7 @@ impl Publisher {
         let cc_keys = cc_keys::from_headers(properties.headers.unwrap_or_default())?;
         self.resolve_route(publishing_user, message, &cc_keys, &mut hops)?;
         let flags = self.flags(&hops, &properties)?;
-        let may_be_returning = publishing_user.principal.is_unrestricted()
+        let may_be_returning = publishing_user.principal.is_link()
             && (properties.headers)
                 .is_some_and(|headers| headers.get(Deduplication::HEADER).is_some());
         self.settle_before_keyed_publish(&hops, properties.headers.unwrap_or_default());
@@ -334,6 +334,10 @@ impl Publisher {
                 continue;
             }
             if checks && self.is_denied(publishing_user, &table, queue.id, &exchange)? {
+                // A link would acknowledge the message at its source, and thus lose it.
+                if let Some(view) = table.queue_by_id(queue.id).filter(|_| principal.is_link()) {
+                    principal.check(&table, vhost, Access::Write, "queue", view.name)?;
+                }
                 denied += 1;
             } else {
                 hops.push(Hop {

@@ -246,6 +246,7 @@ impl Table {
             }
             Command::DeleteParameter(parameter) => self.delete_parameter(parameter, applied),
             Command::ChangeLink(change) => self.change_link(change, applied),
+            Command::Authored(authored) => self.apply_authored(authored, applied),
             Command::SetVhostLimit {
                 vhost,
                 limit,

@@ -1,6 +1,7 @@
 //! Decodes records, and rejects any bytes that [`super::encode`] would not produce.
 
 use std::borrow::Cow;
+use warren_model::author::{Author, ExternalAuthor, ExternalRights};
 use warren_model::command::{
     ApplyTo, ParameterKey, PasswordHashing, Permission, Policy, QueueLocation, TopicPermission,
     User, UserLimit, VhostDetails, VhostLimit,
@@ -11,6 +12,7 @@ use super::ring::RingRecord;
 use super::{BindingKey, QueueValue, Record, RoutingRecordError, VERSION, kind};
 use crate::command::members::{NodeRecord, PlacementRecord};
 use crate::table::ring::ShardOptions;
+use crate::vhost::authors::Authorship;
 use crate::vhost::limits::Limits;
 use warren_model::ring::{NodeProfile, Pool, RecoveryEpoch, RingSettings, ShardRecovery};
 
@@ -166,6 +168,13 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
         kind::VHOST_DETAILS => Record::VhostDetails(k.text()?.into_owned(), read_vhost_details(v)?),
         kind::PARAMETER => Record::Parameter(read_parameter_key(k)?, v.sized_text()?),
         kind::LINK => Record::Link(read_parameter_key(k)?, read_link(v)?),
+        kind::AUTHOR => Record::Author(
+            read_parameter_key(k)?,
+            Authorship {
+                value_hash: v.array()?,
+                author: read_author(v)?,
+            },
+        ),
         kind::GLOBAL => Record::Global {
             name: k.text()?.into_owned(),
             value: v.sized_text()?,
@@ -256,6 +265,34 @@ fn read_link(v: &mut Reader<'_>) -> Option<crate::LinkState> {
         owner: optional(v)?.map(NodeId),
         remaining: optional(v)?,
     })
+}
+
+fn read_author(v: &mut Reader<'_>) -> Option<Author> {
+    let mut rights = match v.u8()? {
+        1 => return Some(Author::Administrator),
+        2 => return Some(Author::Internal(v.sized_text()?)),
+        3 => ExternalRights::Remote,
+        4 => ExternalRights::LookedUp,
+        5 => ExternalRights::Scopes(Vec::new()),
+        _ => return None,
+    };
+    let tag_count = v.u64()?;
+    let (name, backend, address) = (v.sized_text()?, v.sized_text()?, v.sized_text()?);
+    let tags = (0..tag_count)
+        .map(|_| v.sized_text())
+        .collect::<Option<_>>()?;
+    while let ExternalRights::Scopes(scopes) = &mut rights
+        && !v.0.is_empty()
+    {
+        scopes.push(v.sized_text()?);
+    }
+    Some(Author::External(Box::new(ExternalAuthor {
+        name,
+        backend,
+        address,
+        tags,
+        rights,
+    })))
 }
 
 fn read_vhost_details(v: &mut Reader<'_>) -> Option<VhostDetails> {

@@ -2,8 +2,8 @@
 //! two nodes. Password hashes are omitted.
 
 use crate::record::{QueueValue, Record, RoutingRecordError};
-use warren_model::NodeId;
 use warren_model::command::QueueLocation;
+use warren_model::{NodeId, redact};
 
 /// A human-readable description of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -220,6 +220,15 @@ fn describe(record: Record<'_>) -> RecordDescription {
                 ),
             ],
         ),
+        Record::Author(key, authorship) => (
+            "author",
+            vec![
+                ("vhost", key.vhost),
+                ("component", key.component),
+                ("name", key.name),
+                ("author", format!("{:?}", authorship.author)),
+            ],
+        ),
         // The value may contain passwords.
         Record::Parameter(parameter, _)
             if warren_model::link::is_startable(&parameter.component) =>
@@ -239,7 +248,7 @@ fn describe(record: Record<'_>) -> RecordDescription {
                 ("vhost", parameter.vhost),
                 ("component", parameter.component),
                 ("name", parameter.name),
-                ("value", value),
+                ("value", redact::value(&value).into_owned()),
             ],
         ),
     };

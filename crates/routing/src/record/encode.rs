@@ -1,6 +1,8 @@
 //! Encodes the key and value of each kind of record. These bytes are stored and covered by the
 //! digest, so they must never change.
 
+use crate::vhost::authors::Authorship;
+use warren_model::author::{Author, ExternalRights};
 use warren_model::command::{
     ApplyTo, ParameterKey, PasswordHashing, Permission, Policy, QueueLocation, TopicPermission,
     User, UserLimit, VhostDetails, VhostLimit,
@@ -310,6 +312,38 @@ pub(crate) fn link_value(state: &crate::LinkState) -> Vec<u8> {
     for number in [state.owner.map(|node| node.0), state.remaining] {
         out.push(number.is_some().into());
         out.extend(number.into_iter().flat_map(u64::to_be_bytes));
+    }
+    out
+}
+
+pub(crate) fn author_key(parameter: &ParameterKey) -> Vec<u8> {
+    let mut key = parameter_key(parameter);
+    key[0] = kind::AUTHOR;
+    key
+}
+
+pub(crate) fn author_value(authorship: &Authorship) -> Vec<u8> {
+    let mut out = vec![VERSION];
+    out.extend(authorship.value_hash);
+    let external = match &authorship.author {
+        Author::Administrator => return [out, vec![1]].concat(),
+        Author::Internal(name) => {
+            out.push(2);
+            put_sized(&mut out, name.as_bytes());
+            return out;
+        }
+        Author::External(external) => external,
+    };
+    let (code, scopes) = match &external.rights {
+        ExternalRights::Remote => (3, &[][..]),
+        ExternalRights::LookedUp => (4, &[][..]),
+        ExternalRights::Scopes(scopes) => (5, &scopes[..]),
+    };
+    out.push(code);
+    out.extend((external.tags.len() as u64).to_be_bytes());
+    let names = [&external.name, &external.backend, &external.address];
+    for text in names.into_iter().chain(&external.tags).chain(scopes) {
+        put_sized(&mut out, text.as_bytes());
     }
     out
 }

@@ -24,6 +24,7 @@ use warren_model::command::{
 use warren_model::{FeatureLevel, NodeId, QueueId, SessionId, ShardId};
 
 use crate::command::members::{NodeRecord, PlacementRecord};
+use crate::vhost::authors::Authorship;
 use crate::vhost::limits::Limits;
 use crate::vhost::links::LinkState;
 
@@ -61,6 +62,7 @@ pub(crate) mod kind {
     pub const REPLAY: u8 = 27;
     pub const FORMER_MEMBER: u8 = 28;
     pub const LINK: u8 = 30;
+    pub const AUTHOR: u8 = 31;
     pub const CONSUMER_GROUP: u8 = 45;
 }
 
@@ -138,6 +140,7 @@ pub(crate) enum Record<'a> {
     VhostDetails(String, VhostDetails),
     Parameter(ParameterKey, String),
     Link(ParameterKey, LinkState),
+    Author(ParameterKey, Authorship),
     Level(FeatureLevel),
     /// The history queue of an exchange.
     History {

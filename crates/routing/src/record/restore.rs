@@ -78,6 +78,7 @@ impl Table {
             .chain(self.history_records())
             .chain(self.ring.former_member_records())
             .chain(self.link_records())
+            .chain(self.author_records())
             .chain(self.consumer_group_records())
     }
 
@@ -262,6 +263,12 @@ impl Table {
                     return Err(inconsistent("its parameter is missing"));
                 }
                 reject_duplicate(self.links.insert(parameter, state).is_some())
+            }
+            Record::Author(key, authorship) => {
+                if self.authored_value_hash(&key).is_none() {
+                    return Err(inconsistent("its parameter or policy is missing"));
+                }
+                reject_duplicate(self.authors.insert(key, authorship).is_some())
             }
             Record::Global { name, value } => {
                 reject_duplicate(self.globals.insert(name, value).is_some())

@@ -26,6 +26,7 @@ use crate::table::queue::Queue;
 use crate::table::ring::RingState;
 use crate::table::slab::Slab;
 use crate::text;
+use crate::vhost::authors::Authorship;
 use crate::vhost::limits::Limits;
 use crate::vhost::links::LinkState;
 use crate::vhost::topic_permissions::UserTopicPermissions;
@@ -65,6 +66,8 @@ pub struct Table {
     pub(crate) parameters: BTreeMap<ParameterKey, String>,
     /// The state of each shovel and upstream that has been started.
     pub(crate) links: BTreeMap<ParameterKey, LinkState>,
+    /// The authors of the parameters and policies that define links.
+    pub(crate) authors: BTreeMap<ParameterKey, Authorship>,
     pub(crate) user_limits: BTreeMap<String, Limits<UserLimit>>,
     pub(crate) globals: BTreeMap<String, String>,
     pub(crate) vhost_numbers: BTreeMap<Arc<str>, u32>,

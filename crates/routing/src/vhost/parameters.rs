@@ -36,6 +36,7 @@ impl Table {
         let before = before.map(|before| record::global_value(&before));
         self.update_record(applied, record::parameter_key(parameter), before, None);
         self.set_link_state(parameter, None, applied);
+        self.erase_author(parameter, applied);
         Ok(())
     }
 
@@ -48,6 +49,7 @@ impl Table {
                 let key = record::parameter_key(&parameter);
                 self.erase(applied, key, &record::global_value(&value));
             }
+            self.erase_author(&parameter, applied);
         }
     }
 

@@ -1,186 +1,90 @@
-//! Authorizes the URIs without a host. A link connects through them without credentials and with
-//! every permission, so the user who starts it must be allowed to do everything that it does.
+//! Authorizes and attributes changes to shovels, upstreams, their sets and federation policies.
+//!
+//! A link runs with the rights of its authors, so these checks only make a request fail early.
 
-use crate::auth::access::Access as Caller;
+use crate::auth::access::{self, Access};
 use crate::error::Error;
-use warren_auth::Access;
-use warren_links::{Destination, Parameter, Shovel, Source, Uris};
-use warren_node::{Node, Principal};
-use warren_routing::Table;
+use std::net::{Ipv4Addr, SocketAddr};
+use warren_links::{Destination, POLICY_KEYS, Parameter, Uris};
+use warren_model::author::{Author, Authored, AuthoredChange};
+use warren_model::command::{ParameterKey, Policy};
+use warren_model::{Command, FeatureLevel};
+use warren_node::Node;
 
 /// Fails unless `caller` may start `parameter`, which is defined in `vhost`.
-pub(super) async fn check_local_ends(
+pub(super) async fn check_permissions(
     node: &Node,
-    caller: &Caller,
+    caller: &Access,
     vhost: &str,
     parameter: &Parameter,
 ) -> Result<(), Error> {
-    // Administrators can grant themselves any permission.
-    if caller.is_administrator() {
-        return Ok(());
+    let requirements = parameter.requirements(vhost);
+    let checked = node.access().check_link(&caller.principal, &requirements);
+    checked.await.map_err(Error::bad_request)?;
+    if !caller.is_administrator() && !records_authors(node) && uses_unknown_names(parameter) {
+        return Err(Error::unavailable(
+            "until all nodes are upgraded, only an administrator can start this link, because older nodes cannot restrict it to its author's rights",
+        ));
     }
-    let any_name = node.unique_name();
-    let decision = caller.principal.decide(|| {
-        let table = node.metadata().table().read();
-        let check = Check {
-            node,
-            table: &table,
-            user: &caller.principal,
-            any_name: &any_name,
-        };
-        match parameter {
-            Parameter::Shovel(shovel) => check.shovel(shovel),
-            // Policies decide which objects an upstream is used for.
-            Parameter::Upstream(upstream) => {
-                check.each_local("uri", &upstream.uris, vhost, |vhost| {
-                    for access in [Access::Configure, Access::Write, Access::Read] {
-                        check.resource(vhost, access, "queue", None)?;
-                        check.resource(vhost, access, "exchange", None)?;
-                    }
-                    Ok(())
-                })
-            }
-            Parameter::UpstreamSet => Ok(()),
-        }
-    });
-    decision.await.map_err(Error::bad_request)
+    Ok(())
 }
 
-struct Check<'a> {
-    node: &'a Node,
-    table: &'a Table,
-    user: &'a Principal,
-    /// A random name, which stands for names that are not known yet. Only a permission for all
-    /// names matches it.
-    any_name: &'a str,
+/// Returns whether messages or policies decide which objects of this cluster a link uses.
+fn uses_unknown_names(parameter: &Parameter) -> bool {
+    let has_local = |uris: &Uris| uris.iter().any(|uri| uri.address.is_none());
+    match parameter {
+        Parameter::Shovel(shovel) => {
+            matches!(shovel.destination, Destination::Exchange { .. })
+                && has_local(&shovel.destination_uris)
+        }
+        Parameter::Upstream(upstream) => has_local(&upstream.uris),
+        Parameter::UpstreamSet => false,
+    }
 }
 
-impl Check<'_> {
-    fn shovel(&self, shovel: &Shovel) -> Result<(), String> {
-        self.each_local("src-uri", &shovel.source_uris, "/", |vhost| {
-            match &shovel.source {
-                Source::Queue { name, declare } => {
-                    self.declaration(vhost, name, declare.as_deref())?;
-                    self.resource(vhost, Access::Read, "queue", Some(name))
-                }
-                Source::Exchange { name, key } => {
-                    self.resource(vhost, Access::Read, "exchange", Some(name))?;
-                    let checked = self.user.check_topic(
-                        self.table,
-                        vhost,
-                        Access::Read,
-                        name,
-                        key.as_bytes(),
-                    );
-                    checked.map_err(|refusal| refusal.text)
-                }
-            }
-        })?;
-        self.each_local("dest-uri", &shovel.destination_uris, "/", |vhost| {
-            if shovel.sets_user_id() && !self.user.may_impersonate(self.table) {
-                return Err("setting user_id requires the impersonator tag".into());
-            }
-            let (exchange, key, queue) = match &shovel.destination {
-                Destination::Queue { name, declare } => {
-                    self.declaration(vhost, name, declare.as_deref())?;
-                    (Some(""), Some(name.as_str()), name.as_str())
-                }
-                Destination::Exchange { name, key } => {
-                    (name.as_deref(), key.as_deref(), self.any_name)
-                }
-            };
-            match exchange {
-                Some(exchange) => self.publish(vhost, exchange, key)?,
-                None => {
-                    self.resource(vhost, Access::Write, "exchange", None)?;
-                    let mut all = self.table.exchanges(vhost);
-                    all.try_for_each(|exchange| self.publish(vhost, exchange.name, key))?;
-                }
-            }
-            match self
-                .node
-                .access()
-                .skips_queue(self.table, self.user, vhost, queue)
-            {
-                true => Err("write permission on every destination queue is required".into()),
-                false => Ok(()),
-            }
-        })
-    }
+/// Returns the author of the current request's changes.
+pub(super) async fn author_of(node: &Node, caller: &Access) -> Author {
+    let peer = access::current_actor().peer.parse::<SocketAddr>();
+    let address = peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip());
+    node.access().author_of(&caller.principal, address).await
+}
 
-    /// Runs `check` on the virtual host of each URI that has no host.
-    fn each_local(
-        &self,
-        key: &str,
-        uris: &Uris,
-        default_vhost: &str,
-        check: impl Fn(&str) -> Result<(), String>,
-    ) -> Result<(), String> {
-        let mut local = uris.iter().filter(|uri| uri.address.is_none());
-        let checked = local.try_for_each(|uri| {
-            let (user, vhost) = (self.user.name(), uri.vhost_or(default_vhost));
-            if !self.user.may_access_vhost(self.table, vhost) {
-                return Err(format!("user '{user}' may not connect to vhost '{vhost}'"));
-            }
-            check(vhost)
-        });
-        checked.map_err(|cause| format!("{key}: {cause}"))
-    }
-
-    /// Checks the declaration of a missing queue. Arguments may name a dead-letter exchange.
-    fn declaration(
-        &self,
-        vhost: &str,
-        queue: &str,
-        arguments: Option<&[u8]>,
-    ) -> Result<(), String> {
-        let Some(arguments) = arguments else {
-            return Ok(());
-        };
-        self.resource(vhost, Access::Configure, "queue", Some(queue))?;
-        let arguments = warren_protocol::Table::parse(arguments).unwrap_or_default();
-        if let Some(warren_protocol::Value::LongStr(exchange)) =
-            arguments.get("x-dead-letter-exchange")
-        {
-            self.resource(vhost, Access::Read, "queue", Some(queue))?;
-            self.publish(vhost, &String::from_utf8_lossy(exchange), None)?;
+/// Returns the author of a link that `caller` resumes. An administrator who resumes another user's
+/// link does not raise its rights, unless that user can no longer run it.
+pub(super) async fn author_after_resume(
+    node: &Node,
+    caller: &Access,
+    key: &ParameterKey,
+    parameter: &Parameter,
+) -> Author {
+    let current = (node.metadata().table().read().parameter_author(key)).cloned();
+    if let Some(current) = current.filter(|_| caller.is_administrator()) {
+        let requirements = parameter.requirements(&key.vhost);
+        if (node.access().is_author_permitted(&current, &requirements)).await {
+            return current;
         }
-        Ok(())
     }
+    author_of(node, caller).await
+}
 
-    fn publish(&self, vhost: &str, exchange: &str, key: Option<&str>) -> Result<(), String> {
-        let key = key.unwrap_or(self.any_name).as_bytes();
-        let checked = self
-            .node
-            .access()
-            .check_publish(self.table, self.user, vhost, exchange, key);
-        checked.map_err(|refusal| refusal.text)
+/// Returns the command that sets a policy, with its author if it federates.
+pub(crate) async fn put_policy(node: &Node, caller: &Access, policy: Policy) -> Command {
+    let definition = warren_protocol::Table::parse(&policy.definition).unwrap_or_default();
+    if POLICY_KEYS.iter().all(|key| definition.get(key).is_none()) {
+        return Command::PutPolicy(policy);
     }
+    let author = author_of(node, caller).await;
+    with_author(node, author, AuthoredChange::Policy(policy))
+}
 
-    /// Checks a permission on one resource, or on all if `name` is `None`.
-    fn resource(
-        &self,
-        vhost: &str,
-        access: Access,
-        kind: &'static str,
-        name: Option<&str>,
-    ) -> Result<(), String> {
-        if self.user.allows(
-            self.table,
-            vhost,
-            access,
-            kind,
-            name.unwrap_or(self.any_name),
-        ) {
-            return Ok(());
-        }
-        let object = name.map_or_else(
-            || format!("every {kind}"),
-            |name| format!("{kind} '{name}'"),
-        );
-        Err(format!(
-            "access to {object} in vhost '{vhost}' refused for user '{}'",
-            self.user.name()
-        ))
+/// Returns the command that makes a change, and records its author if all nodes support that.
+pub(super) fn with_author(node: &Node, author: Author, change: AuthoredChange) -> Command {
+    match records_authors(node) {
+        true => Command::Authored(Box::new(Authored { author, change })),
+        false => change.into(),
     }
+}
+
+fn records_authors(node: &Node) -> bool {
+    node.metadata().table().level() >= FeatureLevel::LINK_AUTHORS
 }

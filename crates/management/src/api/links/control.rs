@@ -1,6 +1,6 @@
 //! Handlers that start, pause, restart and delete shovels and federation links.
 
-use super::authorize::check_local_ends;
+use super::authorize;
 use crate::api::propose_change;
 use crate::api::topology::parameters::parameter_json;
 use crate::auth::access::Access;
@@ -12,6 +12,7 @@ use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::Value;
 use warren_links::{Link, LinkId, LinkKind, Parameter, Runner, plan};
+use warren_model::author::{Author, AuthoredChange};
 use warren_model::command::ParameterKey;
 use warren_model::link::{LinkAction, LinkChange, is_startable};
 use warren_model::{Command, FeatureLevel};
@@ -31,51 +32,60 @@ impl Component {
     }
 }
 
-pub(super) fn change(parameter: ParameterKey, action: LinkAction) -> Command {
-    Command::ChangeLink(Box::new(LinkChange { parameter, action }))
+/// Returns the command that starts or resumes a shovel or upstream with the rights of `author`.
+pub(super) fn start(
+    node: &Node,
+    author: Author,
+    parameter: ParameterKey,
+    action: LinkAction,
+) -> Command {
+    let change = AuthoredChange::Link(LinkChange { parameter, action });
+    authorize::with_author(node, author, change)
 }
 
-/// Validates and authorizes a parameter that is about to be set. If it is a shovel or an upstream,
-/// returns the command that starts it afterwards.
-pub(crate) async fn prepare_start(
+/// Validates and authorizes a parameter that is about to be set. If it defines links, returns the
+/// commands that set and start it.
+pub(crate) async fn put_commands(
     node: &Node,
     access: &Access,
     key: &ParameterKey,
     value: &Value,
-) -> Result<Option<Command>, Error> {
-    check_start(node, access, key, value).await?;
-    let start = || {
-        change(
-            key.clone(),
-            LinkAction::Start {
-                value: value.to_string(),
-            },
-        )
-    };
-    Ok(is_startable(&key.component).then(start))
+) -> Result<Option<Vec<Command>>, Error> {
+    if check_start(node, access, key, value).await?.is_none() {
+        return Ok(None);
+    }
+    let (author, value) = (authorize::author_of(node, access).await, value.to_string());
+    let put = AuthoredChange::Parameter(key.clone(), value.clone());
+    Ok(Some(if is_startable(&key.component) {
+        let action = LinkAction::Start { value };
+        vec![put.into(), start(node, author, key.clone(), action)]
+    } else {
+        vec![authorize::with_author(node, author, put)]
+    }))
 }
 
+/// Returns the valid and permitted parameter, or `None` if its component does not define links.
 async fn check_start(
     node: &Node,
     access: &Access,
     key: &ParameterKey,
     value: &Value,
-) -> Result<(), Error> {
+) -> Result<Option<Parameter>, Error> {
     let Some(parameter) = Parameter::parse(&key.component, value) else {
-        return Ok(());
+        return Ok(None);
     };
     let invalid = |error| Error::bad_request(format!("Validation failed: {error}"));
     let parameter = parameter.map_err(invalid)?;
     parameter
         .check_allowed(&node.settings().links)
         .map_err(invalid)?;
-    check_local_ends(node, access, &key.vhost, &parameter).await?;
+    authorize::check_permissions(node, access, &key.vhost, &parameter).await?;
     if node.metadata().table().level() < FeatureLevel::LINKS {
         return Err(Error::unavailable(
             "shovels and federation require a newer release on all nodes",
         ));
     }
-    Ok(())
+    Ok(Some(parameter))
 }
 
 fn stored_value(node: &Node, key: &ParameterKey) -> Result<String, Error> {
@@ -96,14 +106,12 @@ pub(crate) async fn resume(
 ) -> Result<StatusCode, Error> {
     let key = component.key(names);
     let value = stored_value(&node, &key)?;
-    check_start(
-        &node,
-        &access,
-        &key,
-        &serde_json::from_str(&value).unwrap_or_default(),
-    )
-    .await?;
-    propose_change(&node, change(key, LinkAction::Resume { value })).await?;
+    let json = serde_json::from_str(&value).unwrap_or_default();
+    if let Some(parameter) = check_start(&node, &access, &key, &json).await? {
+        let author = authorize::author_after_resume(&node, &access, &key, &parameter).await;
+        let resume = start(&node, author, key, LinkAction::Resume { value });
+        propose_change(&node, resume).await?;
+    }
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -116,7 +124,11 @@ pub(crate) async fn pause(
     stored_value(&node, &key)?;
     // Below this level, everything is paused.
     if node.metadata().table().level() >= FeatureLevel::LINKS {
-        propose_change(&node, change(key, LinkAction::Pause)).await?;
+        let pause = LinkChange {
+            parameter: key,
+            action: LinkAction::Pause,
+        };
+        propose_change(&node, Command::ChangeLink(Box::new(pause))).await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,10 +1,11 @@
 //! The shovels and upstreams in an import. They stay paused unless the importer asks otherwise,
 //! because they would compete with those of the cluster that they were exported from.
 
-use super::control::change;
+use super::control;
 use crate::CHANGE_TIMEOUT;
 use crate::error::Error;
 use warren_links::Parameter;
+use warren_model::author::Author;
 use warren_model::link::{LinkAction, is_startable};
 use warren_model::{Command, Definition};
 use warren_node::Node;
@@ -43,7 +44,9 @@ impl ImportedLinks {
                 Err(error) => format!("cannot run: {error}"),
                 Ok(()) if is_unchanged || !is_startable(&key.component) => continue,
                 Ok(()) if should_start => {
-                    links.starts.push(change(
+                    links.starts.push(control::start(
+                        node,
+                        Author::Administrator,
                         key.clone(),
                         LinkAction::Start {
                             value: value.clone(),

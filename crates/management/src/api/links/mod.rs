@@ -1,7 +1,7 @@
 //! Shovels and federation: their status, and starting, pausing and restarting them. Their
 //! definitions are parameters.
 
-mod authorize;
+pub(crate) mod authorize;
 pub(crate) mod control;
 pub(crate) mod imports;
 pub(crate) mod status;

@@ -41,6 +41,9 @@ impl Observed {
     fn failure(&self) -> Option<(&'static str, String)> {
         match (&self.definition, &self.status.phase) {
             (Err(error), _) => Some(("definition", error.to_string())),
+            (Ok(_), Phase::Failed(failure)) if self.status.lacks_permission => {
+                Some(("permissions", failure.reason.clone()))
+            }
             (Ok(_), Phase::Failed(failure)) => Some((failure.end.name(), failure.reason.clone())),
             (Ok(_), Phase::Starting | Phase::Running) => None,
         }
@@ -48,6 +51,7 @@ impl Observed {
 
     fn state(&self) -> &'static str {
         match (self.failure(), self.is_paused) {
+            (Some(_), _) if self.status.lacks_permission => "paused",
             (Some(_), _) => failed_state(self.id.kind),
             (None, true) => "paused",
             (None, false) => state_name(self.id.kind, &self.status.phase),

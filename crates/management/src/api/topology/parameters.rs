@@ -8,7 +8,7 @@
 //! Administrators and policymakers may read and set parameters. Only administrators may change
 //! operator policies and limits.
 
-use crate::api::links::control::prepare_start;
+use crate::api::links::control::put_commands;
 use crate::api::topology::policies::{self, PolicyKind, PolicySource};
 use crate::api::topology::{limits, vhosts};
 use crate::api::{propose_change, put_status};
@@ -219,8 +219,8 @@ pub(crate) async fn put(
     check_value_depth(&body)?;
     let commands = parse_parameter(parameter.clone(), PolicySource::Request, &body)?;
     let value = body.0.get("value").unwrap_or(&Value::Null);
-    let start = prepare_start(&node, &access, &parameter, value).await?;
-    for command in commands.into_iter().chain(start) {
+    let of_link = put_commands(&node, &access, &parameter, value).await?;
+    for command in of_link.unwrap_or(commands) {
         propose_change(&node, command).await?;
     }
     Ok(put_status(existed))

@@ -4,6 +4,7 @@
 //! where they have permissions. Keys and values are validated as in RabbitMQ, so that mistakes are
 //! reported immediately. [`crate::api::topology::effects`] determines which keys have an effect.
 
+use crate::api::links::authorize;
 use crate::api::topology::effects;
 use crate::api::{propose_change, put_status};
 use crate::auth::access::Access;
@@ -424,6 +425,7 @@ pub(crate) async fn get(
 /// otherwise 204.
 pub(crate) async fn put(
     State(node): NodeState,
+    Extension(access): Extension<Access>,
     Extension(kind): Extension<PolicyKind>,
     PathParams((vhost, name)): PathParams<(String, String)>,
     body: JsonBody,
@@ -435,7 +437,8 @@ pub(crate) async fn put(
     };
     let policy = parse_policy(kind, PolicySource::Request, vhost, name, &body)?;
     let headers = effects::without_effect_header(&Definition::Policy(policy.clone()));
-    propose_change(&node, Command::PutPolicy(policy)).await?;
+    let put = authorize::put_policy(&node, &access, policy).await;
+    propose_change(&node, put).await?;
     Ok((put_status(existed), headers))
 }
 

@@ -49,7 +49,7 @@ impl Host for Client {
     }
 
     fn authenticate_certificate(&mut self, user: &str) -> Option<Result<(), String>> {
-        if self.principal.is_unrestricted() {
+        if self.principal.is_link() {
             return Some(Ok(()));
         }
         let (access, peer, user) = (self.handles.access.clone(), self.peer.ip(), user.to_owned());
@@ -70,7 +70,7 @@ impl Host for Client {
     }
 
     fn authenticate_external(&mut self, user: &str) -> Result<(), String> {
-        if self.principal.is_unrestricted() {
+        if self.principal.is_link() {
             return Ok(());
         }
         self.handles.access.admit(user, self.peer.ip())
@@ -702,7 +702,7 @@ impl Client {
     fn may_bind(&self, command: &Binding) -> Result<(), Refusal> {
         let table = self.handles.cluster.metadata().table().read();
         self.principal.check_binding(&table, &self.vhost, command)?;
-        (self.handles.access).check_event_binding(&table, &self.principal, command)
+        (self.handles.access).check_event_source(&table, &self.principal, &command.source)
     }
 
     /// Predicts the effect of a command on one record from the local routing table.

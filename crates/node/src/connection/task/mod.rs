@@ -58,7 +58,7 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     serve_as(handles, stream, origin, None).await;
 }
 
-/// Like [`serve`]. With an unrestricted principal, the EXTERNAL mechanism logs in as that.
+/// Like [`serve`]. With a link's principal, the EXTERNAL mechanism logs in as that.
 pub(crate) async fn serve_as<S: AsyncRead + AsyncWrite + Unpin>(
     handles: Arc<ConnectionHandles>,
     stream: S,

@@ -1,0 +1,194 @@
+//! Checks that the authors of a shovel or federation link meet its requirements.
+//!
+//! Invariant: a directory that does not respond neither grants nor revokes anything. A running link
+//! keeps the rights that were last looked up, and a new one waits.
+//!
+//! Cost: an internal author is checked again only after the routing table has changed.
+
+use super::AccessControl;
+use super::permissions::Access;
+use super::principal::Principal;
+use futures::future::BoxFuture;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_auth::BackendError;
+use warren_links::{Permission, PermissionCheck, Requirement};
+use warren_model::author::{Author, ExternalRights};
+use warren_routing::Table;
+
+/// How often an author is looked up in a directory. The backend's cache may answer instead.
+const LOOKUP_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The repeated check of one link.
+pub(crate) struct LinkCheck {
+    access: Arc<AccessControl>,
+    authors: Vec<TrackedAuthor>,
+    requirements: Vec<Requirement>,
+    /// Counts the lookups that found other scopes than the one before.
+    scope_changes: u64,
+    /// The latest result with its table version, if it depends on nothing else.
+    cached: Option<(u64, Result<(), String>)>,
+}
+
+struct TrackedAuthor {
+    author: Author,
+    /// The result of the latest lookup that had one, and the time of the latest attempt.
+    found: Option<(Result<Principal, String>, Instant)>,
+}
+
+impl LinkCheck {
+    pub(crate) fn new(
+        access: Arc<AccessControl>,
+        authors: &[Author],
+        requirements: Vec<Requirement>,
+    ) -> Self {
+        let track = |author: &Author| TrackedAuthor {
+            author: author.clone(),
+            found: None,
+        };
+        Self {
+            access,
+            authors: authors.iter().map(track).collect(),
+            requirements,
+            scope_changes: 0,
+            cached: None,
+        }
+    }
+
+    async fn check_authors(&mut self) -> Result<(), String> {
+        for tracked in &mut self.authors {
+            let (user, has_changed) = tracked.refresh(&self.access).await?;
+            self.scope_changes += u64::from(has_changed);
+            self.access.check_link(&user, &self.requirements).await?;
+        }
+        Ok(())
+    }
+}
+
+impl PermissionCheck for LinkCheck {
+    fn verify(&mut self) -> BoxFuture<'_, Result<u64, String>> {
+        Box::pin(async move {
+            let version = self.access.cluster.metadata().table().version();
+            let result = match self.cached.take() {
+                Some((checked, result)) if checked == version => result,
+                Some(_) | None => self.check_authors().await,
+            };
+            let is_external = |one: &TrackedAuthor| matches!(one.author, Author::External(_));
+            if !self.authors.iter().any(is_external) {
+                self.cached = Some((version, result.clone()));
+            }
+            result.map(|()| self.scope_changes)
+        })
+    }
+}
+
+impl TrackedAuthor {
+    /// Returns the author's principal, and whether its scopes have just changed.
+    async fn refresh(&mut self, access: &AccessControl) -> Result<(Principal, bool), String> {
+        let is_looked_up =
+            matches!(&self.author, Author::External(a) if a.rights == ExternalRights::LookedUp);
+        let before = match self.found.take() {
+            Some((found, at)) if !is_looked_up || at.elapsed() < LOOKUP_INTERVAL => {
+                self.found = Some((found.clone(), at));
+                return Ok((found?, false));
+            }
+            Some((found, _)) => found.ok(),
+            None => None,
+        };
+        let found = match (access.author_principal(&self.author).await, &before) {
+            (Ok(user), _) => Ok(user),
+            (Err(BackendError::Unavailable(_)), Some(before)) => Ok(before.clone()),
+            (Err(error), _) => Err(format!("failed to look up the author: {error}")),
+        };
+        self.found = Some((found.clone(), Instant::now()));
+        let user = found?;
+        let has_changed = before.is_some_and(|before| !before.has_same_scopes(&user));
+        Ok((user, has_changed))
+    }
+}
+
+impl AccessControl {
+    /// Checks that `user` meets the requirements of a link.
+    ///
+    /// # Errors
+    /// Describes the first requirement that is not met.
+    pub async fn check_link(
+        &self,
+        user: &Principal,
+        requirements: &[Requirement],
+    ) -> Result<(), String> {
+        let check = || {
+            let table = self.cluster.metadata().table().read();
+            // Administrators can grant themselves any permission.
+            if user.is_administrator(&table) {
+                return Ok(());
+            }
+            requirements.iter().try_for_each(|requirement| {
+                let checked = self.check_requirement(&table, user, requirement);
+                checked.map_err(|cause| match requirement.uri_key {
+                    Some(key) => format!("{key}: {cause}"),
+                    None => cause,
+                })
+            })
+        };
+        user.decide(check).await
+    }
+
+    /// Returns whether a stored author meets the requirements of a link.
+    pub async fn is_author_permitted(&self, author: &Author, requirements: &[Requirement]) -> bool {
+        match self.author_principal(author).await {
+            Ok(user) => self.check_link(&user, requirements).await.is_ok(),
+            Err(_) => false,
+        }
+    }
+
+    fn check_requirement(
+        &self,
+        table: &Table,
+        user: &Principal,
+        Requirement {
+            vhost, permission, ..
+        }: &Requirement,
+    ) -> Result<(), String> {
+        let require = |is_met: bool, lack: &str| match is_met {
+            true => Ok(()),
+            false => Err(format!("user '{}' {lack}", user.name())),
+        };
+        let on_queue = |access, name: &str| user.check(table, vhost, access, "queue", name);
+        let on_exchange = |access, name: &str, key: &Option<String>| {
+            user.check(table, vhost, access, "exchange", name)?;
+            let mut keys = key.iter();
+            keys.try_for_each(|key| user.check_topic(table, vhost, access, name, key.as_bytes()))
+        };
+        let checked = match permission {
+            Permission::DefineLinks => {
+                let exists = !user.is_internal() || table.user(user.name()).is_some();
+                require(exists, "no longer exists")?;
+                return require(user.has_tag(table, "policymaker"), "is not a policymaker");
+            }
+            Permission::Connect => {
+                let lack = format!("may not connect to vhost '{vhost}'");
+                return require(user.may_access_vhost(table, vhost), &lack);
+            }
+            Permission::Impersonate => {
+                let lack =
+                    "needs the impersonator tag to set user_id, or to trust another broker's";
+                return require(user.may_impersonate(table), lack);
+            }
+            Permission::LogInAs(name) => {
+                let is_restricted = self.cluster.settings().loopback_users.contains(name);
+                let lack = "may not let a link log in as a user in limits.loopback_users";
+                return require(!is_restricted, lack);
+            }
+            Permission::ConfigureQueue(name) => on_queue(Access::Configure, name),
+            Permission::ReadQueue(name) => on_queue(Access::Read, name),
+            Permission::WriteQueue(_) if !self.cluster.settings().queue_write_checks => Ok(()),
+            Permission::WriteQueue(name) => on_queue(Access::Write, name),
+            Permission::ReadExchange(name, key) => on_exchange(Access::Read, name, key)
+                .and_then(|()| self.check_event_source(table, user, name)),
+            Permission::WriteExchange(name, key) => on_exchange(Access::Write, name, key),
+        };
+        checked.map_err(|refusal| refusal.text)
+    }
+}

@@ -1,0 +1,117 @@
+//! The authors of shovels, federation upstreams, their sets, and federation policies.
+//!
+//! # Invariants
+//!
+//! - An author applies only to the value that was authored. A value that an import or an older
+//!   release has stored therefore has none, and rolling an import back restores the author.
+//! - An author's record is deleted with its parameter or policy.
+
+use crate::command::apply::{ApplyOutput, TableEvent};
+use crate::record;
+use crate::table::Table;
+use warren_model::Refusal;
+use warren_model::author::{Author, Authored, AuthoredChange};
+use warren_model::command::ParameterKey;
+
+/// The component in the key of a policy's author. No parameter can be set with this component.
+const POLICY_COMPONENT: &str = "policy";
+
+/// The author of one value of a parameter or policy.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Authorship {
+    pub(crate) value_hash: [u8; 32],
+    pub(crate) author: Author,
+}
+
+pub(crate) fn policy_key(vhost: &str, name: &str) -> ParameterKey {
+    ParameterKey {
+        vhost: vhost.to_owned(),
+        component: POLICY_COMPONENT.to_owned(),
+        name: name.to_owned(),
+    }
+}
+
+impl Table {
+    /// Returns the author of a parameter's current value, if one was recorded.
+    pub fn parameter_author(&self, key: &ParameterKey) -> Option<&Author> {
+        let recorded = self.authors.get(key)?;
+        (Some(recorded.value_hash) == self.authored_value_hash(key)).then_some(&recorded.author)
+    }
+
+    /// Returns the author of a policy's current value, if one was recorded.
+    pub fn policy_author(&self, vhost: &str, name: &str) -> Option<&Author> {
+        self.parameter_author(&policy_key(vhost, name))
+    }
+
+    pub(crate) fn apply_authored(
+        &mut self,
+        Authored { author, change }: &Authored,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
+        let key = match change {
+            AuthoredChange::Link(change) => {
+                self.change_link(change, applied)?;
+                change.parameter.clone()
+            }
+            AuthoredChange::Parameter(parameter, value) => {
+                self.put_parameter(parameter, value, applied)?;
+                parameter.clone()
+            }
+            AuthoredChange::Policy(policy) => {
+                self.put_policy(policy, applied)?;
+                if policy.operator {
+                    // Operator policies cannot federate, and share their names with policies.
+                    return Ok(());
+                }
+                policy_key(&policy.vhost, &policy.name)
+            }
+        };
+        let authorship = self.authored_value_hash(&key).map(|value_hash| Authorship {
+            value_hash,
+            author: author.clone(),
+        });
+        self.set_author(&key, authorship, applied);
+        Ok(())
+    }
+
+    /// Returns the hash of the parameter or policy with this key, if it exists.
+    pub(crate) fn authored_value_hash(&self, key: &ParameterKey) -> Option<[u8; 32]> {
+        let hash = if key.component == POLICY_COMPONENT {
+            let policy = self.policy(&key.vhost, false, &key.name)?;
+            blake3::hash(&record::policy_value(policy))
+        } else {
+            blake3::hash(self.parameter(key)?.as_bytes())
+        };
+        Some(hash.into())
+    }
+
+    /// Erases the author of a parameter or policy, unless that still exists.
+    pub(crate) fn erase_author(&mut self, key: &ParameterKey, applied: &mut ApplyOutput) {
+        if self.authors.contains_key(key) && self.authored_value_hash(key).is_none() {
+            self.set_author(key, None, applied);
+        }
+    }
+
+    fn set_author(
+        &mut self,
+        key: &ParameterKey,
+        authorship: Option<Authorship>,
+        applied: &mut ApplyOutput,
+    ) {
+        let after = authorship.as_ref().map(record::author_value);
+        let before = match authorship {
+            Some(authorship) => self.authors.insert(key.clone(), authorship),
+            None => self.authors.remove(key),
+        };
+        let before = before.as_ref().map(record::author_value);
+        if before != after {
+            self.update_record(applied, record::author_key(key), before, after);
+            applied.events.push(TableEvent::LinksChanged);
+        }
+    }
+
+    pub(crate) fn author_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
+        let all = self.authors.iter();
+        all.map(|(key, authorship)| (record::author_key(key), record::author_value(authorship)))
+    }
+}
