@@ -43,7 +43,7 @@ const LISTS_WITH_SOURCE_VHOST: [&str; 2] = ["policies", "parameters"];
 const CLUSTER_IDENTITY_PARAMETERS: [&str; 2] = ["internal_cluster_id", "cluster_tags"];
 /// The prefix of the global parameters that record which files a cluster imported at startup. They
 /// describe one cluster too.
-pub(super) const IMPORT_MARKER_PREFIX: &str = "imported_definitions_";
+pub(crate) const IMPORT_MARKER_PREFIX: &str = "imported_definitions_";
 
 /// Whether an import reads the list `name`.
 pub(super) fn is_known_list(name: &str) -> bool {

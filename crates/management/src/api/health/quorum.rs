@@ -99,7 +99,8 @@ impl QuorumLoss {
 /// host and to names that match a regular expression.
 ///
 /// As in RabbitMQ, every caller gets the result, but the response lists only queues in virtual
-/// hosts that the caller may access.
+/// hosts that the caller may access. A pattern matches only queues that the caller may know of,
+/// because the result would otherwise reveal their names.
 pub(crate) async fn leaders(
     State(node): NodeState,
     Extension(access): Extension<Access>,
@@ -118,6 +119,7 @@ pub(crate) async fn leaders(
         let table = node.metadata().table().read();
         let vhosts = match names.get("vhost") {
             Some(vhost) => vec![vhost.clone()],
+            None if names.contains_key("pattern") => access.visible_vhosts(&table),
             None => table.vhosts().map(str::to_owned).collect(),
         };
         (vhosts, access.listed_vhosts(&table, None))

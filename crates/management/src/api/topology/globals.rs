@@ -1,18 +1,21 @@
-//! Handlers for global parameters, which are named JSON values. Warren stores all of them, but only
-//! `cluster_name` has an effect.
+//! Handlers for global parameters, which are named JSON values. Policymakers may change those
+//! that Warren only stores. The cluster name and the records of imported files affect all virtual
+//! hosts, so only administrators may change them.
 
+use crate::api::definitions::parse::IMPORT_MARKER_PREFIX;
 use crate::api::topology::parameters::check_value_depth;
 use crate::api::{propose_change, put_status};
+use crate::auth::access::Access;
 use crate::error::Error;
 use crate::server::extract::{JsonBody, PathParams, QueryParams};
 use crate::server::listing;
 use crate::{NodeState, check_name};
-use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::{Extension, Json};
 use serde_json::{Value, json};
 use warren_model::Command;
-use warren_node::Node;
+use warren_node::{CLUSTER_NAME, Node};
 
 pub(crate) fn global_parameter_json((name, value): (&str, &str)) -> Value {
     // The stored text was serialized from JSON, so it parses.
@@ -66,11 +69,20 @@ fn parameter_exists(node: &Node, name: &str) -> bool {
         .any(|(candidate, _)| candidate == name)
 }
 
+fn authorize_change(access: &Access, name: &str) -> Result<(), Error> {
+    match name == CLUSTER_NAME || name.starts_with(IMPORT_MARKER_PREFIX) {
+        true => access.require_administrator(),
+        false => Ok(()),
+    }
+}
+
 pub(crate) async fn put(
     State(node): NodeState,
+    Extension(access): Extension<Access>,
     PathParams(name): PathParams<String>,
     body: JsonBody,
 ) -> Result<StatusCode, Error> {
+    authorize_change(&access, &name)?;
     check_name("parameter name", &name)?;
     check_value_depth(&body)?;
     let (existed, value) = (parameter_exists(&node, &name), serialized_value(&body)?);
@@ -80,8 +92,10 @@ pub(crate) async fn put(
 
 pub(crate) async fn delete(
     State(node): NodeState,
+    Extension(access): Extension<Access>,
     PathParams(name): PathParams<String>,
 ) -> Result<StatusCode, Error> {
+    authorize_change(&access, &name)?;
     if !parameter_exists(&node, &name) {
         return Err(global_parameter_not_found(&name));
     }
