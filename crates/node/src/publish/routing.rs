@@ -6,6 +6,7 @@
 use super::routes::{CachedRoute, Hop, RouteCache, RouteKey};
 use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, cc_keys, interceptors};
 use crate::auth::audit::{self, Actor};
+use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
 use crate::cluster::directory::assignment::{RingAssignment, WorkerAddress, slot_of_queue};
 use crate::cluster::inbox::ReplyHeader;
