@@ -82,6 +82,7 @@ class WebService:
     def __init__(self, respond: Callable[[str, dict[str, str]], Any], tls: ssl.SSLContext | None = None) -> None:
         self.respond = respond
         self.requests: list[tuple[str, str, dict[str, str]]] = []
+        self.authorizations: list[str] = []
         service = self
 
         class Handler(BaseHTTPRequestHandler):
@@ -90,6 +91,7 @@ class WebService:
                 form = self.rfile.read(int(self.headers.get("Content-Length", 0))).decode()
                 parameters = dict(parse_qsl(form or query, keep_blank_values=True))
                 service.requests.append((self.command, path, parameters))
+                service.authorizations += self.headers.get_all("Authorization", [])
                 result = service.respond(path, parameters)
                 status, body, *headers = result if isinstance(result, tuple) else (200, result)
                 body = (body if isinstance(body, str) else json.dumps(body)).encode()

@@ -79,7 +79,9 @@ impl<V: Clone> Cache<V> {
         let is_usable = |(since, answer): &Entry<V>, reuse| {
             let is_reusable = match answer.get() {
                 None | Some(Ok(_)) => true,
-                Some(Err(BackendError::Refused(_))) => reuse == Reuse::PositiveAndRefusals,
+                Some(Err(BackendError::Refused(_) | BackendError::Rejected(_))) => {
+                    reuse == Reuse::PositiveAndRefusals
+                }
                 Some(Err(BackendError::Unavailable(_))) => false,
             };
             is_reusable && since.elapsed() < self.lifetime

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_auth::BackendError::{self, Refused, Unavailable};
+use warren_auth::BackendError::{self, Refused, Rejected, Unavailable};
 use warren_auth::{Authorizer, Credentials, ExternalBackend, Grants, Identity, Question};
 
 /// Maximum number of tags that are taken from a response.
@@ -29,7 +29,7 @@ struct Service {
     resource: Url,
     topic: Option<Url>,
     method: HttpMethod,
-    /// Anybody can cause logins, so they must not delay the requests of established connections.
+    /// Any client can cause logins, so they must not delay the requests of established connections.
     login_client: WebClient,
     permission_client: WebClient,
     /// The words that followed `allow`.
@@ -258,9 +258,10 @@ fn parse_answer(
         200 | 201 => Err(Unavailable(format!(
             "{url} answered neither allow nor deny"
         ))),
-        // A client error is a decision on the request, unless it asks to try again later.
+        401 | 403 => Err(Refused(format!("{url} returned status {status}"))),
+        // The three exceptions ask the client to try again later.
         400..=499 if !matches!(status, 408 | 425 | 429) => {
-            Err(Refused(format!("{url} returned status {status}")))
+            Err(Rejected(format!("{url} returned status {status}")))
         }
         _ => Err(Unavailable(format!("{url} returned status {status}"))),
     }
@@ -307,13 +308,18 @@ mod tests {
         let (_service, user) = user().await;
         for (expected, answers) in [
             ("allowed", "200-allow 201-Allow"),
-            ("denied", "200-deny 403-deny 500-deny 401- 403-allow 404-"),
+            (
+                "denied",
+                "200-deny 403-deny 500-deny 401- 403-allow 404-deny",
+            ),
+            ("rejected", "400- 404-allow"),
             ("failed", "200- 500-allow 503- 408- 429- 302-allow"),
         ] {
             for answer in answers.split(' ') {
                 let result = match user.ask(&Question::Vhost(answer.to_owned())).await {
                     Ok(_) => "allowed",
                     Err(Refused(_)) => "denied",
+                    Err(Rejected(_)) => "rejected",
                     Err(Unavailable(_)) => "failed",
                 };
                 assert_eq!(result, expected, "{answer}");

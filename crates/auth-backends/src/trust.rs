@@ -141,7 +141,7 @@ fn check_validity(
 }
 
 /// Returns whether the certificate names the host in its subject and has no alternative names,
-/// which is what `openssl req -x509` makes by default.
+/// like the default output of `openssl req -x509`.
 fn has_only_common_name(certificate: &X509Certificate<'_>, host: &ServerName<'_>) -> bool {
     let is_host = |name: &str| name.eq_ignore_ascii_case(&host.to_str());
     let mut names = certificate.subject().iter_common_name();

@@ -96,6 +96,10 @@ pub enum BackendError {
     /// The backend decided against it.
     #[error("{0}")]
     Refused(String),
+    /// The service rejected the request itself. That counts as a refusal, but a proxy whose service
+    /// is down may respond in the same way.
+    #[error("{0}")]
+    Rejected(String),
     /// The backend could not decide, because its service failed or did not respond.
     #[error("unavailable: {0}")]
     Unavailable(String),

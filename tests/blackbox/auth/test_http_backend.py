@@ -27,6 +27,8 @@ class Service(WebService):
             self.released.wait(60)
         if "broken" in names:
             return 500, "allow"
+        if "unrouted" in names:
+            return 404, "page not found"
         if "json" in names:
             return '"allow"'
         if path == "/user":
@@ -176,10 +178,11 @@ def test_http_api_reports_failed_service_instead_of_missing_objects(node):
         node.api().delete("vhosts", "broken")
 
 
-def test_publish_is_not_confirmed_if_service_fails_on_its_queue(node):
-    node.api().put("queues", "/", "broken")
+@pytest.mark.parametrize(("queue", "is_confirmed"), [("secret", True), ("broken", False), ("unrouted", False)])
+def test_message_skips_its_queue_only_after_a_denial(node, queue, is_confirmed):
+    node.api().put("queues", "/", queue)
     with node.connect("ann", PASSWORD) as connection:
-        assert not is_permitted(connection, lambda channel: channel.basic_publish("", "broken", b""))
+        assert is_permitted(connection, lambda channel: channel.basic_publish("", queue, b"")) == is_confirmed
 
 
 def test_burst_of_logins_is_queued_and_delays_no_permission(node, service):
@@ -251,3 +254,5 @@ def test_service_decides_again_after_a_failure_and_after_the_cache_time(tmp_path
         # A connection keeps an answer for at least one second.
         time.sleep(1.1)
         assert not any(map(is_permitted, connections, operations))
+        for connection in connections:
+            connection.close()

@@ -216,6 +216,7 @@ def test_single_sign_on_works_for_client_registered_with_secret_in_form(tmp_path
             ui_url = f"http://{HOST}:{node.http}/"
             tokens = requests.post(f"{ui_url}api/auth/sso/token", json={"ui_url": ui_url, "code": "c", "verifier": "v"}, timeout=30).json()
             assert (tokens.get("access_token"), len(provider.asked("/token"))) == ("issued", attempts)
+            assert provider.authorizations == ["Basic dWk6czNjcmV0"] * (attempts - 1)
 
 
 def test_unknown_key_ids_cause_few_fetches_and_delay_no_other_login(tmp_path):

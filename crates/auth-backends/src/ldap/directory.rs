@@ -1,4 +1,4 @@
-//! The layout of a directory: how a user is found and authenticated, and who searches for what.
+//! The layout of a directory: how a user is found and authenticated, and who runs each search.
 
 use super::connection::{Connection, LdapError};
 use super::dn::{self, Dn};
@@ -276,7 +276,7 @@ async fn bind_user(
     name: &str,
     password: &[u8],
 ) -> Result<(), LoginFailure> {
-    // A server may take a bind without a name for an anonymous one, whatever the password.
+    // A server may take a bind without a name for an anonymous one, and ignore the password.
     if name.trim().is_empty() {
         let reason = "the name for the bind is empty";
         return Err(LoginFailure::Refused(reason.to_owned()));

@@ -80,7 +80,7 @@ impl Access {
     }
 
     /// Fails with 503 if the user's authorization backend has not answered. A 404 or a shorter list
-    /// would tell the client that its objects are gone.
+    /// would suggest that the user's objects were deleted.
     pub(crate) fn require_backend(&self) -> Result<(), Error> {
         if self.principal.is_backend_unavailable() {
             let reason = "the authorization backend is unavailable; the node's log has the cause";

@@ -81,7 +81,9 @@ fn uncached(body: Value) -> impl IntoResponse {
 
 fn to_error(error: BackendError) -> Error {
     match error {
-        BackendError::Refused(reason) => Error::bad_request(reason),
+        BackendError::Refused(reason) | BackendError::Rejected(reason) => {
+            Error::bad_request(reason)
+        }
         BackendError::Unavailable(reason) => {
             tracing::warn!(reason, "identity provider is unavailable");
             Error::unavailable("the identity provider is unavailable; the node's log has the cause")

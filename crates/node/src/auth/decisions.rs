@@ -37,6 +37,8 @@ const CONCURRENCY: usize = 8;
 pub(super) enum Verdict {
     Allowed,
     Denied,
+    /// Denied by a response that may not be the service's decision.
+    Rejected,
     /// The backend with this name could not be asked.
     Unavailable(&'static str),
 }
@@ -138,7 +140,9 @@ impl Decisions {
                 let ends_at = match answer.verdict {
                     Verdict::Allowed => answer.expires_at,
                     // A route that skips a queue need not be rebuilt as often as a denial expires.
-                    Verdict::Denied | Verdict::Unavailable(_) => now + self.lifetime(),
+                    Verdict::Denied | Verdict::Rejected | Verdict::Unavailable(_) => {
+                        now + self.lifetime()
+                    }
                 };
                 let earliest = state.generation_ends_at.get_or_insert(ends_at);
                 *earliest = ends_at.min(*earliest);
@@ -196,6 +200,7 @@ impl Decisions {
         let (verdict, lifetime) = match result {
             Ok(lifetime) => (Verdict::Allowed, lifetime),
             Err(BackendError::Refused(_)) => (Verdict::Denied, DENIAL_LIFETIME),
+            Err(BackendError::Rejected(_)) => (Verdict::Rejected, DENIAL_LIFETIME),
             Err(BackendError::Unavailable(reason)) => {
                 let backend = self.backend;
                 tracing::warn!(backend, reason, "authorization backend is unavailable");

@@ -94,7 +94,7 @@ impl Principal {
         self.resource_verdict(table, vhost, access, kind, name) == Verdict::Allowed
     }
 
-    /// Returns whether the user's messages may enter `queue`. If the backend cannot say, the result
+    /// Returns whether the user's messages may enter `queue`. Without a clear decision, the result
     /// is a 403 refusal, because a message that skips a queue is still confirmed.
     pub(crate) fn check_destination(
         &self,
@@ -352,7 +352,7 @@ impl Principal {
     fn require(&self, verdict: Verdict, object: impl FnOnce() -> String) -> Result<(), Refusal> {
         let cause = match verdict {
             Verdict::Allowed => return Ok(()),
-            Verdict::Denied => String::new(),
+            Verdict::Denied | Verdict::Rejected => String::new(),
             Verdict::Unavailable(backend) => format!(", backend {backend} is unavailable"),
         };
         Err(Refusal::access_refused(format!(

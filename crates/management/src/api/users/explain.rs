@@ -35,7 +35,7 @@ pub(crate) async fn explain(
         .explain_login(credentials, login.peer.ip())
         .await;
     let refusals = report.refusals.iter().map(|(backend, error)| match error {
-        BackendError::Refused(why) => {
+        BackendError::Refused(why) | BackendError::Rejected(why) => {
             json!({"backend": backend, "result": "refused", "details": [why]})
         }
         BackendError::Unavailable(why) => {

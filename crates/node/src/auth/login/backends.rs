@@ -230,7 +230,9 @@ impl AccessControl {
                 let (started, backend) = (Instant::now(), &self.logins.responsiveness[newest]);
                 let result = self.try_entry(newest, credentials, peer).await;
                 match result {
-                    Ok(_) | Err(BackendError::Refused(_)) => backend.record_answer(),
+                    Ok(_) | Err(BackendError::Refused(_) | BackendError::Rejected(_)) => {
+                        backend.record_answer()
+                    }
                     Err(BackendError::Unavailable(_)) => backend.record_failure(started.elapsed()),
                 }
                 (newest, result)
@@ -282,8 +284,10 @@ impl AccessControl {
         let user = Credentials::Verified(principal.name());
         let mut looked_up = self.try_backend(other, user, peer).await;
         // A directory ignores case, so the other backend may know the user by the client's spelling.
-        if let (Err(BackendError::Refused(_)), Credentials::Password { user, .. }) =
-            (&looked_up, credentials)
+        if let (
+            Err(BackendError::Refused(_) | BackendError::Rejected(_)),
+            Credentials::Password { user, .. },
+        ) = (&looked_up, credentials)
             && let Ok(typed) = std::str::from_utf8(user)
             && typed != principal.name()
             && typed.to_lowercase() == principal.name().to_lowercase()
@@ -292,10 +296,12 @@ impl AccessControl {
             looked_up = self.try_backend(other, user, peer).await;
         }
         let (source, other_notes) = looked_up.map_err(|error| match error {
-            BackendError::Refused(reason) => BackendError::Refused(format!(
-                "the credentials are valid, but {} has no permissions for them: {reason}",
-                other.name()
-            )),
+            BackendError::Refused(reason) | BackendError::Rejected(reason) => {
+                BackendError::Refused(format!(
+                    "the credentials are valid, but {} has no permissions for them: {reason}",
+                    other.name()
+                ))
+            }
             BackendError::Unavailable(_) => error,
         })?;
         notes.push(format!("tags and permissions come from {}", other.name()));
