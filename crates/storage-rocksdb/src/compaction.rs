@@ -15,18 +15,11 @@ use warren_storage_log::measure_volume;
 
 use crate::RocksSettings;
 use crate::database::{Database, Family};
-
-/// With less free space, the database opens with its compactions paused.
-const START_BYTES_MIN: u64 = 1 << 30;
-const START_FILES_MIN: u64 = 1 << 10;
+use crate::volume::AMPLE_SPACE;
 
 /// Returns whether compactions must wait for their first reservation when `dir` is opened.
 pub(crate) fn starts_paused(dir: &Path) -> bool {
-    let ample = DiskSpace {
-        bytes: START_BYTES_MIN,
-        files: START_FILES_MIN,
-    };
-    measure_volume(dir).is_some_and(|volume| !volume.free.covers(ample))
+    measure_volume(dir).is_some_and(|volume| !volume.free.covers(AMPLE_SPACE))
 }
 
 /// The state of the manual compaction, which shares the reservation.
@@ -109,6 +102,15 @@ impl CompactionGate {
             self.reservation.resize(DiskSpace::ZERO);
         }
         Ok(())
+    }
+
+    /// Returns whether RocksDB neither runs a flush or a compaction, nor is about to start one.
+    pub(crate) fn is_idle(&self, database: &Database) -> Result<bool, StorageError> {
+        let flushes = |family| database.property(family, "rocksdb.num-immutable-mem-table");
+        let flushes = Family::ALL.into_iter().map(flushes);
+        Ok(flushes.sum::<Result<u64, StorageError>>()? == 0
+            && !(self.is_open && is_pending(database)?)
+            && database.property(Family::Layout, "rocksdb.num-running-compactions")? == 0)
     }
 
     /// Returns whether other work that frees space can proceed beside the reservation.
@@ -278,6 +280,7 @@ mod tests {
         let (is_open, reserved) = update(1 << 30);
         assert!(is_open && reserved >= 2 << 20, "{reserved}");
         wait_for_compactions(&database);
+        assert!(gate.is_idle(&database).unwrap());
     }
 
     #[test]

@@ -18,21 +18,16 @@ use warren_storage::{BudgetStatus, DiskSpace, Purpose, Space, StorageError};
 use crate::compaction::{CompactionGate, ManualCompaction};
 use crate::database::{Database, Family};
 use crate::engine::SharedEngine;
+use crate::volume::AMPLE_SPACE;
 
 /// The interval between checks of the free space, when it is low and when it is not.
 const CHECK_INTERVALS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-/// Free space below which it is checked frequently.
-const LOW: DiskSpace = DiskSpace {
-    bytes: 1 << 30,
-    files: 1 << 10,
-};
 /// The pause after a compaction, as a multiple of its duration.
 const PAUSE_FACTOR: u32 = 4;
 /// The passes for which a reserve that was released for some work stays released, so that the work
 /// finds the space when it tries again.
 const RELEASED_PASSES: u32 = 3;
-/// The passes between two probes of a quota. A probe that fails fills the quota for a moment, which can
-/// make a concurrent write fail.
+/// The passes between two probes of a quota. Writes to the state store wait for a probe.
 const PROBE_PASSES: u32 = 15;
 /// The passes after which the garbage of an earlier process counts, unless space is short. Its size is
 /// unknown, and a node that is catching up should not also rewrite its whole queue space.
@@ -86,7 +81,7 @@ fn run(
         let mut compaction: Option<ScopedJoinHandle<'_, Instant>> = None;
         let started = Instant::now();
         let (mut next_pass, mut next_compaction) = (started + interval, started);
-        let (mut released_until, mut next_probe, mut is_first) = (started, started, true);
+        let (mut released_until, mut next_probe, mut is_first) = (started, next_pass, true);
         loop {
             let (status, now) = (engine.budget.status(), Instant::now());
             let shortfall = engine.budget.take_shortfall();
@@ -124,13 +119,17 @@ fn run(
             if is_pass {
                 next_pass = now + interval;
                 engine.log.compact();
-                if is_short && now >= next_probe {
-                    next_probe = now + interval * PROBE_PASSES;
-                    engine.reserve.probe_quota();
-                }
+            }
+            let is_idle = || (engine.writable()).and_then(|database| gate.is_idle(&database));
+            if is_short
+                && now >= next_probe
+                && compaction.is_none()
+                && engine.reserve.probe_quota(|| is_idle().unwrap_or(true))
+            {
+                next_probe = now + interval * PROBE_PASSES;
             }
             let (when_low, otherwise) = CHECK_INTERVALS;
-            let is_low = status.is_some_and(|status| !status.volume.free.covers(LOW));
+            let is_low = status.is_some_and(|status| !status.volume.free.covers(AMPLE_SPACE));
             let wait = if is_low { when_low } else { otherwise };
             if stopped.recv_timeout(wait.min(interval)) != Err(RecvTimeoutError::Timeout) {
                 return;

@@ -109,9 +109,15 @@ impl Reserve {
         }
     }
 
-    /// Checks whether a quota that the node has run into was raised.
-    pub(crate) fn probe_quota(&self) {
-        self.volume.probe_hidden(self.size.bytes);
+    /// Checks whether a quota that the node has run into was raised. `is_idle` returns whether RocksDB
+    /// has no background work. Returns false if the check must be repeated soon.
+    pub(crate) fn probe_quota(&self, is_idle: impl Fn() -> bool) -> bool {
+        self.volume.probe_hidden(self.size.bytes, is_idle)
+    }
+
+    /// See [`Volume::exclude_probe`].
+    pub(crate) fn exclude_probe(&self) -> impl Sized {
+        self.volume.exclude_probe()
     }
 
     pub(crate) fn release(&self) {

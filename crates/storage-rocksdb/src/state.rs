@@ -27,6 +27,7 @@ impl StateStore for SharedEngine {
         let _reservation = self.budget.reserve_essential(space);
         self.unflushed.lock().grow(space);
         let deleted_bytes = deleted_queue_bytes(&database, &batches);
+        let _no_probe = self.reserve.exclude_probe();
         database
             .write(batch, "write the state")
             .inspect_err(|error| self.log.stop(error))?;
@@ -59,6 +60,7 @@ impl StateStore for SharedEngine {
 
     fn sync(&self) -> Result<(), StorageError> {
         let database = self.writable()?;
+        let _no_probe = self.reserve.exclude_probe();
         database
             .sync("sync the state")
             .inspect_err(|error| self.log.stop(error))

@@ -119,7 +119,7 @@ impl Restrictor {
 
 /// Whether the storage engine or the quarantine creates files or directories with this name.
 pub(super) fn is_storage_file(name: &str) -> bool {
-    const NAMES: [&str; 14] = [
+    const NAMES: [&str; 15] = [
         "CURRENT",
         "IDENTITY",
         "LOCK",
@@ -129,6 +129,7 @@ pub(super) fn is_storage_file(name: &str) -> bool {
         "reserve",
         "reserve-inodes",
         "reserve-probe",
+        "reserve-filler",
         "state-synced-mark",
         "state-damaged",
         "damaged",
