@@ -32,13 +32,14 @@ def small_disk(mount_point: Path, size: int, inodes: int | None = None) -> Itera
 
 
 @contextlib.contextmanager
-def cluster_on_small_disks(folder: Path, nodes: int, disk_bytes: int, limits: dict[str, Any] | None = None, inodes: int | None = None) -> Iterator[OwnCluster]:
-    """Yields a running cluster with the default limits, apart from `limits`."""
+def cluster_on_small_disks(folder: Path, nodes: int, disk_bytes: int | list[int], limits: dict[str, Any] | None = None, inodes: int | None = None) -> Iterator[OwnCluster]:
+    """Yields a running cluster with the default limits, apart from `limits`. A list gives each node's disk its own size."""
     from_environment().skip_on("rabbitmq", "the test starts nodes with a configuration of its own")
     cluster = OwnCluster(folder, nodes, limits)
     with contextlib.ExitStack() as stack:
-        for node in cluster.nodes:
-            (node.folder / "data").symlink_to(stack.enter_context(small_disk(node.folder / "disk", disk_bytes, inodes)))
+        sizes = disk_bytes if isinstance(disk_bytes, list) else [disk_bytes] * nodes
+        for node, size in zip(cluster.nodes, sizes):
+            (node.folder / "data").symlink_to(stack.enter_context(small_disk(node.folder / "disk", size, inodes)))
         stack.callback(cluster.down)
         cluster.up()
         yield cluster

@@ -70,7 +70,9 @@ impl Reserve {
         let mut volume = self.volume.measure()?;
         // A reserve that changes during the measurement counts as released, which is the safe side.
         let is_held = was_held && self.is_held.load(Ordering::SeqCst);
-        if !is_held && self.is_enabled() {
+        if is_held {
+            volume.held_reserve = self.size;
+        } else if self.is_enabled() {
             volume.released_reserve = self.size;
         }
         Some(volume)

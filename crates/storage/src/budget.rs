@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! floor       only essential writes: the log, checkpoints and flushes
-//! watermark   also work that frees space; publishers are blocked
+//! watermark   also work that frees space, and messages in flight; publishers are blocked
 //! margin      also queues; streams are refused
 //! the rest    every writer
 //! ```
@@ -27,6 +27,9 @@ use crate::{DiskSpace, VolumeState};
 
 /// Larger requests count as this many bytes or files, so that their sum cannot overflow.
 const REQUEST_MAX: u64 = 1 << 48;
+/// While the reserve is held, the broker's own messages leave half of the watermark, up to this many
+/// bytes.
+const KEPT_BYTES_MAX: u64 = 16 << 20;
 
 /// The reason for a write, which decides how much space it must leave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,6 +37,9 @@ pub enum Purpose {
     /// A write that cannot wait, or that the node needs in order to delete anything. It is never
     /// refused; the other purposes leave room for it.
     Essential,
+    /// Log entries that a leader has sent. They leave as much as `Reclaim` does, but need not wait
+    /// until the engine has released the reserve.
+    Replication,
     /// Work that frees at least as much as it writes. It may go below the watermark, and makes the
     /// engine release the reserve if that lets it proceed.
     Reclaim,
@@ -72,6 +78,8 @@ struct Ledger {
     growth: DiskSpace,
     /// Bytes that writers will reserve later.
     planned_bytes: u64,
+    /// Bytes of messages that shard leaders have accepted, and that the log may not have yet.
+    accepted_bytes: u64,
     /// The least that a refused [`Purpose::Reclaim`] has lacked since the engine last asked.
     shortfall: Option<DiskSpace>,
 }
@@ -116,6 +124,12 @@ impl DiskBudget {
         self.0.ledger.lock().limits = limits;
     }
 
+    /// Returns the thresholds.
+    #[must_use]
+    pub fn limits(&self) -> BudgetLimits {
+        self.0.ledger.lock().limits
+    }
+
     /// Reserves space, or returns `None` if the disk is too full for this purpose.
     #[must_use]
     pub fn try_reserve(&self, space: DiskSpace, purpose: Purpose) -> Option<Reservation> {
@@ -144,6 +158,28 @@ impl DiskBudget {
     pub fn update_planned(&self, before: u64, after: u64) {
         let mut ledger = self.0.ledger.lock();
         ledger.planned_bytes = (ledger.planned_bytes + after).saturating_sub(before);
+    }
+
+    /// Records that the bytes of accepted messages which are on their way into the log changed from
+    /// `before` to `after`. Publishers and growing writers leave room for them.
+    pub fn update_accepted(&self, before: u64, after: u64) {
+        let mut ledger = self.0.ledger.lock();
+        ledger.accepted_bytes = (ledger.accepted_bytes + after).saturating_sub(before);
+    }
+
+    /// Returns whether the broker's own messages must wait, given a measurement and the previous
+    /// result. If so, makes the engine release the reserve, because dead letters may be the only way
+    /// to drain a backlog.
+    #[must_use]
+    pub fn check_exhaustion(&self, status: &BudgetStatus, was_exhausted: bool) -> bool {
+        // The state ends only with some room to spare, so that it does not flap.
+        let spare = status.limits().floor * u64::from(was_exhausted);
+        let is_exhausted =
+            status.publisher_headroom().is_none() && status.bytes_until_exhausted() <= spare;
+        if is_exhausted && status.volume.released_reserve.bytes == 0 {
+            self.record_shortfall(DiskSpace::bytes(1));
+        }
+        is_exhausted
     }
 
     /// Measures the volume. Returns `None` if its free space is unknown.
@@ -192,15 +228,18 @@ impl Reservation {
         let Some(status) = self.budget.status() else {
             return true;
         };
-        let lacking = status.kept_from(self.purpose) - status.volume.free;
-        if lacking == DiskSpace::ZERO {
-            return true;
-        }
-        self.resize(before);
-        if self.purpose == Purpose::Reclaim {
+        let kept = status.kept_from(self.purpose);
+        let lacking = kept - status.volume.free;
+        if lacking != DiskSpace::ZERO
+            && matches!(self.purpose, Purpose::Reclaim | Purpose::Replication)
+        {
             self.budget.record_shortfall(lacking);
         }
-        false
+        let fits = status.usable_for(self.purpose).covers(kept);
+        if !fits {
+            self.resize(before);
+        }
+        fits
     }
 
     /// Adds space without a check, for a write that is essential.
@@ -224,7 +263,7 @@ impl Reservation {
         ledger.reserved = ledger.reserved - before + space;
         match self.purpose {
             Purpose::Growth | Purpose::Streams => ledger.growth = ledger.growth - before + space,
-            Purpose::Essential | Purpose::Reclaim => {}
+            Purpose::Essential | Purpose::Replication | Purpose::Reclaim => {}
         }
     }
 }
@@ -245,7 +284,7 @@ impl BudgetStatus {
     /// Returns the largest reservation that this purpose could get.
     #[must_use]
     pub fn available(&self, purpose: Purpose) -> DiskSpace {
-        self.volume.free - self.kept_from(purpose)
+        self.usable_for(purpose) - self.kept_from(purpose)
     }
 
     /// Returns the budget's thresholds.
@@ -287,6 +326,36 @@ impl BudgetStatus {
         self.headroom(used, self.watermark() + margin)
     }
 
+    /// Returns the bytes that the broker's own messages may add before the disk is exhausted.
+    #[must_use]
+    pub fn bytes_until_exhausted(&self) -> u64 {
+        let kept = match self.volume.released_reserve.bytes {
+            0 => (self.limits().watermark / 2).min(KEPT_BYTES_MAX),
+            reserve => reserve / 2,
+        };
+        let available = self.available(Purpose::Reclaim);
+        let below_watermark = (available.files > 0).then(|| available.bytes.saturating_sub(kept));
+        (below_watermark.max(self.publisher_headroom())).unwrap_or(0)
+    }
+
+    /// Returns whether the accepted messages fit on the disk. They leave half of the reserve, so that
+    /// followers with an equal disk do not refuse them, and the node can still restart.
+    #[must_use]
+    pub fn has_room_for_accepted(&self) -> bool {
+        let reserve = self.volume.held_reserve + self.volume.released_reserve;
+        let needed = self.ledger.accepted_bytes + reserve.bytes / 2;
+        self.publisher_headroom().is_some() || self.available(Purpose::Replication).bytes >= needed
+    }
+
+    fn usable_for(&self, purpose: Purpose) -> DiskSpace {
+        match purpose {
+            Purpose::Replication => self.volume.free + self.volume.held_reserve,
+            Purpose::Essential | Purpose::Reclaim | Purpose::Growth | Purpose::Streams => {
+                self.volume.free
+            }
+        }
+    }
+
     fn headroom(&self, used: DiskSpace, kept: DiskSpace) -> Option<u64> {
         let left = self.volume.free - used;
         left.covers(kept).then(|| left.bytes - kept.bytes)
@@ -304,14 +373,15 @@ impl BudgetStatus {
         let above_watermark = reserved + floor + self.committed() + self.watermark();
         match purpose {
             Purpose::Essential => reserved,
-            Purpose::Reclaim => reserved + floor,
+            Purpose::Replication | Purpose::Reclaim => reserved + floor,
             Purpose::Growth => above_watermark,
             Purpose::Streams => above_watermark + self.threshold(limits.stream_margin),
         }
     }
 
     fn committed(&self) -> DiskSpace {
-        self.volume.released_reserve + DiskSpace::bytes(self.ledger.planned_bytes)
+        let unwritten = self.ledger.planned_bytes + self.ledger.accepted_bytes;
+        self.volume.released_reserve + DiskSpace::bytes(unwritten)
     }
 
     /// Adds the inodes to a threshold, unless it is disabled.
@@ -385,6 +455,56 @@ mod tests {
         let status = budget.status().unwrap();
         assert_eq!(status.publisher_headroom(), Some(400));
         assert_eq!(status.stream_headroom(), Some(170));
+    }
+
+    #[test]
+    fn replication_may_use_the_reserve_and_has_it_released() {
+        let budget = budget_of(VolumeState {
+            held_reserve: DiskSpace::bytes(50),
+            ..VolumeState::with_free_bytes(100)
+        });
+        let fits =
+            |bytes| (budget.try_reserve(DiskSpace::bytes(bytes), Purpose::Replication)).is_some();
+        assert!(fits(90) && budget.take_shortfall().is_none());
+        assert!(fits(140) && budget.take_shortfall() == Some(DiskSpace::bytes(50)));
+        assert!(!fits(141));
+    }
+
+    #[test]
+    fn accepted_messages_raise_the_alarm_before_they_are_refused() {
+        let budget = budget_of(VolumeState {
+            held_reserve: DiskSpace::bytes(50),
+            ..VolumeState::with_free_bytes(1000)
+        });
+        // Whether publishers may continue, and whether the messages fit.
+        let cases = [
+            (900, (true, true)),
+            (901, (false, true)),
+            (1015, (false, true)),
+            (1016, (false, false)),
+        ];
+        for (bytes, expected) in cases {
+            budget.update_accepted(0, bytes);
+            let status = budget.status().unwrap();
+            let may_publish = status.publisher_headroom().is_some();
+            assert_eq!((may_publish, status.has_room_for_accepted()), expected);
+            budget.update_accepted(bytes, 0);
+        }
+    }
+
+    #[test]
+    fn exhaustion_requests_the_reserve_and_ends_with_room_to_spare() {
+        for (free, expected) in [
+            (60, [true, true]),
+            (70, [false, true]),
+            (71, [false, false]),
+        ] {
+            let budget = budget_of(VolumeState::with_free_bytes(free));
+            let status = budget.status().unwrap();
+            let found = [false, true].map(|was| budget.check_exhaustion(&status, was));
+            assert_eq!(found, expected, "{free} free bytes");
+            assert_eq!(budget.take_shortfall().is_some(), expected[1]);
+        }
     }
 
     #[test]

@@ -98,6 +98,8 @@ pub struct VolumeState {
     /// The part of the [disk reserve](crate::reserve) that has been released. It is included in
     /// `free`, but data must not grow into it.
     pub released_reserve: DiskSpace,
+    /// The size of the reserve while it is held. It is not included in `free`.
+    pub held_reserve: DiskSpace,
     /// The number of inodes that the volume has.
     pub files_total: u64,
 }
@@ -112,6 +114,7 @@ impl VolumeState {
                 files: u64::MAX,
             },
             released_reserve: DiskSpace::ZERO,
+            held_reserve: DiskSpace::ZERO,
             files_total: u64::MAX,
         }
     }

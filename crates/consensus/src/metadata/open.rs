@@ -83,6 +83,7 @@ impl Metadata {
             acks: None,
             health: Arc::clone(&config.health),
             stall: log.replication_stall(),
+            on_no_space: None,
         };
         let spawner = Spawner::new(config.seed ^ config.node.0);
         let raft = build_raft(&config, &spawner, &network, &log, &machine).await?;

@@ -208,6 +208,7 @@ mod tests {
             acks: None,
             health: Arc::default(),
             stall: Arc::default(),
+            on_no_space: None,
         };
         let mut connection = network.new_client(NodeId(2), &Member::default()).await;
         let leader = LeaderId {

@@ -14,6 +14,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -56,6 +57,11 @@ const SNAPSHOT_BACKOFF_STEP: Duration = Duration::from_millis(50);
 const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(4);
 /// An append of at least this size is too expensive to read again after each of openraft's backoffs.
 const LARGE_APPEND_BYTES: usize = 1 << 20;
+/// The reason with which a follower refuses entries that do not fit on its disk. It is an ordinary
+/// failure, so that leaders of earlier releases can decode it.
+pub(crate) const NO_SPACE: &str = "no disk space for the entries";
+/// Delay before such entries are read and sent again.
+const NO_SPACE_BACKOFF: Duration = Duration::from_millis(500);
 
 /// Traffic classes, limits and timeouts for one group's requests.
 #[derive(Clone, Copy, Debug)]
@@ -113,6 +119,8 @@ pub(crate) struct GroupNetwork {
     pub(crate) acks: Option<Arc<FollowerAcks>>,
     pub(crate) health: Arc<NodeHealth>,
     pub(crate) stall: Arc<ReplicationStall>,
+    /// Receives the index of the first entry of an append that was refused with [`NO_SPACE`].
+    pub(crate) on_no_space: Option<Arc<dyn Fn(u64) + Send + Sync>>,
 }
 
 const NO_BULK: (BulkFormat, Bytes) = (BulkFormat::Packed, Bytes::new());
@@ -125,6 +133,8 @@ pub(crate) struct GroupConnection {
     pub(super) window: PeerWindow,
     /// The delay after the last failed snapshot.
     snapshot_backoff: Duration,
+    /// Whether the peer has refused an append of the current stream with [`NO_SPACE`].
+    lacks_space: Arc<AtomicBool>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
@@ -136,6 +146,7 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
             to,
             window: self.wire.window(to),
             snapshot_backoff: Duration::ZERO,
+            lacks_space: Arc::default(),
         }
     }
 }
@@ -289,11 +300,20 @@ impl GroupConnection {
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         let send = || bulk.map(|bulk| self.send_request(class, &request, bulk, timeout));
         let response = (!is_redundant).then(send);
+        let (lacks_space, on_no_space) =
+            (self.lacks_space.clone(), self.network.on_no_space.clone());
         async move {
             let Some(response) = response else {
                 return Ok(Ok(last));
             };
-            let reply = response.map_err(RaftRpcError::from)?.await?;
+            let reply = response.map_err(RaftRpcError::from)?.await;
+            if matches!(&reply, Err(RaftRpcError::Failed(reason)) if reason == NO_SPACE)
+                && let Some(on_no_space) = on_no_space
+            {
+                lacks_space.store(true, Ordering::Relaxed);
+                on_no_space(previous.map_or(0, |id| id.index + 1));
+            }
+            let reply = reply?;
             if let Some(acks) = acks.filter(|_| reply.accepts_leader()) {
                 acks.record(to, term, sent_at);
             }
@@ -327,7 +347,7 @@ struct AppendStream<S> {
 }
 
 /// Returns the total payload size of `entries`.
-fn payload_bytes(entries: &[Entry]) -> usize {
+pub(crate) fn payload_bytes(entries: &[Entry]) -> usize {
     let bytes = |entry: &Entry| match &entry.payload {
         EntryPayload::Normal(payload) => payload.bytes().len(),
         EntryPayload::Blank | EntryPayload::Membership(_) => 0,
@@ -413,6 +433,9 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + Send> AppendSt
             ..
         } = self;
         drop((input, in_flight, blocked));
+        if connection.lacks_space.swap(false, Ordering::Relaxed) {
+            tokio::time::sleep(NO_SPACE_BACKOFF).await;
+        }
         if bytes >= LARGE_APPEND_BYTES {
             let _ =
                 tokio::time::timeout(transmission_time(bytes), connection.wait_for_link()).await;

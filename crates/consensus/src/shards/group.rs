@@ -23,6 +23,7 @@ use warren_model::{NodeId, ShardId, mutant};
 use warren_storage::StorageError;
 use warren_transport::TrafficClass;
 
+use super::append_space::AppendSpace;
 use super::config::{ShardOpenError, ShardsConfig};
 use super::leader_monitor::LeaderMonitor;
 use super::leadership::LogHistory;
@@ -67,6 +68,8 @@ pub(crate) struct ShardGroup {
     log: RaftLog,
     pub(super) heartbeat_acker: Arc<HeartbeatAcker>,
     pub(super) acks: Arc<FollowerAcks>,
+    pub(super) wire: Arc<WireSlot>,
+    pub(super) append_space: AppendSpace,
     /// Keeps proposals in order on their way to openraft.
     pub(super) proposals: Arc<CallQueue>,
     /// The snapshot transfers to this node. Locked while one of their requests is being processed.
@@ -179,6 +182,7 @@ impl ShardGroup {
         let machine = ShardMachine::new(Arc::clone(&feed), log.clone());
         let running = machine.running();
         let acks = Arc::new(FollowerAcks::new(config.lease));
+        let notified = Arc::clone(&feed);
         let network = GroupNetwork {
             wire: Arc::clone(&wire),
             config: network_config(shard, &config),
@@ -188,6 +192,7 @@ impl ShardGroup {
             acks: Some(Arc::clone(&acks)),
             health: Arc::clone(&config.health),
             stall: log.replication_stall(),
+            on_no_space: Some(Arc::new(move |index| notified.follower_lacks_space(index))),
         };
         let seed = config.seed ^ config.node.0 ^ (u64::from(shard.0) + 1).rotate_left(40);
         let spawner = Spawner::new(seed);
@@ -232,6 +237,8 @@ impl ShardGroup {
             log,
             heartbeat_acker,
             acks,
+            wire,
+            append_space: AppendSpace::new(shard, storage.budget().clone()),
             proposals: Arc::default(),
             incoming: Arc::default(),
             log_history: Mutex::default(),

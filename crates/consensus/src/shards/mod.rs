@@ -22,6 +22,7 @@
 //! replica within `apply`. It is copied once when encoded for the log, and once per follower if
 //! several entries are packed into one append. An idle group wakes no task at all.
 
+mod append_space;
 mod config;
 mod damage;
 mod election_status;

@@ -46,6 +46,10 @@ pub trait Replica: Send + Sync + 'static {
     /// Reports that no transfer will continue, so anything that is still staged can be freed.
     fn abandon_snapshot(&self) {}
 
+    /// Reports that a follower has no disk space for the entries from `index` on. It gets a snapshot
+    /// instead once that entry is [released](crate::Shards::release). The report is repeated until then.
+    fn follower_lacks_space(&self, _index: u64) {}
+
     /// Stages records of a snapshot from another node. If `first` is true, they start a new
     /// snapshot. An error refuses the transfer, which its sender then starts again.
     ///

@@ -305,6 +305,12 @@ impl ReplicaFeed {
         self.replica.abandon_snapshot();
     }
 
+    /// Reports that a follower has no disk space for the entries from `index` on.
+    pub(crate) fn follower_lacks_space(&self, index: u64) {
+        let _in_order = self.state.lock();
+        self.replica.follower_lacks_space(index);
+    }
+
     /// Passes records of a received snapshot to the replica.
     pub(crate) fn stage(
         &self,

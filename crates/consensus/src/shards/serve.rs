@@ -7,19 +7,22 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use warren_model::{NodeId, ShardId};
+use openraft::raft::AppendEntriesRequest;
+use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_transport::{Frame, TrafficClass};
 
+use super::append_space::NewEntries;
 use super::group::ShardGroup;
 use super::snapshots::SnapshotPart;
-use crate::raft::Entry;
 use crate::raft::entry::{LogIdRecord, Malformed};
 use crate::raft::log;
+use crate::raft::network::{NO_SPACE, payload_bytes};
 use crate::raft::serve;
 use crate::raft::vote_policy::VoteKind;
 use crate::raft::wire::{
     BulkFormat, GroupId, Reply, ReplySender, Request, unpack_entries, unpack_single_entry,
 };
+use crate::raft::{Entry, TypeConfig};
 
 /// Decodes a request and dispatches it to its shard's group.
 pub(crate) fn handle_request(
@@ -93,16 +96,7 @@ impl ShardGroup {
             } => match decode_entries(previous, format, bulk) {
                 Ok(entries) => {
                     let rpc = serve::append_request(vote, previous, committed, entries);
-                    self.elections.observe_commit(rpc.leader_commit);
-                    let group = Arc::clone(self);
-                    let append = async move {
-                        let reply = serve::append(raft, acker, rpc).await;
-                        if reply.accepts_leader() {
-                            group.leader_monitor.record_append();
-                        }
-                        reply
-                    };
-                    serve::reply_in_order(append, reply_to, spawn);
+                    self.handle_append(from, rpc, reply_to);
                 }
                 Err(error) => reply_to.send(&Reply::Failed(error.to_string())),
             },
@@ -167,6 +161,50 @@ impl ShardGroup {
                 "request is not supported by shard groups".into(),
             )),
         }
+    }
+
+    fn handle_append(
+        self: &Arc<Self>,
+        from: NodeId,
+        rpc: AppendEntriesRequest<TypeConfig>,
+        reply_to: ReplySender,
+    ) {
+        self.elections.observe_commit(rpc.leader_commit);
+        let leader_falls_back = || {
+            let level = self.wire.get().and_then(|wire| wire.peer_level(from));
+            level >= Some(FeatureLevel::SNAPSHOT_OFFERS)
+        };
+        let reserve = |entries| self.append_space.reserve(entries, leader_falls_back);
+        let reservation = match self.new_entries(&rpc).map(reserve) {
+            Some(None) => return reply_to.send(&Reply::Failed(NO_SPACE.into())),
+            reservation => reservation.flatten(),
+        };
+        let last = (rpc.entries.last().map(|entry| entry.log_id)).or(rpc.prev_log_id);
+        let reaches_commit = rpc.leader_commit.is_some() && last >= rpc.leader_commit;
+        let (raft, acker) = (self.raft.clone(), Arc::clone(&self.heartbeat_acker));
+        let group = Arc::clone(self);
+        let append = async move {
+            let reply = serve::append(raft, acker, rpc).await;
+            drop(reservation);
+            if reply.accepts_leader() {
+                group.leader_monitor.record_append();
+            }
+            if reaches_commit && reply == Reply::Appended {
+                group.append_space.record_caught_up();
+            }
+            reply
+        };
+        serve::reply_in_order(append, reply_to, |rest| drop(self.spawn(rest)));
+    }
+
+    /// Describes the entries of an append, unless they end within the log.
+    fn new_entries(&self, rpc: &AppendEntriesRequest<TypeConfig>) -> Option<NewEntries> {
+        let (first, last) = (rpc.entries.first()?.log_id, rpc.entries.last()?.log_id);
+        let log_end = self.elections.last_log_id().map(|id| id.index);
+        (Some(last.index) > log_end).then(|| NewEntries {
+            bytes: payload_bytes(&rpc.entries) as u64,
+            is_committed: Some(first) <= rpc.leader_commit,
+        })
     }
 }
 

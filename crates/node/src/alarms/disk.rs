@@ -1,8 +1,8 @@
 //! The disk alarm, and the limits of the node's [disk budget](warren_storage::DiskBudget).
 //!
 //! The alarm compares the watermark with the space that is left for new messages: the free space,
-//! less a released reserve, the space that is reserved for growth, and the bytes that shards have
-//! yet to move out of their logs. It is also raised when few inodes are free.
+//! less a released reserve, the space that is reserved for growth, the messages in flight, and the
+//! bytes that shards have yet to move out of their logs. It is also raised when few inodes are free.
 
 use super::Alarms;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ pub(crate) async fn watch_disk(alarms: Arc<Alarms>) {
 
 /// Raises or clears the disk alarm. Returns the available bytes above the next threshold, or `None`
 /// if there is none left. A volume that cannot be measured counts as unlimited.
-pub(super) fn check_disk(alarms: &Alarms) -> Option<u64> {
+pub(crate) fn check_disk(alarms: &Alarms) -> Option<u64> {
     let _check = alarms.watermarks.disk_check.lock();
     let status = alarms.disk_status();
     let headroom = status.map_or(Some(u64::MAX), |status| status.publisher_headroom());
@@ -73,7 +73,7 @@ pub(super) fn check_disk(alarms: &Alarms) -> Option<u64> {
         }
     });
     alarms.check_stream_space(for_streams.is_none());
-    let until_exhausted = alarms.check_exhaustion(status.as_ref());
+    let until_exhausted = alarms.update_exhaustion(status.as_ref());
     for_streams.or(headroom).or(until_exhausted)
 }
 

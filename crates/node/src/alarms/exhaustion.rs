@@ -11,27 +11,13 @@ use crate::cluster::wire::NodeMessage;
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
 use warren_model::{FeatureLevel, NodeId};
-use warren_storage::{BudgetStatus, DiskSpace, Purpose};
-
-/// The broker's own messages leave half of the watermark, up to this many bytes.
-const KEPT_BYTES_MAX: u64 = 16 << 20;
+use warren_storage::BudgetStatus;
 
 #[derive(Debug, Default)]
 pub(super) struct Exhaustion {
     /// The nodes whose disks are exhausted, which may include this one.
     nodes: RwLock<BTreeSet<NodeId>>,
     broadcaster: StateBroadcaster<bool>,
-}
-
-/// Returns the bytes that the broker's own messages may add before the disk is exhausted.
-pub(crate) fn bytes_until_exhausted(status: &BudgetStatus) -> u64 {
-    let kept = match status.volume.released_reserve.bytes {
-        0 => (status.limits().watermark / 2).min(KEPT_BYTES_MAX),
-        reserve => reserve / 2,
-    };
-    let available = status.available(Purpose::Reclaim);
-    let below_watermark = (available.files > 0).then(|| available.bytes.saturating_sub(kept));
-    (below_watermark.max(status.publisher_headroom())).unwrap_or(0)
 }
 
 impl Alarms {
@@ -41,22 +27,12 @@ impl Alarms {
     }
 
     /// Updates this node's state. Returns the bytes that are left, unless the disk is exhausted.
-    pub(super) fn check_exhaustion(&self, status: Option<&BudgetStatus>) -> Option<u64> {
+    pub(super) fn update_exhaustion(&self, status: Option<&BudgetStatus>) -> Option<u64> {
         let own = self.cluster.id();
         let was_exhausted = self.exhaustion.nodes.read().contains(&own);
-        let is_exhausted = status.is_some_and(|status| {
-            // The state ends only with some room to spare, so that it does not flap.
-            let spare = status.limits().floor * u64::from(was_exhausted);
-            status.publisher_headroom().is_none() && bytes_until_exhausted(status) <= spare
-        });
-        if is_exhausted
-            && let Some(status) = status.filter(|status| status.volume.released_reserve.bytes == 0)
-        {
-            // Dead letters may be the only way to drain a backlog. A refused reservation makes the
-            // engine release the reserve.
-            let more = DiskSpace::bytes(status.available(Purpose::Reclaim).bytes + 1);
-            drop(self.storage.budget().try_reserve(more, Purpose::Reclaim));
-        }
+        let budget = self.storage.budget();
+        let is_exhausted =
+            status.is_some_and(|status| budget.check_exhaustion(status, was_exhausted));
         if is_exhausted != was_exhausted {
             self.set_exhausted(own, is_exhausted);
             if is_exhausted {
@@ -77,7 +53,9 @@ impl Alarms {
                 (self.cluster).send_to_linked(&NodeMessage::DiskExhausted { is_exhausted })
             },
         );
-        status.filter(|_| !is_exhausted).map(bytes_until_exhausted)
+        status
+            .filter(|_| !is_exhausted)
+            .map(BudgetStatus::bytes_until_exhausted)
     }
 
     /// Records whether a node's disk is exhausted. That of a node whose link is lost is not.

@@ -12,7 +12,7 @@
 pub(crate) mod charge;
 pub(crate) mod disk;
 pub(crate) mod evictable;
-pub(crate) mod exhaustion;
+mod exhaustion;
 mod stream_space;
 pub(crate) mod watermarks;
 

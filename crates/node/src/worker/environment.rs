@@ -1,6 +1,7 @@
 //! Gives a leader, which performs no I/O, read access to the routing table, the newest log entries
 //! and peer liveness.
 
+use super::log_space::LogSpace;
 use super::{QueueGroup, ShardReplica};
 use crate::worker::WorkerHandles;
 use bytes::Bytes;
@@ -15,6 +16,7 @@ pub(super) struct WorkerEnvironment<'a> {
     pub(super) handles: &'a WorkerHandles,
     pub(super) group: QueueGroup,
     pub(super) replica: &'a ShardReplica,
+    pub(super) log_space: &'a LogSpace,
 }
 
 impl LeaderEnv for WorkerEnvironment<'_> {
@@ -44,6 +46,10 @@ impl LeaderEnv for WorkerEnvironment<'_> {
 
     fn streams_may_grow(&self) -> bool {
         self.handles.alarms.streams_may_grow()
+    }
+
+    fn claim_log_space(&self, bytes: u64) -> bool {
+        self.log_space.try_accept(self.handles, bytes)
     }
 
     fn peer_activity(&self, node: NodeId) -> Option<u64> {

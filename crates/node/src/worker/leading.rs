@@ -60,6 +60,9 @@ impl Worker {
                 self.prepare_for_snapshot(shard, offer.as_deref(), done)
             }
             ShardMessage::AbandonSnapshot => self.discard_snapshot(shard),
+            ShardMessage::FollowerLacksSpace(index) => {
+                self.replace_entries_by_snapshot(shard, index)
+            }
             ShardMessage::StageSnapshot {
                 records,
                 first,

@@ -111,6 +111,8 @@ pub(crate) enum ShardMessage {
     SnapshotBase(Option<Bytes>, oneshot::Sender<Result<Bytes, StorageError>>),
     /// Delete a snapshot whose transfer will not continue.
     AbandonSnapshot,
+    /// A follower has no disk space for the entries from this index on.
+    FollowerLacksSpace(u64),
     /// Stage records of a snapshot from another node.
     StageSnapshot {
         records: Vec<(Bytes, Bytes)>,

@@ -24,6 +24,7 @@ mod handles;
 mod key_budget;
 mod leading;
 mod log_retention;
+mod log_space;
 mod memory;
 mod message;
 mod persistence;
@@ -50,6 +51,7 @@ use dead_letters::DeadLetterForwarder;
 use deferred::DeferredMessages;
 use environment::WorkerEnvironment;
 use key_budget::WorkerKeys;
+use log_space::LogSpace;
 use memory::WorkerMemory;
 use persistence::Persistence;
 use repair::RepairSchedule;
@@ -106,6 +108,7 @@ pub(crate) struct Worker {
     out: LeaderOutput,
     deferred: DeferredMessages,
     persistence: Persistence,
+    log_space: LogSpace,
     repairs: RepairSchedule,
     memory: WorkerMemory,
     keys: WorkerKeys,
@@ -129,6 +132,7 @@ impl Worker {
             out: LeaderOutput::default(),
             deferred: DeferredMessages::default(),
             persistence: Persistence::default(),
+            log_space: LogSpace::default(),
             repairs: RepairSchedule::default(),
             memory: WorkerMemory::default(),
             keys: WorkerKeys::default(),
@@ -352,6 +356,7 @@ impl Worker {
                 handles,
                 group,
                 replica,
+                log_space: &self.log_space,
             },
             out: &mut self.out,
         };
@@ -475,6 +480,9 @@ impl Worker {
                 self.begin_read(shard, term, read);
             }
         }
+        let leaders = self.leaders.values();
+        let unapplied = leaders.map(|active| active.leader.unapplied_bytes()).sum();
+        self.log_space.set_unapplied(&handles, unapplied);
         self.send_events();
         let tick_delay = self.tick_replicas();
         self.review_indexes();

@@ -93,6 +93,10 @@ impl Replica for WorkerReplicaHandle {
         self.send(ShardMessage::AbandonSnapshot);
     }
 
+    fn follower_lacks_space(&self, index: u64) {
+        self.send(ShardMessage::FollowerLacksSpace(index));
+    }
+
     fn stage(
         &self,
         records: Vec<(Bytes, Bytes)>,

@@ -39,6 +39,7 @@ impl Worker {
                 handles,
                 group,
                 replica,
+                log_space: &self.log_space,
             };
             Some((
                 shard,

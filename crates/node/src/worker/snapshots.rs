@@ -75,6 +75,18 @@ impl Worker {
         self.schedule_tick(shard);
     }
 
+    /// Purges the log through an entry for which a follower has no room, so that it gets a snapshot.
+    pub(super) fn replace_entries_by_snapshot(&mut self, shard: ShardId, index: u64) {
+        let limits = self.handles.cluster.settings().logs;
+        if let Some(replica) = self.replicas.get_mut(&shard)
+            && index <= replica.state.applied()
+        {
+            replica.plan_release_despite_peers(index, limits, self.now.level);
+            self.schedule_tick(shard);
+            self.execute_plan(shard);
+        }
+    }
+
     /// Prepares the replica for a snapshot. The response describes the messages that it may omit.
     pub(super) fn prepare_for_snapshot(
         &mut self,

@@ -41,7 +41,7 @@ struct BatchAdmission {
     refused: Vec<u32>,
     /// The refused and duplicate items, which are not written to the log.
     omitted: Vec<u32>,
-    /// Whether a length limit caused a refusal. A later leader could not infer that from the
+    /// Whether a length limit or the disk caused a refusal. A later leader could not infer that from the
     /// routing table, so it must be logged.
     hit_length_limit: bool,
     /// The keys of accepted items, and state changes of items that are dead-lettered on arrival.
@@ -254,6 +254,10 @@ impl QueueLeader {
     fn admit(&mut self, batch: &ShardBatch, step: &StepContext<'_>) -> BatchAdmission {
         let now_ms = step.now.wall_ms;
         let mut admitted = BatchAdmission::default();
+        // Entries can record a refusal only once queue settings are enabled.
+        let has_space = batch.items.is_empty()
+            || !step.now.settings_enabled()
+            || step.env.claim_log_space(batch.block.len() as u64);
         for (id, run) in runs(&batch.items) {
             let Some(served) = self.queues.get_mut(&id).filter(|s| s.deletions == 0) else {
                 admitted.refused.extend(run.clone().map(|(n, _)| n));
@@ -261,7 +265,7 @@ impl QueueLeader {
                 continue;
             };
             if served.stream.is_some() {
-                if !step.env.streams_may_grow() {
+                if !(has_space && step.env.streams_may_grow()) {
                     // The retry of a refused publishing id would count as a duplicate once a later one
                     // is stored. Named publishers therefore wait in their connections instead.
                     let all_wait = step.now.level >= FeatureLevel::WAITING_STREAM_PUBLISHERS;
@@ -278,10 +282,12 @@ impl QueueLeader {
                 continue;
             }
             for (n, item) in run {
-                let admission = served.queue.admit(
-                    &batch.block[item.offset as usize..][..item.len as usize],
-                    now_ms,
-                );
+                let record = &batch.block[item.offset as usize..][..item.len as usize];
+                let admission = if has_space {
+                    served.queue.admit(record, now_ms)
+                } else {
+                    Admission::Refused
+                };
                 if admission == Admission::Duplicate {
                     admitted.omitted.push(n);
                 } else if !admission.is_confirmed() {

@@ -51,6 +51,8 @@ pub(super) struct EntryPipeline {
     complete: VecDeque<(Bytes, Vec<DeferredAction>)>,
     /// The proposal time and deferred actions of each in-flight entry.
     in_flight: VecDeque<(Duration, Vec<DeferredAction>)>,
+    /// The size of each in-flight and closed entry, oldest first.
+    sizes: VecDeque<u64>,
 }
 
 impl EntryPipeline {
@@ -124,7 +126,15 @@ impl EntryPipeline {
 
     fn take_pending(&mut self) -> (Bytes, Vec<DeferredAction>) {
         self.deadline = None;
-        (self.pending.take(), std::mem::take(&mut self.deferred))
+        let entry = self.pending.take();
+        self.sizes.push_back(entry.len() as u64);
+        (entry, std::mem::take(&mut self.deferred))
+    }
+
+    /// Returns the size of the pending, closed and in-flight entries.
+    pub(super) fn unapplied_bytes(&self) -> u64 {
+        let pending = (!self.pending.is_empty()).then(|| self.pending.len() as u64);
+        self.sizes.iter().copied().chain(pending).sum()
     }
 
     /// Returns the deadline of the pending entry if it is in the future. Starts the delay if
@@ -149,7 +159,9 @@ impl EntryPipeline {
 
     /// Completes the oldest in-flight entry. Returns its proposal time and its deferred actions.
     pub(super) fn pop_applied(&mut self) -> Option<(Duration, Vec<DeferredAction>)> {
-        self.in_flight.pop_front()
+        let applied = self.in_flight.pop_front()?;
+        self.sizes.pop_front();
+        Some(applied)
     }
 }
 

@@ -59,6 +59,12 @@ pub trait LeaderEnv {
     fn streams_may_grow(&self) -> bool {
         true
     }
+
+    /// Claims disk space for `bytes` of messages that are about to be logged. Returns false if there
+    /// is none. The worker learns from [`super::QueueLeader::unapplied_bytes`] when a claim has ended.
+    fn claim_log_space(&self, _bytes: u64) -> bool {
+        true
+    }
 }
 
 /// A queue's definition in the routing table.

@@ -94,6 +94,11 @@ impl QueueLeader {
         self.term.as_mut()?.proposals.next_entry(now)
     }
 
+    /// Returns the size of the entries that this leader has begun, and that have yet to be applied.
+    pub fn unapplied_bytes(&self) -> u64 {
+        (self.term.as_ref()).map_or(0, |term| term.proposals.unapplied_bytes())
+    }
+
     /// Whether the leader may deliver: consumer recovery is complete, its lease is valid and no
     /// handover is in progress.
     pub fn can_deliver(&self) -> bool {

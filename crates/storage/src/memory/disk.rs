@@ -284,6 +284,7 @@ impl DiskState {
         let released = self.reserve_bytes * u64::from(self.is_reserve_released);
         Some(VolumeState {
             released_reserve: DiskSpace::bytes(released),
+            held_reserve: DiskSpace::bytes(self.reserve_bytes - released),
             ..VolumeState::with_free_bytes(self.free_bytes())
         })
     }

@@ -8,7 +8,6 @@
 //! All rounds run on the metadata leader. Its [`RoomLedger`] keeps concurrent rounds from counting
 //! on the same room.
 
-use crate::alarms::exhaustion::bytes_until_exhausted;
 use crate::alarms::{Alarms, LowResources};
 use crate::cluster::rpc::AdminRequest;
 use crate::publish::PublishHandles;
@@ -115,7 +114,7 @@ impl Room {
                 memory: (limit - limit / 10).saturating_sub(used),
             },
             small: Amount {
-                disk: disk.as_ref().map_or(u64::MAX, bytes_until_exhausted),
+                disk: disk.map_or(u64::MAX, |disk| disk.bytes_until_exhausted()),
                 memory: small_limit.saturating_sub(used),
             },
         }

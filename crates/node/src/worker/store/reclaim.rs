@@ -52,6 +52,8 @@ pub(super) struct ReclaimPlan {
     applied_at_tick: u64,
     /// Bytes that the leader read unnecessarily since messages were last moved for that reason.
     wasted_bytes: u64,
+    /// The last entry that a follower has refused for lack of disk space.
+    refused_entry: u64,
 }
 
 #[derive(Debug)]
@@ -103,6 +105,17 @@ impl ShardReplica {
     ) {
         self.plan_moves(through, limits, level);
         self.store.plan.request_checkpoint();
+    }
+
+    /// Like [`Self::plan_release`], but also purges entries that other replicas have yet to receive.
+    pub(crate) fn plan_release_despite_peers(
+        &mut self,
+        through: u64,
+        limits: ShardLogLimits,
+        level: FeatureLevel,
+    ) {
+        self.store.plan.refused_entry = self.store.plan.refused_entry.max(through);
+        self.plan_release(through, limits, level);
     }
 
     /// Records log bytes that the leader read but did not need, because it wanted only a few of the
@@ -254,10 +267,11 @@ impl ShardReplica {
             oldest = None;
         }
         let unused = oldest.map_or(self.state.applied(), |oldest| oldest.saturating_sub(1));
-        // A lagging replica cannot get past a damaged entry, so it needs a snapshot anyway.
-        let unreadable = self.store.damage.last_unreadable_entry();
+        // A lagging replica cannot get past a damaged or refused entry, so it needs a snapshot anyway.
+        let impassable =
+            (self.store.damage.last_unreadable_entry()).max(self.store.plan.refused_entry);
         let unused =
-            needed_by_peers(self).map_or(unused, |matched| unused.min(matched.max(unreadable)));
+            needed_by_peers(self).map_or(unused, |matched| unused.min(matched.max(impassable)));
         let pinned = self.pins.oldest_entry();
         let unused = pinned.map_or(unused, |pinned| unused.min(pinned.saturating_sub(1)));
         self.forget_entries(unused);

@@ -41,6 +41,7 @@ pub(super) struct TestEnv {
     pub(super) activity: u64,
     pub(super) is_unlinked: bool,
     pub(super) is_short_of_space: bool,
+    pub(super) is_disk_full: bool,
     /// Whether all entries are cached in memory. Otherwise none is, and every read goes to the
     /// disk.
     pub(super) is_warm: bool,
@@ -108,6 +109,10 @@ impl LeaderEnv for TestEnv {
 
     fn streams_may_grow(&self) -> bool {
         !self.is_short_of_space
+    }
+
+    fn claim_log_space(&self, _: u64) -> bool {
+        !self.is_disk_full
     }
 }
 

@@ -282,3 +282,21 @@ fn exact_expiry_still_fires_after_permit_consumer_attaches() {
         assert_eq!(rig.ready(), [1]);
     }
 }
+
+#[test]
+fn publish_without_disk_space_is_refused_by_every_later_leader() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    rig.is_stalled = true;
+    rig.publish([plain(1)]);
+    assert!(rig.leader.unapplied_bytes() > 0);
+    rig.commit_all();
+    rig.is_stalled = false;
+    assert_eq!(rig.leader.unapplied_bytes(), 0);
+
+    rig.env.is_disk_full = true;
+    assert_eq!(rig.publish([plain(2), plain(3)]), Some(vec![0, 1]));
+    rig.env.is_disk_full = false;
+    rig.fail_over();
+    assert_eq!(rig.send(2), Some(vec![0, 1]));
+    assert_eq!(rig.ready(), [1]);
+}

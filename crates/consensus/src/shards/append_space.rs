@@ -1,0 +1,153 @@
+//! [`AppendSpace`]: a follower's decision whether its disk has room for a leader's entries.
+//!
+//! The disk alarm limits only new messages. It cannot stop entries that a leader already has, and the
+//! leader's disk may be larger. A follower therefore refuses entries that do not fit. If they are
+//! committed, the leader purges them and sends a snapshot instead. That lets the follower free consumed
+//! messages first, and stay behind without blocking publishers unless the quorum needs it.
+//!
+//! Cost: one measurement of the volume per append, except for small ones to a follower that keeps up.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+
+use warren_model::ShardId;
+use warren_storage::{DiskBudget, DiskSpace, Purpose, Reservation};
+
+/// Uncommitted entries up to the budget's floor divided by this number are never refused, because
+/// their settlements may be what frees the disk.
+const ESSENTIAL_DIVISOR: u64 = 16;
+
+/// The disk space for the appends to one replica.
+pub(super) struct AppendSpace {
+    shard: ShardId,
+    budget: DiskBudget,
+    /// Whether the log has reached a leader's commit index since the group was opened.
+    has_caught_up: AtomicBool,
+    /// The bytes that catching up has taken close to the watermark or below it.
+    overdrawn_bytes: AtomicU64,
+    has_warned: AtomicBool,
+}
+
+/// What an append adds to the log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct NewEntries {
+    pub(super) bytes: u64,
+    /// Whether the first of them is committed, so that a snapshot includes it.
+    pub(super) is_committed: bool,
+}
+
+impl AppendSpace {
+    pub(super) fn new(shard: ShardId, budget: DiskBudget) -> Self {
+        Self {
+            shard,
+            budget,
+            has_caught_up: AtomicBool::new(false),
+            overdrawn_bytes: AtomicU64::new(0),
+            has_warned: AtomicBool::new(false),
+        }
+    }
+
+    /// Reserves the space for entries, or returns `None` if they must be refused. `leader_falls_back`
+    /// returns whether their sender responds to a refusal with a snapshot.
+    pub(super) fn reserve(
+        &self,
+        entries: NewEntries,
+        leader_falls_back: impl FnOnce() -> bool,
+    ) -> Option<Reservation> {
+        let (limits, space) = (self.budget.limits(), DiskSpace::bytes(entries.bytes));
+        let is_essential =
+            !entries.is_committed && entries.bytes <= limits.floor / ESSENTIAL_DIVISOR;
+        if is_essential || limits.watermark == 0 {
+            return Some(self.budget.reserve_essential(space));
+        }
+        if entries.is_committed
+            && !self.has_caught_up.load(Ordering::Relaxed)
+            && leader_falls_back()
+        {
+            // The streams' margin also covers the next log segment and the moves out of the log.
+            if let Some(reservation) = self.budget.try_reserve(space, Purpose::Streams) {
+                return Some(reservation);
+            }
+            // A few entries are cheaper than a snapshot, and raise the alarm by little.
+            let before = (self.overdrawn_bytes).fetch_add(entries.bytes, Ordering::Relaxed);
+            if before + entries.bytes > limits.floor {
+                (self.overdrawn_bytes).fetch_sub(entries.bytes, Ordering::Relaxed);
+                return None;
+            }
+        }
+        let reservation = self.budget.try_reserve(space, Purpose::Replication);
+        let has_warned = (self.has_warned).swap(reservation.is_none(), Ordering::Relaxed);
+        if reservation.is_none() && !has_warned {
+            tracing::warn!(
+                shard = self.shard.0,
+                needed_bytes = entries.bytes,
+                "no disk space for a shard's log entries; this replica stays behind until the backlog shrinks or the disk has room"
+            );
+        }
+        reservation
+    }
+
+    /// Records that the log has reached a leader's commit index. From then on the replica takes
+    /// entries below the watermark too, so that its disk alarm holds publishers back.
+    pub(super) fn record_caught_up(&self) {
+        self.has_caught_up.store(true, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_storage::{BudgetLimits, VolumeState};
+
+    use super::*;
+
+    fn space_with(free_bytes: u64) -> AppendSpace {
+        let budget = DiskBudget::new(move || Some(VolumeState::with_free_bytes(free_bytes)));
+        budget.set_limits(BudgetLimits {
+            floor: 160,
+            watermark: 1000,
+            stream_margin: 1000,
+        });
+        AppendSpace::new(ShardId(0), budget)
+    }
+
+    fn takes(space: &AppendSpace, bytes: u64, is_committed: bool) -> bool {
+        let entries = NewEntries {
+            bytes,
+            is_committed,
+        };
+        space.reserve(entries, || true).is_some()
+    }
+
+    #[test]
+    fn returning_replica_stays_above_the_watermark_until_it_has_caught_up() {
+        let space = space_with(3000);
+        assert!(takes(&space, 840, true) && !takes(&space, 841, true));
+        assert!(takes(&space, 2840, false), "the quorum may need them");
+        let (bytes, is_committed) = (2840, true);
+        let from_older_release = space.reserve(
+            NewEntries {
+                bytes,
+                is_committed,
+            },
+            || false,
+        );
+        assert!(from_older_release.is_some());
+        drop(from_older_release);
+        space.record_caught_up();
+        assert!(takes(&space, 2840, true) && !takes(&space, 2841, true));
+    }
+
+    #[test]
+    fn returning_replica_takes_a_few_entries_during_an_alarm() {
+        let space = space_with(500);
+        let taken = [100, 100, 60, 1].map(|bytes| takes(&space, bytes, true));
+        assert_eq!(taken, [true, false, true, false]);
+    }
+
+    #[test]
+    fn full_disk_takes_only_small_uncommitted_entries() {
+        let space = space_with(100);
+        space.record_caught_up();
+        assert!(takes(&space, 10, false));
+        assert!(!takes(&space, 11, false) && !takes(&space, 10, true));
+    }
+}
