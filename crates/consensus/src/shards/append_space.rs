@@ -13,7 +13,7 @@ use warren_model::ShardId;
 use warren_storage::{DiskBudget, DiskSpace, Purpose, Reservation};
 
 /// Uncommitted entries up to the budget's floor divided by this number are never refused, because
-/// their settlements may be what frees the disk.
+/// their settlements may free the disk.
 const ESSENTIAL_DIVISOR: u64 = 16;
 
 /// The disk space for the appends to one replica.
@@ -27,7 +27,7 @@ pub(super) struct AppendSpace {
     has_warned: AtomicBool,
 }
 
-/// What an append adds to the log.
+/// The entries that an append adds to the log.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NewEntries {
     pub(super) bytes: u64,
