@@ -68,7 +68,6 @@ pub(crate) struct ShardGroup {
     log: RaftLog,
     pub(super) heartbeat_acker: Arc<HeartbeatAcker>,
     pub(super) acks: Arc<FollowerAcks>,
-    pub(super) wire: Arc<WireSlot>,
     pub(super) append_space: AppendSpace,
     /// Keeps proposals in order on their way to openraft.
     pub(super) proposals: Arc<CallQueue>,
@@ -237,7 +236,6 @@ impl ShardGroup {
             log,
             heartbeat_acker,
             acks,
-            wire,
             append_space: AppendSpace::new(shard, storage.budget().clone()),
             proposals: Arc::default(),
             incoming: Arc::default(),
