@@ -1,6 +1,7 @@
 //! What links need from the node that runs them.
 
 use crate::authority::{Authority, PermissionCheck, Requirement};
+use crate::client::ConnectionPool;
 use crate::definition::uri::Address;
 use crate::settings::Settings;
 use crate::status::End;
@@ -20,8 +21,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
 /// Opens network connections.
 pub trait Dialer: fmt::Debug + Send + Sync {
-    /// Connects to `address`, which [`Settings::check`] has allowed, and completes the TLS
-    /// handshake if it has TLS options.
+    /// Connects to `address`, which [`Settings::check`] has allowed, within its timeout. Then
+    /// completes the TLS handshake if it has TLS options.
     fn dial<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
 }
 
@@ -32,6 +33,9 @@ pub trait Host: Send + Sync {
 
     /// Returns the node's configuration of links.
     fn settings(&self) -> &Settings;
+
+    /// Returns the connections that this node's links share.
+    fn connection_pool(&self) -> &ConnectionPool;
 
     /// Returns the size of the largest message body that the node accepts.
     fn message_max(&self) -> u64;
@@ -60,7 +64,14 @@ pub trait Host: Send + Sync {
 
     /// Opens an AMQP connection to this node that accepts the EXTERNAL mechanism and has the
     /// rights of `authority` at one end of a link.
-    fn connect_locally(&self, authority: &Authority, end: End) -> Box<dyn Stream>;
+    ///
+    /// With a `target_queue`, every publish goes into that queue unchanged and is not routed.
+    fn connect_locally(
+        &self,
+        authority: &Authority,
+        end: End,
+        target_queue: Option<&str>,
+    ) -> Box<dyn Stream>;
 
     /// Returns a check of whether the authors of `authority` meet a link's requirements.
     fn permission_check(

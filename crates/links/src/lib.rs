@@ -8,7 +8,7 @@
 //! | `settings`, `host` | what a link may dial, and what it needs from its node |
 //! | `plan` | derives all links, and the node that runs each, from the routing table |
 //! | `authority` | whose rights a link has, and which permissions it needs |
-//! | `client` | an AMQP connection |
+//! | `client` | an AMQP connection, which several links may share |
 //! | `status` | what a running link reports |
 //! | `run` | the task of one link |
 //! | `supervisor` | starts and stops this node's tasks to match the plan |
@@ -36,9 +36,11 @@ mod status;
 mod supervisor;
 
 pub use authority::{Authority, Permission, PermissionCheck, Requirement};
+pub use client::ConnectionPool;
 pub use definition::shovel::{Destination, Shovel, Source};
 pub use definition::upstream::{POLICY_KEYS, Upstream};
-pub use definition::uri::{Address, TlsOptions, Uri, Uris};
+pub use definition::uri::{Address, Uri, Uris};
+pub use definition::uri_query::{KeyPassword, TlsOptions};
 pub use definition::{DefinitionError, Parameter};
 pub use host::{Dialer, Host, Stream};
 pub use plan::{Definition, Federated, Link, LinkId, LinkKind, Runner, plan};

@@ -9,14 +9,16 @@ use crate::auth::link_check::LinkCheck;
 use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::connection::ConnectionHandles;
 use crate::connection::registry::ConnectionOrigin;
-use crate::connection::task::serve_as;
+use crate::connection::task::{LinkSession, serve_as};
 use crate::worker::{WorkerInboxes, WorkerMessage};
 use futures::future::BoxFuture;
 use parking_lot::RwLockReadGuard;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::sync::oneshot;
-use warren_links::{Authority, End, Host, PermissionCheck, Requirement, Settings, Stream};
+use warren_links::{
+    Authority, ConnectionPool, End, Host, PermissionCheck, Requirement, Settings, Stream,
+};
 use warren_model::command::QueueLocation;
 use warren_model::link::LinkChange;
 use warren_model::{Command, NodeId};
@@ -29,6 +31,7 @@ const PIPE_BYTES: usize = 256 * 1024;
 pub(crate) struct LinkHost {
     pub(crate) connections: Arc<ConnectionHandles>,
     pub(crate) workers: WorkerInboxes,
+    pub(crate) pool: ConnectionPool,
 }
 
 impl Host for LinkHost {
@@ -38,6 +41,10 @@ impl Host for LinkHost {
 
     fn settings(&self) -> &Settings {
         &self.connections.cluster.settings().links
+    }
+
+    fn connection_pool(&self) -> &ConnectionPool {
+        &self.pool
     }
 
     fn message_max(&self) -> u64 {
@@ -91,7 +98,12 @@ impl Host for LinkHost {
         })
     }
 
-    fn connect_locally(&self, authority: &Authority, end: End) -> Box<dyn Stream> {
+    fn connect_locally(
+        &self,
+        authority: &Authority,
+        end: End,
+        target_queue: Option<&str>,
+    ) -> Box<dyn Stream> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let origin = ConnectionOrigin {
             peer: (Ipv4Addr::LOCALHOST, 0).into(),
@@ -99,9 +111,14 @@ impl Host for LinkHost {
             tls: None,
         };
         let (connections, authority) = (self.connections.clone(), authority.clone());
+        let target_queue = target_queue.map(str::to_owned);
         tokio::spawn(async move {
             let principal = connections.access.link_principal(&authority, end).await;
-            serve_as(connections, far, origin, Some(principal)).await;
+            let link = LinkSession {
+                principal,
+                target_queue,
+            };
+            serve_as(connections, far, origin, Some(link)).await;
         });
         Box::new(near)
     }

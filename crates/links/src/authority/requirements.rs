@@ -37,6 +37,8 @@ pub enum Permission {
     WriteExchange(String, Option<String>),
     /// Publish with another user's name in `user_id`.
     Impersonate,
+    /// Put messages into a queue with any exchange and routing key.
+    KeepRoute,
     /// Let a node log in under this name. The node's connections to its own host are loopback
     /// connections, so they would open the accounts that are restricted to those.
     LogInAs(String),
@@ -113,11 +115,15 @@ impl Requirements {
             }
         };
         destination.extend(shovel.sets_user_id().then_some(Permission::Impersonate));
+        destination.extend(shovel.keeps_route.then_some(Permission::KeepRoute));
         self.add_uris("dest-uri", &shovel.destination_uris, "/", &destination);
     }
 
     fn add_upstream(&mut self, upstream: &Upstream, vhost: &str, permissions: &[Permission]) {
         self.add_uris("uri", &upstream.uris, vhost, permissions);
+        if upstream.keeps_route {
+            self.add(None, vhost, &[Permission::KeepRoute]);
+        }
         if upstream.trusts_user_id && upstream.uris.iter().any(|uri| uri.address.is_some()) {
             self.add(None, vhost, &[Permission::Impersonate]);
         }
@@ -137,7 +143,7 @@ impl Requirements {
             if uri.address.is_none() {
                 self.add(Some(key), vhost, &[Permission::Connect]);
                 self.add(Some(key), vhost, permissions);
-            } else if !uri.uses_external {
+            } else if uri.may_send_password() {
                 self.add(Some(key), vhost, &[Permission::LogInAs(uri.user.clone())]);
             }
         }

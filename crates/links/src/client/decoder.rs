@@ -60,7 +60,7 @@ struct Partial {
 
 pub(super) struct Decoder {
     pub(super) input: BytesMut,
-    message_max: u64,
+    pub(super) message_max: u64,
     partial: Option<Partial>,
 }
 

@@ -1,18 +1,24 @@
 //! Opens a connection: dials, logs in, tunes, and opens the virtual host and a channel.
 
 use super::decoder::Decoder;
+use super::sasl::{self, Mechanism};
 use super::{CHANNEL, Connection, Peer, READ_MIN, short, table};
 use crate::authority::Authority;
 use crate::definition::uri::Uri;
 use crate::host::{Host, Stream};
 use crate::status::{End, Failure};
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
+use std::future::ready;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use warren_protocol::{
-    ConnectionOpen, ConnectionStartOk, ConnectionTune, ConnectionTuneOk, FRAME_MIN_SIZE, Method,
-    OwnedTable, PROTOCOL_HEADER, Table, Value,
+    ConnectionOpen, ConnectionSecureOk, ConnectionStartOk, ConnectionTune, ConnectionTuneOk,
+    FRAME_MIN_SIZE, Method, OwnedTable, PROTOCOL_HEADER, Table, Value,
 };
 
+/// How long the TLS and AMQP handshakes may take together.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
 const CAPABILITIES: [&str; 5] = [
     "authentication_failure_close",
     "basic.nack",
@@ -21,8 +27,12 @@ const CAPABILITIES: [&str; 5] = [
     "publisher_confirms",
 ];
 
+/// A stream that is being opened.
+type Dialing = BoxFuture<'static, Result<Box<dyn Stream>, String>>;
+
 impl Connection {
-    /// Connects to `vhost` at `uri` under the connection name `name`, and opens [`CHANNEL`].
+    /// Connects to `vhost` at `uri` under the connection name `name`, and opens [`CHANNEL`]. If the
+    /// URI asks for a shared connection, the result is one channel of that.
     pub(crate) async fn open(
         host: &dyn Host,
         authority: &Authority,
@@ -30,16 +40,54 @@ impl Connection {
         (uri, vhost): (&Uri, &str),
         name: &str,
     ) -> Result<Self, Failure> {
+        let connect = |name: &str| {
+            let stream = dial(host, authority, end, uri);
+            let target = (uri.clone(), vhost.to_owned());
+            Self::connect(stream, end, target, name.to_owned(), host.message_max())
+        };
         let open = async {
-            let stream = dial(host, authority, end, uri).await?;
-            let mut connection = Self::new(end, stream, host.message_max());
-            let opened = connection.handshake(uri, vhost, name).await;
-            opened.map_err(|failure| failure.reason)?;
+            let shared = match &uri.options.shared_connection {
+                Some(shared_name) => {
+                    let connect = || connect(shared_name).boxed();
+                    host.connection_pool().join(end, uri, &connect).await?
+                }
+                None => None,
+            };
+            let mut connection = match shared {
+                Some(connection) => connection,
+                None => connect(name).await?,
+            };
+            connection.call(CHANNEL, Method::ChannelOpen).await?;
             Ok(connection)
         };
-        let opened = timeout(uri.connection_timeout, open).await;
-        let opened = opened.unwrap_or_else(|_| Err("timed out".to_owned()));
-        opened.map_err(|reason| end.failure(format_args!("failed to connect to {uri}: {reason}")))
+        open.await.map_err(|failure: Failure| Failure {
+            reason: format!("failed to connect to {uri}: {}", failure.reason),
+            ..failure
+        })
+    }
+
+    /// Opens the stream and the virtual host. The future borrows nothing, because a shared
+    /// connection outlives the link that opens it.
+    async fn connect(
+        stream: Dialing,
+        end: End,
+        (uri, vhost): (Uri, String),
+        name: String,
+        message_max: u64,
+    ) -> Result<Self, Failure> {
+        let connect = async {
+            let stream = stream.await.map_err(|reason| end.failure(reason))?;
+            let mut connection = Self::new(end, stream, message_max);
+            connection.handshake(&uri, &vhost, &name).await?;
+            Ok(connection)
+        };
+        let connect_timeout = uri.address.as_ref().map(|address| address.connect_timeout);
+        let connected = timeout(
+            connect_timeout.unwrap_or_default() + HANDSHAKE_TIMEOUT,
+            connect,
+        )
+        .await;
+        connected.unwrap_or_else(|_| Err(end.failure("timed out")))
     }
 
     pub(crate) fn new(end: End, stream: Box<dyn Stream>, message_max: u64) -> Self {
@@ -51,6 +99,7 @@ impl Connection {
             output: Vec::new(),
             written: 0,
             frame_max: FRAME_MIN_SIZE,
+            channel_max: u16::MAX,
             heartbeat: None,
             silent_ticks: 0,
             is_open: true,
@@ -66,27 +115,33 @@ impl Connection {
             return Err(self.failure("expected connection.start"));
         };
         self.peer = describe_peer(start.server_properties);
-        let (mechanism, response) = match uri.address.is_none() || uri.uses_external {
-            true => ("EXTERNAL", String::new()),
-            false => ("PLAIN", format!("\0{}\0{}", uri.user, uri.password)),
+        let allowed = match uri.address {
+            Some(_) => &uri.options.mechanisms[..],
+            None => &[Mechanism::External],
         };
-        if !start
-            .mechanisms
-            .split(|byte| *byte == b' ')
-            .any(|offer| offer == mechanism.as_bytes())
-        {
-            return Err(self.failure(format_args!(
-                "the broker does not offer the {mechanism} mechanism"
-            )));
-        }
+        let mechanism =
+            sasl::choose(allowed, start.mechanisms).map_err(|reason| self.failure(reason))?;
+        let response = mechanism.initial_response(&uri.user, &uri.password);
         let properties = client_properties(name);
         let start_ok = ConnectionStartOk {
             client_properties: table(&properties),
-            mechanism: mechanism.into(),
-            response: response.as_bytes(),
+            mechanism: mechanism.name().into(),
+            response: &response,
             locale: "en_US".into(),
         };
-        let tune = self.call(0, start_ok).await?;
+        let mut tune = self.call(0, start_ok).await?;
+        if let Ok(Method::ConnectionSecure(_)) = Method::decode(&tune)
+            && let Some(response) = mechanism.challenge_response(&uri.password)
+        {
+            tune = self
+                .call(
+                    0,
+                    ConnectionSecureOk {
+                        response: &response,
+                    },
+                )
+                .await?;
+        }
         let Ok(Method::ConnectionTune(tune)) = Method::decode(&tune) else {
             return Err(self.failure("expected connection.tune"));
         };
@@ -97,20 +152,22 @@ impl Connection {
                 virtual_host: short(vhost),
             },
         )
-        .await?;
-        self.call(CHANNEL, Method::ChannelOpen).await.map(drop)
+        .await
+        .map(drop)
     }
 
     fn tune(&mut self, uri: &Uri, offer: &ConnectionTune) {
-        self.frame_max = lower_limit(uri.frame_max, offer.frame_max).max(FRAME_MIN_SIZE);
+        self.frame_max = lower_limit(uri.options.frame_max, offer.frame_max).max(FRAME_MIN_SIZE);
         // A connection inside this process cannot fail silently.
         let heartbeat = if uri.address.is_some() {
-            uri.heartbeat_s
+            lower_limit(uri.options.heartbeat_s, offer.heartbeat)
         } else {
             0
         };
+        let channel_max = lower_limit(uri.options.channel_max, offer.channel_max);
+        self.channel_max = lower_limit(channel_max, u16::MAX);
         let tune_ok = ConnectionTuneOk {
-            channel_max: lower_limit(uri.channel_max, offer.channel_max),
+            channel_max,
             frame_max: self.frame_max,
             heartbeat,
         };
@@ -124,26 +181,20 @@ impl Connection {
     }
 }
 
-async fn dial(
-    host: &dyn Host,
-    authority: &Authority,
-    end: End,
-    uri: &Uri,
-) -> Result<Box<dyn Stream>, String> {
+fn dial(host: &dyn Host, authority: &Authority, end: End, uri: &Uri) -> Dialing {
     let Some(address) = &uri.address else {
-        return Ok(host.connect_locally(authority, end));
+        let stream = host.connect_locally(authority, end, uri.target_queue.as_deref());
+        return Box::pin(ready(Ok(stream)));
     };
     // Checked on every attempt, because the nodes' settings may differ or may have changed.
-    let address = host.settings().check(address)?;
-    let dialer = host
-        .settings()
-        .dialer
-        .as_ref()
-        .ok_or("this node cannot open network connections")?;
-    dialer
-        .dial(&address)
-        .await
-        .map_err(|error| error.to_string())
+    let address = host.settings().check(address);
+    let dialer = host.settings().dialer.clone();
+    Box::pin(async move {
+        let address = address?;
+        let dialer = dialer.ok_or("this node cannot open network connections")?;
+        let stream = dialer.dial(&address).await;
+        stream.map_err(|error| error.to_string())
+    })
 }
 
 /// Returns the lower of two limits, where 0 means unlimited.

@@ -6,9 +6,13 @@
 
 mod decoder;
 mod handshake;
+mod multiplexer;
+mod pool;
+pub(crate) mod sasl;
 mod topology;
 
 pub(crate) use decoder::{Delivery, Event, Message};
+pub use pool::ConnectionPool;
 pub(crate) use topology::{QueueCounts, short, table};
 
 use crate::host::Stream;
@@ -57,6 +61,8 @@ pub(crate) struct Connection {
     /// How much of `output` has been written.
     written: usize,
     frame_max: u32,
+    /// The highest channel number. Methods for a higher one go to this channel.
+    channel_max: u16,
     heartbeat: Option<Interval>,
     silent_ticks: u32,
     /// False once the socket has failed or the broker has closed the connection.
@@ -72,6 +78,7 @@ impl Connection {
     }
 
     pub(crate) fn send<'a>(&mut self, channel: u16, method: impl Into<Method<'a>>) {
+        let channel = channel.min(self.channel_max);
         method.into().write(channel, &mut self.output);
     }
 
@@ -108,6 +115,10 @@ impl Connection {
         channel: u16,
         method: impl Into<Method<'a>>,
     ) -> Result<Bytes, Failure> {
+        let method = method.into();
+        if channel > self.channel_max && method == Method::ChannelOpen {
+            return Ok(Bytes::new());
+        }
         self.send(channel, method);
         self.reply().await
     }

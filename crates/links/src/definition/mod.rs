@@ -8,6 +8,7 @@ pub(crate) mod shovel;
 mod tests;
 pub(crate) mod upstream;
 pub(crate) mod uri;
+pub(crate) mod uri_query;
 
 use crate::settings::Settings;
 use fields::Fields;

@@ -15,6 +15,7 @@ const ALIASES: [(&str, &str); 5] = [
     ("add-timestamp-header", "dest-add-timestamp-header"),
     ("publish-properties", "dest-publish-properties"),
 ];
+const KEEP_ROUTE_KEY: &str = "dest-keep-route";
 /// Shorter lifetimes are raised to this, as in RabbitMQ.
 const LIFETIME_MIN_S: u32 = 60;
 
@@ -38,6 +39,8 @@ pub struct Shovel {
     pub(crate) overrides: Option<PropertyOverrides>,
     pub(crate) adds_forward_header: bool,
     pub(crate) adds_timestamp_header: bool,
+    /// Whether messages enter the destination queue with their own exchange and routing key.
+    pub(crate) keeps_route: bool,
 }
 
 /// What a shovel consumes.
@@ -121,8 +124,21 @@ impl Shovel {
                 .flatten(),
             adds_forward_header: fields.flag("dest-add-forward-headers")?,
             adds_timestamp_header: fields.flag("dest-add-timestamp-header")?,
+            keeps_route: fields.flag(KEEP_ROUTE_KEY)?,
         };
         fields.finish()?;
+        if shovel.keeps_route {
+            shovel.destination_uris = shovel.uris_of_target_queue()?;
+        }
+        // The shovel's exclusive queue would stay until the last link has left the connection.
+        if matches!(shovel.source, Source::Exchange { .. })
+            && shovel.source_uris.shares_connections()
+        {
+            return Err(DefinitionError::of_key(
+                "src-exchange",
+                "cannot be combined with shared_connection",
+            ));
+        }
         // Without acknowledgements, the deliveries beyond the limit would be lost.
         match (shovel.transfer.ack_mode, shovel.limit) {
             (AckMode::NoAck, Limit::Count(_)) => {
@@ -135,6 +151,21 @@ impl Shovel {
             (AckMode::NoAck, Limit::Unlimited) | (AckMode::OnConfirm | AckMode::OnPublish, _) => {}
         }
         Ok(shovel)
+    }
+
+    fn uris_of_target_queue(&self) -> Result<Uris, DefinitionError> {
+        let uris = match &self.destination {
+            Destination::Queue { name, .. } => {
+                self.destination_uris.clone().with_target_queue(name)
+            }
+            Destination::Exchange { .. } => None,
+        };
+        uris.ok_or_else(|| {
+            DefinitionError::of_key(
+                KEEP_ROUTE_KEY,
+                "requires dest-queue, and a dest-uri without a host",
+            )
+        })
     }
 
     /// Returns whether the shovel deletes itself after a number of messages.

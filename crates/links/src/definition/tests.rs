@@ -18,7 +18,7 @@ fn uri_is_decoded_and_shown_without_credentials() {
     let uri =
         Uri::parse("amqps://al%40ice:s%2Fecret@Broker.test/a%2Fb?heartbeat=3&certfile=c").unwrap();
     assert_eq!(
-        (&*uri.user, &*uri.password, uri.heartbeat_s),
+        (&*uri.user, &*uri.password, uri.options.heartbeat_s),
         ("al@ice", "s/ecret", 3)
     );
     assert_eq!(uri.vhost_or("x"), "a/b");
@@ -37,7 +37,7 @@ fn invalid_uri_is_refused_without_being_quoted() {
         "amqp://u:1/secret@h",
         "amqp://u:secret",
         "amqp://h?secret=1",
-        "amqp://h?cacertfile=secret",
+        "amqps://h?keyfile=secret",
         "amqp://u:secret@h/a/b",
         "amqp://u:secret@:5672",
         "amqps://h?verify=secret",

@@ -13,6 +13,9 @@ pub const POLICY_KEYS: [&str; 3] = [
     "federation-upstream-set",
     "federation-upstream-pattern",
 ];
+const KEEP_ROUTE_KEY: &str = "keep-route";
+/// The keys that a set cannot override, because they depend on who has started the upstream.
+const FIXED_KEYS: [&str; 2] = ["uri", KEEP_ROUTE_KEY];
 /// The key with which a member of a set names its upstream.
 pub(crate) const MEMBER_KEY: &str = "upstream";
 
@@ -29,6 +32,8 @@ pub struct Upstream {
     pub(crate) queue_arguments: Vec<u8>,
     /// Whether that queue stays when the link is removed.
     pub(crate) keeps_queue: bool,
+    /// Whether messages enter a federated queue unchanged, with their own exchange and routing key.
+    pub(crate) keeps_route: bool,
     consumer_tag: Option<String>,
 }
 
@@ -50,6 +55,7 @@ impl Upstream {
             queue_arguments: parse_queue_arguments(&mut fields)?,
             keeps_queue: fields.one_of("resource-cleanup-mode", &["default", "never"])?
                 == Some("never"),
+            keeps_route: fields.flag(KEEP_ROUTE_KEY)?,
             consumer_tag: fields.name("consumer-tag")?.filter(|tag| !tag.is_empty()),
         };
         fields.finish()?;
@@ -81,10 +87,9 @@ fn parse_queue_arguments(fields: &mut Fields<'_>) -> Result<Vec<u8>, DefinitionE
 pub(crate) fn with_overrides(upstream: &Value, member: &Map<String, Value>) -> Value {
     let mut merged = upstream.clone();
     if let Value::Object(fields) = &mut merged {
-        // Only the upstream itself may name a broker, because it is what an operator starts.
         let overrides = member
             .iter()
-            .filter(|(key, _)| *key != MEMBER_KEY && *key != "uri");
+            .filter(|(key, _)| *key != MEMBER_KEY && !FIXED_KEYS.contains(&key.as_str()));
         fields.extend(overrides.map(|(key, value)| (key.clone(), value.clone())));
     }
     merged
@@ -98,9 +103,9 @@ pub(super) fn check_set(value: &Value) -> Result<(), DefinitionError> {
         if Fields::new(member)?.name(MEMBER_KEY)?.is_none() {
             return Err(DefinitionError::of_key(MEMBER_KEY, "is required"));
         }
-        if object.contains_key("uri") {
+        if let Some(key) = FIXED_KEYS.into_iter().find(|key| object.contains_key(*key)) {
             return Err(DefinitionError::of_key(
-                "uri",
+                key,
                 "cannot be overridden in a set",
             ));
         }

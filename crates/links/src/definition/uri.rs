@@ -1,12 +1,13 @@
 //! AMQP URIs. Neither the errors of the parser nor the `Display` and `Debug` forms of a URI contain
 //! its credentials.
 
+use super::uri_query::{ConnectionOptions, Query, TlsOptions};
+use crate::client::sasl::Mechanism;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use std::fmt;
 use std::net::Ipv6Addr;
-use std::path::PathBuf;
 use std::time::Duration;
-use warren_protocol::{FRAME_MIN_SIZE, ShortStr};
+use warren_protocol::ShortStr;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -30,6 +31,22 @@ impl Uris {
         Self(vec![Uri::default()])
     }
 
+    /// Makes every publish go into `queue`. Returns `None` if a URI has a host, because AMQP has
+    /// no such operation.
+    pub(crate) fn with_target_queue(mut self, queue: &str) -> Option<Self> {
+        for uri in &mut self.0 {
+            uri.target_queue = Some(queue.to_owned());
+        }
+        let is_local = self.iter().all(|uri| uri.address.is_none());
+        is_local.then_some(self)
+    }
+
+    /// Returns whether any of the URIs asks for a shared connection.
+    pub(crate) fn shares_connections(&self) -> bool {
+        self.iter()
+            .any(|uri| uri.options.shared_connection.is_some())
+    }
+
     /// Returns the URI for a link's attempt with this number.
     pub fn pick(&self, attempt: u64) -> &Uri {
         &self.0[(attempt % self.0.len() as u64) as usize]
@@ -41,8 +58,8 @@ impl Uris {
     }
 }
 
-/// An `amqp` or `amqps` URI.
-#[derive(Clone, PartialEq, Eq)]
+/// An `amqp` or `amqps` URI. The default is that of this cluster, without a virtual host.
+#[derive(Clone, PartialEq, Eq, Default)]
 pub struct Uri {
     /// The broker's address, or `None` for this cluster.
     pub address: Option<Address>,
@@ -50,13 +67,10 @@ pub struct Uri {
     pub vhost: Option<String>,
     pub(crate) user: String,
     pub(crate) password: String,
-    /// Whether to log in with the client certificate instead of the password.
-    pub(crate) uses_external: bool,
-    pub(crate) heartbeat_s: u16,
-    pub(crate) connection_timeout: Duration,
-    /// 0 leaves the choice to the broker.
-    pub(crate) channel_max: u16,
-    pub(crate) frame_max: u32,
+    pub(crate) options: ConnectionOptions,
+    /// The queue of this cluster that receives every publish, without routing. Only a definition's
+    /// keys can set it, not the text of a URI.
+    pub(crate) target_queue: Option<String>,
 }
 
 /// The network address of a broker.
@@ -66,32 +80,17 @@ pub struct Address {
     pub host: String,
     /// The TCP port.
     pub port: u16,
+    /// How long the TCP connection may take to open.
+    pub connect_timeout: Duration,
     /// Present if the connection uses TLS.
     pub tls: Option<TlsOptions>,
-}
-
-/// The TLS options of a URI.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct TlsOptions {
-    /// The trusted CAs. `None` means those of the operating system.
-    pub ca: Option<PathBuf>,
-    /// The client certificate chain.
-    pub certificate: Option<PathBuf>,
-    /// The client's private key. `None` means that it is in the certificate's file.
-    pub key: Option<PathBuf>,
-    /// Whether any server certificate is accepted.
-    pub skips_verification: bool,
-    /// The name to expect in the server's certificate, instead of the host.
-    pub server_name: Option<String>,
-    /// Whether the handshake omits the server name indication.
-    pub omits_server_name: bool,
 }
 
 impl Uri {
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         let (rest, is_tls) = match text.split_once("://") {
-            Some(("amqp", rest)) => (rest, false),
-            Some(("amqps", rest)) => (rest, true),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("amqp") => (rest, false),
+            Some((scheme, rest)) if scheme.eq_ignore_ascii_case("amqps") => (rest, true),
             Some(_) | None => return Err("it must start with amqp:// or amqps://"),
         };
         let (authority, rest) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
@@ -105,90 +104,33 @@ impl Uri {
         let (login, host) = authority.rsplit_once('@').unwrap_or(("guest", authority));
         let (user, password) = login.split_once(':').unwrap_or((login, "guest"));
         let (host, port) = split_host(host).ok_or("the host or port is invalid")?;
-        let mut uri = Self {
-            vhost: parse_vhost(path)?,
-            user: decode(user)?,
-            password: decode(password)?,
-            ..Self::default()
-        };
-        let mut tls = TlsOptions::default();
-        for pair in query.split('&').filter(|pair| !pair.is_empty()) {
-            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-            uri.set_option(&mut tls, key, &decode(value)?)?;
-        }
-        if !is_tls && tls != TlsOptions::default() {
-            return Err("TLS options require amqps://");
-        }
-        if tls.key.is_some() && tls.certificate.is_none() {
-            return Err("keyfile requires certfile");
-        }
         if host.is_empty() && (port.is_some() || is_tls) {
             return Err("a port or amqps:// requires a host");
         }
-        uri.address = (!host.is_empty()).then(|| Address {
+        let query = Query::parse(query)?;
+        if host.is_empty() && query.options.shared_connection.is_some() {
+            return Err("shared_connection requires a host");
+        }
+        let address = (!host.is_empty()).then(|| Address {
             host,
             port: port.unwrap_or(if is_tls { 5671 } else { 5672 }),
-            tls: is_tls.then_some(tls),
+            connect_timeout: query.connect_timeout,
+            // As in RabbitMQ, the scheme alone decides whether the TLS options apply.
+            tls: is_tls.then_some(query.tls),
         });
-        Ok(uri)
+        Ok(Self {
+            address,
+            vhost: parse_vhost(path)?,
+            user: decode(user)?,
+            password: decode(password)?,
+            options: query.options,
+            target_queue: None,
+        })
     }
 
-    fn set_option(
-        &mut self,
-        tls: &mut TlsOptions,
-        key: &str,
-        value: &str,
-    ) -> Result<(), &'static str> {
-        match (key, value) {
-            ("heartbeat", _) => {
-                self.heartbeat_s = value
-                    .parse()
-                    .map_err(|_| "heartbeat must be 0 to 65535 seconds")?;
-            }
-            ("connection_timeout", _) => {
-                let ms = value.parse::<u32>().ok().filter(|ms| *ms > 0);
-                let ms =
-                    ms.ok_or("connection_timeout must be a positive number of milliseconds")?;
-                self.connection_timeout = Duration::from_millis(ms.into());
-            }
-            ("channel_max", _) => {
-                let max = value.parse().ok().filter(|max| *max != 1);
-                self.channel_max = max.ok_or("channel_max must be 0, or 2 to 65535")?;
-            }
-            ("frame_max", "0") => self.frame_max = FRAME_MAX,
-            ("frame_max", _) => {
-                let max = value
-                    .parse::<u32>()
-                    .ok()
-                    .filter(|max| *max >= FRAME_MIN_SIZE);
-                self.frame_max = max
-                    .ok_or("frame_max must be 0, or at least 4096")?
-                    .min(FRAME_MAX);
-            }
-            ("auth_mechanism", _) => {
-                self.uses_external = value.eq_ignore_ascii_case("external");
-                if !self.uses_external && !value.eq_ignore_ascii_case("plain") {
-                    return Err("auth_mechanism must be plain or external");
-                }
-            }
-            ("cacertfile", _) => tls.ca = Some(value.into()),
-            ("certfile", _) => tls.certificate = Some(value.into()),
-            ("keyfile", _) => tls.key = Some(value.into()),
-            ("verify", "verify_peer" | "verify_none") => {
-                tls.skips_verification = value == "verify_none"
-            }
-            ("verify", _) => return Err("verify must be verify_peer or verify_none"),
-            ("server_name_indication", "disable") => tls.omits_server_name = true,
-            ("server_name_indication", _) => tls.server_name = Some(value.into()),
-            // Common in RabbitMQ's examples. A TLS server always presents a certificate.
-            ("fail_if_no_peer_cert", _) => {}
-            _ => {
-                return Err(
-                    "the query may contain only heartbeat, connection_timeout, channel_max, frame_max, auth_mechanism, cacertfile, certfile, keyfile, verify and server_name_indication",
-                );
-            }
-        }
-        Ok(())
+    /// Returns whether a link may log in with the user name and password.
+    pub(crate) fn may_send_password(&self) -> bool {
+        (self.options.mechanisms.iter()).any(|mechanism| *mechanism != Mechanism::External)
     }
 
     /// Returns the virtual host to open. `local_default` is that of a URI without host and path.
@@ -215,7 +157,7 @@ fn parse_vhost(path: &str) -> Result<Option<String>, &'static str> {
     }
 }
 
-fn decode(text: &str) -> Result<String, &'static str> {
+pub(super) fn decode(text: &str) -> Result<String, &'static str> {
     let decoded = percent_decode_str(text).decode_utf8();
     decoded
         .map(Into::into)
@@ -271,22 +213,5 @@ impl fmt::Display for Uri {
 impl fmt::Debug for Uri {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
-    }
-}
-
-/// The URI of this cluster, without a virtual host.
-impl Default for Uri {
-    fn default() -> Self {
-        Self {
-            address: None,
-            vhost: None,
-            user: String::new(),
-            password: String::new(),
-            uses_external: false,
-            heartbeat_s: 10,
-            connection_timeout: Duration::from_secs(30),
-            channel_max: 0,
-            frame_max: FRAME_MAX,
-        }
     }
 }

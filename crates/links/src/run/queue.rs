@@ -22,10 +22,14 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
 const VISIT_COUNT: &str = "visit-count";
 
 pub(super) async fn run(task: &Task, link: &Federated) {
+    let target = link
+        .upstream
+        .keeps_route
+        .then(|| Uris::local().with_target_queue(&task.id.name));
     let mut transfer = QueueTransfer {
         task,
         link,
-        local: Uris::local(),
+        local: target.flatten().unwrap_or_else(Uris::local),
         key: task.id.name.clone().into(),
         uri: String::new(),
         interval: CHECK_INTERVAL_MIN,
@@ -92,6 +96,8 @@ impl Transfer for QueueTransfer<'_> {
             local.ok_or_else(|| End::Destination.failure("the queue was deleted"))?;
         let declare = QueueDeclare {
             queue: short(&id.upstream_name),
+            // A migration must not bring back a queue that was deleted upstream.
+            passive: self.link.upstream.keeps_route,
             durable,
             auto_delete,
             arguments: table(&arguments),
@@ -110,6 +116,9 @@ impl Transfer for QueueTransfer<'_> {
             ..
         }: Delivery,
     ) -> Result<Option<Message>, Failure> {
+        if self.link.upstream.keeps_route {
+            return Ok(Some(message));
+        }
         let properties = headers::parse(&message.properties)?;
         let old = properties.headers.unwrap_or_default();
         // The default exchange would route to the queues that `CC` names.

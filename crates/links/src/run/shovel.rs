@@ -35,6 +35,7 @@ pub(super) async fn run(task: &Task, shovel: &Shovel) {
         Limit::Count(count) => stored.or(Some(count)),
     };
     let (exchange, key) = match &shovel.destination {
+        Destination::Queue { .. } if shovel.keeps_route => (None, None),
         Destination::Queue { name, .. } => (Some(Bytes::new()), Some(name.clone().into())),
         Destination::Exchange { name, key } => {
             (name.clone().map(Bytes::from), key.clone().map(Bytes::from))

@@ -176,6 +176,10 @@ impl AccessControl {
                     "needs the impersonator tag to set user_id, or to trust another broker's";
                 return require(user.may_impersonate(table), lack);
             }
+            Permission::KeepRoute => {
+                let lack = "needs the administrator tag to keep the route of messages";
+                return require(user.is_administrator(table), lack);
+            }
             Permission::LogInAs(name) => {
                 let is_restricted = self.cluster.settings().loopback_users.contains(name);
                 let lack = "may not let a link log in as a user in limits.loopback_users";

@@ -106,6 +106,11 @@ impl Principal {
         matches!(self.rights, Rights::Link(_))
     }
 
+    /// Returns whether this is the principal of a link that no author's permissions restrict.
+    pub(crate) fn is_unrestricted_link(&self, table: &Table) -> bool {
+        matches!(&self.rights, Rights::Link(link) if link.restricting(table).next().is_none())
+    }
+
     /// Returns the principal for an identity that `backend` has accepted.
     pub(super) fn external(backend: &'static str, identity: Identity, now_ms: u64) -> Self {
         let lifetime = |at_ms: u64| Duration::from_millis(at_ms.saturating_sub(now_ms));

@@ -23,6 +23,10 @@ impl ConnectionHandles {
                 format!("vhost {vhost} not found"),
             ));
         }
+        // Such a connection has no socket, and must not take the place of a client.
+        if principal.is_unrestricted_link(&table) {
+            return Ok(None);
+        }
         let permitted = principal.check_vhost(&table, vhost);
         let limits = ConnectionLimits::lookup(&table, vhost, &actor.user);
         drop(table);

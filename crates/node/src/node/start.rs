@@ -328,6 +328,7 @@ impl Node {
             links: Arc::new(warren_links::Supervisor::new(Arc::new(LinkHost {
                 connections: connections.clone(),
                 workers: workers.clone(),
+                pool: warren_links::ConnectionPool::default(),
             }))),
             certificates: RwLock::default(),
         });

@@ -27,6 +27,7 @@ mod staged;
 mod standalone;
 #[cfg(test)]
 mod tests;
+mod unrouted;
 mod window;
 
 pub(crate) use firehose::TracedDelivery;

@@ -260,7 +260,7 @@ impl Publisher {
     /// of the message's keys. `hops` is an output parameter because moving a freshly written value
     /// stalls the CPU.
     #[inline]
-    fn resolve_route(
+    pub(super) fn resolve_route(
         &mut self,
         publishing_user: &PublishingUser<'_>,
         message: &OutgoingMessage<'_>,

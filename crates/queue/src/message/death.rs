@@ -2,8 +2,8 @@
 //! and detects cycles. Queue workers call this before they republish a message.
 //!
 //! The header has one entry for each pair of queue and reason, most recent first. Only a header
-//! written by the broker ([`RecordFlags::DEAD_LETTER`]) is trusted; one sent by a client is
-//! replaced.
+//! written by the broker ([`RecordFlags::DEAD_LETTER`]) or moved by it ([`RecordFlags::MOVED`]) is
+//! continued; one sent by a client is replaced.
 
 use crate::message::headers::{HEADER_BYTES, copy_headers, encode_record};
 use crate::replica::delivery_state::DeathReason;
@@ -57,7 +57,8 @@ impl Death<'_> {
         let (message, flags) = (Message::read(record, 0).ok()?, RecordFlags::of(record));
         let properties = Properties::parse(message.properties).ok()?;
         let old_headers = properties.headers.unwrap_or_default();
-        let died_before = flags.has(RecordFlags::DEAD_LETTER);
+        let died_before = flags.has(RecordFlags::DEAD_LETTER)
+            || (flags.has(RecordFlags::MOVED) && entries(old_headers).next().is_some());
         let history: Vec<Table<'_>> = entries(old_headers).filter(|_| died_before).collect();
         let keeps_bcc = target.routing_key.is_none() && flags.has(RecordFlags::HAS_BCC);
         let mut headers = copy_headers(properties.headers, flags, |name| {
@@ -238,6 +239,13 @@ pub(crate) fn has_died_in(record: &[u8], queue: &str) -> bool {
 /// Whether the `x-death` header has an entry for `queue`. A client may have written it.
 pub fn names_queue(headers: Table<'_>, queue: &str) -> bool {
     entries(headers).any(|entry| text(entry, "queue") == queue.as_bytes())
+}
+
+/// Whether a dead letter from another broker got its `routing_key` from a dead-letter setting, so
+/// that its `CC` header no longer routes it. Its last death then lists other keys.
+pub fn has_replaced_keys(headers: Table<'_>, routing_key: &[u8]) -> bool {
+    let current = std::iter::once(routing_key).chain(routing_keys(headers, "CC"));
+    (entries(headers).next()).is_some_and(|latest| routing_keys(latest, "routing-keys").ne(current))
 }
 
 fn increment_count(entry: &Table<'_>) -> TableBuilder {

@@ -70,8 +70,11 @@ impl Queue {
             self.reserve(bytes, is_delayed);
             return Admission::Accepted;
         }
+        // A moved message stays in its source and is retried. Each try would leave a dead letter.
+        let flags = RecordFlags::of(record);
         if self.settings.overflow != Overflow::RejectPublishDlx
             || self.settings.dead_letters.is_none()
+            || (flags.has(RecordFlags::MOVED) && !flags.has(RecordFlags::DEAD_LETTER))
         {
             return Admission::Refused;
         }
@@ -84,7 +87,7 @@ impl Queue {
         if mutant!(PassedOnRefused) {
             return Admission::RefusedAndDeadLettered;
         }
-        if RecordFlags::of(record).has(RecordFlags::DEAD_LETTER) {
+        if flags.has(RecordFlags::DEAD_LETTER) {
             Admission::Forwarded
         } else {
             Admission::RefusedAndDeadLettered

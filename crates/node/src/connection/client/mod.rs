@@ -205,6 +205,8 @@ pub(crate) struct Client {
     pub(crate) awaits_window: bool,
     replay_wait_since: Option<Instant>,
     publisher: Publisher,
+    /// The queue that receives every publish of a link that keeps routes.
+    pub(crate) target_queue: Option<String>,
     transactions: Transactions,
     /// Direct reply-to addresses, keyed by consumer.
     reply_addresses: BTreeMap<u32, ReplyAddress>,
@@ -258,6 +260,7 @@ impl Client {
             awaits_replay: false,
             awaits_window: false,
             replay_wait_since: None,
+            target_queue: None,
             transactions: Transactions::default(),
             reply_addresses: BTreeMap::new(),
             reply_bytes: Arc::default(),

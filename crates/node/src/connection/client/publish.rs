@@ -62,7 +62,10 @@ impl Client {
             .sequence
             .map(|sequence| PublishTag { series, sequence });
         let receivers = match timing {
-            PublishTiming::Now => self.publisher.publish(&user, &outgoing, tag),
+            PublishTiming::Now => match &self.target_queue {
+                None => self.publisher.publish(&user, &outgoing, tag),
+                Some(queue) => self.publisher.publish_into(&user, queue, &outgoing, tag),
+            },
             PublishTiming::AtCommit => self.publisher.stage(&user, &outgoing).map(|staged| {
                 staged.map_or(0, |(message, receivers)| {
                     self.transactions.stage(publish.channel, message);

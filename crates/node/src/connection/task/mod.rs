@@ -58,16 +58,24 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     serve_as(handles, stream, origin, None).await;
 }
 
-/// Like [`serve`]. With a link's principal, the EXTERNAL mechanism logs in as that.
+/// The settings of a shovel's or federation link's session.
+pub(crate) struct LinkSession {
+    /// The EXTERNAL mechanism logs in as this principal.
+    pub(crate) principal: Principal,
+    /// The queue that receives every publish, without routing.
+    pub(crate) target_queue: Option<String>,
+}
+
+/// Like [`serve`], but may serve a link.
 pub(crate) async fn serve_as<S: AsyncRead + AsyncWrite + Unpin>(
     handles: Arc<ConnectionHandles>,
     stream: S,
     origin: ConnectionOrigin,
-    principal: Option<Principal>,
+    link: Option<LinkSession>,
 ) {
     // The session is fully released before the lingering close, so a slow client delays nothing
     // else.
-    if let Some(stream) = run_session(handles, stream, origin, principal).await {
+    if let Some(stream) = run_session(handles, stream, origin, link).await {
         lingering_close(stream, CLOSE_TIMEOUT).await;
     }
 }
@@ -78,7 +86,7 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
     handles: Arc<ConnectionHandles>,
     stream: S,
     origin: ConnectionOrigin,
-    principal: Option<Principal>,
+    link: Option<LinkSession>,
 ) -> Option<S> {
     let (lifecycle, inbox) = Lifecycle::start(handles.clone(), ClientProtocol::Amqp091, origin);
     let (id, origin) = (lifecycle.id, &lifecycle.origin);
@@ -92,9 +100,14 @@ async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
     }
     let peer = origin.peer;
     let mut client = Client::new(handles.clone(), id, peer, lifecycle.sender.clone());
-    if let Some(principal) = principal {
+    if let Some(LinkSession {
+        principal,
+        target_queue,
+    }) = link
+    {
         session.set_certificate_user(principal.name().to_owned());
         client.set_principal(principal);
+        client.target_queue = target_queue;
     }
     let killed = lifecycle.killed();
     let mut connection = Connection {

@@ -1,19 +1,21 @@
 //! Opens the TCP and TLS connections of shovels and federation links. Certificate files are read
 //! for each connection, so a renewed certificate takes effect when its link reconnects.
 
+mod private_key;
+mod verifier;
+
 use futures::future::BoxFuture;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{
-    WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature,
-};
+use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
+use verifier::Verifier;
 use warren_links::{Address, Dialer, Stream, TlsOptions};
 
 /// Dials through the operating system.
@@ -28,7 +30,9 @@ impl Dialer for NetworkDialer {
 
 async fn dial(address: &Address) -> io::Result<Box<dyn Stream>> {
     let connect = async {
-        let stream = TcpStream::connect((address.host.as_str(), address.port)).await?;
+        let stream = TcpStream::connect((address.host.as_str(), address.port));
+        let stream = timeout(address.connect_timeout, stream).await;
+        let stream = stream.map_err(|_| io::Error::other("timed out"))??;
         stream.set_nodelay(true).map(|()| stream)
     };
     let Some(options) = address.tls.clone() else {
@@ -52,19 +56,21 @@ fn client_config(options: &TlsOptions) -> io::Result<ClientConfig> {
     let builder = builder
         .with_safe_default_protocol_versions()
         .map_err(io::Error::other)?;
-    let builder = if options.skips_verification {
-        builder
-            .dangerous()
-            .with_custom_certificate_verifier(Arc::new(AnyCertificate(algorithms)))
-    } else {
-        builder.with_root_certificates(trusted_roots(options.ca.as_deref())?)
+    let roots = (!options.skips_verification).then(|| trusted_roots(options.ca.as_deref()));
+    let verifier = Verifier {
+        roots: roots.transpose()?,
+        intermediates_max: options.intermediates_max.map_or(usize::MAX, usize::from),
+        checks_name: !options.omits_server_name,
+        algorithms,
     };
+    let builder = builder
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(verifier));
     let mut config = match &options.certificate {
         None => builder.with_no_client_auth(),
         Some(certificate) => {
             let path = options.key.as_ref().unwrap_or(certificate);
-            let key =
-                PrivateKeyDer::from_pem_file(path).map_err(|error| unreadable(path, error))?;
+            let key = private_key::read(path, options.key_password.as_ref())?;
             let chain = read_certificates(certificate)?;
             builder
                 .with_client_auth_cert(chain, key)
@@ -102,43 +108,4 @@ fn unreadable(path: &Path, error: pem::Error) -> io::Error {
         "it does not contain the expected PEM data".to_owned()
     };
     io::Error::other(format!("failed to read {}: {cause}", path.display()))
-}
-
-/// Implements `verify=verify_none`: accepts any certificate whose key the server holds.
-#[derive(Debug)]
-struct AnyCertificate(WebPkiSupportedAlgorithms);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls12_signature(message, certificate, signature, &self.0)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        verify_tls13_signature(message, certificate, signature, &self.0)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_schemes()
-    }
 }

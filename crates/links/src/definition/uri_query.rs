@@ -1,0 +1,165 @@
+//! The query of an AMQP URI. It has the options of RabbitMQ's Erlang client, and
+//! `shared_connection`. No error quotes a key or a value, because either may be part of a password.
+
+use super::uri::{FRAME_MAX, decode};
+use crate::client::sasl::Mechanism;
+use std::fmt;
+use std::path::PathBuf;
+use std::time::Duration;
+use warren_protocol::{FRAME_MIN_SIZE, ShortStr};
+
+const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+const UNKNOWN_OPTION: &str = "the query may contain only heartbeat, connection_timeout, channel_max, frame_max, auth_mechanism, shared_connection, cacertfile, certfile, keyfile, password, verify, depth, server_name_indication, customize_hostname_check and fail_if_no_peer_cert";
+
+/// The options of a URI.
+pub(super) struct Query {
+    pub(super) options: ConnectionOptions,
+    pub(super) connect_timeout: Duration,
+    pub(super) tls: TlsOptions,
+}
+
+/// The options that concern the AMQP connection. A limit of 0 leaves the choice to the broker.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct ConnectionOptions {
+    /// The acceptable SASL mechanisms, in order of preference.
+    pub(crate) mechanisms: Vec<Mechanism>,
+    pub(crate) heartbeat_s: u16,
+    pub(crate) channel_max: u16,
+    pub(crate) frame_max: u32,
+    /// The name of the connection, if links with equal URIs share it.
+    pub(crate) shared_connection: Option<String>,
+}
+
+impl Default for ConnectionOptions {
+    fn default() -> Self {
+        Self {
+            mechanisms: vec![Mechanism::Plain, Mechanism::AmqPlain],
+            heartbeat_s: 10,
+            channel_max: 0,
+            frame_max: FRAME_MAX,
+            shared_connection: None,
+        }
+    }
+}
+
+/// The TLS options of a URI.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct TlsOptions {
+    /// The trusted CAs. `None` means those of the operating system.
+    pub ca: Option<PathBuf>,
+    /// The client certificate chain.
+    pub certificate: Option<PathBuf>,
+    /// The client's private key. `None` means that it is in the certificate's file.
+    pub key: Option<PathBuf>,
+    /// The password with which that key is encrypted.
+    pub key_password: Option<KeyPassword>,
+    /// Whether any server certificate is accepted.
+    pub skips_verification: bool,
+    /// The most intermediate certificates between the server's certificate and a trusted CA.
+    pub intermediates_max: Option<u8>,
+    /// The name to expect in the server's certificate, instead of the host.
+    pub server_name: Option<String>,
+    /// Whether the handshake omits the server name indication, and the certificate may have any
+    /// name.
+    pub omits_server_name: bool,
+}
+
+/// The password of a private key. Its `Debug` form does not show it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct KeyPassword(pub String);
+
+impl fmt::Debug for KeyPassword {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("[redacted]")
+    }
+}
+
+impl Query {
+    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+        let mut query = Self {
+            options: ConnectionOptions::default(),
+            connect_timeout: DEFAULT_CONNECT_TIMEOUT,
+            tls: TlsOptions::default(),
+        };
+        let (mut mechanisms, mut seen) = (Vec::new(), Vec::new());
+        for pair in text.split('&').filter(|pair| !pair.is_empty()) {
+            let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let value = decode(value)?;
+            if key == "auth_mechanism" {
+                let invalid = "auth_mechanism must be plain, amqplain, external or crdemo";
+                mechanisms.push(Mechanism::from_option(&value).ok_or(invalid)?);
+            } else if !seen.contains(&key) {
+                // As in RabbitMQ, the first value of a repeated option applies.
+                query.set(key, &value)?;
+                seen.push(key);
+            }
+        }
+        if !mechanisms.is_empty() {
+            query.options.mechanisms = mechanisms;
+        }
+        if query.tls.key.is_some() && query.tls.certificate.is_none() {
+            return Err("keyfile requires certfile");
+        }
+        Ok(query)
+    }
+
+    fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+        let options = &mut self.options;
+        match (key, value) {
+            ("heartbeat", _) => {
+                let seconds = value.parse();
+                options.heartbeat_s =
+                    seconds.map_err(|_| "heartbeat must be 0 to 65535 seconds")?;
+            }
+            ("connection_timeout", "0") | ("frame_max", "0") => {}
+            ("connection_timeout", _) => {
+                let ms = value.parse::<u32>();
+                let ms = ms.map_err(|_| "connection_timeout must be a number of milliseconds")?;
+                self.connect_timeout = Duration::from_millis(ms.into());
+            }
+            ("channel_max", _) => {
+                options.channel_max = value
+                    .parse()
+                    .map_err(|_| "channel_max must be 0 to 65535")?;
+            }
+            ("frame_max", _) => {
+                let max = value.parse().ok().filter(|max| *max >= FRAME_MIN_SIZE);
+                options.frame_max =
+                    FRAME_MAX.min(max.ok_or("frame_max must be 0, or at least 4096")?);
+            }
+            ("shared_connection", _) if (1..=ShortStr::MAX).contains(&value.len()) => {
+                options.shared_connection = Some(value.to_owned());
+            }
+            ("shared_connection", _) => return Err("shared_connection must have 1 to 255 bytes"),
+            _ => self.tls.set(key, value)?,
+        }
+        Ok(())
+    }
+}
+
+impl TlsOptions {
+    fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+        match (key, value) {
+            ("cacertfile", _) => self.ca = Some(value.into()),
+            ("certfile", _) => self.certificate = Some(value.into()),
+            ("keyfile", _) => self.key = Some(value.into()),
+            ("password", _) => self.key_password = Some(KeyPassword(value.into())),
+            ("verify", "verify_peer" | "verify_none") => {
+                self.skips_verification = value == "verify_none";
+            }
+            ("verify", _) => return Err("verify must be verify_peer or verify_none"),
+            ("depth", _) => {
+                self.intermediates_max = Some(value.parse().map_err(|_| "depth must be 0 to 255")?);
+            }
+            ("server_name_indication", "disable") => self.omits_server_name = true,
+            ("server_name_indication", _) => self.server_name = Some(value.into()),
+            // Wildcard names always match as in HTTPS, and a server always presents a certificate.
+            ("customize_hostname_check", "https") | ("fail_if_no_peer_cert", _) => {}
+            ("customize_hostname_check", _) => {
+                return Err("customize_hostname_check must be https");
+            }
+            _ => return Err(UNKNOWN_OPTION),
+        }
+        Ok(())
+    }
+}
