@@ -69,6 +69,7 @@ pub use table::dependencies::Dependencies;
 pub use table::view::{BindingView, ExchangeView, QueueView, properties_key};
 pub use vhost::limits::Limits;
 pub use vhost::links::LinkState;
+pub use vhost::migration::MIGRATING_QUEUE;
 pub use vhost::system_exchanges::{
     EVENT_EXCHANGE, EVENT_VHOST, TRACE_EXCHANGE, VHOST_FLAGS_COMPONENT, system_exchanges,
     tracing_key,

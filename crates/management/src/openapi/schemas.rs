@@ -400,7 +400,7 @@ fn response_schemas() -> Map<String, Value> {
     let rows = [
         (
             "Overview",
-            "product_name:s product_version:s rabbitmq_version:s management_version:s cluster_name:s node:s object_totals:o queue_totals:o message_stats:o churn_rates:o exchange_types:a listeners:a disable_stats:b enable_queue_totals:b default_queue_type:s",
+            "product_name:s product_version:s rabbitmq_version:s management_version:s cluster_name:s node:s object_totals:o queue_totals:o message_stats:o churn_rates:o exchange_types:a listeners:a disable_stats:b enable_queue_totals:b default_queue_type:s message_bytes_max:n",
         ),
         ("Node", "name:s type:s running:b"),
         (

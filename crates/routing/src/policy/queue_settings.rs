@@ -113,7 +113,10 @@ impl Table {
         if is_plain || self.level() < FeatureLevel::QUEUE_SETTINGS {
             return QueueSettings::default();
         }
-        SettingInputs::new(queue, &policies.definition).to_settings(self.level())
+        let mut settings =
+            SettingInputs::new(queue, &policies.definition).to_settings(self.level());
+        settings.expires_ms.take_if(|_| self.is_migrating(queue));
+        settings
     }
 
     /// Returns whether the declared queue must be placed in a shard, the only location with disk

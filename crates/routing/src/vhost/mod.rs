@@ -4,6 +4,7 @@ pub(crate) mod authors;
 pub(crate) mod details;
 pub(crate) mod limits;
 pub(crate) mod links;
+pub(crate) mod migration;
 pub(crate) mod parameters;
 pub(crate) mod system_exchanges;
 pub(crate) mod topic_permissions;

@@ -17,6 +17,7 @@ impl Table {
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
         self.vhost(&parameter.vhost)?;
+        self.report_suspended_expiry(parameter, applied);
         let before = self.parameters.insert(parameter.clone(), value.to_owned());
         if before.as_deref() != Some(value) {
             let before = before.map(|before| record::global_value(&before));
@@ -33,6 +34,7 @@ impl Table {
     ) -> Result<(), Refusal> {
         self.vhost(&parameter.vhost)?;
         let before = self.parameters.remove(parameter);
+        self.report_suspended_expiry(parameter, applied);
         let before = before.map(|before| record::global_value(&before));
         self.update_record(applied, record::parameter_key(parameter), before, None);
         self.set_link_state(parameter, None, applied);

@@ -60,6 +60,7 @@ pub(crate) async fn overview(
         "sample_retention_policies": {"global": retention, "basic": retention, "detailed": retention},
         "statistics_db_event_queue": 0,
         "default_queue_type": DEFAULT_QUEUE_TYPE,
+        "message_bytes_max": node.config().settings.limits.message_max,
         "is_op_policy_updating_enabled": true,
         "cluster_tags": {},
         "node_tags": {},

@@ -13,7 +13,8 @@ use serde_json::Value;
 use warren_model::Definition;
 use warren_model::link::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use warren_routing::{
-    DELAYED, DELAYED_TYPE, QUEUE_VERSION, is_setting_argument, is_setting_policy_key,
+    DELAYED, DELAYED_TYPE, MIGRATING_QUEUE, QUEUE_VERSION, is_setting_argument,
+    is_setting_policy_key,
 };
 
 /// Queue arguments that take effect but are not queue settings.
@@ -73,7 +74,9 @@ pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
                 || is_setting_policy_key(name)
                 || is_current_queue_version(name, value)
         }),
-        Definition::Parameter { parameter, .. } if parameter.component == vhosts::COMPONENT => {
+        Definition::Parameter { parameter, .. }
+            if [vhosts::COMPONENT, MIGRATING_QUEUE].contains(&&*parameter.component) =>
+        {
             Vec::new()
         }
         // An import reports those of them that will not run.

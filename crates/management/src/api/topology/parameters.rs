@@ -2,8 +2,8 @@
 //!
 //! The components `operator_policy` and `vhost-limits` are stored as separate objects, but appear
 //! in these listings as in RabbitMQ. Shovels and federation upstreams are validated and started.
-//! Parameters of all other components are stored and have no effect. The internal `vhost-metadata`
-//! parameters are hidden.
+//! A `migrating-queue` parameter suspends a queue's expiry. Parameters of all other components are
+//! stored and have no effect. The internal `vhost-metadata` parameters are hidden.
 //!
 //! Administrators and policymakers may read and set parameters. Only administrators may change
 //! operator policies and limits.
@@ -26,7 +26,7 @@ use warren_model::Command;
 use warren_model::command::ParameterKey;
 use warren_node::Node;
 use warren_protocol::MAX_NESTING;
-use warren_routing::Table;
+use warren_routing::{MIGRATING_QUEUE, Table};
 
 /// RabbitMQ stores policies as parameters of this component, but does not expose them as such.
 const POLICY_COMPONENT: &str = "policy";
@@ -200,7 +200,14 @@ fn authorize_and_check_exists(
     access: &Access,
     parameter: &ParameterKey,
 ) -> Result<bool, Error> {
-    if [limits::COMPONENT, policies::OPERATOR_COMPONENT].contains(&parameter.component.as_str()) {
+    // A migrating queue is exempt from the `expires` of an operator policy.
+    if [
+        limits::COMPONENT,
+        policies::OPERATOR_COMPONENT,
+        MIGRATING_QUEUE,
+    ]
+    .contains(&parameter.component.as_str())
+    {
         access.require_administrator()?;
     }
     let table = node.metadata().table().read();
