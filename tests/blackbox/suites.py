@@ -29,7 +29,7 @@ SUITES: dict[str, list[str]] = {
     "clients": ["test_clients.py::*", "test_rpc_client.py::*", "test_examples.py::*rust*"],
     "frameworks": ["test_frameworks.py::*", "admin/test_flower.py::*"],
     "tools": ["admin/test_rabbitmqadmin.py::*", "admin/test_prometheus.py::*", "admin/test_alerts.py::*", "admin/test_haproxy.py::*"],
-    "rabbitmq": ["auth/test_token_rules.py::*rabbitmq*", "test_differential.py::*", "admin/test_moving.py::*", "test_links_with_rabbitmq.py::*", "test_migrate.py::test_live_rabbitmq*"],
+    "rabbitmq": ["auth/test_token_rules.py::*rabbitmq*", "test_differential.py::*", "admin/test_moving.py::*", "test_links_with_rabbitmq.py::*", "test_migrate.py::test_live_rabbitmq*", "test_migrate_from_rabbitmq.py::*"],
     "providers": ["auth/test_ldap.py::*", "auth/test_single_sign_on.py::*"],
     "browser": ["page/*"],
     "packages": ["admin/test_package.py::*"],

@@ -5,49 +5,21 @@ The standard suite migrates from a second Warren, whose API is RabbitMQ's. The f
 
 import contextlib
 import itertools
-import json
-import os
-import subprocess
 import threading
-from pathlib import Path
 
 import pytest
 
 from amqp import Closed, Connection, Deadline
+from migration import PASSWORD, USER, await_step, progress, warrenctl
 from own import own_cluster
 from rabbitmq import own_rabbitmq
 from replicated import bodies, fill
 from targets import HOST, eventually
 
-WARRENCTL = os.environ.get("WARRENCTL", Path(__file__).resolve().parents[2] / "target/release/warrenctl")
-USER, PASSWORD = "mover", "p@ss/w:rd"
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
 ODD = "a.b (é)|*"
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(500)]
-
-
-def warrenctl(node, source, *arguments, status=0, user=USER):
-    command = [WARRENCTL, "--url", f"http://{HOST}:{node.http}", "--deadline", "60", *arguments]
-    environment = {"WARREN_FROM": f"http://{HOST}:{source.port}", "WARREN_FROM_USER": user, "WARREN_FROM_PASSWORD": PASSWORD}
-    result = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=240)
-    assert result.returncode == status, result
-    assert "p@ss" not in result.stdout + result.stderr and "p%40ss" not in result.stdout + result.stderr
-    return result.stdout if "json" in arguments else " ".join((result.stdout + result.stderr).split())
-
-
-def progress(node, source):
-    status = json.loads(warrenctl(node, source, "migrate", "status", "-o", "json"))
-    return {**status, "queues": {row["queue"]: row for row in status["queues"]}}
-
-
-def await_step(node, source, step):
-    def is_next():
-        found = progress(node, source)
-        assert step in (found["next_step"] or ""), found
-        return found
-
-    return eventually(is_next, 60, f"the next step is to {step}")
 
 
 def names(api, kind):

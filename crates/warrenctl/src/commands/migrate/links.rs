@@ -1,6 +1,8 @@
 //! The parameters and policies by which a migration links queues. Their names start with [`NAME`].
 //!
 //! A drained queue has a shovel. Other queues are federated with one upstream per virtual host.
+//! Both put each message into the queue's copy unchanged, with its exchange and routing key.
+//!
 //! Federation needs a policy, and only one policy applies to a queue. So the migration copies each
 //! queue's policy, adds the upstream and raises the priority; the originals are never changed. A
 //! copy lists its queues by name, because a temporary queue of a moved client must not be federated.
@@ -12,8 +14,9 @@ use sha2::{Digest as _, Sha256};
 
 use super::progress::QueueProgress;
 use super::source::AmqpAddress;
-use super::{import, list, text};
-use crate::client::{Client, Method, Request, segment};
+use super::topology::QueueKind;
+use super::{delete, import, list, text};
+use crate::client::{Client, segment};
 use crate::failure::Failure;
 
 /// The name of the upstream, the prefix of all other names, and the links' consumer tag.
@@ -23,6 +26,8 @@ const UPSTREAM: &str = "federation-upstream";
 /// Keeps a policy's pattern far below the size limit for compiled patterns.
 const QUEUES_PER_POLICY: usize = 32;
 const NAME_BYTES_MAX: usize = 255;
+/// Lower than the default, because the links of many queues share a connection and its buffers.
+const PREFETCH: u16 = 250;
 
 /// How a queue is linked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,6 +47,8 @@ pub(super) struct Links {
     /// The API paths of the migration's objects. Upstreams come last, after the policies that
     /// name them.
     own: Vec<String>,
+    /// The virtual hosts of those objects.
+    linked_vhosts: BTreeSet<String>,
 }
 
 impl Links {
@@ -62,6 +69,10 @@ impl Links {
         };
         let own = of(SHOVEL).chain(&all_policies).chain(of(UPSTREAM));
         let own = own.filter(|row| is_own(text(row, "name")));
+        let linked_vhosts = own
+            .clone()
+            .map(|row| text(row, "vhost").to_owned())
+            .collect();
         let own = own.map(path_of).collect();
         let (mut policies, mut unfederable) =
             (BTreeMap::<_, BTreeMap<_, _>>::new(), BTreeSet::new());
@@ -79,7 +90,12 @@ impl Links {
             policies,
             unfederable,
             own,
+            linked_vhosts,
         }
+    }
+
+    pub(super) fn exist_in(&self, vhost: &str) -> bool {
+        self.linked_vhosts.contains(vhost)
     }
 
     /// Whether queues in `vhost` can be federated. A federated exchange would deliver a second copy
@@ -88,15 +104,18 @@ impl Links {
         !self.unfederable.contains(vhost)
     }
 
-    /// Makes `wanted` the migration's links: creates them in one change, and removes all others.
+    /// Makes `wanted` the migration's links: creates them in one change with the queues'
+    /// `records`, and removes all others.
     pub(super) fn replace(
         &self,
         client: &Client,
         wanted: &[(&QueueProgress, LinkKind)],
         address: &AmqpAddress,
+        records: Vec<Value>,
     ) -> Result<(), Failure> {
-        let (policies, parameters) = self.define(wanted, |vhost| address.uri(vhost));
+        let (policies, mut parameters) = self.define(wanted, |vhost| address.uri(vhost));
         let kept = policies.iter().chain(&parameters).map(path_of).collect();
+        parameters.extend(records);
         let definitions = json!({"policies": policies, "parameters": parameters});
         import(client, &definitions, &[("start_links", "true")])?;
         self.remove_except(client, &kept)
@@ -109,10 +128,7 @@ impl Links {
 
     fn remove_except(&self, client: &Client, kept: &BTreeSet<String>) -> Result<(), Failure> {
         for path in self.own.iter().filter(|path| !kept.contains(*path)) {
-            let response = client.send_raw(&Request::new(Method::Delete, path))?;
-            if response.status != 404 {
-                client.parse_response(response)?;
-            }
+            delete(client, path, &[])?;
         }
         Ok(())
     }
@@ -223,17 +239,21 @@ fn exact_pattern(names: &[&str]) -> String {
 fn upstream(vhost: &str, uri: &str) -> Value {
     let value = json!({
         "uri": uri, "ack-mode": "on-confirm", "trust-user-id": true, "consumer-tag": NAME,
-        "reconnect-delay": 1,
+        "reconnect-delay": 1, "prefetch-count": PREFETCH, "keep-route": true,
     });
     json!({"component": UPSTREAM, "vhost": vhost, "name": NAME, "value": value})
 }
 
 fn shovel(queue: &QueueProgress, uri: &str) -> Value {
-    let value = json!({
+    let mut value = json!({
         "src-uri": uri, "src-queue": queue.name, "src-predeclared": true, "src-consumer-name": NAME,
         "dest-uri": format!("amqp:///{}", segment(&queue.vhost)), "dest-queue": queue.name,
-        "dest-predeclared": true, "ack-mode": "on-confirm", "reconnect-delay": 1,
+        "dest-predeclared": true, "dest-keep-route": true, "ack-mode": "on-confirm",
+        "reconnect-delay": 1, "src-prefetch-count": PREFETCH,
     });
+    if queue.kind == QueueKind::Stream {
+        value["src-consumer-args"] = json!({"x-stream-offset": "first"});
+    }
     json!({"component": SHOVEL, "vhost": queue.vhost, "name": shovel_name(&queue.name), "value": value})
 }
 

@@ -4,14 +4,18 @@
 //! `drain` replaces federation by shovels, which also move what no consumer asks for. `finish`
 //! removes the links once RabbitMQ is empty and unused.
 //!
-//! The commands store no progress. Each reads both brokers and derives the [`links`] that should
-//! exist, so any of them can be interrupted and repeated, through any node. They only read from
-//! RabbitMQ's HTTP API.
+//! Each command reads both brokers and derives the [`links`] that should exist, so any of them can
+//! be interrupted and repeated, through any node. The only other state is a record for each of the
+//! [`copies`]. The commands only read from RabbitMQ's HTTP API.
 
-mod copy;
+mod copies;
+mod definitions;
 mod links;
+mod notes;
 mod progress;
 mod source;
+mod steps;
+mod topology;
 
 use std::time::{Duration, Instant};
 
@@ -21,17 +25,21 @@ use serde_json::{Value, json};
 use super::Context;
 use super::definitions::{change_summary, import_summary};
 use crate::cli::seconds;
-use crate::client::{Client, Method, Request};
+use crate::client::{Client, Method, Request, segment};
 use crate::failure::Failure;
 use crate::output;
-use copy::DefinitionsCopy;
+use copies::{Copies, QueueName};
+use definitions::DefinitionsCopy;
 use links::{LinkKind, Links};
-use progress::Progress;
-use source::{AmqpOption, Source, SourceOptions};
+use progress::{Orphan, Progress, QueueProgress};
+use source::{AmqpAddress, AmqpOption, Source, SourceOptions};
+use topology::{Object, QueueKind};
 
 /// Response timeout for lists and definitions, which are slow on a large broker.
 const LIST_TIMEOUT: Duration = Duration::from_secs(130);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The feature level at which all nodes understand the links and the records.
+const FEATURE_LEVEL: u64 = 9;
 
 /// Subcommands of `warrenctl migrate`.
 #[derive(Debug, Subcommand)]
@@ -46,13 +54,20 @@ pub enum Verb {
     Start(Start),
     /// Show what remains on RabbitMQ, the state of each link, and the next step.
     #[command(after_help = "Example: warrenctl migrate status --from http://rabbit:15672")]
-    Status(SourceOptions),
+    Status {
+        #[command(flatten)]
+        source: SourceOptions,
+        #[command(flatten)]
+        skip: SkipOption,
+    },
     /// Move all messages of the queues that no longer have consumers on RabbitMQ.
     ///
     /// Messages that are published to these queues later follow too.
     #[command(after_help = "Example: warrenctl migrate drain --from http://rabbit:15672")]
     Drain(Drain),
     /// Remove the links once RabbitMQ has no messages and no clients.
+    ///
+    /// Also deletes the empty, unused copies of queues that RabbitMQ no longer has.
     #[command(
         after_help = "Example: warrenctl migrate finish --from http://rabbit:15672 --timeout 600"
     )]
@@ -88,7 +103,7 @@ pub struct Drain {
     source: SourceOptions,
     #[command(flatten)]
     amqp: AmqpOption,
-    /// Drain only this queue; may be repeated.
+    /// Drain only this queue, or copy this stream; may be repeated.
     #[arg(long = "queue", value_name = "NAME")]
     queues: Vec<String>,
     /// List the queues and change nothing.
@@ -101,6 +116,8 @@ pub struct Drain {
 pub struct Finish {
     #[command(flatten)]
     source: SourceOptions,
+    #[command(flatten)]
+    skip: SkipOption,
     /// Wait up to SECONDS for RabbitMQ to become empty and unused [default: do not wait].
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     timeout: Option<Duration>,
@@ -109,23 +126,25 @@ pub struct Finish {
     settle: Duration,
 }
 
+/// The option of the commands that judge whether the migration is complete.
+#[derive(Debug, clap::Args)]
+pub struct SkipOption {
+    /// Leave this queue, stream, exchange or RabbitMQ node out of the checks; may be repeated.
+    #[arg(long = "skip", value_name = "NAME")]
+    skipped: Vec<String>,
+}
+
 /// Runs a `migrate` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::Start(options) => start(context, options),
-        Verb::Status(options) => {
-            let source = Source::connect(context, options)?;
-            Progress::read(&context.client, &source)?.print(context)
+        Verb::Status { source, skip } => {
+            let source = Source::connect(context, source)?;
+            Progress::read(&context.client, &source)?.print(context, &skip.skipped)
         }
         Verb::Drain(options) => drain(context, options),
         Verb::Finish(options) => finish(context, options),
-        Verb::Unlink { vhost } => {
-            let links = Links::read(&context.client, vhost.as_deref())?;
-            context.confirm(
-                "Remove the migration's links, although RabbitMQ may still have messages",
-            )?;
-            unlink(context, &links)
-        }
+        Verb::Unlink { vhost } => unlink(context, vhost.as_deref()),
     }
 }
 
@@ -134,29 +153,35 @@ fn start(context: &Context, options: &Start) -> Result<(), Failure> {
     let address = source.amqp_address(&options.amqp)?;
     let copy = DefinitionsCopy::read(client, &source, options.ignore.as_deref())?;
     let preview = context.with_progress("checking the definitions", || copy.preview(client))?;
-    let report = copy.report(&source, &address, &preview)?;
-    context.print_text(&report, || copy::format_report(&report))?;
+    let report = copy.report(client, &source, &address, &preview)?;
+    context.print_text(&report, || definitions::format_report(&report))?;
     if options.dry_run {
         context.print_status("dry run: nothing was changed");
         return Ok(());
     }
+    check_feature_level(client)?;
     if let Some(changes) = change_summary(&preview) {
         context.confirm(&format!("Change existing definitions: {changes}"))?;
     }
-    let imported = context.with_progress("copying the definitions", || copy.import(client))?;
+    let copies = Copies::read(
+        client,
+        source.vhost(),
+        &Links::read(client, source.vhost())?,
+    )?;
+    context.with_progress("copying the definitions", || copy.import(client, &copies))?;
     context.print_status(&format!(
         "copied the definitions: {}",
-        import_summary(&imported)
+        import_summary(&preview)
     ));
 
     let progress = Progress::read(client, &source)?;
     let wanted = progress.linkable().filter_map(|queue| match queue.link {
         Some(LinkKind::Shovel) => Some((queue, LinkKind::Shovel)),
-        _ if !progress.links.may_federate(&queue.vhost) => None,
+        _ if queue.kind == QueueKind::Stream || !progress.links.may_federate(&queue.vhost) => None,
         Some(LinkKind::Federation) | None => Some((queue, LinkKind::Federation)),
     });
     let wanted: Vec<_> = wanted.collect();
-    progress.links.replace(client, &wanted, &address)?;
+    link(client, &progress, &wanted, &address)?;
     context.print_status(&format!(
         "linked {}; move the consumers, and follow the progress with `warrenctl migrate status`",
         output::count(wanted.len(), "queue")
@@ -171,62 +196,174 @@ fn drain(context: &Context, options: &Drain) -> Result<(), Failure> {
     let is_known = |name: &&String| progress.linkable().any(|queue| queue.name == **name);
     if let Some(name) = options.queues.iter().find(|name| !is_known(name)) {
         return Err(Failure::Data(format!(
-            "queue '{name}' cannot be drained: it is temporary, a stream, or missing on one side; see `warrenctl migrate status`"
+            "queue '{name}' cannot be drained: it is temporary, or missing on one side; see `warrenctl migrate status`"
         )));
     }
     let (mut wanted, mut rows) = (Vec::new(), Vec::new());
     for queue in progress.linkable() {
-        let is_selected = options.queues.is_empty() || options.queues.contains(&queue.name);
-        // A shovel would compete with the consumers that are still on RabbitMQ.
-        let (link, action) = match queue.link == Some(LinkKind::Shovel) || queue.old_consumers == 0
-        {
-            true => (Some(LinkKind::Shovel), "drain"),
-            false => (queue.link, "skip: has consumers on RabbitMQ"),
+        let is_named = options.queues.contains(&queue.name);
+        // A consumer that has moved would read the copied messages again.
+        let is_unnamed_stream =
+            queue.kind == QueueKind::Stream && queue.link.is_none() && !is_named;
+        let reason = (is_unnamed_stream.then_some("a stream must be named with --queue"))
+            .or_else(|| queue.reason_not_to_drain());
+        let is_selected = options.queues.is_empty() || is_named;
+        let link = match is_selected && reason.is_none() {
+            true => Some(LinkKind::Shovel),
+            false => queue.link,
         };
-        let link = if is_selected { link } else { queue.link };
         wanted.extend(link.map(|link| (queue, link)));
         if is_selected {
+            let action = reason.map_or("drain".to_owned(), |reason| format!("skip: {reason}"));
             rows.push(json!({"vhost": queue.vhost, "queue": queue.name, "remaining": queue.remaining, "action": action}));
         }
     }
     if options.dry_run {
         context.print_status("dry run: nothing was changed");
     } else {
-        progress.links.replace(client, &wanted, &address)?;
+        check_feature_level(client)?;
+        link(client, &progress, &wanted, &address)?;
     }
     context.print_list(&rows.into(), "", &["vhost", "queue", "remaining", "action"])
 }
 
-fn finish(context: &Context, options: &Finish) -> Result<(), Failure> {
-    let source = Source::connect(context, &options.source)?;
-    let (started, mut idle_since) = (Instant::now(), None);
-    let progress =
-        context.with_progress("waiting for RabbitMQ to stay empty and unused", || {
-            loop {
-                let read_at = Instant::now();
-                let progress = Progress::read(&context.client, &source)?;
-                match progress.next_step() {
-                    None if read_at - *idle_since.get_or_insert(read_at) >= options.settle => {
-                        return Ok(progress);
-                    }
-                    None => {}
-                    Some(step) if started.elapsed() >= options.timeout.unwrap_or_default() => {
-                        return Err(Failure::Unhealthy(format!(
-                            "the migration is not complete, so its links were kept: {step}"
-                        )));
-                    }
-                    Some(_) => idle_since = None,
-                }
-                std::thread::sleep(POLL_INTERVAL);
-            }
-        })?;
-    unlink(context, &progress.links)
+/// Makes `wanted` the migration's links. Also writes the records that a migration of an earlier
+/// release lacks.
+fn link(
+    client: &Client,
+    progress: &Progress,
+    wanted: &[(&QueueProgress, LinkKind)],
+    address: &AmqpAddress,
+) -> Result<(), Failure> {
+    let names = (progress.linkable()).map(|queue| (queue.vhost.clone(), queue.name.clone()));
+    (progress.links).replace(client, wanted, address, progress.copies.definitions(names))
 }
 
-fn unlink(context: &Context, links: &Links) -> Result<(), Failure> {
-    links.remove(&context.client)?;
+fn check_feature_level(client: &Client) -> Result<(), Failure> {
+    let level = client.get("/api/cluster", &[])?["level"].as_u64();
+    match level.is_some_and(|level| level >= FEATURE_LEVEL) {
+        true => Ok(()),
+        false => Err(Failure::Unavailable(
+            "links that keep each message's route need a newer release on all nodes; complete the upgrade first".into(),
+        )),
+    }
+}
+
+fn finish(context: &Context, options: &Finish) -> Result<(), Failure> {
+    let (client, source) = (&context.client, Source::connect(context, &options.source)?);
+    let progress = context
+        .with_progress("waiting for RabbitMQ to stay empty and unused", || {
+            await_completion(client, &source, options)
+        })?;
+    let orphans =
+        (progress.orphans.iter()).filter(|orphan| !options.skip.skipped.contains(&orphan.name));
+    if let Some(named) = first_and_more(orphans.clone().map(Orphan::object)) {
+        context.confirm(&format!(
+            "Delete the empty, unused copy of {named}, which RabbitMQ no longer has"
+        ))?;
+    }
+    // The records go last, so that a repetition still finds the orphans.
+    for orphan in orphans {
+        let path = format!(
+            "/api/queues/{}/{}",
+            segment(&orphan.vhost),
+            segment(&orphan.name)
+        );
+        delete(
+            client,
+            &path,
+            &[("if-empty", "true"), ("if-unused", "true")],
+        )?;
+        context.print_status(&format!("deleted {}", orphan.object()));
+    }
+    progress.links.remove(client)?;
+    progress.copies.release(client, &[])?;
     context.print_status("removed the migration's links");
+    if let Some(named) = name_queues(&progress.copies.at_risk_of_expiry()) {
+        context.print_status(&format!(
+            "{named} can expire again, with its messages, unless a client uses it"
+        ));
+    }
     Ok(())
+}
+
+/// Returns the state of the migration once it has been complete for the settling time.
+fn await_completion(
+    client: &Client,
+    source: &Source<'_>,
+    options: &Finish,
+) -> Result<Progress, Failure> {
+    let (started, mut idle_since, mut last_copied) = (Instant::now(), None, 0);
+    loop {
+        let read_at = Instant::now();
+        let progress = Progress::read(client, source)?;
+        // A stream's counts cannot prove that its link has reached the end.
+        let streams = (progress.queues.iter()).filter(|queue| queue.kind == QueueKind::Stream);
+        let copied: u64 = streams.map(|stream| stream.status.forwarded).sum();
+        if std::mem::replace(&mut last_copied, copied) != copied {
+            idle_since = None;
+        }
+        match progress.next_step(&options.skip.skipped) {
+            None if read_at - *idle_since.get_or_insert(read_at) >= options.settle => {
+                return Ok(progress);
+            }
+            None => {}
+            Some(step) if started.elapsed() >= options.timeout.unwrap_or_default() => {
+                return Err(Failure::Unhealthy(format!(
+                    "the migration is not complete, so its links were kept: {step}"
+                )));
+            }
+            Some(_) => idle_since = None,
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
+fn unlink(context: &Context, vhost: Option<&str>) -> Result<(), Failure> {
+    let client = &context.client;
+    let links = Links::read(client, vhost)?;
+    context.confirm("Remove the migration's links, although RabbitMQ may still have messages")?;
+    links.remove(client)?;
+    // The clients of these queues may still be on RabbitMQ.
+    let copies = Copies::read(client, vhost, &links)?;
+    let kept = copies.at_risk_of_expiry();
+    copies.release(client, &kept)?;
+    context.print_status("removed the migration's links");
+    if let Some(named) = name_queues(&kept) {
+        context.print_status(&format!(
+            "{named} has messages, so it still does not expire; repeat this command once it is empty or has consumers"
+        ));
+    }
+    Ok(())
+}
+
+fn name_queues(queues: &[&QueueName]) -> Option<String> {
+    first_and_more(queues.iter().map(|(vhost, name)| Object {
+        kind: "queue",
+        vhost,
+        name,
+    }))
+}
+
+/// Names the first object and counts the others. Returns `None` if there are none.
+fn first_and_more<'a>(mut objects: impl Iterator<Item = Object<'a>>) -> Option<String> {
+    let first = objects.next()?;
+    Some(match objects.count() {
+        0 => first.to_string(),
+        more => format!("{first} and {more} more"),
+    })
+}
+
+/// Deletes an object of this cluster, if it exists.
+fn delete(client: &Client, path: &str, query: &[(&str, &str)]) -> Result<(), Failure> {
+    let response = client.send_raw(&Request {
+        query,
+        ..Request::new(Method::Delete, path)
+    })?;
+    match response.status {
+        404 => Ok(()),
+        _ => client.parse_response(response).map(drop),
+    }
 }
 
 /// Fetches a list from this cluster.
@@ -257,4 +394,12 @@ fn text<'a>(row: &'a Value, key: &str) -> &'a str {
 /// Returns the elements of a list field, if it is one.
 fn items<'a>(document: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
     document[key].as_array().into_iter().flatten()
+}
+
+/// Returns a queue's argument for the policy key `key`, or else the value of its policies, or null.
+fn setting<'a>(queue: &'a Value, key: &str) -> &'a Value {
+    match &queue["arguments"][format!("x-{key}")] {
+        Value::Null => &queue["effective_policy_definition"][key],
+        argument => argument,
+    }
 }

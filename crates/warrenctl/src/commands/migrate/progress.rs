@@ -1,41 +1,19 @@
-//! The state of a migration, read from both brokers, and the next step that follows from it.
+//! The state of a migration, read from both brokers.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
+use super::copies::{Copies, QueueName, name_of};
 use super::links::{LinkKind, Links, NAME, is_own, shovel_name};
 use super::source::Source;
-use super::{list, text};
+use super::steps::{Obstacle, Remainder};
+use super::topology::{Object, QueueKind, Topology};
+use super::{items, list, setting, text};
 use crate::client::Client;
 use crate::commands::Context;
 use crate::failure::Failure;
-use crate::output::{self, count};
-
-/// What a migration can do with a queue of the source.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) enum QueueKind {
-    #[default]
-    Linkable,
-    /// A link is refused by an exclusive queue, and would delete an auto-delete queue by
-    /// disconnecting.
-    Temporary,
-    /// Consuming does not remove a stream's messages.
-    Stream,
-}
-
-impl QueueKind {
-    pub(super) fn of(queue: &Value) -> Self {
-        let is_internal = !queue["arguments"]["x-internal-purpose"].is_null();
-        match text(queue, "type") {
-            "stream" => Self::Stream,
-            _ if queue["exclusive"] == true || queue["auto_delete"] == true || is_internal => {
-                Self::Temporary
-            }
-            _ => Self::Linkable,
-        }
-    }
-}
+use crate::output;
 
 /// A queue of the source, and its counterpart in this cluster.
 #[derive(Default, Debug)]
@@ -43,10 +21,12 @@ pub(super) struct QueueProgress {
     pub(super) vhost: String,
     pub(super) name: String,
     pub(super) kind: QueueKind,
-    /// The source's ready and unacked messages. Unknown while the queue is new or unavailable.
+    /// All of the source's messages. Unknown while the queue is new or unavailable.
     pub(super) remaining: Option<u64>,
     /// The source's consumers, apart from links.
     pub(super) old_consumers: usize,
+    /// Whether its dead letters may reach a queue that has consumers on the source.
+    pub(super) feeds_old_consumers: bool,
     /// Whether this cluster has the queue.
     pub(super) is_copied: bool,
     pub(super) messages: Option<u64>,
@@ -54,30 +34,40 @@ pub(super) struct QueueProgress {
     /// The policy that applies in this cluster, or the empty string.
     pub(super) policy: String,
     pub(super) link: Option<LinkKind>,
-    pub(super) link_state: Option<String>,
-    pub(super) link_error: Option<String>,
+    pub(super) status: LinkStatus,
+}
+
+/// The status of a queue's link.
+#[derive(Default, Debug)]
+pub(super) struct LinkStatus {
+    pub(super) state: Option<String>,
+    pub(super) error: Option<String>,
+    /// `flow` while the copy refuses messages, and `blocked` during a resource alarm.
+    pub(super) blocked_status: String,
+    pub(super) pending: u64,
+    pub(super) forwarded: u64,
+}
+
+/// A queue that the migration has created, that no client uses, and whose original is gone.
+#[derive(Debug)]
+pub(super) struct Orphan {
+    pub(super) vhost: String,
+    pub(super) name: String,
+    pub(super) messages: Option<u64>,
 }
 
 /// The state of a migration.
 pub(super) struct Progress {
-    queues: Vec<QueueProgress>,
+    /// The source's queues and streams in order of their names, apart from the exclusive ones.
+    pub(super) queues: Vec<QueueProgress>,
+    /// An exclusive queue ends with its connection, which counts as a client.
+    exclusive_queues: Vec<Value>,
+    pub(super) orphans: Vec<Orphan>,
+    obstacles: Vec<Obstacle>,
     /// The number of the source's connections by user and host, apart from links.
     clients: BTreeMap<(String, String), usize>,
     pub(super) links: Links,
-}
-
-/// Rows by virtual host and name.
-struct Index<'a>(BTreeMap<(&'a str, &'a str), &'a Value>);
-
-impl<'a> Index<'a> {
-    fn new(rows: impl IntoIterator<Item = &'a Value>, name_key: &str) -> Self {
-        let entry = |row| ((text(row, "vhost"), text(row, name_key)), row);
-        Self(rows.into_iter().map(entry).collect())
-    }
-
-    fn get(&self, vhost: &str, name: &str) -> Option<&'a Value> {
-        self.0.get(&(vhost, name)).copied()
-    }
+    pub(super) copies: Copies,
 }
 
 impl Progress {
@@ -85,44 +75,69 @@ impl Progress {
         let links = Links::read(client, source.vhost())?;
         // Clients come first: one that publishes and leaves then shows in at least one list.
         let mut clients = BTreeMap::<(String, String), usize>::new();
-        for connection in source
-            .list("connections")?
-            .iter()
-            .filter(|row| !is_link(row))
-        {
+        for connection in (source.list("connections")?.iter()).filter(|row| !is_link(row)) {
             let key = ["user", "peer_host"].map(|key| output::cell(&connection[key]));
             *clients.entry(key.into()).or_default() += 1;
         }
-        let queues = read_queues(client, source)?;
+        let topology = Topology::read(source)?;
+        let copies = Copies::read(client, source.vhost(), &links)?;
+        let exclusive = topology
+            .queues
+            .iter()
+            .filter(|row| row["exclusive"] == true);
+        let exclusive = exclusive.map(
+            |row| json!({"vhost": row["vhost"], "queue": row["name"], "remaining": remaining(row)}),
+        );
         Ok(Self {
-            queues,
+            queues: read_queues(client, source, &topology, &copies)?,
+            exclusive_queues: exclusive.collect(),
+            orphans: find_orphans(&topology, &copies),
+            obstacles: find_obstacles(client, source, &topology)?,
             clients,
             links,
+            copies,
         })
     }
 
-    /// Returns the queues that exist on both sides and can be linked, in order of their names.
+    /// Returns the queues and streams that exist on both sides and can be linked.
     pub(super) fn linkable(&self) -> impl Iterator<Item = &QueueProgress> {
-        (self.queues.iter()).filter(|queue| queue.kind == QueueKind::Linkable && queue.is_copied)
+        (self.queues.iter()).filter(|queue| queue.kind != QueueKind::Temporary && queue.is_copied)
     }
 
-    /// Returns what the operator must do next, or `None` if the source is empty and unused.
-    pub(super) fn next_step(&self) -> Option<String> {
-        next_step(&self.queues, self.clients.values().sum())
+    /// Returns the operator's next step, or `None` if nothing is left or unexplained. Objects
+    /// whose names are in `skipped` do not count.
+    pub(super) fn next_step(&self, skipped: &[String]) -> Option<String> {
+        let counts = |name: &String| !skipped.contains(name);
+        let remainder = Remainder {
+            queues: (self.queues.iter().filter(|queue| counts(&queue.name))).collect(),
+            orphans: (self.orphans.iter().filter(|orphan| counts(&orphan.name))).collect(),
+            obstacles: (self
+                .obstacles
+                .iter()
+                .filter(|obstacle| counts(&obstacle.name)))
+            .collect(),
+            clients: self.clients.values().sum(),
+        };
+        remainder.next_step()
     }
 
-    pub(super) fn print(&self, context: &Context) -> Result<(), Failure> {
+    pub(super) fn print(&self, context: &Context, skipped: &[String]) -> Result<(), Failure> {
         let queues: Vec<Value> = self.queues.iter().map(QueueProgress::to_json).collect();
         let clients = self.clients.iter().map(|((user, host), connections)| {
             json!({"user": user, "host": host, "connections": connections})
         });
-        let clients: Vec<Value> = clients.collect();
-        let step = self.next_step();
-        let status = json!({"queues": queues, "clients": clients, "complete": step.is_none(), "next_step": step});
+        let orphans = (self.orphans.iter())
+            .map(|orphan| json!({"vhost": orphan.vhost, "queue": orphan.name, "messages": orphan.messages}));
+        let step = self.next_step(skipped);
+        let status = json!({
+            "queues": queues, "exclusive_queues": self.exclusive_queues, "orphans": orphans.collect::<Value>(),
+            "clients": clients.collect::<Value>(), "complete": step.is_none(), "next_step": step,
+        });
         context.print_text(&status, || {
             let columns = [
                 "vhost",
                 "queue",
+                "kind",
                 "remaining",
                 "old_consumers",
                 "messages",
@@ -131,9 +146,27 @@ impl Progress {
                 "state",
             ];
             let mut text = context.table(&columns, &[], &queues);
-            if !clients.is_empty() {
-                text += "\nClients of RabbitMQ:\n";
-                text += &context.table(&["user", "host", "connections"], &[], &clients);
+            for (heading, key, columns) in [
+                (
+                    "Exclusive queues of RabbitMQ",
+                    "exclusive_queues",
+                    ["vhost", "queue", "remaining"],
+                ),
+                (
+                    "Unused copies of queues that RabbitMQ no longer has",
+                    "orphans",
+                    ["vhost", "queue", "messages"],
+                ),
+                (
+                    "Clients of RabbitMQ",
+                    "clients",
+                    ["user", "host", "connections"],
+                ),
+            ] {
+                let rows: Vec<Value> = items(&status, key).cloned().collect();
+                if !rows.is_empty() {
+                    text += &format!("\n{heading}:\n{}", context.table(&columns, &[], &rows));
+                }
             }
             let done = "RabbitMQ is empty and unused; run `warrenctl migrate finish`";
             text + "\n" + &output::wrap("Next: ", step.as_deref().unwrap_or(done))
@@ -141,57 +174,118 @@ impl Progress {
     }
 }
 
-fn read_queues(client: &Client, source: &Source<'_>) -> Result<Vec<QueueProgress>, Failure> {
+fn read_queues(
+    client: &Client,
+    source: &Source<'_>,
+    topology: &Topology,
+    copies: &Copies,
+) -> Result<Vec<QueueProgress>, Failure> {
     let consumers = source.list("consumers")?;
-    let mut old_consumers = BTreeMap::<_, usize>::new();
+    let mut old_consumers = BTreeMap::<Object<'_>, usize>::new();
     for consumer in consumers.iter().filter(|row| row["consumer_tag"] != NAME) {
-        let queue = ["vhost", "name"].map(|key| text(&consumer["queue"], key));
-        *old_consumers.entry(queue).or_default() += 1;
+        *old_consumers
+            .entry(Object::queue(&consumer["queue"]))
+            .or_default() += 1;
     }
-    let columns = [("columns", "vhost,name,messages,consumers,policy")];
-    let copies = list(client, "/api/queues", &columns)?;
-    let (shovels, federation) = (
-        list(client, "/api/shovels", &[])?,
-        list(client, "/api/federation-links", &[])?,
-    );
-    let (copies, shovels) = (Index::new(&copies, "name"), Index::new(&shovels, "name"));
-    let federation = Index::new(
-        federation.iter().filter(|row| row["upstream"] == NAME),
-        "queue",
-    );
+    let feeders = topology.upstream_of(old_consumers.keys().copied());
+    let shovels = list(client, "/api/shovels", &[])?;
+    let shovels: BTreeMap<QueueName, &Value> =
+        shovels.iter().map(|row| (name_of(row), row)).collect();
+    let federation = list(client, "/api/federation-links", &[])?;
+    let federation = federation.iter().filter(|row| row["upstream"] == NAME);
+    let federation: BTreeMap<_, _> = federation
+        .map(|row| ((text(row, "vhost"), text(row, "queue")), row))
+        .collect();
     let progress = |queue: &Value| {
-        let (vhost, name) = (text(queue, "vhost"), text(queue, "name"));
-        let copy = copies.get(vhost, name).unwrap_or(&Value::Null);
-        let (link, status, [state, error]) = match shovels.get(vhost, &shovel_name(name)) {
-            Some(shovel) => (Some(LinkKind::Shovel), Some(shovel), ["state", "reason"]),
-            None => {
-                let link = is_own(text(copy, "policy")).then_some(LinkKind::Federation);
-                (link, federation.get(vhost, name), ["status", "error"])
-            }
+        let object @ Object { vhost, name, .. } = Object::queue(queue);
+        let copy = copies.get(&name_of(queue)).unwrap_or(&Value::Null);
+        let (link, status) = match shovels.get(&(vhost.to_owned(), shovel_name(name))) {
+            Some(row) => (
+                Some(LinkKind::Shovel),
+                Some(LinkStatus::new(row, "state", "reason")),
+            ),
+            None => (
+                is_own(text(copy, "policy")).then_some(LinkKind::Federation),
+                (federation.get(&(vhost, name))).map(|row| LinkStatus::new(row, "status", "error")),
+            ),
         };
-        let status_field = |key: &str| status.and_then(|row| row[key].as_str()).map(str::to_owned);
         QueueProgress {
             vhost: vhost.to_owned(),
             name: name.to_owned(),
             kind: QueueKind::of(queue),
-            remaining: queue["messages"].as_u64(),
-            old_consumers: old_consumers.get(&[vhost, name]).copied().unwrap_or(0),
+            remaining: remaining(queue),
+            old_consumers: old_consumers.get(&object).copied().unwrap_or(0),
+            feeds_old_consumers: feeders.contains(&object),
             is_copied: !copy.is_null(),
             messages: copy["messages"].as_u64(),
             consumers: copy["consumers"].as_u64(),
             policy: text(copy, "policy").to_owned(),
             link,
-            link_state: status_field(state),
-            link_error: status_field(error),
+            status: status.unwrap_or_default(),
         }
     };
-    // An exclusive queue ends with its connection, which counts as a client.
-    let originals = source.list("queues")?;
-    let originals = originals.iter().filter(|queue| queue["exclusive"] != true);
+    let originals = (topology.queues.iter()).filter(|queue| queue["exclusive"] != true);
     let mut queues: Vec<_> = originals.map(progress).collect();
-    queues.retain(|queue| queue.kind != QueueKind::Stream);
     queues.sort_by(|a, b| (&a.vhost, &a.name).cmp(&(&b.vhost, &b.name)));
     Ok(queues)
+}
+
+/// Returns the number of messages in a queue of the source, if it is known.
+fn remaining(queue: &Value) -> Option<u64> {
+    // An unavailable queue may still show its last statistics.
+    if matches!(
+        text(queue, "state"),
+        "down" | "crashed" | "stopped" | "minority" | "terminated"
+    ) {
+        return None;
+    }
+    // Whether `messages` includes these depends on the broker and its version.
+    let waiting = ["messages_dlx", "messages_dead_lettering", "messages_parked"];
+    let waiting = waiting.iter().filter_map(|key| queue[*key].as_u64()).sum();
+    Some(queue["messages"].as_u64()?.max(waiting))
+}
+
+fn find_orphans(topology: &Topology, copies: &Copies) -> Vec<Orphan> {
+    let lasting = (topology.queues.iter()).filter(|row| QueueKind::of(row) != QueueKind::Temporary);
+    let lasting: BTreeSet<QueueName> = lasting.map(name_of).collect();
+    let is_positive = |count: &Value| count.as_u64().is_some_and(|count| count > 0);
+    let orphans = copies.created().filter(|(name, copy)| {
+        let is_used =
+            is_positive(&copy["consumers"]) || is_positive(&copy["message_stats"]["deliver_get"]);
+        // A client may be keeping it alive with declarations. Otherwise it deletes itself.
+        let expires_empty = copy["messages"] == 0 && !setting(copy, "expires").is_null();
+        !lasting.contains(*name) && !is_used && !expires_empty
+    });
+    let orphan = |((vhost, name), copy): (&QueueName, &Value)| Orphan {
+        vhost: vhost.clone(),
+        name: name.clone(),
+        messages: copy["messages"].as_u64(),
+    };
+    orphans.map(orphan).collect()
+}
+
+fn find_obstacles(
+    client: &Client,
+    source: &Source<'_>,
+    topology: &Topology,
+) -> Result<Vec<Obstacle>, Failure> {
+    let (nodes, bindings) = (
+        source.get("/api/nodes")?,
+        list(client, "/api/bindings", &[])?,
+    );
+    let stopped = (nodes.as_array().into_iter().flatten()).filter(|node| node["running"] == false);
+    let delaying = (topology.exchanges.iter()).filter(|row| {
+        row["messages_delayed"]
+            .as_u64()
+            .is_some_and(|count| count > 0)
+    });
+    let mut obstacles: Vec<_> = stopped
+        .map(|node| Obstacle::stopped_node(text(node, "name")))
+        .collect();
+    obstacles
+        .extend((topology.lacking_bindings(&bindings).into_iter()).map(Obstacle::missing_binding));
+    obstacles.extend(delaying.map(|row| Obstacle::delayed_messages(Object::exchange(row))));
+    Ok(obstacles)
 }
 
 /// Whether a connection of the source belongs to one of the migration's links.
@@ -199,86 +293,69 @@ fn is_link(connection: &Value) -> bool {
     text(&connection["client_properties"], "connection_name").contains(NAME)
 }
 
-fn next_step(queues: &[QueueProgress], clients: usize) -> Option<String> {
-    let find = |is_match: &dyn Fn(&QueueProgress) -> bool| {
-        let mut matching = queues.iter().filter(|queue| is_match(queue));
-        let first = matching.next()?;
-        let named = format!("queue '{}' in vhost '{}'", first.name, first.vhost);
-        Some(match matching.count() {
-            0 => (first, named),
-            more => (first, format!("{named} and {more} more")),
-        })
-    };
-    let has_messages = |queue: &QueueProgress| queue.remaining != Some(0);
-    let is_linkable = |queue: &QueueProgress| queue.kind == QueueKind::Linkable;
-    let is_in_use = |queue: &QueueProgress| has_messages(queue) || queue.old_consumers > 0;
-    if let Some((_, named)) = find(&|q| is_linkable(q) && !q.is_copied && is_in_use(q)) {
-        return Some(format!(
-            "run `warrenctl migrate start` to copy and link {named}"
-        ));
+impl LinkStatus {
+    fn new(row: &Value, state_key: &str, error_key: &str) -> Self {
+        Self {
+            state: row[state_key].as_str().map(str::to_owned),
+            error: row[error_key].as_str().map(str::to_owned),
+            blocked_status: text(row, "blocked_status").to_owned(),
+            pending: row["pending"].as_u64().unwrap_or(0),
+            forwarded: row["forwarded"].as_u64().unwrap_or(0),
+        }
     }
-    if let Some((first, named)) = find(&|q| q.link_error.is_some() && is_in_use(q)) {
-        let error = first.link_error.as_deref().unwrap_or_default();
-        return Some(format!("repair the link of {named}: {error}"));
+}
+
+impl Orphan {
+    pub(super) fn object(&self) -> Object<'_> {
+        Object {
+            kind: "queue",
+            vhost: &self.vhost,
+            name: &self.name,
+        }
     }
-    if let Some((_, named)) = find(&|q| q.old_consumers > 0) {
-        return Some(format!("move the consumers of {named} to Warren"));
-    }
-    if let Some((_, named)) =
-        find(&|q| is_linkable(q) && has_messages(q) && q.link != Some(LinkKind::Shovel))
-    {
-        return Some(format!(
-            "run `warrenctl migrate drain` to move the messages of {named}"
-        ));
-    }
-    if clients > 0 {
-        let connections = count(clients, "connection");
-        return Some(format!(
-            "move the publishers to Warren; RabbitMQ still has {connections} from clients"
-        ));
-    }
-    if let Some((_, named)) = find(&|q| !is_linkable(q) && has_messages(q)) {
-        return Some(format!(
-            "consume or purge the messages of {named}; a temporary queue cannot be linked"
-        ));
-    }
-    let (_, named) = find(&has_messages)?;
-    Some(format!("wait for the remaining messages of {named}"))
 }
 
 impl QueueProgress {
+    pub(super) fn object(&self) -> Object<'_> {
+        let kind = if self.kind == QueueKind::Stream {
+            "stream"
+        } else {
+            "queue"
+        };
+        Object {
+            kind,
+            vhost: &self.vhost,
+            name: &self.name,
+        }
+    }
+
+    /// Returns why a shovel would take messages from the source's consumers, if it would.
+    pub(super) fn reason_not_to_drain(&self) -> Option<&'static str> {
+        if self.link == Some(LinkKind::Shovel) || self.kind == QueueKind::Stream {
+            None
+        } else if self.old_consumers > 0 {
+            Some("has consumers on RabbitMQ")
+        } else {
+            // A retry queue has no consumers anywhere.
+            let is_waiting = self.feeds_old_consumers && self.consumers.unwrap_or(0) == 0;
+            is_waiting.then_some("its dead letters have consumers on RabbitMQ")
+        }
+    }
+
     fn to_json(&self) -> Value {
         let link = self.link.map(|link| match link {
             LinkKind::Federation => "federation",
             LinkKind::Shovel => "shovel",
         });
-        json!({
-            "vhost": self.vhost, "queue": self.name, "remaining": self.remaining,
-            "old_consumers": self.old_consumers, "messages": self.messages, "consumers": self.consumers,
-            "link": link, "state": self.link_state, "error": self.link_error,
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn migration_is_complete_only_if_source_is_known_to_be_empty_and_unused() {
-        let step = |remaining, kind, clients| {
-            let queue = QueueProgress {
-                remaining,
-                kind,
-                is_copied: true,
-                link: Some(LinkKind::Shovel),
-                ..QueueProgress::default()
-            };
-            next_step(&[queue], clients).unwrap_or_default()
+        let kind = match self.kind {
+            QueueKind::Linkable => "queue",
+            QueueKind::Temporary => "temporary",
+            QueueKind::Stream => "stream",
         };
-        assert_eq!(step(Some(0), QueueKind::Linkable, 0), "");
-        assert!(step(None, QueueKind::Linkable, 0).starts_with("wait"));
-        assert!(step(Some(0), QueueKind::Linkable, 1).starts_with("move the publishers"));
-        assert!(step(Some(1), QueueKind::Temporary, 0).starts_with("consume or purge"));
+        json!({
+            "vhost": self.vhost, "queue": self.name, "kind": kind, "remaining": self.remaining,
+            "old_consumers": self.old_consumers, "messages": self.messages, "consumers": self.consumers,
+            "link": link, "state": self.status.state, "error": self.status.error,
+        })
     }
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
+use super::links::NAME;
 use super::{LIST_TIMEOUT, items, text};
 use crate::client::{Client, Method, Request, segment};
 use crate::commands::Context;
@@ -226,10 +227,12 @@ impl AmqpAddress {
         })
     }
 
-    /// Returns the URI of a virtual host, which contains the password.
+    /// Returns the URI of a virtual host, which contains the password. The links of a virtual host
+    /// share a connection, so that they do not use up the source's connection limits.
     pub(super) fn uri(&self, vhost: &str) -> String {
         let (scheme, login, host, query) = (&self.scheme, &self.login, &self.host, &self.query);
-        format!("{scheme}://{login}@{host}/{}{query}", segment(vhost))
+        let (vhost, separator) = (segment(vhost), if query.is_empty() { '?' } else { '&' });
+        format!("{scheme}://{login}@{host}/{vhost}{query}{separator}shared_connection={NAME}")
     }
 
     /// Returns the address without the login and the options.
@@ -251,7 +254,9 @@ mod tests {
         };
         assert_eq!(
             uri("amqps://[::1]:5671/?cacertfile=/a/ca.pem").as_deref(),
-            Some("amqps://u:p@[::1]:5671/%2F?cacertfile=/a/ca.pem")
+            Some(
+                "amqps://u:p@[::1]:5671/%2F?cacertfile=/a/ca.pem&shared_connection=warren-migration"
+            )
         );
         for invalid in [
             "amqp://",

@@ -1,13 +1,14 @@
 //! The definitions that a migration copies, and the report of what does not carry over.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use super::links::{federates_exchanges_widely, is_own};
-use super::progress::QueueKind;
+use super::copies::{COMPONENT, Copies, name_of};
+use super::links::is_own;
 use super::source::{AmqpAddress, Source};
-use super::{import, items, text};
+use super::topology::{Object, QueueKind, Topology};
+use super::{import, items, notes, text};
 use crate::client::{Client, shell_quote};
 use crate::commands::definitions::{format_without_effect, import_summary, rewrite_ignore_hint};
 use crate::failure::Failure;
@@ -16,6 +17,7 @@ use crate::output;
 /// The source's definitions, reduced to those that this cluster should import.
 pub(super) struct DefinitionsCopy<'a> {
     definitions: Value,
+    topology: Topology,
     ignore: Option<&'a str>,
     /// The user that `warrenctl` is logged in as, if the source has a user of that name.
     kept_user: Option<String>,
@@ -32,9 +34,16 @@ impl<'a> DefinitionsCopy<'a> {
         let mut definitions = source.get("/api/definitions")?;
         let has_login = items(&definitions, "users").any(|user| user["name"] == login);
         check_access(&definitions, source)?;
-        select(&mut definitions, source.vhost(), login);
+        let topology = Topology::read(source)?;
+        select(
+            &mut definitions,
+            source.vhost(),
+            login,
+            &topology.temporary_objects(),
+        );
         Ok(Self {
             definitions,
+            topology,
             ignore,
             kept_user: has_login.then(|| login.to_owned()),
         })
@@ -42,35 +51,44 @@ impl<'a> DefinitionsCopy<'a> {
 
     /// Validates the definitions, and returns the report of a dry run.
     pub(super) fn preview(&self, client: &Client) -> Result<Value, Failure> {
-        self.post(client, "dry_run")
-    }
-
-    /// Imports the definitions, and returns the import's report.
-    pub(super) fn import(&self, client: &Client) -> Result<Value, Failure> {
-        self.post(client, "report")
-    }
-
-    fn post(&self, client: &Client, mode: &str) -> Result<Value, Failure> {
-        let mut query = vec![(mode, "true")];
+        let mut query = vec![("dry_run", "true")];
         query.extend(self.ignore.map(|kinds| ("ignore", kinds)));
         import(client, &self.definitions, &query).map_err(rewrite_ignore_hint)
     }
 
-    /// Extends the import's `preview` by what only the running source shows.
+    /// Imports the definitions. The records of the queues are part of the same change, so that no
+    /// copy can expire before it has one.
+    pub(super) fn import(self, client: &Client, copies: &Copies) -> Result<(), Failure> {
+        let mut definitions = self.definitions;
+        if let Some(lists) = definitions.as_object_mut() {
+            let ignored: Vec<&str> = self.ignore.unwrap_or_default().split(',').collect();
+            lists.retain(|kind, _| !ignored.contains(&kind.as_str()));
+        }
+        let records = copies.definitions(items(&definitions, "queues").map(name_of));
+        definitions["parameters"] = items(&definitions, "parameters")
+            .cloned()
+            .chain(records)
+            .collect();
+        import(client, &definitions, &[])
+            .map(drop)
+            .map_err(rewrite_ignore_hint)
+    }
+
+    /// Extends the import's `preview` by the facts that only the running brokers show.
     pub(super) fn report(
         &self,
+        client: &Client,
         source: &Source<'_>,
         address: &AmqpAddress,
         preview: &Value,
     ) -> Result<Value, Failure> {
-        let (queues, connections) = (source.list("queues")?, source.list("connections")?);
-        let mut notes = queue_notes(&queues);
-        notes.extend(routing_notes(&self.definitions));
-        notes.extend(protocol_notes(&connections));
+        let message_max = client.get("/api/overview", &[])?["message_bytes_max"].as_u64();
+        let mut notes = notes::collect(source, &self.topology, &self.definitions, message_max)?;
         notes.extend(self.kept_user.iter().map(|user| {
             format!("user '{user}' keeps its Warren password, tags and permissions, because this command logs in with it")
         }));
-        let linked = (queues.iter()).filter(|queue| QueueKind::of(queue) == QueueKind::Linkable);
+        let linked = (self.topology.queues.iter())
+            .filter(|queue| QueueKind::of(queue) == QueueKind::Linkable);
         let messages = linked
             .clone()
             .filter_map(|queue| queue["messages"].as_u64());
@@ -132,7 +150,12 @@ fn check_access(definitions: &Value, source: &Source<'_>) -> Result<(), Failure>
 }
 
 /// Removes the definitions that must not be copied, and those of virtual hosts other than `only`.
-fn select(definitions: &mut Value, only: Option<&str>, login: &str) {
+fn select(
+    definitions: &mut Value,
+    only: Option<&str>,
+    login: &str,
+    temporary: &BTreeSet<Object<'_>>,
+) {
     for (kind, rows) in definitions.as_object_mut().into_iter().flatten() {
         let Some(rows) = rows.as_array_mut() else {
             continue;
@@ -147,86 +170,16 @@ fn select(definitions: &mut Value, only: Option<&str>, login: &str) {
                 "permissions" | "topic_permissions" => row["user"] == login,
                 // Federation tells clusters apart by their names.
                 "global_parameters" => row["name"] == "cluster_name",
-                "policies" | "parameters" => is_own(text(row, "name")),
+                "policies" | "parameters" => {
+                    is_own(text(row, "name")) || row["component"] == COMPONENT
+                }
+                // No client would use these copies, so nothing would delete them.
+                "queues" => QueueKind::of(row) == QueueKind::Temporary,
+                "exchanges" => temporary.contains(&Object::exchange(row)),
+                "bindings" => Object::ends(row).iter().any(|end| temporary.contains(end)),
                 _ => false,
             };
             is_selected && !is_excluded
         });
-    }
-}
-
-fn queue_notes(queues: &[Value]) -> Vec<String> {
-    let (mut notes, mut temporary) = (Vec::new(), BTreeMap::<&str, usize>::new());
-    for queue in queues {
-        let (vhost, name) = (text(queue, "vhost"), text(queue, "name"));
-        match QueueKind::of(queue) {
-            QueueKind::Linkable => {}
-            QueueKind::Temporary => *temporary.entry(vhost).or_default() += 1,
-            QueueKind::Stream => notes.push(format!(
-                "the messages of stream '{name}' in vhost '{vhost}' are not copied"
-            )),
-        }
-    }
-    notes.extend(temporary.into_iter().map(|(vhost, count)| {
-        format!(
-            "vhost '{vhost}' has {} (exclusive, auto-delete or internal), which cannot be linked; move such consumers together with their publishers",
-            output::count(count, "temporary queue")
-        )
-    }));
-    notes
-}
-
-fn routing_notes(definitions: &Value) -> Vec<String> {
-    let exchanges = items(definitions, "exchanges").filter_map(|exchange| {
-        let note = match text(exchange, "type") {
-            "x-consistent-hash" | "x-modulus-hash" => {
-                "may map keys to other queues than on RabbitMQ; to keep their order, empty its queues before its publishers move"
-            }
-            "x-delayed-message" => {
-                "may hold delayed messages that no queue counts; wait for the longest delay before you finish"
-            }
-            _ => return None,
-        };
-        let (vhost, name) = (text(exchange, "vhost"), text(exchange, "name"));
-        Some(format!("exchange '{name}' in vhost '{vhost}' {note}"))
-    });
-    let policies =
-        items(definitions, "policies").filter(|policy| federates_exchanges_widely(policy));
-    let policies = policies.map(|policy| {
-        format!(
-            "policy '{}' in vhost '{}' could federate exchanges with any new upstream, so the queues there are linked only by `warrenctl migrate drain`",
-            text(policy, "name"),
-            text(policy, "vhost")
-        )
-    });
-    exchanges.chain(policies).collect()
-}
-
-fn protocol_notes(connections: &[Value]) -> Vec<String> {
-    let mut counts = BTreeMap::<&str, usize>::new();
-    for protocol in connections.iter().map(|row| text(row, "protocol")) {
-        // RabbitMQ's own shovels and links report `Direct 0-9-1`.
-        if !protocol.is_empty() && !protocol.ends_with("0-9-1") && protocol != "stream" {
-            *counts.entry(protocol).or_default() += 1;
-        }
-    }
-    let note = |(protocol, count)| {
-        let connections = output::count(count, "connection");
-        format!("Warren does not support {protocol}, the protocol of {connections}")
-    };
-    counts.into_iter().map(note).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn unsupported_protocols_are_counted() {
-        let protocols = ["AMQP 0-9-1", "MQTT 3.1.1", "Direct 0-9-1", "MQTT 3.1.1"];
-        assert_eq!(
-            protocol_notes(&protocols.map(|protocol| json!({"protocol": protocol}))),
-            ["Warren does not support MQTT 3.1.1, the protocol of 2 connections"]
-        );
     }
 }

@@ -1,0 +1,189 @@
+//! The warnings of `migrate start`: everything that the links cannot move, or move only in part.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::links::{NAME, federates_exchanges_widely};
+use super::source::Source;
+use super::topology::{Object, QueueKind, Topology};
+use super::{first_and_more, items, setting, text};
+use crate::client::segment;
+use crate::failure::Failure;
+use crate::output::count;
+
+/// RabbitMQ's default delivery limit. A lower one is easier for a link's interruptions to reach.
+const DEFAULT_DELIVERY_LIMIT: u64 = 20;
+/// No list of the source shows whether its applications depend on these.
+const ALWAYS: [&str; 2] = [
+    "direct reply-to cannot cross, and neither can replies to temporary queues; move RPC servers together with their clients",
+    "a moved message starts its TTL and delivery count again, and loses its redelivered flag and its BCC keys",
+];
+
+/// Returns the warnings. `message_max` is this cluster's limit on the size of a message.
+pub(super) fn collect(
+    source: &Source<'_>,
+    topology: &Topology,
+    definitions: &Value,
+    message_max: Option<u64>,
+) -> Result<Vec<String>, Failure> {
+    let linked =
+        (topology.queues.iter()).filter(|queue| QueueKind::of(queue) == QueueKind::Linkable);
+    let linked: Vec<&Value> = linked.collect();
+    let mut notes = unlinked_queue_notes(&topology.queues);
+    notes.extend(linked_queue_notes(&linked, &source.list("consumers")?));
+    notes.extend(routing_notes(definitions));
+    notes.extend(protocol_notes(&source.list("connections")?));
+    // RabbitMQ responds with 404 for a user from another backend, such as LDAP.
+    let user_limits = source.get(&format!("/api/user-limits/{}", segment(source.user())));
+    let mut limits = source.list("vhost-limits")?;
+    limits.extend(
+        user_limits
+            .iter()
+            .filter_map(Value::as_array)
+            .flatten()
+            .cloned(),
+    );
+    notes.extend(limits.iter().flat_map(limit_notes));
+    notes.extend(
+        message_max
+            .iter()
+            .flat_map(|max| size_notes(&topology.queues, *max)),
+    );
+    notes.extend(ALWAYS.map(str::to_owned));
+    Ok(notes)
+}
+
+fn unlinked_queue_notes(queues: &[Value]) -> Vec<String> {
+    let (mut notes, mut temporary) = (Vec::new(), BTreeMap::<&str, usize>::new());
+    for queue in queues {
+        let (vhost, name) = (text(queue, "vhost"), text(queue, "name"));
+        match QueueKind::of(queue) {
+            QueueKind::Linkable => {}
+            QueueKind::Temporary => *temporary.entry(vhost).or_default() += 1,
+            QueueKind::Stream => notes.push(format!(
+                "the messages of stream '{name}' in vhost '{vhost}' are copied only if you name it to `warrenctl migrate drain` with --queue; they get new offsets and times, and stored offsets are not copied"
+            )),
+        }
+    }
+    notes.extend(temporary.into_iter().map(|(vhost, queues)| {
+        format!(
+            "vhost '{vhost}' has {} (exclusive, auto-delete or internal), which can be neither copied nor linked; move such consumers together with their publishers",
+            count(queues, "temporary queue")
+        )
+    }));
+    notes
+}
+
+fn linked_queue_notes(queues: &[&Value], consumers: &[Value]) -> Vec<String> {
+    let exclusive =
+        (consumers.iter()).filter(|row| row["exclusive"] == true && row["consumer_tag"] != NAME);
+    let exclusive: Vec<_> = exclusive.map(|row| Object::queue(&row["queue"])).collect();
+    let has_low_limit = |queue: &Value| {
+        let limit = setting(queue, "delivery-limit").as_u64();
+        limit.is_some_and(|limit| limit < DEFAULT_DELIVERY_LIMIT)
+    };
+    let note = |applies: &dyn Fn(&Value) -> bool, note: &str| {
+        let matching = queues.iter().filter(|queue| applies(queue));
+        let named = first_and_more(matching.map(|queue| Object::queue(queue)))?;
+        Some(format!("{named}: {note}"))
+    };
+    let notes = [
+        note(
+            &|queue| exclusive.contains(&Object::queue(queue)),
+            "an exclusive consumer and a link lock each other out; stop that consumer before you start it on Warren",
+        ),
+        note(
+            &has_low_limit,
+            "the delivery limit is low, and each lost connection of a link counts towards it; raise it or add a dead-letter exchange",
+        ),
+        note(
+            &|queue| !setting(queue, "expires").is_null(),
+            "the copy does not expire until the migration is finished",
+        ),
+        note(
+            &|queue| queue["arguments"]["x-message-deduplication"] == true,
+            "the deduplication keys of consumed messages are not copied",
+        ),
+    ];
+    notes.into_iter().flatten().collect()
+}
+
+fn routing_notes(definitions: &Value) -> Vec<String> {
+    let exchanges = items(definitions, "exchanges").filter_map(|exchange| {
+        let note = match text(exchange, "type") {
+            "x-consistent-hash" | "x-modulus-hash" => {
+                "may map keys to other queues than on RabbitMQ; to keep their order, empty its queues before its publishers move"
+            }
+            "x-delayed-message" => {
+                "may hold delayed messages that no queue counts; wait for the longest delay before you finish"
+            }
+            "x-recent-history" | "x-lvc" => "starts without the messages that it keeps for new bindings",
+            _ => return None,
+        };
+        Some(format!("{} {note}", Object::exchange(exchange)))
+    });
+    let policies =
+        items(definitions, "policies").filter(|policy| federates_exchanges_widely(policy));
+    let policies = policies.map(|policy| {
+        format!(
+            "policy '{}' in vhost '{}' could federate exchanges with any new upstream, so the queues there are linked only by `warrenctl migrate drain`",
+            text(policy, "name"),
+            text(policy, "vhost")
+        )
+    });
+    exchanges.chain(policies).collect()
+}
+
+fn protocol_notes(connections: &[Value]) -> Vec<String> {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for protocol in connections.iter().map(|row| text(row, "protocol")) {
+        // RabbitMQ's own shovels and links report `Direct 0-9-1`.
+        if !protocol.is_empty() && !protocol.ends_with("0-9-1") && protocol != "stream" {
+            *counts.entry(protocol).or_default() += 1;
+        }
+    }
+    let note = |(protocol, connections)| {
+        let connections = count(connections, "connection");
+        format!("Warren does not support {protocol}, the protocol of {connections}")
+    };
+    counts.into_iter().map(note).collect()
+}
+
+/// Compares the links' needs with the limits of a virtual host or of their user.
+fn limit_notes(row: &Value) -> Vec<String> {
+    let owner = if row["user"].is_string() {
+        "user"
+    } else {
+        "vhost"
+    };
+    let needs = [
+        (
+            "max-connections",
+            "one connection for each Warren node, virtual host and 256 queues",
+        ),
+        ("max-channels", "one channel for each queue"),
+    ];
+    let note = |(key, need): (&str, &str)| {
+        let (limit, name) = (row["value"][key].as_u64()?, text(row, owner));
+        Some(format!(
+            "{owner} '{name}' has {key} {limit} on RabbitMQ, and the links need {need}"
+        ))
+    };
+    needs.into_iter().filter_map(note).collect()
+}
+
+fn size_notes(queues: &[Value], message_max: u64) -> Vec<String> {
+    let is_too_large = |queue: &&Value| {
+        let [bytes, messages] =
+            ["message_bytes", "messages"].map(|key| queue[key].as_u64().unwrap_or(0));
+        bytes > message_max.saturating_mul(messages.max(1))
+    };
+    let certain = first_and_more(queues.iter().filter(is_too_large).map(Object::queue));
+    let certain =
+        certain.map(|named| format!("{named}: the average message size exceeds Warren's limit"));
+    let general = format!(
+        "a message above the size limit of {message_max} bytes stays on RabbitMQ and stops its link; set limits.message_bytes_max to RabbitMQ's max_message_size, whose default was 128 MiB before 4.0"
+    );
+    certain.into_iter().chain([general]).collect()
+}
