@@ -235,3 +235,25 @@ def test_certificate_login_looks_user_up(tmp_path, slapd):
     with ldap_node(tmp_path, [slapd.ldap], BY_SEARCH + "certificate_logins = true\n" + RIGHTS + tls) as node, pika.BlockingConnection(parameters) as connection:
         assert is_permitted(connection, lambda channel: channel.queue_declare("q"))
         assert "0 entries" in last_details(explain(node, user="nobody"))
+
+
+def test_link_follows_the_groups_of_its_author(tmp_path):
+    server = Slapd(tmp_path)
+    server.start()
+    rights = f'group_lookup_base = "{GROUPS}"\n[auth.ldap.groups]\n"*" = ["tag:policymaker", "configure:*/*", "write:*/*"]\n"cn=team,{GROUPS}" = ["read:*/*"]\n'
+    (tmp_path / "node").mkdir()
+    try:
+        with ldap_node(tmp_path / "node", [server.ldap], BY_SEARCH + rights, auth="cache_s = 0") as node:
+            shovel = {"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}
+            node.api("Bob", "ldap-secret").put("parameters", "shovel", "/", "s", body={"value": shovel})
+            eventually(lambda: node.api().get("shovels")[0]["state"] == "running", 30)
+            server.stop()
+            eventually(lambda: "LDAP server failed" in node.log, 30)
+            assert node.api().get("shovels")[0]["state"] == "running"
+            change = f"dn: cn=team,{GROUPS}\nchangetype: modify\ndelete: member\nmember: uid=Bob,{PEOPLE}\n"
+            subprocess.run([server.program, "-T", "modify", "-f", "slapd.conf"], input=change.encode(), cwd=tmp_path, env=server.environment, check=True)
+            server.start()
+            eventually(lambda: node.api().get("shovels")[0]["state"] == "paused", 30)
+            assert "queue 'a'" in node.api().get("shovels")[0]["reason"]
+    finally:
+        server.stop()
