@@ -8,6 +8,8 @@ mod decoder;
 mod handshake;
 mod multiplexer;
 mod pool;
+#[cfg(test)]
+mod pool_tests;
 pub(crate) mod sasl;
 mod topology;
 

@@ -68,3 +68,16 @@ pub(super) fn choose(allowed: &[Mechanism], offered: &[u8]) -> Result<Mechanism,
         )
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn first_allowed_mechanism_that_is_offered_wins() {
+        let allowed = [Mechanism::External, Mechanism::AmqPlain, Mechanism::Plain];
+        assert_eq!(choose(&allowed, b"PLAIN AMQPLAIN"), Ok(Mechanism::AmqPlain));
+        let refusal = choose(&allowed[..2], b"PLAIN").unwrap_err();
+        assert!(refusal.contains("EXTERNAL or AMQPLAIN"), "{refusal}");
+    }
+}

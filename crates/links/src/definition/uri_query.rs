@@ -163,3 +163,52 @@ impl TlsOptions {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Uri;
+
+    #[test]
+    fn options_of_rabbitmq_are_accepted() {
+        let text = "AMQPS://h?depth=3&customize_hostname_check=https&fail_if_no_peer_cert=true\
+            &certfile=c&password=s%26cret&channel_max=1&heartbeat=0&heartbeat=9\
+            &connection_timeout=250&auth_mechanism=external&auth_mechanism=amqp_auth_mechanisms:amqplain";
+        let uri = Uri::parse(text).unwrap();
+        let (options, address) = (uri.options, uri.address.unwrap());
+        assert_eq!(
+            options.mechanisms,
+            [Mechanism::External, Mechanism::AmqPlain]
+        );
+        assert_eq!((options.channel_max, options.heartbeat_s), (1, 0));
+        assert_eq!(address.connect_timeout, Duration::from_millis(250));
+        assert!(!format!("{address:?}").contains("cret"));
+        let tls = address.tls.unwrap();
+        assert_eq!(tls.intermediates_max, Some(3));
+        assert_eq!(tls.key_password.unwrap().0, "s&cret");
+    }
+
+    #[test]
+    fn tls_options_do_not_apply_without_amqps() {
+        let uri = Uri::parse("amqp://h?verify=verify_none&cacertfile=ca.pem").unwrap();
+        assert_eq!(uri.address.unwrap().tls, None);
+    }
+
+    #[test]
+    fn invalid_values_name_their_option() {
+        for pair in [
+            "depth=-1",
+            "auth_mechanism=gssapi",
+            "customize_hostname_check=no",
+            "frame_max=1",
+            "shared_connection=",
+        ] {
+            let error = Query::parse(pair).err().unwrap();
+            assert!(
+                error.starts_with(pair.split('=').next().unwrap()),
+                "{error}"
+            );
+        }
+        assert!(Uri::parse("amqp:///shop?shared_connection=a").is_err());
+    }
+}

@@ -114,3 +114,39 @@ impl Copies {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn created(copies: &Copies) -> Vec<&str> {
+        copies
+            .created()
+            .map(|((_, name), _)| name.as_str())
+            .collect()
+    }
+
+    #[test]
+    fn only_queues_that_did_not_exist_count_as_created() {
+        let row = |name| json!({"vhost": "/", "name": name});
+        let before = Copies::new(vec![row("old")], &[], |_| false);
+        let records =
+            before.definitions(["old", "new"].into_iter().map(|name| name_of(&row(name))));
+        let after = Copies::new(vec![row("old"), row("new")], &records, |_| true);
+        assert_eq!(created(&after), ["new"]);
+        assert_eq!(
+            after.definitions(std::iter::once(name_of(&row("new")))),
+            records
+        );
+    }
+
+    #[test]
+    fn unused_auto_delete_queues_are_copies_only_in_a_migration_without_records() {
+        let row = |name, consumers| json!({"vhost": "/", "name": name, "auto_delete": true, "consumers": consumers});
+        let queues = || vec![row("unused", 0), row("used", 1)];
+        assert_eq!(created(&Copies::new(queues(), &[], |_| true)), ["unused"]);
+        assert!(created(&Copies::new(queues(), &[], |_| false)).is_empty());
+        let record = json!({"vhost": "/", "name": "other"});
+        assert!(created(&Copies::new(queues(), &[record], |_| true)).is_empty());
+    }
+}

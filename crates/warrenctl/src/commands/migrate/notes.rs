@@ -187,3 +187,40 @@ fn size_notes(queues: &[Value], message_max: u64) -> Vec<String> {
     );
     certain.into_iter().chain([general]).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn unsupported_protocols_are_counted() {
+        let protocols = ["AMQP 0-9-1", "MQTT 3.1.1", "Direct 0-9-1", "MQTT 3.1.1"];
+        assert_eq!(
+            protocol_notes(&protocols.map(|protocol| json!({"protocol": protocol}))),
+            ["Warren does not support MQTT 3.1.1, the protocol of 2 connections"]
+        );
+    }
+
+    #[test]
+    fn queue_is_named_only_if_it_must_have_an_oversized_message() {
+        let queue = |name, messages| json!({"vhost": "/", "name": name, "message_bytes": 201, "messages": messages});
+        let notes = size_notes(&[queue("small", 3), queue("large", 2)], 100);
+        assert!(
+            notes[0].starts_with("queue 'large' in vhost '/': "),
+            "{notes:?}"
+        );
+    }
+
+    #[test]
+    fn exclusive_consumers_and_low_delivery_limits_are_named() {
+        let locked = json!({"vhost": "/", "name": "locked", "arguments": {"x-delivery-limit": -1}});
+        let fragile = json!({"vhost": "/", "name": "fragile", "effective_policy_definition": {"delivery-limit": 0}});
+        let notes = linked_queue_notes(
+            &[&locked, &fragile],
+            &[json!({"queue": locked, "exclusive": true})],
+        );
+        assert!(notes[0].starts_with("queue 'locked' in vhost '/': an exclusive"));
+        assert!(notes[1].starts_with("queue 'fragile' in vhost '/': the delivery limit"));
+    }
+}

@@ -359,3 +359,24 @@ impl QueueProgress {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unavailable_queue_has_no_count_and_waiting_dead_letters_count() {
+        assert_eq!(
+            remaining(&json!({"state": "running", "messages": 0})),
+            Some(0)
+        );
+        assert_eq!(
+            remaining(&json!({"state": "minority", "messages": 0})),
+            None
+        );
+        assert_eq!(
+            remaining(&json!({"messages": 0, "messages_dlx": 2})),
+            Some(2)
+        );
+    }
+}

@@ -156,3 +156,59 @@ impl Remainder<'_> {
         first_and_more(matching.map(|queue| queue.object()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the step for a drained, empty queue after `change`.
+    fn step(clients: usize, change: impl FnOnce(&mut QueueProgress)) -> String {
+        let mut queue = QueueProgress {
+            remaining: Some(0),
+            is_copied: true,
+            link: Some(LinkKind::Shovel),
+            ..QueueProgress::default()
+        };
+        queue.status.state = Some("running".into());
+        change(&mut queue);
+        let remainder = Remainder {
+            queues: vec![&queue],
+            clients,
+            ..Remainder::default()
+        };
+        remainder.next_step().unwrap_or_default()
+    }
+
+    #[test]
+    fn migration_is_complete_only_if_source_is_known_to_be_empty_and_unused() {
+        assert_eq!(step(0, |_| {}), "");
+        assert!(step(0, |q| q.remaining = None).starts_with("wait"));
+        assert!(step(1, |_| {}).starts_with("move the publishers"));
+        assert!(step(0, |q| q.is_copied = false).contains("migrate start"));
+        assert!(
+            step(0, |q| (q.remaining, q.kind) =
+                (Some(1), QueueKind::Temporary))
+            .starts_with("consume or purge")
+        );
+        assert!(
+            step(0, |q| (q.remaining, q.status.blocked_status) =
+                (Some(1), "flow".into()))
+            .ends_with("it is full")
+        );
+    }
+
+    #[test]
+    fn stream_with_messages_must_be_copied_whole() {
+        let stream = |link, messages, pending| {
+            step(0, |q| {
+                (q.kind, q.remaining, q.messages) = (QueueKind::Stream, Some(5), Some(messages));
+                (q.link, q.status.pending) = (link, pending);
+                q.status.state = link.map(|_| "running".into());
+            })
+        };
+        assert!(stream(None, 9, 0).starts_with("copy stream"));
+        assert!(stream(Some(LinkKind::Shovel), 4, 0).starts_with("wait"));
+        assert!(stream(Some(LinkKind::Shovel), 5, 1).starts_with("wait"));
+        assert_eq!(stream(Some(LinkKind::Shovel), 5, 0), "");
+    }
+}

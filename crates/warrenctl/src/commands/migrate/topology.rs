@@ -208,3 +208,65 @@ impl Topology {
         found
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    fn binding(source: &str, kind: &str, destination: &str) -> Value {
+        json!({"source": source, "destination_type": kind, "destination": destination, "routing_key": "k"})
+    }
+
+    fn names<'a>(objects: BTreeSet<Object<'a>>) -> Vec<&'a str> {
+        objects.iter().map(|object| object.name).collect()
+    }
+
+    #[test]
+    fn auto_delete_exchange_is_temporary_if_all_its_destinations_are() {
+        let exchange = |name| json!({"name": name, "auto_delete": true});
+        let topology = Topology {
+            queues: vec![
+                json!({"name": "reply", "exclusive": true}),
+                json!({"name": "kept"}),
+            ],
+            exchanges: ["first", "mixed", "second", "unbound"].map(exchange).into(),
+            bindings: vec![
+                binding("first", "exchange", "second"),
+                binding("second", "queue", "reply"),
+                binding("mixed", "queue", "reply"),
+                binding("mixed", "queue", "kept"),
+            ],
+        };
+        assert_eq!(
+            names(topology.temporary_objects()),
+            ["first", "second", "reply"]
+        );
+        assert_eq!(names(topology.lacking_bindings(&[])), ["kept"]);
+        assert!(
+            topology
+                .lacking_bindings(&topology.bindings[3..])
+                .is_empty()
+        );
+    }
+
+    #[test]
+    fn dead_letters_are_followed_through_exchanges_and_queues() {
+        let by_key = json!({"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "wait"});
+        let topology = Topology {
+            queues: vec![
+                json!({"name": "work"}),
+                json!({"name": "wait", "effective_policy_definition": {"dead-letter-exchange": "retry"}}),
+                json!({"name": "wait longer", "arguments": by_key}),
+                json!({"name": "other", "arguments": {"x-dead-letter-exchange": "elsewhere"}}),
+            ],
+            exchanges: Vec::new(),
+            bindings: vec![binding("retry", "queue", "work")],
+        };
+        let work = std::iter::once(Object::queue(&topology.queues[0]));
+        assert_eq!(
+            names(topology.upstream_of(work)),
+            ["retry", "wait", "wait longer"]
+        );
+    }
+}
