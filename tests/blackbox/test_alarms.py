@@ -237,6 +237,23 @@ def test_a34_disk_alarm(tmp_path):
         cluster.down()
 
 
+def test_publish_behind_a_no_wait_declare_is_blocked_and_resumes_before_close(tmp_path):
+    with own_cluster(tmp_path, 1) as cluster, Connection(cluster.amqp(1), timeout=20) as observer:
+        api, name = cluster.api(1), cluster.nodes[0].name
+        api.put("nodes", name, "watermarks", body={"disk_free": {"bytes": 1 << 50}})
+        eventually(lambda: api.get("nodes", name)["disk_free_alarm"], 20, "the disk alarm is raised")
+        connection = Connection(cluster.amqp(1), timeout=20)
+        channel = connection.channel()
+        declare = wire.method_frame(channel.number, "queue.declare", queue="orders", durable=True, nowait=True)
+        connection.send_raw(declare + channel.publish_bytes("", "orders", b"order"))
+        assert "disk" in connection.wait(0, "connection.blocked", timeout=10).reason
+        connection.send(0, "connection.close", reply_code=200)
+        api.put("nodes", name, "watermarks", body={"disk_free": {"bytes": 1 << 20}})
+        connection.wait(0, "connection.close-ok", timeout=20)
+        connection.drop()
+        assert observer.channel().queue_declare("orders", passive=True).message_count == 1
+
+
 def test_bodies_that_are_never_finished_raise_the_alarm(tmp_path):
     """Forty channels send most of a message each: the node takes no more of that than its limit, blocks the sender, gives it up after a while, and serves again."""
     with own_cluster(tmp_path / "own", size=1, limits={"memory_watermark": round(LIMIT / machine_memory(), 6)}) as cluster:

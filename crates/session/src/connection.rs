@@ -565,7 +565,7 @@ impl Session {
     /// Returns whether any channel has frames in its backlog. They are retried by
     /// [`Session::reply`] and [`Session::resume`].
     pub fn has_backlog(&self) -> bool {
-        self.channels.iter().any(|c| !c.backlog.is_empty())
+        self.core.backlog > 0 && self.channels.iter().any(|c| !c.backlog.is_empty())
     }
 
     /// Records one outcome of the publish `sequence` on channel `number`.

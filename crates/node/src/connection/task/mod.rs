@@ -474,8 +474,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     /// Passes buffered input to the session.
     fn process_input(&mut self) {
         let was_full = std::mem::take(&mut self.client.awaits_window);
-        let was_blocked =
-            self.client.take_replay_wait() || was_full || self.blocked_since.is_some();
+        // A reply may have uncovered a publish in a backlog, and found the node blocked.
+        let was_blocked = self.client.take_replay_wait()
+            || was_full
+            || self.blocked_since.is_some()
+            || self.session.has_backlog();
         let before = self.socket.input().len();
         if before > 0 || was_blocked {
             if was_blocked {
