@@ -5,7 +5,7 @@
 //! overdue, it opens a connection with [`Purpose::StallNotice`] to each peer, and sends its hello.
 //!
 //! A notice is only a hint that delays elections, so a lost or late one is harmless. The notices are
-//! rate-limited, so a lasting stall delays a failover by about one second.
+//! rate-limited, so a lasting stall delays a failover by about half a second.
 
 use crate::close::CloseCode;
 use crate::handshake::Purpose;
@@ -26,8 +26,9 @@ use warren_model::FeatureLevel;
 const INTERVAL: Duration = Duration::from_millis(100);
 /// The number of intervals for which a notice is valid.
 const VALID_INTERVALS: u32 = 3;
-/// The number of notices that may follow each other at once.
-const BURST: u32 = 8;
+/// The number of notices that may follow each other at once. The election after the last must end
+/// before the link times out, or the new leader waits longer for the consumers.
+const BURST: u32 = 5;
 /// The number of intervals in which one further notice is earned.
 const REFILL_INTERVALS: u32 = 10;
 
@@ -86,16 +87,28 @@ impl LastTick {
 struct NoticeBudget {
     refill: Duration,
     full_at: Instant,
+    /// Whether the current stall has emptied the bucket. It then gets no further notice.
+    is_exhausted: bool,
 }
 
 impl NoticeBudget {
-    fn try_take(&mut self, now: Instant) -> bool {
+    fn new(interval: Duration, now: Instant) -> Self {
+        Self {
+            refill: interval * REFILL_INTERVALS,
+            full_at: now,
+            is_exhausted: false,
+        }
+    }
+
+    fn should_notify(&mut self, is_overdue: bool, now: Instant) -> bool {
         let full_at = self.full_at.max(now) + self.refill;
-        let is_allowed = full_at <= now + self.refill * BURST;
-        if is_allowed {
+        self.is_exhausted =
+            is_overdue && (self.is_exhausted || full_at > now + self.refill * BURST);
+        let should_notify = is_overdue && !self.is_exhausted;
+        if should_notify {
             self.full_at = full_at;
         }
-        is_allowed
+        should_notify
     }
 }
 
@@ -126,13 +139,10 @@ pub(crate) async fn bind_endpoint(
 /// Sends notices while a tick is overdue, until the transport shuts down. Runs on the standby thread.
 pub(crate) async fn watch_ticks(inner: Arc<TransportState>) {
     let interval = interval(&inner);
-    let mut budget = NoticeBudget {
-        refill: interval * REFILL_INTERVALS,
-        full_at: Instant::now(),
-    };
+    let mut budget = NoticeBudget::new(interval, Instant::now());
     loop {
         let until_overdue = interval.checked_sub(inner.last_tick.age());
-        if until_overdue.is_none() && budget.try_take(Instant::now()) {
+        if budget.should_notify(until_overdue.is_none(), Instant::now()) {
             notify_peers(&inner);
         }
         // The endpoint accepts no connection, so `accept` returns only when it is closed.
@@ -181,17 +191,21 @@ pub(crate) fn receive(inner: &TransportState, connection: &quinn::Connection, pe
 mod tests {
     use super::*;
 
-    #[test]
-    fn endless_stall_gets_a_burst_of_notices_and_then_gaps() {
+    fn notices(is_overdue: impl Fn(u32) -> bool) -> Vec<u32> {
         let start = Instant::now();
-        let mut budget = NoticeBudget {
-            refill: INTERVAL * REFILL_INTERVALS,
-            full_at: start,
-        };
-        let sent = (0..35).filter(|step| budget.try_take(start + INTERVAL * *step));
-        assert_eq!(
-            sent.collect::<Vec<_>>(),
-            [0, 1, 2, 3, 4, 5, 6, 7, 10, 20, 30]
-        );
+        let mut budget = NoticeBudget::new(INTERVAL, start);
+        let is_sent =
+            |step: &u32| budget.should_notify(is_overdue(*step), start + INTERVAL * *step);
+        (0..35).filter(is_sent).collect()
+    }
+
+    #[test]
+    fn endless_stall_gets_one_burst_of_notices() {
+        assert_eq!(notices(|_| true), [0, 1, 2, 3, 4]);
+    }
+
+    #[test]
+    fn recurring_stalls_share_the_budget() {
+        assert_eq!(notices(|step| step % 2 == 0), [0, 2, 4, 6, 8, 10, 20, 30]);
     }
 }

@@ -300,7 +300,7 @@ impl Transport {
     }
 
     /// Returns whether a node, which may be this one, has just reported a stall of its main runtime.
-    /// Even during an endless stall, this is true for only about one second at a time.
+    /// Even during an endless stall, this is true for less than one second.
     pub fn is_stalled(&self, node: NodeId) -> bool {
         if node == self.inner.node_id {
             return self.inner.own_stalls.is_stalled();
