@@ -164,7 +164,8 @@ impl Queue {
     }
 
     /// Copies the messages of `set` that follow the cursor `after` and precede the position
-    /// `before`, in order. Returns `None` if the first record must be read from disk.
+    /// `before`, in order. Returns `None` if the first record must be read from disk or repaired,
+    /// because an empty result marks the end.
     pub(crate) fn browse(
         &mut self,
         set: MessageSet,
@@ -191,7 +192,9 @@ impl Queue {
         let (mut messages, mut bytes) = (Vec::new(), 0);
         for (n, &cursor) in cursors.iter().enumerate() {
             let info = self.lookup(cursor.position, context);
-            if matches!(info, Err(LookupMiss::Awaited)) {
+            if matches!(info, Err(LookupMiss::Awaited))
+                || (info.is_err() && self.is_unreadable(cursor.position))
+            {
                 let next = cursors[n..].iter().map(|cursor| cursor.position);
                 self.hint_next(cursor.position, |_, count| next.take(count).collect());
                 return (n > 0).then_some(messages);

@@ -247,8 +247,12 @@ impl Queue {
 
     /// Whether the first ready message could not be read, and waits for a repair.
     pub(crate) fn is_head_unreadable(&self) -> bool {
-        let head = self.read_state().zip(self.ready.first());
-        head.is_some_and(|(reading, head)| reading.unreadable.contains(&head))
+        (self.ready.first()).is_some_and(|head| self.is_unreadable(head))
+    }
+
+    /// Whether a message could not be read, and waits for a repair.
+    pub(super) fn is_unreadable(&self, position: u64) -> bool {
+        (self.read_state()).is_some_and(|reading| reading.unreadable.contains(&position))
     }
 
     /// Makes the next lookups read the unreadable messages again. Returns whether there are any.
