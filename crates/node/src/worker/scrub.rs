@@ -1,9 +1,9 @@
 //! The scrub: a background task that reads all stored messages now and then, so that damage to cold
 //! data is repaired while another replica is still intact.
 //!
-//! A *pass* reads the Raft logs and each local chunk once, and reports the chunks that fail to
-//! [`super::repair`]. Nothing records its progress. It starts at a different chunk each time, so a
-//! node that restarts more often than a pass takes still covers all its data.
+//! A *pass* reads the Raft logs, each local chunk and the state store once, and reports the chunks that
+//! fail to [`super::repair`]. Nothing records its progress. It starts at a different chunk each time,
+//! so a node that restarts more often than a pass takes still covers all its data.
 //!
 //! Cost: one read at a time, within the configured rate. Between passes the task only sleeps.
 
@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_model::ShardId;
-use warren_storage::ScrubPosition;
+use warren_storage::{ScrubPosition, Space};
 
 /// The first pass waits at most this long, so that it does not compete with the node's start.
 const FIRST_PASS_DELAY: Duration = Duration::from_secs(60);
@@ -44,6 +44,9 @@ struct Scrub {
 impl Scrub {
     async fn run_pass(&self) -> Option<()> {
         self.verify_logs().await?;
+        for space in Space::ALL {
+            self.verify_state(space).await?;
+        }
         self.verify_chunks().await?;
         self.handles.counters.repairs.count_scrub_pass();
         (!self.handles.cluster.local.is_stopping()).then_some(())
@@ -57,6 +60,27 @@ impl Scrub {
             let read = move || {
                 let scrubbed = log.scrub(from, STEP_BYTES as usize).unwrap_or_default();
                 (scrubbed.bytes, scrubbed.next)
+            };
+            next = self.verify(read).await?;
+        }
+        Some(())
+    }
+
+    /// Reads one space of the state store. The engine itself records the corruption that it finds.
+    async fn verify_state(&self, space: Space) -> Option<()> {
+        let mut next = Some(Vec::new());
+        while let Some(from) = next {
+            let store = self.handles.storage.state();
+            // Each step has its own scan, because an open one keeps obsolete files on the disk.
+            let read = move || {
+                let (scan, mut bytes) = (store.scan_range(space, &from, None), 0);
+                for (key, value) in scan.into_iter().flatten().map_while(Result::ok) {
+                    if bytes >= STEP_BYTES {
+                        return (bytes, Some(key.to_vec()));
+                    }
+                    bytes += (key.len() + value.len()) as u64;
+                }
+                (bytes, None)
             };
             next = self.verify(read).await?;
         }
