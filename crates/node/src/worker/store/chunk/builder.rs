@@ -77,11 +77,13 @@ impl ChunkBuilder {
     }
 
     /// Returns the chunk in position order and its summary, or `None` if no message was added.
+    #[cfg(test)]
     pub(in super::super) fn finish(self, number: u64) -> Option<(ChunkSummary, Bytes)> {
         self.finish_in_order(number, &ChunkLayout::default())
     }
 
-    /// Like [`Self::finish`], with each queue's values in the order that `layout` gives.
+    /// Returns the chunk and its summary, or `None` if no message was added. Each queue's values are in
+    /// the order that `layout` gives.
     pub(in super::super) fn finish_in_order(
         self,
         number: u64,

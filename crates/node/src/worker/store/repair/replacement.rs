@@ -3,8 +3,8 @@
 //! Like a rewrite, the replacement takes the order of the old chunk, whose file is deleted after the
 //! next checkpoint.
 
-use super::super::Generation;
 use super::super::chunk::{ChunkBuilder, ChunkSummary};
+use super::super::{ChunkLayout, Generation};
 use super::{DamagedSource, Patch};
 use crate::config::ShardLogLimits;
 use crate::worker::ShardReplica;
@@ -18,6 +18,7 @@ pub(crate) struct Replacement {
     replaces: (u64, u64),
     number: u64,
     patch: Arc<Patch>,
+    layout: ChunkLayout,
     /// The size of the damaged chunk.
     pub(crate) bytes: u64,
 }
@@ -40,6 +41,7 @@ impl ShardReplica {
             replaces,
             number: self.store.next_chunk - 1,
             patch: damage.patch.clone(),
+            layout: self.store.layout.clone(),
             bytes,
         })
     }
@@ -84,7 +86,7 @@ impl Replacement {
                 });
             builder.add_message(queue, position, handle);
         }
-        let (summary, contents) = builder.finish(self.number).unzip();
+        let (summary, contents) = builder.finish_in_order(self.number, &self.layout).unzip();
         if let Some(contents) = contents {
             generation.put_chunk(self.number, contents, limits)?;
         }
