@@ -7,8 +7,10 @@ use warren_node::DifferingState;
 
 const RESYNC: &str = "It quarantines its data and resyncs by itself, once all other nodes are up \
      and every queue has a quorum without it. If this persists, its log names the obstacle.";
+const NO_PEER: &str = "It has no peer to recover from, so keep a copy of its data directory.";
 
 pub(super) fn check(cluster: &Availability, findings: &mut Findings) {
+    let is_alone = cluster.members.len() == 1;
     for (member, report) in cluster.running() {
         let (name, report) = (&member.name, &report.integrity);
         for state in &report.differences {
@@ -16,17 +18,23 @@ pub(super) fn check(cluster: &Availability, findings: &mut Findings) {
         }
         if report.damaged_log_entries > 0 {
             let summary = format!("The Raft logs on {name} have damaged entries.");
-            let remedy = format!(
-                "Check the disk of {name}, and start all nodes that are down: {name} fetches the \
-                 entries from them. Keep its data directory."
-            );
+            let remedy = match is_alone {
+                true => format!(
+                    "Check the disk of {name}. {NO_PEER} See \"A Raft log is damaged\" in the manual."
+                ),
+                false => format!(
+                    "Check the disk of {name}, and start all nodes that are down: {name} fetches \
+                     the entries from them. Keep its data directory."
+                ),
+            };
             findings.add(Finding::error(Check::LogDamaged, summary, remedy).on_node(name));
         }
         let is_outvoted = report.differences.iter().any(|state| state.is_outvoted);
         if let Some(corruption) = report.corruption.as_ref().filter(|_| !is_outvoted) {
             let cause = findings.for_monitor(format!(" ({corruption})"));
             let summary = format!("Stored data on {name} is corrupt{cause}.");
-            let remedy = format!("Check the disk of {name}. {RESYNC}");
+            let outlook = if is_alone { NO_PEER } else { RESYNC };
+            let remedy = format!("Check the disk of {name}. {outlook}");
             findings.add(Finding::error(Check::DataCorrupt, summary, remedy).on_node(name));
         }
         if report.has_quarantined_data {
@@ -132,6 +140,22 @@ mod tests {
         assert_eq!(
             (with(2), with(0)),
             (vec![(Check::LogDamaged, summary)], vec![])
+        );
+    }
+
+    #[test]
+    fn single_node_is_not_promised_a_repair_from_peers() {
+        let mut node = NodeInfo::default();
+        (
+            node.integrity.corruption,
+            node.integrity.damaged_log_entries,
+        ) = (Some("bad".into()), 1);
+        let mut findings = Findings::new(false);
+        check(&running(vec![node]), &mut findings);
+        let found = findings.into_sorted().into_iter();
+        assert_eq!(
+            found.filter(|found| found.remedy.contains(NO_PEER)).count(),
+            2
         );
     }
 
