@@ -11,6 +11,7 @@ import shutil
 import pytest
 
 from amqp import Connection
+from configured import warrenctl
 from small_disks import MIB, body, cluster_on_small_disks, consume_exactly, data_dir, publish_confirmed
 from targets import eventually
 
@@ -215,3 +216,35 @@ def test_single_node_sets_aside_the_messages_of_a_damaged_log_entry(tmp_path):
         drain(cluster, 1, "q", [number for number in numbers if number != FIRST])
         await_repair(cluster, [])
         eventually(lambda: metric(cluster, 1, "messages_set_aside") == 1, 30, "the loss is reported")
+
+
+@pytest.mark.timed
+def test_history_replay_and_move_continue_past_a_damaged_message(tmp_path):
+    with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, NO_SCRUB) as cluster, Connection(cluster.amqp(1), timeout=60) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        channel.exchange_declare("news", "x-recent-history", durable=True, arguments={"x-recent-history-length": COUNT})
+        publish_confirmed(channel, "news", "", range(COUNT), SIZE)
+        fill(cluster, "source", numbers=range(COUNT, 2 * COUNT))
+        for queue in ("late", "target"):
+            channel.queue_declare(queue, durable=True)
+        for number in (SECOND, COUNT + SECOND):
+            flip(*locate(cluster, 1, number))
+        moved = warrenctl(cluster.nodes[0], "message", "move", "source", "target", "--count", str(COUNT))
+        assert moved.returncode == 0 and f"{COUNT - 1} messages" in moved.stdout + moved.stderr, moved
+        channel.queue_bind("late", "news", "")
+        drain(cluster, 1, "late", [number for number in range(COUNT) if number != SECOND])
+
+
+@pytest.mark.timed
+def test_scrub_finds_damage_in_the_state_store(tmp_path):
+    with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, FAST_SCRUB) as cluster:
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            for number in range(200):
+                connection.channel().queue_declare(body(number, 100).hex(), durable=True)
+        # A start moves the write-ahead log to table files.
+        cluster.stop(1)
+        cluster.start(1)
+        table = max(data_dir(cluster, 1).glob("*.sst"), key=lambda path: path.stat().st_size)
+        flip(table, table.stat().st_size // 2)
+        eventually(lambda: "data-corrupt" in findings(cluster, 1), 30, "the damage is reported")

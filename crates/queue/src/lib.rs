@@ -34,8 +34,8 @@ mod testing;
 pub use format::{entry, stand_in, stored};
 pub use message::{cause, death, headers};
 pub use queue::{
-    CacheLimit, DeadLetter, DeadLetterOutcome, MemoryUse, OrderProperties, PARKED_MAX,
+    CacheLimit, DeadLetter, DeadLetterOutcome, HeldMessages, MemoryUse, OrderProperties, PARKED_MAX,
 };
 pub use replica::keys::KeyUpdate;
-pub use replica::{delivery_state, index, refusals, removed, shard};
+pub use replica::{delivery_state, index, lossy_replay, refusals, removed, shard};
 pub use stats::MessageCounts;

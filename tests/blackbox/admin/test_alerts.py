@@ -79,8 +79,9 @@ def test_damaged_log_alerts_unless_it_is_repaired_promptly(tmp_path: Path) -> No
     series = {
         'warren_log_entries_damaged{job="mq", instance="repaired"}': "0x5 1 0x5",
         'warren_log_entries_damaged{job="mq", instance="waiting"}': "1x11",
+        'warren_log_entries_set_aside{job="mq", instance="alone"}': "1x11",
     }
-    check(tmp_path, series, {("WarrenLogDamaged", "waiting")})
+    check(tmp_path, series, {("WarrenLogDamaged", "waiting"), ("WarrenLogEntriesSetAside", "alone")})
 
 
 def test_damaged_repaired_and_set_aside_messages_alert(tmp_path: Path) -> None:

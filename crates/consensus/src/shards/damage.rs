@@ -1,18 +1,25 @@
-//! The remedies for a damaged shard replica: [repairing](crate::repair) its log, or discarding the
-//! part of it that the leader can send again. The node chooses among them.
+//! The remedies for a damaged shard replica: [repairing](crate::repair) its log, discarding the part
+//! of it that the leader can send again, or replaying it without the entries that no node has. The
+//! node chooses among them.
 
 use std::future::Future;
 use std::io;
 use std::ops::Range;
 
+use bytes::Bytes;
 use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
 
 use super::handle::Shards;
 use super::replica_feed::ShardPosition;
+use crate::offline::sole_membership;
 use crate::raft::entry::Malformed;
 use crate::raft::log::{RaftLog, group_of};
+use crate::raft::{EntryPayload, LeaderId, LogId, Member, StoredMembership};
 use crate::repair::{GroupState, LogRepair, RepairOutcome};
+
+/// Maximum bytes per read of a replay.
+const REPLAY_BYTES: usize = 1 << 20;
 
 impl Shards {
     /// Returns the shards whose logs have damaged entries, whether or not their groups are open.
@@ -21,6 +28,13 @@ impl Shards {
         let groups = self.log_store().damage().into_iter();
         let numbers = groups.filter_map(|damage| u16::try_from(damage.group.checked_sub(1)?).ok());
         numbers.map(ShardId).collect()
+    }
+
+    /// Returns the last entry that has left the log of an open shard. After damage, that may precede
+    /// [`super::ShardStatus::purged`], which includes the entries that are hidden from openraft.
+    #[must_use]
+    pub fn last_deleted_entry(&self, shard: ShardId) -> Option<u64> {
+        self.group(shard)?.last_deleted()
     }
 
     /// Tries once to replace each damaged entry of a shard's log by the copy of one of `peers`.
@@ -85,6 +99,66 @@ impl Shards {
         delete_state.await.map_err(io::Error::other)?;
         repair.log.finish_clearing(through).await?;
         Ok(true)
+    }
+
+    /// Passes each entry after `position` to `apply`, and returns the position at the end of the log.
+    /// An entry for whose error `is_lost` holds is passed as `None`. Blocks on the disk.
+    ///
+    /// A checkpoint at that position lets the group open. The lost entries may have been memberships,
+    /// so the caller must know that no other node has a log of the shard. `is_sole_founder` says
+    /// whether this node alone bootstrapped it.
+    ///
+    /// # Errors
+    /// Fails if the shard is open or has other voters, if any other entry cannot be read, and with the
+    /// error of `apply`.
+    pub fn replay_sole_replica(
+        &self,
+        shard: ShardId,
+        (position, is_sole_founder): (Option<&[u8]>, bool),
+        is_lost: impl Fn(u64, &StorageError) -> bool,
+        mut apply: impl FnMut(u64, Option<&[u8]>) -> io::Result<()>,
+    ) -> io::Result<Bytes> {
+        let position = position.map(ShardPosition::decode).transpose();
+        let mut position = position.map_err(Malformed::io)?.unwrap_or_default();
+        let log = RaftLog::open_offline(self.log_store(), group_of(shard))?;
+        let end = log.last_id_bound()?.max(position.applied);
+        if self.is_open(shard) || log.was_cleared()? || end < log.last_cleared()? {
+            return Err(io::Error::other("the replica is open or being refilled"));
+        }
+        if position.applied.is_none() && is_sole_founder {
+            let (term, node_id) = (0, NodeId(0));
+            let first = LogId::new(LeaderId { term, node_id }, 0);
+            let bootstrap = sole_membership(self.node(), Member::default())?;
+            position.membership = StoredMembership::new(Some(first), bootstrap);
+        }
+        let [mut next, until] = [position.applied, end].map(|id| id.map_or(0, |id| id.index + 1));
+        while next < until {
+            let entries = log.read_intact(next..until, REPLAY_BYTES);
+            if entries.is_empty() {
+                match log.payload(next) {
+                    Err(error) if is_lost(next, &error) => apply(next, None)?,
+                    Err(error) => return Err(io::Error::other(error)),
+                    Ok(_) => return Err(io::Error::other("the log changed during its replay")),
+                }
+                next += 1;
+            }
+            for entry in entries {
+                match entry.payload {
+                    EntryPayload::Normal(payload) => apply(next, Some(payload.bytes()))?,
+                    EntryPayload::Blank => apply(next, Some(&[]))?,
+                    EntryPayload::Membership(new) => {
+                        position.membership = StoredMembership::new(Some(entry.log_id), new);
+                        apply(next, Some(&[]))?;
+                    }
+                }
+                next += 1;
+            }
+        }
+        if !position.membership.voter_ids().eq([self.node()]) {
+            return Err(io::Error::other("the shard has other voters"));
+        }
+        position.applied = end;
+        position.encode().map_err(Malformed::io)
     }
 
     fn group_state(&self, shard: ShardId) -> GroupState {

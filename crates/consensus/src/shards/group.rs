@@ -318,6 +318,11 @@ impl ShardGroup {
         self.log.payload(index)
     }
 
+    /// Returns the last entry that has left the log store.
+    pub(super) fn last_deleted(&self) -> Option<u64> {
+        self.log.indexes().ok()?.start.checked_sub(1)
+    }
+
     /// Allows entries up to `through` to be purged once a checkpoint of the current state is
     /// durable. The checkpoint is taken even if `through` has not advanced, because it also frees
     /// data that the replica stores outside the log.

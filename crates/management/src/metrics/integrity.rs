@@ -67,6 +67,11 @@ fn write_repairs(out: &mut Exposition, report: &RepairReport) {
         "Messages that this node has removed because no replica had an intact copy, while it keeps their evidence",
         report.set_aside_messages,
     );
+    out.gauge(
+        "warren_log_entries_set_aside",
+        "Unapplied log entries that this node has given up because no replica had an intact copy, while it keeps their evidence",
+        report.set_aside_log_entries,
+    );
     out.counter(
         "warren_scrub_bytes_total",
         "Bytes that the scrub has verified",

@@ -118,6 +118,11 @@ pub(crate) enum AdminRequest {
         term: u64,
         runs: Vec<(u64, u64, u32)>,
     },
+    /// Ends the node's sessions that have used a shard, because its log has lost entries. Sent only
+    /// from feature level 9.
+    EndSessions {
+        shard: u16,
+    },
     /// A checksum for each bucket of routing table records.
     #[serde(rename = "sums")]
     BucketSums,

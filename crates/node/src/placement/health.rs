@@ -62,6 +62,13 @@ impl OpenFailures {
         self.0.lock().keys().copied().collect()
     }
 
+    /// Whether a damaged entry that the replica has yet to apply keeps it from opening.
+    pub(super) fn has_damaged_entry(&self, shard: ShardId) -> bool {
+        let failures = self.0.lock();
+        let error = failures.get(&shard).map(|last| &last.error);
+        matches!(error, Some(ShardOpenError::DamagedEntry { .. }))
+    }
+
     fn corrupt_shards(&self) -> Vec<ShardId> {
         let failures = self.0.lock();
         let corrupt =

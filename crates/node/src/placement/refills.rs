@@ -1,16 +1,22 @@
-//! Discards the damaged part of one local replica, so that its leader sends it again. The placer does
-//! this on request of [`crate::recovery`], because it alone opens and closes replicas.
+//! Discards the damaged part of one local replica, so that its leader sends it again, or so that a
+//! sole replica continues without it. The placer does this on request of [`crate::recovery`], because
+//! it alone opens and closes replicas.
 //!
 //! Invariant: the conditions are checked after the replica has stopped, so it acknowledges nothing
 //! that they do not cover.
 
+use crate::cluster::rpc::AdminRequest;
 use crate::placement::PlacementView;
-use crate::worker::{ShardMessage, load_replica};
+use crate::worker::{MissingEntries, ReplayMode, ShardMessage, load_replica};
 use std::io;
 use std::ops::Range;
+use std::time::Duration;
 use tokio::sync::oneshot;
-use warren_model::{NodeId, ShardId};
+use tokio::time::Instant;
+use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_storage::StorageError;
+
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What to discard.
 #[derive(Debug)]
@@ -23,6 +29,8 @@ pub(crate) enum Refill {
     },
     /// The whole replica, which corrupt data keeps from running.
     Replica,
+    /// Just these entries, if they keep the shard's only replica from opening.
+    LostEntries(MissingEntries),
 }
 
 impl PlacementView {
@@ -33,6 +41,7 @@ impl PlacementView {
                 self.discard_tail(shard, &missing, successor).await
             }
             Refill::Replica => self.discard_replica(shard).await,
+            Refill::LostEntries(missing) => self.set_aside_entries(shard, missing).await,
         }
     }
 
@@ -88,6 +97,34 @@ impl PlacementView {
             );
         }
         Ok(())
+    }
+
+    async fn set_aside_entries(&self, shard: ShardId, missing: MissingEntries) -> io::Result<()> {
+        let (cluster, metadata) = (&*self.cluster, self.cluster.metadata());
+        if !self.inbox.open_failures.has_damaged_entry(shard)
+            || !metadata.may_route()
+            || cluster.level() < FeatureLevel::LOG_REPAIR
+        {
+            return Ok(());
+        }
+        let members = Vec::from_iter(metadata.table().read().nodes().map(|node| node.id));
+        if !self.intact_copies().await.is_only_copy(shard, &members) {
+            return Ok(());
+        }
+        // Check first, or clients would be disconnected for every replay that fails.
+        let checked = (self.workers).replay_without(shard, missing.clone(), ReplayMode::Check);
+        checked.await?;
+        let request = AdminRequest::EndSessions { shard: shard.0 };
+        let until = Instant::now() + RESPONSE_TIMEOUT;
+        let end_sessions = |node| cluster.admin_request::<()>(node, &request, until);
+        let ended = cluster.request_all_and(&members, end_sessions).await;
+        if let Some(node) = ended.unresponsive.first() {
+            return Err(io::Error::other(format!("node {node} does not respond")));
+        }
+        (self
+            .workers
+            .replay_without(shard, missing, ReplayMode::Store))
+        .await
     }
 
     async fn detach(&self, shard: ShardId) {

@@ -7,16 +7,21 @@
 //! | is applied | The log is purged through it, once its live messages are stored elsewhere. |
 //! | is not applied, and an intact peer is at least as up-to-date | The log is truncated before it, and the leader refills it. |
 //! | is not applied, and this node leads or its reads keep failing | The replica stops, so that others take over. |
+//! | is not applied, and no other node has a log of the shard | The entry is set aside, and the rest of the log is replayed without it. |
 //! | otherwise | Nothing is discarded, and the next round asks again. |
 //!
 //! Below [`FeatureLevel::LOG_REPAIR`], such an entry counts as corruption instead.
 //!
-//! Cost: without damage, one lock of the log store four times per second.
+//! A replay without an entry undoes the acknowledgements of later messages. The task therefore has
+//! each sole replica checkpoint soon after it has changed, so that few entries need a replay.
+//!
+//! Cost: without damage, one lock of the log store four times per second, and those checkpoints.
 
 use super::RecoveryAction;
 use crate::admin::Admin;
 use crate::placement::refills::Refill;
-use crate::worker::store::repair::DamagedSource;
+use crate::worker::MissingEntries;
+use crate::worker::store::repair::{DamagedSource, is_entry_lost};
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::io;
@@ -37,6 +42,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const PEER_WAIT: Duration = Duration::from_secs(10);
 /// How long an I/O error must last before entries are discarded. Unlike a failed checksum, it may pass.
 const IO_ERROR_WAIT: Duration = Duration::from_secs(60);
+/// How often the shards without another replica checkpoint, if they have changed.
+const SOLE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A shard's group, or `None` for the metadata group.
 type Group = Option<ShardId>;
@@ -62,6 +69,7 @@ pub(crate) async fn repair_logs(admin: Arc<Admin>, action: Arc<OnceLock<Recovery
         damaged: BTreeMap::new(),
     };
     let metadata = admin.cluster.metadata();
+    let mut checkpointed_at = Instant::now();
     while !admin.cluster.local.is_stopping() {
         tokio::time::sleep(POLL_INTERVAL).await;
         let is_rolled_back = matches!(
@@ -70,6 +78,10 @@ pub(crate) async fn repair_logs(admin: Arc<Admin>, action: Arc<OnceLock<Recovery
         );
         if is_rolled_back || admin.storage.failure().is_some() {
             continue;
+        }
+        if checkpointed_at.elapsed() >= SOLE_CHECKPOINT_INTERVAL {
+            checkpointed_at = Instant::now();
+            checkpoint_sole_replicas(&admin);
         }
         if !admin.storage.log().damage().is_empty() {
             repairer.run_round().await;
@@ -83,6 +95,20 @@ pub(crate) async fn repair_logs(admin: Arc<Admin>, action: Arc<OnceLock<Recovery
         match admin.storage.log().damage().is_empty() {
             true => repairer.damaged.clear(),
             false => tokio::time::sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
+fn checkpoint_sole_replicas(admin: &Admin) {
+    let shards = admin.shards.shards().into_iter();
+    for status in shards.filter_map(|shard| admin.shards.status(shard)) {
+        if status.leading.is_some()
+            && status.voters == [admin.cluster.id()]
+            && status.learners.is_empty()
+            && status.applied > status.checkpointed
+        {
+            // Entry 0 is a membership, so this releases no message.
+            admin.shards.release(status.shard, 0);
         }
     }
 }
@@ -165,6 +191,20 @@ impl LogRepairer {
         let has_failing_disk = !is_corrupt && waited >= IO_ERROR_WAIT;
         let successor = outcome.successor.filter(|_| is_corrupt || has_failing_disk);
         match group {
+            Some(shard)
+                if outcome.successor.is_none()
+                    && !self.admin.shards.is_open(shard)
+                    && is_entry_lost(&cause, waited) =>
+            {
+                let runs = outcome.missing;
+                let missing = MissingEntries {
+                    runs,
+                    cause,
+                    waited,
+                };
+                (self.admin.placement.inbox).request_refill(shard, Refill::LostEntries(missing));
+                Ok(())
+            }
             Some(shard) => {
                 self.remedy_shard(shard, outcome.missing, successor, has_failing_disk);
                 Ok(())

@@ -29,6 +29,9 @@ pub struct RepairReport {
     pub set_aside_messages: u64,
     /// The first of the queues that have lost them.
     pub set_aside: Vec<SetAsideMessages>,
+    /// The unapplied log entries that this node has set aside, as long as it has their evidence. The
+    /// number of their messages is unknown.
+    pub set_aside_log_entries: u64,
     /// The bytes that the scrub has read since the node started.
     pub scrubbed_bytes: u64,
     /// The passes that the scrub has completed since the node started.
@@ -61,6 +64,12 @@ pub struct SetAsideMessages {
     pub messages: u64,
 }
 
+/// The log entries that one shard has lost. Notes on disk have this field, so its name is fixed.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SetAsideEntries {
+    pub(crate) log_entries: u64,
+}
+
 impl RepairStats {
     pub(crate) fn report(&self) -> RepairReport {
         self.report.lock().clone()
@@ -87,14 +96,20 @@ impl RepairStats {
         damaged.sort_unstable_by_key(|replica| replica.shard);
     }
 
-    pub(crate) fn set_losses(&self, losses: impl Iterator<Item = SetAsideMessages>) {
+    pub(crate) fn set_losses(
+        &self,
+        losses: impl Iterator<Item = SetAsideMessages>,
+        entries: impl Iterator<Item = SetAsideEntries>,
+    ) {
         let mut totals = BTreeMap::<_, u64>::new();
-        for loss in losses {
+        for loss in losses.filter(|loss| loss.messages > 0) {
             let total = totals.entry((loss.vhost, loss.queue)).or_default();
             *total = total.saturating_add(loss.messages);
         }
         let mut report = self.report.lock();
         report.set_aside_messages = totals.values().copied().fold(0, u64::saturating_add);
+        let entries = entries.map(|loss| loss.log_entries);
+        report.set_aside_log_entries = entries.fold(0, u64::saturating_add);
         let listed = totals.into_iter().take(LISTED_QUEUES_MAX);
         let loss = |((vhost, queue), messages)| SetAsideMessages {
             vhost,

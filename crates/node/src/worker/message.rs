@@ -1,7 +1,7 @@
 //! The messages that a queue worker receives from sessions, Raft groups and the rest of the node.
 
 use super::dispatch::SharedMessage;
-use super::repair::RepairMessage;
+use super::repair::{RepairMessage, ReplayRequest};
 use super::store::{JobResult, StoreId};
 use super::{QueueGroup, ShardReplica};
 use crate::cluster::wire::ToQueueLeader;
@@ -98,6 +98,8 @@ pub(crate) enum ShardMessage {
     /// A background job of this store has completed.
     JobCompleted(StoreId, Box<Result<JobResult, StorageError>>),
     Repair(RepairMessage),
+    /// Replay the log of a closed shard without its lost entries.
+    Replay(Box<ReplayRequest>),
     /// Persist the state at this log position.
     Checkpoint(Bytes, oneshot::Sender<Result<(), StorageError>>),
     /// Report the replica's checksums. The sender is dropped if there is no intact replica.

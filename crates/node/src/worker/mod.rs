@@ -41,7 +41,7 @@ pub(crate) use key_budget::enforce_key_budget;
 pub(crate) use memory::reclaim_when_scarce;
 pub(crate) use message::{ShardMessage, WorkerMessage};
 pub(crate) use raft_adapter::{load_replica, open_replica};
-pub(crate) use repair::watch_evidence;
+pub(crate) use repair::{MissingEntries, ReplayMode, watch_evidence};
 pub(crate) use replica::ShardReplica;
 pub(crate) use scrub::run_scrub;
 

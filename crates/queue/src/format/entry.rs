@@ -185,6 +185,15 @@ impl EntryBatch<'_> {
     pub fn removals(&self) -> impl Iterator<Item = MessageSpan> + '_ {
         self.removals.chunks_exact(SPAN_BYTES).map(span_of)
     }
+
+    /// Returns a batch with the number 1 and without the removals.
+    pub(crate) fn publishes_as_first_batch(self) -> Self {
+        Self {
+            number: 1,
+            removals: &[],
+            ..self
+        }
+    }
 }
 
 fn span_of(bytes: &[u8]) -> MessageSpan {

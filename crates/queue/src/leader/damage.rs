@@ -6,7 +6,8 @@
 
 use super::{QueueLeader, StepContext};
 use crate::message::cause::ChangeCause;
-use crate::queue::QueueChange;
+use crate::queue::{HeldMessages, QueueChange};
+use bytes::Bytes;
 use std::collections::BTreeSet;
 use warren_model::{FeatureLevel, QueueId};
 
@@ -20,11 +21,17 @@ impl QueueLeader {
         }
     }
 
+    /// Returns a message's record and arrival time, if its queue has them in memory.
+    pub fn cached_record(&mut self, queue: QueueId, position: u64) -> Option<(Bytes, u64)> {
+        self.queues.get_mut(&queue)?.queue.cached_record(position)
+    }
+
     /// Returns those of a queue's `positions` that [`Self::set_aside`] would remove now.
     pub fn removable_among(
         &mut self,
         queue: QueueId,
         positions: &BTreeSet<u64>,
+        held: HeldMessages,
         step: &mut StepContext<'_>,
     ) -> BTreeSet<u64> {
         // Until consumers have reattached, a message that counts as ready may be unacked.
@@ -36,23 +43,23 @@ impl QueueLeader {
         let live = positions.iter().filter(|at| index.find(**at).is_some());
         let live = live.copied().collect();
         match self.queues.get_mut(&queue) {
-            Some(served) if index.stream().is_none() => served.queue.blocked_among(&live),
+            Some(served) if index.stream().is_none() => served.queue.blocked_among(&live, held),
             Some(_) | None => live,
         }
     }
 
-    /// Proposes the removal of a queue's lost messages, and returns those that it removes. A message
-    /// that may still reach a client stays.
+    /// Proposes the removal of a queue's lost messages, and returns those that it removes.
     pub fn set_aside(
         &mut self,
         queue: QueueId,
         positions: &BTreeSet<u64>,
+        held: HeldMessages,
         step: &mut StepContext<'_>,
     ) -> BTreeSet<u64> {
-        let removable = self.removable_among(queue, positions, step);
+        let removable = self.removable_among(queue, positions, held, step);
         if step.state.stream(queue).is_none() {
             let removed = self.with_queue(queue, step, |served, context| {
-                served.queue.set_aside(&removable, context)
+                served.queue.set_aside(&removable, held, context)
             });
             return removed.unwrap_or_default();
         }

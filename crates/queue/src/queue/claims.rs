@@ -143,7 +143,7 @@ impl Queue {
         self.take_from(id, position)
     }
 
-    fn take_from(&mut self, id: ConsumerId, position: u64) -> Option<UnackedMessage> {
+    pub(super) fn take_from(&mut self, id: ConsumerId, position: u64) -> Option<UnackedMessage> {
         let holder = self.consumers.index_of(id)?;
         let unacked = self.take_unacked(holder, position)?;
         self.consumers.refresh(holder);

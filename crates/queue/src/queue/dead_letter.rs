@@ -148,6 +148,18 @@ impl DeadLetterState {
         }
     }
 
+    pub(super) fn is_in_flight(&self, position: u64) -> bool {
+        self.in_flight.contains_key(&position)
+    }
+
+    /// Detaches a dead letter if it is in flight. Its outcome will be ignored.
+    pub(super) fn withdraw_in_flight(&mut self, position: u64) {
+        if let Some((_, cost, _)) = self.in_flight.remove(&position) {
+            self.in_flight_bytes -= u64::from(cost);
+            self.dead_lettering -= 1;
+        }
+    }
+
     /// Removes a message from the parked set. Returns false if it is not parked.
     pub(super) fn unpark(&mut self, position: u64) -> bool {
         let parked = self.parked.remove(&position);

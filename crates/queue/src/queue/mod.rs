@@ -50,6 +50,7 @@ pub(crate) use lookup::WantedRecords;
 pub use memory::{CacheLimit, MemoryUse};
 pub use order::OrderProperties;
 pub(crate) use records::{Record, RecordBuffer};
+pub use set_aside::HeldMessages;
 pub(crate) use shared_block::{SharedBlock, SharedBlocks};
 pub(crate) use window::{RecordWindow, WINDOW_OVERHEAD, WindowBuilder};
 

@@ -5,6 +5,7 @@ mod checksum;
 pub mod delivery_state;
 pub mod index;
 pub(crate) mod keys;
+pub mod lossy_replay;
 pub mod refusals;
 pub mod removed;
 pub mod shard;

@@ -178,9 +178,20 @@ impl ShardState {
         entry: &[u8],
         effects: &mut impl FnMut(ApplyEffect),
     ) -> Result<(), MalformedEntry> {
+        self.apply_ops(index, entry, EntryReader::new(entry), effects)
+    }
+
+    /// Like [`Self::apply`], with `ops` in place of the entry's operations.
+    pub(super) fn apply_ops<'a>(
+        &mut self,
+        index: u64,
+        entry: &[u8],
+        ops: impl Iterator<Item = Result<EntryOp<'a>, MalformedEntry>>,
+        effects: &mut impl FnMut(ApplyEffect),
+    ) -> Result<(), MalformedEntry> {
         self.applied = index;
         let (mut at_ms, mut cause) = (0, None);
-        for op in EntryReader::new(entry) {
+        for op in ops {
             let op = op?;
             if let (EntryOp::Removed(span) | EntryOp::StateSet(span, _), Some(cause)) = (&op, cause)
             {

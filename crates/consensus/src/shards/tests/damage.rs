@@ -196,3 +196,32 @@ async fn applying_waits_for_repair() {
     assert_eq!(repair(&world, follower).await.repaired, 1);
     assert_eq!(world.converged(&ALL).await.len(), ENTRIES + 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_a_closed_sole_voter_replays_its_log_without_lost_entries() {
+    for nodes in [&[1][..], &ALL] {
+        let mut world = ShardCluster::bootstrapped(nodes).await;
+        let last = fill(&world).await;
+        let replay = |world: &ShardCluster, is_sole_founder, is_lost| {
+            let (mut lost, start) = (Vec::new(), (None, is_sole_founder));
+            let apply = |index, entry: Option<&[u8]>| {
+                lost.extend(entry.is_none().then_some(index));
+                Ok(())
+            };
+            let position = (world.at(1)).replay_sole_replica(SHARD, start, |_, _| is_lost, apply);
+            let (end, _) = crate::offline::checkpointed_entry(&position.ok()?)?;
+            Some((lost, end))
+        };
+        assert_eq!(replay(&world, true, true), None);
+        world.kill(1).await;
+        flip(&world, 1, 5);
+        flip(&world, 1, last);
+        world.start(1, None).await;
+        assert_eq!(replay(&world, false, false), None);
+        let expected = (nodes.len() == 1).then(|| (vec![5, last], last));
+        assert_eq!(replay(&world, false, true), expected);
+        flip(&world, 1, 0);
+        assert_eq!(replay(&world, false, true), None);
+        assert_eq!(replay(&world, true, true), Some((vec![0, 5, last], last)));
+    }
+}

@@ -37,6 +37,17 @@ pub(super) fn check(cluster: &Availability, findings: &mut Findings) {
             let finding = Finding::error(Check::MessagesDamaged, summary, remedy);
             findings.add(finding.on_node(name).with_weight(replica.lacking_messages));
         }
+        if report.set_aside_log_entries > 0 {
+            let summary = format!(
+                "{name} has set aside damaged log entries that had no other copy. Their messages \
+                 are lost, and later messages may be delivered again."
+            );
+            let remedy = format!(
+                "Read the notes in `chunks/set-aside` in the data directory of {name}, check the \
+                 disk, then remove that directory. See \"A Raft log is damaged\" in the manual."
+            );
+            findings.add(Finding::warning(Check::MessagesSetAside, summary, remedy).on_node(name));
+        }
         if report.set_aside_messages > 0 {
             let describe = |loss: &SetAsideMessages| {
                 format!(

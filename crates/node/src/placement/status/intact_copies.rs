@@ -75,6 +75,19 @@ impl IntactCopies {
         ((has_all || !needs_all) && self.cover_under(shard.0, leader)).then_some(node)
     }
 
+    /// Whether all `members` have reported, and none but this node may have an entry of `shard`.
+    pub(crate) fn is_only_copy(&self, shard: ShardId, members: &[NodeId]) -> bool {
+        let is_empty = |replica: &ReplicaReport| {
+            replica.condition == Condition::Running && replica.log_end.is_none()
+        };
+        members.iter().all(|node| {
+            self.reports.get(node).is_some_and(|report| {
+                let has_none = report.replicas.get(&shard.0).is_none_or(is_empty);
+                !report.is_starting && !report.is_rolled_back && (*node == self.me || has_none)
+            })
+        })
+    }
+
     /// Whether corrupt data keeps a peer's replica from running.
     pub(crate) fn has_corrupt_peer_replica(&self) -> bool {
         let mut replicas = self.peers().flat_map(|report| report.replicas.values());
@@ -173,6 +186,29 @@ mod tests {
         let mut copies = copies(|_, _| ());
         copies.reports.remove(&NodeId(2));
         assert!(!copies.cover_node());
+    }
+
+    #[test]
+    fn copy_is_the_only_one_once_all_members_report_no_entries() {
+        let members = [1, 2, 3].map(NodeId);
+        let is_only = |change: fn(&mut NodeReport)| {
+            let copies = copies(|node, report| {
+                if node == 3 {
+                    change(report);
+                }
+            });
+            copies.is_only_copy(ShardId(0), &members)
+        };
+        fn replica(report: &mut NodeReport) -> &mut ReplicaReport {
+            report.replicas.get_mut(&0).unwrap()
+        }
+        assert!(is_only(|_| ()) && is_only(|report| report.replicas.clear()));
+        assert!(!is_only(|report| replica(report).log_end = Some((1, 1))));
+        assert!(!is_only(
+            |report| replica(report).condition = Condition::Corrupt
+        ));
+        assert!(!is_only(|report| report.is_starting = true));
+        assert!(!copies(|_, _| ()).is_only_copy(ShardId(0), &[NodeId(1), NodeId(4)]));
     }
 
     #[test]

@@ -4,15 +4,18 @@
 //! Any failed read reports its source to the shard's worker. The worker then runs one round at a
 //! time for each shard, as [`super::store::repair`] describes. [`fetch`] asks the peers, and
 //! [`serve`] answers them. If every replica has lost a message, the leader
-//! [sets it aside](set_aside).
+//! [sets it aside](set_aside). A sole replica does the same with [entries](lost_entries) that it has
+//! yet to apply.
 //!
 //! Invariant: a round waits for the disk and the peers in a task of its own, never in the worker.
 
 mod fetch;
+mod lost_entries;
 mod serve;
 mod set_aside;
 mod wire;
 
+pub(crate) use lost_entries::{MissingEntries, ReplayMode, ReplayRequest};
 pub(crate) use set_aside::watch_evidence;
 
 use super::persistence::{generation_of, stored_entries};
@@ -167,7 +170,7 @@ impl Worker {
     fn review_damage(&mut self, shard: ShardId) -> Option<Duration> {
         let (handles, mut replica) = (&self.handles, self.replicas.get_mut(&shard));
         if let Some(replica) = &mut replica {
-            replica.forget_removed_sources(|| handles.shards.status(shard)?.purged);
+            replica.forget_removed_sources(|| handles.shards.last_deleted_entry(shard));
         }
         let status = (replica.as_ref()).and_then(|replica| replica.store.damage.status(shard));
         handles.counters.repairs.set_damage(shard, status);
@@ -220,9 +223,10 @@ impl Worker {
         &mut self,
         shard: ShardId,
         source: DamagedSource,
-        found: (Salvage, Option<Bytes>),
+        mut found: (Salvage, Option<Bytes>),
         peers: &PeerResults,
     ) {
+        let has_cached = self.patch_from_memory(shard, &mut found.0);
         let Some(replica) = self.replicas.get_mut(&shard) else {
             return;
         };
@@ -251,6 +255,7 @@ impl Worker {
             (self.handles.workers).report_damage(shard, DamagedSource::Entry(next));
         }
         match source {
+            _ if has_cached => replica.store.damage.retry_soon(source, self.now.monotonic),
             // Peers of an older release can only replace this node's data as a whole.
             _ if lacking > 0 && self.now.level < FeatureLevel::MESSAGE_REPAIR => {
                 let is_lost = effect.is_permanent || fault == Fault::MostMissing;

@@ -6,6 +6,8 @@
 
 use super::Step;
 use crate::stats::repairs::SetAsideMessages;
+use crate::worker::store::log_group;
+use crate::worker::store::repair::salvage::Salvage;
 use crate::worker::store::repair::{DamagedSource, MessageKey};
 use crate::worker::{QueueGroup, Worker, WorkerHandles};
 use serde::Serialize;
@@ -13,11 +15,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::{QueueId, ShardId};
+use warren_queue::{HeldMessages, stored};
 
 /// How often existing evidence is listed, to notice that an operator has deleted it.
 const EVIDENCE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The least time between two listings, so that many losses share one.
 const EVIDENCE_PAUSE: Duration = Duration::from_millis(200);
+/// Unsettled messages in a damaged entry are set aside once the log has this multiple of its limit.
+const LOG_FACTOR_MAX: u64 = 2;
 
 /// The lost positions of each queue.
 pub(crate) type LostMessages = BTreeMap<QueueId, BTreeSet<u64>>;
@@ -36,6 +41,24 @@ struct Note<'a> {
 }
 
 impl Worker {
+    /// Adds the lacking messages that the leader has in memory to the patch, for the next round.
+    /// Returns whether there are any.
+    pub(super) fn patch_from_memory(&mut self, shard: ShardId, salvage: &mut Salvage) -> bool {
+        let Some(active) = self.leaders.get_mut(&QueueGroup::Shard(shard)) else {
+            return false;
+        };
+        // Queues that share a record must share its value too.
+        let mut values = BTreeMap::new();
+        for &(queue, position) in &salvage.lacking {
+            if let Some((record, arrived_ms)) = active.leader.cached_record(queue, position) {
+                let value = (values.entry((record.as_ptr(), record.len())))
+                    .or_insert_with(|| stored::value(record, arrived_ms));
+                salvage.patch.insert((queue, position), value.clone());
+            }
+        }
+        !values.is_empty()
+    }
+
     /// Starts to set aside those of `lost` that the leader can remove now, if this node leads.
     pub(super) fn keep_evidence(
         &mut self,
@@ -48,9 +71,13 @@ impl Worker {
         for (queue, position) in lost {
             by_queue.entry(*queue).or_default().insert(*position);
         }
+        let held = self.held_messages(shard, source);
         self.with_leader(QueueGroup::Shard(shard), |leader, context| {
             for (queue, positions) in &by_queue {
-                removable.insert(*queue, leader.removable_among(*queue, positions, context));
+                removable.insert(
+                    *queue,
+                    leader.removable_among(*queue, positions, held, context),
+                );
             }
         });
         removable.retain(|_, positions| !positions.is_empty());
@@ -93,10 +120,11 @@ impl Worker {
         lost: &LostMessages,
     ) {
         self.handles.counters.repairs.evidence_changed.notify_one();
+        let held = self.held_messages(shard, source);
         for (&queue, positions) in lost {
             let mut removed = BTreeSet::new();
             self.with_leader(QueueGroup::Shard(shard), |leader, context| {
-                removed = leader.set_aside(queue, positions, context);
+                removed = leader.set_aside(queue, positions, held, context);
             });
             if let Some((first_position, last_position)) = removed.first().zip(removed.last()) {
                 let SetAsideMessages {
@@ -109,6 +137,16 @@ impl Worker {
         }
         if let Some(replica) = self.replicas.get_mut(&shard) {
             replica.store.damage.retry_soon(source, self.now.monotonic);
+        }
+    }
+
+    /// A damaged entry keeps all later ones in the log, so it cannot wait long for a settlement.
+    fn held_messages(&self, shard: ShardId, source: DamagedSource) -> HeldMessages {
+        let limit = self.handles.cluster.settings().logs.log_bytes_max;
+        let log_bytes = self.handles.storage.log().entry_bytes(log_group(shard));
+        match source {
+            DamagedSource::Entry(_) if log_bytes / LOG_FACTOR_MAX > limit => HeldMessages::Remove,
+            DamagedSource::Entry(_) | DamagedSource::Chunk(_) => HeldMessages::Keep,
         }
     }
 
@@ -141,7 +179,8 @@ pub(crate) async fn watch_evidence(handles: Arc<WorkerHandles>) {
         match listed {
             Some(Ok(notes)) => {
                 let losses = notes.iter().flat_map(|note| serde_json::from_slice(note));
-                counters.repairs.set_losses(losses);
+                let entries = notes.iter().flat_map(|note| serde_json::from_slice(note));
+                counters.repairs.set_losses(losses, entries);
             }
             Some(Err(error)) => tracing::debug!(%error, "failed to list the set-aside messages"),
             None => return,
@@ -155,7 +194,7 @@ pub(crate) async fn watch_evidence(handles: Arc<WorkerHandles>) {
     }
 }
 
-fn runs_of(positions: &BTreeSet<u64>) -> Vec<(u64, u64)> {
+pub(super) fn runs_of(positions: &BTreeSet<u64>) -> Vec<(u64, u64)> {
     let positions = Vec::from_iter(positions.iter().copied());
     let runs = positions.chunk_by(|position, next| position + 1 == *next);
     runs.map(|run| (run[0], run[run.len() - 1])).collect()

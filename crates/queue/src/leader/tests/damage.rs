@@ -1,17 +1,21 @@
 //! Tests of queues whose messages are repaired or set aside.
 
 use super::harness::{QUEUE, Rig};
-use crate::DeadLetterOutcome;
-use crate::protocol::QueueResponse;
-use crate::testing::plain;
+use crate::protocol::{MessageSet, QueueOperation, QueueResponse};
+use crate::testing::{number_of, plain};
+use crate::{DeadLetterOutcome, HeldMessages};
 use warren_model::queue_settings::DeadLetterTarget;
 use warren_model::{FeatureLevel, QueueSettings, Settlement};
 
 impl Rig {
     /// Sets messages aside, waits for the log, and returns those that the leader has removed.
     pub(super) fn set_aside(&mut self, positions: &[u64]) -> Vec<u64> {
+        self.set_aside_with(positions, HeldMessages::Keep)
+    }
+
+    fn set_aside_with(&mut self, positions: &[u64], held: HeldMessages) -> Vec<u64> {
         let positions = positions.iter().copied().collect();
-        let removed = self.act(|leader, step| leader.set_aside(QUEUE, &positions, step));
+        let removed = self.act(|leader, step| leader.set_aside(QUEUE, &positions, held, step));
         self.advance(5);
         removed.into_iter().collect()
     }
@@ -101,4 +105,56 @@ fn lost_dead_letter_does_not_block_the_others() {
     assert_eq!(rig.set_aside(&[2]), [2]);
     let (_, gauges) = rig.stats();
     assert_eq!((gauges.dead_lettering, gauges.parked), (0, 1));
+}
+
+#[test]
+fn browse_waits_at_unreadable_message_instead_of_ending() {
+    for is_repaired in [true, false] {
+        let mut rig = unreadable(QueueSettings::default(), 2);
+        let browse = QueueOperation::Browse {
+            set: MessageSet::Ready,
+            after: None,
+            before: u64::MAX,
+            count: 1,
+        };
+        assert!(rig.operate(browse).is_none());
+        rig.advance(2500);
+        assert!(rig.responses.is_empty());
+        rig.env.is_corrupt = false;
+        match is_repaired {
+            true => rig.advance(1000),
+            false => assert_eq!(rig.set_aside(&[1]), [1]),
+        }
+        let [QueueResponse::Browsed { messages, .. }] = &rig.responses[..] else {
+            panic!("{:?}", rig.responses)
+        };
+        assert_eq!(number_of(&messages[0].record), 2 - u64::from(is_repaired));
+    }
+}
+
+#[test]
+fn unsettled_messages_are_set_aside_on_request_and_their_settlements_ignored() {
+    let settings = QueueSettings {
+        dead_letters: Some(DeadLetterTarget::default()),
+        ..QueueSettings::default()
+    };
+    let mut rig = Rig::replicated(settings);
+    rig.publish((1..=3).map(plain));
+    let [unacked, rejected] = [(); 2].map(|()| rig.get().unwrap());
+    rig.settle(&rejected, Settlement::Discard);
+    let (record, _) = rig.leader.cached_record(QUEUE, 1).unwrap();
+    assert_eq!(number_of(&record), 1);
+    assert!(rig.set_aside_with(&[1], HeldMessages::Remove).is_empty());
+    rig.advance(2000);
+    assert!(rig.set_aside(&[1, 2]).is_empty());
+    assert_eq!(rig.set_aside_with(&[1, 2], HeldMessages::Remove), [1, 2]);
+    assert_eq!(rig.state.queue(QUEUE).unwrap().live(), 1);
+    rig.settle(&unacked, Settlement::Requeue);
+    assert_eq!(rig.forward(DeadLetterOutcome::Unroutable).len(), 1);
+    let (counts, gauges) = rig.stats();
+    assert_eq!(
+        (counts.unacked, gauges.dead_lettering, gauges.parked),
+        (0, 0, 0)
+    );
+    assert_eq!(rig.ready(), [3]);
 }

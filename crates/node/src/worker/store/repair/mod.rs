@@ -26,10 +26,14 @@ use super::{Generation, ShardStore};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::fmt;
+use std::io;
 use std::ops::Range;
 use std::time::Duration;
 use warren_model::QueueId;
 use warren_storage::{ChunkId, StorageError};
+
+/// The error number with which the kernel reports an unreadable sector.
+const EIO: i32 = 5;
 
 /// A message's queue and position, which are the same on all replicas.
 pub(crate) type MessageKey = (QueueId, u64);
@@ -98,6 +102,24 @@ impl Failure {
             cause: error.to_string(),
         }
     }
+
+    /// Like [`Self::of`], for a log entry. Its neighbours may be cached or in other files, so only
+    /// the error can show a bad sector. If the whole device has failed, so does keeping the evidence.
+    fn of_entry(error: &StorageError) -> Self {
+        let mut failure = Self::of(error);
+        if let StorageError::Io { detail, .. } = error
+            && *detail == io::Error::from_raw_os_error(EIO).to_string()
+        {
+            failure.fault = Fault::BadSector;
+        }
+        failure
+    }
+}
+
+/// Whether a log entry counts as lost after all reads have failed with `error` for `waited`.
+pub(crate) fn is_entry_lost(error: &StorageError, waited: Duration) -> bool {
+    let time = Failure::of_entry(error).fault.confirmation_time();
+    time.is_some_and(|time| waited >= time)
 }
 
 impl fmt::Display for DamagedSource {

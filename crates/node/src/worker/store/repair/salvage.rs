@@ -133,7 +133,7 @@ impl Salvage {
             Ok(Some(payload)) => Some(payload),
             Err(StorageError::Closed) => return None,
             Err(error) => {
-                salvage.failure = Some(Failure::of(&error));
+                salvage.failure = Some(Failure::of_entry(&error));
                 None
             }
             // The Raft group may not have started yet.

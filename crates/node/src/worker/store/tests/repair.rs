@@ -350,3 +350,50 @@ fn snapshot_that_is_not_installed_yet_supplies_messages() {
     assert_eq!(leader.repair(Some(&peer), 0).0, []);
     leader.check_repaired();
 }
+
+#[test]
+fn entry_on_bad_sector_is_lost_after_confirmation_but_inaccessible_one_never() {
+    let (input_output_error, permission_denied) = (5, 13);
+    for (number, is_lost) in [(input_output_error, true), (permission_denied, false)] {
+        let mut harness = Harness::new(1, LEVEL, 1);
+        harness.publish(&[QUEUE], &[10]);
+        harness.replica.recent = Default::default();
+        harness.report(DamagedSource::Entry(1));
+        let log: LogReader = Box::new(move |_| {
+            Err(StorageError::Io {
+                path: "raft-log".into(),
+                operation: "read the log",
+                detail: std::io::Error::from_raw_os_error(number).to_string(),
+                remedy: "",
+            })
+        });
+        let is_permanent = [0, 299, 308].map(|second| {
+            let now = Duration::from_secs(second);
+            let inspection = harness.replica.next_inspection(now).unwrap();
+            let found = (inspection.run(&harness.generation(), &log).unwrap(), None);
+            let effect = (harness.replica).record_damage(inspection.source, found, LIMITS, now);
+            effect.unwrap().is_permanent
+        });
+        assert_eq!(is_permanent, [false, false, is_lost]);
+    }
+}
+
+#[test]
+fn replacement_keeps_delivery_order() {
+    let mut harness = Harness::new(1, LEVEL, 1);
+    harness.has_ordered_messages = true;
+    while harness.file_ids().is_empty() {
+        harness.publish(&[QUEUE], &[10; 50]);
+        harness.settle();
+    }
+    let lists = |harness: &Harness| {
+        let catalog = harness.replica.store.catalog.read();
+        Vec::from_iter(catalog.summaries().map(|chunk| chunk.has_lists()))
+    };
+    let (before, peer) = (lists(&harness), harness.peer_with_log());
+    assert!(before[0]);
+    harness.damage(harness.file_ids()[0], ChunkFault::Deleted);
+    assert_eq!(harness.repair(Some(&peer), 0).0, []);
+    assert_eq!(lists(&harness), before);
+    harness.check_repaired();
+}

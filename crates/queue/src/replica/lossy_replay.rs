@@ -1,0 +1,274 @@
+//! Replays a log of which some entries are lost, for a shard that has no other replica.
+//!
+//! A lost entry may have appended any number of messages to any queue. Later messages then get lower
+//! positions than they had, so an operation that names such a position could hit another message.
+//! The replay applies only the operations on positions that were assigned before the first loss.
+//!
+//! Invariant: no message outside the lost entries is lost. The price is that later messages are
+//! delivered again although they were acknowledged, and that they have no keys.
+//!
+//! The caller must end all sessions that have used the shard, because their batch numbers and the
+//! positions of their unacked messages no longer apply.
+
+use super::index::{DeliveryHorizon, FIRST_POSITION};
+use super::shard::ShardState;
+use crate::format::entry::{EntryOp, EntryReader, MalformedEntry, MessageSpan};
+use crate::stream::{StreamChange, StreamIndex};
+use std::collections::BTreeMap;
+use warren_model::QueueId;
+use warren_model::stream::StreamSettings;
+
+/// Applies the entries of one replay, in order.
+#[derive(Debug)]
+pub struct LossyReplay {
+    streams: Vec<(QueueId, StreamSettings)>,
+    /// `None` until an entry is lost.
+    ends: Option<ExactEnds>,
+}
+
+/// The next position and the next offset of each queue at the first lost entry.
+#[derive(Debug)]
+struct ExactEnds(BTreeMap<QueueId, (u64, u64)>);
+
+impl LossyReplay {
+    /// Starts a replay. `streams` lists the shard's streams, because a lost entry may have been the
+    /// one that made a queue a stream.
+    pub fn new(streams: Vec<(QueueId, StreamSettings)>) -> Self {
+        Self {
+            streams,
+            ends: None,
+        }
+    }
+
+    /// Applies the entry at `index`, which is `None` if it is lost.
+    pub fn apply(
+        &mut self,
+        state: &mut ShardState,
+        index: u64,
+        entry: Option<&[u8]>,
+    ) -> Result<(), MalformedEntry> {
+        let mut ops = Vec::new();
+        match (entry, &self.ends) {
+            (Some(entry), None) => return state.apply(index, entry, &mut |_| ()),
+            (Some(entry), Some(ends)) => {
+                for op in EntryReader::new(entry) {
+                    ends.add_safe_part(op?, &mut ops);
+                }
+            }
+            (None, Some(_)) => {}
+            (None, None) => {
+                self.ends = Some(ExactEnds::of(state));
+                for &(id, settings) in &self.streams {
+                    if state.stream(id).is_none() {
+                        ops.push(EntryOp::Stream(id, StreamChange::Layout(settings.into())));
+                    }
+                }
+            }
+        }
+        let (entry, ops) = (entry.unwrap_or_default(), ops.into_iter().map(Ok));
+        state.apply_ops(index, entry, ops, &mut |_| ())
+    }
+
+    /// Ends the replay. After a loss, any message may have been delivered before.
+    pub fn finish(self, state: &mut ShardState) {
+        for (_, index) in state.queues_mut() {
+            if self.ends.is_some() && index.stream().is_none() {
+                index.set_delivered_to(index.delivered_to().max(index.next()));
+                index.set_horizon(DeliveryHorizon::default());
+            }
+        }
+    }
+}
+
+impl ExactEnds {
+    fn of(state: &ShardState) -> Self {
+        let ends = state.queues().map(|(id, index)| {
+            let offset = index.stream().map_or(0, StreamIndex::next_offset);
+            (id, (index.next(), offset))
+        });
+        Self(ends.collect())
+    }
+
+    /// Adds the part of `op` that cannot remove, hide or mislabel a wrong message.
+    fn add_safe_part<'a>(&self, op: EntryOp<'a>, ops: &mut Vec<EntryOp<'a>>) {
+        match op {
+            EntryOp::Batch(batch) => {
+                // The session's previous batch may be lost, so the sequence starts again.
+                ops.push(EntryOp::SessionEnded(batch.session));
+                ops.push(EntryOp::Batch(batch.publishes_as_first_batch()));
+                let removals = batch.removals().filter_map(|span| self.clip(span));
+                ops.extend(removals.map(EntryOp::Removed));
+            }
+            EntryOp::Removed(span) => ops.extend(self.clip(span).map(EntryOp::Removed)),
+            EntryOp::StateSet(span, state) => {
+                ops.extend(self.clip(span).map(|span| EntryOp::StateSet(span, state)));
+            }
+            EntryOp::Returned(queue, position) => {
+                ops.extend((position < self.position(queue)).then_some(op));
+            }
+            EntryOp::Keys(queue, mut update) => {
+                (update.added).retain(|(_, holder)| holder.position < self.position(queue));
+                ops.push(EntryOp::Keys(queue, update));
+            }
+            EntryOp::Stream(queue, change) => {
+                ops.push(EntryOp::Stream(queue, self.clip_change(queue, change)));
+            }
+            EntryOp::Refused(..) => {}
+            EntryOp::Dropped(_)
+            | EntryOp::SessionEnded(_)
+            | EntryOp::IncarnationEnded(..)
+            | EntryOp::DeliveredTo(..)
+            | EntryOp::Time(_)
+            | EntryOp::Paused(..)
+            | EntryOp::Active(..)
+            | EntryOp::Cause(_)
+            | EntryOp::Unused(..)
+            | EntryOp::Horizon(..) => ops.push(op),
+        }
+    }
+
+    fn position(&self, queue: QueueId) -> u64 {
+        self.0.get(&queue).map_or(FIRST_POSITION, |ends| ends.0)
+    }
+
+    fn clip(&self, span: MessageSpan) -> Option<MessageSpan> {
+        let exact = self.position(span.queue).saturating_sub(span.position);
+        let count = span.count.min(u32::try_from(exact).unwrap_or(u32::MAX));
+        (count > 0).then_some(MessageSpan { count, ..span })
+    }
+
+    fn clip_change(&self, queue: QueueId, change: StreamChange) -> StreamChange {
+        let end = self.0.get(&queue).map_or(0, |ends| ends.1);
+        match change {
+            StreamChange::Layout(_) => change,
+            StreamChange::Trim(offset) => StreamChange::Trim(offset.min(end)),
+            // A reader resumes after its stored offset.
+            StreamChange::Offset(name, offset) => {
+                StreamChange::Offset(name, offset.map(|at| at.min(end.saturating_sub(1))))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::format::entry::{EntryBuilder, record_at};
+    use crate::replica::delivery_state::DeliveryState;
+    use crate::replica::index::ExtentLocation;
+    use crate::replica::keys::{KeyHolder, KeyUpdate, MessageKey, WITH_MESSAGE};
+    use crate::testing::{number_of, plain};
+    use bytes::Bytes;
+    use warren_model::SessionId;
+
+    const QUEUE: QueueId = QueueId(1);
+
+    /// Returns the entry of the batch `number`, which publishes the messages `2n - 1` and `2n`.
+    fn batch(number: u64, more: impl FnOnce(&mut EntryBuilder)) -> Bytes {
+        let (mut entry, mut block) = (EntryBuilder::default(), Vec::new());
+        let items = [2 * number - 1, 2 * number].map(|message| {
+            let (record, at) = (plain(message).record(), block.len() as u32);
+            block.extend(&record);
+            (QUEUE, at, record.len() as u32)
+        });
+        entry.time(1);
+        entry.batch(SessionId::default(), number, items.into_iter(), &[], &block);
+        more(&mut entry);
+        entry.take()
+    }
+
+    fn span(position: u64, count: u32) -> MessageSpan {
+        MessageSpan {
+            queue: QUEUE,
+            position,
+            count,
+        }
+    }
+
+    fn replay(log: &[Bytes], lost: usize, streams: Vec<(QueueId, StreamSettings)>) -> ShardState {
+        let (mut state, mut replay) = (ShardState::default(), LossyReplay::new(streams));
+        for (index, entry) in log.iter().enumerate() {
+            let entry = (index != lost).then_some(&entry[..]);
+            replay.apply(&mut state, index as u64, entry).unwrap();
+        }
+        replay.finish(&mut state);
+        state
+    }
+
+    fn messages(state: &ShardState, log: &[Bytes]) -> Vec<u64> {
+        let mut numbers = Vec::new();
+        for (entry, extent) in state.queue(QUEUE).unwrap().in_log(u64::MAX) {
+            let ExtentLocation::Entry {
+                items_at, block_at, ..
+            } = extent.location
+            else {
+                unreachable!()
+            };
+            for n in (0..extent.count).filter(|n| extent.is_live(*n)) {
+                let entry = &log[entry as usize];
+                let (start, len) = record_at(entry, items_at, block_at, n).unwrap();
+                numbers.push(number_of(&entry[start as usize..][..len as usize]));
+            }
+        }
+        numbers
+    }
+
+    #[test]
+    fn operations_after_lost_entry_hit_no_wrong_message() {
+        let key = |position| KeyUpdate {
+            now_ms: 0,
+            capacity: 10,
+            added: vec![(
+                MessageKey::new(0, &[position as u8]),
+                KeyHolder {
+                    expires_ms: WITH_MESSAGE,
+                    position,
+                },
+            )],
+        };
+        let log = [
+            batch(1, |entry| entry.keys(QUEUE, &key(1))),
+            batch(2, |_| ()),
+            batch(3, |entry| entry.keys(QUEUE, &key(5))),
+            batch(4, |entry| {
+                entry.removed(&span(2, 4));
+                entry.set_state(&span(6, 1), &DeliveryState::default().delayed(1, 5));
+                entry.returned(QUEUE, 6);
+            }),
+        ];
+        let exact = replay(&log, log.len(), Vec::new());
+        assert_eq!(messages(&exact, &log), [1, 6, 7, 8]);
+        assert_eq!(exact.queue(QUEUE).unwrap().delivered_to(), 0);
+
+        let state = replay(&log, 1, Vec::new());
+        assert_eq!(messages(&state, &log), [1, 5, 6, 7, 8]);
+        let index = state.queue(QUEUE).unwrap();
+        assert_eq!(index.states().iter().count(), 0);
+        assert_eq!(Vec::from_iter(index.keys().unwrap().positions()), [1]);
+        assert_eq!((state.applied(), index.delivered_to()), (3, index.next()));
+    }
+
+    #[test]
+    fn stream_survives_lost_layout_and_its_readers_skip_nothing() {
+        let settings = StreamSettings {
+            bytes_max: None,
+            age_max_ms: None,
+            segment_bytes: 1 << 20,
+        };
+        let mut layout = EntryBuilder::default();
+        layout.stream(QUEUE, &StreamChange::Layout(settings.into()));
+        let last = batch(3, |entry| {
+            entry.stream(QUEUE, &StreamChange::Offset(b"r".to_vec(), Some(3)));
+            entry.stream(QUEUE, &StreamChange::Trim(4));
+        });
+        let log = [layout.take(), batch(1, |_| ()), batch(2, |_| ()), last];
+        let offsets = |lost| {
+            let state = replay(&log, lost, vec![(QUEUE, settings)]);
+            let stream = state.stream(QUEUE).unwrap();
+            let offsets = stream.first_offset()..stream.next_offset();
+            (offsets, stream.stored_offset(b"r"))
+        };
+        assert_eq!(offsets(0), (0..6, Some(0)));
+        assert_eq!(offsets(2), (2..4, Some(1)));
+    }
+}

@@ -1,0 +1,165 @@
+"""Damaged log entries of which no replica has a copy: only their messages are lost, and the shard keeps delivering and reclaiming."""
+
+import json
+import re
+
+import pytest
+
+from amqp import Connection, ConnectionClosed
+from configured import warrenctl
+from own import own_cluster
+from small_disks import MIB, body, cluster_on_small_disks, data_dir, publish_confirmed
+from targets import eventually
+from test_message_repair import DISK_BYTES, FAST_SCRUB, NO_SCRUB, SIZE, drain, fill, findings, flip, leader, metric
+
+SMALL = 100
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+def damage_entry(cluster, node, message):
+    """Flips a bit in every copy of a message in the node's log."""
+    places = [(path, at) for path in data_dir(cluster, node).glob("raft-log/*.segment") if (at := path.read_bytes().find(message)) >= 0]
+    assert places
+    for place in places:
+        flip(*place)
+
+
+def publish_singly(channel, queue, numbers):
+    for number in numbers:
+        publish_confirmed(channel, "", queue, [number], SMALL)
+
+
+def take_all(cluster, node, queue):
+    """Returns the number and the redelivered flag of each small message in a queue."""
+    numbers = {body(number, SMALL): number for number in range(100)}
+    with Connection(cluster.amqp(node), timeout=60) as connection:
+        return [(numbers[message.body], message.redelivered) for message in connection.channel().drain(queue)]
+
+
+def chunk_bytes(cluster):
+    return sum(path.stat().st_size for path in data_dir(cluster, 1).glob("chunks/*/*.chunk"))
+
+
+def raft_metric(cluster, name):
+    return int(re.search(rf"^rabbitmq_raft_log_{name}\S* (\d+)", cluster.nodes[0].metrics(), re.MULTILINE)[1])
+
+
+def test_single_node_starts_without_entries_that_it_has_yet_to_apply(tmp_path):
+    with own_cluster(tmp_path / "cluster", 1) as cluster:
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            channel.queue_declare("q", durable=True)
+            channel.queue_declare("s", durable=True, arguments={"x-queue-type": "stream"})
+            publish_singly(channel, "q", range(10))
+            # Without message 3, the acknowledgement of message 4 names the position of message 5.
+            for _ in range(5):
+                channel.ack(channel.get("q", no_ack=False).delivery_tag)
+            publish_singly(channel, "q", [10])
+            publish_singly(channel, "s", range(50, 55))
+        cluster.kill(1)
+        for number in (3, 50, 54):
+            damage_entry(cluster, 1, body(number, SMALL))
+        cluster.start(1)
+        eventually(lambda: metric(cluster, 1, "log_entries_set_aside") == 3, 30, "the loss is reported")
+        assert "set aside damaged log entries" in findings(cluster, 1)["messages-set-aside"]
+        notes = [json.loads(path.read_text()) for path in data_dir(cluster, 1).glob("chunks/set-aside/log-*.json")]
+        assert sum(len(note["indexes"]) for note in notes) == 3
+        eventually(lambda: metric(cluster, 1, "log_entries_damaged") == 0, 60, "the entries are purged")
+
+        cluster.kill(1)
+        cluster.start(1)
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            publish_singly(channel, "q", [11])
+            publish_singly(channel, "s", [55])
+            channel.qos(10)
+            channel.consume("s", arguments={"x-stream-offset": "first"})
+            assert [message.body for message in channel.deliveries(4)] == [body(number, SMALL) for number in (51, 52, 53, 55)]
+        assert take_all(cluster, 1, "q") == [(number, number < 11) for number in range(4, 12)]
+
+
+@pytest.mark.timed
+def test_quiet_sole_replica_checkpoints_so_that_damage_undoes_no_acknowledgement(tmp_path):
+    with own_cluster(tmp_path / "cluster", 1) as cluster:
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            channel.queue_declare("q", durable=True)
+            publish_singly(channel, "q", range(10))
+            for _ in range(5):
+                channel.ack(channel.get("q", no_ack=False).delivery_tag)
+            publish_singly(channel, "q", [10])
+        written = raft_metric(cluster, "last_written_index")
+        eventually(lambda: raft_metric(cluster, "snapshot_index") >= written, 90, "the shard has a checkpoint")
+        cluster.kill(1)
+        damage_entry(cluster, 1, body(3, SMALL))
+        cluster.start(1)
+        assert [number for number, _ in take_all(cluster, 1, "q")] == list(range(5, 11))
+        assert metric(cluster, 1, "log_entries_set_aside") == 0
+
+
+@pytest.mark.timed
+def test_message_in_damaged_entry_that_opening_reads_is_set_aside(tmp_path):
+    """openraft reads some applied entries when it opens a log. If that fails, it takes them all for purged."""
+    count = 110
+    with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, NO_SCRUB) as cluster:
+        fill(cluster, "q", numbers=[0])
+        fill(cluster, "q", numbers=range(1, count))
+        eventually(lambda: metric(cluster, 1, "shard_log_purged_index") > 0, 30, "the shard has a checkpoint")
+        cluster.stop(1)
+        damage_entry(cluster, 1, body(0, SIZE))
+        cluster.start(1)
+        drain(cluster, 1, "q", range(1, count))
+
+
+@pytest.mark.timed
+def test_connections_on_other_nodes_are_closed_when_a_sole_replica_loses_an_entry(tmp_path):
+    with own_cluster(tmp_path / "cluster", 3) as cluster:
+        cluster.settle()
+        assert warrenctl(cluster.nodes[0], "ring", "set", "replicas", "1", "--yes").returncode == 0
+        cluster.settle(1)
+        fill(cluster, "q", numbers=[])
+        holder = leader(cluster, "q")
+        other = holder % 3 + 1
+        with Connection(cluster.amqp(other), timeout=60) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            publish_singly(channel, "q", range(3))
+            cluster.kill(holder)
+            # The replica would wait for this batch, and ignore all later ones of the connection.
+            damage_entry(cluster, holder, body(2, SMALL))
+            cluster.start(holder)
+            with pytest.raises(ConnectionClosed, match="recovered"):
+                publish_singly(channel, "q", [3])
+        assert [number for number, _ in take_all(cluster, other, "q")] == [0, 1]
+
+
+@pytest.mark.timed
+@pytest.mark.parametrize("is_cached", [True, False])
+def test_unacked_message_in_damaged_entry_does_not_keep_the_log(tmp_path, is_cached):
+    with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, FAST_SCRUB if is_cached else NO_SCRUB) as cluster:
+        # Enough for a checkpoint, but too few to leave the log. The restart empties the caches.
+        fill(cluster, "q", numbers=[0])
+        fill(cluster, "q", numbers=range(1, 110))
+        eventually(lambda: metric(cluster, 1, "shard_log_purged_index") > 0, 30, "the shard has a checkpoint")
+        cluster.stop(1)
+        cluster.start(1)
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            channel = connection.channel()
+            # A queue without consumers drops the records that it has in memory.
+            if is_cached:
+                channel.qos(1)
+                channel.consume("q")
+                channel.wait("basic.deliver")
+            else:
+                channel.get("q", no_ack=False)
+            damage_entry(cluster, 1, body(0, SIZE))
+            count = 24 * MIB // SIZE
+            fill(cluster, "q", numbers=range(110, count))
+            eventually(lambda: chunk_bytes(cluster) > 12 * MIB and metric(cluster, 1, "message_sources_damaged") == 0, 60, "the messages leave the log")
+        assert "stored messages are damaged" in cluster.nodes[0].log
+        drain(cluster, 1, "q", range(0 if is_cached else 1, count))
+        eventually(lambda: metric(cluster, 1, "messages_set_aside") == (0 if is_cached else 1), 30, "only a lost message is reported")
