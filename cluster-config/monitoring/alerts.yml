@@ -204,6 +204,28 @@ groups:
           summary: "Dead-lettering is stalled in queues on {{ $labels.instance }}"
           description: "A target queue is full or has no leader. Free up space in it, or unbind it so that the messages are parked. The queue field messages_dead_lettering shows which queues are affected."
 
+      - alert: WarrenShovelFailed
+        expr: rabbitmq_shovel_dynamic{status="terminated"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Shovels on {{ $labels.instance }} have failed: {{ $value }}"
+          description: >-
+            {{ range printf "warren_forwarding_failure_info{instance=%q, kind='shovel'}" $labels.instance | query }}Shovel
+            {{ .Labels.name }} in {{ .Labels.vhost }}, {{ .Labels.end }}: {{ .Labels.reason }}.
+            {{ end }}Messages wait in the source. Run `warrenctl check links` for the causes.
+
+      - alert: WarrenFederationLinkFailed
+        expr: rabbitmq_federation_links{status="error"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Federation links on {{ $labels.instance }} have failed: {{ $value }}"
+          description: >-
+            {{ range printf "warren_forwarding_failure_info{instance=%q, kind!='shovel'}" $labels.instance | query }}Federated
+            {{ .Labels.kind }} {{ .Labels.name }} in {{ .Labels.vhost }}, {{ .Labels.end }}: {{ .Labels.reason }}.
+            {{ end }}Messages wait upstream. Run `warrenctl check links` for the causes.
+
       - alert: WarrenUnroutable
         expr: rate(rabbitmq_channel_messages_unroutable_dropped_total[5m]) > 0
         for: 10m

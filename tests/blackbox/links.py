@@ -22,12 +22,19 @@ def numbered(start: int, end: int) -> list[bytes]:
     return [b"%d" % number for number in range(start, end)]
 
 
+def shovel(source: str, destination: str, **keys: Any) -> dict[str, Any]:
+    """Returns a shovel between two queues named `q` that retries quickly. A key with the value None is left out."""
+    value = {"src-uri": source, "src-queue": "q", "dest-uri": destination, "dest-queue": "q", "reconnect-delay": 0.1}
+    value |= {key.replace("_", "-"): value for key, value in keys.items()}
+    return {key: value for key, value in value.items() if value is not None}
+
+
 class Site:
     """A new virtual host of a broker, with a channel in confirm mode."""
 
-    def __init__(self, api: Api, port: int) -> None:
+    def __init__(self, api: Api, port: int, vhost: str = "") -> None:
         self.api, self.port = api, port
-        self.vhost = f"site-{uuid.uuid4().hex[:8]}"
+        self.vhost = vhost or f"site-{uuid.uuid4().hex[:8]}"
         api.put("vhosts", self.vhost)
         api.put("permissions", self.vhost, "guest", body=EVERYTHING)
         self.local_uri = f"amqp:///{self.vhost}"
@@ -81,6 +88,12 @@ class Site:
             return shovel
 
         return until(matching)
+
+    def subscribe(self, key: str = "#") -> None:
+        """Binds the queue `inbox` to the exchange `fed`."""
+        self.channel.exchange_declare("fed", "topic")
+        self.channel.queue_declare("inbox")
+        self.channel.queue_bind("inbox", "fed", key)
 
     def federate(self, uri: str, apply_to: str, **keys: Any) -> None:
         """Federates the objects whose names start with `fed` with one upstream."""
@@ -148,3 +161,65 @@ def check_queue_federation(upstream: Site, downstream: Site) -> None:
     [hop] = headers["x-received-from"]
     assert (hop["queue"], hop["visit-count"], headers["x-original-routing-key"]) == ("fed", 1, "fed")
     until(lambda: upstream.counts("fed") == (0, 0))
+
+
+def check_halt_keeps_messages(source: Site, destination: Site, runner: Site, size_max: int) -> None:
+    """Checks that a message above `size_max` halts a shovel, which continues once the message is gone."""
+    source.channel.queue_declare("q", arguments={"x-queue-type": "quorum", "x-delivery-limit": 2})
+    source.fill("q", [*numbered(0, 20), bytes(size_max + 1), *numbered(20, 40)])
+    runner.put("shovel", "s", shovel(source.uri, destination.uri))
+    assert str(size_max + 1) in runner.await_shovel(state="terminated", halted=True, forwarded=20)["reason"]
+    until(lambda: source.counts("q") == (21, 0))
+    assert len(source.channel.get("q").body) > size_max
+    runner.api.delete("shovels", "vhost", runner.vhost, "s", "restart")
+    runner.await_shovel(state="running", forwarded=20, pending=0)
+    # Messages that were in flight when the destination closed the channel may arrive twice.
+    assert list(dict.fromkeys(destination.channel.bodies("q"))) == numbered(0, 40)
+
+
+def check_shovel_from_stream(source: Site, uri: str, runner: Site) -> None:
+    """Checks that pauses and edits neither skip nor repeat messages, also before the first delivery."""
+    source.channel.queue_declare("q", arguments={"x-queue-type": "stream"})
+    source.fill("q", [b"old"] * 5)
+    until(lambda: source.counts("q")[0] == 5)
+    value = shovel(uri, runner.local_uri, dest_queue="moved")
+    runner.put("shovel", "s", value)
+    for start in 0, 10, 20:
+        runner.await_shovel(state="running")
+        runner.api.put("shovels", runner.vhost, "s", "pause")
+        until(lambda: not [each for each in runner.api.get("vhosts", runner.vhost, "connections") if each["user"] == "(link)"])
+        source.fill("q", numbered(start, start + 10))
+        if start == 10:
+            runner.put("shovel", "s", value | {"src-prefetch-count": 3})
+        else:
+            runner.api.put("shovels", runner.vhost, "s", "resume")
+        assert runner.take_bodies("moved", 10) == numbered(start, start + 10)
+
+
+def check_upstream_edit(upstream: Site, downstream: Site) -> None:
+    """Checks that changing the upstream queue's arguments under traffic loses no message, and takes effect."""
+    downstream.subscribe()
+    downstream.federate(upstream.uri, "exchanges")
+    downstream.await_links("running")
+    sent = []
+
+    def publish() -> None:
+        for body in numbered(len(sent), len(sent) + 5):
+            assert upstream.channel.routed("fed", "k", body)
+            sent.append(body)
+
+    def has_one_queue_with(expires: int) -> bool:
+        return [queue["arguments"].get("x-expires") for queue in upstream.api.get("queues", upstream.vhost)] == [expires]
+
+    downstream.federate(upstream.uri, "exchanges", expires=3_600_000)
+    while len(upstream.names("queues")) < 2:
+        assert len(sent) < 20_000
+        publish()
+    # The second edit comes before the first queue has been deleted.
+    downstream.federate(upstream.uri, "exchanges", expires=7_200_000)
+    until(lambda: publish() or has_one_queue_with(7_200_000))
+    until(lambda: upstream.counts(upstream.names("queues")[0]) == (0, 1) and downstream.links()[0]["pending"] == 0)
+    arrived = set()
+    downstream.channel.consume("inbox", no_ack=True)
+    while len(arrived) < len(sent):
+        arrived.add(downstream.channel.deliveries(1)[0].body)

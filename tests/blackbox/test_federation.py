@@ -25,12 +25,6 @@ def sites(cluster):
         site.close()
 
 
-def subscribe(site, key="#"):
-    site.channel.exchange_declare("fed", "topic")
-    site.channel.queue_declare("inbox")
-    site.channel.queue_bind("inbox", "fed", key)
-
-
 def gates(site):
     return [name[-1] for name in site.names("exchanges") if "->" in name]
 
@@ -46,7 +40,7 @@ def test_federated_queue(sites):
 @pytest.mark.parametrize(("max_hops", "reached"), [(1, [0, 1]), (5, [0, 1, 2])])
 def test_ring_delivers_once_within_the_hop_limit(sites, max_hops, reached):
     for site in sites:
-        subscribe(site)
+        site.subscribe()
     for number, site in enumerate(sites):
         site.federate(sites[number - 1].local_uri, "exchanges", **{"max-hops": max_hops})
     for site in sites:
@@ -63,7 +57,7 @@ def test_ring_delivers_once_within_the_hop_limit(sites, max_hops, reached):
 
 def test_binding_travels_along_a_chain(sites):
     first, middle, last = sites
-    subscribe(last, "wanted")
+    last.subscribe("wanted")
     for site in first, middle:
         site.channel.exchange_declare("fed", "topic")
     middle.federate(first.local_uri, "exchanges", **{"max-hops": 2})
@@ -82,7 +76,7 @@ def test_backlog_survives_a_pause_an_edit_and_a_restart(cluster, sites):
         assert result.returncode == 0, result
         return result.stdout
 
-    subscribe(downstream, "kept")
+    downstream.subscribe("kept")
     downstream.channel.queue_bind("inbox", "fed", "stale")
     downstream.federate(upstream.uri, "exchanges")
     [link] = downstream.await_links("running")
@@ -101,7 +95,7 @@ def test_backlog_survives_a_pause_an_edit_and_a_restart(cluster, sites):
 
     run("federation", "restart", link["id"])
     until(lambda: gates(upstream) == ["B"])
-    assert upstream.api.get("queues", upstream.vhost, queue)["arguments"]["x-expires"] == 3_600_000
+    assert upstream.api.get("queues", upstream.vhost, f"{queue} *")["arguments"]["x-expires"] == 3_600_000
     downstream.await_links("running")
     run("restart_federation_link", link["id"])
     until(lambda: gates(upstream) == ["A"])

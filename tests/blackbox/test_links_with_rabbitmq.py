@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from links import Site, check_exchange_federation, check_queue_federation, numbered, until
+from links import Site, check_exchange_federation, check_halt_keeps_messages, check_queue_federation, check_shovel_from_stream, check_upstream_edit, numbered, until
 from rabbitmq import own_rabbitmq
 from servers import Server
 
@@ -57,3 +57,17 @@ def test_shovel(sites, source, destination):
     until(lambda: warren.shovels() == [])
     assert destination.take_bodies("q", len(bodies)) == bodies
     assert source.counts("q")[0] == 0
+
+
+def test_oversized_message_halts_a_shovel_without_loss(sites, tmp_path):
+    with Server(tmp_path, WARREN_LIMITS_MESSAGE_BYTES_MAX="100000") as small:
+        site = Site(small.api(), small.amqp)
+        check_halt_keeps_messages(sites["rabbitmq"], site, site, 100_000)
+
+
+def test_shovel_continues_in_a_stream(sites):
+    check_shovel_from_stream(sites["rabbitmq"], sites["rabbitmq"].uri, sites["warren"])
+
+
+def test_upstream_queue_is_replaced_without_a_gap(sites):
+    check_upstream_edit(sites["rabbitmq"], sites["warren"])

@@ -52,6 +52,10 @@ pub trait Host: Send + Sync {
     /// Returns the cluster's name. The routing table must not be locked.
     fn cluster_name(&self) -> String;
 
+    /// Returns the cluster name and id that the node announces to clients. The routing table must
+    /// not be locked.
+    fn announced_identity(&self) -> (String, String);
+
     /// Returns the seconds since the Unix epoch.
     fn unix_time(&self) -> u64;
 

@@ -18,6 +18,7 @@
 //! - A node runs a link only while it holds its lease and the plan names it.
 //! - In `on-confirm` mode, a delivery is acknowledged only after the destination has confirmed it.
 //! - Within this cluster, a link has only the rights of its authors.
+//! - A link requeues no delivery because its destination fails, unless it halts.
 //! - No error, log line or status contains a password.
 //! - A link's memory is bounded, whatever its peers send.
 //!
@@ -45,5 +46,5 @@ pub use definition::{DefinitionError, Parameter};
 pub use host::{Dialer, Host, Stream};
 pub use plan::{Definition, Federated, Link, LinkId, LinkKind, Runner, plan};
 pub use settings::{HostPattern, Settings};
-pub use status::{End, Failure, Phase, Report, Status, Totals, pick_uris};
+pub use status::{End, Failure, Phase, Report, Status, Totals};
 pub use supervisor::Supervisor;

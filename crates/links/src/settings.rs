@@ -13,8 +13,9 @@ pub struct Settings {
     pub allowed_hosts: Option<Vec<HostPattern>>,
     /// The absolute path of the directory with the files that URIs may name. `None` allows none.
     pub certificate_dir: Option<PathBuf>,
-    /// Whether the shovels and upstreams that are imported at startup start immediately.
-    pub start_imported: bool,
+    /// Whether the shovels and upstreams that are imported at startup start immediately. `None`
+    /// starts those without a remote end.
+    pub start_imported: Option<bool>,
     /// Without a dialer, links can connect only to this cluster.
     pub dialer: Option<Arc<dyn Dialer>>,
 }

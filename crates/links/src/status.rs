@@ -28,6 +28,15 @@ impl End {
             end: self,
             reason: reason.to_string(),
             reply_code: None,
+            is_permanent: false,
+        }
+    }
+
+    /// Returns a failure that retrying cannot fix.
+    pub(crate) fn permanent_failure(self, reason: impl ToString) -> Failure {
+        Failure {
+            is_permanent: true,
+            ..self.failure(reason)
         }
     }
 }
@@ -43,6 +52,9 @@ pub struct Failure {
     /// The code with which the broker closed the channel or connection.
     #[serde(skip)]
     pub(crate) reply_code: Option<u16>,
+    /// Whether a message caused the failure, and would cause it again.
+    #[serde(skip)]
+    pub(crate) is_permanent: bool,
 }
 
 /// What a link is doing.
@@ -66,12 +78,19 @@ pub struct Status {
     pub phase: Phase,
     /// When it started, began to run or began to fail, in seconds since the Unix epoch.
     pub since: u64,
+    /// Whether the link has failed and no longer retries.
+    pub is_halted: bool,
     /// The number with which the current URIs were picked.
     pub attempt: u64,
+    /// The number with which the source's URI was picked, if only the destination has been
+    /// reconnected since.
+    pub source_attempt: Option<u64>,
     /// Messages that the destination has accepted.
     pub forwarded: u64,
     /// Forwarded messages that the destination exchange could not route.
     pub unroutable: u64,
+    /// Messages that could not be forwarded, and that the source would not have kept.
+    pub dropped: u64,
     /// Messages that were delivered but are not yet forwarded.
     pub pending: u64,
     /// The messages that a shovel with a limit has left to move.
@@ -82,6 +101,14 @@ pub struct Status {
     pub is_refused: bool,
     /// Whether the link is paused because an author lacks a permission. The phase has the reason.
     pub lacks_permission: bool,
+}
+
+impl Status {
+    /// Returns the source and destination URIs that the link uses or last tried.
+    pub fn uris<'a>(&self, sources: &'a Uris, destinations: &'a Uris) -> [&'a Uri; 2] {
+        let source = sources.pick(self.source_attempt.unwrap_or(self.attempt));
+        [source, pick_uris(sources, destinations, self.attempt)[1]]
+    }
 }
 
 /// The status of one of a node's links.
@@ -108,7 +135,7 @@ pub struct Totals {
 
 /// Returns the source and destination URIs for a link's attempt with this number. Successive
 /// attempts try every pair.
-pub fn pick_uris<'a>(sources: &'a Uris, destinations: &'a Uris, attempt: u64) -> [&'a Uri; 2] {
+fn pick_uris<'a>(sources: &'a Uris, destinations: &'a Uris, attempt: u64) -> [&'a Uri; 2] {
     let rounds = attempt / sources.iter().count() as u64;
     // Both ends advance on every attempt, and each round shifts them against each other.
     let position = attempt % sources.iter().count() as u64;

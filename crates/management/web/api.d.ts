@@ -90,6 +90,7 @@ export type Finding = {
   vhost?: string;
   queue?: string;
   exchange?: string;
+  shovel?: string;
   node?: string;
 };
 export type Diagnosis = { findings: Finding[]; partial: boolean };

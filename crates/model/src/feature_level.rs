@@ -60,6 +60,9 @@ impl FeatureLevel {
     pub const SERVING_CHECKS: FeatureLevel = FeatureLevel(9);
     /// Enables requests for the room that a node has for a history, and reports of an exhausted disk.
     pub const ROOM_REPORTS: FeatureLevel = FeatureLevel(9);
+    /// Enables [`crate::link::LinkAction::Store`] and its record, and a second upstream queue for
+    /// a federated exchange.
+    pub const LINK_PROGRESS: FeatureLevel = FeatureLevel(9);
     /// Enables direct reply-to between nodes.
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
     /// Enables [`Command::Ring`], and with it bounded loads, zones, pins and shard growth.
@@ -208,7 +211,7 @@ impl Command {
             Command::RaiseLevel { .. } => FeatureLevel(2),
             Command::Barrier => FeatureLevel::BARRIERS,
             Command::Replay(_) => FeatureLevel::EXCHANGE_HISTORY,
-            Command::ChangeLink(_) => FeatureLevel::LINKS,
+            Command::ChangeLink(change) => change.action.level(),
             Command::Authored(_) => FeatureLevel::LINK_AUTHORS,
             Command::ChangeConsumerGroup(_) => FeatureLevel::CONSUMER_GROUPS,
         }

@@ -1,6 +1,7 @@
 //! Changes to the state of a shovel or federation upstream. They are archived within a
 //! [`crate::Command`], so their rkyv layout is a stored format.
 
+use crate::FeatureLevel;
 use crate::command::ParameterKey;
 use rkyv::{Archive, Deserialize, Serialize};
 
@@ -54,4 +55,66 @@ pub enum LinkAction {
         /// The revision that the shovel runs.
         revision: u64,
     },
+    /// Stores something that a link's successor needs.
+    Store {
+        /// The revision that the link runs.
+        revision: u64,
+        /// Boxed, because a larger variant would change the layout of the released ones.
+        change: Box<ProgressChange>,
+    },
+}
+
+impl LinkAction {
+    /// Returns the lowest feature level at which all nodes can decode this action.
+    #[must_use]
+    pub fn level(&self) -> FeatureLevel {
+        match self {
+            Self::Start { .. }
+            | Self::Resume { .. }
+            | Self::Pause
+            | Self::Progress { .. }
+            | Self::Finish { .. } => FeatureLevel::LINKS,
+            Self::Store { .. } => FeatureLevel::LINK_PROGRESS,
+        }
+    }
+}
+
+/// A change to the stored progress of a shovel or upstream.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub enum ProgressChange {
+    /// Sets a shovel's position in its source.
+    Position(StreamPosition),
+    /// Sets this cluster's name in the names of an upstream's queues, unless it has one.
+    DownstreamName(String),
+    /// Keeps a link from running. Ignored for another revision.
+    Halt {
+        /// The link's short id.
+        link: u32,
+        /// Why it has halted.
+        halt: Halt,
+    },
+    /// Lets a halted link run again.
+    ClearHalt {
+        /// The link's short id.
+        link: u32,
+    },
+}
+
+/// Where a shovel continues in its source.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub struct StreamPosition {
+    /// Two hashes that identify the source. The position applies while either matches.
+    pub source: [u64; 2],
+    /// The offset of the first message that has not been forwarded, or `None` if the source is not
+    /// a stream.
+    pub offset: Option<u64>,
+}
+
+/// A failure of a link that retrying cannot fix.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct Halt {
+    /// Whether the source has failed, rather than the destination.
+    pub is_at_source: bool,
+    /// The cause, including the broker's reply text.
+    pub reason: String,
 }

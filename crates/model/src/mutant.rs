@@ -97,6 +97,8 @@ mutants! {
     BudgetCounted "budget-counted" "a task that has exhausted its tokio budget treats openraft's queue as full",
     MissingPassedOver "missing-passed-over" "committed entries that are missing from a read count as applied",
     LinkAcksEarly "link-acks-early" "a shovel acknowledges a message before the destination has confirmed it",
+    LinkRequeuesOnFailure "link-requeues-on-failure" "a shovel closes its source whenever its destination fails",
+    LinkOffsetForgotten "link-offset-forgotten" "a shovel ignores its stored offset in a stream",
     LinksNotReassigned "links-not-reassigned" "no node takes over the shovels of a node that is down",
     RollbackIgnored "rollback-ignored" "rolled-back publishes are included in the next commit",
     RepliesDoubled "replies-doubled" "a direct reply from another node is delivered twice",

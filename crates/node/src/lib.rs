@@ -86,7 +86,7 @@ pub use cluster::clock::ClockStatus;
 pub use cluster::directory::assignment::{PlannedShard, plan_drain, preferred_leader_among};
 pub use cluster::directory::leader_directory::LeaderDirectory;
 pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkAmount, WatermarkUpdate};
-pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION};
+pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION, DEFAULT_CLUSTER_NAME};
 pub use config::{
     Config, LogControl, ProcessFiles, RingConfig, Runtimes, Settings, ShardLogLimits, Stamping,
 };

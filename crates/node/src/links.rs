@@ -67,6 +67,11 @@ impl Host for LinkHost {
         self.connections.cluster.cluster_name()
     }
 
+    fn announced_identity(&self) -> (String, String) {
+        let identity = self.connections.cluster.identity();
+        (identity.cluster_name, identity.cluster_id)
+    }
+
     fn unix_time(&self) -> u64 {
         self.connections.cluster.clock.now_ms() / 1000
     }

@@ -303,7 +303,7 @@ impl Node {
 
     /// Returns the RabbitMQ version whose behaviour clients can rely on.
     pub fn compatible_version(&self) -> String {
-        self.cluster.identity().compatible_version
+        crate::cluster::COMPATIBLE_VERSION.to_owned()
     }
 
     /// Returns the leaders of queues and shards for `table`, which the caller has locked.

@@ -45,9 +45,7 @@ pub use command::consumer_groups::ConsumerGroup;
 pub use command::import::ImportEffect;
 pub use command::members::{NodeRecord, PlacementRecord};
 pub use exchange::delayed::{DELAYED, DELAYED_TYPE};
-pub use exchange::federation_upstream::{
-    FEDERATION_UPSTREAM, HopFilter, RECEIVED_FROM, names_site,
-};
+pub use exchange::federation_upstream::{FEDERATION_UPSTREAM, HopFilter, RECEIVED_FROM, Site};
 pub use exchange::is_predeclared;
 pub use history::Retention;
 pub use history::replay::{ReplayBinding, ReplayRound};
@@ -68,6 +66,7 @@ pub use table::binding_scan::{BindingCopy, BindingFilter, BindingScan};
 pub use table::dependencies::Dependencies;
 pub use table::view::{BindingView, ExchangeView, QueueView, properties_key};
 pub use vhost::limits::Limits;
+pub use vhost::link_progress::LinkProgress;
 pub use vhost::links::LinkState;
 pub use vhost::migration::MIGRATING_QUEUE;
 pub use vhost::system_exchanges::{

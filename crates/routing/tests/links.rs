@@ -6,7 +6,7 @@ mod world;
 
 use warren_model::author::{Author, Authored, AuthoredChange, ExternalAuthor, ExternalRights};
 use warren_model::command::{ApplyTo, ParameterKey, Policy};
-use warren_model::link::{LinkAction, LinkChange};
+use warren_model::link::{Halt, LinkAction, LinkChange, ProgressChange, StreamPosition};
 use warren_model::{Command, Definition, FeatureLevel, NodeId};
 use warren_protocol::{OwnedTable, OwnedValue};
 use warren_routing::{FEDERATION_UPSTREAM, LinkState};
@@ -168,6 +168,85 @@ fn progress_survives_a_pause_and_is_bound_to_its_revision() {
     assert_eq!(world.table.parameter(&key("s")), None);
 }
 
+fn store(world: &mut TableFixture, revision: u64, progress: ProgressChange) {
+    let action = LinkAction::Store {
+        revision,
+        change: progress.into(),
+    };
+    assert_eq!(action.level(), FeatureLevel::LINK_PROGRESS);
+    world.run_ok(change("s", action));
+    world.assert_consistent();
+}
+
+fn raise_level(world: &mut TableFixture) {
+    let level = FeatureLevel::LINK_PROGRESS.0;
+    world.run_ok(Command::RaiseLevel { level });
+}
+
+#[test]
+fn position_and_name_survive_an_edit_but_not_a_deletion() {
+    let mut world = TableFixture::new();
+    raise_level(&mut world);
+    let empty = world.table.digest();
+    let position = StreamPosition {
+        source: [1, 2],
+        offset: Some(7),
+    };
+    let first = start(&mut world, "s").revision;
+    let edited = start(&mut world, "s").revision;
+    // The task of the earlier revision stores its position when it stops.
+    store(&mut world, first, ProgressChange::Position(position));
+    for name in ["a", "b"] {
+        let name = ProgressChange::DownstreamName(name.into());
+        store(&mut world, edited, name);
+    }
+    let progress = world.table.link_progress(&key("s")).unwrap();
+    assert_eq!(progress.first_revision, Some(first));
+    assert_eq!(progress.position, Some(position));
+    assert_eq!(progress.downstream_name.as_deref(), Some("a"));
+
+    world.run_ok(Command::DeleteParameter(key("s")));
+    store(&mut world, edited, ProgressChange::Position(position));
+    assert_eq!(world.table.digest(), empty);
+    start(&mut world, "s");
+    store(&mut world, edited, ProgressChange::Position(position));
+    assert_eq!(world.table.link_progress(&key("s")).unwrap().position, None);
+}
+
+#[test]
+fn link_of_an_earlier_level_never_gets_a_first_revision() {
+    let mut world = TableFixture::new();
+    start(&mut world, "s");
+    raise_level(&mut world);
+    start(&mut world, "s");
+    assert_eq!(world.table.link_progress(&key("s")), None);
+}
+
+#[test]
+fn halts_are_bounded_and_end_with_a_resume() {
+    let mut world = TableFixture::new();
+    raise_level(&mut world);
+    let halt = |link| ProgressChange::Halt {
+        link,
+        halt: Halt {
+            is_at_source: true,
+            reason: "too large".into(),
+        },
+    };
+    let halts = |world: &TableFixture| world.table.link_progress(&key("s")).unwrap().halts.len();
+    let stale = start(&mut world, "s").revision;
+    let revision = start(&mut world, "s").revision;
+    store(&mut world, stale, halt(0));
+    assert_eq!(halts(&world), 0);
+    for link in 0..110 {
+        store(&mut world, revision, halt(link));
+    }
+    store(&mut world, revision, ProgressChange::ClearHalt { link: 3 });
+    assert_eq!(halts(&world), 99);
+    world.run_ok(change("s", LinkAction::Resume { value: "1".into() }));
+    assert_eq!(halts(&world), 0);
+}
+
 #[test]
 fn owners_are_spread_and_change_only_when_their_node_is_down() {
     let mut world = TableFixture::new();
@@ -209,6 +288,7 @@ fn federation_gate_drops_loops_and_messages_at_the_hop_limit() {
         declare.arguments = args([
             ("x-max-hops", max_hops),
             ("x-downstream-name", text("blue")),
+            ("x-downstream-id", text("1")),
             ("x-downstream-vhost", text("/")),
         ]);
         Command::DeclareExchange(declare)
@@ -236,7 +316,13 @@ fn federation_gate_drops_loops_and_messages_at_the_hop_limit() {
             ("vhost", vhost),
         ]))
     };
+    let namesake = |id| {
+        let keys = [("cluster-name", "blue"), ("vhost", "/"), ("cluster-id", id)];
+        OwnedValue::from(OwnedTable::from_iter(keys))
+    };
     for (received_from, crosses) in [
+        (vec![namesake("1")].into(), false),
+        (vec![namesake("2")].into(), true),
         (text("forged"), true),
         (vec![OwnedValue::Void].into(), true),
         (vec![hop("blue", "other")].into(), true),

@@ -10,6 +10,8 @@ pub struct ServerIdentity {
     pub version: String,
     /// Cluster name.
     pub cluster_name: String,
+    /// The id that distinguishes clusters with the same name.
+    pub cluster_id: String,
     /// Node name.
     pub node_name: String,
 }

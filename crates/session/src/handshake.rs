@@ -294,6 +294,7 @@ fn server_properties(identity: &ServerIdentity) -> OwnedTable {
         // Clients select their behaviour by product and version, and Warren behaves like RabbitMQ.
         ("product", "RabbitMQ"),
         ("version", &identity.compatible_version),
+        ("warren_cluster_id", &identity.cluster_id),
         ("warren_version", &identity.version),
     ] {
         properties.put(key, OwnedValue::LongStr(value.as_bytes().to_vec()));

@@ -86,7 +86,7 @@ pub use probe::{ProbeResult, ServiceState, probe_peers};
 pub use round_trip::RoundTripMax;
 #[cfg(feature = "turmoil")]
 pub use sim::SimNetwork;
-pub use succession::{shares_lineage, successor_cluster};
+pub use succession::{lineage, shares_lineage, successor_cluster};
 pub use threads::ShardThreads;
 pub use tls::{SERVER_NAME, Tls, TlsError};
 pub use traffic::{ClassTraffic, TrafficVolume};

@@ -30,7 +30,9 @@ fn supersedes(newer: u128, older: u128) -> bool {
     lineage(newer) == lineage(older) && distance.cast_signed() > 0
 }
 
-fn lineage(cluster: u128) -> u128 {
+/// Returns the part of a cluster's id that its successors share.
+#[must_use]
+pub fn lineage(cluster: u128) -> u128 {
     cluster >> 64
 }
 

@@ -106,3 +106,13 @@ def test_differing_corrupt_and_quarantined_data_alert(tmp_path: Path) -> None:
     }
     firing = {("WarrenDataDiffers", "outvoted"), ("WarrenDataDiffers", "undecided"), ("WarrenDataCorrupt", "outvoted"), ("WarrenDataQuarantined", "resynced")}
     check(tmp_path, series, firing)
+
+
+def test_failed_links_alert_unless_they_recover_promptly(tmp_path: Path) -> None:
+    series = {
+        'rabbitmq_shovel_dynamic{job="mq", instance="fine", status="running"}': "1x11",
+        'rabbitmq_shovel_dynamic{job="mq", instance="brief", status="terminated"}': "0x9 1 0",
+        'rabbitmq_shovel_dynamic{job="mq", instance="a", status="terminated"}': "1x11",
+        'rabbitmq_federation_links{job="mq", instance="b", status="error"}': "2x11",
+    }
+    check(tmp_path, series, {("WarrenShovelFailed", "a"), ("WarrenFederationLinkFailed", "b")})

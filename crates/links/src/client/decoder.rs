@@ -27,6 +27,12 @@ pub(crate) struct Delivery {
 #[derive(Debug)]
 pub(crate) enum Event {
     Delivery(Delivery),
+    /// A delivery whose body is above the limit, and has been skipped.
+    Oversized {
+        tag: u64,
+        size: u64,
+        limit: u64,
+    },
     /// `basic.return`.
     Returned,
     /// `basic.ack` or `basic.nack`.
@@ -55,6 +61,8 @@ struct Partial {
     delivery: Option<Delivery>,
     /// The body bytes that are still missing, or `None` before the content header.
     missing: Option<u64>,
+    /// The size of a body that is being skipped.
+    oversize: Option<u64>,
     body: Vec<u8>,
 }
 
@@ -155,6 +163,7 @@ impl Decoder {
         let partial = Partial {
             delivery,
             missing: None,
+            oversize: None,
             body: Vec::new(),
         };
         match self.partial.replace(partial) {
@@ -171,12 +180,7 @@ impl Decoder {
             .as_mut()
             .filter(|partial| partial.missing.is_none());
         let partial = partial.ok_or("unexpected content header")?;
-        if header.body_size > self.message_max {
-            return Err(format!(
-                "a message has {} bytes, and this node's limit is {}",
-                header.body_size, self.message_max
-            ));
-        }
+        partial.oversize = Some(header.body_size).filter(|size| *size > self.message_max);
         partial.missing = Some(header.body_size);
         if let Some(delivery) = &mut partial.delivery {
             delivery.message.properties = payload.slice_ref(header.properties);
@@ -194,7 +198,9 @@ impl Decoder {
         if missing == 0 && partial.body.is_empty() {
             return Ok(Some(self.finish_content(payload)));
         }
-        partial.body.extend_from_slice(&payload);
+        if partial.oversize.is_none() {
+            partial.body.extend_from_slice(&payload);
+        }
         if missing > 0 {
             return Ok(None);
         }
@@ -203,11 +209,17 @@ impl Decoder {
     }
 
     fn finish_content(&mut self, body: Bytes) -> Event {
-        match self.partial.take().and_then(|partial| partial.delivery) {
-            Some(mut delivery) => {
+        let partial = self.partial.take();
+        match partial.and_then(|partial| Some((partial.delivery?, partial.oversize))) {
+            Some((mut delivery, None)) => {
                 delivery.message.body = body;
                 Event::Delivery(delivery)
             }
+            Some((Delivery { tag, .. }, Some(size))) => Event::Oversized {
+                tag,
+                size,
+                limit: self.message_max,
+            },
             None => Event::Returned,
         }
     }
@@ -255,16 +267,28 @@ mod tests {
     }
 
     #[test]
+    fn oversized_body_is_skipped_and_the_next_delivery_is_read() {
+        let mut decoder = Decoder::new(10);
+        let oversized = delivery(&[0; 10_000]);
+        let (start, end) = oversized.split_at(9_000);
+        decoder.input.extend_from_slice(start);
+        assert!(decoder.next_event().unwrap().is_none());
+        assert!(decoder.partial.as_ref().unwrap().body.is_empty());
+        decoder.input.extend_from_slice(end);
+        decoder.input.extend_from_slice(&delivery(b"small"));
+        let events = [(); 2].map(|()| decoder.next_event().unwrap().unwrap());
+        assert!(matches!(
+            events,
+            [Event::Oversized { size: 10_000, .. }, Event::Delivery(_)]
+        ));
+    }
+
+    #[test]
     fn invalid_input_is_an_error() {
         let mut stray_body = Vec::new();
         write_frame(&mut stray_body, FrameKind::Body, 1, b"x");
         let huge_frame = vec![1, 0, 0, 0x7f, 0, 0, 0, 0];
-        for input in [
-            delivery(&[0; 11]),
-            stray_body,
-            huge_frame,
-            b"HTTP/1.1 400 Bad Request".into(),
-        ] {
+        for input in [stray_body, huge_frame, b"HTTP/1.1 400 Bad Request".into()] {
             let mut decoder = Decoder::new(10);
             decoder.input.extend_from_slice(&input);
             assert!(decoder.next_event().is_err(), "{input:?}");

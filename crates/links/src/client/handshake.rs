@@ -211,6 +211,9 @@ fn describe_peer(properties: Table<'_>) -> Peer {
     if let Some(Value::LongStr(name)) = properties.get("cluster_name") {
         peer.cluster_name = name.to_vec();
     }
+    if let Some(Value::LongStr(id)) = properties.get("warren_cluster_id") {
+        peer.cluster_id = id.to_vec();
+    }
     if let Some(Value::Table(capabilities)) = properties.get("capabilities") {
         let priorities = capabilities.get("consumer_priorities");
         peer.has_consumer_priorities = matches!(priorities, Some(Value::Bool(true)));

@@ -15,7 +15,7 @@ mod topology;
 
 pub(crate) use decoder::{Delivery, Event, Message};
 pub use pool::ConnectionPool;
-pub(crate) use topology::{QueueCounts, short, table};
+pub(crate) use topology::{QueueCounts, passive_queue, short, table};
 
 use crate::host::Stream;
 use crate::status::{End, Failure};
@@ -51,6 +51,8 @@ const SILENT_TICKS_MAX: u32 = 4;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Peer {
     pub(crate) cluster_name: Vec<u8>,
+    /// Empty unless the broker is Warren.
+    pub(crate) cluster_id: Vec<u8>,
     pub(crate) has_consumer_priorities: bool,
 }
 

@@ -35,6 +35,15 @@ pub(crate) fn table(entries: &[u8]) -> Table<'_> {
     Table::parse(entries).unwrap_or_default()
 }
 
+/// Returns the request for a queue's counts.
+pub(crate) fn passive_queue(queue: ShortStr<'_>) -> QueueDeclare<'_> {
+    QueueDeclare {
+        queue,
+        passive: true,
+        ..QueueDeclare::default()
+    }
+}
+
 impl Connection {
     /// Like `call` on [`CHANNEL`], but if the broker closes the channel with `code`, reopens it and
     /// returns `None`.
@@ -70,20 +79,20 @@ impl Connection {
         declare: QueueDeclare<'_>,
     ) -> Result<QueueCounts, Failure> {
         if !declare.passive
-            && let Some(reply) = self
-                .try_call(
-                    QueueDeclare {
-                        passive: true,
-                        ..declare
-                    },
-                    NOT_FOUND,
-                )
-                .await?
-            && let Some(counts) = QueueCounts::from_reply(&reply)
+            && let Some(counts) = self.queue_counts(declare.queue).await?
         {
             return Ok(counts);
         }
         Ok(self.declare_queue(declare).await?.1)
+    }
+
+    /// Returns a queue's counts, or `None` if it does not exist.
+    pub(crate) async fn queue_counts(
+        &mut self,
+        queue: ShortStr<'_>,
+    ) -> Result<Option<QueueCounts>, Failure> {
+        let reply = self.try_call(passive_queue(queue), NOT_FOUND).await?;
+        Ok(reply.and_then(|reply| QueueCounts::from_reply(&reply)))
     }
 
     pub(crate) async fn has_exchange(&mut self, name: &str) -> Result<bool, Failure> {

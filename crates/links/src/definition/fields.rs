@@ -5,6 +5,7 @@ use super::uri::{Uri, Uris};
 use serde_json::{Map, Value};
 use std::fmt::Display;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 use warren_protocol::{OwnedTable, OwnedValue, ShortStr, Table};
 
 type Field<T> = Result<Option<T>, DefinitionError>;
@@ -70,15 +71,26 @@ impl<'a> Fields<'a> {
             .unwrap_or(false))
     }
 
+    /// Reads a number as an integer. RabbitMQ accepts fractions, so they are rounded up.
     pub(super) fn integer<T>(&mut self, key: &str, range: RangeInclusive<T>) -> Field<T>
     where
         T: TryFrom<u64> + PartialOrd + Display,
     {
-        let expected = format!("an integer from {} to {}", range.start(), range.end());
+        let expected = format!("a number from {} to {}", range.start(), range.end());
         self.convert(key, expected, |value| {
-            T::try_from(value.as_u64()?)
+            let rounded = || Some(value.as_f64().filter(|number| *number >= 0.0)?.ceil() as u64);
+            T::try_from(value.as_u64().or_else(rounded)?)
                 .ok()
                 .filter(|number| range.contains(number))
+        })
+    }
+
+    /// Reads a number of seconds, which may have a fraction.
+    pub(super) fn seconds(&mut self, key: &str) -> Field<Duration> {
+        let expected = format!("a number of seconds from 0 to {}", u32::MAX);
+        self.convert(key, expected, |value| {
+            let duration = Duration::try_from_secs_f64(value.as_f64()?).ok()?;
+            (duration.as_secs() <= u32::MAX.into()).then_some(duration)
         })
     }
 

@@ -19,6 +19,10 @@ use upstream::Upstream;
 use uri::Uris;
 use warren_model::link::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 
+const RECONNECT_DELAY_DEFAULT: Duration = Duration::from_secs(5);
+/// Shorter delays are raised to this, so that a failing link does not flood a broker.
+const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(100);
+
 /// Why a parameter is invalid. The text names the key, and never quotes a URI.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
@@ -50,6 +54,19 @@ impl Parameter {
             UPSTREAM_SET => upstream::check_set(value).map(|()| Self::UpstreamSet),
             _ => return None,
         })
+    }
+
+    /// Returns whether all URIs name this cluster, so that the links cannot compete with those of
+    /// another.
+    pub fn is_local(&self) -> bool {
+        let is_local = |uris: &Uris| uris.iter().all(|uri| uri.address.is_none());
+        match self {
+            Self::Shovel(shovel) => {
+                is_local(&shovel.source_uris) && is_local(&shovel.destination_uris)
+            }
+            Self::Upstream(upstream) => is_local(&upstream.uris),
+            Self::UpstreamSet => true,
+        }
     }
 
     /// Checks that `settings` allow every host and file in the URIs.
@@ -101,13 +118,12 @@ impl TransferOptions {
             Some("no-ack") => AckMode::NoAck,
             Some(_) | None => AckMode::OnConfirm,
         };
-        let delay_s = fields
-            .integer("reconnect-delay", 0..=u32::MAX)?
-            .unwrap_or(5);
+        let delay = fields.seconds("reconnect-delay")?;
+        let delay = delay.unwrap_or(RECONNECT_DELAY_DEFAULT);
         Ok(Self {
             ack_mode,
             prefetch: fields.integer(prefetch_key, 0..=u16::MAX)?.unwrap_or(1000),
-            reconnect_delay: (delay_s > 0).then(|| Duration::from_secs(delay_s.into())),
+            reconnect_delay: (!delay.is_zero()).then(|| delay.max(RECONNECT_DELAY_MIN)),
         })
     }
 }

@@ -84,12 +84,45 @@ fn older_spellings_and_exported_empty_objects_are_accepted() {
 }
 
 #[test]
+fn zero_and_fractional_values_keep_their_meaning() {
+    let upstream = |key: &str, value: f64| Upstream::parse(&json!({"uri": "amqp://", key: value}));
+    let delay_ms = |transfer: TransferOptions| Some(transfer.reconnect_delay?.as_millis());
+    for (value, of_upstream, of_shovel) in [
+        (0.0, Some(1000), None),
+        (0.001, Some(100), Some(100)),
+        (2.5, Some(2500), Some(2500)),
+    ] {
+        let transfer = upstream("reconnect-delay", value).unwrap().transfer;
+        assert_eq!(delay_ms(transfer), of_upstream);
+        let transfer = shovel(json!({"reconnect-delay": value})).unwrap().transfer;
+        assert_eq!(delay_ms(transfer), of_shovel);
+    }
+    let argument = |key: &str, value| {
+        let arguments = upstream(key, value).unwrap().queue_arguments;
+        crate::client::table(&arguments)
+            .get(&format!("x-{key}"))?
+            .as_integer()
+    };
+    assert_eq!(argument("expires", 0.0), None);
+    assert_eq!(argument("expires", 1500.5), Some(1501));
+    assert_eq!(argument("message-ttl", 0.0), Some(0));
+    assert_eq!(
+        upstream("prefetch-count", 0.5).unwrap().transfer.prefetch,
+        1
+    );
+    assert_eq!(upstream("max-hops", 0.0).unwrap().max_hops, 0);
+    for key in ["reconnect-delay", "prefetch-count", "expires"] {
+        assert!(upstream(key, -0.5).is_err() && upstream(key, 1e30).is_err());
+    }
+}
+
+#[test]
 fn set_members_are_validated_like_upstreams() {
     let check = |member| upstream::check_set(&json!([member]));
     assert_eq!(check(json!({"upstream": "a", "max-hops": 2})), Ok(()));
     for member in [
         json!({"max-hops": 2}),
-        json!({"upstream": "a", "max-hops": 0}),
+        json!({"upstream": "a", "max-hops": -1}),
         json!({"upstream": "a", "uri": "amqp://"}),
     ] {
         assert!(check(member.clone()).is_err(), "{member}");

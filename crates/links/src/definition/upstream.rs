@@ -4,6 +4,7 @@ use super::fields::Fields;
 use super::uri::Uris;
 use super::{DefinitionError, TransferOptions};
 use serde_json::{Map, Value};
+use std::time::Duration;
 use warren_protocol::OwnedTable;
 
 /// The policy keys that federate an object: with one upstream, with a set, or with the upstreams
@@ -18,6 +19,9 @@ const KEEP_ROUTE_KEY: &str = "keep-route";
 const FIXED_KEYS: [&str; 2] = ["uri", KEEP_ROUTE_KEY];
 /// The key with which a member of a set names its upstream.
 pub(crate) const MEMBER_KEY: &str = "upstream";
+
+/// The delay for `reconnect-delay` 0, which stops a shovel but means "promptly" for an upstream.
+const PROMPT_RECONNECT: Duration = Duration::from_secs(1);
 
 /// A federation upstream.
 #[derive(Clone, PartialEq, Debug)]
@@ -47,11 +51,13 @@ impl Upstream {
         fields.flag("bind-nowait")?;
         fields.one_of("channel-use-mode", &["multiple", "single"])?;
         fields.take("ha-policy");
+        let mut transfer = TransferOptions::parse(&mut fields, "prefetch-count")?;
+        transfer.reconnect_delay.get_or_insert(PROMPT_RECONNECT);
         let upstream = Self {
             uris: fields.uris("uri")?,
             trusts_user_id: fields.flag("trust-user-id")?,
-            transfer: TransferOptions::parse(&mut fields, "prefetch-count")?,
-            max_hops: fields.integer("max-hops", 1..=i16::MAX)?.unwrap_or(1),
+            transfer,
+            max_hops: fields.integer("max-hops", 0..=i16::MAX)?.unwrap_or(1),
             queue_arguments: parse_queue_arguments(&mut fields)?,
             keeps_queue: fields.one_of("resource-cleanup-mode", &["default", "never"])?
                 == Some("never"),
@@ -75,8 +81,9 @@ fn parse_queue_arguments(fields: &mut Fields<'_>) -> Result<Vec<u8>, DefinitionE
     arguments.put("x-internal-purpose", "federation");
     let kind = fields.one_of("queue-type", &["classic", "quorum"])?;
     arguments.put("x-queue-type", kind.unwrap_or("classic"));
+    // Brokers refuse `x-expires` 0, which tools send for "not set".
     for (key, min) in [("expires", 1), ("message-ttl", 0)] {
-        if let Some(ms) = fields.integer(key, min..=i64::MAX)? {
+        if let Some(ms) = fields.integer(key, 0..=i64::MAX)?.filter(|ms| *ms >= min) {
             arguments.put(&format!("x-{key}"), ms);
         }
     }

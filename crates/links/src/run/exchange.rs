@@ -10,27 +10,31 @@
 //! Invariant: a gate is deleted only while the other one has all current bindings, so a restart
 //! loses no message.
 
-use super::pump::{OUTPUT_MAX, Pump, Unroutable};
-use super::{Endpoint, Stop, Task, Transfer, headers};
+use super::destination::Target;
+use super::downstream_name::{DownstreamName, queue_name};
+use super::pump::{OUTPUT_MAX, Pump};
+use super::subscription::{Consumer, Subscription};
+use super::upstream_queues::UpstreamQueues;
+use super::{Endpoint, Flow, Stop, Task, Transfer, headers};
 use crate::client::{CHANNEL, Connection, Delivery, Message, short, table};
 use crate::definition::TransferOptions;
 use crate::definition::uri::Uris;
 use crate::plan::{Federated, LinkId};
-use crate::status::{End, Failure, pick_uris};
+use crate::status::{End, Failure};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_protocol::{
     COMMAND_INVALID, ExchangeBind, ExchangeDeclare, ExchangeDelete, ExchangeUnbind, Method,
-    OwnedTable, PRECONDITION_FAILED, Properties, QueueBind, QueueDeclare, QueueDelete, ShortStr,
+    OwnedTable, PRECONDITION_FAILED, Properties, QueueBind, ShortStr,
 };
 use warren_routing::{
-    BindingFilter, BindingScan, FEDERATION_UPSTREAM, HopFilter, RECEIVED_FROM, names_site,
+    BindingFilter, BindingScan, FEDERATION_UPSTREAM, HopFilter, RECEIVED_FROM, Site,
 };
 
 /// The channel for binding changes, so that they do not delay acknowledgements.
-const COMMAND_CHANNEL: u16 = 2;
+pub(super) const COMMAND_CHANNEL: u16 = 2;
 /// The binding argument with one table for each link that a binding has crossed.
 const BOUND_FROM: &str = "x-bound-from";
 const SUFFIXES: [char; 2] = ['A', 'B'];
@@ -38,6 +42,8 @@ const SUFFIXES: [char; 2] = ['A', 'B'];
 const SYNC_INTERVAL: Duration = Duration::from_millis(100);
 /// Added to that interval for each binding, so that a large exchange is scanned less often.
 const SYNC_INTERVAL_PER_BINDING: Duration = Duration::from_micros(20);
+/// The time between ticks while the upstream is disconnected.
+const IDLE_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the link checks that its gate still exists.
 const GATE_CHECK_INTERVAL: Duration = Duration::from_secs(90);
 /// Maximum number of bindings examined under one lock of the table.
@@ -54,10 +60,12 @@ pub(super) async fn run(task: &Task, link: &Federated) {
         exchange: task.id.name.clone().into(),
         filter: HopFilter {
             max_hops: link.upstream.max_hops.into(),
-            cluster: Box::default(),
-            vhost: task.id.vhost.as_bytes().into(),
+            downstream: Site::default(),
         },
+        uri: String::new(),
         site: Site::default(),
+        downstream_name: DownstreamName::read(task),
+        queues: UpstreamQueues::new(String::new()),
         suffix: 'B',
         bound: BTreeSet::new(),
         table_version: 0,
@@ -80,17 +88,6 @@ pub(super) async fn run(task: &Task, link: &Federated) {
     }
 }
 
-/// The upstream of the current attempt.
-#[derive(Default)]
-struct Site {
-    /// Without credentials.
-    uri: String,
-    cluster: Vec<u8>,
-    vhost: String,
-    /// The name of the link's queue.
-    queue: String,
-}
-
 struct ExchangeTransfer<'a> {
     task: &'a Task,
     link: &'a Federated,
@@ -98,7 +95,12 @@ struct ExchangeTransfer<'a> {
     /// The local exchange's name.
     exchange: Bytes,
     filter: HopFilter,
+    /// The upstream's URI in use, without credentials.
+    uri: String,
+    /// The upstream.
     site: Site,
+    downstream_name: DownstreamName,
+    queues: UpstreamQueues,
     /// The suffix of the current gate.
     suffix: char,
     /// The local bindings that have been copied to the current gate.
@@ -110,72 +112,34 @@ struct ExchangeTransfer<'a> {
     lacks_gate_type: bool,
 }
 
-/// Returns the name of a link's queue, which leaves room for a gate's suffix.
-fn queue_name(id: &LinkId, cluster: &str, upstream_vhost: &str) -> String {
-    let mut name = format!("federation: {} -> {cluster}", id.upstream_name);
-    if id.vhost != upstream_vhost {
-        name += &format!(":{}:{}", id.vhost, id.name);
-    } else if id.name != id.upstream_name {
-        name += &format!(":{}", id.name);
-    }
-    if name.len() > ShortStr::MAX - 2 {
-        let hash = blake3::hash(name.as_bytes()).to_hex();
-        name.truncate(name.floor_char_boundary(200));
-        name += &hash[..32];
-    }
-    name
-}
-
 impl ExchangeTransfer<'_> {
     fn gate(&self, suffix: char) -> String {
-        format!("{} {suffix}", self.site.queue)
+        format!("{} {suffix}", self.queues.base_name())
     }
 
-    fn set_site(&mut self, upstream: &Connection, (uri, vhost): Endpoint<'_>) {
-        let cluster = self.task.host.cluster_name();
-        self.filter.cluster = cluster.as_bytes().into();
+    fn set_sites(&mut self, upstream: &Connection, (uri, vhost): Endpoint<'_>) {
+        let id = &self.task.id;
+        let (cluster, cluster_id) = self.task.host.announced_identity();
+        let own = Site {
+            cluster: cluster.as_bytes().into(),
+            cluster_id: cluster_id.as_bytes().into(),
+            vhost: id.vhost.as_bytes().into(),
+        };
+        self.uri = uri.to_string();
         self.site = Site {
-            uri: uri.to_string(),
-            cluster: upstream.peer.cluster_name.clone(),
-            vhost: vhost.to_owned(),
-            queue: queue_name(&self.task.id, &cluster, vhost),
+            cluster: upstream.peer.cluster_name[..].into(),
+            cluster_id: upstream.peer.cluster_id[..].into(),
+            vhost: vhost.as_bytes().into(),
         };
-    }
-
-    async fn declare_queue(&self, upstream: &mut Connection) -> Result<(), Failure> {
-        let queue = short(&self.site.queue);
-        let declare = QueueDeclare {
-            queue,
-            durable: true,
-            arguments: table(&self.link.upstream.queue_arguments),
-            ..QueueDeclare::default()
-        };
-        if upstream
-            .try_call(declare, PRECONDITION_FAILED)
-            .await?
-            .is_some()
+        if self.site.cluster_id.is_empty() && self.site.cluster == own.cluster && vhost == id.vhost
         {
-            return Ok(());
-        }
-        // The queue has other arguments. Replacing it would lose its backlog.
-        if upstream.ensure_queue(declare).await?.ready > 0 {
-            let queue = &self.site.queue;
             tracing::warn!(
-                queue,
-                "keeping a federation link's upstream queue with its old arguments; restart the link once the queue is empty"
+                vhost,
+                upstream = id.upstream,
+                "a federation upstream has this cluster's name and virtual host, so forwarded messages may be dropped as loops; give each cluster its own name"
             );
-            return Ok(());
         }
-        upstream
-            .call(
-                CHANNEL,
-                QueueDelete {
-                    queue,
-                    ..QueueDelete::default()
-                },
-            )
-            .await?;
-        upstream.call(CHANNEL, declare).await.map(drop)
+        self.filter.downstream = own;
     }
 
     /// Declares the upstream exchange like the local one, unless it exists.
@@ -208,6 +172,11 @@ impl ExchangeTransfer<'_> {
     async fn replace_gate(&mut self, upstream: &mut Connection) -> Result<(), Failure> {
         let has_a = upstream.has_exchange(&self.gate('A')).await?;
         let has_b = upstream.has_exchange(&self.gate('B')).await?;
+        for (suffix, exists) in [('A', has_a), ('B', has_b)] {
+            if exists {
+                self.queues.redirect(upstream, &self.gate(suffix)).await?;
+            }
+        }
         if has_a && has_b {
             // An earlier attempt was interrupted, and either gate may be incomplete.
             self.switch_gate(upstream, 'A', 'B').await?;
@@ -222,10 +191,11 @@ impl ExchangeTransfer<'_> {
     }
 
     async fn declare_gate(&mut self, upstream: &mut Connection, gate: &str) -> Result<(), Failure> {
-        let mut arguments = OwnedTable::new();
+        let (mut arguments, downstream) = (OwnedTable::new(), &self.filter.downstream);
         arguments
-            .put("x-downstream-name", &self.filter.cluster[..])
-            .put("x-downstream-vhost", &self.filter.vhost[..])
+            .put("x-downstream-name", &downstream.cluster[..])
+            .put("x-downstream-id", &downstream.cluster_id[..])
+            .put("x-downstream-vhost", &downstream.vhost[..])
             .put("x-internal-purpose", "federation")
             .put("x-max-hops", self.filter.max_hops);
         let arguments = arguments.to_bytes();
@@ -268,7 +238,7 @@ impl ExchangeTransfer<'_> {
     ) -> Result<(), Failure> {
         let (gate, old_gate) = (self.gate(new), self.gate(old));
         let bind = QueueBind {
-            queue: short(&self.site.queue),
+            queue: short(self.queues.current()),
             exchange: short(&gate),
             ..QueueBind::default()
         };
@@ -347,14 +317,12 @@ impl ExchangeTransfer<'_> {
             None => max_hops.into(),
         };
         let hops = i16::try_from(hops).ok().filter(|hops| *hops > 0)?;
-        if earlier().any(|entry| names_site(&entry, &self.site.cluster, self.site.vhost.as_bytes()))
-        {
+        if earlier().any(|entry| self.site.is_named_by(&entry)) {
             return None;
         }
         let mut entry = OwnedTable::new();
+        self.filter.downstream.describe(&mut entry);
         entry
-            .put("cluster-name", &self.filter.cluster[..])
-            .put("vhost", id.vhost.as_str())
             .put(
                 "exchange",
                 format!("{}:{} {}", id.vhost, id.name, self.suffix),
@@ -367,24 +335,16 @@ impl ExchangeTransfer<'_> {
 
     async fn delete_upstream_objects(&mut self) -> Result<(), Failure> {
         let (task, link) = (self.task, self.link);
-        let attempt = task.status.lock().attempt;
-        let uri = pick_uris(&link.upstream.uris, &self.local, attempt)[0].clone();
-        let (endpoint, name) = (task.endpoint(&uri), task.federation_name(link));
-        let mut upstream =
-            Connection::open(&*task.host, &task.authority, End::Source, endpoint, &name).await?;
-        if self.site.queue.is_empty() {
-            self.set_site(&upstream, endpoint);
-        }
-        let queue = short(&self.site.queue);
-        upstream
-            .call(
-                CHANNEL,
-                QueueDelete {
-                    queue,
-                    ..QueueDelete::default()
-                },
-            )
-            .await?;
+        // Without a name, the link has declared nothing.
+        let Some(name) = self.downstream_name.known() else {
+            return Ok(());
+        };
+        let [uri, _] = task.status.lock().uris(&link.upstream.uris, &self.local);
+        let queue = queue_name(&task.id, name, task.endpoint(uri).1);
+        let name = task.federation_name(link);
+        let mut upstream = task.connect(End::Source, uri, &name).await?;
+        self.queues = UpstreamQueues::new(queue);
+        self.queues.delete(&mut upstream).await?;
         for gate in SUFFIXES.map(|suffix| self.gate(suffix)) {
             let delete = ExchangeDelete {
                 exchange: short(&gate),
@@ -409,29 +369,36 @@ impl Transfer for ExchangeTransfer<'_> {
         )
     }
 
+    fn target(&self) -> Target {
+        Target::FederatedExchange
+    }
+
     async fn prepare(
         &mut self,
-        pump: &mut Pump,
-        [source, _]: [Endpoint<'_>; 2],
-    ) -> Result<(), Failure> {
-        let (id, upstream) = (&self.task.id, &mut pump.source);
-        self.set_site(upstream, source);
-        if self.site.cluster[..] == self.filter.cluster[..] && self.site.vhost == id.vhost {
-            tracing::warn!(
-                vhost = id.vhost,
-                upstream = id.upstream,
-                "a federation upstream has this cluster's name and virtual host, so forwarded messages may be dropped as loops; give each cluster its own name"
-            );
-        }
+        upstream: &mut Connection,
+        endpoint: Endpoint<'_>,
+    ) -> Result<Subscription, Failure> {
+        let (task, options, (_, vhost)) = (self.task, self.options(), endpoint);
+        self.set_sites(upstream, endpoint);
         upstream.call(COMMAND_CHANNEL, Method::ChannelOpen).await?;
-        self.declare_queue(upstream).await?;
+        let name = self.downstream_name.choose(task, upstream, vhost).await?;
+        self.queues = UpstreamQueues::new(queue_name(&task.id, &name, vhost));
+        let arguments = &self.link.upstream.queue_arguments;
+        (self.queues.declare(upstream, arguments, task.can_store())).await?;
         self.ensure_exchange(upstream).await?;
         self.replace_gate(upstream).await?;
         self.gate_checked = Instant::now();
-        pump.configure(self.options().prefetch, Unroutable::Drop)
-            .await?;
-        let tag = self.link.upstream.consumer_tag(&id.upstream);
-        pump.consume(&self.site.queue, &tag, &[]).await
+        let consumer = Consumer {
+            queue: self.queues.consumed(),
+            tag: &self.link.upstream.consumer_tag(&task.id.upstream),
+            arguments: &[],
+            prefetch: options.prefetch,
+            ack_mode: options.ack_mode,
+        };
+        Ok(Subscription {
+            watched_queue: self.queues.retired().map(str::to_owned),
+            ..consumer.start(upstream).await?
+        })
     }
 
     fn convert(
@@ -453,11 +420,10 @@ impl Transfer for ExchangeTransfer<'_> {
         }
         let mut entry = OwnedTable::new();
         entry
-            .put("uri", self.site.uri.as_str())
+            .put("uri", self.uri.as_str())
             .put("exchange", self.task.id.upstream_name.as_str())
-            .put("redelivered", redelivered)
-            .put("cluster-name", &self.site.cluster[..])
-            .put("vhost", self.site.vhost.as_str());
+            .put("redelivered", redelivered);
+        self.site.describe(&mut entry);
         let mut new = headers::copy_without(old, &[RECEIVED_FROM]);
         new.put(
             RECEIVED_FROM,
@@ -481,12 +447,15 @@ impl Transfer for ExchangeTransfer<'_> {
     }
 
     async fn tick(&mut self, pump: &mut Pump) -> Duration {
+        let Some(upstream) = &mut pump.source else {
+            return IDLE_INTERVAL;
+        };
         // Nothing more is queued for an upstream that is not reading.
-        if pump.source.output_len() > OUTPUT_MAX {
+        if upstream.output_len() > OUTPUT_MAX {
             return SYNC_INTERVAL;
         }
         if self.table_version != self.task.host.table_version() {
-            self.sync_bindings(&mut pump.source).await;
+            self.sync_bindings(upstream).await;
         }
         if self.gate_checked.elapsed() >= GATE_CHECK_INTERVAL {
             self.gate_checked = Instant::now();
@@ -496,32 +465,21 @@ impl Transfer for ExchangeTransfer<'_> {
                 passive: true,
                 ..ExchangeDeclare::default()
             };
-            pump.source.send(COMMAND_CHANNEL, passive);
+            upstream.send(COMMAND_CHANNEL, passive);
+        }
+        self.downstream_name.store_in_background(self.task);
+        if self.queues.retired().is_some() {
+            let tag = self.link.upstream.consumer_tag(&self.task.id.upstream);
+            self.queues.retire(pump, &tag);
         }
         SYNC_INTERVAL
             + SYNC_INTERVAL_PER_BINDING * u32::try_from(self.bound.len()).unwrap_or(u32::MAX)
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::plan::LinkKind;
-
-    #[test]
-    fn queue_name_follows_rabbitmq_and_fits_a_suffix() {
-        let name = |local: &str, upstream_vhost| {
-            let id = LinkId {
-                kind: LinkKind::Exchange,
-                upstream_name: "x".into(),
-                ..LinkId::shovel("/", local)
-            };
-            queue_name(&id, "blue", upstream_vhost)
-        };
-        assert_eq!(name("x", "/"), "federation: x -> blue");
-        assert_eq!(name("y", "/"), "federation: x -> blue:y");
-        assert_eq!(name("x", "shop"), "federation: x -> blue:/:x");
-        let long = ["a", "b"].map(|last| name(&("é".repeat(127) + last), "/"));
-        assert!(long[0] != long[1] && long[0].len() <= 253, "{long:?}");
+    fn flow(&self) -> Flow {
+        match self.queues.needs_replacement() {
+            true => Flow::Reconnect,
+            false => Flow::Continue,
+        }
     }
 }

@@ -1,7 +1,11 @@
-//! The task of one link: it connects both ends, moves messages until something fails, waits, and
-//! begins again. What differs between the kinds of links is behind [`Transfer`].
+//! The task of one link, and its status. [`attempts`] keeps its ends connected, and [`pump`]
+//! moves its messages. Each kind of link implements [`Transfer`].
 
+mod attempts;
+mod destination;
+mod downstream_name;
 mod exchange;
+mod halt;
 mod headers;
 mod permissions;
 mod pump;
@@ -9,6 +13,9 @@ mod pump;
 mod pump_tests;
 mod queue;
 mod shovel;
+mod stream_position;
+mod subscription;
+mod upstream_queues;
 
 use crate::authority::Authority;
 use crate::client::{Connection, Delivery, Message};
@@ -17,15 +24,19 @@ use crate::definition::uri::{Uri, Uris};
 use crate::host::Host;
 use crate::plan::{Definition, Federated, LinkId, LinkKind};
 use crate::status::{End, Failure, Phase, Status, Totals};
+use attempts::{Attempts, Outcome};
+use destination::Target;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use pump::Pump;
 use std::collections::BTreeMap;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use subscription::Subscription;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use warren_model::FeatureLevel;
+use warren_model::link::{LinkAction, LinkChange, ProgressChange};
+use warren_routing::LinkProgress;
 
 /// Why a link's task must end.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -54,6 +65,8 @@ type Endpoint<'a> = (&'a Uri, &'a str);
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Flow {
     Continue,
+    /// The link must prepare its source again.
+    Reconnect,
     Finished,
 }
 
@@ -64,12 +77,18 @@ trait Transfer: Send + Sync {
     /// Returns the connection name, and the URIs of the source and the destination.
     fn ends(&self) -> (String, [&Uris; 2]);
 
-    /// Declares what the link needs, configures the pump and starts consuming.
+    /// Returns the object that the link publishes to.
+    fn target(&self) -> Target;
+
+    /// Receives the URIs in use whenever an end has connected.
+    fn connected(&mut self, _ends: [Endpoint<'_>; 2]) {}
+
+    /// Declares the link's objects at the source, and starts consuming.
     fn prepare(
         &mut self,
-        pump: &mut Pump,
-        ends: [Endpoint<'_>; 2],
-    ) -> impl Future<Output = Result<(), Failure>> + Send;
+        source: &mut Connection,
+        endpoint: Endpoint<'_>,
+    ) -> impl Future<Output = Result<Subscription, Failure>> + Send;
 
     /// Returns the message to publish for a delivery, or `None` to drop it.
     fn convert(&self, delivery: Delivery) -> Result<Option<Message>, Failure>;
@@ -82,7 +101,11 @@ trait Transfer: Send + Sync {
         async { None }
     }
 
-    /// Does periodic work, and returns the time until it is due again.
+    /// Runs whenever messages may have been delivered or forwarded.
+    fn observe(&mut self, _pump: &Pump) {}
+
+    /// Does periodic work, and returns the time until it is due again. Either end may be
+    /// disconnected.
     fn tick(&mut self, pump: &mut Pump) -> impl Future<Output = Duration> + Send;
 
     fn flow(&self) -> Flow {
@@ -128,57 +151,23 @@ impl Task {
         }
     }
 
-    /// Makes attempts until the task must stop or the link has finished.
-    async fn retry(&self, transfer: &mut impl Transfer) {
-        while let Err(failure) = self.attempt(transfer).await {
-            self.fail(failure);
-            let delay = transfer.options().reconnect_delay;
-            let waited = self.unless_stopped(async {
-                match delay {
-                    Some(delay) => sleep(delay).await,
-                    None => std::future::pending().await,
-                }
-            });
-            if waited.await.is_none() {
-                return;
+    /// Makes attempts until the task must stop or the link has finished, and returns which.
+    async fn retry(&self, transfer: &mut impl Transfer) -> Flow {
+        loop {
+            if !halt::wait_while_stored(self).await {
+                return Flow::Continue;
             }
-            self.status.lock().attempt += 1;
+            match Attempts::new(self, transfer).run().await {
+                Outcome::Stopped => return Flow::Continue,
+                Outcome::Finished => return Flow::Finished,
+                Outcome::Halted(failure) => halt::store(self, &failure).await,
+            }
         }
     }
 
-    async fn attempt(&self, transfer: &mut impl Transfer) -> Result<(), Failure> {
-        let (name, [sources, destinations]) = transfer.ends();
-        let attempt = self.status.lock().attempt;
-        let uris = crate::status::pick_uris(sources, destinations, attempt).map(Uri::clone);
-        let [source, destination] = uris.each_ref().map(|uri| self.endpoint(uri));
-        let connect = async {
-            let (host, authority) = (&*self.host, &*self.authority);
-            let source = Connection::open(host, authority, End::Source, source, &name).await?;
-            match Connection::open(host, authority, End::Destination, destination, &name).await {
-                Ok(destination) => Ok((source, destination)),
-                Err(failure) => {
-                    source.close().await;
-                    Err(failure)
-                }
-            }
-        };
-        let Some((from, to)) = self.unless_stopped(connect).await.transpose()? else {
-            return Ok(());
-        };
-        let mut pump = Pump::new(from, to, transfer.options().ack_mode);
-        let result = match self
-            .unless_stopped(transfer.prepare(&mut pump, [source, destination]))
-            .await
-        {
-            Some(Ok(())) => self.pump(transfer, &mut pump).await,
-            Some(Err(failure)) => Err(failure),
-            None => Ok(()),
-        };
-        self.record(&mut pump);
-        pump.close().await;
-        let mut status = self.status.lock();
-        (status.pending, status.is_blocked, status.is_refused) = (0, false, false);
-        result
+    /// Connects to one end.
+    async fn connect(&self, end: End, uri: &Uri, name: &str) -> Result<Connection, Failure> {
+        Connection::open(&*self.host, &self.authority, end, self.endpoint(uri), name).await
     }
 
     fn endpoint<'a>(&'a self, uri: &'a Uri) -> Endpoint<'a> {
@@ -190,31 +179,28 @@ impl Task {
         (uri, uri.vhost_or(local_default))
     }
 
-    /// Moves messages until the task must stop or the link has finished.
-    async fn pump(&self, transfer: &mut impl Transfer, pump: &mut Pump) -> Result<(), Failure> {
-        self.set_running();
-        let mut stopped = pin!(self.stopped());
-        let mut tick = pin!(sleep(Duration::ZERO));
-        loop {
-            pump.forward(|delivery| transfer.convert(delivery))?;
-            if pump.has_acknowledgements() {
-                if let Some(delay) = transfer.before_acknowledging(pump).await {
-                    tick.set(sleep(delay));
-                }
-                pump.acknowledge();
-            }
-            self.record(pump);
-            if transfer.flow() == Flow::Finished {
-                break;
-            }
-            tokio::select! {
-                biased;
-                () = &mut stopped => break,
-                () = &mut tick => tick.set(sleep(transfer.tick(pump).await)),
-                waited = pump.wait() => waited?,
-            }
-        }
-        pump.drain(|delivery| transfer.convert(delivery)).await
+    fn propose(&self, action: LinkAction) -> BoxFuture<'static, Result<(), String>> {
+        let parameter = self.id.parameter();
+        self.host.propose(LinkChange { parameter, action })
+    }
+
+    /// Returns whether the cluster's feature level allows [`Self::store`].
+    fn can_store(&self) -> bool {
+        self.host.table().level() >= FeatureLevel::LINK_PROGRESS
+    }
+
+    /// Stores something for the link's successors.
+    fn store(&self, change: ProgressChange) -> BoxFuture<'static, Result<(), String>> {
+        self.propose(LinkAction::Store {
+            revision: self.revision,
+            change: change.into(),
+        })
+    }
+
+    /// Reads from the parameter's stored progress.
+    fn stored<T>(&self, read: impl FnOnce(&LinkProgress) -> Option<T>) -> Option<T> {
+        let table = self.host.table();
+        table.link_progress(&self.id.parameter()).and_then(read)
     }
 
     /// Moves the pump's counts into the status and the node's totals.
@@ -225,19 +211,34 @@ impl Task {
             let totals = totals.entry(self.id.kind).or_default();
             totals.forwarded += counts.forwarded;
             totals.unroutable += counts.unroutable;
+            totals.failures += counts.dropped;
+        }
+        if let Some(reason) = pump.drop_reason.take() {
+            let (vhost, name, count) = (&self.id.vhost, &self.id.name, counts.dropped);
+            tracing::warn!(
+                vhost,
+                name,
+                count,
+                reason,
+                "link dropped messages that it cannot forward and that its source does not keep"
+            );
         }
         let mut status = self.status.lock();
         status.forwarded += counts.forwarded;
         status.unroutable += counts.unroutable;
+        status.dropped += counts.dropped;
         status.remaining = status
             .remaining
-            .map(|left| left.saturating_sub(counts.forwarded));
+            .map(|left| left.saturating_sub(counts.moved));
         status.pending = pump.pending() as u64;
-        status.is_blocked = pump.destination.is_blocked;
+        status.is_blocked = pump.is_blocked();
         status.is_refused = pump.has_refusals();
     }
 
     fn set_running(&self) {
+        if self.status.lock().phase == Phase::Running {
+            return;
+        }
         let LinkId {
             vhost,
             kind,

@@ -2,22 +2,33 @@
 //!
 //! A link's loop calls [`Pump::forward`], [`Pump::acknowledge`] and [`Pump::wait`] in turn.
 //!
-//! A message that the destination nacks is published again after a pause. It is not requeued,
-//! because that would count towards the source's delivery limit.
+//! A requeue can count towards the source's delivery limit, so the pump never gives a message back
+//! in order to retry it. It publishes a nacked message again after a pause, and the unconfirmed
+//! ones again on the next destination connection. Its messages also outlast the source connection,
+//! because the source may have dropped them.
 //!
-//! Invariant: the source is not read while the messages held here exceed [`HELD_BYTES_MAX`].
+//! # Invariants
+//!
+//! - The source is not read while the messages held here exceed [`HELD_BYTES_MAX`].
+//! - A source is attached only while no message is held, so all delivery tags are of one channel.
 
-use crate::client::{CHANNEL, Connection, Delivery, Event, Message, QueueCounts, short, table};
+use super::subscription::{Consumer, Retention, Subscription, stream_offset};
+use crate::client::{CHANNEL, Connection, Delivery, Event, Message, QueueCounts, short};
 use crate::definition::AckMode;
-use crate::status::Failure;
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use crate::status::{End, Failure};
+use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Sleep, sleep, timeout};
-use warren_protocol::{BasicAck, BasicCancel, BasicConsume, BasicQos, ConfirmSelect};
+use warren_protocol::{
+    BasicAck, BasicCancel, BasicNack, CONNECTION_FORCED, CONTENT_TOO_LARGE, FRAME_ERROR, Method,
+    PRECONDITION_FAILED,
+};
 
+/// The reply codes with which a destination refuses a message because of its size or properties.
+const MESSAGE_REFUSALS: [u16; 3] = [PRECONDITION_FAILED, CONTENT_TOO_LARGE, FRAME_ERROR];
 const HELD_BYTES_MAX: usize = 16 << 20;
 /// The memory that a held message takes besides its properties and body.
 const MESSAGE_OVERHEAD: usize = 1024;
@@ -36,7 +47,7 @@ pub(super) enum Unroutable {
     Drop,
     /// It is dropped and counted.
     Count,
-    /// The link fails, and the message stays in the source.
+    /// The destination fails, and the message is published again.
     Fail,
 }
 
@@ -44,7 +55,10 @@ pub(super) enum Unroutable {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Counts {
     pub(super) forwarded: u64,
+    /// The forwarded messages that the source will not deliver again.
+    pub(super) moved: u64,
     pub(super) unroutable: u64,
+    pub(super) dropped: u64,
 }
 
 /// A message with its delivery tag at the source.
@@ -60,119 +74,173 @@ impl Held {
 }
 
 pub(super) struct Pump {
-    pub(super) source: Connection,
-    pub(super) destination: Connection,
+    pub(super) source: Option<Connection>,
+    pub(super) destination: Option<Connection>,
     ack_mode: AckMode,
     unroutable: Unroutable,
-    /// The tag of the consumer, while there is one.
-    consumer: Option<String>,
-    /// How many more deliveries to accept. Later ones are requeued when the source closes.
-    pub(super) quota: Option<u64>,
-    /// The last `queue.declare-ok` from the source.
+    subscription: Subscription,
+    /// The cancellations that the source has yet to confirm.
+    cancellations: u32,
+    /// The last counts of the subscription's watched queue.
     pub(super) source_counts: Option<QueueCounts>,
     pub(super) counts: Counts,
+    /// Why the last of the dropped messages could not be forwarded.
+    pub(super) drop_reason: Option<String>,
     waiting: VecDeque<Held>,
     /// By the destination's sequence number.
     published: BTreeMap<u64, Held>,
     /// Nacked messages, by delivery tag.
     refused: BTreeMap<u64, Held>,
-    /// The delivery tags of the messages in the three collections above.
-    held_tags: BTreeSet<u64>,
+    /// The delivery tags of the messages in the three collections above, with their offsets.
+    held_tags: BTreeMap<u64, Option<u64>>,
     held_bytes: usize,
     /// The delivery tags that are ready to be acknowledged.
     settled: Vec<u64>,
     last_tag: u64,
+    last_offset: Option<u64>,
     last_sequence: u64,
-    /// Maximum unconfirmed publishes. It restarts from 1 after a nack, so that a full destination
-    /// is probed with one message.
+    /// Maximum unconfirmed publishes. It restarts from 1 after a nack or a failure, so that the
+    /// destination is probed with one message.
     window: usize,
+    /// The confirms that must arrive before the window grows. The broker does not say which message
+    /// it has refused, so those that were in flight are published one at a time.
+    suspects: usize,
+    /// Whether a nacked message is being tried again.
+    is_retrying: bool,
+    /// Whether the destination has yet to respond to the messages on which it failed.
+    pub(super) is_recovering: bool,
+    /// Set when a failure is about a message that stays in a source whose channel still works.
+    pub(super) has_left_message: bool,
     retry: Option<Pin<Box<Sleep>>>,
     retry_delay: Duration,
 }
 
 impl Pump {
-    pub(super) fn new(source: Connection, destination: Connection, ack_mode: AckMode) -> Self {
+    pub(super) fn new(ack_mode: AckMode, unroutable: Unroutable) -> Self {
         Self {
-            source,
-            destination,
+            source: None,
+            destination: None,
             ack_mode,
-            unroutable: Unroutable::Drop,
-            consumer: None,
-            quota: None,
+            unroutable,
+            subscription: Subscription::default(),
+            cancellations: 0,
             source_counts: None,
             counts: Counts::default(),
+            drop_reason: None,
             waiting: VecDeque::new(),
             published: BTreeMap::new(),
             refused: BTreeMap::new(),
-            held_tags: BTreeSet::new(),
+            held_tags: BTreeMap::new(),
             held_bytes: 0,
             settled: Vec::new(),
             last_tag: 0,
+            last_offset: None,
             last_sequence: 0,
             window: usize::MAX,
+            suspects: 0,
+            is_retrying: false,
+            is_recovering: false,
+            has_left_message: false,
             retry: None,
             retry_delay: RETRY_DELAY_MIN,
         }
     }
 
-    /// Configures both channels. Call it after all declarations, which may reopen a channel.
-    pub(super) async fn configure(
-        &mut self,
-        prefetch: u16,
-        unroutable: Unroutable,
-    ) -> Result<(), Failure> {
-        self.unroutable = unroutable;
-        if self.ack_mode == AckMode::OnConfirm {
-            self.destination
-                .call(CHANNEL, ConfirmSelect { no_wait: false })
-                .await?;
+    pub(super) fn attach_source(&mut self, source: Connection, subscription: Subscription) {
+        (self.source, self.subscription) = (Some(source), subscription);
+        if self.ack_mode == AckMode::NoAck {
+            self.subscription.retention = Retention::Lost;
         }
-        let qos = BasicQos {
-            prefetch_count: prefetch,
-            ..BasicQos::default()
-        };
-        self.source.call(CHANNEL, qos).await.map(drop)
+        (self.last_tag, self.last_offset, self.cancellations) = (0, None, 0);
     }
 
-    /// Starts consuming, and waits until the source has accepted that.
-    pub(super) async fn consume(
-        &mut self,
-        queue: &str,
-        tag: &str,
-        arguments: &[u8],
-    ) -> Result<(), Failure> {
-        self.request_consume(queue, tag, arguments);
-        self.source.reply().await.map(drop)
+    /// Takes the source for closing. Unless the broker has closed its channel, acknowledges the
+    /// forwarded messages and requeues the others.
+    pub(super) fn detach_source(&mut self, is_channel_open: bool) -> Option<Connection> {
+        if is_channel_open {
+            self.cancel();
+            self.acknowledge();
+        }
+        self.settled.clear();
+        (self.subscription.consumer, self.source_counts) = (None, None);
+        let mut source = self.source.take()?;
+        if is_channel_open && self.subscription.retention == Retention::Requeued {
+            // Unlike a close, a nack is no failed delivery in Warren or RabbitMQ 4.3.
+            let all = BasicNack {
+                delivery_tag: 0,
+                multiple: true,
+                requeue: true,
+            };
+            source.send(CHANNEL, all);
+        }
+        Some(source)
+    }
+
+    /// Takes the destination for closing. Its unconfirmed messages wait for the next one.
+    pub(super) fn detach_destination(&mut self) -> Option<Connection> {
+        let published = std::mem::take(&mut self.published).into_values();
+        let refused = std::mem::take(&mut self.refused).into_values();
+        self.waiting.extend(published.chain(refused));
+        self.waiting.make_contiguous().sort_by_key(|held| held.tag);
+        (self.last_sequence, self.retry, self.is_retrying) = (0, None, false);
+        self.destination.take()
+    }
+
+    /// Prepares for publishing again after a failure of the destination, and marks the failure as
+    /// permanent if one message is known to have caused it.
+    pub(super) fn diagnose(&mut self, failure: &mut Failure) {
+        let code = failure.reply_code;
+        if code.is_some_and(|code| code != CONNECTION_FORCED) {
+            self.suspects = self.suspects.max(self.published.len());
+        }
+        (self.window, self.is_recovering) = (1, self.pending() > 0);
+        // A source that does not keep its messages would lose all of them in a halt.
+        if code.is_some_and(|code| MESSAGE_REFUSALS.contains(&code))
+            && self.ack_mode == AckMode::OnConfirm
+            && self.subscription.retention != Retention::Lost
+            && self.published.len() == 1
+        {
+            failure.is_permanent = true;
+        }
     }
 
     /// Starts consuming. A refusal later fails [`Self::forward`].
     pub(super) fn request_consume(&mut self, queue: &str, tag: &str, arguments: &[u8]) {
-        let consume = BasicConsume {
-            queue: short(queue),
-            consumer_tag: short(tag),
-            no_ack: self.ack_mode == AckMode::NoAck,
-            arguments: table(arguments),
-            ..BasicConsume::default()
+        let consumer = Consumer {
+            queue,
+            tag,
+            arguments,
+            prefetch: 0,
+            ack_mode: self.ack_mode,
         };
-        self.source.send(CHANNEL, consume);
-        self.consumer = Some(tag.to_owned());
+        if let Some(source) = &mut self.source {
+            source.send(CHANNEL, consumer.request());
+            self.subscription.consumer = Some(tag.to_owned());
+        }
     }
 
-    /// Stops consuming. Deliveries that are under way still arrive.
+    /// Stops consuming. Deliveries that are in flight still arrive.
     pub(super) fn cancel(&mut self) {
-        if let Some(tag) = self.consumer.take() {
-            self.source.send(
-                CHANNEL,
-                BasicCancel {
-                    consumer_tag: short(&tag),
-                    no_wait: true,
-                },
-            );
+        if let Some(source) = &mut self.source
+            && let Some(tag) = self.subscription.consumer.take()
+        {
+            let cancel = BasicCancel {
+                consumer_tag: short(&tag),
+                no_wait: false,
+            };
+            source.send(CHANNEL, cancel);
+            self.cancellations += 1;
         }
     }
 
     pub(super) fn is_consuming(&self) -> bool {
-        self.consumer.is_some()
+        self.subscription.consumer.is_some()
+    }
+
+    /// Returns whether the destination is connected, and earlier consumers have left nothing to do.
+    pub(super) fn may_consume(&self) -> bool {
+        let is_idle = !self.is_consuming() && self.cancellations == 0 && self.pending() == 0;
+        is_idle && self.destination.is_some()
     }
 
     /// Returns the number of messages that are delivered but not yet forwarded.
@@ -180,9 +248,21 @@ impl Pump {
         self.held_tags.len()
     }
 
+    /// Returns the offset of the first message that has not been forwarded, once a stream has
+    /// delivered any.
+    pub(super) fn next_offset(&self) -> Option<u64> {
+        match self.held_tags.first_key_value() {
+            Some((_, offset)) => *offset,
+            None => self.last_offset?.checked_add(1),
+        }
+    }
+
     pub(super) fn has_refusals(&self) -> bool {
-        // The window is still 1 while a nacked message is being tried again.
-        !self.refused.is_empty() || self.window == 1
+        !self.refused.is_empty() || self.is_retrying
+    }
+
+    pub(super) fn is_blocked(&self) -> bool {
+        self.destination.as_ref().is_some_and(|end| end.is_blocked)
     }
 
     pub(super) fn has_acknowledgements(&self) -> bool {
@@ -196,15 +276,27 @@ impl Pump {
         mut convert: impl FnMut(Delivery) -> Result<Option<Message>, Failure>,
     ) -> Result<(), Failure> {
         self.handle_destination()?;
-        while let Some(event) = self.source.next_event()? {
+        while let Some(event) = self.next_source_event()? {
             match event {
-                Event::Delivery(delivery) => self.accept(delivery, &mut convert)?,
+                Event::Delivery(delivery) => {
+                    if self.admit(delivery.tag)? {
+                        let (tag, offset) = (delivery.tag, self.offset_of(&delivery));
+                        self.hold(tag, offset, convert(delivery))?;
+                    }
+                }
+                Event::Oversized { tag, size, limit } => {
+                    if self.admit(tag)? {
+                        let reason = format!(
+                            "a message has {size} bytes, and this node's limits.message_bytes_max is {limit}"
+                        );
+                        self.hold(tag, None, Err(End::Source.failure(reason)))?;
+                    }
+                }
                 Event::Cancelled => {
-                    return Err(self.source.failure("the broker cancelled the consumer; the queue was deleted or is unavailable"));
+                    self.subscription.consumer = None;
+                    return Err(End::Source.failure("the broker cancelled the consumer; the queue was deleted or is unavailable, or a delivery timed out"));
                 }
-                Event::Reply(payload) => {
-                    self.source_counts = QueueCounts::from_reply(&payload).or(self.source_counts);
-                }
+                Event::Reply(payload) => self.handle_reply(&payload),
                 Event::Returned
                 | Event::Confirm { .. }
                 | Event::Blocked(_)
@@ -215,8 +307,39 @@ impl Pump {
         Ok(())
     }
 
+    fn next_source_event(&mut self) -> Result<Option<Event>, Failure> {
+        let Some(source) = &mut self.source else {
+            return Ok(None);
+        };
+        source.next_event().map_err(|failure| Failure {
+            // Without a code, the input was invalid. Such a delivery would come again on each
+            // attempt, and have all others requeued with it.
+            is_permanent: self.subscription.retention == Retention::Requeued
+                && matches!(
+                    failure.reply_code,
+                    None | Some(FRAME_ERROR | CONTENT_TOO_LARGE)
+                ),
+            ..failure
+        })
+    }
+
+    fn handle_reply(&mut self, payload: &[u8]) {
+        let watched = self.subscription.watched_queue.as_deref();
+        match Method::decode(payload) {
+            Ok(Method::BasicCancelOk(_)) => {
+                self.cancellations = self.cancellations.saturating_sub(1);
+            }
+            Ok(Method::QueueDeclareOk(ok)) if Some(ok.queue) == watched.map(short) => {
+                self.source_counts = QueueCounts::from_reply(payload);
+            }
+            Ok(_) | Err(_) => {}
+        }
+    }
+
     fn handle_destination(&mut self) -> Result<(), Failure> {
-        while let Some(event) = self.destination.next_event()? {
+        while let Some(destination) = &mut self.destination
+            && let Some(event) = destination.next_event()?
+        {
             match event {
                 Event::Confirm {
                     tag,
@@ -225,12 +348,12 @@ impl Pump {
                 } => self.confirm(tag, multiple, accepted),
                 // A return precedes the message's confirm, so the message is not acknowledged.
                 Event::Returned if self.unroutable == Unroutable::Fail => {
-                    return Err(self
-                        .destination
-                        .failure("a message was returned; the queue was deleted"));
+                    let reason = "a message was returned; the queue was deleted";
+                    return Err(End::Destination.failure(reason));
                 }
                 Event::Returned => self.counts.unroutable += 1,
                 Event::Delivery(_)
+                | Event::Oversized { .. }
                 | Event::Cancelled
                 | Event::Reply(_)
                 | Event::Blocked(_)
@@ -239,7 +362,8 @@ impl Pump {
         }
         let needs_confirms =
             self.ack_mode == AckMode::OnConfirm && !warren_model::mutant!(LinkAcksEarly);
-        if !needs_confirms && self.destination.output_len() == 0 {
+        let is_written = |destination: &Connection| destination.output_len() == 0;
+        if !needs_confirms && self.destination.as_ref().is_some_and(is_written) {
             self.confirm(self.last_sequence, true, true);
         }
         Ok(())
@@ -250,47 +374,81 @@ impl Pump {
         while let Some((&next, _)) = self.published.range(first..=sequence).next()
             && let Some(held) = self.published.remove(&next)
         {
-            if accepted {
-                self.held_tags.remove(&held.tag);
-                self.held_bytes -= held.size();
-                self.settled.push(held.tag);
-                self.counts.forwarded += 1;
-                self.window = self.window.saturating_add(1);
-                self.retry_delay = RETRY_DELAY_MIN;
-            } else {
+            self.is_recovering = false;
+            if !accepted {
                 self.refused.insert(held.tag, held);
+                continue;
             }
+            self.held_tags.remove(&held.tag);
+            self.held_bytes -= held.size();
+            self.counts.forwarded += 1;
+            if self.source.is_some() {
+                self.settled.push(held.tag);
+            }
+            if self.source.is_some() || self.subscription.retention != Retention::Requeued {
+                self.counts.moved += 1;
+            }
+            match self.suspects.checked_sub(1) {
+                Some(suspects) => self.suspects = suspects,
+                None => self.window = self.window.saturating_add(1),
+            }
+            (self.is_retrying, self.retry_delay) = (false, RETRY_DELAY_MIN);
         }
     }
 
-    fn accept(
-        &mut self,
-        delivery: Delivery,
-        convert: &mut impl FnMut(Delivery) -> Result<Option<Message>, Failure>,
-    ) -> Result<(), Failure> {
-        let tag = delivery.tag;
+    /// Returns whether a delivery is within the quota. Others are requeued when the source closes.
+    fn admit(&mut self, tag: u64) -> Result<bool, Failure> {
         if tag <= std::mem::replace(&mut self.last_tag, tag) {
-            return Err(self
-                .source
-                .failure("the broker's delivery tags do not increase"));
+            return Err(End::Source.failure("the broker's delivery tags do not increase"));
         }
-        if self.quota == Some(0) {
-            return Ok(());
+        let quota = &mut self.subscription.quota;
+        if *quota == Some(0) {
+            return Ok(false);
         }
-        self.quota = self.quota.map(|quota| quota - 1);
-        if self.quota == Some(0) {
+        *quota = quota.map(|quota| quota - 1);
+        if *quota == Some(0) {
             // Acknowledgements would otherwise draw more messages, and flag them as redelivered.
             self.cancel();
         }
-        match convert(delivery)? {
-            Some(message) => {
+        Ok(true)
+    }
+
+    /// Returns a delivery's offset. The first delivery without one shows that the source is no
+    /// stream.
+    fn offset_of(&mut self, delivery: &Delivery) -> Option<u64> {
+        let offset = (self.subscription.may_be_stream).then(|| stream_offset(&delivery.message));
+        self.subscription.may_be_stream = offset.flatten().is_some();
+        offset.flatten()
+    }
+
+    fn hold(
+        &mut self,
+        tag: u64,
+        offset: Option<u64>,
+        converted: Result<Option<Message>, Failure>,
+    ) -> Result<(), Failure> {
+        match converted {
+            Ok(Some(message)) => {
                 let held = Held { tag, message };
-                self.held_tags.insert(tag);
+                self.held_tags.insert(tag, offset);
                 self.held_bytes += held.size();
                 self.waiting.push_back(held);
             }
-            None => self.settled.push(tag),
+            Ok(None) => self.settled.push(tag),
+            // A halt would lose this message too, and all behind it.
+            Err(failure) if self.subscription.retention == Retention::Lost => {
+                self.settled.push(tag);
+                self.counts.dropped += 1;
+                self.counts.moved += 1;
+                self.drop_reason = Some(failure.reason);
+            }
+            Err(failure) => {
+                // No later message is accepted, so no acknowledgement can include this one.
+                (self.subscription.quota, self.has_left_message) = (Some(0), true);
+                return Err(End::Source.permanent_failure(failure.reason));
+            }
         }
+        self.last_offset = offset;
         Ok(())
     }
 
@@ -302,13 +460,13 @@ impl Pump {
             }
             return;
         }
-        while !self.destination.is_blocked
-            && self.destination.output_len() < OUTPUT_MAX
+        while let Some(destination) = &mut self.destination
+            && !destination.is_blocked
+            && destination.output_len() < OUTPUT_MAX
             && self.published.len() < self.window
             && let Some(held) = self.waiting.pop_front()
         {
-            self.destination
-                .publish(&held.message, self.unroutable != Unroutable::Drop);
+            destination.publish(&held.message, self.unroutable != Unroutable::Drop);
             self.last_sequence += 1;
             self.published.insert(self.last_sequence, held);
         }
@@ -316,10 +474,10 @@ impl Pump {
 
     /// Acknowledges the deliveries that have been forwarded or dropped.
     pub(super) fn acknowledge(&mut self) {
-        if self.ack_mode == AckMode::NoAck {
+        let (Some(source), false) = (&mut self.source, self.ack_mode == AckMode::NoAck) else {
             return self.settled.clear();
-        }
-        let first_held = self.held_tags.first().copied().unwrap_or(u64::MAX);
+        };
+        let first_held = self.held_tags.keys().next().copied().unwrap_or(u64::MAX);
         let contiguous = self
             .settled
             .iter()
@@ -327,7 +485,7 @@ impl Pump {
             .filter(|tag| *tag < first_held)
             .max();
         if let Some(delivery_tag) = contiguous {
-            self.source.send(
+            source.send(
                 CHANNEL,
                 BasicAck {
                     delivery_tag,
@@ -336,7 +494,7 @@ impl Pump {
             );
         }
         for delivery_tag in self.settled.drain(..).filter(|tag| *tag > first_held) {
-            self.source.send(
+            source.send(
                 CHANNEL,
                 BasicAck {
                     delivery_tag,
@@ -349,10 +507,14 @@ impl Pump {
     /// Performs I/O until [`Self::forward`] has something to do. It is cancel safe.
     pub(super) async fn wait(&mut self) -> Result<(), Failure> {
         poll_fn(|cx| {
-            let has_room =
-                self.held_bytes < HELD_BYTES_MAX && self.source.output_len() < HELD_BYTES_MAX;
-            let mut is_ready = self.destination.poll_io(cx, true)?.is_ready();
-            is_ready |= self.source.poll_io(cx, has_room)?.is_ready();
+            let mut is_ready = false;
+            if let Some(destination) = &mut self.destination {
+                is_ready |= destination.poll_io(cx, true)?.is_ready();
+            }
+            if let Some(source) = &mut self.source {
+                let has_room = self.held_bytes.max(source.output_len()) < HELD_BYTES_MAX;
+                is_ready |= source.poll_io(cx, has_room)?.is_ready();
+            }
             if self
                 .retry
                 .take_if(|timer| timer.as_mut().poll(cx).is_ready())
@@ -361,7 +523,7 @@ impl Pump {
                 while let Some((_, held)) = self.refused.pop_last() {
                     self.waiting.push_front(held);
                 }
-                self.window = 1;
+                (self.window, self.is_retrying) = (1, true);
                 is_ready = true;
             }
             if is_ready {
@@ -373,33 +535,26 @@ impl Pump {
         .await
     }
 
-    /// Stops consuming and briefly waits for the confirms of the held messages, so that an orderly
-    /// stop causes no duplicates.
+    /// Stops consuming, and briefly goes on forwarding the delivered messages. An orderly stop
+    /// therefore causes neither duplicates nor requeues, unless the destination is stalled.
     pub(super) async fn drain(
         &mut self,
         mut convert: impl FnMut(Delivery) -> Result<Option<Message>, Failure>,
     ) -> Result<(), Failure> {
         self.cancel();
-        if self.ack_mode != AckMode::NoAck {
-            self.quota = Some(0);
-        }
         let drained = async {
-            loop {
+            while self.destination.is_some() {
                 self.forward(&mut convert)?;
                 self.acknowledge();
-                if self.published.is_empty() {
-                    return Ok(());
+                let expects_deliveries = self.source.is_some() && self.cancellations > 0;
+                let is_stalled = self.is_blocked() || !self.refused.is_empty();
+                if self.published.is_empty() && (is_stalled || !expects_deliveries) {
+                    break;
                 }
                 self.wait().await?;
             }
+            Ok(())
         };
         timeout(DRAIN_TIMEOUT, drained).await.unwrap_or(Ok(()))
-    }
-
-    /// Acknowledges what has been forwarded, and closes both connections.
-    pub(super) async fn close(mut self) {
-        self.cancel();
-        self.acknowledge();
-        futures::join!(self.destination.close(), self.source.close());
     }
 }

@@ -1,18 +1,24 @@
 use super::pump::{Pump, Unroutable};
+use super::subscription::{Retention, Subscription};
 use crate::client::{CHANNEL, Connection, Delivery, Message};
 use crate::definition::AckMode;
 use crate::status::{End, Failure};
 use futures::FutureExt;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use warren_protocol::{
-    BasicAck, BasicDeliver, BasicNack, BasicReturn, CLASS_BASIC, FrameKind, Method, parse_frame,
-    write_content,
+    BasicAck, BasicDeliver, BasicNack, BasicReturn, CLASS_BASIC, ChannelClose, FrameKind, Method,
+    parse_frame, write_content,
 };
 
 /// The broker's side of one connection.
 struct Broker(DuplexStream);
 
 impl Broker {
+    fn connect(end: End) -> (Connection, Self) {
+        let (near, far) = tokio::io::duplex(64 << 20);
+        (Connection::new(end, Box::new(near), 1 << 20), Self(far))
+    }
+
     async fn send(&mut self, method: impl Into<Method<'_>>, body: &[u8]) {
         let (method, mut out) = (method.into(), Vec::new());
         method.write(CHANNEL, &mut out);
@@ -25,7 +31,7 @@ impl Broker {
     /// Returns the bodies, acknowledgements and cancellations that have arrived.
     fn received(&mut self) -> Vec<String> {
         let (mut bytes, mut seen) = (Vec::new(), Vec::new());
-        while self.0.read_buf(&mut bytes).now_or_never().is_some() {}
+        while matches!(self.0.read_buf(&mut bytes).now_or_never(), Some(Ok(1..))) {}
         let mut rest = &bytes[..];
         while let Some(frame) = parse_frame(rest, 0).unwrap() {
             rest = &rest[frame.wire_len()..];
@@ -39,6 +45,7 @@ impl Broker {
                     ));
                 }
                 (FrameKind::Method, Ok(Method::BasicCancel(_))) => seen.push("cancel".into()),
+                (FrameKind::Method, Ok(Method::BasicNack(_))) => seen.push("nack".into()),
                 _ => {}
             }
         }
@@ -57,16 +64,16 @@ fn unchanged(delivery: Delivery) -> Result<Option<Message>, Failure> {
 }
 
 impl Rig {
-    async fn new(ack_mode: AckMode, unroutable: Unroutable) -> Self {
-        let [(from, mut source), (to, mut destination)] =
-            [End::Source, End::Destination].map(|end| {
-                let (near, far) = tokio::io::duplex(64 << 20);
-                (Connection::new(end, Box::new(near), 1 << 20), Broker(far))
-            });
-        let mut pump = Pump::new(from, to, ack_mode);
-        source.send(Method::BasicQosOk, b"").await;
-        destination.send(Method::ConfirmSelectOk, b"").await;
-        pump.configure(0, unroutable).await.unwrap();
+    fn new(ack_mode: AckMode, unroutable: Unroutable) -> Self {
+        Self::subscribed(ack_mode, unroutable, Subscription::default())
+    }
+
+    fn subscribed(ack_mode: AckMode, unroutable: Unroutable, subscription: Subscription) -> Self {
+        let [(from, source), (to, destination)] =
+            [End::Source, End::Destination].map(Broker::connect);
+        let mut pump = Pump::new(ack_mode, unroutable);
+        pump.attach_source(from, subscription);
+        pump.destination = Some(to);
         pump.request_consume("q", "tag", &[]);
         Self {
             pump,
@@ -102,6 +109,22 @@ impl Rig {
             .await;
     }
 
+    /// Closes the destination's channel with `code`, connects again, and returns the failure.
+    async fn fail_destination(&mut self, reply_code: u16) -> Failure {
+        let close = ChannelClose {
+            reply_code,
+            ..ChannelClose::default()
+        };
+        self.destination.send(close, b"").await;
+        let mut failure = self.settle().await.unwrap_err();
+        self.pump.diagnose(&mut failure);
+        self.pump.detach_destination();
+        let (connection, broker) = Broker::connect(End::Destination);
+        (self.pump.destination, self.destination) = (Some(connection), broker);
+        self.settle().await.unwrap();
+        failure
+    }
+
     /// Runs the pump until it would have to wait.
     async fn settle(&mut self) -> Result<(), Failure> {
         loop {
@@ -117,7 +140,7 @@ impl Rig {
 
 #[tokio::test]
 async fn only_confirmed_deliveries_are_acknowledged() {
-    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail).await;
+    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
     rig.deliver(1..=4, 0).await;
     rig.settle().await.unwrap();
     assert_eq!(rig.destination.received(), ["m1", "m2", "m3", "m4"]);
@@ -133,7 +156,7 @@ async fn only_confirmed_deliveries_are_acknowledged() {
 
 #[tokio::test]
 async fn nacked_messages_are_retried_in_order_one_at_first() {
-    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail).await;
+    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
     rig.deliver(1..=3, 0).await;
     rig.settle().await.unwrap();
     rig.destination.received();
@@ -162,7 +185,7 @@ async fn nacked_messages_are_retried_in_order_one_at_first() {
 
 #[tokio::test]
 async fn message_returned_by_a_missing_queue_is_not_acknowledged() {
-    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail).await;
+    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
     rig.deliver(1..=1, 0).await;
     rig.settle().await.unwrap();
     rig.destination.send(BasicReturn::default(), b"m1").await;
@@ -173,8 +196,11 @@ async fn message_returned_by_a_missing_queue_is_not_acknowledged() {
 
 #[tokio::test]
 async fn deliveries_beyond_the_quota_stay_in_the_source() {
-    let mut rig = Rig::new(AckMode::OnPublish, Unroutable::Count).await;
-    rig.pump.quota = Some(2);
+    let limited = Subscription {
+        quota: Some(2),
+        ..Subscription::default()
+    };
+    let mut rig = Rig::subscribed(AckMode::OnPublish, Unroutable::Count, limited);
     rig.deliver(1..=4, 0).await;
     rig.settle().await.unwrap();
     assert_eq!(rig.destination.received(), ["m1", "m2"]);
@@ -183,7 +209,7 @@ async fn deliveries_beyond_the_quota_stay_in_the_source() {
 
 #[tokio::test]
 async fn source_is_not_read_while_the_destination_does_not_confirm() {
-    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail).await;
+    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
     rig.deliver(1..=40, 1_000_000).await;
     rig.settle().await.unwrap();
     assert!(
@@ -191,4 +217,100 @@ async fn source_is_not_read_while_the_destination_does_not_confirm() {
         "{}",
         rig.pump.pending()
     );
+}
+
+#[tokio::test]
+async fn failed_destination_gets_the_held_messages_again_and_the_source_sees_nothing() {
+    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Count);
+    rig.deliver(1..=2, 0).await;
+    rig.settle().await.unwrap();
+    for code in [403, 404, 320, 541] {
+        assert!(!rig.fail_destination(code).await.is_permanent);
+        assert_eq!(rig.destination.received(), ["m1"]);
+        assert!(rig.pump.is_recovering && rig.source.received().is_empty());
+    }
+    rig.confirm(1, false).await;
+    rig.settle().await.unwrap();
+    assert_eq!(rig.destination.received(), ["m2"]);
+    assert_eq!(rig.source.received(), ["ack ..=1"]);
+    assert!(!rig.pump.is_recovering);
+}
+
+#[tokio::test]
+async fn refusal_is_permanent_once_it_is_known_which_message_caused_it() {
+    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
+    rig.deliver(1..=4, 0).await;
+    rig.settle().await.unwrap();
+    assert!(!rig.fail_destination(406).await.is_permanent);
+    for sequence in 1..=2 {
+        assert_eq!(rig.destination.received(), [format!("m{sequence}")]);
+        rig.confirm(sequence, false).await;
+        rig.settle().await.unwrap();
+    }
+    assert_eq!(rig.destination.received(), ["m3"]);
+    assert!(rig.fail_destination(406).await.is_permanent);
+}
+
+#[tokio::test]
+async fn oversized_message_ends_forwarding_behind_its_predecessors() {
+    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
+    rig.deliver(1..=1, 0).await;
+    rig.deliver(2..=2, 1 << 20).await;
+    rig.deliver(3..=3, 0).await;
+    assert!(rig.settle().await.unwrap_err().is_permanent);
+    rig.settle().await.unwrap();
+    assert_eq!(rig.destination.received(), ["m1"]);
+    rig.confirm(1, false).await;
+    rig.settle().await.unwrap();
+    let closed = rig.pump.detach_source(true).unwrap().close();
+    assert!(closed.now_or_never().is_none());
+    assert_eq!(rig.source.received(), ["ack ..=1", "cancel", "nack"]);
+}
+
+#[tokio::test]
+async fn source_that_keeps_nothing_never_causes_a_halt() {
+    let exclusive = Subscription {
+        retention: Retention::Lost,
+        ..Subscription::default()
+    };
+    let mut rig = Rig::subscribed(AckMode::OnConfirm, Unroutable::Fail, exclusive);
+    rig.deliver(1..=1, 1 << 20).await;
+    rig.deliver(2..=2, 0).await;
+    rig.settle().await.unwrap();
+    assert_eq!(rig.pump.counts.dropped, 1);
+    assert!(!rig.fail_destination(406).await.is_permanent);
+    assert_eq!(rig.destination.received(), ["m2"]);
+}
+
+#[tokio::test]
+async fn messages_outlast_their_source_and_do_not_count_as_moved() {
+    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
+    rig.deliver(1..=2, 0).await;
+    rig.settle().await.unwrap();
+    rig.pump.detach_source(false);
+    rig.fail_destination(320).await;
+    for sequence in 1..=2 {
+        assert_eq!(rig.destination.received(), [format!("m{sequence}")]);
+        rig.confirm(sequence, false).await;
+        rig.settle().await.unwrap();
+    }
+    let counts = rig.pump.counts;
+    assert_eq!(
+        (rig.pump.pending(), counts.forwarded, counts.moved),
+        (0, 2, 0)
+    );
+}
+
+#[tokio::test]
+async fn unreadable_delivery_is_permanent_but_a_closed_source_is_not() {
+    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
+    let timeout = ChannelClose {
+        reply_code: 406,
+        ..ChannelClose::default()
+    };
+    rig.source.send(timeout, b"").await;
+    assert!(!rig.settle().await.unwrap_err().is_permanent);
+    let huge_header = [2, 0, 1, 0x7f, 0, 0, 0, 0];
+    rig.source.0.write_all(&huge_header).await.unwrap();
+    assert!(rig.settle().await.unwrap_err().is_permanent);
 }

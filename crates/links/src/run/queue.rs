@@ -4,9 +4,11 @@
 //! Demand is checked periodically, and before each batch of acknowledgements, which would draw more
 //! messages. The local queue thus receives about one prefetch more than its consumers take.
 
-use super::pump::{Pump, Unroutable};
+use super::destination::Target;
+use super::pump::Pump;
+use super::subscription::{self, Subscription};
 use super::{Endpoint, Task, Transfer, headers};
-use crate::client::{Delivery, Message, short, table};
+use crate::client::{Connection, Delivery, Message, short, table};
 use crate::definition::TransferOptions;
 use crate::definition::uri::Uris;
 use crate::plan::Federated;
@@ -51,9 +53,12 @@ struct QueueTransfer<'a> {
 impl QueueTransfer<'_> {
     async fn follow_demand(&mut self, pump: &mut Pump) {
         let id = &self.task.id;
+        if pump.source.is_none() {
+            return;
+        }
         if !self.task.host.has_idle_consumer(&id.vhost, &id.name).await {
             pump.cancel();
-        } else if !pump.is_consuming() && pump.pending() == 0 {
+        } else if pump.may_consume() {
             let arguments = OwnedTable::from_iter([("x-priority", -1_i64)]).to_bytes();
             let tag = self.link.upstream.consumer_tag(&id.upstream);
             pump.request_consume(&id.upstream_name, &tag, &arguments);
@@ -80,14 +85,18 @@ impl Transfer for QueueTransfer<'_> {
         )
     }
 
+    fn target(&self) -> Target {
+        Target::FederatedQueue
+    }
+
     async fn prepare(
         &mut self,
-        pump: &mut Pump,
-        [(uri, _), _]: [Endpoint<'_>; 2],
-    ) -> Result<(), Failure> {
+        source: &mut Connection,
+        (uri, _): Endpoint<'_>,
+    ) -> Result<Subscription, Failure> {
         let id = &self.task.id;
         self.uri = uri.to_string();
-        if !pump.source.peer.has_consumer_priorities {
+        if !source.peer.has_consumer_priorities {
             return Err(End::Source.failure("the broker does not support consumer priorities"));
         }
         let local = (self.task.host.table().queue(&id.vhost, &id.name))
@@ -103,9 +112,9 @@ impl Transfer for QueueTransfer<'_> {
             arguments: table(&arguments),
             ..QueueDeclare::default()
         };
-        pump.source.ensure_queue(declare).await?;
-        pump.configure(self.options().prefetch, Unroutable::Fail)
-            .await
+        source.ensure_queue(declare).await?;
+        subscription::set_prefetch(source, self.options().prefetch).await?;
+        Ok(Subscription::default())
     }
 
     fn convert(

@@ -3,9 +3,12 @@
 //! A shovel with a limit stores its progress in the routing table once a second and when it stops.
 //! After a crash, its successor may therefore move up to a second's worth of messages too many.
 
-use super::pump::{Pump, Unroutable};
-use super::{Endpoint, Flow, Task, Transfer, headers};
-use crate::client::{CHANNEL, Delivery, Message, short, table};
+use super::destination::Target;
+use super::pump::Pump;
+use super::stream_position::PositionTracker;
+use super::subscription::{Consumer, Retention, Subscription};
+use super::{Endpoint, Flow, Task, Transfer, destination, headers};
+use crate::client::{CHANNEL, Connection, Delivery, Message, passive_queue, short};
 use crate::definition::TransferOptions;
 use crate::definition::shovel::{Destination, Limit, Shovel, Source};
 use crate::definition::uri::Uris;
@@ -14,7 +17,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
-use warren_model::link::{LinkAction, LinkChange};
+use warren_model::link::LinkAction;
 use warren_protocol::{OwnedTable, QueueBind, QueueDeclare};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -51,13 +54,16 @@ pub(super) async fn run(task: &Task, shovel: &Shovel) {
         deadline: shovel.lifetime.map(|lifetime| Instant::now() + lifetime),
         stored,
         empty_ticks: 0,
+        position: PositionTracker::new(task),
     };
-    task.retry(&mut transfer).await;
+    let flow = task.retry(&mut transfer).await;
+    // A failure only makes the successor repeat some messages.
+    let _ = transfer.position.store().await;
     if let Some(stored) = transfer.store_progress() {
         // A failure only makes the successor's count less exact.
         let _ = stored.await;
     }
-    if transfer.flow() == Flow::Finished {
+    if flow == Flow::Finished {
         finish(task).await;
     }
 }
@@ -67,13 +73,11 @@ async fn finish(task: &Task) {
     let (vhost, name, forwarded) = (&task.id.vhost, &task.id.name, task.status.lock().forwarded);
     tracing::info!(vhost, name, forwarded, "shovel finished");
     let delete = async {
-        while let Err(error) = propose(
-            task,
-            LinkAction::Finish {
+        while let Err(error) = task
+            .propose(LinkAction::Finish {
                 revision: task.revision,
-            },
-        )
-        .await
+            })
+            .await
         {
             tracing::warn!(
                 vhost,
@@ -86,13 +90,6 @@ async fn finish(task: &Task) {
     };
     task.unless_stopped(delete).await;
     task.stopped().await;
-}
-
-fn propose(task: &Task, action: LinkAction) -> BoxFuture<'static, Result<(), String>> {
-    task.host.propose(LinkChange {
-        parameter: task.id.parameter(),
-        action,
-    })
 }
 
 struct ShovelTransfer<'a> {
@@ -108,6 +105,7 @@ struct ShovelTransfer<'a> {
     /// The remaining count that was last proposed.
     stored: Option<u64>,
     empty_ticks: u32,
+    position: PositionTracker<'a>,
 }
 
 impl ShovelTransfer<'_> {
@@ -120,39 +118,33 @@ impl ShovelTransfer<'_> {
         let remaining = self.remaining().filter(|left| Some(*left) != self.stored)?;
         self.stored = Some(remaining);
         let revision = self.task.revision;
-        Some(propose(
-            self.task,
-            LinkAction::Progress {
-                revision,
-                remaining,
-            },
-        ))
+        Some(self.task.propose(LinkAction::Progress {
+            revision,
+            remaining,
+        }))
     }
 
     /// Declares the source, and returns its number of ready messages.
-    async fn declare_source(&mut self, pump: &mut Pump) -> Result<u32, Failure> {
+    async fn declare_source(&mut self, source: &mut Connection) -> Result<u32, Failure> {
         match &self.shovel.source {
             Source::Queue { name, declare } => {
                 self.queue.clone_from(name);
-                Ok(pump
-                    .source
-                    .ensure_queue(durable_queue(name, declare.as_deref()))
-                    .await?
-                    .ready)
+                let declare = destination::durable_queue(name, declare.as_deref());
+                Ok(source.ensure_queue(declare).await?.ready)
             }
             Source::Exchange { name, key } => {
                 let exclusive = QueueDeclare {
                     exclusive: true,
                     ..QueueDeclare::default()
                 };
-                self.queue = pump.source.declare_queue(exclusive).await?.0;
+                self.queue = source.declare_queue(exclusive).await?.0;
                 let bind = QueueBind {
                     queue: short(&self.queue),
                     exchange: short(name),
                     routing_key: short(key),
                     ..QueueBind::default()
                 };
-                pump.source.call(CHANNEL, bind).await.map(|_| 0)
+                source.call(CHANNEL, bind).await.map(|_| 0)
             }
         }
     }
@@ -209,20 +201,11 @@ impl ShovelTransfer<'_> {
         } else {
             0
         };
-        if pump.pending() == 0 {
-            pump.source.send(CHANNEL, durable_queue(&self.queue, None));
+        if pump.pending() == 0
+            && let Some(source) = &mut pump.source
+        {
+            source.send(CHANNEL, passive_queue(short(&self.queue)));
         }
-    }
-}
-
-/// Returns a declaration with `arguments`, or a passive one without.
-fn durable_queue<'a>(name: &'a str, arguments: Option<&'a [u8]>) -> QueueDeclare<'a> {
-    QueueDeclare {
-        queue: short(name),
-        passive: arguments.is_none(),
-        durable: true,
-        arguments: table(arguments.unwrap_or_default()),
-        ..QueueDeclare::default()
     }
 }
 
@@ -236,50 +219,71 @@ impl Transfer for ShovelTransfer<'_> {
         (format!("Shovel {}", self.task.id.name), uris)
     }
 
-    async fn prepare(&mut self, pump: &mut Pump, ends: [Endpoint<'_>; 2]) -> Result<(), Failure> {
+    fn target(&self) -> Target {
+        Target::Shovel(self.shovel.destination.clone())
+    }
+
+    fn connected(&mut self, ends: [Endpoint<'_>; 2]) {
+        self.forward_entry = self.describe(ends);
+    }
+
+    async fn prepare(
+        &mut self,
+        source: &mut Connection,
+        endpoint: Endpoint<'_>,
+    ) -> Result<Subscription, Failure> {
         let shovel = self.shovel;
-        (self.forward_entry, self.empty_ticks) = (self.describe(ends), 0);
-        let unroutable = match &shovel.destination {
-            Destination::Queue { name, declare } => {
-                pump.destination
-                    .ensure_queue(durable_queue(name, declare.as_deref()))
-                    .await?;
-                Unroutable::Fail
-            }
-            Destination::Exchange { .. } => Unroutable::Count,
-        };
-        let ready = self.declare_source(pump).await?;
+        self.empty_ticks = 0;
+        let ready = self.declare_source(source).await?;
         if shovel.limit == Limit::QueueLength && self.remaining().is_none() {
             // Stored first, because a successor would count the messages that have arrived since.
             let (revision, remaining) = (self.task.revision, ready.into());
-            let stored = propose(
-                self.task,
-                LinkAction::Progress {
+            let stored = self
+                .task
+                .propose(LinkAction::Progress {
                     revision,
                     remaining,
-                },
-            )
-            .await;
+                })
+                .await;
             stored.map_err(|error| {
                 End::Source.failure(format_args!("failed to store the queue's length: {error}"))
             })?;
             self.stored = Some(remaining);
             self.task.status.lock().remaining = self.stored;
         }
-        pump.quota = self.remaining();
-        let prefetch = match (pump.quota.map(u16::try_from), shovel.transfer.prefetch) {
-            (Some(Ok(0)), _) => return Ok(()),
+        let quota = self.remaining();
+        let prefetch = match (quota.map(u16::try_from), shovel.transfer.prefetch) {
+            (Some(Ok(0)), _) => return Ok(Subscription::default()),
             (Some(Ok(quota)), 0) => quota,
             (Some(Ok(quota)), prefetch) => quota.min(prefetch),
             (Some(Err(_)) | None, prefetch) => prefetch,
         };
-        pump.configure(prefetch, unroutable).await?;
         let tag = match shovel.consumer_tag.as_str() {
             "" => format!("shovel-{}", self.task.id.name),
             tag => tag.to_owned(),
         };
-        pump.consume(&self.queue, &tag, &shovel.consumer_arguments)
-            .await
+        let consumer = Consumer {
+            queue: &self.queue,
+            tag: &tag,
+            arguments: &shovel.consumer_arguments,
+            prefetch,
+            ack_mode: shovel.transfer.ack_mode,
+        };
+        let subscription = match shovel.source {
+            Source::Queue { .. } => {
+                let origin = (endpoint, &shovel.source_uris);
+                (self.position.consume(source, origin, consumer, ready)).await?
+            }
+            Source::Exchange { .. } => Subscription {
+                retention: Retention::Lost,
+                ..consumer.start(source).await?
+            },
+        };
+        Ok(Subscription {
+            quota,
+            watched_queue: Some(self.queue.clone()),
+            ..subscription
+        })
     }
 
     fn convert(&self, Delivery { mut message, .. }: Delivery) -> Result<Option<Message>, Failure> {
@@ -298,7 +302,12 @@ impl Transfer for ShovelTransfer<'_> {
         None
     }
 
+    fn observe(&mut self, pump: &Pump) {
+        self.position.observe(pump.next_offset());
+    }
+
     async fn tick(&mut self, pump: &mut Pump) -> Duration {
+        self.position.store_in_background();
         if let Some(stored) = self.store_progress() {
             tokio::spawn(stored);
         }

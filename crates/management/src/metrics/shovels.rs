@@ -2,7 +2,7 @@
 
 use crate::api::links::status::state_name;
 use crate::exposition::Exposition;
-use warren_links::{LinkKind, Totals};
+use warren_links::{LinkKind, Phase, Report, Totals};
 use warren_model::link::is_startable;
 use warren_node::Node;
 
@@ -57,6 +57,7 @@ pub(super) fn write(out: &mut Exposition, node: &Node) {
             out.sample(name, &[("status", state)], in_state.count());
         }
     }
+    write_causes(out, &reports, node.config().settings.metrics_objects_max);
     for (name, help, read) in COUNTERS {
         out.family(name, "counter", help);
         for kind in LinkKind::ALL {
@@ -76,4 +77,30 @@ pub(super) fn write(out: &mut Exposition, node: &Node) {
         "Paused shovels and federation upstreams in the cluster",
         paused.count(),
     );
+}
+
+/// Reports why up to `limit` links have failed. Scrapes need no login and causes name hosts and
+/// queues, so the limit is that of per-object metrics.
+fn write_causes(out: &mut Exposition, reports: &[Report], limit: usize) {
+    let name = "warren_forwarding_failure_info";
+    let help =
+        "The cause of each failed shovel or federation link, if http.metrics_objects_max is set";
+    out.family(name, "gauge", help);
+    let failed = reports
+        .iter()
+        .filter_map(|report| match &report.status.phase {
+            Phase::Failed(failure) => Some((&report.id, failure)),
+            Phase::Starting | Phase::Running => None,
+        });
+    for (id, failure) in failed.take(limit) {
+        let labels = [
+            ("id", &*format!("{:08x}", id.short())),
+            ("kind", id.kind.name()),
+            ("vhost", &id.vhost),
+            ("name", &id.name),
+            ("end", failure.end.name()),
+            ("reason", &failure.reason),
+        ];
+        out.sample(name, &labels, 1);
+    }
 }

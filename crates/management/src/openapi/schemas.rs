@@ -400,7 +400,7 @@ fn response_schemas() -> Map<String, Value> {
     let rows = [
         (
             "Overview",
-            "product_name:s product_version:s rabbitmq_version:s management_version:s cluster_name:s node:s object_totals:o queue_totals:o message_stats:o churn_rates:o exchange_types:a listeners:a disable_stats:b enable_queue_totals:b default_queue_type:s message_bytes_max:n",
+            "product_name:s product_version:s rabbitmq_version:s management_version:s cluster_name:s node:s object_totals:o queue_totals:o message_stats:o churn_rates:o exchange_types:a listeners:a failed_link_count:n failed_links:a disable_stats:b enable_queue_totals:b default_queue_type:s message_bytes_max:n",
         ),
         ("Node", "name:s type:s running:b"),
         (
@@ -460,11 +460,11 @@ fn response_schemas() -> Map<String, Value> {
         ("SuperStream", "vhost:s name:s partitions:a binding_keys:a"),
         (
             "Shovel",
-            "vhost:s name:s type:s state:s node:s timestamp:s forwarded:n pending:n reason:s failed_end:s",
+            "vhost:s name:s type:s state:s node:s timestamp:s forwarded:n pending:n dropped:n reason:s failed_end:s halted:b",
         ),
         (
             "FederationLink",
-            "vhost:s id:s type:s upstream:s uri:s status:s node:s timestamp:s forwarded:n error:s failed_end:s",
+            "vhost:s id:s type:s upstream:s uri:s status:s node:s timestamp:s forwarded:n dropped:n error:s failed_end:s halted:b",
         ),
         (
             "FederationUpstream",

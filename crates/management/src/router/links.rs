@@ -1,6 +1,7 @@
 //! The routes for shovels and federation.
 
 use crate::api::links::control::{self, Component};
+use crate::api::links::failures;
 use crate::api::links::status::{self, Selection};
 use axum::routing::{delete, get, put};
 use axum::{Extension, Router};
@@ -17,7 +18,7 @@ pub(super) fn routes() -> Router<Arc<Node>> {
         )
         .layer(Extension(Selection::FederationDown));
     Router::new()
-        .route("/api/health/checks/links", get(status::check))
+        .route("/api/health/checks/links", get(failures::check))
         .merge(shovel_routes())
         .merge(federation_routes())
         .merge(down)

@@ -50,9 +50,9 @@ export class Findings {
 
 /** @param {Finding} finding @returns {Problem} */
 export function problemOf(finding) {
-  const { check, vhost, queue, exchange, node, summary, remedy } = finding;
+  const { check, vhost, queue, exchange, shovel, node, summary, remedy } = finding;
   return {
-    id: JSON.stringify([check, vhost, queue, exchange, node]),
+    id: JSON.stringify([check, vhost, queue, exchange, shovel, node]),
     tone: toneOf(finding),
     title: summary,
     remedy: [...withCommands(remedy), " ", subjectLinks(finding)],

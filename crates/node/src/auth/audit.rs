@@ -414,7 +414,7 @@ impl AuditAction {
                     LinkAction::Start { .. } | LinkAction::Resume { .. } => "link.start",
                     LinkAction::Pause => "link.pause",
                     LinkAction::Finish { .. } => "link.finish",
-                    LinkAction::Progress { .. } => return None,
+                    LinkAction::Progress { .. } | LinkAction::Store { .. } => return None,
                 };
                 let parameter = &change.parameter;
                 Self::new(

@@ -36,6 +36,8 @@ pub(crate) const LINK_VERSION: u32 = 2;
 pub const COMPATIBLE_VERSION: &str = "4.3.0";
 /// Name of the global parameter that holds the cluster name.
 pub const CLUSTER_NAME: &str = "cluster_name";
+/// The name of a cluster that was never given one.
+pub const DEFAULT_CLUSTER_NAME: &str = "warren";
 
 /// Receives what this node addresses to itself, as the transport's handler does for peers.
 pub(crate) trait Loopback: Send + Sync {
@@ -124,11 +126,21 @@ impl Cluster {
         parameter.unwrap_or_else(|| self.local.config.cluster_name.clone())
     }
 
+    /// Returns the identity that this node announces. Federation links of any broker detect loops
+    /// by the announced name, so the default name is made unique.
     pub(crate) fn identity(&self) -> ServerIdentity {
+        let cluster = self.metadata().table().read().cluster();
+        // Unlike the whole id, the lineage survives a forced recovery.
+        let id = cluster.map(|(id, _)| format!("{:016x}", warren_transport::lineage(id)));
+        let cluster_name = match (self.cluster_name(), &id) {
+            (name, Some(id)) if name == DEFAULT_CLUSTER_NAME => format!("{name}-{id}"),
+            (name, _) => name,
+        };
         ServerIdentity {
             compatible_version: COMPATIBLE_VERSION.into(),
             version: env!("CARGO_PKG_VERSION").into(),
-            cluster_name: self.cluster_name(),
+            cluster_name,
+            cluster_id: id.unwrap_or_default(),
             node_name: self.local.config.name.clone(),
         }
     }

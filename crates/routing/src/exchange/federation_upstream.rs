@@ -6,7 +6,7 @@ use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding,
 use crate::arguments::as_text;
 use crate::table::bindings::DestinationSlot;
 use warren_model::{FeatureLevel, Refusal};
-use warren_protocol::{Table, Value};
+use warren_protocol::{OwnedTable, Table, Value};
 
 /// The type name of these exchanges.
 pub const FEDERATION_UPSTREAM: &str = "x-federation-upstream";
@@ -18,10 +18,8 @@ pub const RECEIVED_FROM: &str = "x-received-from";
 pub struct HopFilter {
     /// The number of links that a message may cross.
     pub max_hops: i64,
-    /// The downstream's cluster name.
-    pub cluster: Box<[u8]>,
-    /// The downstream's virtual host.
-    pub vhost: Box<[u8]>,
+    /// The site that receives the messages.
+    pub downstream: Site,
 }
 
 impl HopFilter {
@@ -35,20 +33,45 @@ impl HopFilter {
             return Some("the message has reached the hop limit");
         }
         let mut hops = hops.iter();
-        hops.any(|hop| names_site(&hop, &self.cluster, &self.vhost))
+        hops.any(|hop| self.downstream.is_named_by(&hop))
             .then_some("the message has already been at the downstream")
     }
 }
 
-/// Returns whether an entry of `x-received-from` or `x-bound-from` names this cluster and virtual
-/// host.
-#[must_use]
-pub fn names_site(entry: &Value<'_>, cluster: &[u8], vhost: &[u8]) -> bool {
-    let Value::Table(entry) = entry else {
-        return false;
-    };
-    let text = |key| entry.get(key).and_then(|value| as_text(&value));
-    text("cluster-name") == Some(cluster) && text("vhost") == Some(vhost)
+/// A virtual host of a cluster, as loop detection identifies it.
+#[derive(Clone, Debug, Default)]
+pub struct Site {
+    /// The name that the cluster announces.
+    pub cluster: Box<[u8]>,
+    /// The id that distinguishes clusters with the same name. Empty if the broker announces none.
+    pub cluster_id: Box<[u8]>,
+    /// The virtual host.
+    pub vhost: Box<[u8]>,
+}
+
+impl Site {
+    /// Returns whether an entry of `x-received-from` or `x-bound-from` names this site. Ids are
+    /// compared only if both are known.
+    #[must_use]
+    pub fn is_named_by(&self, entry: &Value<'_>) -> bool {
+        let Value::Table(entry) = entry else {
+            return false;
+        };
+        let text = |key| entry.get(key).and_then(|value| as_text(&value));
+        text("cluster-name") == Some(&self.cluster[..])
+            && text("vhost") == Some(&self.vhost[..])
+            && (self.cluster_id.is_empty()
+                || text("cluster-id").is_none_or(|id| id == &self.cluster_id[..]))
+    }
+
+    /// Adds the keys that name this site to such an entry.
+    pub fn describe(&self, entry: &mut OwnedTable) {
+        entry.put("cluster-name", &self.cluster[..]);
+        entry.put("vhost", &self.vhost[..]);
+        if !self.cluster_id.is_empty() {
+            entry.put("cluster-id", &self.cluster_id[..]);
+        }
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -76,8 +99,11 @@ impl ExchangeType for FederationUpstream {
         let text = |key| arguments.get(key).and_then(|value| as_text(&value));
         Ok(Self(Box::new(HopFilter {
             max_hops,
-            cluster: text("x-downstream-name").unwrap_or_default().into(),
-            vhost: text("x-downstream-vhost").unwrap_or_default().into(),
+            downstream: Site {
+                cluster: text("x-downstream-name").unwrap_or_default().into(),
+                cluster_id: text("x-downstream-id").unwrap_or_default().into(),
+                vhost: text("x-downstream-vhost").unwrap_or_default().into(),
+            },
         })))
     }
 

@@ -6,6 +6,7 @@ use warren_model::command::{
     ApplyTo, ParameterKey, PasswordHashing, Permission, Policy, QueueLocation, TopicPermission,
     User, UserLimit, VhostDetails, VhostLimit,
 };
+use warren_model::link::{Halt, StreamPosition};
 use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, SessionId, ShardId};
 
 use super::ring::RingRecord;
@@ -140,6 +141,7 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             shard: ShardId(v.u16()?),
         },
         kind::REPLAY => Record::Replay(read_binding(k)?, v.u64()?),
+        kind::LINK_PROGRESS => Record::LinkProgress(read_parameter_key(k)?, read_link_progress(v)?),
         kind::CONSUMER_GROUP => Record::ConsumerGroup(read_consumer_group(k, v)?),
         kind::POLICY => Record::Policy(read_policy(k, v)?),
         kind::TOPIC_PERMISSION => Record::TopicPermission(TopicPermission {
@@ -293,6 +295,35 @@ fn read_author(v: &mut Reader<'_>) -> Option<Author> {
         tags,
         rights,
     })))
+}
+
+fn read_link_progress(v: &mut Reader<'_>) -> Option<crate::LinkProgress> {
+    let optional = |v: &mut Reader<'_>| Some(if v.bool()? { Some(v.u64()?) } else { None });
+    let mut progress = crate::LinkProgress {
+        first_revision: optional(v)?,
+        ..crate::LinkProgress::default()
+    };
+    if v.bool()? {
+        progress.position = Some(StreamPosition {
+            source: [v.u64()?, v.u64()?],
+            offset: optional(v)?,
+        });
+    }
+    if v.bool()? {
+        progress.downstream_name = Some(v.sized_text()?);
+    }
+    while !v.0.is_empty() {
+        let link = u32::from_be_bytes(v.array()?);
+        if progress.halts.keys().next_back() >= Some(&link) {
+            return None;
+        }
+        let halt = Halt {
+            is_at_source: v.bool()?,
+            reason: v.sized_text()?,
+        };
+        progress.halts.insert(link, halt);
+    }
+    (progress != crate::LinkProgress::default()).then_some(progress)
 }
 
 fn read_vhost_details(v: &mut Reader<'_>) -> Option<VhostDetails> {

@@ -58,6 +58,21 @@ fn describe(record: Record<'_>) -> RecordDescription {
             ],
         ),
         Record::Ring(record) => record.describe(),
+        Record::LinkProgress(parameter, progress) => {
+            let number = |number: Option<u64>| number.map(|n| n.to_string()).unwrap_or_default();
+            let offset = progress.position.and_then(|position| position.offset);
+            let name = progress.downstream_name.unwrap_or_default();
+            let fields = vec![
+                ("vhost", parameter.vhost),
+                ("component", parameter.component),
+                ("name", parameter.name),
+                ("first_revision", number(progress.first_revision)),
+                ("offset", number(offset)),
+                ("downstream_name", name),
+                ("halted", progress.halts.len().to_string()),
+            ];
+            ("link progress", fields)
+        }
         Record::ConsumerGroup(group) => {
             let members = group.members.iter().map(|member| {
                 let mark = if group.active == Some(*member) {

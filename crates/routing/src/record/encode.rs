@@ -348,6 +348,36 @@ pub(crate) fn author_value(authorship: &Authorship) -> Vec<u8> {
     out
 }
 
+pub(crate) fn link_progress_key(parameter: &ParameterKey) -> Vec<u8> {
+    let mut key = parameter_key(parameter);
+    key[0] = kind::LINK_PROGRESS;
+    key
+}
+
+pub(crate) fn link_progress_value(progress: &crate::LinkProgress) -> Vec<u8> {
+    let put_optional = |out: &mut Vec<u8>, number: Option<u64>| {
+        out.push(number.is_some().into());
+        out.extend(number.into_iter().flat_map(u64::to_be_bytes));
+    };
+    let mut out = vec![VERSION];
+    put_optional(&mut out, progress.first_revision);
+    out.push(progress.position.is_some().into());
+    if let Some(position) = progress.position {
+        out.extend(position.source.into_iter().flat_map(u64::to_be_bytes));
+        put_optional(&mut out, position.offset);
+    }
+    out.push(progress.downstream_name.is_some().into());
+    if let Some(name) = &progress.downstream_name {
+        put_sized(&mut out, name.as_bytes());
+    }
+    for (link, halt) in &progress.halts {
+        out.extend(link.to_be_bytes());
+        out.push(halt.is_at_source.into());
+        put_sized(&mut out, halt.reason.as_bytes());
+    }
+    out
+}
+
 pub(crate) fn vhost_details_key(vhost: &str) -> Vec<u8> {
     key(kind::VHOST_DETAILS, &[vhost])
 }

@@ -63,6 +63,7 @@ pub(crate) mod kind {
     pub const FORMER_MEMBER: u8 = 28;
     pub const LINK: u8 = 30;
     pub const AUTHOR: u8 = 31;
+    pub const LINK_PROGRESS: u8 = 32;
     pub const CONSUMER_GROUP: u8 = 45;
 }
 
@@ -142,6 +143,7 @@ pub(crate) enum Record<'a> {
     Link(ParameterKey, LinkState),
     Author(ParameterKey, Authorship),
     Level(FeatureLevel),
+    LinkProgress(ParameterKey, crate::LinkProgress),
     /// The history queue of an exchange.
     History {
         vhost: Cow<'a, str>,

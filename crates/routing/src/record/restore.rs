@@ -79,6 +79,7 @@ impl Table {
             .chain(self.ring.former_member_records())
             .chain(self.link_records())
             .chain(self.author_records())
+            .chain(self.link_progress_records())
             .chain(self.consumer_group_records())
     }
 
@@ -238,6 +239,12 @@ impl Table {
             Record::Replay(binding, round) => self
                 .load_replay(&binding, round)
                 .ok_or_else(|| inconsistent("it is a duplicate, or its binding is missing")),
+            Record::LinkProgress(parameter, progress) => {
+                if !self.links.contains_key(&parameter) {
+                    return Err(inconsistent("its link was never started"));
+                }
+                reject_duplicate(self.link_progress.insert(parameter, progress).is_some())
+            }
             Record::ConsumerGroup(group) => self.load_consumer_group(group).map_err(inconsistent),
             Record::Policy(policy) => self.load_policy(policy).map_err(inconsistent),
             Record::TopicPermission(permission) => {

@@ -68,6 +68,8 @@ pub struct Table {
     pub(crate) links: BTreeMap<ParameterKey, LinkState>,
     /// The authors of the parameters and policies that define links.
     pub(crate) authors: BTreeMap<ParameterKey, Authorship>,
+    /// The stored progress of each shovel and upstream.
+    pub(crate) link_progress: BTreeMap<ParameterKey, crate::LinkProgress>,
     pub(crate) user_limits: BTreeMap<String, Limits<UserLimit>>,
     pub(crate) globals: BTreeMap<String, String>,
     pub(crate) vhost_numbers: BTreeMap<Arc<str>, u32>,

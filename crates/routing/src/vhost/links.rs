@@ -55,9 +55,14 @@ impl Table {
         let current = self.link_state(parameter);
         let of_revision = |revision: &u64| current.filter(|state| state.revision == *revision);
         let changed = match action {
-            LinkAction::Start { value } => Some(self.started_link(parameter, value)?),
+            LinkAction::Start { value } => {
+                let started = self.started_link(parameter, value)?;
+                self.start_link_progress(parameter, applied);
+                Some(started)
+            }
             LinkAction::Resume { value } => {
                 let started = self.started_link(parameter, value)?;
+                self.start_link_progress(parameter, applied);
                 Some(LinkState {
                     paused: false,
                     ..current.unwrap_or(started)
@@ -79,6 +84,10 @@ impl Table {
                 if of_revision(revision).is_some() {
                     self.delete_parameter(parameter, applied)?;
                 }
+                None
+            }
+            LinkAction::Store { revision, change } => {
+                self.store_link_progress(parameter, (*revision, change), applied);
                 None
             }
         };
@@ -143,7 +152,10 @@ impl Table {
     ) {
         let before = match state {
             Some(state) => self.links.insert(parameter.clone(), state),
-            None => self.links.remove(parameter),
+            None => {
+                self.set_link_progress(parameter, crate::LinkProgress::default(), applied);
+                self.links.remove(parameter)
+            }
         };
         if before != state {
             let [before, after] =

@@ -3,6 +3,7 @@
 pub(crate) mod authors;
 pub(crate) mod details;
 pub(crate) mod limits;
+pub(crate) mod link_progress;
 pub(crate) mod links;
 pub(crate) mod migration;
 pub(crate) mod parameters;

@@ -36,6 +36,7 @@ pub fn identity() -> ServerIdentity {
         compatible_version: "4.2.0".into(),
         version: "0.1.0".into(),
         cluster_name: "c".into(),
+        cluster_id: "1".into(),
         node_name: "n1".into(),
     }
 }

@@ -15,8 +15,9 @@ pub struct LinksSection {
     /// The directory with the certificates and keys that URIs may name, relative to the
     /// configuration file. If unset, URIs may name no file.
     pub certificate_dir: Option<PathBuf>,
-    /// Whether to start the shovels and upstreams that `[definitions]` creates or changes.
-    pub start_imported: bool,
+    /// Whether to start the shovels and upstreams that `[definitions]` creates or changes. If unset,
+    /// those without a remote end start.
+    pub start_imported: Option<bool>,
 }
 
 impl LinksSection {

@@ -264,7 +264,7 @@ pub struct ClusterSection {
 impl Default for ClusterSection {
     fn default() -> Self {
         Self {
-            name: "warren".into(),
+            name: warren_node::DEFAULT_CLUSTER_NAME.into(),
             listen: ([127, 0, 0, 1], 7671).into(),
             peers: Vec::new(),
             peers_dns: None,

@@ -3,6 +3,7 @@
 
 use crate::api::cluster::totals::QueueTotals;
 use crate::api::cluster::{connections, nodes};
+use crate::api::links::failures;
 use crate::api::propose_change;
 use crate::api::topology::vhosts::DEFAULT_QUEUE_TYPE;
 use crate::auth::access::Access;
@@ -27,10 +28,11 @@ pub(crate) async fn overview(
     Extension(growth): Extension<GrowthTracker>,
     Extension(access): Extension<Access>,
 ) -> Json<Value> {
-    let (counts, reports, (connections, channels)) = tokio::join!(
+    let (counts, reports, (connections, channels), failed_links) = tokio::join!(
         node.admin().queue_counts(None, PEER_TIMEOUT),
         node.admin().processes(PEER_TIMEOUT),
         connections::totals(&node, &access),
+        failures::find_for(&node, &access),
     );
     let cluster_name = node.cluster_name();
     // Wait for an authorization backend here, or provisional totals would distort the rates.
@@ -85,6 +87,8 @@ pub(crate) async fn overview(
     if access.is_monitor() {
         let (listeners, contexts) = addresses(&table, &reports);
         overview["message_stats"] = stats::channel_stats_json(&stats);
+        overview["failed_link_count"] = failed_links.len().into();
+        overview["failed_links"] = failures::list(&failed_links);
         overview["listeners"] = listeners.into();
         overview["contexts"] = contexts.into();
     }

@@ -92,7 +92,9 @@ async fn run_import(
         validate_import(node, &definitions.all, &mut refusals).await;
     }
     refusals.into_result()?;
-    let mut links = ImportedLinks::new(node, &definitions.all, parameters.is_true("start_links"));
+    // A restore or a migration must not move messages before its operator is ready.
+    let should_start = Some(parameters.is_true("start_links"));
+    let mut links = ImportedLinks::new(node, &definitions.all, should_start);
     definitions.dropped.append(&mut links.notes);
     let report = if dry_run || parameters.is_true("report") {
         Some(report::build_report(node, &definitions).await)

@@ -29,6 +29,8 @@ pub(super) enum Check {
     NodeNotServing,
     LinkMissing,
     DiskSlow,
+    ShovelFailed,
+    FederationLinkFailed,
     FrequentElections,
     ReplicasMissing,
     ReplicaLagging,
@@ -74,6 +76,8 @@ pub(super) struct Finding {
     #[serde(skip_serializing_if = "Option::is_none")]
     exchange: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    shovel: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<String>,
     /// Ranks the findings of one check, such as by the number of messages affected.
     #[serde(skip)]
@@ -90,6 +94,7 @@ impl Finding {
             vhost: None,
             queue: None,
             exchange: None,
+            shovel: None,
             node: None,
             weight: 0,
         }
@@ -114,6 +119,11 @@ impl Finding {
 
     pub(super) fn on_exchange(mut self, vhost: &str, name: &str) -> Self {
         (self.vhost, self.exchange) = (Some(vhost.to_owned()), Some(name.to_owned()));
+        self
+    }
+
+    pub(super) fn on_shovel(mut self, vhost: &str, name: &str) -> Self {
+        (self.vhost, self.shovel) = (Some(vhost.to_owned()), Some(name.to_owned()));
         self
     }
 

@@ -9,14 +9,15 @@
 //!   marks the result as partial if either may be incomplete.
 //! - The response is bounded, and contains only what the user may see elsewhere in the API.
 //!
-//! Cost: one request to each node for its process, its replicas, its queues and its consumers, and
-//! one pass over the queues and exchanges of the user's virtual hosts.
+//! Cost: one request to each node for its process, its replicas, its queues, its consumers and its
+//! links, and one pass over the queues and exchanges of the user's virtual hosts.
 
 mod clocks;
 mod cluster;
 mod credentials;
 mod finding;
 mod integrity;
+mod links;
 mod partial_failures;
 mod queues;
 mod repairs;
@@ -26,6 +27,7 @@ mod shards;
 mod text;
 
 use crate::api::cluster::availability::Availability;
+use crate::api::links::failures;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::server::extract::QueryParams;
@@ -77,10 +79,11 @@ pub(crate) async fn get(
     // The semaphore is never closed.
     let _permit = doctor.permits.acquire().await;
     // Run the queries concurrently, because each may wait for an unresponsive node.
-    let (cluster, counts, connections) = tokio::join!(
+    let (cluster, counts, connections, failed_links) = tokio::join!(
         Availability::observe_after_elections(&node),
         node.admin().queue_counts(None, PEER_TIMEOUT),
         (node.admin()).connections(ConnectionDetail::Consumers, PEER_TIMEOUT),
+        failures::find_for(&node, &access),
     );
 
     let mut findings = Findings::new(access.is_monitor());
@@ -90,6 +93,7 @@ pub(crate) async fn get(
     repairs::check(&cluster, &mut findings);
     resources::check(&cluster, SystemTime::now(), &mut findings);
     clocks::check(&cluster, &mut findings);
+    links::check(&failed_links, &vhosts, &mut findings);
     if access.is_administrator() {
         credentials::check(&node, &doctor.default_password, &mut findings).await;
     }

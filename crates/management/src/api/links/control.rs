@@ -14,7 +14,7 @@ use serde_json::Value;
 use warren_links::{Link, LinkId, LinkKind, Parameter, Runner, plan};
 use warren_model::author::{Author, AuthoredChange};
 use warren_model::command::ParameterKey;
-use warren_model::link::{LinkAction, LinkChange, is_startable};
+use warren_model::link::{LinkAction, LinkChange, ProgressChange, is_startable};
 use warren_model::{Command, FeatureLevel};
 use warren_node::Node;
 
@@ -181,6 +181,17 @@ pub(crate) async fn restart_federation_link(
 async fn restart(node: &Node, (id, link): (LinkId, Link)) -> Result<StatusCode, Error> {
     if link.runner == Runner::Paused {
         return Err(Error::bad_request("the link is paused; resume it instead"));
+    }
+    let (parameter, short_id) = (id.parameter(), id.short());
+    let is_halted = (node.metadata().table().read().link_progress(&parameter))
+        .is_some_and(|progress| progress.halts.contains_key(&short_id));
+    if is_halted {
+        let action = LinkAction::Store {
+            revision: link.revision,
+            change: ProgressChange::ClearHalt { link: short_id }.into(),
+        };
+        let clear = LinkChange { parameter, action };
+        propose_change(node, Command::ChangeLink(Box::new(clear))).await?;
     }
     // A link that has not started yet needs no restart.
     if let Some(runner) = link.runner.node(node.admin().forwarding().host()) {

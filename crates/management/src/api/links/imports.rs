@@ -22,8 +22,8 @@ pub(crate) struct ImportedLinks {
 
 impl ImportedLinks {
     /// Examines definitions that have not been applied yet. Those that already exist with the same
-    /// value keep their state.
-    pub(crate) fn new(node: &Node, definitions: &[Definition], should_start: bool) -> Self {
+    /// value keep their state. If `should_start` is `None`, only those without a remote end start.
+    pub(crate) fn new(node: &Node, definitions: &[Definition], should_start: Option<bool>) -> Self {
         let mut links = Self::default();
         for definition in definitions {
             let Definition::Parameter {
@@ -37,6 +37,8 @@ impl ImportedLinks {
             let Some(parsed) = Parameter::parse(&key.component, &json) else {
                 continue;
             };
+            let should_start =
+                should_start.unwrap_or(parsed.as_ref().is_ok_and(Parameter::is_local));
             let is_unchanged =
                 node.metadata().table().read().parameter(key) == Some(value.as_str());
             let note = match parsed.and_then(|parsed| parsed.check_allowed(&node.settings().links))

@@ -3,5 +3,6 @@
 
 pub(crate) mod authorize;
 pub(crate) mod control;
+pub(crate) mod failures;
 pub(crate) mod imports;
 pub(crate) mod status;

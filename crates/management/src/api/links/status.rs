@@ -7,12 +7,10 @@ use crate::server::extract::{PathParams, QueryParams};
 use crate::server::listing::{self, Listing};
 use crate::{NodeState, PEER_TIMEOUT};
 use axum::extract::State;
-use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use warren_links::{
-    Definition, DefinitionError, LinkId, LinkKind, Parameter, Phase, Runner, Status, Uri,
-    pick_uris, plan,
+    Definition, DefinitionError, LinkId, LinkKind, Parameter, Phase, Runner, Status, Uri, plan,
 };
 use warren_model::link::UPSTREAM;
 use warren_node::Node;
@@ -27,18 +25,18 @@ pub(crate) enum Selection {
 }
 
 /// A link with what its node reports.
-struct Observed {
-    id: LinkId,
+pub(super) struct Observed {
+    pub(super) id: LinkId,
     definition: Result<Definition, DefinitionError>,
-    is_paused: bool,
-    node: Option<String>,
+    pub(super) is_paused: bool,
+    pub(super) node: Option<String>,
     /// The default if the link has not started or its node has not responded.
-    status: Status,
+    pub(super) status: Status,
 }
 
 impl Observed {
     /// Returns the end that has failed, and the reason.
-    fn failure(&self) -> Option<(&'static str, String)> {
+    pub(super) fn failure(&self) -> Option<(&'static str, String)> {
         match (&self.definition, &self.status.phase) {
             (Err(error), _) => Some(("definition", error.to_string())),
             (Ok(_), Phase::Failed(failure)) if self.status.lacks_permission => {
@@ -80,6 +78,7 @@ impl Observed {
         });
         row["forwarded"] = json!(forwarded);
         row["pending"] = json!(pending);
+        row["dropped"] = json!(self.status.dropped);
         row["blocked_status"] = json!(match (is_blocked, is_refused) {
             (true, _) => "blocked",
             (false, true) => "flow",
@@ -87,6 +86,7 @@ impl Observed {
         });
         if let Some((end, reason)) = self.failure() {
             row["failed_end"] = json!(end);
+            row["halted"] = json!(self.status.is_halted);
             row[if self.id.kind == LinkKind::Shovel {
                 "reason"
             } else {
@@ -101,11 +101,7 @@ impl Observed {
         let Ok(Definition::Shovel(shovel)) = &self.definition else {
             return row;
         };
-        let uris = pick_uris(
-            &shovel.source_uris,
-            &shovel.destination_uris,
-            self.status.attempt,
-        );
+        let uris = (self.status).uris(&shovel.source_uris, &shovel.destination_uris);
         for (end, uri) in ["src", "dest"].into_iter().zip(uris) {
             row[format!("{end}_uri")] = json!(uri.to_string());
             row[format!("{end}_protocol")] = json!("amqp091");
@@ -149,7 +145,8 @@ impl Observed {
         row[kind.name()] = json!(name);
         row[format!("upstream_{}", kind.name())] = json!(upstream_name);
         if let Ok(Definition::Federated(link)) = &self.definition {
-            row["uri"] = json!(link.upstream.uris.pick(self.status.attempt).to_string());
+            let uris = &link.upstream.uris;
+            row["uri"] = json!(self.status.uris(uris, uris)[0].to_string());
             row["policy"] = json!(link.policy);
             row["consumer_tag"] = json!(link.upstream.consumer_tag(upstream));
         }
@@ -182,7 +179,7 @@ fn timestamp(seconds: u64) -> String {
     format!("{} {hour:02}:{minute:02}:{second:02}", at.date())
 }
 
-async fn observe(node: &Node, vhost: Option<&str>) -> Vec<Observed> {
+pub(super) async fn observe(node: &Node, vhost: Option<&str>) -> Vec<Observed> {
     let host = node.admin().forwarding().host();
     let mut reports = node.admin().link_reports(PEER_TIMEOUT).await;
     let links = plan(host, vhost).await.into_iter();
@@ -280,30 +277,4 @@ pub(crate) async fn list_upstreams(
             });
         Ok(rows.collect())
     })
-}
-
-/// The health check that fails while a link that should run has failed.
-pub(crate) async fn check(State(node): NodeState) -> (StatusCode, Json<Value>) {
-    let links = observe(&node, None).await;
-    let mut failed = links
-        .iter()
-        .filter(|link| !link.is_paused)
-        .filter_map(|link| Some((&link.id, link.failure()?)));
-    let Some((
-        LinkId {
-            kind, name, vhost, ..
-        },
-        (end, reason),
-    )) = failed.next()
-    else {
-        return (StatusCode::OK, Json(json!({"status": "ok"})));
-    };
-    let (count, kind) = (1 + failed.count(), kind.name());
-    let reason = format!(
-        "failed links: {count}; the first is {kind} '{name}' in vhost '{vhost}': {end}: {reason}"
-    );
-    (
-        StatusCode::SERVICE_UNAVAILABLE,
-        Json(json!({"status": "failed", "reason": reason})),
-    )
 }

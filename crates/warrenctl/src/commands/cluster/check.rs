@@ -9,7 +9,7 @@ use crate::failure::Failure;
 /// Arguments of `warrenctl check`.
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Checks: alarms, local-alarms, certificate-expiration N days|weeks|months|years, port-listener PORT, protocol-listener NAME, virtual-hosts, \
+    after_help = "Checks: alarms, local-alarms, certificate-expiration N days|weeks|months|years, port-listener PORT, protocol-listener NAME, virtual-hosts, links, \
 node-is-quorum-critical, ready-to-serve-clients, is-in-service, metadata-store initialized, reached-target-cluster-size, \
 quorum-queues-without-elected-leaders all-vhosts|vhost NAME.
 
@@ -49,13 +49,14 @@ pub fn run(context: &Context, Options { check }: &Options) -> Result<(), Failure
 }
 
 /// All checks, as (name, minimum argument count, maximum argument count, argument usage).
-const CHECKS: [(&str, usize, usize, &str); 14] = [
+const CHECKS: [(&str, usize, usize, &str); 15] = [
     ("alarms", 0, 0, ""),
     ("local-alarms", 0, 0, ""),
     ("certificate-expiration", 2, 2, "N days|weeks|months|years"),
     ("port-listener", 1, 1, "PORT"),
     ("protocol-listener", 1, 1, "NAME"),
     ("virtual-hosts", 0, 0, ""),
+    ("links", 0, 0, ""),
     ("node-is-quorum-critical", 0, 0, ""),
     ("node-is-mirror-sync-critical", 0, 0, ""),
     ("below-node-connection-limit", 0, 0, ""),

@@ -1,0 +1,286 @@
+//! Keeps both ends of a link connected.
+//!
+//! Closing the source requeues its deliveries, and a source with a delivery limit eventually drops
+//! them. Each end is therefore replaced on its own:
+//!
+//! | Failure | Reaction |
+//! |---|---|
+//! | Of the destination | The source stays connected. The held messages go to the next connection. |
+//! | Of the source | The held messages are forwarded first. Only then does the link consume again. |
+//! | Caused by one message | The link forwards the earlier ones, requeues the rest once, and halts. |
+//!
+//! Invariant: a link consumes only after it has checked the destination, and after the destination
+//! has accepted every message of the previous source connection.
+
+use super::pump::Pump;
+use super::{Flow, Task, Transfer, subscription};
+use crate::client::Connection;
+use crate::definition::AckMode;
+use crate::definition::uri::Uri;
+use crate::status::{End, Failure};
+use std::convert::Infallible;
+use std::future::pending;
+use std::pin::{Pin, pin};
+use std::time::Duration;
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
+
+/// Why a link makes no more attempts.
+pub(super) enum Outcome {
+    Stopped,
+    Finished,
+    Halted(Failure),
+}
+
+/// Why an attempt has ended.
+enum Interrupt {
+    Stopped,
+    Finished,
+    /// Nothing has failed, but the link needs new connections.
+    Reconnect,
+    Failed(Failure),
+}
+
+impl From<Failure> for Interrupt {
+    fn from(failure: Failure) -> Self {
+        Self::Failed(failure)
+    }
+}
+
+pub(super) struct Attempts<'a, T> {
+    task: &'a Task,
+    transfer: &'a mut T,
+    pump: Pump,
+    tick: Pin<Box<Sleep>>,
+    /// The earliest time for a new connection, if the last attempt has failed.
+    retry_at: Option<Instant>,
+    /// A destination that has failed. It is closed while the source is being served.
+    failed_destination: Option<Connection>,
+}
+
+impl<'a, T: Transfer> Attempts<'a, T> {
+    pub(super) fn new(task: &'a Task, transfer: &'a mut T) -> Self {
+        Self {
+            task,
+            pump: Pump::new(transfer.options().ack_mode, transfer.target().unroutable()),
+            transfer,
+            tick: Box::pin(sleep(Duration::ZERO)),
+            retry_at: None,
+            failed_destination: None,
+        }
+    }
+
+    pub(super) async fn run(mut self) -> Outcome {
+        let outcome = loop {
+            let Err(interrupt) = self.attempt().await;
+            let mut failure = match interrupt {
+                Interrupt::Stopped => break Outcome::Stopped,
+                Interrupt::Finished => break Outcome::Finished,
+                Interrupt::Reconnect => {
+                    self.drain().await;
+                    self.close_source(true).await;
+                    continue;
+                }
+                Interrupt::Failed(failure) => failure,
+            };
+            if failure.end == End::Destination {
+                self.pump.diagnose(&mut failure);
+            }
+            self.task.fail(failure.clone());
+            self.detach(&failure).await;
+            match self.transfer.options().reconnect_delay {
+                Some(delay) if !failure.is_permanent => {
+                    self.retry_at = Some(Instant::now() + delay)
+                }
+                Some(_) | None => break Outcome::Halted(failure),
+            }
+        };
+        self.drain().await;
+        self.close_source(true).await;
+        self.close_destination().await;
+        self.record();
+        let mut status = self.task.status.lock();
+        (status.pending, status.is_blocked, status.is_refused) = (0, false, false);
+        outcome
+    }
+
+    /// Connects whichever end is needed next, and forwards messages.
+    async fn attempt(&mut self) -> Result<Infallible, Interrupt> {
+        if self.pump.source.is_none() && self.pump.pending() == 0 {
+            self.close_destination().await;
+            self.wait_for_retry().await?;
+            self.connect_both().await?;
+        } else if self.pump.destination.is_none() {
+            if let Some(failed) = self.failed_destination.take() {
+                self.serve(failed.close()).await?;
+            }
+            self.wait_for_retry().await?;
+            let connect = self.connect_destination();
+            self.pump.destination = Some(self.serve(connect).await??);
+            self.announce_ends();
+        }
+        self.serve(pending()).await
+    }
+
+    async fn wait_for_retry(&mut self) -> Result<(), Interrupt> {
+        if let Some(retry_at) = self.retry_at.take() {
+            self.serve(sleep_until(retry_at)).await?;
+            self.task.status.lock().attempt += 1;
+        }
+        Ok(())
+    }
+
+    async fn connect_both(&mut self) -> Result<(), Interrupt> {
+        let task = self.task;
+        {
+            let mut status = task.status.lock();
+            status.source_attempt = Some(status.attempt);
+        }
+        let (name, [uri, _]) = self.pick_uris();
+        let source = task.unless_stopped(task.connect(End::Source, &uri, &name));
+        let mut source = source.await.ok_or(Interrupt::Stopped)??;
+        let prepared = async {
+            self.pump.destination = Some(self.connect_destination().await?);
+            self.announce_ends();
+            (self.transfer.prepare(&mut source, task.endpoint(&uri))).await
+        };
+        match task.unless_stopped(prepared).await.transpose() {
+            Ok(Some(subscription)) => self.pump.attach_source(source, subscription),
+            unprepared => {
+                source.close().await;
+                return Err(unprepared
+                    .err()
+                    .map_or(Interrupt::Stopped, Interrupt::Failed));
+            }
+        }
+        self.tick.as_mut().reset(Instant::now());
+        Ok(())
+    }
+
+    /// Returns a future that connects to the destination and checks it. It does not borrow `self`,
+    /// so that the source can be served meanwhile.
+    fn connect_destination(
+        &self,
+    ) -> impl Future<Output = Result<Connection, Failure>> + Send + use<'a, T> {
+        let (task, (name, [_, uri])) = (self.task, self.pick_uris());
+        let (target, ack_mode) = (self.transfer.target(), self.transfer.options().ack_mode);
+        async move {
+            let mut destination = task.connect(End::Destination, &uri, &name).await?;
+            match target.prepare(&mut destination, ack_mode).await {
+                Ok(()) => Ok(destination),
+                Err(failure) => {
+                    destination.close().await;
+                    Err(failure)
+                }
+            }
+        }
+    }
+
+    fn pick_uris(&self) -> (String, [Uri; 2]) {
+        let (name, [sources, destinations]) = self.transfer.ends();
+        let uris = self.task.status.lock().uris(sources, destinations);
+        (name, uris.map(Uri::clone))
+    }
+
+    fn announce_ends(&mut self) {
+        let (task, (_, uris)) = (self.task, self.pick_uris());
+        (self.transfer).connected(uris.each_ref().map(|uri| task.endpoint(uri)));
+    }
+
+    /// Serves the ends that are connected, until `work` completes.
+    async fn serve<O>(&mut self, work: impl Future<Output = O>) -> Result<O, Interrupt> {
+        let (mut work, mut stopped) = (pin!(work), pin!(self.task.stopped()));
+        loop {
+            self.step().await?;
+            tokio::select! {
+                biased;
+                () = &mut stopped => return Err(Interrupt::Stopped),
+                output = &mut work => return Ok(output),
+                () = &mut self.tick => {
+                    let delay = self.transfer.tick(&mut self.pump).await;
+                    self.tick.as_mut().reset(Instant::now() + delay);
+                }
+                waited = self.pump.wait() => waited?,
+            }
+        }
+    }
+
+    /// Handles all input, and reports the result.
+    async fn step(&mut self) -> Result<(), Interrupt> {
+        let (pump, transfer) = (&mut self.pump, &mut *self.transfer);
+        pump.forward(|delivery| transfer.convert(delivery))?;
+        if pump.has_acknowledgements() {
+            if let Some(delay) = transfer.before_acknowledging(pump).await {
+                self.tick.as_mut().reset(Instant::now() + delay);
+            }
+            pump.acknowledge();
+        }
+        self.record();
+        match (&self.pump.source, &self.pump.destination) {
+            (Some(_), Some(_)) => {}
+            (None, Some(_)) if self.pump.pending() == 0 => return Err(Interrupt::Reconnect),
+            (None, Some(_)) | (_, None) => return Ok(()),
+        }
+        if !self.pump.is_recovering {
+            self.task.set_running();
+        }
+        match self.transfer.flow() {
+            Flow::Continue => Ok(()),
+            Flow::Reconnect => Err(Interrupt::Reconnect),
+            Flow::Finished => Err(Interrupt::Finished),
+        }
+    }
+
+    fn record(&mut self) {
+        self.transfer.observe(&self.pump);
+        self.task.record(&mut self.pump);
+    }
+
+    /// Gives up the end that has failed.
+    async fn detach(&mut self, failure: &Failure) {
+        self.record();
+        match failure.end {
+            // The source is intact, and the messages before the faulty one can be acknowledged.
+            End::Source if std::mem::take(&mut self.pump.has_left_message) => {}
+            End::Source => self.close_source(failure.reply_code.is_none()).await,
+            End::Destination => {
+                self.failed_destination = self.pump.detach_destination();
+                let options = self.transfer.options();
+                if warren_model::mutant!(LinkRequeuesOnFailure) {
+                    self.close_source(false).await;
+                    self.pump = Pump::new(options.ack_mode, self.transfer.target().unroutable());
+                } else if options.ack_mode == AckMode::NoAck {
+                    // Without a prefetch limit, the source would go on discarding each message that it sends.
+                    self.close_source(true).await;
+                }
+            }
+        }
+    }
+
+    /// Forwards the delivered messages, if it can. A failure is not reported, because the next
+    /// attempt will meet it again.
+    async fn drain(&mut self) {
+        loop {
+            let transfer = &*self.transfer;
+            match self.pump.drain(|delivery| transfer.convert(delivery)).await {
+                Ok(()) => return self.record(),
+                Err(failure) => self.detach(&failure).await,
+            }
+        }
+    }
+
+    async fn close_source(&mut self, is_channel_open: bool) {
+        if let Some(mut source) = self.pump.detach_source(is_channel_open) {
+            if is_channel_open {
+                subscription::await_settlements(&mut source).await;
+            }
+            source.close().await;
+        }
+    }
+
+    async fn close_destination(&mut self) {
+        let current = self.pump.detach_destination();
+        if let Some(destination) = current.or_else(|| self.failed_destination.take()) {
+            destination.close().await;
+        }
+    }
+}

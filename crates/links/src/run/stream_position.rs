@@ -1,0 +1,316 @@
+//! A shovel's position in a stream. A stream keeps no state for its consumers, so the shovel stores
+//! the offset of the first message that it has not forwarded: before it first consumes, once per
+//! second, and when it stops.
+//!
+//! AMQP 0-9-1 has no request for a queue's type. A remote source is a stream if it accepts a
+//! consumer with an offset, which is tried once. Its end is its first offset plus its length.
+//!
+//! Invariant: the stored offset is never beyond a message that has yet to be forwarded. A crash can
+//! therefore repeat messages, but skips none.
+
+use super::subscription::{Consumer, Retention, Subscription, stream_offset};
+use super::{Endpoint, Task, headers};
+use crate::client::{CHANNEL, Connection, Event, short, table};
+use crate::definition::AckMode;
+use crate::definition::uri::Uris;
+use crate::status::{End, Failure};
+use futures::FutureExt;
+use std::future::poll_fn;
+use std::time::Duration;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, timeout};
+use warren_model::link::{ProgressChange, StreamPosition};
+use warren_model::stream::OFFSET;
+use warren_protocol::{BasicCancel, BasicNack, PRECONDITION_FAILED, Value};
+use warren_routing::STREAM;
+
+/// How long a stream may take to deliver a message that it has.
+const DELIVERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub(super) struct PositionTracker<'a> {
+    task: &'a Task,
+    current: Option<StreamPosition>,
+    /// The position that the routing table is known to have.
+    stored: Option<StreamPosition>,
+    /// The proposal in flight, which returns the position if it was stored. There is only one, so
+    /// that positions are stored in order.
+    storing: Option<JoinHandle<Option<StreamPosition>>>,
+    /// The hashes of the current source.
+    source: [u64; 2],
+    /// The stream's end, which becomes the position if nothing is delivered by the deadline.
+    fallback: Option<(u64, Instant)>,
+}
+
+/// A source's response to a consumer that asks for an offset.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Probe {
+    NotStream,
+    /// It delivers nothing.
+    Empty,
+    /// It delivers a message, whose offset is unknown if the message is too large to read.
+    Delivered(Option<u64>),
+}
+
+impl<'a> PositionTracker<'a> {
+    pub(super) fn new(task: &'a Task) -> Self {
+        let stored = task.stored(|progress| progress.position);
+        Self {
+            task,
+            current: stored,
+            stored,
+            storing: None,
+            source: [0; 2],
+            fallback: None,
+        }
+    }
+
+    /// Starts `consumer`, at the stored position if its queue is a stream. The queue has `length`
+    /// messages.
+    pub(super) async fn consume(
+        &mut self,
+        source: &mut Connection,
+        ((uri, vhost), uris): (Endpoint<'_>, &Uris),
+        consumer: Consumer<'_>,
+        length: u32,
+    ) -> Result<Subscription, Failure> {
+        let is_local_queue = uri.address.is_none() && {
+            let table = self.task.host.table();
+            (table.queue(vhost, consumer.queue)).is_none_or(|queue| queue.kind != STREAM)
+        };
+        // Streams refuse these consumers.
+        if is_local_queue || consumer.ack_mode == AckMode::NoAck || consumer.prefetch == 0 {
+            return consumer.start(source).await;
+        }
+        self.identify(source, (vhost, uris), consumer);
+        let known = self.current.map(|position| position.offset);
+        let is_stream = match known.filter(|_| !warren_model::mutant!(LinkOffsetForgotten)) {
+            Some(Some(offset)) => return self.resume(source, consumer, offset, length).await,
+            // A remote queue may since have been replaced by a stream. Its offsets will show that.
+            Some(None) if uri.address.is_some() => {
+                let subscription = consumer.start(source).await?;
+                return Ok(Subscription {
+                    may_be_stream: true,
+                    ..subscription
+                });
+            }
+            Some(None) | None => self.find_start(source, consumer, length).await?,
+        };
+        let stored = self.store().await;
+        stored.map_err(|error| {
+            End::Source.failure(format_args!(
+                "failed to store the shovel's position: {error}"
+            ))
+        })?;
+        let subscription = consumer.start(source).await?;
+        Ok(match is_stream {
+            true => of_stream(subscription),
+            false => subscription,
+        })
+    }
+
+    /// Forgets a position that belongs to another source. A broker is recognized by its URIs or by
+    /// its identity, because an edit can change the former and a renaming the latter.
+    fn identify(
+        &mut self,
+        source: &Connection,
+        (vhost, uris): (&str, &Uris),
+        consumer: Consumer<'_>,
+    ) {
+        let mut start = Vec::new();
+        if let Some(value) = table(consumer.arguments).get(OFFSET) {
+            value.to_owned_value().encode(&mut start);
+        }
+        let uris: String = uris.iter().map(|uri| format!("{uri} ")).collect();
+        let identity = [&source.peer.cluster_name[..], &source.peer.cluster_id].concat();
+        self.source = [uris.as_bytes(), &identity].map(|broker| {
+            let mut hasher = blake3::Hasher::new();
+            for part in [broker, vhost.as_bytes(), consumer.queue.as_bytes(), &start] {
+                hasher.update(&(part.len() as u64).to_be_bytes());
+                hasher.update(part);
+            }
+            let mut hash = [0; 8];
+            hasher.finalize_xof().fill(&mut hash);
+            u64::from_be_bytes(hash)
+        });
+        let [by_uris, by_identity] = self.source;
+        self.fallback = None;
+        match self.current {
+            Some(StreamPosition { source, offset })
+                if source[0] == by_uris || source[1] == by_identity =>
+            {
+                self.set(offset)
+            }
+            Some(_) | None => self.current = None,
+        }
+    }
+
+    /// Determines where a successor must start if this consumer receives nothing. Returns whether
+    /// the source is a stream.
+    async fn find_start(
+        &mut self,
+        source: &mut Connection,
+        consumer: Consumer<'_>,
+        length: u32,
+    ) -> Result<bool, Failure> {
+        let starts_at_end = match table(consumer.arguments).get(OFFSET) {
+            None | Some(Value::LongStr(b"next")) => true,
+            Some(Value::LongStr(relative)) if relative != b"first" => false,
+            // An absolute start means the same to a successor.
+            Some(_) => return Ok(true),
+        };
+        let first = match probe(source, consumer, 0, length > 0).await? {
+            Probe::NotStream => {
+                self.set(None);
+                return Ok(false);
+            }
+            Probe::Empty | Probe::Delivered(None) => 0,
+            Probe::Delivered(Some(offset)) => offset,
+        };
+        // Counted after the probe, so that retention in between makes the end too low, not too high.
+        let counts = source.queue_counts(short(consumer.queue)).await?;
+        let end = first.saturating_add(counts.map_or(0, |counts| counts.ready.into()));
+        if starts_at_end || length == 0 {
+            self.set(Some(if length == 0 { 0 } else { end }));
+        } else {
+            self.fallback = Some((end, Instant::now() + DELIVERY_TIMEOUT));
+        }
+        Ok(true)
+    }
+
+    async fn resume(
+        &mut self,
+        source: &mut Connection,
+        consumer: Consumer<'_>,
+        mut offset: u64,
+        length: u32,
+    ) -> Result<Subscription, Failure> {
+        // A stream that has been declared again starts at 0, and lacks the last forwarded message.
+        if offset > length.into() {
+            offset = match probe(source, consumer, offset - 1, true).await? {
+                Probe::Empty => 0,
+                Probe::Delivered(Some(found)) if found < offset - 1 => 0,
+                Probe::Delivered(_) | Probe::NotStream => offset,
+            };
+        }
+        let arguments = &with_offset(consumer.arguments, offset);
+        let at_offset = Consumer {
+            arguments,
+            ..consumer
+        };
+        if let Some(subscription) = at_offset.try_start(source, PRECONDITION_FAILED).await? {
+            self.set(Some(offset));
+            return Ok(of_stream(subscription));
+        }
+        let subscription = consumer.start(source).await?;
+        self.set(None);
+        Ok(subscription)
+    }
+
+    fn set(&mut self, offset: Option<u64>) {
+        let source = self.source;
+        (self.current, self.fallback) = (Some(StreamPosition { source, offset }), None);
+    }
+
+    /// Takes the pump's offset, if it has one.
+    pub(super) fn observe(&mut self, next_offset: Option<u64>) {
+        let fallback = self.fallback.filter(|(_, due)| Instant::now() >= *due);
+        if let Some(offset) = next_offset.or(fallback.map(|(end, _)| end)) {
+            self.set(Some(offset));
+        }
+    }
+
+    /// Returns the position if it must be stored.
+    fn unstored(&self) -> Option<StreamPosition> {
+        (self.current).filter(|_| self.current != self.stored && self.task.can_store())
+    }
+
+    /// Proposes a changed position, unless a proposal is in flight.
+    pub(super) fn store_in_background(&mut self) {
+        if let Some(finished) = self.storing.take_if(|handle| handle.is_finished()) {
+            self.stored = finished.now_or_never().and_then(Result::ok).flatten();
+        }
+        if self.storing.is_none()
+            && let Some(position) = self.unstored()
+        {
+            let stored = self.task.store(ProgressChange::Position(position));
+            self.storing = Some(tokio::spawn(
+                stored.map(move |result| result.ok().map(|()| position)),
+            ));
+        }
+    }
+
+    /// Stores a changed position.
+    pub(super) async fn store(&mut self) -> Result<(), String> {
+        if let Some(handle) = self.storing.take() {
+            self.stored = handle.await.ok().flatten();
+        }
+        if let Some(position) = self.unstored() {
+            self.task.store(ProgressChange::Position(position)).await?;
+            self.stored = Some(position);
+        }
+        Ok(())
+    }
+}
+
+fn of_stream(subscription: Subscription) -> Subscription {
+    Subscription {
+        retention: Retention::Stream,
+        may_be_stream: true,
+        ..subscription
+    }
+}
+
+fn with_offset(arguments: &[u8], offset: u64) -> Vec<u8> {
+    let mut arguments = headers::copy_without(table(arguments), &[OFFSET]);
+    arguments.put(OFFSET, &offset.cast_signed().into());
+    arguments.into_bytes()
+}
+
+/// Consumes briefly from `offset`, without filters. Waits for a delivery if one `is_expected`.
+async fn probe(
+    source: &mut Connection,
+    consumer: Consumer<'_>,
+    offset: u64,
+    is_expected: bool,
+) -> Result<Probe, Failure> {
+    let consumer = Consumer {
+        arguments: &with_offset(&[], offset),
+        prefetch: 1,
+        ..consumer
+    };
+    if (consumer.try_start(source, PRECONDITION_FAILED).await?).is_none() {
+        return Ok(Probe::NotStream);
+    }
+    let mut found = Probe::Empty;
+    if is_expected && let Ok(delivered) = timeout(DELIVERY_TIMEOUT, next_delivery(source)).await {
+        found = delivered?;
+    }
+    let cancel = BasicCancel {
+        consumer_tag: short(consumer.tag),
+        no_wait: false,
+    };
+    source.call(CHANNEL, cancel).await?;
+    // A broker that ignores the offset may have delivered from a queue, so the message goes back. A
+    // stream takes that as credit.
+    let all = BasicNack {
+        delivery_tag: 0,
+        multiple: true,
+        requeue: true,
+    };
+    source.send(CHANNEL, all);
+    Ok(found)
+}
+
+async fn next_delivery(source: &mut Connection) -> Result<Probe, Failure> {
+    loop {
+        match source.next_event()? {
+            Some(Event::Delivery(delivery)) => {
+                let offset = stream_offset(&delivery.message);
+                return Ok(offset.map_or(Probe::NotStream, |_| Probe::Delivered(offset)));
+            }
+            Some(Event::Oversized { .. }) => return Ok(Probe::Delivered(None)),
+            Some(_) => {}
+            None => poll_fn(|cx| source.poll_io(cx, true)).await?,
+        }
+    }
+}

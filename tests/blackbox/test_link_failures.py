@@ -1,0 +1,233 @@
+"""Links keep every message when an end fails, when they are paused or edited, and when their node restarts."""
+
+from __future__ import annotations
+
+import json
+import re
+import urllib.request
+from pathlib import Path
+
+import pytest
+from configured import warrenctl
+from links import EVERYTHING, Site, check_halt_keeps_messages, check_shovel_from_stream, check_upstream_edit, numbered, shovel, until
+from servers import Server
+from targets import HOST
+
+SIZE_MAX = 100_000
+#: A single failed delivery takes a message out of such a queue.
+FRAGILE = {"x-queue-type": "quorum", "x-delivery-limit": 0}
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    with Server(tmp_path_factory.mktemp("links"), WARREN_HTTP_METRICS_OBJECTS_MAX="10") as server:
+        yield server
+
+
+@pytest.fixture(scope="module")
+def small(tmp_path_factory):
+    """Another cluster with the default name, which accepts only small messages."""
+    with Server(tmp_path_factory.mktemp("small"), WARREN_LIMITS_MESSAGE_BYTES_MAX=str(SIZE_MAX)) as server:
+        yield server
+
+
+@pytest.fixture
+def new_site(server):
+    sites = []
+
+    def make(broker=server):
+        sites.append(Site(broker.api(), broker.amqp))
+        return sites[-1]
+
+    yield make
+    for site in reversed(sites):
+        site.close()
+
+
+@pytest.fixture
+def site(new_site):
+    return new_site()
+
+
+def metrics(server):
+    with urllib.request.urlopen(f"http://{HOST}:{server.http}/metrics") as response:
+        return response.read().decode()
+
+
+def await_failures(server, more):
+    def count():
+        return int(re.search(r'warren_forwarding_failures_total\{kind="shovel"\} (\d+)', metrics(server))[1])
+
+    before = count()
+    until(lambda: count() >= before + more)
+
+
+def close_connections(site, name):
+    """Closes the connections to a site whose names contain `name`."""
+    connections = site.api.get("vhosts", site.vhost, "connections")
+    [connection] = [each for each in connections if name in each["client_properties"].get("connection_name", "")]
+    site.api.delete("connections", connection["name"])
+
+
+def test_missing_exchange_is_found_before_consuming_and_reported_everywhere(server, site):
+    site.channel.queue_declare("q", arguments=FRAGILE)
+    site.fill("q", numbered(0, 20))
+    site.put("shovel", "s", shovel(site.local_uri, site.local_uri, dest_queue=None, dest_exchange="misspelt"))
+    cause = site.await_shovel(state="terminated", failed_end="destination", halted=False)["reason"]
+    assert f"no exchange 'misspelt' in vhost '{site.vhost}'" in cause
+    await_failures(server, 2)
+    assert site.counts("q") == (20, 0)
+
+    [finding] = [each for each in site.api.get("doctor")["findings"] if each["check"] == "shovel-failed"]
+    assert (finding["severity"], finding["shovel"]) == ("error", "s") and cause in finding["summary"]
+    [link] = site.api.get("overview")["failed_links"]
+    assert (link["name"], link["reason"]) == ("s", cause)
+    checked = warrenctl(server, "check", "links")
+    assert checked.returncode == 69 and cause in checked.stderr
+    assert f'reason="{cause}"' in metrics(server)
+    site.api.put("users", "viewer", body={"password": "p", "tags": "management"})
+    site.api.put("permissions", site.vhost, "viewer", body=EVERYTHING)
+    viewer = server.api("viewer", "p")
+    assert "misspelt" not in json.dumps([viewer.get("doctor"), viewer.get("overview")])
+
+    site.channel.exchange_declare("misspelt", "fanout")
+    site.await_shovel(state="running", forwarded=20)
+    assert warrenctl(server, "check", "links").returncode == 0
+
+
+def test_deliveries_are_held_while_the_destination_refuses_publishes(server, site):
+    site.channel.queue_declare("q", arguments=FRAGILE)
+    site.channel.queue_declare("moved")
+    site.fill("q", numbered(0, 50))
+    site.api.put("users", "writer", body={"password": "p", "tags": ""})
+    site.api.put("permissions", site.vhost, "writer", body=EVERYTHING | {"write": "^$"})
+    site.put("shovel", "s", shovel(site.local_uri, site.uri.replace("guest:guest", "writer:p"), dest_queue="moved"))
+    for _ in range(3):
+        assert "403" in site.await_shovel(state="terminated", pending=50)["reason"]
+        await_failures(server, 2)
+        site.api.put("shovels", site.vhost, "s", "pause")
+        until(lambda: site.counts("q") == (50, 0))
+        site.api.put("shovels", site.vhost, "s", "resume")
+    site.api.put("permissions", site.vhost, "writer", body=EVERYTHING)
+    assert site.take_bodies("moved", 50) == numbered(0, 50)
+    site.await_shovel(state="running", forwarded=50, pending=0)
+
+
+def test_held_messages_are_forwarded_although_the_source_has_dropped_them(new_site):
+    source, destination = new_site(), new_site()
+    source.channel.queue_declare("q", arguments=FRAGILE)
+    destination.channel.queue_declare("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    source.fill("q", numbered(0, 5))
+    source.put("shovel", "s", shovel(source.uri, destination.local_uri))
+    source.await_shovel(blocked_status="flow", pending=4)
+    close_connections(source, "Shovel")
+    source.await_shovel(state="terminated", failed_end="source", pending=4)
+    assert sorted(destination.take_bodies("q", 5)) == numbered(0, 5)
+    source.await_shovel(state="running")
+
+
+@pytest.mark.parametrize("failed_end", ["source", "destination"])
+def test_oversized_message_halts_the_shovel(new_site, small, failed_end):
+    source, destination = new_site(), new_site(small)
+    check_halt_keeps_messages(source, destination, destination if failed_end == "source" else source, SIZE_MAX)
+
+
+def test_halt_and_stream_offset_survive_a_restart(tmp_path):
+    server = Server(tmp_path)
+    with server:
+        site = Site(server.api(), server.amqp)
+        site.channel.queue_declare("log", arguments={"x-queue-type": "stream"})
+        site.fill("log", numbered(0, 5))
+        site.put("shovel", "feed", shovel(site.local_uri, site.local_uri, src_queue="log", dest_queue="fed", src_consumer_args={"x-stream-offset": "first"}))
+        site.await_shovel(forwarded=5)
+        site.channel.queue_declare("q", arguments={"x-queue-type": "quorum"})
+        site.fill("q", [b"x"])
+        site.put("shovel", "s", shovel(site.local_uri, site.local_uri, dest_queue="moved", dest_publish_properties={"expiration": "soon"}))
+        until(lambda: "halted" in json.dumps(site.api.get("doctor")["findings"]) and site.counts("q") == (1, 0))
+    with server:
+        site.channel = site.open_channel()
+        until(lambda: [(each["state"], each.get("halted")) for each in site.shovels()] == [("running", None), ("terminated", True)])
+        assert 'warren_forwarding_failures_total{kind="shovel"} 0' in metrics(server)
+        site.fill("log", numbered(5, 6))
+        assert site.take_bodies("fed", 6) == numbered(0, 6)
+        site.close()
+
+
+@pytest.mark.parametrize("uri", ["uri", "local_uri"])
+def test_shovel_continues_in_a_stream(site, uri):
+    check_shovel_from_stream(site, getattr(site, uri), site)
+
+
+@pytest.mark.slow
+def test_shovel_starts_over_in_a_stream_that_was_declared_again(site):
+    site.channel.queue_declare("q", arguments={"x-queue-type": "stream"})
+    site.put("shovel", "s", shovel(site.local_uri, site.local_uri, dest_queue="moved"))
+    site.await_shovel(state="running")
+    site.fill("q", numbered(0, 9))
+    site.await_shovel(forwarded=9)
+    site.api.put("shovels", site.vhost, "s", "pause")
+    until(lambda: site.api.get("vhosts", site.vhost, "connections")[1:] == [])
+    site.channel.queue_delete("q")
+    site.channel.queue_declare("q", arguments={"x-queue-type": "stream"})
+    site.fill("q", numbered(9, 11))
+    site.api.put("shovels", site.vhost, "s", "resume")
+    assert site.take_bodies("moved", 11) == numbered(0, 11)
+
+
+@pytest.mark.slow
+def test_upstream_queue_is_replaced_without_a_gap(new_site):
+    check_upstream_edit(new_site(), new_site())
+
+
+def test_upstream_with_delay_zero_reconnects(new_site):
+    upstream, downstream = new_site(), new_site()
+    downstream.subscribe()
+    downstream.federate(upstream.uri, "exchanges", **{"reconnect-delay": 0})
+    downstream.await_links("running")
+    close_connections(upstream, "Federation")
+    assert upstream.channel.routed("fed", "k", b"later")
+    assert downstream.take_bodies("inbox", 1) == [b"later"]
+
+
+@pytest.mark.parametrize("name", ["warren", "twin"])
+def test_clusters_with_one_name_get_every_message_and_forward_to_each_other(server, small, new_site, name):
+    """`east` and `west` are configured alike."""
+    origin = new_site()
+    east, west = (Site(broker.api(), broker.amqp, "region") for broker in (server, small))
+    for site in east, west:
+        site.api.put("cluster-name", body={"name": name})
+        site.subscribe()
+        site.federate(origin.uri, "exchanges")
+        site.await_links("running")
+    for body in numbered(0, 10):
+        assert origin.channel.routed("fed", "k", body)
+    assert east.take_bodies("inbox", 10) == west.take_bodies("inbox", 10) == numbered(0, 10)
+
+    # A renamed cluster keeps its upstream queue.
+    west.api.put("federation-upstreams", west.vhost, "origin", "pause")
+    west.await_links("paused")
+    west.api.put("cluster-name", body={"name": "renamed"})
+    queues = origin.names("queues")
+    west.api.put("federation-upstreams", west.vhost, "origin", "resume")
+    west.await_links("running")
+    assert origin.names("queues") == queues
+    west.api.put("cluster-name", body={"name": name})
+
+    # A message from east reaches west through the origin, and is no loop.
+    origin.federate(east.uri, "exchanges", **{"max-hops": 3})
+    origin.await_links("running")
+    west.federate(origin.uri, "exchanges", **{"max-hops": 3})
+    until(lambda: east.channel.routed("fed", "k", b"from east") and west.channel.bodies("inbox"))
+    for site in east, west:
+        site.close()
+        site.api.put("cluster-name", body={"name": "warren"})
+
+
+@pytest.mark.parametrize(("setting", "local"), [({}, "running"), ({"WARREN_LINKS_START_IMPORTED": "false"}, "paused")])
+def test_file_imported_at_startup_starts_only_local_shovels(tmp_path: Path, setting, local):
+    server = Server(tmp_path, WARREN_DEFINITIONS_FILE="definitions.json", **setting)
+    values = {"local": shovel("amqp://", "amqp://", dest_queue="b"), "remote": shovel("amqp://", f"amqp://{HOST}:{server.amqp}", dest_queue="b")}
+    parameters = [{"component": "shovel", "vhost": "/", "name": name, "value": value} for name, value in values.items()]
+    (tmp_path / "definitions.json").write_text(json.dumps({"parameters": parameters}))
+    with server:
+        until(lambda: [each["state"] for each in server.api().get("shovels")] == [local, "paused"])
