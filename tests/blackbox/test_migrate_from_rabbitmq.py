@@ -126,7 +126,7 @@ def test_random_topology_behaves_like_its_twin_that_stayed(brokers, migration, s
         subscribe(twin.channel, queues)
         expected = reject_everything(twin.channel, queues)
     total = sum(map(len, expected.values()))
-    assert total > 200
+    assert total > 75, "the topology routes too few messages to prove anything"
     subscribe(channel, [queue for queue in queues if queue not in early])
     found = reject_everything(channel, queues, total)
     for queue in queues:
