@@ -5,7 +5,7 @@
 
 use crate::client::ClientError;
 use crate::cluster::{Cluster, NodeCommand};
-use crate::workloads::shovel::destination_of;
+use crate::workloads::shovel::ShovelScenario;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -33,7 +33,7 @@ pub(crate) enum OperatorAction {
     /// for the replica count stays in force.
     SetTtl(i32),
     /// Starts a shovel from the queue, with the queue's name.
-    StartShovel,
+    StartShovel(ShovelScenario),
 }
 
 /// An action for a node to perform, with a channel that reports its success.
@@ -79,7 +79,7 @@ impl OperatorRequest {
         match self.action {
             OperatorAction::Pause => browse::pause(node.admin(), queue, true).await.ok(),
             OperatorAction::Resume => browse::pause(node.admin(), queue, false).await.ok(),
-            OperatorAction::StartShovel => self.start_shovel(node).await,
+            OperatorAction::StartShovel(scenario) => self.start_shovel(node, scenario).await,
             OperatorAction::Unpark => {
                 let mut walk =
                     QueueBrowser::new(node.admin(), queue, MessageSet::Parked, Bookmark::START);
@@ -103,12 +103,9 @@ impl OperatorRequest {
         }
     }
 
-    async fn start_shovel(&self, node: &Node) -> Option<()> {
-        let (source, destination) = (&self.queue, destination_of(&self.queue));
-        let value = format!(
-            r#"{{"src-uri": "amqp://", "src-queue": "{source}", "dest-uri": "amqp://", "dest-queue": "{destination}", "reconnect-delay": 1}}"#
-        );
-        let parameter = LinkId::shovel("/", source).parameter();
+    async fn start_shovel(&self, node: &Node, scenario: ShovelScenario) -> Option<()> {
+        let value = scenario.definition(&self.queue);
+        let parameter = LinkId::shovel("/", &self.queue).parameter();
         let put = Command::PutParameter {
             parameter: parameter.clone(),
             value: value.clone(),

@@ -43,6 +43,22 @@ impl Client {
         self.call(declare).await
     }
 
+    /// Declares a durable fanout exchange with an alternate exchange.
+    pub(crate) async fn declare_with_alternate(
+        &mut self,
+        exchange: &str,
+        alternate: &str,
+        internal: bool,
+    ) -> ClientResult<()> {
+        let arguments = OwnedTable::from_iter([("alternate-exchange", alternate)]).to_bytes();
+        let declare = ExchangeDeclare {
+            arguments: Table::parse(&arguments).unwrap_or_default(),
+            internal,
+            ..request::declare_exchange(exchange, "fanout", true)
+        };
+        self.call(declare).await
+    }
+
     /// Declares a durable `x-recent-history` exchange.
     pub(crate) async fn declare_history_exchange(
         &mut self,

@@ -20,6 +20,7 @@ pub use seeds::*;
 
 use crate::faults::{Fault, FaultKind};
 use crate::placement::PLACEMENT_SEEDS;
+use crate::workloads::shovel::ShovelScenario;
 use crate::workloads::{ConsumeMode, Workload};
 use std::fmt;
 use std::time::Duration;
@@ -143,9 +144,20 @@ impl Options {
         (self.exploration.as_ref()).map_or(default, |run| run.append_entries_max)
     }
 
-    /// Returns the length at which a shovel's destination refuses messages, if it does.
-    pub(crate) fn shovel_destination_length(&self) -> Option<i64> {
-        FULL_DESTINATION_SEEDS.contains(&self.seed).then_some(150)
+    /// Returns the scenario of a client's shovel.
+    pub(crate) fn shovel_scenario(&self, client: usize) -> ShovelScenario {
+        match self.seed {
+            seed if FULL_DESTINATION_SEEDS.contains(&seed) => ShovelScenario::FullDestination,
+            seed if FAILING_DESTINATION_SEEDS.contains(&seed) && client == 1 => {
+                ShovelScenario::StreamSource
+            }
+            seed if FAILING_DESTINATION_SEEDS.contains(&seed)
+                || EXPLORED_FAILURE_SEEDS.contains(&seed) =>
+            {
+                ShovelScenario::FailingDestination
+            }
+            _ => ShovelScenario::Plain,
+        }
     }
 
     /// Returns the smallest round-trip setting that covers the run's latency.

@@ -44,6 +44,8 @@ pub(super) const CONSUMER_GROUP_SEEDS: Range<u64> = 17_500_000..18_000_000;
 pub(super) const SLOW_NETWORK_SEEDS: u64 = 18_000_000;
 /// The seeds of the family in which the nodes that run shovels fail.
 pub(super) const SHOVEL_SEEDS: Range<u64> = 16_000_000..17_000_000;
+/// Seeds of that family in which destinations fail, and sources are streams or have delivery limits.
+pub(super) const FAILING_DESTINATION_SEEDS: Range<u64> = 16_250_000..16_500_000;
 /// Seeds of that family in which a shovel's destination is full and refuses messages.
 pub(super) const FULL_DESTINATION_SEEDS: Range<u64> = 16_500_000..17_000_000;
 /// The family in which a single node with a slow disk loses power.
@@ -52,9 +54,12 @@ pub(super) const POWER_LOSS_SEEDS: Range<u64> = 19_000_000..20_000_000;
 /// The main family, in which a random operator works amid random workloads and faults.
 pub const EXPLORATION_SEEDS: Range<u64> = 20_000_000..21_000_000;
 
+/// Seeds of the main family in which the destinations of shovels fail.
+pub(super) const EXPLORED_FAILURE_SEEDS: Range<u64> = 20_100_000..21_000_000;
+
 /// The scripted families from which fresh seeds come, in turn. The main family rarely reaches their
 /// scenarios. The remaining families are kept for their pinned seeds.
-pub const SCRIPTED_FAMILIES: [Range<u64>; 12] = [
+pub const SCRIPTED_FAMILIES: [Range<u64>; 13] = [
     METADATA_SEEDS..LEADER_SEEDS,
     LEADER_SEEDS..UPGRADE_SEEDS,
     UPGRADE_SEEDS..INSPECTION_SEEDS,
@@ -64,6 +69,7 @@ pub const SCRIPTED_FAMILIES: [Range<u64>; 12] = [
     CATCH_UP_SEEDS..PLACEMENT_SEEDS.start,
     PLACEMENT_SEEDS,
     DISASTER_SEEDS,
+    FAILING_DESTINATION_SEEDS,
     FULL_DESTINATION_SEEDS,
     SLOW_NETWORK_SEEDS..POWER_LOSS_SEEDS.start,
     POWER_LOSS_SEEDS,

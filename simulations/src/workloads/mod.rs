@@ -145,7 +145,7 @@ pub(crate) struct WorkloadContext {
     processing_times_ms: Vec<u64>,
     one_queue: bool,
     lost_node_weight: usize,
-    shovel_destination_length: Option<i64>,
+    shovel_scenario: shovel::ShovelScenario,
     /// Generator for choices that were added later, so that existing seeds keep their meaning.
     extra_rng: StdRng,
 }
@@ -171,7 +171,7 @@ impl WorkloadContext {
             processing_times_ms: options.processing_times_ms.clone(),
             one_queue: options.one_queue,
             lost_node_weight: options.lost_node_weight(),
-            shovel_destination_length: options.shovel_destination_length(),
+            shovel_scenario: options.shovel_scenario(client),
             extra_rng: StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(24)),
         }
     }

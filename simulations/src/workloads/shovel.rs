@@ -1,5 +1,5 @@
-//! The workload that publishes through a shovel. Each client has its own shovel between two durable
-//! queues. When the run stops, the destination must have every confirmed message.
+//! The workload that publishes through a shovel. Each client has its own shovel from a durable queue
+//! or a stream to a durable queue. When the run stops, the destination must have every confirmed message.
 
 use super::WorkloadContext;
 use crate::client::{Client, ClientError, Event};
@@ -7,15 +7,53 @@ use crate::invariants::Shovels;
 use crate::message::MessageId;
 use crate::operator::{OperatorAction, operate};
 use crate::options::node_name;
+use rand::Rng;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use warren_links::LinkId;
+use warren_links::{LinkId, Phase};
 use warren_protocol::OwnedTable;
 
 /// How long the destination may stay empty at the end while messages are missing. It covers the
 /// shovel's reconnect delay.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Low enough for an outage's retries to exceed it, and above the number of lost leases in a run.
+const DELIVERY_LIMIT: i64 = 10;
+
+/// The difficulties that a shovel meets, besides the faults of nodes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum ShovelScenario {
+    Plain,
+    /// The destination queue has a length limit, and refuses messages.
+    FullDestination,
+    /// The source has a delivery limit. The destination is an exchange that is at times missing, or
+    /// internal so that publishes close the channel.
+    FailingDestination,
+    /// The source is a stream, in which a successor must continue.
+    StreamSource,
+}
+
+impl ShovelScenario {
+    /// Returns the definition of the shovel from `source`.
+    pub(crate) fn definition(self, source: &str) -> String {
+        let (key, delay) = match self {
+            Self::Plain | Self::FullDestination | Self::StreamSource => ("dest-queue", "1"),
+            Self::FailingDestination => ("dest-exchange", "0.1"),
+        };
+        let destination = destination_of(source);
+        format!(
+            r#"{{"src-uri": "amqp://", "src-queue": "{source}", "dest-uri": "amqp://", "{key}": "{destination}", "reconnect-delay": {delay}}}"#
+        )
+    }
+}
+
+/// The state of the exchange in [`ShovelScenario::FailingDestination`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum ExchangeState {
+    Working,
+    Missing,
+    Internal,
+}
 
 pub(super) async fn run(ctx: &mut WorkloadContext) {
     let source = format!("shovel.{}", ctx.host);
@@ -51,6 +89,10 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
     futures::future::join(watch, work).await;
     let (count, mut missing) = (confirmed.len(), confirmed);
     let mut deadline = oracle.now() + ARRIVAL_TIMEOUT;
+    let (is_failing, mut next_repair) = (
+        ctx.shovel_scenario == ShovelScenario::FailingDestination,
+        oracle.now(),
+    );
     while let Some(first) = missing.first().copied() {
         if oracle.now() > deadline {
             let missing = missing.len();
@@ -58,6 +100,10 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
                 "{missing} confirmed messages never reached '{destination}', such as {first}"
             );
             return oracle.report_violation(Shovels::NAME, description);
+        }
+        // This is repeated, because a deletion that timed out may still take effect.
+        if is_failing && oracle.now() >= next_repair && repair(ctx, &source).await.is_ok() {
+            next_repair = oracle.now() + ARRIVAL_TIMEOUT / 4;
         }
         if matches!(collect(ctx, &destination, &mut missing).await, Ok(true)) {
             deadline = oracle.now() + ARRIVAL_TIMEOUT;
@@ -71,7 +117,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
 }
 
 /// Returns the name of the queue that the shovel of `source` fills.
-pub(crate) fn destination_of(source: &str) -> String {
+fn destination_of(source: &str) -> String {
     format!("{source}.moved")
 }
 
@@ -80,22 +126,65 @@ async fn start(
     client: &mut Client,
     source: &str,
 ) -> Result<(), ClientError> {
-    client.declare_with(source, &OwnedTable::new()).await?;
-    let mut arguments = OwnedTable::new();
-    if let Some(length) = ctx.shovel_destination_length {
-        arguments.put("x-max-length", length);
-        arguments.put("x-overflow", "reject-publish");
+    let (scenario, destination) = (ctx.shovel_scenario, destination_of(source));
+    let (mut of_source, mut of_destination) = (OwnedTable::new(), OwnedTable::new());
+    match scenario {
+        ShovelScenario::Plain => {}
+        ShovelScenario::FullDestination => {
+            of_destination.put("x-max-length", 150_i64);
+            of_destination.put("x-overflow", "reject-publish");
+        }
+        ShovelScenario::FailingDestination => {
+            of_source.put("x-queue-type", "quorum");
+            of_source.put("x-delivery-limit", DELIVERY_LIMIT);
+        }
+        ShovelScenario::StreamSource => _ = of_source.put("x-queue-type", "stream"),
     }
-    client
-        .declare_with(&destination_of(source), &arguments)
-        .await?;
-    operate(
-        &ctx.cluster,
-        client.node(),
-        source,
-        OperatorAction::StartShovel,
-    )
-    .await
+    client.declare_with(source, &of_source).await?;
+    client.declare_with(&destination, &of_destination).await?;
+    if scenario == ShovelScenario::FailingDestination {
+        client.declare_exchange(source, "fanout", true).await?;
+        client.bind(&destination, source, "").await?;
+    }
+    let action = OperatorAction::StartShovel(scenario);
+    operate(&ctx.cluster, client.node(), source, action).await?;
+    // A shovel owes a stream only the messages that are published once it runs.
+    while scenario == ShovelScenario::StreamSource
+        && !is_running(ctx, source)
+        && !ctx.oracle.is_stopping()
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+fn is_running(ctx: &WorkloadContext, source: &str) -> bool {
+    let nodes = ctx.oracle.running();
+    let mut reports =
+        (nodes.iter()).flat_map(|(_, node)| node.admin().forwarding().reports(None, usize::MAX));
+    reports.any(|report| report.id.name == source && report.status.phase == Phase::Running)
+}
+
+/// Replaces the destination exchange. It routes through its alternate exchange, which has the
+/// source's name, so that it never exists without a route.
+async fn set_exchange(
+    client: &mut Client,
+    source: &str,
+    state: ExchangeState,
+) -> Result<(), ClientError> {
+    let exchange = destination_of(source);
+    client.delete_exchange(&exchange).await?;
+    if state == ExchangeState::Missing {
+        return Ok(());
+    }
+    (client.declare_with_alternate(&exchange, source, state == ExchangeState::Internal)).await
+}
+
+async fn repair(ctx: &mut WorkloadContext, source: &str) -> Result<(), ClientError> {
+    let node = ctx.any_node();
+    let mut client = ctx.connect_to(node).await?;
+    set_exchange(&mut client, source, ExchangeState::Working).await?;
+    client.close().await
 }
 
 /// Publishes until the run stops.
@@ -106,7 +195,23 @@ async fn publish(
     confirmed: &mut BTreeSet<MessageId>,
 ) -> Result<(), ClientError> {
     client.confirm().await?;
+    let mut next_change = ctx.oracle.now();
     while !ctx.oracle.is_stopping() {
+        if ctx.shovel_scenario == ShovelScenario::FailingDestination
+            && ctx.oracle.now() >= next_change
+        {
+            let state = *ctx.pick(&[
+                ExchangeState::Working,
+                ExchangeState::Missing,
+                ExchangeState::Internal,
+            ]);
+            ctx.oracle.record(
+                &ctx.host,
+                format_args!("makes the destination of '{source}' {state:?}"),
+            );
+            set_exchange(client, source, state).await?;
+            next_change = ctx.oracle.now() + Duration::from_millis(ctx.rng.random_range(200..4000));
+        }
         if client.unconfirmed() < 20 {
             client.publish("", source, false).await?;
         }
