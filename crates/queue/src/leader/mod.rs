@@ -131,7 +131,7 @@ impl QueueLeader {
             let mut served = ServedQueue::new(id, definition, self.term.as_ref(), step);
             served.queue.set_cache_limit(self.cache_limit);
             self.queues.insert(id, Box::new(served));
-            self.log_stream_layout(id);
+            self.log_stream_layout(id, step);
             self.update_service_mode(id, step);
         }
         true

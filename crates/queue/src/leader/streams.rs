@@ -236,9 +236,11 @@ impl QueueLeader {
     }
 
     /// Proposes the layout of an open stream, unless the log already has it.
-    pub(super) fn log_stream_layout(&mut self, id: QueueId) {
+    pub(super) fn log_stream_layout(&mut self, id: QueueId, step: &StepContext<'_>) {
         if let Some((served, term)) = self.queues.get_mut(&id).zip(self.term.as_mut())
-            && let Some(layout) = served.definition.settings.stream.map(StreamLayout::from)
+            && let Some(settings) = served.definition.settings.stream
+            && let bytes = (step.state.stream(id)).map_or(0, |stream| stream.stats().bytes)
+            && let layout = StreamLayout::new(settings, bytes)
             && let Some(stream) = &mut served.stream
             && stream.layout.replace(layout) != Some(layout)
         {
@@ -249,7 +251,7 @@ impl QueueLeader {
     /// Runs a stream's due work, and returns the time of its next tick. Does nothing for a queue.
     pub(super) fn tick_stream(&mut self, id: QueueId, step: &mut StepContext<'_>) -> Option<u64> {
         let settings = self.queues.get(&id)?.definition.settings.stream?;
-        self.log_stream_layout(id);
+        self.log_stream_layout(id, step);
         for query in std::mem::take(&mut self.stream_mut(id)?.queries) {
             self.answer_stream_query(query, step);
         }

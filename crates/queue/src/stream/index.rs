@@ -18,6 +18,9 @@ use warren_model::stream::{StreamPayload, StreamSettings, StreamStart};
 const BLOCK_BYTES: u64 = 1 << 20;
 /// A block spans at most the maximum age divided by this, so that a slow stream expires too.
 const BLOCKS_PER_AGE: u64 = 8;
+/// A segment that is smaller than a block is at least about the stream's size divided by this. Each
+/// segment has a mark, so a tiny segment size would otherwise take memory for every message.
+const SMALL_SEGMENTS_MAX: u64 = 1024;
 
 /// A place between two entries, from which a scan can start.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -40,7 +43,7 @@ pub(super) struct Mark {
 }
 
 /// Determines where blocks and segments end. The leader derives it from the stream's settings and
-/// logs it.
+/// size, and logs it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct StreamLayout {
     /// The size at which a segment is closed.
@@ -78,10 +81,14 @@ pub struct StreamIndex {
     pub(super) tracking: Tracking,
 }
 
-impl From<StreamSettings> for StreamLayout {
-    fn from(settings: StreamSettings) -> Self {
+impl StreamLayout {
+    /// Returns the layout for the next entries of a stream that holds `stream_bytes`.
+    pub(crate) fn new(settings: StreamSettings, stream_bytes: u64) -> Self {
+        // Powers of two, so that a growing stream rarely logs a new layout.
+        let smallest = (stream_bytes / SMALL_SEGMENTS_MAX).checked_ilog2();
+        let smallest = smallest.map_or(0, |bits| BLOCK_BYTES.min(1 << bits));
         Self {
-            segment_bytes: settings.segment_bytes,
+            segment_bytes: settings.segment_bytes.max(smallest),
             block_ms: (settings.age_max_ms).map_or(u64::MAX, |ms| ms / BLOCKS_PER_AGE),
         }
     }

@@ -304,6 +304,21 @@ fn size_limit_removes_whole_closed_segments() {
 }
 
 #[test]
+fn tiny_segments_grow_with_the_stream() {
+    let mut rig = stream(StreamSettings {
+        segment_bytes: 1,
+        bytes_max: Some(5_000_000),
+        ..UNLIMITED
+    });
+    for _ in 0..600 {
+        rig.append(&[entry(DATA); 100]);
+    }
+    let stats = rig.stream_stats();
+    assert!(stats.segments < 4000, "{}", stats.segments);
+    assert!(stats.bytes.abs_diff(5_000_000) < 5000, "{}", stats.bytes);
+}
+
+#[test]
 fn age_limit_empties_a_quiet_stream_after_a_failover() {
     let mut rig = stream(StreamSettings {
         age_max_ms: Some(8000),
