@@ -12,6 +12,7 @@ use super::{Queue, QueueEnv};
 use crate::message::cause::ChangeCause;
 use crate::replica::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use bytes::Bytes;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 use warren_model::mutant;
@@ -27,6 +28,10 @@ const WINDOW_BYTES: u64 = 2 << 20;
 const FINAL_WINDOW_BYTES: u64 = 64 << 20;
 /// Bytes charged to the window for each dead letter, in addition to its record.
 const DEAD_LETTER_OVERHEAD: u32 = 256;
+/// The approximate memory of a run that waits to be sent, including node slack.
+const UNSENT_RUN_BYTES: u64 = 64;
+/// The approximate memory of a parked message without its record, including node slack.
+const PARKED_ENTRY_BYTES: u64 = 48;
 
 /// How long a dead letter may be in flight before its target counts as not accepting it.
 const STUCK_MS: u64 = 1000;
@@ -105,9 +110,18 @@ impl DeadLetterState {
         );
     }
 
+    /// Adds a run, and joins it to the one that it continues. Messages often arrive here one at a time.
     fn queue_for_sending(&mut self, positions: Range<u64>, number: u64, reason: DeathReason) {
-        self.unsent
-            .insert((number, positions.end), (positions.start, reason));
+        let start = match self.unsent.entry((number, positions.start)) {
+            Entry::Occupied(before) if before.get().1 == reason => before.remove().0,
+            Entry::Occupied(_) | Entry::Vacant(_) => positions.start,
+        };
+        self.unsent.insert((number, positions.end), (start, reason));
+    }
+
+    /// Returns the memory that tracks the waiting and the parked messages.
+    pub(super) fn bookkeeping_bytes(&self) -> u64 {
+        self.unsent.len() as u64 * UNSENT_RUN_BYTES + self.parked.len() as u64 * PARKED_ENTRY_BYTES
     }
 
     fn next_unsent(&self) -> Option<(u64, DeathReason)> {

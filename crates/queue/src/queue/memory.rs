@@ -97,6 +97,7 @@ impl Queue {
         let bookkeeping = MemoryUse {
             required: self.unacked * UNACKED_BYTES
                 + entries * ENTRY_BYTES
+                + (self.dead_letters.as_ref()).map_or(0, |dead| dead.bookkeeping_bytes())
                 + self
                     .keyed
                     .as_ref()

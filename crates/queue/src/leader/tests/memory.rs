@@ -1,9 +1,10 @@
 //! Tests that a leader reports the memory that its queues keep alive, and releases it on request.
 
 use super::harness::{Received, Rig, prefetch};
-use crate::CacheLimit;
 use crate::protocol::QueueRequestKind;
 use crate::testing::{TestMessage, plain};
+use crate::{CacheLimit, DeadLetterOutcome};
+use warren_model::queue_settings::DeadLetterTarget;
 use warren_model::{Credit, QueueSettings, Settlement};
 
 fn kilobyte(number: u64) -> TestMessage {
@@ -92,6 +93,60 @@ fn cached_records_are_evicted_and_read_again() {
         rig.settle(&got, Settlement::Accept);
         assert!(rig.leader.memory().reclaimable < 128 << 10);
     }
+}
+
+/// Rejects 1,000 messages one at a time, in the order that `arrange` gives them. The target confirms
+/// no dead letter, so about 900 wait.
+fn reject_all(arrange: impl FnOnce(&mut [Received])) -> Rig {
+    let target = DeadLetterTarget {
+        exchange: b"dlx".to_vec(),
+        routing_key: None,
+        strategy: None,
+    };
+    let mut rig = Rig::replicated(QueueSettings {
+        dead_letters: Some(target),
+        ..QueueSettings::default()
+    });
+    rig.leader.set_cache_limit(CacheLimit::MIN);
+    rig.consume(1, 0, 0);
+    rig.publish((0..1000).map(plain));
+    let mut received = std::mem::take(&mut rig.received);
+    arrange(&mut received);
+    for got in &received {
+        rig.settle(got, Settlement::Discard);
+    }
+    assert_eq!(rig.stats().1.dead_lettering, 1000);
+    rig
+}
+
+/// Completes all dead letters, and returns their numbers in the order in which they were sent.
+fn forward_all(rig: &mut Rig, outcome: DeadLetterOutcome) -> Vec<u64> {
+    let windows = std::iter::repeat_with(|| rig.forward(outcome));
+    let letters = windows.take_while(|window| !window.is_empty()).flatten();
+    letters.map(|(number, _)| number).collect()
+}
+
+#[test]
+fn consecutive_dead_letters_wait_in_constant_memory() {
+    let mut rig = reject_all(|_| ());
+    assert!(rig.leader.memory().required < 200);
+    rig.elect();
+    rig.out.dead_letters.clear();
+    assert!(rig.leader.memory().required < 200);
+    rig.finish_recovery();
+    let sent = forward_all(&mut rig, DeadLetterOutcome::Confirmed);
+    assert!(sent.into_iter().eq(0..1000));
+}
+
+#[test]
+fn scattered_dead_letters_and_parked_messages_are_counted() {
+    let mut rig = reject_all(<[Received]>::reverse);
+    assert!(rig.leader.memory().required > 800 * 32);
+    let sent = forward_all(&mut rig, DeadLetterOutcome::Unroutable);
+    assert!(sent.into_iter().eq((0..1000).rev()));
+    assert!(rig.leader.memory().required >= 1000 * 24);
+    rig.request(QueueRequestKind::Purge);
+    assert_eq!(rig.leader.memory().required, 0);
 }
 
 #[test]
