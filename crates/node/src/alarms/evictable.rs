@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 const WATERMARK_DIVISOR: u64 = 4;
-/// The pool's size under a tiny watermark, which operators set only to block publishers.
+/// The pool's size under even the lowest watermark.
 const POOL_BYTES_MIN: u64 = 4 << 20;
 
 /// A value that may be dropped between [`Self::set_idle`] and the next [`Self::get`].
@@ -106,7 +106,7 @@ impl Drop for Ticket {
 impl Alarms {
     /// Returns the memory that idle values may take at present.
     pub(crate) fn idle_bytes_max(&self) -> u64 {
-        let share = POOL_BYTES_MIN.max(self.watermarks.memory_limit() / WATERMARK_DIVISOR);
+        let share = POOL_BYTES_MIN.max(self.watermarks.memory_budget() / WATERMARK_DIVISOR);
         let share = share.min(self.cluster.settings().evictable_bytes_max);
         share >> u32::from(self.is_memory_scarce())
     }

@@ -31,6 +31,7 @@ pub(crate) struct Watermarks {
     scarce: Notify,
     is_low_on_memory: AtomicBool,
     memory_limit: AtomicU64,
+    memory_budget: AtomicU64,
     disk_free_limit: AtomicU64,
     /// Held during a check of the disk, so that an older result cannot replace a newer one.
     pub(super) disk_check: parking_lot::Mutex<()>,
@@ -44,6 +45,7 @@ impl Watermarks {
             scarce: Notify::new(),
             is_low_on_memory: AtomicBool::new(false),
             memory_limit: settings.memory_limit_bytes.into(),
+            memory_budget: settings.memory_limit_bytes.into(),
             disk_free_limit: settings.disk_free_limit_bytes.into(),
             disk_check: parking_lot::Mutex::default(),
         }
@@ -53,12 +55,18 @@ impl Watermarks {
         self.memory_limit.load(SeqCst)
     }
 
+    /// Returns the watermark by which caches, windows and keys are sized: the last one other than 0.
+    /// An operator who blocks publishers needs consumers at full speed, and the keys for the retries.
+    pub(crate) fn memory_budget(&self) -> u64 {
+        self.memory_budget.load(SeqCst)
+    }
+
     pub(crate) fn disk_free_limit(&self) -> u64 {
         self.disk_free_limit.load(SeqCst)
     }
 
     fn is_memory_scarce(&self) -> bool {
-        let limit = self.memory_limit();
+        let limit = self.memory_budget();
         self.queued_bytes.load(SeqCst) + self.reclaimable_bytes.load(SeqCst) >= limit - limit / 10
     }
 
@@ -155,6 +163,9 @@ pub(crate) fn set(alarms: &Alarms, new: WatermarkUpdate) {
     let watermarks = &alarms.watermarks;
     if let Some(limit) = new.memory.map(bytes) {
         let limit = if limit < PROCESS_BYTES_MIN { 0 } else { limit };
+        if limit > 0 {
+            watermarks.memory_budget.store(limit, SeqCst);
+        }
         watermarks.memory_limit.store(limit, SeqCst);
     }
     if let Some(limit) = new.disk_free.map(bytes) {
@@ -189,5 +200,27 @@ fn check_memory(alarms: &Alarms) {
                 tracing::info!(bytes, limit, "memory alarm cleared");
             }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::start;
+
+    #[tokio::test]
+    async fn watermark_of_zero_blocks_publishers_and_shrinks_nothing() {
+        let node = start().await;
+        let alarms = &node.alarms;
+        let set_memory = |bytes| {
+            let (memory, disk_free) = (Some(WatermarkAmount::Bytes(bytes)), None);
+            set(alarms, WatermarkUpdate { memory, disk_free });
+        };
+        set_memory(3 << 30);
+        set_memory(0);
+        assert!(alarms.is_active() && !alarms.is_memory_scarce());
+        assert_eq!(alarms.watermarks.memory_budget(), 3 << 30);
+        alarms.account_reclaimable(0, 3 << 30);
+        assert!(alarms.is_memory_scarce());
     }
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 const WATERMARK_DIVISOR: u64 = 2;
-/// The limit under a tiny watermark, which operators set only to block publishers.
+/// The limit under even the lowest watermark.
 const UNREAD_BYTES_MIN: u64 = 8 << 20;
 /// What a connection writes at a time while the node is congested. Its last entry may exceed that.
 const PIECE_BYTES: usize = 16 << 10;
@@ -78,7 +78,7 @@ impl ReaderOutput {
     /// Returns what the connection may add to its output. That is `bytes` unless the node is congested.
     /// `is_full` is whether the socket has refused part of the earlier output.
     pub(crate) fn allowance(&mut self, is_full: bool, bytes: usize) -> Allowance {
-        let watermark = self.streams.handles.alarms.watermarks.memory_limit();
+        let watermark = self.streams.handles.alarms.watermarks.memory_budget();
         let limit = UNREAD_BYTES_MIN.max(watermark / WATERMARK_DIVISOR);
         self.is_congested = self.streams.output.unread_bytes.load(Relaxed) >= limit;
         Allowance {

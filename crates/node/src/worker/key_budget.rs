@@ -82,12 +82,7 @@ pub(crate) async fn enforce_key_budget(handles: Arc<WorkerHandles>) {
 }
 
 fn budget(handles: &WorkerHandles) -> u64 {
-    let watermark = match handles.alarms.watermarks.memory_limit() {
-        // An operator is blocking publishers, whose retries will need the keys.
-        0 => handles.cluster.settings().memory_limit_bytes,
-        watermark => watermark,
-    };
-    (watermark / 2).max(BUDGET_BYTES_MIN)
+    (handles.alarms.watermarks.memory_budget() / 2).max(BUDGET_BYTES_MIN)
 }
 
 /// Returns the highest limit per queue under which queues with keys of these sizes fit into
