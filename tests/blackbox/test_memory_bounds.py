@@ -113,6 +113,27 @@ def test_dead_letters_wait_on_disk_while_their_target_has_no_memory(node: OwnClu
     eventually(all_arrived, TIMEOUT_S, "all dead letters arrive")
 
 
+@pytest.mark.parametrize("target_node", [1, 2])
+def test_dead_letters_reach_consumers_during_a_memory_alarm(tmp_path: Path, target_node: int) -> None:
+    """The waiting dead letters can be what holds the alarm, so they must not wait for its end."""
+    with own_cluster(tmp_path / "own", size=target_node) as cluster:
+        count, size = 64, 64 << 10
+        publisher, consumer = open_channel(cluster), Connection(cluster.amqp(target_node), timeout=TIMEOUT_S).channel()
+        publisher.queue_declare("source", arguments={"x-queue-leader-locator": "client-local"})
+        publisher.confirm_select()
+        publish(publisher, "source", count, size)
+        consumer.queue_declare("target", durable=False)
+        api = cluster.api(1)
+        api.put("nodes", f"node{target_node}", "watermarks", body={"memory": {"bytes": 0}})
+        publisher.publish("", "source", b"")
+        publisher.connection.wait(0, "connection.blocked")
+        definition = {"max-length": 0, "dead-letter-exchange": "", "dead-letter-routing-key": "target"}
+        api.put("policies", "/", "drop", body={"pattern": "^source$", "definition": definition})
+        assert settled(lambda: api.get("queues", "/", "target")["messages"]) * size < MIB
+        consumer.consume("target", no_ack=True)
+        assert len(consumer.deliveries(count)) == count
+
+
 def test_cached_messages_do_not_block_publishers(node: OwnCluster) -> None:
     publisher, consumer = open_channel(node), open_channel(node)
     publisher.confirm_select()

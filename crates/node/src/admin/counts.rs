@@ -4,14 +4,13 @@ use crate::admin::Admin;
 use crate::cluster::directory::leader_directory::LeaderDirectory;
 use crate::cluster::directory::leaders::AnnouncedLeader;
 use crate::stats::queue_rows::{self, QueueStats, QueueStatsReport};
-use crate::worker::WorkerMessage;
+use crate::worker::queue_reports;
 use bytes::Bytes;
 use futures::future::join_all;
 use rkyv::rancor;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueId, ShardId};
@@ -80,18 +79,7 @@ impl QueueCounts {
 impl Admin {
     /// Collects local statistics for the given queues, or for all queues in use if `ids` is `None`.
     pub(crate) async fn local_report(&self, ids: Option<Vec<QueueId>>) -> QueueStatsReport {
-        let mut replies = Vec::new();
-        self.workers.broadcast(|| {
-            let (sender, receiver) = oneshot::channel();
-            replies.push(receiver);
-            WorkerMessage::Counts(ids.clone(), sender)
-        });
-        let mut all = QueueStatsReport::default();
-        for report in join_all(replies).await.into_iter().flatten() {
-            all.led_shards.extend(report.led_shards);
-            all.queues.extend(report.queues);
-        }
-        all
+        queue_reports::local_report(&self.workers, ids).await
     }
 
     /// Returns the statistics of the queues in use that this node leads.
@@ -172,7 +160,7 @@ impl Admin {
             let mut report = if node == self.cluster.id() {
                 Some(self.local_report(ids).await)
             } else {
-                self.remote_report(node, &wanted, timeout).await
+                queue_reports::remote_report(&self.cluster, node, &wanted, timeout).await
             };
             // The node may have just taken over another shard. Its report omits that shard's
             // queues, which would then count as empty.
@@ -184,26 +172,6 @@ impl Admin {
         for (node, report) in join_all(pending).await {
             counts.add(node, report);
         }
-    }
-
-    async fn remote_report(
-        &self,
-        node: NodeId,
-        wanted: &Option<Vec<u64>>,
-        timeout: Duration,
-    ) -> Option<QueueStatsReport> {
-        let head = Bytes::copy_from_slice(&rkyv::to_bytes::<rancor::Error>(wanted).ok()?);
-        let format = queue_rows::format_tag(self.cluster.metadata().table().level());
-        let frame = Frame {
-            head,
-            bulk: format.clone(),
-        };
-        let reply = self.cluster.request_peer(node, frame, timeout).await?;
-        let led = rkyv::from_bytes::<Vec<u16>, rancor::Error>(&reply.head).ok()?;
-        Some(QueueStatsReport {
-            led_shards: led.into_iter().map(ShardId).collect(),
-            queues: queue_rows::decode(&format, &reply.bulk).ok()?,
-        })
     }
 }
 

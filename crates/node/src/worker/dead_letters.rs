@@ -8,12 +8,13 @@
 //! - After a refusal, a target's backlog waits for all outstanding results and restarts from its
 //!   oldest message.
 //! - Dead letters do not fill an in-memory queue on a node that has a memory alarm. They wait in
-//!   their source queue, unless that queue is itself using scarce memory.
+//!   their source queue, unless that queue is itself using scarce memory. The target still gets as
+//!   many as its consumers take, because the waiting dead letters may be what holds the alarm.
 //! - The leader bounds the number of dead letters in flight.
 //! - The task ends with its leader. The next leader resends the messages that the log marks as
 //!   dead-lettering.
 
-use super::{QueueGroup, WorkerMessage};
+use super::{QueueGroup, WorkerMessage, queue_reports};
 use crate::publish::history::HistoryWrite;
 use crate::publish::internal::{self, InternalMessage, InternalPublisher};
 use crate::stats::traffic::SessionTraffic;
@@ -23,12 +24,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use warren_model::command::QueueLocation;
 use warren_model::message::Message;
 use warren_model::metadata::RecordFlags;
 use warren_model::queue_settings::{DeadLetterStrategy, Overflow};
-use warren_model::{QueueId, QueueRef, mutant};
+use warren_model::{NodeId, QueueId, QueueRef, mutant};
 use warren_protocol::Properties;
 use warren_queue::death::Death;
 use warren_queue::delivery_state::DeathReason;
@@ -38,6 +39,10 @@ use warren_routing::{Publish, Route, RouteError, Table};
 
 /// Delay before retrying a target that refused a message, or routing while the node has no lease.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The record bytes up to which dead letters fill an in-memory queue during a memory alarm.
+const ALARM_TARGET_BYTES: u64 = 256 << 10;
+/// How long the size of such a queue is awaited. Dead letters for other targets wait meanwhile.
+const MEASURE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The worker's handle to the forwarding task.
 pub(super) struct DeadLetterForwarder(mpsc::UnboundedSender<DeadLetterBatch>);
@@ -120,14 +125,41 @@ fn find_targets(
         })
 }
 
-/// Returns whether dead letters for a queue at `target` must wait until a memory alarm clears.
-fn waits_for_memory(handles: &WorkerHandles, source: QueueGroup, target: QueueLocation) -> bool {
+/// Returns the node of a queue at `target`, if its memory alarm limits the queue's dead letters.
+fn limiting_node(
+    handles: &WorkerHandles,
+    source: QueueGroup,
+    target: QueueLocation,
+) -> Option<NodeId> {
     let QueueLocation::Node(node, _) = target else {
-        return false;
+        return None;
     };
     let is_low = |node| handles.alarms.is_low_on_memory(node);
     // Messages that may have caused this node's alarm must be able to reach a consumer.
-    is_low(node) && !(source == QueueGroup::Memory && is_low(handles.cluster.id()))
+    (is_low(node) && !(source == QueueGroup::Memory && is_low(handles.cluster.id())))
+        .then_some(node)
+}
+
+/// Returns the record bytes that each of a node's in-memory queues may receive during its memory
+/// alarm. Returns `None` if the node does not respond.
+async fn measure_room(
+    handles: &WorkerHandles,
+    node: NodeId,
+    ids: Vec<QueueId>,
+) -> Option<BTreeMap<QueueId, u64>> {
+    let report = if node == handles.cluster.id() {
+        let report = queue_reports::local_report(&handles.workers, Some(ids.clone()));
+        timeout(MEASURE_TIMEOUT, report).await.ok()?
+    } else {
+        let numbers = Some(ids.iter().map(|id| id.0).collect());
+        queue_reports::remote_report(&handles.cluster, node, &numbers, MEASURE_TIMEOUT).await?
+    };
+    // The report omits unused and deleted queues. The latter refuse their dead letters.
+    let mut room: BTreeMap<_, _> = ids.iter().map(|id| (*id, ALARM_TARGET_BYTES)).collect();
+    for (id, counts, _) in report.queues {
+        room.insert(id, ALARM_TARGET_BYTES.saturating_sub(counts.bytes));
+    }
+    Some(room)
 }
 
 /// The dead letters pending for one target queue.
@@ -138,6 +170,8 @@ struct TargetBacklog {
     /// Set after a refusal: the number of messages allowed in flight, and the time at which sending
     /// may resume.
     backoff: Option<(usize, Instant)>,
+    /// Set while the target has no room during a memory alarm: when it is measured again.
+    measure_at: Option<Instant>,
 }
 
 struct ForwarderTask {
@@ -188,7 +222,8 @@ impl DeadLetterForwarder {
                     () = sleep(RETRY_DELAY), if waits => {}
                 }
                 task.route_all();
-                task.send();
+                let room = task.measure_limited_targets().await;
+                task.send(&room);
                 for (queue, results) in std::mem::take(&mut task.results) {
                     // Workers live as long as the node.
                     let _ = task.handles.workers.send(
@@ -359,21 +394,49 @@ impl ForwarderTask {
         }
     }
 
-    fn send(&mut self) {
+    /// Returns the room of the targets that a memory alarm limits, and that have dead letters waiting
+    /// and none in flight.
+    async fn measure_limited_targets(&mut self) -> BTreeMap<QueueId, u64> {
+        let (now, mut due) = (Instant::now(), BTreeMap::<NodeId, Vec<QueueId>>::new());
+        for (target, backlog) in &mut self.backlogs {
+            if backlog.sent == 0
+                && !backlog.unsent.is_empty()
+                && backlog.measure_at.is_none_or(|at| at <= now)
+                && let Some(node) = limiting_node(&self.handles, self.source, target.location)
+            {
+                backlog.measure_at = Some(now + RETRY_DELAY);
+                due.entry(node).or_default().push(target.id);
+            }
+        }
+        let mut room = BTreeMap::new();
+        for (node, ids) in due {
+            let measured = measure_room(&self.handles, node, ids).await;
+            room.extend(measured.into_iter().flatten());
+        }
+        room
+    }
+
+    /// Sends the waiting dead letters. A target that a memory alarm limits gets only what fits into
+    /// its `room`; the last one may exceed that.
+    fn send(&mut self, room: &BTreeMap<QueueId, u64>) {
         let now = Instant::now();
         self.backlogs
             .retain(|_, backlog| backlog.sent + backlog.unsent.len() > 0);
         for (target, backlog) in &mut self.backlogs {
-            if waits_for_memory(&self.handles, self.source, target.location) {
-                continue;
-            }
-            while backlog
-                .backoff
-                .is_none_or(|(window, from)| backlog.sent < window && from <= now)
+            let mut bytes_left = match limiting_node(&self.handles, self.source, target.location) {
+                Some(_) => room.get(&target.id).copied().unwrap_or(0),
+                None => u64::MAX,
+            };
+            while bytes_left > 0
+                && backlog
+                    .backoff
+                    .is_none_or(|(window, from)| backlog.sent < window && from <= now)
                 && let Some(number) = backlog.unsent.pop_first()
                 && let Some(letter) = self.letters.get(&number)
             {
                 backlog.sent += 1;
+                backlog.measure_at = None;
+                bytes_left = bytes_left.saturating_sub(letter.record.len() as u64);
                 self.publisher.send(InternalMessage {
                     tag: (*target, number),
                     record: letter.record_for(target.id).clone(),

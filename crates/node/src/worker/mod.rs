@@ -28,6 +28,7 @@ mod log_space;
 mod memory;
 mod message;
 mod persistence;
+pub(crate) mod queue_reports;
 mod raft_adapter;
 mod reads;
 mod repair;
