@@ -9,7 +9,7 @@
 //!   oldest message.
 //! - Dead letters do not fill an in-memory queue on a node that has a memory alarm. They wait in
 //!   their source queue, unless that queue is itself using scarce memory. The target still gets as
-//!   many as its consumers take, because the waiting dead letters may be what holds the alarm.
+//!   many as its consumers take, because the waiting dead letters may themselves hold the alarm.
 //! - The leader bounds the number of dead letters in flight.
 //! - The task ends with its leader. The next leader resends the messages that the log marks as
 //!   dead-lettering.
@@ -416,8 +416,8 @@ impl ForwarderTask {
         room
     }
 
-    /// Sends the waiting dead letters. A target that a memory alarm limits gets only what fits into
-    /// its `room`; the last one may exceed that.
+    /// Sends the waiting dead letters. A target that a memory alarm limits gets only as many as fit
+    /// into its `room`; the last one may exceed that.
     fn send(&mut self, room: &BTreeMap<QueueId, u64>) {
         let now = Instant::now();
         self.backlogs
