@@ -489,6 +489,28 @@ fn lowest_limit_wins_and_source_is_reported() {
 }
 
 #[test]
+fn migrating_queue_does_not_expire() {
+    let mut w = world_with_settings(args([("x-expires", OwnedValue::I32(700))]));
+    let parameter = warren_model::command::ParameterKey {
+        vhost: "/".into(),
+        component: warren_routing::MIGRATING_QUEUE.into(),
+        name: "q".into(),
+    };
+    let put = Command::PutParameter {
+        parameter: parameter.clone(),
+        value: "{}".into(),
+    };
+    for (command, expires_ms) in [
+        (put, None),
+        (Command::DeleteParameter(parameter), Some(700)),
+    ] {
+        w.run_ok(command);
+        assert_eq!(w.events, [TableEvent::QueueSettingsChanged]);
+        assert_eq!(queue_settings(&w).expires_ms, expires_ms);
+    }
+}
+
+#[test]
 fn overflow_and_delivery_limit_depend_on_queue_type() {
     for (kind, overflow, delivery_limit) in [
         ("classic", Overflow::DropHead, None),

@@ -387,6 +387,21 @@ mod tests {
     }
 
     #[test]
+    fn moved_message_continues_its_history_and_keeps_replaced_keys() {
+        let original = plain(1).with_header("CC", vec![OwnedValue::from("c")]);
+        let dead = die(&original.record(), "a", DeathReason::Rejected, None);
+        let mut moved = plain(1);
+        (moved.headers, moved.flags) = (
+            headers_of(&dead.record).to_owned_table(),
+            RecordFlags::MOVED,
+        );
+        let letter = die(&moved.record(), "a", DeathReason::Rejected, None);
+        assert_eq!(history(&letter), [(&b"a"[..], Some(2))]);
+        assert!(!has_replaced_keys(headers_of(&dead.record), b"k"));
+        assert!(has_replaced_keys(headers_of(&dead.record), b"new"));
+    }
+
+    #[test]
     fn bcc_keys_are_routed_but_never_delivered() {
         let keys = |key: &str| vec![OwnedValue::from(key)];
         let record = plain(1)

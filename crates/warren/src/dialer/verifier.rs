@@ -84,3 +84,73 @@ impl ServerCertVerifier for Verifier {
         self.algorithms.supported_schemes()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+    use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
+
+    /// Verifies a certificate for the common name `broker`, which one intermediate CA has signed.
+    fn accepts(alternative_names: &[&str], name: &str, adjust: fn(&mut Verifier)) -> bool {
+        let params = |common_name: &str, names: &[&str]| {
+            let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
+            let mut params = CertificateParams::new(names).unwrap();
+            params
+                .distinguished_name
+                .push(DnType::CommonName, common_name);
+            if common_name != "broker" {
+                params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+            }
+            (params, KeyPair::generate().unwrap())
+        };
+        let (root, root_key) = params("root", &[]);
+        let mut roots = RootCertStore::empty();
+        roots
+            .add(root.self_signed(&root_key).unwrap().into())
+            .unwrap();
+        let (middle, middle_key) = params("middle", &[]);
+        let intermediate = middle
+            .signed_by(&middle_key, &Issuer::new(root, root_key))
+            .unwrap();
+        let (broker, broker_key) = params("broker", alternative_names);
+        let certificate = broker
+            .signed_by(&broker_key, &Issuer::new(middle, middle_key))
+            .unwrap();
+        let mut verifier = Verifier {
+            roots: Some(roots),
+            intermediates_max: 1,
+            checks_name: true,
+            algorithms: rustls::crypto::ring::default_provider().signature_verification_algorithms,
+        };
+        adjust(&mut verifier);
+        let name = ServerName::try_from(name).unwrap();
+        let chain = [intermediate.into()];
+        (verifier.verify_server_cert(certificate.der(), &chain, &name, &[], UnixTime::now()))
+            .is_ok()
+    }
+
+    #[test]
+    fn depth_limits_the_intermediate_certificates() {
+        assert!(accepts(&["*.mq.test"], "a.mq.test", |_| {}));
+        assert!(!accepts(&["*.mq.test"], "a.mq.test", |verifier| verifier
+            .intermediates_max =
+            0));
+    }
+
+    #[test]
+    fn common_name_counts_only_without_alternative_names() {
+        assert!(accepts(&[], "broker", |_| {}));
+        assert!(!accepts(&[], "other", |_| {}));
+        assert!(!accepts(&["other"], "broker", |_| {}));
+    }
+
+    #[test]
+    fn disabled_server_name_still_needs_a_trusted_chain() {
+        assert!(accepts(&["a"], "b", |verifier| verifier.checks_name = false));
+        assert!(!accepts(&["a"], "b", |verifier| {
+            (verifier.checks_name, verifier.roots) = (false, Some(RootCertStore::empty()));
+        }));
+    }
+}

@@ -149,6 +149,20 @@ fn dead_letter_forwarded_by_full_queue_is_confirmed() {
 }
 
 #[test]
+fn full_queue_refuses_a_moved_message_without_a_dead_letter() {
+    for mut rig in Rig::both(&QueueSettings {
+        length_max: Some(1),
+        overflow: Overflow::RejectPublishDlx,
+        ..with_dead_letter_exchange()
+    }) {
+        let mut moved = plain(2);
+        moved.flags = warren_model::metadata::RecordFlags::MOVED;
+        assert_eq!(rig.publish([plain(1), moved]), Some(vec![1]));
+        assert_eq!(rig.forward(DeadLetterOutcome::Confirmed), []);
+    }
+}
+
+#[test]
 fn dead_letters_stay_until_confirmed_and_keep_order() {
     let mut rig = Rig::replicated(with_dead_letter_exchange());
     rig.publish([1, 2, 3].map(plain));
