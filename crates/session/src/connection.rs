@@ -547,19 +547,16 @@ impl Session {
         }
     }
 
-    /// Returns whether `frame` is a connection.close that would drop frames queued behind a pending
-    /// no-wait request, such as a declare, or behind a publish that the host has deferred. The client
-    /// cannot know that those frames are still waiting, so the close must wait too.
+    /// Returns whether `frame` is a connection.close that would drop frames in a channel's backlog,
+    /// such as publishes or acks. The client cannot know that those frames are still waiting, so the
+    /// close must wait too.
     fn close_would_drop_backlog(&self, frame: &RawFrame<'_>) -> bool {
-        let waits = |c: &Channel| {
-            !c.backlog.is_empty() && (c.pending.is_empty() || c.pending.iter().any(|p| p.no_wait))
-        };
         frame.kind == FrameKind::Method
             && matches!(
                 Method::decode(frame.payload),
                 Ok(Method::ConnectionClose(_))
             )
-            && self.channels.iter().any(waits)
+            && self.has_backlog()
     }
 
     /// Returns whether any channel has frames in its backlog. They are retried by

@@ -323,6 +323,17 @@ fn connection_close_waits_for_publish_after_no_wait_declare() {
 }
 
 #[test]
+fn connection_close_waits_for_frames_behind_a_pending_request() {
+    let mut peer = Peer::open();
+    peer.method(1, declare("new"));
+    peer.send(&publish(1, "", "new", false, b"m"));
+    peer.method(0, wire::ConnectionClose::default());
+    peer.reply_all();
+    let is_publish = |call: &Call| matches!(call, Call::Publish { .. });
+    assert!(peer.calls().iter().any(is_publish));
+}
+
+#[test]
 fn connection_close_waits_for_deferred_publish_in_backlog() {
     let mut peer = Peer::open();
     let declare = QueueDeclare {
