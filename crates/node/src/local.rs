@@ -27,6 +27,8 @@ pub(crate) struct LocalNode {
     pub(crate) importing_definitions: watch::Sender<bool>,
     incarnation: AtomicU64,
     stopping: AtomicBool,
+    /// One bit for each shard thread that is opening the queues of a new leader.
+    opening_threads: AtomicU64,
 }
 
 impl LocalNode {
@@ -46,6 +48,7 @@ impl LocalNode {
             importing_definitions: watch::Sender::new(false),
             incarnation: AtomicU64::new(incarnation.0),
             stopping: AtomicBool::new(false),
+            opening_threads: AtomicU64::new(0),
         }
     }
 
@@ -63,6 +66,21 @@ impl LocalNode {
     /// Returns whether shutdown has begun.
     pub(crate) fn is_stopping(&self) -> bool {
         self.stopping.load(Ordering::Acquire)
+    }
+
+    /// Records whether the shard thread with this index is opening the queues of a new leader.
+    pub(crate) fn set_opening_queues(&self, thread: usize, is_opening: bool) {
+        if is_opening {
+            self.opening_threads
+                .fetch_or(1 << thread, Ordering::Relaxed);
+        } else {
+            self.opening_threads
+                .fetch_and(!(1 << thread), Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn is_opening_queues(&self, thread: usize) -> bool {
+        self.opening_threads.load(Ordering::Relaxed) & (1 << thread) != 0
     }
 
     /// Returns the session id that represents the node itself in commands.

@@ -281,7 +281,8 @@ impl Health {
             if !mutant!(HungDiskIgnored) {
                 health.disk.examine(now, &health.shared);
             }
-            threads.examine(&health.shared);
+            let local = &health.cluster.local;
+            threads.examine(&health.shared, |thread| local.is_opening_queues(thread));
             if !mutant!(BrokenLinkIgnored) {
                 health.examine_links(&mut examiner, now);
             }

@@ -183,7 +183,10 @@ impl Worker {
         // Announce first, so that the worker is notified of every queue created after `reconcile`
         // reads the table.
         leaders::announce(&handles.messenger, shard, term);
+        let (local, thread) = (&handles.cluster.local, usize::from(self.index));
+        local.set_opening_queues(thread, true);
         self.reconcile(group);
+        local.set_opening_queues(thread, false);
     }
 
     /// Drops the shard's leader, if this node has one. The next leader takes over its queues.
