@@ -4,6 +4,7 @@
 
 use crate::Access;
 use crate::wildcard::{self, Wildcard};
+use std::collections::BTreeSet;
 
 /// The tags and permissions of one user.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +25,19 @@ struct Permission {
 }
 
 impl Permission {
+    /// Returns the permission as a scope, with `vhost_value` in place of `{vhost}`.
+    fn to_scope(&self, vhost_value: Option<&str>) -> String {
+        let (access, vhost, name) = (self.access.name(), &self.vhost, &self.name);
+        let text = match &self.key {
+            Some(key) => format!("{access}:{vhost}/{name}/{key}"),
+            None => format!("{access}:{vhost}/{name}"),
+        };
+        match vhost_value {
+            Some(value) => text.replace("{vhost}", &wildcard::encode(value)),
+            None => text,
+        }
+    }
+
     /// If the permission applies to `vhost`, returns the value of `{vhost}` with which it does.
     fn applies_to<'a>(&'a self, vhost: &'a str) -> Option<&'a str> {
         let value = self.vhost_value.as_deref().unwrap_or(vhost);
@@ -143,17 +157,24 @@ impl Scopes {
 
     /// Returns the permissions as scopes, with the values of their variables.
     pub fn permissions(&self) -> impl Iterator<Item = String> {
-        self.permissions.iter().map(|scope| {
-            let (access, vhost, name) = (scope.access.name(), &scope.vhost, &scope.name);
-            let text = match &scope.key {
-                Some(key) => format!("{access}:{vhost}/{name}/{key}"),
-                None => format!("{access}:{vhost}/{name}"),
+        (self.permissions.iter()).map(|scope| scope.to_scope(scope.vhost_value.as_deref()))
+    }
+
+    /// Returns scopes that grant the same in `vhosts` when they are parsed again. A scope's text
+    /// cannot ignore case, so a value of `{vhost}` is repeated in each spelling that they use.
+    pub fn permissions_for(&self, vhosts: &[String]) -> Vec<String> {
+        let lowercase = |text: &str| String::from_iter(text.chars().flat_map(char::to_lowercase));
+        let vhosts: Vec<(&String, String)> = vhosts.iter().map(|v| (v, lowercase(v))).collect();
+        let mut all: BTreeSet<String> = self.permissions().collect();
+        for scope in &self.permissions {
+            let Some(value) = scope.vhost_value.as_deref().map(lowercase) else {
+                continue;
             };
-            match &scope.vhost_value {
-                Some(value) => text.replace("{vhost}", &wildcard::encode(value)),
-                None => text,
-            }
-        })
+            let candidates = vhosts.iter().filter(|(_, name)| name.contains(&*value));
+            let spellings = candidates.filter_map(|(vhost, _)| scope.applies_to(vhost));
+            all.extend(spellings.map(|spelling| scope.to_scope(Some(spelling))));
+        }
+        all.into_iter().collect()
     }
 
     /// Returns the permissions in the virtual host, each with its value of `{vhost}`.
@@ -213,6 +234,12 @@ mod tests {
             let is_allowed = scopes.allows(vhost, Access::Read, name);
             assert_eq!(is_allowed, expected, "{scope} in {vhost}");
             assert!(scopes.permissions().eq([scope.replace("{vhost}", "Büro")]));
+            let mut stored = Scopes::default();
+            for text in scopes.permissions_for(&[vhost.to_owned()]) {
+                assert_eq!(stored.add(&text, &|_| None), Ok(()));
+            }
+            let is_allowed = stored.allows(vhost, Access::Read, name);
+            assert_eq!(is_allowed, expected, "stored {scope} in {vhost}");
         }
     }
 

@@ -11,9 +11,10 @@ use crate::host::Host;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
+use std::ops::Deref;
 use std::sync::Arc;
 use warren_model::NodeId;
-use warren_model::command::{ParameterKey, QueueLocation};
+use warren_model::command::{ParameterKey, Policy, QueueLocation};
 use warren_model::link::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 use warren_protocol::{Table as FieldTable, Value as Field};
 use warren_routing::{LinkState, Pattern, QueueView, Table};
@@ -185,32 +186,64 @@ pub(crate) async fn plan_with_cost(
     };
     let (mut links, mut examined) = (BTreeMap::new(), vhosts.len());
     for vhost in &vhosts {
-        let policies = {
-            let table = host.table();
-            links.extend(shovels(&table, vhost));
-            federation_policies(&table, vhost)
-        };
-        if policies.is_empty() {
-            continue;
-        }
-        for objects in [exchanges_after, queues_after] {
-            let mut after = String::new();
-            loop {
-                let mut chunk = objects(&host.table(), vhost, &after);
-                examined += chunk.len();
-                for object in &chunk {
-                    let members = object.policy.as_ref().and_then(|name| policies.get(name));
-                    let members = members.into_iter().flatten();
-                    links.extend(members.map(|member| member.link(vhost, object)));
-                }
-                let Some(last) = chunk.pop() else { break };
-                after = last.name;
-                tokio::task::yield_now().await;
-            }
-        }
+        links.extend(shovels(&host.table(), vhost));
+        examined += add_federation_links(|| host.table(), vhost, &mut links).await;
     }
     examined += links.len();
     (links, examined)
+}
+
+/// Adds the federation links of `vhost`, and returns the number of objects examined.
+async fn add_federation_links<T: Deref<Target = Table>>(
+    lock_table: impl Fn() -> T,
+    vhost: &str,
+    links: &mut BTreeMap<LinkId, Link>,
+) -> usize {
+    let (mut policies, mut examined) = (PolicyMembers::default(), 0);
+    policies.refresh(&lock_table(), vhost);
+    if policies.members.is_empty() {
+        return 0;
+    }
+    for objects in [exchanges_after, queues_after] {
+        let mut after = String::new();
+        loop {
+            let mut chunk = {
+                let table = lock_table();
+                policies.refresh(&table, vhost);
+                objects(&table, vhost, &after)
+            };
+            examined += chunk.len();
+            for object in &chunk {
+                let members = (object.policy.as_ref()).and_then(|name| policies.members.get(name));
+                let members = members.into_iter().flatten();
+                links.extend(members.map(|member| member.link(vhost, object)));
+            }
+            let Some(last) = chunk.pop() else { break };
+            after = last.name;
+            tokio::task::yield_now().await;
+        }
+    }
+    examined
+}
+
+/// The upstreams of a virtual host's policies, by the policy's name.
+///
+/// They must come from the same policies that the objects are matched with. Otherwise a replaced
+/// policy would select objects with the rights of its previous author, and the links of a new
+/// policy would appear to be removed, which deletes their upstream queues.
+#[derive(Default)]
+struct PolicyMembers {
+    policies: Vec<Policy>,
+    members: BTreeMap<String, Vec<Member>>,
+}
+
+impl PolicyMembers {
+    fn refresh(&mut self, table: &Table, vhost: &str) {
+        if !table.policies(vhost, false).eq(&self.policies) {
+            self.policies = table.policies(vhost, false).cloned().collect();
+            self.members = federation_policies(table, vhost);
+        }
+    }
 }
 
 fn parameters<'a>(
@@ -413,4 +446,73 @@ fn select_upstreams<'a>(
         }
         [None, None, None] => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::cell::Cell;
+    use warren_model::Command;
+    use warren_model::author::{Author, Authored, AuthoredChange};
+    use warren_model::command::ApplyTo;
+    use warren_protocol::OwnedTable;
+    use warren_routing::ApplyOutput;
+
+    /// Returns a table in which one policy federates exchanges from another virtual host.
+    fn table_with_policy(name: &str, pattern: &str, author: Author) -> Table {
+        let mut definition = OwnedTable::new();
+        definition.put("federation-upstream", "u");
+        let change = AuthoredChange::Policy(Policy {
+            vhost: "v".into(),
+            operator: false,
+            name: name.into(),
+            pattern: pattern.into(),
+            apply_to: ApplyTo::All,
+            priority: 0,
+            definition: definition.to_bytes(),
+        });
+        let (cluster, shards) = (1, 1);
+        let mut table = Table::new();
+        for command in [
+            Command::BootstrapCluster { cluster, shards },
+            Command::PutVhost { name: "v".into() },
+            Command::PutParameter {
+                parameter: ParameterKey {
+                    vhost: "v".into(),
+                    component: UPSTREAM.into(),
+                    name: "u".into(),
+                },
+                value: r#"{"uri": "amqp:///other"}"#.into(),
+            },
+            Command::Authored(Box::new(Authored { author, change })),
+        ] {
+            table.apply(table.index() + 1, &[command], &mut ApplyOutput::default());
+        }
+        table
+    }
+
+    /// Returns the links of a plan during which an administrator's policy `p` is replaced.
+    async fn links_during_change(after: &Table) -> Vec<(LinkId, Link)> {
+        let before = table_with_policy("p", "^amq.direct$", Author::Administrator);
+        let (current, mut links) = (Cell::new(&before), BTreeMap::new());
+        add_federation_links(|| current.replace(after), "v", &mut links).await;
+        links.into_iter().collect()
+    }
+
+    #[tokio::test]
+    async fn policy_replaced_during_a_plan_has_the_rights_of_its_new_author() {
+        let tenant = Author::Internal("tenant".into());
+        let after = table_with_policy("p", "^amq.topic$", tenant.clone());
+        let [(id, link)] = &links_during_change(&after).await[..] else {
+            panic!("expected one link");
+        };
+        assert_eq!(id.name, "amq.topic");
+        assert_eq!(link.authority.authors, [tenant]);
+    }
+
+    #[tokio::test]
+    async fn policy_renamed_during_a_plan_keeps_its_links() {
+        let after = table_with_policy("renamed", "^amq.direct$", Author::Administrator);
+        assert_eq!(links_during_change(&after).await.len(), 1);
+    }
 }

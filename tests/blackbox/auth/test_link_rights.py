@@ -1,5 +1,7 @@
 """Shovels and federation links have the rights of their authors."""
 
+import json
+
 import pytest
 from identity import SigningKey, WebService, node_with, with_token
 from links import EVERYTHING, Site, until
@@ -14,12 +16,14 @@ def service():
     """Knows the policymaker `remote`, who may use everything except the names in `denied`."""
 
     def decide(path, parameters):
+        if service.is_down:
+            return 503, ""
         if parameters["username"] != "remote" or parameters.get("name") in service.denied:
             return "deny"
         return "allow policymaker" if path != "/user" or parameters.get("password") == "p" else "deny"
 
     with WebService(decide) as service:
-        service.denied = set()
+        service.denied, service.is_down = set(), False
         yield service
 
 
@@ -191,8 +195,24 @@ def test_token_author_keeps_the_scopes_of_the_token(node, site):
 
 def test_http_backend_keeps_deciding_for_its_author(node, service, site):
     start(node.api("remote", "p"), site)
+    # An outage is no reason for an administrator's resume to take the shovel over.
+    site.api.put("shovels", site.vhost, "s", "pause")
+    service.is_down = True
+    site.api.put("shovels", site.vhost, "s", "resume")
+    service.is_down = False
     site.fill("a", [b"x"])
     assert site.take_bodies("b", 1) == [b"x"]
     service.denied.add("a")
     await_pause(site, "queue 'a'")
     assert {request["ip"] for request in service.asked("/vhost")} == {HOST}
+
+
+def test_audit_log_stays_valid_json_when_it_redacts_a_name(node, site):
+    token = KEY.token("warren.tag:management")
+    for name in "\x0eyJ" + "a" * 30, "\n" + token[:60], "marker":
+        site.maker.put("policies", site.vhost, name, body={"pattern": "^$", "definition": {"max-length": 1}})
+    path = node.directory / "audit.log"
+    until(lambda: "marker" in path.read_text())
+    assert token[:60] not in path.read_text()
+    for line in path.read_text().splitlines():
+        json.loads(line)

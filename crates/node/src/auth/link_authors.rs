@@ -38,7 +38,9 @@ impl AccessControl {
             author.rights = ExternalRights::LookedUp;
             let found = self.external_author(&author).await;
             if !found.is_ok_and(|found| found.has_same_scopes(user)) {
-                author.rights = ExternalRights::Scopes(scopes.permissions().collect());
+                let table = self.cluster.metadata().table();
+                let vhosts: Vec<_> = table.read().vhosts().map(str::to_owned).collect();
+                author.rights = ExternalRights::Scopes(scopes.permissions_for(&vhosts));
             }
         }
         Author::External(Box::new(author))

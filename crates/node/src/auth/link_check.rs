@@ -135,11 +135,16 @@ impl AccessControl {
         user.decide(check).await
     }
 
-    /// Returns whether a stored author meets the requirements of a link.
-    pub async fn is_author_permitted(&self, author: &Author, requirements: &[Requirement]) -> bool {
+    /// Returns whether a stored author is known not to meet the requirements of a link. That is not
+    /// known while the author's backend is unavailable.
+    pub async fn is_author_refused(&self, author: &Author, requirements: &[Requirement]) -> bool {
         match self.author_principal(author).await {
-            Ok(user) => self.check_link(&user, requirements).await.is_ok(),
-            Err(_) => false,
+            Ok(user) => {
+                let checked = self.check_link(&user, requirements).await;
+                checked.is_err() && !user.is_backend_unavailable()
+            }
+            Err(BackendError::Refused(_) | BackendError::Rejected(_)) => true,
+            Err(BackendError::Unavailable(_)) => false,
         }
     }
 

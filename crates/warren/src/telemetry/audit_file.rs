@@ -74,8 +74,7 @@ impl<'a> MakeWriter<'a> for AuditFile {
 impl Write for AuditLineWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> Result<usize> {
         // The subscriber writes each line at once, so no token is split between two calls.
-        let line = String::from_utf8_lossy(bytes);
-        let shown = warren_model::redact::tokens(&line);
+        let shown = without_tokens(&String::from_utf8_lossy(bytes));
         self.0.file.write_all(shown.as_bytes())?;
         Ok(bytes.len())
     }
@@ -83,6 +82,20 @@ impl Write for AuditLineWriter<'_> {
     fn flush(&mut self) -> Result<()> {
         self.0.file.flush()
     }
+}
+
+/// Removes tokens from JSON text. Escape sequences are skipped, because the end of one could pass for
+/// the start of a token, or hide it.
+fn without_tokens(mut json: &str) -> String {
+    let mut shown = String::with_capacity(json.len());
+    while !json.is_empty() {
+        let (text, rest) = json.split_at(json.find('\\').unwrap_or(json.len()));
+        let length = if rest.starts_with("\\u") { 6 } else { 2 };
+        let (escape, rest) = rest.split_at_checked(length).unwrap_or((rest, ""));
+        shown.extend([&*warren_model::redact::tokens(text), escape]);
+        json = rest;
+    }
+    shown
 }
 
 #[cfg(test)]

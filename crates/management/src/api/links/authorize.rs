@@ -60,7 +60,7 @@ pub(super) async fn author_after_resume(
     let current = (node.metadata().table().read().parameter_author(key)).cloned();
     if let Some(current) = current.filter(|_| caller.is_administrator()) {
         let requirements = parameter.requirements(&key.vhost);
-        if (node.access().is_author_permitted(&current, &requirements)).await {
+        if !(node.access().is_author_refused(&current, &requirements)).await {
             return current;
         }
     }
