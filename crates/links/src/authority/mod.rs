@@ -88,7 +88,8 @@ impl Authority {
         if policy_chooses_name {
             recorded.push(authors.policy);
         }
-        if policy_chooses_name || is_overridden(kind.name()) || is_overridden("trust-user-id") {
+        let keys_that_need_rights = [kind.name(), "trust-user-id", "keep-route"];
+        if policy_chooses_name || keys_that_need_rights.into_iter().any(is_overridden) {
             recorded.extend(authors.set);
         }
         Self::new(recorded, definition)

@@ -55,3 +55,16 @@ fn administrators_and_unknown_authors_do_not_restrict_a_link() {
     let unknown = Authority::new([Some(&Author::Administrator), None], None);
     assert!(unknown.authors.is_empty() && unknown.has_unknown_author);
 }
+
+#[test]
+fn author_of_a_set_that_keeps_routes_restricts_the_link() {
+    let tenant = Author::Internal("tenant".into());
+    let authors = FederationAuthors {
+        upstream: Some(&Author::Administrator),
+        policy: None,
+        set: &[Some(&tenant)],
+    };
+    let values = [&json!({}), &json!({"keep-route": true})];
+    let authority = Authority::federated(&authors, LinkKind::Queue, values, None);
+    assert_eq!(authority.authors, std::slice::from_ref(&tenant));
+}
