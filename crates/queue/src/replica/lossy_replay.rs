@@ -60,7 +60,10 @@ impl LossyReplay {
                 self.ends = Some(ExactEnds::of(state));
                 for &(id, settings) in &self.streams {
                     if state.stream(id).is_none() {
-                        ops.push(EntryOp::Stream(id, StreamChange::Layout(settings.into())));
+                        ops.push(EntryOp::Stream(
+                            id,
+                            StreamChange::Layout(StreamLayout::new(settings, 0)),
+                        ));
                     }
                 }
             }
@@ -256,7 +259,7 @@ mod tests {
             segment_bytes: 1 << 20,
         };
         let mut layout = EntryBuilder::default();
-        layout.stream(QUEUE, &StreamChange::Layout(settings.into()));
+        layout.stream(QUEUE, &StreamChange::Layout(StreamLayout::new(settings, 0)));
         let last = batch(3, |entry| {
             entry.stream(QUEUE, &StreamChange::Offset(b"r".to_vec(), Some(3)));
             entry.stream(QUEUE, &StreamChange::Trim(4));
