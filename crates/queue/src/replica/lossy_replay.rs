@@ -13,7 +13,7 @@
 use super::index::{DeliveryHorizon, FIRST_POSITION};
 use super::shard::ShardState;
 use crate::format::entry::{EntryOp, EntryReader, MalformedEntry, MessageSpan};
-use crate::stream::{StreamChange, StreamIndex};
+use crate::stream::{StreamChange, StreamIndex, StreamLayout};
 use std::collections::BTreeMap;
 use warren_model::QueueId;
 use warren_model::stream::StreamSettings;
