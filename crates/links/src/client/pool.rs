@@ -41,10 +41,12 @@ type Connect<'a> = &'a (dyn Fn() -> BoxFuture<'static, Result<Connection, Failur
 /// The result of opening a shared connection, or `None` before that.
 type Opened = Option<Result<Arc<SharedConnection>, Failure>>;
 
+type SharedGroup = Arc<Mutex<Group>>;
+
 /// The shared connections of one node.
 #[derive(Default)]
 pub struct ConnectionPool {
-    groups: Mutex<Vec<(End, Uri, Arc<Mutex<Group>>)>>,
+    groups: Mutex<Vec<(End, Uri, SharedGroup)>>,
 }
 
 /// The connections for one URI and end.

@@ -398,8 +398,9 @@ fn items<'a>(document: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> 
 
 /// Returns a queue's argument for the policy key `key`, or else the value of its policies, or null.
 fn setting<'a>(queue: &'a Value, key: &str) -> &'a Value {
-    match &queue["arguments"][format!("x-{key}")] {
-        Value::Null => &queue["effective_policy_definition"][key],
-        argument => argument,
+    let argument = &queue["arguments"][format!("x-{key}")];
+    if argument.is_null() {
+        return &queue["effective_policy_definition"][key];
     }
+    argument
 }
