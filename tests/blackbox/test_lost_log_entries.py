@@ -138,6 +138,31 @@ def test_connections_on_other_nodes_are_closed_when_a_sole_replica_loses_an_entr
 
 
 @pytest.mark.timed
+def test_closing_connection_sends_no_ack_to_a_replica_that_has_lost_an_entry(tmp_path):
+    with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES, {"unroutable_wait_ms": 30_000}) as cluster:
+        cluster.settle()
+        assert warrenctl(cluster.nodes[0], "ring", "set", "replicas", "1", "--yes").returncode == 0
+        cluster.settle(1)
+        fill(cluster, "q", numbers=[])
+        holder = leader(cluster, "q")
+        other = holder % 3 + 1
+        with Connection(cluster.amqp(other), timeout=60) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            publish_singly(channel, "q", range(4))
+        with Connection(cluster.amqp(other), timeout=60) as connection:
+            channel = connection.channel()
+            tags = [channel.get("q", no_ack=False).delivery_tag for _ in range(2)]
+            cluster.kill(holder)
+            # Without message 0, this names the position of message 2. The client then reads nothing,
+            # so it does not respond to connection.close.
+            channel.ack(tags[1])
+            damage_entry(cluster, holder, body(0, SMALL))
+            cluster.start(holder)
+            assert [number for number, _ in take_all(cluster, other, "q")] == [1, 2, 3]
+
+
+@pytest.mark.timed
 @pytest.mark.parametrize("is_cached", [True, False])
 def test_unacked_message_in_damaged_entry_does_not_keep_the_log(tmp_path, is_cached):
     with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, FAST_SCRUB if is_cached else NO_SCRUB) as cluster:

@@ -116,6 +116,8 @@ struct ShardInFlight {
 pub(super) struct ShardBatches {
     last: u64,
     in_flight: BTreeMap<u64, ShardInFlight>,
+    /// See [`Publisher::abandon_shard`].
+    is_abandoned: bool,
 }
 
 impl Publisher {
@@ -247,6 +249,7 @@ impl Publisher {
         let Some(in_flight) = self
             .to_shards
             .get_mut(&shard)
+            .filter(|to| !to.is_abandoned)
             .and_then(|to| to.in_flight.get_mut(&number))
         else {
             return;
@@ -299,6 +302,16 @@ impl Publisher {
             self.send_batch(shard, number);
         }
         true
+    }
+
+    /// Sends no more batches to a recovered shard, because their settlements may now name other
+    /// messages. They time out as if the shard had no leader.
+    pub(crate) fn abandon_shard(&mut self, shard: ShardId) {
+        let to = self.to_shards.entry(shard).or_default();
+        to.is_abandoned = true;
+        for batch in to.in_flight.values_mut() {
+            batch.sent = false;
+        }
     }
 
     /// Refuses batches that timed out waiting for a leader. Returns an error if a leader may have

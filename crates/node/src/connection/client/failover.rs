@@ -94,6 +94,8 @@ impl Client {
     pub(crate) fn shard_recovered(&mut self, session: &mut Session, shard: ShardId) {
         let mut attachments = self.attachments.values();
         if self.publisher.has_used(shard) || attachments.any(|a| a.shard() == Some(shard)) {
+            // A closing connection may still be there when the shard's next leader is announced.
+            self.publisher.abandon_shard(shard);
             session.force_close(RECOVERED_REASON, self);
         }
     }
