@@ -1,7 +1,11 @@
 """Damaged log entries of which no replica has a copy: only their messages are lost, and the shard keeps delivering and reclaiming."""
 
+import itertools
 import json
+import os
 import re
+import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -160,6 +164,37 @@ def test_closing_connection_sends_no_ack_to_a_replica_that_has_lost_an_entry(tmp
             damage_entry(cluster, holder, body(0, SMALL))
             cluster.start(holder)
             assert [number for number, _ in take_all(cluster, other, "q")] == [1, 2, 3]
+
+
+@pytest.mark.timed
+def test_move_removes_no_message_from_a_replica_that_has_lost_an_entry(tmp_path):
+    with own_cluster(tmp_path / "cluster", 3) as cluster, ThreadPoolExecutor(1) as pool:
+        cluster.settle()
+        assert warrenctl(cluster.nodes[0], "ring", "set", "replicas", "1", "--yes").returncode == 0
+        cluster.settle(1)
+        holders, numbers = {}, itertools.count()
+        while len(holders) < 2:
+            name = f"q{next(numbers)}"
+            fill(cluster, name, numbers=[])
+            holders.setdefault(leader(cluster, name), name)
+        (holder, source), (paused, target) = holders.items()
+        other = 6 - holder - paused
+        with Connection(cluster.amqp(other), timeout=60) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            publish_singly(channel, source, range(4))
+        # The move has read two messages, and waits for its target while the source's node fails.
+        os.kill(cluster.pid(paused), signal.SIGSTOP)
+        move = pool.submit(warrenctl, cluster.nodes[other - 1], "message", "move", source, target, "--count", "2")
+        with pytest.raises(TimeoutError):
+            move.result(timeout=0.5)
+        cluster.kill(holder)
+        os.kill(cluster.pid(paused), signal.SIGCONT)
+        damage_entry(cluster, holder, body(0, SMALL))
+        cluster.start(holder)
+        move.result()
+        found = [number for queue in (target, source) for number, _ in take_all(cluster, other, queue)]
+        assert set(found) >= {1, 2, 3}
 
 
 @pytest.mark.timed

@@ -40,6 +40,11 @@ pub enum QueueOperationError {
     /// The queue leader did not respond.
     #[error("timed out waiting for the queue leader; the operation may have been applied")]
     TimedOut,
+    /// The queue's shard has lost log entries, so earlier positions may name other messages.
+    #[error(
+        "the queue was recovered from a single replica during the operation; moved messages may be in both queues"
+    )]
+    Recovered,
     /// A target queue did not accept a message.
     #[error(
         "a target queue is full or unreachable; the messages that it did not accept remain in the source queue"
@@ -140,6 +145,8 @@ pub struct QueueBrowser {
     queue: QueueRef,
     set: MessageSet,
     at: Bookmark,
+    /// The result of [`recoveries_of`] when the browser was created.
+    recoveries: u64,
 }
 
 impl QueueBrowser {
@@ -150,6 +157,7 @@ impl QueueBrowser {
             queue,
             set,
             at,
+            recoveries: recoveries_of(&admin.publish, queue),
         }
     }
 
@@ -171,7 +179,7 @@ impl QueueBrowser {
             count,
         };
         let QueueResponse::Browsed { messages, next } =
-            execute(&self.handles, self.queue, operation).await?
+            execute_since(&self.handles, self.queue, operation, self.recoveries).await?
         else {
             return Err(QueueOperationError::TimedOut);
         };
@@ -251,7 +259,7 @@ impl QueueBrowser {
 
     async fn execute_counted(&self, operation: QueueOperation) -> Result<u64, QueueOperationError> {
         let QueueResponse::MessageCount(count) =
-            execute(&self.handles, self.queue, operation).await?
+            execute_since(&self.handles, self.queue, operation, self.recoveries).await?
         else {
             return Err(QueueOperationError::TimedOut);
         };
@@ -281,12 +289,25 @@ pub(super) async fn execute(
     queue: QueueRef,
     operation: QueueOperation,
 ) -> Result<QueueResponse, QueueOperationError> {
+    execute_since(handles, queue, operation, recoveries_of(handles, queue)).await
+}
+
+/// Like [`execute`], but fails once [`recoveries_of`] differs from `recoveries`.
+async fn execute_since(
+    handles: &Arc<PublishHandles>,
+    queue: QueueRef,
+    operation: QueueOperation,
+    recoveries: u64,
+) -> Result<QueueResponse, QueueOperationError> {
     if handles.cluster.metadata().table().level() < FeatureLevel::QUEUE_SETTINGS {
         return Err(QueueOperationError::Unsupported);
     }
     let attempts = async {
         loop {
-            match execute_once(handles, queue, &operation).await {
+            match execute_once(handles, queue, &operation, recoveries).await {
+                None if recoveries_of(handles, queue) != recoveries => {
+                    return Err(QueueOperationError::Recovered);
+                }
                 Some(QueueResponse::Refused { .. }) => return Err(QueueOperationError::Deleted),
                 Some(QueueResponse::NotLeader) | None => sleep(RETRY_DELAY).await,
                 Some(response) => return Ok(response),
@@ -296,6 +317,13 @@ pub(super) async fn execute(
     timeout(COMMAND_TIMEOUT, attempts)
         .await
         .unwrap_or(Err(QueueOperationError::TimedOut))
+}
+
+fn recoveries_of(handles: &PublishHandles, queue: QueueRef) -> u64 {
+    match queue.location {
+        QueueLocation::Shard(shard) => handles.messenger.recoveries(shard),
+        QueueLocation::Node(..) => 0,
+    }
 }
 
 /// A temporary session for one request, unregistered on drop.
@@ -311,6 +339,7 @@ async fn execute_once(
     handles: &PublishHandles,
     queue: QueueRef,
     operation: &QueueOperation,
+    recoveries: u64,
 ) -> Option<QueueResponse> {
     let (sender, mut inbox) = mpsc::unbounded_channel();
     let session = RequestSession(
@@ -318,6 +347,10 @@ async fn execute_once(
         handles.messenger.register_session(sender),
     );
     let leader = handles.cluster.worker_for_queue(queue)?;
+    // A recovery is counted before its leader is announced, so this check must follow the lookup.
+    if recoveries_of(handles, queue) != recoveries {
+        return None;
+    }
     let kind = QueueRequestKind::Admin(Box::new(operation.clone()));
     let request = QueueRequest {
         session: session.1,

@@ -6,7 +6,6 @@ use crate::admin::process::NodeInfo;
 use crate::admin::table_diff;
 use crate::alarms::watermarks;
 use crate::auth::audit::{self, Actor};
-use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::{AdminRequest, ConnectionDetail, NodeResponses};
 use crate::connection::registry::ConnectionInfo;
 use crate::stats::meter::{MessageStats, add_stats};
@@ -283,8 +282,7 @@ pub(crate) async fn execute_request(
             serde_json::to_vec(&(is_quarantining || admin.counters.repairs.has_damage())).ok()
         }
         AdminRequest::EndSessions { shard } => {
-            let recovered = || InboxMessage::ShardRecovered(ShardId(shard));
-            admin.publish.messenger.broadcast_to_sessions(recovered);
+            admin.publish.messenger.shard_recovered(ShardId(shard));
             serde_json::to_vec(&()).ok()
         }
         AdminRequest::Messages { shard, term, runs } => Some(

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::mpsc;
-use warren_model::SessionId;
+use warren_model::{SessionId, ShardId};
 use warren_transport::TrafficClass;
 
 /// Close reason for connections that belong to an ended incarnation.
@@ -46,6 +46,8 @@ pub(crate) struct Messenger {
     /// Set while the node starts a new incarnation after being marked down.
     pub(crate) resetting: AtomicBool,
     is_withdrawn: AtomicBool,
+    /// See [`Messenger::recoveries`].
+    recoveries: RwLock<BTreeMap<ShardId, u64>>,
 }
 
 impl Messenger {
@@ -57,7 +59,20 @@ impl Messenger {
             last_session: AtomicU64::new(0),
             resetting: AtomicBool::new(false),
             is_withdrawn: AtomicBool::new(false),
+            recoveries: RwLock::default(),
         }
+    }
+
+    /// Ends the sessions that have used a shard, because its log may have lost entries.
+    pub(crate) fn shard_recovered(&self, shard: ShardId) {
+        *self.recoveries.write().entry(shard).or_default() += 1;
+        self.broadcast_to_sessions(|| InboxMessage::ShardRecovered(shard));
+    }
+
+    /// Returns how many recoveries of a shard this process has seen. A position from before a
+    /// recovery may name another message after it.
+    pub(crate) fn recoveries(&self, shard: ShardId) -> u64 {
+        self.recoveries.read().get(&shard).copied().unwrap_or(0)
     }
 
     /// Sends a message to a local or remote worker. Fails immediately if the worker's node is not

@@ -52,6 +52,7 @@ impl From<QueueOperationError> for Error {
             QueueOperationError::TargetDeduplicates => Self::bad_request(error.to_string()),
             QueueOperationError::Unsupported
             | QueueOperationError::TimedOut
+            | QueueOperationError::Recovered
             | QueueOperationError::TargetRefused => Self::unavailable(error.to_string()),
         }
     }

@@ -9,7 +9,6 @@
 //! announces itself or the shard is recovered, because no better information exists.
 
 use crate::cluster::Cluster;
-use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::Messenger;
 use crate::cluster::wire::NodeMessage;
 use parking_lot::RwLock;
@@ -125,7 +124,7 @@ impl Drop for ReattachGuard {
 pub(crate) fn enter_epoch(messenger: &Messenger, shard: ShardId, epoch: RecoveryEpoch) {
     let leaders = messenger.cluster.leaders();
     if leaders.epoch(shard) < epoch {
-        messenger.broadcast_to_sessions(|| InboxMessage::ShardRecovered(shard));
+        messenger.shard_recovered(shard);
         leaders.advance(shard, epoch.first_term(), None);
     }
 }
