@@ -237,6 +237,25 @@ def test_history_replay_and_move_continue_past_a_damaged_message(tmp_path):
 
 
 @pytest.mark.timed
+def test_replay_of_unreadable_history_stops_publishers_only_once(tmp_path):
+    with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, NO_SCRUB) as cluster, Connection(cluster.amqp(1), timeout=60) as connection, Connection(cluster.amqp(1), timeout=60) as binder:
+        channel = connection.channel()
+        channel.confirm_select()
+        channel.exchange_declare("news", "x-recent-history", durable=True, arguments={"x-recent-history-length": 2 * COUNT})
+        publish_confirmed(channel, "news", "", range(COUNT), SIZE)
+        channel.queue_declare("late", durable=True)
+        # If all chunks are missing, nothing is set aside.
+        locate(cluster, 1, SECOND)
+        for path in list(data_dir(cluster, 1).glob("chunks/*/*.chunk")):
+            path.unlink()
+        binder.channel().send("queue.bind", queue="late", exchange="news", routing_key="")
+        eventually(lambda: "failed to replay the history" in cluster.nodes[0].log, 60, "the first round fails")
+        for number in range(10):
+            connection.pump_for(0.5)
+            assert set(channel.confirms([channel.publish("news", "", body(number, 10))], timeout=5).values()) == {"ack"}
+
+
+@pytest.mark.timed
 def test_scrub_finds_damage_in_the_state_store(tmp_path):
     with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, FAST_SCRUB) as cluster:
         with Connection(cluster.amqp(1), timeout=60) as connection:

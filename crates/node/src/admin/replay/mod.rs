@@ -111,10 +111,20 @@ async fn run_rounds(handles: Arc<PublishHandles>, rounds: Arc<Rounds>, history: 
     while may_begin(&handles, history) {
         let (started, signals) = (Instant::now(), rounds.signals.load(Ordering::Relaxed));
         let outcome = run_round(&handles, &rounds, history).await;
+        let has_timed_out = started.elapsed() >= COMMAND_TIMEOUT
+            && (outcome.as_ref()).is_some_and(|outcome| !outcome.failed.is_empty());
         let outcome = outcome.filter(|outcome| outcome.failed.is_empty());
         let pause = outcome.as_ref().map_or(RETRY_DELAY, |_| PAUSE_MIN);
         // However many clients bind, publishers get at least half of the time.
         sleep(pause.max(started.elapsed()).min(COMMAND_TIMEOUT / 4)).await;
+        // A round stops the exchange's publishers, so start none that would wait for a repair again.
+        while has_timed_out
+            && rounds.signals.load(Ordering::Relaxed) == signals
+            && may_begin(&handles, history)
+            && !reader::is_readable(&handles, history).await
+        {
+            sleep(RETRY_DELAY).await;
+        }
         let costs = outcome.into_iter().flat_map(|outcome| outcome.deferred);
         let Some(cost) = (costs.map(|(_, cost)| cost)).min_by_key(|cost| cost.disk + cost.memory)
         else {

@@ -11,7 +11,7 @@ use crate::publish::PublishHandles;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
-use warren_model::QueueRef;
+use warren_model::{QueueId, QueueRef};
 
 /// The record bytes of a recent history that a round replays. The history queue limits only bodies,
 /// and properties can be large too.
@@ -103,6 +103,35 @@ impl HistoryReader {
         };
         *previous = page.last().map(|message| message.cursor).or(*previous);
         Some(page)
+    }
+}
+
+/// Returns whether the messages that a history queue holds now can all be read.
+pub(super) async fn is_readable(handles: &Arc<PublishHandles>, id: QueueId) -> bool {
+    let location = {
+        let table = handles.cluster.metadata().table().read();
+        table.queue_by_id(id).map(|view| view.place)
+    };
+    let Some(location) = location else {
+        return false;
+    };
+    let (mut after, mut end) = (None, u64::MAX);
+    loop {
+        let browse = QueueOperation::Browse {
+            set: MessageSet::Ready,
+            after,
+            before: end,
+            count: u32::MAX,
+        };
+        let response = execute(handles, QueueRef { id, location }, browse).await;
+        let Ok(QueueResponse::Browsed { messages, next }) = response else {
+            return false;
+        };
+        let Some(last) = messages.last() else {
+            return true;
+        };
+        // Publishers are running, so the queue has no fixed end.
+        (after, end) = (Some(last.cursor), end.min(next));
     }
 }
 
