@@ -49,6 +49,7 @@ SUITES: dict[str, list[str]] = {
         "test_deletion_race.py::*",
         "test_exclusive_failover.py::*",
         "test_failover.py::test_a30_*",
+        "test_link_failures.py::*busy_consumer",
         "test_link_failures.py::*declared_again",
         "test_link_failures.py::*without_a_gap",
         "test_stuck_follower.py::*",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import time
 import urllib.request
 from pathlib import Path
 
@@ -177,6 +178,22 @@ def test_shovel_starts_over_in_a_stream_that_was_declared_again(site):
 @pytest.mark.slow
 def test_upstream_queue_is_replaced_without_a_gap(new_site):
     check_upstream_edit(new_site(), new_site())
+
+
+@pytest.mark.slow
+def test_migrating_queue_does_not_expire_upstream_behind_a_busy_consumer(new_site):
+    upstream, downstream = new_site(), new_site()
+    for site in upstream, downstream:
+        site.channel.queue_declare("fed")
+    upstream.fill("fed", numbered(0, 50))
+    downstream.federate(upstream.uri, "queues", **{"keep-route": True, "prefetch-count": 2})
+    downstream.channel.qos(1)
+    downstream.channel.consume("fed")
+    downstream.channel.deliveries(1)
+    until(lambda: upstream.counts("fed")[1] == 0)
+    upstream.api.put("policies", upstream.vhost, "unused", body={"pattern": "^fed$", "definition": {"expires": 2000}})
+    time.sleep(4)
+    assert upstream.names("queues") == ["fed"]
 
 
 def test_upstream_with_delay_zero_reconnects(new_site):

@@ -8,19 +8,22 @@ use super::destination::Target;
 use super::pump::Pump;
 use super::subscription::{self, Subscription};
 use super::{Endpoint, Task, Transfer, headers};
-use crate::client::{Connection, Delivery, Message, short, table};
+use crate::client::{CHANNEL, Connection, Delivery, Message, passive_queue, short, table};
 use crate::definition::TransferOptions;
 use crate::definition::uri::Uris;
 use crate::plan::Federated;
 use crate::status::{End, Failure};
 use bytes::Bytes;
 use std::time::Duration;
+use tokio::time::Instant;
 use warren_protocol::{OwnedTable, Properties, QueueDeclare, Table, Value};
 use warren_routing::RECEIVED_FROM;
 
 /// The interval between checks for demand doubles between these bounds while no messages move.
 const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(5);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
+/// How often a link that keeps routes declares the upstream queue while it is not consuming.
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 const VISIT_COUNT: &str = "visit-count";
 
 pub(super) async fn run(task: &Task, link: &Federated) {
@@ -35,6 +38,7 @@ pub(super) async fn run(task: &Task, link: &Federated) {
         key: task.id.name.clone().into(),
         uri: String::new(),
         interval: CHECK_INTERVAL_MIN,
+        last_used: None,
     };
     task.retry(&mut transfer).await;
 }
@@ -48,6 +52,8 @@ struct QueueTransfer<'a> {
     /// The URI in use, without credentials.
     uri: String,
     interval: Duration,
+    /// When the link last used the upstream queue, or `None` if it has never consumed.
+    last_used: Option<Instant>,
 }
 
 impl QueueTransfer<'_> {
@@ -62,6 +68,22 @@ impl QueueTransfer<'_> {
             let arguments = OwnedTable::from_iter([("x-priority", -1_i64)]).to_bytes();
             let tag = self.link.upstream.consumer_tag(&id.upstream);
             pump.request_consume(&id.upstream_name, &tag, &arguments);
+            self.last_used = Some(Instant::now());
+        }
+    }
+
+    /// Keeps the upstream queue from expiring with its backlog. Its consumers have moved here, so
+    /// it looks unused while they are busy.
+    fn renew_upstream_queue(&mut self, pump: &mut Pump) {
+        let is_due = self
+            .last_used
+            .is_some_and(|used| used.elapsed() >= RENEWAL_INTERVAL);
+        if is_due
+            && !pump.is_consuming()
+            && let Some(source) = &mut pump.source
+        {
+            source.send(CHANNEL, passive_queue(short(&self.task.id.upstream_name)));
+            self.last_used = Some(Instant::now());
         }
     }
 
@@ -181,6 +203,10 @@ impl Transfer for QueueTransfer<'_> {
 
     async fn tick(&mut self, pump: &mut Pump) -> Duration {
         self.follow_demand(pump).await;
+        // Other links do not, because two queues that federate each other would never expire.
+        if self.link.upstream.keeps_route {
+            self.renew_upstream_queue(pump);
+        }
         self.interval = (self.interval * 2).min(CHECK_INTERVAL_MAX);
         self.interval
     }

@@ -102,6 +102,10 @@ fn linked_queue_notes(queues: &[&Value], consumers: &[Value]) -> Vec<String> {
             "the copy does not expire until the migration is finished",
         ),
         note(
+            &|queue| queue["type"] == "quorum" && !setting(queue, "expires").is_null(),
+            "the original can expire with its backlog while its consumers on Warren are busy; drain it as soon as they have moved",
+        ),
+        note(
             &|queue| queue["arguments"]["x-message-deduplication"] == true,
             "the deduplication keys of consumed messages are not copied",
         ),
@@ -210,6 +214,13 @@ mod tests {
             notes[0].starts_with("queue 'large' in vhost '/': "),
             "{notes:?}"
         );
+    }
+
+    #[test]
+    fn expiring_quorum_queue_must_be_drained_early() {
+        let queue = json!({"name": "q", "type": "quorum", "arguments": {"x-expires": 1000}});
+        let notes = linked_queue_notes(&[&queue], &[]);
+        assert!(notes[1].contains("the original can expire"), "{notes:?}");
     }
 
     #[test]
