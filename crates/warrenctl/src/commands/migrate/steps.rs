@@ -64,6 +64,12 @@ fn has_messages(queue: &QueueProgress) -> bool {
     queue.remaining != Some(0) && !is_copied_stream
 }
 
+/// Whether the source or the link may have such messages. A source can drop those that the link
+/// holds, for example at its delivery limit.
+fn is_unfinished(queue: &QueueProgress) -> bool {
+    has_messages(queue) || queue.status.pending > 0
+}
+
 fn is_undrained(queue: &QueueProgress, kind: QueueKind) -> bool {
     queue.kind == kind && has_messages(queue) && queue.link != Some(LinkKind::Shovel)
 }
@@ -82,7 +88,7 @@ impl Remainder<'_> {
                 "run `warrenctl migrate start` to copy and link {named}"
             ));
         }
-        let is_in_use = |q: &QueueProgress| has_messages(q) || q.old_consumers > 0;
+        let is_in_use = |q: &QueueProgress| is_unfinished(q) || q.old_consumers > 0;
         let is_failed = |q: &QueueProgress| q.status.error.is_some() && is_in_use(q);
         if let Some(first) = self.queues.iter().find(|queue| is_failed(queue)) {
             let (named, error) = (self.find(is_failed)?, first.status.error.as_deref()?);
@@ -123,18 +129,18 @@ impl Remainder<'_> {
                 "copy {named} by naming it to `warrenctl migrate drain` with --queue, or leave its messages behind with --skip"
             ));
         }
-        if let Some(named) = self.find(|q| q.status.blocked_status == "flow" && has_messages(q)) {
+        if let Some(named) = self.find(|q| q.status.blocked_status == "flow" && is_unfinished(q)) {
             return Some(format!(
                 "consume from {named} on Warren, or raise its length limit; it is full"
             ));
         }
-        if let Some(named) = self.find(|q| q.status.blocked_status == "blocked" && has_messages(q))
+        if let Some(named) = self.find(|q| q.status.blocked_status == "blocked" && is_unfinished(q))
         {
             return Some(format!(
                 "end Warren's resource alarm, which blocks the link of {named}"
             ));
         }
-        if let Some(named) = self.find(has_messages) {
+        if let Some(named) = self.find(is_unfinished) {
             return Some(format!("wait for the remaining messages of {named}"));
         }
         if let Some(obstacle) = self.obstacles.first() {
@@ -195,6 +201,14 @@ mod tests {
                 (Some(1), "flow".into()))
             .ends_with("it is full")
         );
+    }
+
+    #[test]
+    fn messages_that_only_the_link_holds_prevent_completion() {
+        for link in [LinkKind::Federation, LinkKind::Shovel] {
+            let next = step(0, |q| (q.link, q.status.pending) = (Some(link), 1));
+            assert!(next.starts_with("wait"), "{next}");
+        }
     }
 
     #[test]
