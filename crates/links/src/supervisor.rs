@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -43,6 +43,7 @@ pub struct Supervisor {
     host: Arc<dyn Host>,
     running: Mutex<BTreeMap<LinkId, Running>>,
     totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
+    held_bytes: Arc<AtomicUsize>,
     wake: Notify,
     is_stopping: AtomicBool,
 }
@@ -54,6 +55,7 @@ impl Supervisor {
             host,
             running: Mutex::default(),
             totals: Arc::default(),
+            held_bytes: Arc::default(),
             wake: Notify::new(),
             is_stopping: AtomicBool::new(false),
         }
@@ -153,6 +155,7 @@ impl Supervisor {
             status: Mutex::new(status),
             stop: watch::Sender::new(None),
             totals: self.totals.clone(),
+            held_bytes: self.held_bytes.clone(),
         });
         Running {
             handle: tokio::spawn(task.clone().run_while_permitted(definition.clone())),

@@ -12,6 +12,7 @@
 //! Invariant: a link consumes only after it has checked the destination, and after the destination
 //! has accepted every message of the previous source connection.
 
+use super::held_bytes::HeldBytes;
 use super::pump::Pump;
 use super::{Flow, Task, Transfer, subscription};
 use crate::client::Connection;
@@ -61,7 +62,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
     pub(super) fn new(task: &'a Task, transfer: &'a mut T) -> Self {
         Self {
             task,
-            pump: Pump::new(transfer.options().ack_mode, transfer.target().unroutable()),
+            pump: new_pump(task, &*transfer),
             transfer,
             tick: Box::pin(sleep(Duration::ZERO)),
             retry_at: None,
@@ -247,7 +248,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
                 let options = self.transfer.options();
                 if warren_model::mutant!(LinkRequeuesOnFailure) {
                     self.close_source(false).await;
-                    self.pump = Pump::new(options.ack_mode, self.transfer.target().unroutable());
+                    self.pump = new_pump(self.task, &*self.transfer);
                 } else if options.ack_mode == AckMode::NoAck {
                     // Without a prefetch limit, the source would go on discarding each message that it sends.
                     self.close_source(true).await;
@@ -283,4 +284,13 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             destination.close().await;
         }
     }
+}
+
+fn new_pump(task: &Task, transfer: &impl Transfer) -> Pump {
+    let held_bytes = HeldBytes::new(task.held_bytes.clone());
+    Pump::new(
+        transfer.options().ack_mode,
+        transfer.target().unroutable(),
+        held_bytes,
+    )
 }

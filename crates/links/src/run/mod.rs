@@ -7,6 +7,7 @@ mod downstream_name;
 mod exchange;
 mod halt;
 mod headers;
+mod held_bytes;
 mod permissions;
 mod pump;
 #[cfg(test)]
@@ -31,6 +32,7 @@ use parking_lot::Mutex;
 use pump::Pump;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 use subscription::Subscription;
 use tokio::sync::watch;
@@ -56,6 +58,8 @@ pub(crate) struct Task {
     pub(crate) status: Mutex<Status>,
     pub(crate) stop: watch::Sender<Option<Stop>>,
     pub(crate) totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
+    /// The size of the messages that all of the node's links hold.
+    pub(crate) held_bytes: Arc<AtomicUsize>,
 }
 
 /// A URI with the virtual host to open.

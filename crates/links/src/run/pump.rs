@@ -9,9 +9,10 @@
 //!
 //! # Invariants
 //!
-//! - The source is not read while the messages held here exceed [`HELD_BYTES_MAX`].
+//! - The source is not read while the held messages exceed the limits of [`HeldBytes`].
 //! - A source is attached only while no message is held, so all delivery tags are of one channel.
 
+use super::held_bytes::{HeldBytes, LINK_BYTES_MAX};
 use super::subscription::{Consumer, Retention, Subscription, stream_offset};
 use crate::client::{CHANNEL, Connection, Delivery, Event, Message, QueueCounts, short};
 use crate::definition::AckMode;
@@ -29,7 +30,6 @@ use warren_protocol::{
 
 /// The reply codes with which a destination refuses a message because of its size or properties.
 const MESSAGE_REFUSALS: [u16; 3] = [PRECONDITION_FAILED, CONTENT_TOO_LARGE, FRAME_ERROR];
-const HELD_BYTES_MAX: usize = 16 << 20;
 /// The memory that a held message takes besides its properties and body.
 const MESSAGE_OVERHEAD: usize = 1024;
 /// Nothing is added to an output buffer of this size.
@@ -93,7 +93,7 @@ pub(super) struct Pump {
     refused: BTreeMap<u64, Held>,
     /// The delivery tags of the messages in the three collections above, with their offsets.
     held_tags: BTreeMap<u64, Option<u64>>,
-    held_bytes: usize,
+    held_bytes: HeldBytes,
     /// The delivery tags that are ready to be acknowledged.
     settled: Vec<u64>,
     last_tag: u64,
@@ -116,7 +116,7 @@ pub(super) struct Pump {
 }
 
 impl Pump {
-    pub(super) fn new(ack_mode: AckMode, unroutable: Unroutable) -> Self {
+    pub(super) fn new(ack_mode: AckMode, unroutable: Unroutable, held_bytes: HeldBytes) -> Self {
         Self {
             source: None,
             destination: None,
@@ -131,7 +131,7 @@ impl Pump {
             published: BTreeMap::new(),
             refused: BTreeMap::new(),
             held_tags: BTreeMap::new(),
-            held_bytes: 0,
+            held_bytes,
             settled: Vec::new(),
             last_tag: 0,
             last_offset: None,
@@ -380,7 +380,7 @@ impl Pump {
                 continue;
             }
             self.held_tags.remove(&held.tag);
-            self.held_bytes -= held.size();
+            self.held_bytes.release(held.size());
             self.counts.forwarded += 1;
             if self.source.is_some() {
                 self.settled.push(held.tag);
@@ -431,7 +431,7 @@ impl Pump {
             Ok(Some(message)) => {
                 let held = Held { tag, message };
                 self.held_tags.insert(tag, offset);
-                self.held_bytes += held.size();
+                self.held_bytes.add(held.size());
                 self.waiting.push_back(held);
             }
             Ok(None) => self.settled.push(tag),
@@ -512,7 +512,7 @@ impl Pump {
                 is_ready |= destination.poll_io(cx, true)?.is_ready();
             }
             if let Some(source) = &mut self.source {
-                let has_room = self.held_bytes.max(source.output_len()) < HELD_BYTES_MAX;
+                let has_room = self.held_bytes.has_room() && source.output_len() < LINK_BYTES_MAX;
                 is_ready |= source.poll_io(cx, has_room)?.is_ready();
             }
             if self

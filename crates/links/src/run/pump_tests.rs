@@ -1,9 +1,12 @@
+use super::held_bytes::{HeldBytes, NODE_BYTES_MAX};
 use super::pump::{Pump, Unroutable};
 use super::subscription::{Retention, Subscription};
 use crate::client::{CHANNEL, Connection, Delivery, Message};
 use crate::definition::AckMode;
 use crate::status::{End, Failure};
 use futures::FutureExt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use warren_protocol::{
     BasicAck, BasicDeliver, BasicNack, BasicReturn, CLASS_BASIC, ChannelClose, FrameKind, Method,
@@ -57,6 +60,7 @@ struct Rig {
     pump: Pump,
     source: Broker,
     destination: Broker,
+    node_bytes: Arc<AtomicUsize>,
 }
 
 fn unchanged(delivery: Delivery) -> Result<Option<Message>, Failure> {
@@ -71,7 +75,8 @@ impl Rig {
     fn subscribed(ack_mode: AckMode, unroutable: Unroutable, subscription: Subscription) -> Self {
         let [(from, source), (to, destination)] =
             [End::Source, End::Destination].map(Broker::connect);
-        let mut pump = Pump::new(ack_mode, unroutable);
+        let node_bytes = Arc::new(AtomicUsize::new(0));
+        let mut pump = Pump::new(ack_mode, unroutable, HeldBytes::new(node_bytes.clone()));
         pump.attach_source(from, subscription);
         pump.destination = Some(to);
         pump.request_consume("q", "tag", &[]);
@@ -79,6 +84,7 @@ impl Rig {
             pump,
             source,
             destination,
+            node_bytes,
         }
     }
 
@@ -217,6 +223,21 @@ async fn source_is_not_read_while_the_destination_does_not_confirm() {
         "{}",
         rig.pump.pending()
     );
+}
+
+#[tokio::test]
+async fn link_holds_little_while_other_links_fill_the_nodes_limit() {
+    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
+    let node_bytes = rig.node_bytes.clone();
+    node_bytes.store(NODE_BYTES_MAX, Ordering::Relaxed);
+    rig.deliver(1..=10, 1_000_000).await;
+    rig.settle().await.unwrap();
+    assert!((1..=3).contains(&rig.pump.pending()));
+    rig.confirm(1, false).await;
+    rig.settle().await.unwrap();
+    assert!((1..=3).contains(&rig.pump.pending()));
+    drop(rig);
+    assert_eq!(node_bytes.load(Ordering::Relaxed), NODE_BYTES_MAX);
 }
 
 #[tokio::test]
