@@ -42,6 +42,8 @@ pub(super) struct QueueProgress {
 pub(super) struct LinkStatus {
     pub(super) state: Option<String>,
     pub(super) error: Option<String>,
+    /// Whether the link has stopped retrying. Its error may then be out of date.
+    pub(super) is_halted: bool,
     /// `flow` while the copy refuses messages, and `blocked` during a resource alarm.
     pub(super) blocked_status: String,
     pub(super) pending: u64,
@@ -298,6 +300,7 @@ impl LinkStatus {
         Self {
             state: row[state_key].as_str().map(str::to_owned),
             error: row[error_key].as_str().map(str::to_owned),
+            is_halted: row["halted"] == true,
             blocked_status: text(row, "blocked_status").to_owned(),
             pending: row["pending"].as_u64().unwrap_or(0),
             forwarded: row["forwarded"].as_u64().unwrap_or(0),

@@ -92,7 +92,16 @@ impl Remainder<'_> {
         let is_failed = |q: &QueueProgress| q.status.error.is_some() && is_in_use(q);
         if let Some(first) = self.queues.iter().find(|queue| is_failed(queue)) {
             let (named, error) = (self.find(is_failed)?, first.status.error.as_deref()?);
-            return Some(format!("repair the link of {named}: {error}"));
+            let restart = match (first.status.is_halted, first.link) {
+                (false, _) | (true, None) => "",
+                (true, Some(LinkKind::Shovel)) => {
+                    "; it has halted, so remove the cause and then restart its shovel"
+                }
+                (true, Some(LinkKind::Federation)) => {
+                    "; it has halted, so remove the cause and then restart its federation link"
+                }
+            };
+            return Some(format!("repair the link of {named}: {error}{restart}"));
         }
         let named = self.find(|q| q.status.state.as_deref() == Some("paused") && is_in_use(q))?;
         Some(format!("resume the link of {named}"))
@@ -209,6 +218,15 @@ mod tests {
             let next = step(0, |q| (q.link, q.status.pending) = (Some(link), 1));
             assert!(next.starts_with("wait"), "{next}");
         }
+    }
+
+    #[test]
+    fn halted_link_must_be_restarted() {
+        let next = step(0, |q| {
+            (q.remaining, q.status.is_halted) = (Some(1), true);
+            q.status.error = Some("too large".into());
+        });
+        assert!(next.ends_with("restart its shovel"), "{next}");
     }
 
     #[test]
