@@ -246,12 +246,14 @@ def test_publish_behind_a_no_wait_declare_is_blocked_and_resumes_before_close(tm
         channel = connection.channel()
         declare = wire.method_frame(channel.number, "queue.declare", queue="orders", durable=True, nowait=True)
         connection.send_raw(declare + channel.publish_bytes("", "orders", b"order"))
-        assert "disk" in connection.wait(0, "connection.blocked", timeout=10).reason
+        assert "disk" in connection.wait(0, "connection.blocked").reason
         connection.send(0, "connection.close", reply_code=200)
         api.put("nodes", name, "watermarks", body={"disk_free": {"bytes": 1 << 20}})
         connection.wait(0, "connection.close-ok", timeout=20)
         connection.drop()
-        assert observer.channel().queue_declare("orders", passive=True).message_count == 1
+        # A count waits only for the publishes of its own connection.
+        counter = observer.channel()
+        eventually(lambda: counter.exists("orders").message_count == 1, 20, "the message is in the queue")
 
 
 def test_bodies_that_are_never_finished_raise_the_alarm(tmp_path):
