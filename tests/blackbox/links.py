@@ -105,13 +105,15 @@ class Site:
         return self.api.get("federation-links", self.vhost)
 
     def await_links(self, *statuses: str) -> list[dict[str, Any]]:
+        links: list[dict[str, Any]] = []
+
         def matching() -> bool:
-            links = self.links()
+            links[:] = self.links()
             assert [link["status"] for link in links] == list(statuses), links
             return True
 
         until(matching)
-        return self.links()
+        return links
 
     def names(self, kind: str) -> list[str]:
         return [row["name"] for row in self.api.get(kind, self.vhost)]
@@ -208,16 +210,16 @@ def check_upstream_edit(upstream: Site, downstream: Site) -> None:
             assert upstream.channel.routed("fed", "k", body)
             sent.append(body)
 
-    def has_one_queue_with(expires: int) -> bool:
-        return [queue["arguments"].get("x-expires") for queue in upstream.api.get("queues", upstream.vhost)] == [expires]
+    def expiries() -> list[int | None]:
+        return [queue["arguments"].get("x-expires") for queue in upstream.api.get("queues", upstream.vhost)]
 
     downstream.federate(upstream.uri, "exchanges", expires=3_600_000)
-    while len(upstream.names("queues")) < 2:
+    while 3_600_000 not in expiries():
         assert len(sent) < 20_000
         publish()
     # The second edit comes before the first queue has been deleted.
     downstream.federate(upstream.uri, "exchanges", expires=7_200_000)
-    until(lambda: publish() or has_one_queue_with(7_200_000))
+    until(lambda: publish() or expiries() == [7_200_000])
     until(lambda: upstream.counts(upstream.names("queues")[0]) == (0, 1) and downstream.links()[0]["pending"] == 0)
     arrived = set()
     downstream.channel.consume("inbox", no_ack=True)

@@ -120,7 +120,7 @@ def test_held_messages_are_forwarded_although_the_source_has_dropped_them(new_si
     destination.channel.queue_declare("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
     source.fill("q", numbered(0, 5))
     source.put("shovel", "s", shovel(source.uri, destination.local_uri))
-    source.await_shovel(blocked_status="flow", pending=4)
+    source.await_shovel(blocked_status="flow", forwarded=1, pending=4)
     close_connections(source, "Shovel")
     source.await_shovel(state="terminated", failed_end="source", pending=4)
     assert sorted(destination.take_bodies("q", 5)) == numbered(0, 5)
@@ -223,6 +223,8 @@ def test_clusters_with_one_name_get_every_message_and_forward_to_each_other(serv
     # A renamed cluster keeps its upstream queue.
     west.api.put("federation-upstreams", west.vhost, "origin", "pause")
     west.await_links("paused")
+    # The status changes before the link stops, and a prompt resume would leave it running.
+    until(lambda: sorted(origin.counts(queue)[1] for queue in origin.names("queues")) == [0, 1])
     west.api.put("cluster-name", body={"name": "renamed"})
     queues = origin.names("queues")
     west.api.put("federation-upstreams", west.vhost, "origin", "resume")

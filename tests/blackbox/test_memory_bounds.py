@@ -125,6 +125,8 @@ def test_dead_letters_reach_consumers_during_a_memory_alarm(tmp_path: Path, targ
         consumer.queue_declare("target", durable=False)
         api = cluster.api(1)
         api.put("nodes", f"node{target_node}", "watermarks", body={"memory": {"bytes": 0}})
+        # A connection is blocked only if it publishes after its node has learned of the alarm.
+        eventually(lambda: "blocking publishers until" in cluster.nodes[0].log, TIMEOUT_S, "the alarm reaches node 1")
         publisher.publish("", "source", b"")
         publisher.connection.wait(0, "connection.blocked")
         definition = {"max-length": 0, "dead-letter-exchange": "", "dead-letter-routing-key": "target"}

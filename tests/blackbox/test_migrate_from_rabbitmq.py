@@ -16,6 +16,7 @@ from rabbitmq import own_rabbitmq
 from random_topology import RandomTopology
 from servers import Server
 from targets import HOST
+from wire import method_frame
 
 PLUGINS = "[rabbitmq_management,rabbitmq_consistent_hash_exchange,rabbitmq_random_exchange,rabbitmq_recent_history_exchange,rabbitmq_sharding]."
 SETTINGS = "collect_statistics_interval = 1000\nauth_mechanisms.1 = PLAIN\nauth_mechanisms.2 = AMQPLAIN\nauth_mechanisms.3 = RABBIT-CR-DEMO\n"
@@ -164,10 +165,12 @@ def test_retry_loop_continues_after_its_consumer_has_moved(migration):
 
 def test_copy_expires_only_after_the_migration(migration):
     old = migration.old
-    old.channel.queue_declare("q", arguments={"x-expires": 2000})
     old.channel.qos(1)
+    # The consumer is requested without a round trip, so that the queue has no time to expire.
+    declare = method_frame(old.channel.number, "queue.declare", queue="q", durable=True, nowait=True, arguments={"x-expires": 2000})
+    old.channel.connection.send_raw(declare + method_frame(old.channel.number, "basic.consume", queue="q"))
+    old.channel.wait("basic.consume-ok")
     old.fill("q", numbered(0, 10))
-    old.channel.consume("q")
     assert "does not expire until" in migration.run("start", "--yes")
     new = migration.new_channel()
     tag = new.consume("q")

@@ -212,7 +212,7 @@ def test_audit_log_stays_valid_json_when_it_redacts_a_name(node, site):
     for name in "\x0eyJ" + "a" * 30, "\n" + token[:60], "marker":
         site.maker.put("policies", site.vhost, name, body={"pattern": "^$", "definition": {"max-length": 1}})
     path = node.directory / "audit.log"
-    until(lambda: "marker" in path.read_text())
-    assert token[:60] not in path.read_text()
-    for line in path.read_text().splitlines():
+    text = until(lambda: "marker" in (written := path.read_text()) and written.endswith("\n") and written)
+    assert token[:60] not in text
+    for line in text.splitlines():
         json.loads(line)
