@@ -113,6 +113,8 @@ def test_each_node_repairs_a_different_log_entry(cluster, how):
     messages = dict(zip(cluster.all(), (0, COUNT // 2, COUNT - 1)))
     for number in cluster.all():
         eventually(lambda number=number: holds(cluster, number, body(COUNT - 1)), 20, "the node has all messages")
+    # Damage to an entry that is written but not yet synced would count as a torn write.
+    eventually(lambda: all(shard["lag"] == 0 for shard in cluster.api(1).get("ring")["placements"]), 60, "all replicas have synced their logs")
     for node in cluster.nodes:
         node.stop(how)
     for number, message in messages.items():

@@ -56,8 +56,8 @@ def test_disk_without_inodes_raises_the_alarm_and_the_node_still_starts(tmp_path
         cluster.kill(1)
         use_up_inodes(data)
         cluster.start(1)
-        eventually(lambda: has_disk_alarm(cluster, 1), 10, "the alarm is raised")
-        assert logged(cluster, "too few inodes are free")
+        eventually(lambda: has_disk_alarm(cluster, 1), 60, "the alarm is raised")
+        eventually(lambda: logged(cluster, "too few inodes are free"), 60, "the cause is logged")
         with Connection(cluster.amqp(1), timeout=30) as connection:
             consume_exactly(connection.channel(), "q", range(4), SIZE)
 

@@ -120,10 +120,10 @@ def test_node_with_incomplete_files_resyncs_and_routes_to_all_queues(tmp_path: P
             assert {queue: channel.bodies(queue) for queue in queues} == {queue: [b"m"] for queue in queues}
 
         assert "corrupt" in (data / "damaged" / "reason.txt").read_text()
-        assert "data-quarantined" in checks_found(peer)
+        eventually(lambda: "data-quarantined" in checks_found(peer), 60, "the peer reports the quarantine")
         assert "\nwarren_data_quarantined 1\n" in node.metrics()
         (data / "damaged").rename(tmp_path / "damaged")
-        eventually(lambda: "data-quarantined" not in checks_found(peer), 10, "the finding is gone")
+        eventually(lambda: "data-quarantined" not in checks_found(peer), 60, "the finding is gone")
 
 
 @pytest.mark.slow

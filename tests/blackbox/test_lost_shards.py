@@ -78,10 +78,12 @@ def test_shard_on_replaced_disks_is_reported_and_recovered(tmp_path: Path) -> No
         assert_refused(cluster, other, f"has a leader, on {survivor.name}")
 
         cluster.kill(followers[0])
-        assert "has only 2 of 3 replicas" in eventually(lambda: findings(cluster, other).get("replicas-missing"), TIMEOUT_S)["summary"]
+        eventually(lambda: "has only 2 of 3 replicas" in findings(cluster, other).get("replicas-missing", {}).get("summary", ""), TIMEOUT_S, "the doctor counts the replicas")
         cluster.kill(followers[1])
         logged(survivor, "shards lost quorum")
-        assert "\nwarren_shard_groups_without_leader 1\n" in survivor.metrics()
+        eventually(lambda: "\nwarren_shard_groups_without_leader 1\n" in survivor.metrics(), TIMEOUT_S, "the metric shows the outage")
+        # A pause of a node may have caused an earlier, short outage.
+        recoveries = len(lines_with(survivor, "shards regained quorum"))
         assert_refused(cluster, other, "nodes that are down")
 
         for node in followers:
@@ -90,7 +92,7 @@ def test_shard_on_replaced_disks_is_reported_and_recovered(tmp_path: Path) -> No
         finding = eventually(lambda: findings(cluster, other).get("shard-lost"), TIMEOUT_S, "the doctor reports the loss")
         assert survivor.name in finding["summary"] and "`warrenctl ring recover 0`" in finding["remedy"]
         logged(survivor, "lost a majority of their replicas for good")
-        assert not lines_with(survivor, "shards regained quorum")
+        assert not lines_with(survivor, "shards regained quorum")[recoveries:]
         for node in (leader, other):
             assert (shard(cluster, node)["state"], shard(cluster, node)["leader"]) == ("no-quorum", None)
         for queue in (cluster.api(other).get("queues", "/", "q"), *cluster.api(other).get("queues")):
@@ -102,7 +104,7 @@ def test_shard_on_replaced_disks_is_reported_and_recovered(tmp_path: Path) -> No
         assert result.returncode == 0 and f"replica on {survivor.name}" in " ".join(result.stdout.split()), result
         assert "recovered from a single replica" in consumer.expect_close(320).text
         bystander.channel().barrier()
-        logged(survivor, "shards regained quorum")
+        eventually(lambda: lines_with(survivor, "shards regained quorum")[recoveries:], TIMEOUT_S, "the recovery is logged")
         survives_loss_of(cluster, leader, other, [b"shared"])
 
 

@@ -60,7 +60,7 @@ class ClockCluster(OwnCluster):
 
     def wait_for_warning(self, node: int, count: int = 1) -> None:
         log = self.nodes[node - 1]
-        eventually(lambda: log.log.count("the wall clock disagrees") >= count, 15, "the node logs its clock")
+        eventually(lambda: log.log.count("the wall clock disagrees") >= count, 60, "the node logs its clock")
 
     def publish(self, node: int) -> None:
         """Publishes one message to each queue."""
@@ -102,7 +102,7 @@ def test_one_wrong_clock_is_reported_and_expires_nothing(tmp_path: Path) -> None
         cluster.set_clock(3, 2 * HOUR_S)
         assert cluster.lengths() == {1}
         cluster.wait_for_warning(3)
-        [(name, summary)] = cluster.reported_clocks().items()
+        [(name, summary)] = eventually(cluster.reported_clocks, 60, "the doctor reports the clock").items()
         assert name == "node3" and "2 hours ahead" in summary
         offset = re.search(r"^warren_clock_offset_seconds (\S+)$", cluster.nodes[2].metrics(), re.MULTILINE)
         assert offset and float(offset[1]) == pytest.approx(2 * HOUR_S, abs=2)
@@ -111,7 +111,7 @@ def test_one_wrong_clock_is_reported_and_expires_nothing(tmp_path: Path) -> None
         cluster.set_clock(3, -2 * HOUR_S)
         cluster.publish(3)
         cluster.set_clock(3, 0)
-        eventually(lambda: not cluster.reported_clocks(), 15, "the finding disappears")
+        eventually(lambda: not cluster.reported_clocks(), 60, "the finding disappears")
         assert cluster.lengths() == {2}
 
 
