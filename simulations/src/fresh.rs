@@ -94,15 +94,15 @@ mod tests {
 
     #[test]
     fn seeds_depend_only_on_commit_and_cover_all_families() {
-        let of = |id: &str| seeds(id).take(72).collect::<Vec<_>>();
+        let of = |id: &str| seeds(id).take(78).collect::<Vec<_>>();
         let one = of("f639f76");
         assert_eq!(one, of("f639f76"));
         assert_ne!(one, of("f639f77"));
-        for round in one.chunks(36) {
+        for round in one.chunks(39) {
             let millions: Vec<u64> = round.iter().map(|seed| seed / 1_000_000).collect();
-            let scripted = [2, 3, 4, 7, 8, 11, 12, 13, 14, 16, 18, 19];
+            let scripted = [2, 3, 4, 7, 8, 11, 12, 13, 14, 16, 16, 18, 19];
             assert_eq!(millions, scripted.map(|family| [20, 20, family]).concat());
         }
-        assert_ne!(one[0], one[36]);
+        assert_ne!(one[0], one[39]);
     }
 }
