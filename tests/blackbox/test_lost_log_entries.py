@@ -86,6 +86,28 @@ def test_single_node_starts_without_entries_that_it_has_yet_to_apply(tmp_path):
 
 
 @pytest.mark.timed
+def test_restored_messages_displace_none_from_a_queue_with_a_length_limit(tmp_path):
+    with own_cluster(tmp_path / "cluster", 1) as cluster:
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            channel.queue_declare("q", durable=True, arguments={"x-max-length": 3})
+            publish_singly(channel, "q", [0])
+            channel.get("q", no_ack=False)
+            for number in range(1, 10):
+                publish_singly(channel, "q", [number])
+                channel.ack(channel.get("q", no_ack=False).delivery_tag)
+            publish_singly(channel, "q", [10, 11])
+        cluster.kill(1)
+        damage_entry(cluster, 1, body(1, SMALL))
+        cluster.start(1)
+        assert [number for number, _ in take_all(cluster, 1, "q")] == [0, 11]
+        fill(cluster, "parked", numbers=[])
+        assert warrenctl(cluster.nodes[0], "queue", "parked", "q", "--move-to", "parked", "--yes").returncode == 0
+        assert [number for number, _ in take_all(cluster, 1, "parked")] == list(range(2, 11))
+
+
+@pytest.mark.timed
 def test_quiet_sole_replica_checkpoints_so_that_damage_undoes_no_acknowledgement(tmp_path):
     with own_cluster(tmp_path / "cluster", 1) as cluster:
         with Connection(cluster.amqp(1), timeout=60) as connection:

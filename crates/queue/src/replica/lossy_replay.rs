@@ -5,23 +5,27 @@
 //! The replay applies only the operations on positions that were assigned before the first loss.
 //!
 //! Invariant: no message outside the lost entries is lost. The price is that later messages are
-//! delivered again although they were acknowledged, and that they have no keys.
+//! delivered again although they were acknowledged, and that they have no keys. In a queue that drops
+//! its head at a length limit, they would displace older messages, so they are parked instead.
 //!
 //! The caller must end all sessions that have used the shard, because their batch numbers and the
 //! positions of their unacked messages no longer apply.
 
+use super::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use super::index::{DeliveryHorizon, FIRST_POSITION};
 use super::shard::ShardState;
 use crate::format::entry::{EntryOp, EntryReader, MalformedEntry, MessageSpan};
 use crate::stream::{StreamChange, StreamIndex, StreamLayout};
 use std::collections::BTreeMap;
-use warren_model::QueueId;
 use warren_model::stream::StreamSettings;
+use warren_model::{QueueId, QueueSettings};
 
 /// Applies the entries of one replay, in order.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct LossyReplay {
     streams: Vec<(QueueId, StreamSettings)>,
+    /// For each queue that drops its head, the messages that were taken out of it after the loss.
+    taken: BTreeMap<QueueId, Vec<MessageSpan>>,
     /// `None` until an entry is lost.
     ends: Option<ExactEnds>,
 }
@@ -31,12 +35,13 @@ pub struct LossyReplay {
 struct ExactEnds(BTreeMap<QueueId, (u64, u64)>);
 
 impl LossyReplay {
-    /// Starts a replay. `streams` lists the shard's streams, because a lost entry may have been the
-    /// one that made a queue a stream.
-    pub fn new(streams: Vec<(QueueId, StreamSettings)>) -> Self {
-        Self {
-            streams,
-            ends: None,
+    /// Adds a queue of the shard. The log does not hold its limits, and a lost entry may have been the
+    /// one that made it a stream.
+    pub fn add_queue(&mut self, id: QueueId, settings: &QueueSettings) {
+        if let Some(stream) = settings.stream {
+            self.streams.push((id, stream));
+        } else if settings.exceeds_limits(u64::MAX, u64::MAX) && !settings.rejects_publishes() {
+            self.taken.insert(id, Vec::new());
         }
     }
 
@@ -52,34 +57,72 @@ impl LossyReplay {
             (Some(entry), None) => return state.apply(index, entry, &mut |_| ()),
             (Some(entry), Some(ends)) => {
                 for op in EntryReader::new(entry) {
-                    ends.add_safe_part(op?, &mut ops);
+                    let op = op?;
+                    for span in taken_by(&op) {
+                        if let Some(taken) = self.taken.get_mut(&span.queue) {
+                            taken.extend(ends.inexact_part(span));
+                        }
+                    }
+                    ends.add_safe_part(op, &mut ops);
                 }
             }
             (None, Some(_)) => {}
-            (None, None) => {
-                self.ends = Some(ExactEnds::of(state));
-                for &(id, settings) in &self.streams {
-                    if state.stream(id).is_none() {
-                        ops.push(EntryOp::Stream(
-                            id,
-                            StreamChange::Layout(StreamLayout::new(settings, 0)),
-                        ));
-                    }
-                }
-            }
+            (None, None) => return self.apply_first_loss(state, index),
         }
         let (entry, ops) = (entry.unwrap_or_default(), ops.into_iter().map(Ok));
         state.apply_ops(index, entry, ops, &mut |_| ())
     }
 
-    /// Ends the replay. After a loss, any message may have been delivered before.
-    pub fn finish(self, state: &mut ShardState) {
+    fn apply_first_loss(
+        &mut self,
+        state: &mut ShardState,
+        index: u64,
+    ) -> Result<(), MalformedEntry> {
+        let missing = (self.streams.iter()).filter(|(id, _)| state.stream(*id).is_none());
+        let layouts = missing.map(|&(id, settings)| {
+            let layout = StreamChange::Layout(StreamLayout::new(settings, 0));
+            Ok(EntryOp::Stream(id, layout))
+        });
+        let layouts: Vec<_> = layouts.collect();
+        state.apply_ops(index, &[], layouts.into_iter(), &mut |_| ())?;
+        // A reader resumes after its stored offset, so one must exist that precedes all later messages.
         for (_, index) in state.queues_mut() {
+            index.skip_unused_first_offset();
+        }
+        self.ends = Some(ExactEnds::of(state));
+        Ok(())
+    }
+
+    /// Ends the replay. After a loss, any message may have been delivered before.
+    pub fn finish(self, state: &mut ShardState, now_ms: u64) {
+        let parked = DeliveryPhase::Parked(DeathReason::Maxlen);
+        let parked = DeliveryState::default().with_phase(parked, now_ms);
+        for (id, index) in state.queues_mut() {
             if self.ends.is_some() && index.stream().is_none() {
                 index.set_delivered_to(index.delivered_to().max(index.next()));
                 index.set_horizon(DeliveryHorizon::default());
+                // If this queue has lost messages, the spans name later ones. Parking removes none,
+                // and still leaves the queue no longer than it was.
+                for span in self.taken.get(&id).into_iter().flatten() {
+                    index.set_state(span.position, span.count, parked);
+                }
             }
         }
+    }
+}
+
+/// Returns the messages that stop counting towards their queue's length because of `op`.
+fn taken_by(op: &EntryOp<'_>) -> Vec<MessageSpan> {
+    if let EntryOp::Batch(batch) = op {
+        batch.removals().collect()
+    } else if let EntryOp::Removed(span) = op {
+        vec![*span]
+    } else if let EntryOp::StateSet(span, state) = op
+        && let DeliveryPhase::DeadLettering(_) | DeliveryPhase::Parked(_) = state.phase
+    {
+        vec![*span]
+    } else {
+        Vec::new()
     }
 }
 
@@ -140,6 +183,16 @@ impl ExactEnds {
         (count > 0).then_some(MessageSpan { count, ..span })
     }
 
+    /// Returns the part of `span` that [`Self::clip`] omits.
+    fn inexact_part(&self, span: MessageSpan) -> Option<MessageSpan> {
+        let exact = self.clip(span).map_or(0, |exact| exact.count);
+        (exact < span.count).then_some(MessageSpan {
+            queue: span.queue,
+            position: span.position.saturating_add(exact.into()),
+            count: span.count - exact,
+        })
+    }
+
     fn clip_change(&self, queue: QueueId, change: StreamChange) -> StreamChange {
         let end = self.0.get(&queue).map_or(0, |ends| ends.1);
         match change {
@@ -157,12 +210,12 @@ impl ExactEnds {
 mod tests {
     use super::*;
     use crate::format::entry::{EntryBuilder, record_at};
-    use crate::replica::delivery_state::DeliveryState;
     use crate::replica::index::ExtentLocation;
     use crate::replica::keys::{KeyHolder, KeyUpdate, MessageKey, WITH_MESSAGE};
     use crate::testing::{number_of, plain};
     use bytes::Bytes;
     use warren_model::SessionId;
+    use warren_test_support::Rng;
 
     const QUEUE: QueueId = QueueId(1);
 
@@ -188,13 +241,14 @@ mod tests {
         }
     }
 
-    fn replay(log: &[Bytes], lost: usize, streams: Vec<(QueueId, StreamSettings)>) -> ShardState {
-        let (mut state, mut replay) = (ShardState::default(), LossyReplay::new(streams));
+    fn replay(log: &[Bytes], lost: usize, settings: &QueueSettings) -> ShardState {
+        let (mut state, mut replay) = (ShardState::default(), LossyReplay::default());
+        replay.add_queue(QUEUE, settings);
         for (index, entry) in log.iter().enumerate() {
             let entry = (index != lost).then_some(&entry[..]);
             replay.apply(&mut state, index as u64, entry).unwrap();
         }
-        replay.finish(&mut state);
+        replay.finish(&mut state, 1);
         state
     }
 
@@ -239,16 +293,64 @@ mod tests {
                 entry.returned(QUEUE, 6);
             }),
         ];
-        let exact = replay(&log, log.len(), Vec::new());
+        let exact = replay(&log, log.len(), &QueueSettings::default());
         assert_eq!(messages(&exact, &log), [1, 6, 7, 8]);
         assert_eq!(exact.queue(QUEUE).unwrap().delivered_to(), 0);
 
-        let state = replay(&log, 1, Vec::new());
+        let state = replay(&log, 1, &QueueSettings::default());
         assert_eq!(messages(&state, &log), [1, 5, 6, 7, 8]);
         let index = state.queue(QUEUE).unwrap();
         assert_eq!(index.states().iter().count(), 0);
         assert_eq!(Vec::from_iter(index.keys().unwrap().positions()), [1]);
         assert_eq!((state.applied(), index.delivered_to()), (3, index.next()));
+    }
+
+    /// Returns a log in which random messages are removed or dead-lettered.
+    fn random_log(rng: &mut Rng) -> Vec<Bytes> {
+        let dead = DeliveryPhase::DeadLettering(DeathReason::Rejected);
+        let take_some = |number| {
+            batch(number, |entry| {
+                for _ in 0..rng.below(4) {
+                    let first = 1 + rng.below(2 * number);
+                    let span = span(first, 1 + rng.below(2 * number - first + 1).min(2) as u32);
+                    match rng.one_in(4) {
+                        true => {
+                            entry.set_state(&span, &DeliveryState::default().with_phase(dead, 1))
+                        }
+                        false => entry.removed(&span),
+                    }
+                }
+            })
+        };
+        (1..=12).map(take_some).collect()
+    }
+
+    #[test]
+    fn queue_that_drops_its_head_keeps_all_other_messages_and_does_not_grow() {
+        let limited = QueueSettings {
+            length_max: Some(100),
+            ..QueueSettings::default()
+        };
+        let length = |state: &ShardState| {
+            let index = state.queue(QUEUE).unwrap();
+            index.live() - index.states().iter().count() as u64
+        };
+        for seed in 0..200 {
+            let mut rng = Rng::new(seed);
+            let mut log = random_log(&mut rng);
+            // The lost entry takes no message out of the queue.
+            let lost = rng.below_usize(log.len() - 1);
+            let number = lost as u64 + 1;
+            log[lost] = batch(number, |_| ());
+            let exact = replay(&log, log.len(), &limited);
+            let state = replay(&log, lost, &limited);
+            let kept = messages(&state, &log);
+            for message in messages(&exact, &log) {
+                let is_lost = message.div_ceil(2) == number;
+                assert_eq!(kept.contains(&message), !is_lost, "seed {seed}");
+            }
+            assert!(length(&state) <= length(&exact), "seed {seed}");
+        }
     }
 
     #[test]
@@ -265,13 +367,18 @@ mod tests {
             entry.stream(QUEUE, &StreamChange::Trim(4));
         });
         let log = [layout.take(), batch(1, |_| ()), batch(2, |_| ()), last];
+        let settings = QueueSettings {
+            stream: Some(settings),
+            ..QueueSettings::default()
+        };
         let offsets = |lost| {
-            let state = replay(&log, lost, vec![(QUEUE, settings)]);
+            let state = replay(&log, lost, &settings);
             let stream = state.stream(QUEUE).unwrap();
             let offsets = stream.first_offset()..stream.next_offset();
             (offsets, stream.stored_offset(b"r"))
         };
-        assert_eq!(offsets(0), (0..6, Some(0)));
+        assert_eq!(offsets(0), (1..7, Some(0)));
+        assert_eq!(offsets(1), (1..5, Some(0)));
         assert_eq!(offsets(2), (2..4, Some(1)));
     }
 }

@@ -195,6 +195,12 @@ impl StreamIndex {
         true
     }
 
+    /// Sets the offset of the first message of a stream that has never had one.
+    pub(crate) fn start_at(&mut self, offset: u64) {
+        (self.first_offset, self.end.at.offset) = (offset, offset);
+        self.marks = VecDeque::from([self.end]);
+    }
+
     /// Records that the entries from `offset` on were appended together, if there are any.
     pub(crate) fn finish_chunk(&mut self, offset: u64) {
         if offset < self.next_offset() {

@@ -115,7 +115,8 @@ fn replay(
     let Some(first_index) = lost.first().filter(|_| mode == ReplayMode::Store) else {
         return Ok(());
     };
-    replay.finish(&mut replica.state);
+    let time_ms = handles.cluster.clock.now_ms();
+    replay.finish(&mut replica.state, time_ms);
 
     let log_entries = lost.len() as u64;
     let note = Note {
@@ -123,7 +124,7 @@ fn replay(
         indexes: runs_of(&lost),
         shard: shard.0,
         cause: missing.cause.to_string(),
-        time_ms: handles.cluster.clock.now_ms(),
+        time_ms,
     };
     let generation = generation_of(handles, shard, &replica);
     let name = format!("log-{}-{first_index}", shard.0);
@@ -144,10 +145,13 @@ fn replay(
 /// Returns the replay for a shard, and whether this node alone bootstrapped the shard.
 fn prepare(handles: &WorkerHandles, shard: ShardId) -> (LossyReplay, bool) {
     let table = handles.cluster.metadata().table().read();
-    let settings = |id| table.queue_settings(&table.queue_by_id(id)?).stream;
-    let queues = table.queues_at(QueueLocation::Shard(shard));
-    let streams = queues.filter_map(|id| Some((id, settings(id)?))).collect();
+    let mut replay = LossyReplay::default();
+    for id in table.queues_at(QueueLocation::Shard(shard)) {
+        if let Some(queue) = table.queue_by_id(id) {
+            replay.add_queue(id, &table.queue_settings(&queue));
+        }
+    }
     let founders = table.placement(shard).map(|p| &p.bootstrap_members[..]);
     let is_sole_founder = founders == Some(&[handles.cluster.id()][..]);
-    (LossyReplay::new(streams), is_sole_founder)
+    (replay, is_sole_founder)
 }

@@ -46,6 +46,14 @@ impl QueueIndex {
         Some(self.stream.insert(stream).next_offset() - first_offset)
     }
 
+    /// Makes a stream that has never had a message start at offset 1.
+    pub(crate) fn skip_unused_first_offset(&mut self) {
+        if let Some(stream) = (self.stream.as_mut()).filter(|stream| stream.next_offset() == 0) {
+            stream.start_at(1);
+            self.dirty = true;
+        }
+    }
+
     /// Applies a logged change. A layout makes the queue a stream.
     pub(crate) fn change_stream(&mut self, change: &StreamChange) {
         if matches!(change, StreamChange::Layout(_)) {
