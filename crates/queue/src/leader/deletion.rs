@@ -12,7 +12,21 @@
 use super::context::QueueContext;
 use super::{QueueDefinition, QueueLeader, ServedQueue, StepContext};
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
+use crate::queue::{SendStop, UNREADABLE_RETRY_MS};
+use std::time::Duration;
 use warren_model::{QueueId, SessionId};
+
+/// How long a deleted queue waits for the repair of its dead letters. It keeps its disk space
+/// meanwhile, and no repair comes if every replica has lost a message.
+const REPAIR_WAIT: Duration = Duration::from_secs(60);
+
+/// A deleted queue whose remaining dead letters wait for a disk read or a repair.
+#[derive(Debug)]
+pub(super) struct DeletedQueue {
+    pub(super) served: Box<ServedQueue>,
+    /// When the queue stops waiting for repairs, in monotonic time.
+    deadline: Duration,
+}
 
 /// A queue deletion to propose to the metadata log.
 #[derive(Debug)]
@@ -59,32 +73,41 @@ impl QueueLeader {
         };
         self.memory = self.memory - served.memory;
         self.key_bytes -= served.key_bytes;
-        if let Some(wake_ms) = served.wake_ms {
+        if let Some(wake_ms) = served.wake_ms.take() {
             self.timers.remove(&(wake_ms, id));
         }
         for (_, request) in served.waiting.take() {
             let response = request.kind.response_for_deleted_queue();
             (step.out.outbox).respond(request.session, request.id, response);
         }
-        self.deleted_queues.insert(id, served);
+        let deadline = step.now.monotonic + REPAIR_WAIT;
+        (self.deleted_queues).insert(id, DeletedQueue { served, deadline });
         self.flush_dead_letters(id, step);
     }
 
     /// Sends a deleted queue's remaining dead letters, then drops its index. The messages must stay
     /// on disk until then.
     pub(super) fn flush_dead_letters(&mut self, id: QueueId, step: &mut StepContext<'_>) {
-        let Some(mut served) = self.deleted_queues.remove(&id) else {
+        let Some(mut deleted) = self.deleted_queues.remove(&id) else {
             return;
         };
-        let mut context = QueueContext::new(id, self.term(), step);
-        let is_done = served.queue.flush_dead_letters(&mut context);
-        context.finish(&served);
-        if is_done {
-            self.drop_index(id, Some(&served), step);
-        } else {
-            self.deleted_queues.insert(id, served);
-            self.reads.enqueue(id);
+        let (served, now) = (&mut deleted.served, step.now);
+        if let Some(wake_ms) = served.wake_ms.take() {
+            self.timers.remove(&(wake_ms, id));
         }
+        let mut context = QueueContext::new(id, self.term(), step);
+        let skips_unreadable = now.monotonic >= deleted.deadline;
+        let stop = (served.queue).flush_dead_letters(skips_unreadable, &mut context);
+        context.finish(served);
+        match stop {
+            SendStop::Done => return self.drop_index(id, Some(served), step),
+            SendStop::Reading => self.reads.enqueue(id),
+            SendStop::Unreadable => {
+                let wake_ms = served.wake_ms.insert(now.wall_ms + UNREADABLE_RETRY_MS);
+                self.timers.insert((*wake_ms, id));
+            }
+        }
+        self.deleted_queues.insert(id, deleted);
     }
 
     fn drop_index(&mut self, id: QueueId, served: Option<&ServedQueue>, step: &StepContext<'_>) {

@@ -50,6 +50,7 @@ pub use step::{DeadLetterBatch, LeaderEnv, LeaderOutput, QueueDefinition, StepCo
 use crate::queue::{CacheLimit, DeadLetterOutcome, MemoryUse, SharedBlocks};
 use crate::stats::{FlowStats, MessageCounts};
 use context::QueueContext;
+use deletion::DeletedQueue;
 use reads::ReadScheduler;
 use served::ServedQueue;
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,8 +67,7 @@ pub struct QueueLeader {
     /// The state of the current Raft term, or `None` for unreplicated queues.
     term: Option<ShardTerm>,
     queues: BTreeMap<QueueId, Box<ServedQueue>>,
-    /// Deleted queues whose remaining dead letters are waiting for a disk read.
-    deleted_queues: BTreeMap<QueueId, Box<ServedQueue>>,
+    deleted_queues: BTreeMap<QueueId, DeletedQueue>,
     reads: ReadScheduler,
     /// The queues in which each session has a consumer or getter.
     sessions: BTreeMap<SessionId, BTreeSet<QueueId>>,
@@ -230,6 +230,7 @@ impl QueueLeader {
             };
             self.timers.pop_first();
             self.with_queue(id, step, |served, _| served.wake_ms = None);
+            self.flush_dead_letters(id, step);
         }
         let mut dirty = std::mem::take(&mut self.dirty);
         for id in dirty.drain(..) {

@@ -231,8 +231,10 @@ impl QueueLeader {
     }
 
     fn open_or_deleted_queue(&mut self, id: QueueId) -> Option<&mut ServedQueue> {
-        let served = self.queues.get_mut(&id);
-        Some(served.or_else(|| self.deleted_queues.get_mut(&id))?)
+        match self.queues.get_mut(&id) {
+            Some(served) => Some(served),
+            None => Some(&mut self.deleted_queues.get_mut(&id)?.served),
+        }
     }
 }
 

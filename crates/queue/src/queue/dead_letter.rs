@@ -60,6 +60,17 @@ pub enum DeadLetterOutcome {
     Unroutable,
 }
 
+/// Why a queue has stopped sending dead letters.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum SendStop {
+    /// None is left, or the window is full.
+    Done,
+    /// The next record must be read from disk.
+    Reading,
+    /// The next record could not be read.
+    Unreadable,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ParkedMessage {
     pub(super) reason: DeathReason,
@@ -272,8 +283,8 @@ impl Queue {
         self.send_within(WINDOW_BYTES.min(self.cache_limit.bytes()), context);
     }
 
-    /// Sends dead letters until the window is full. Returns false if a record must be read first.
-    fn send_within(&mut self, window_bytes: u64, context: &mut impl QueueEnv) -> bool {
+    /// Sends dead letters until the window is full.
+    fn send_within(&mut self, window_bytes: u64, context: &mut impl QueueEnv) -> SendStop {
         while let Some(dead) = self
             .dead_letters
             .as_ref()
@@ -290,10 +301,10 @@ impl Queue {
                 self.hint_next(position, |queue, count| {
                     queue.dead_letter_state().all_unsent().take(count).collect()
                 });
-                return false;
+                return SendStop::Reading;
             }
             let Some(record) = self.records.get(position) else {
-                break;
+                return SendStop::Unreadable;
             };
             let cost = record.len.saturating_add(DEAD_LETTER_OVERHEAD);
             let record = record.block.slice_ref(record.bytes());
@@ -312,7 +323,7 @@ impl Queue {
                 self.complete_dead_letter(position, DeadLetterOutcome::Confirmed, context.now_ms());
             }
         }
-        true
+        SendStop::Done
     }
 
     /// Handles the outcome of an in-flight dead letter.
@@ -388,8 +399,18 @@ impl Queue {
         self.ready.len()
     }
 
-    /// Sends a deleted queue's remaining dead letters. Returns false if records must be read first.
-    pub(crate) fn flush_dead_letters(&mut self, context: &mut impl QueueEnv) -> bool {
-        self.send_within(FINAL_WINDOW_BYTES, context)
+    /// Sends a deleted queue's remaining dead letters. With `skips_unreadable`, it drops those that
+    /// cannot be read.
+    pub(crate) fn flush_dead_letters(
+        &mut self,
+        skips_unreadable: bool,
+        context: &mut impl QueueEnv,
+    ) -> SendStop {
+        loop {
+            match self.send_within(FINAL_WINDOW_BYTES, context) {
+                SendStop::Unreadable if skips_unreadable => self.dead_letter_state().pop_unsent(),
+                stop => return stop,
+            }
+        }
     }
 }

@@ -19,7 +19,7 @@ use warren_model::metadata::RecordMetadata;
 /// How long a queue without consumers keeps the records that it has read.
 const CACHE_IDLE_MS: u64 = 1000;
 /// The delay before an unreadable message is tried again.
-pub(super) const UNREADABLE_RETRY_MS: u64 = 1000;
+pub(crate) const UNREADABLE_RETRY_MS: u64 = 1000;
 /// A window includes the messages that become due or expire within this time.
 pub(super) const LOOKAHEAD_MS: u64 = CACHE_IDLE_MS / 2;
 /// A window has at most this many times the records that were used since the previous one.

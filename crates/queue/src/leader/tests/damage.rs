@@ -108,6 +108,29 @@ fn lost_dead_letter_does_not_block_the_others() {
 }
 
 #[test]
+fn deleted_queue_waits_a_limited_time_for_repair_of_its_dead_letters() {
+    for (repair_ms, expected) in [(50_000, 2), (70_000, 0)] {
+        let mut rig = Rig::replicated(QueueSettings {
+            dead_letters: Some(DeadLetterTarget::default()),
+            ..QueueSettings::default()
+        });
+        rig.publish((1..=2).map(plain));
+        let unacked = [(); 2].map(|()| rig.get().unwrap());
+        rig.advance(2000);
+        rig.env.is_corrupt = true;
+        for got in &unacked {
+            rig.settle(got, Settlement::Discard);
+        }
+        rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
+        rig.advance(repair_ms);
+        rig.env.is_corrupt = false;
+        rig.advance(2000);
+        assert_eq!(rig.forward(DeadLetterOutcome::Confirmed).len(), expected);
+        assert!(rig.state.queue(QUEUE).is_none());
+    }
+}
+
+#[test]
 fn browse_waits_at_unreadable_message_instead_of_ending() {
     for is_repaired in [true, false] {
         let mut rig = unreadable(QueueSettings::default(), 2);
