@@ -109,6 +109,7 @@ impl ExternalBackend for HttpBackend {
                 name: name.to_owned(),
                 tags,
                 grants: Grants::Remote(Arc::new(user)),
+                can_be_looked_up: false,
                 expires_at_ms: None,
                 notes: vec![format!("{} answered allow", self.service.user)],
             })

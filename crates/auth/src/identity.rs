@@ -37,6 +37,8 @@ pub struct Identity {
     pub tags: Vec<String>,
     /// The user's permissions.
     pub grants: Grants,
+    /// Whether a lookup of the name, without credentials, is known to find the user's current grants.
+    pub can_be_looked_up: bool,
     /// When the credentials expire, in milliseconds since the Unix epoch.
     pub expires_at_ms: Option<u64>,
     /// How the backend arrived at this result, for an operator.

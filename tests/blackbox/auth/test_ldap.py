@@ -13,7 +13,7 @@ import pytest
 from identity import explain, is_permitted, last_details, logs_in, node_with, server_certificate, with_token, written_by
 from ports import free_ports
 from servers import WARRENCTL, run
-from targets import HOST, eventually
+from targets import HOST, ApiError, eventually
 
 PEOPLE, GROUPS = "ou=people,dc=example", "ou=groups,dc=example"
 USERS = {"ann": "ann", "Bob": "Bob", "guest": "guest", "o,dd*(x)": r"o\,dd*(x)", "many": "many"}
@@ -71,6 +71,10 @@ class Slapd:
     def stop(self):
         self.process.kill()
         self.process.wait(30)
+
+    def modify(self, change):
+        """Applies LDIF while the server is stopped."""
+        subprocess.run([self.program, "-T", "modify", "-f", "slapd.conf"], input=change.encode(), cwd=self.directory, env=self.environment, check=True)
 
     def count(self, text):
         return (self.directory / "slapd.log").read_text().count(text)
@@ -237,23 +241,67 @@ def test_certificate_login_looks_user_up(tmp_path, slapd):
         assert "0 entries" in last_details(explain(node, user="nobody"))
 
 
-def test_link_follows_the_groups_of_its_author(tmp_path):
-    server = Slapd(tmp_path)
+LINK_RIGHTS = f'group_lookup_base = "{GROUPS}"\n[auth.ldap.groups]\n"*" = ["tag:policymaker", "configure:*/*", "write:*/*"]\n"cn=team,{GROUPS}" = ["read:*/*"]\n'
+BOB_LEAVES_TEAM = f"dn: cn=team,{GROUPS}\nchangetype: modify\ndelete: member\nmember: uid=Bob,{PEOPLE}\n"
+
+
+@pytest.fixture
+def own_slapd(tmp_path_factory):
+    server = Slapd(tmp_path_factory.mktemp("own-slapd"))
     server.start()
-    rights = f'group_lookup_base = "{GROUPS}"\n[auth.ldap.groups]\n"*" = ["tag:policymaker", "configure:*/*", "write:*/*"]\n"cn=team,{GROUPS}" = ["read:*/*"]\n'
-    (tmp_path / "node").mkdir()
-    try:
-        with ldap_node(tmp_path / "node", [server.ldap], BY_SEARCH + rights, auth="cache_s = 0") as node:
-            shovel = {"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}
-            node.api("Bob", "ldap-secret").put("parameters", "shovel", "/", "s", body={"value": shovel})
-            eventually(lambda: node.api().get("shovels")[0]["state"] == "running", 30)
-            server.stop()
-            eventually(lambda: "LDAP server failed" in node.log, 30)
-            assert node.api().get("shovels")[0]["state"] == "running"
-            change = f"dn: cn=team,{GROUPS}\nchangetype: modify\ndelete: member\nmember: uid=Bob,{PEOPLE}\n"
-            subprocess.run([server.program, "-T", "modify", "-f", "slapd.conf"], input=change.encode(), cwd=tmp_path, env=server.environment, check=True)
-            server.start()
-            eventually(lambda: node.api().get("shovels")[0]["state"] == "paused", 30)
-            assert "queue 'a'" in node.api().get("shovels")[0]["reason"]
-    finally:
-        server.stop()
+    yield server
+    server.stop()
+
+
+def set_shovel_as_bob(node):
+    shovel = {"src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}
+    node.api("Bob", "ldap-secret").put("parameters", "shovel", "/", "s", body={"value": shovel})
+
+
+def await_pause_for_queue(node):
+    eventually(lambda: (shovel := node.api().get("shovels")[0])["state"] == "paused" and "queue 'a'" in shovel["reason"], 30)
+
+
+def test_link_follows_the_groups_of_its_author(tmp_path, own_slapd):
+    with ldap_node(tmp_path, [own_slapd.ldap], BY_SEARCH + LINK_RIGHTS, auth="cache_s = 0") as node:
+        set_shovel_as_bob(node)
+        eventually(lambda: node.api().get("shovels")[0]["state"] == "running", 30)
+        own_slapd.stop()
+        eventually(lambda: "LDAP server failed" in node.log, 30)
+        assert node.api().get("shovels")[0]["state"] == "running"
+        own_slapd.modify(BOB_LEAVES_TEAM)
+        own_slapd.start()
+        await_pause_for_queue(node)
+
+
+@pytest.mark.parametrize("is_down", [True, False], ids=["directory is down", "directory has changed"])
+def test_link_does_not_keep_the_groups_of_a_cached_login(tmp_path, own_slapd, is_down):
+    with ldap_node(tmp_path, [own_slapd.ldap], BY_SEARCH + LINK_RIGHTS, auth='cache_s = 600\ntimeout_ms = "60s"') as node:
+        node.api("Bob", "ldap-secret").get("whoami")
+        own_slapd.stop()
+        own_slapd.modify(BOB_LEAVES_TEAM)
+        if is_down:
+            set_shovel_as_bob(node)
+        own_slapd.start()
+        if not is_down:
+            set_shovel_as_bob(node)
+        await_pause_for_queue(node)
+
+
+def test_link_is_refused_during_an_outage_if_logins_search_as_the_user(tmp_path, own_slapd):
+    with ldap_node(tmp_path, [own_slapd.ldap], BY_SEARCH + 'other_bind = "as_user"\n' + LINK_RIGHTS, auth='cache_s = 600\ntimeout_ms = "60s"') as node:
+        node.api("Bob", "ldap-secret").get("whoami")
+        own_slapd.stop()
+        with pytest.raises(ApiError, match="HTTP 503"):
+            set_shovel_as_bob(node)
+        assert node.api().get("shovels") == []
+        own_slapd.start()
+        set_shovel_as_bob(node)
+        eventually(lambda: node.api().get("shovels")[0]["state"] == "running", 30)
+
+
+def test_token_that_the_bind_name_escapes_is_not_logged(tmp_path, slapd):
+    with ldap_node(tmp_path, [slapd.ldap], BY_PATTERN, 'timeout_ms = "60s"') as node:
+        assert not logs_in(node, "Zm9vYmFy7Kq2pLw9ZrT4uVn8Yc3+DeF1gHiJkLmN0pQ=", "p")
+        eventually(lambda: written_by(node).count("result code 49") >= 2, 30)
+        assert "7Kq2pLw9" not in written_by(node) and "gHiJkLmN" not in written_by(node)

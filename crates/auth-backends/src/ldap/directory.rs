@@ -48,6 +48,8 @@ enum Searcher {
 pub(super) struct User {
     pub(super) dn: String,
     pub(super) name: String,
+    /// Whether a search for that name leads to the entry.
+    is_found_by_name: bool,
 }
 
 impl Directory {
@@ -129,6 +131,8 @@ impl Directory {
             name: user.name,
             tags: scopes.tags().to_vec(),
             grants: Grants::Scopes(Arc::new(scopes)),
+            can_be_looked_up: user.is_found_by_name
+                && (password.is_none() || !self.searches_as_user()),
             expires_at_ms: None,
             notes,
         })
@@ -149,6 +153,7 @@ impl Directory {
                 Err(LoginFailure::Refused(_)) => Ok(User {
                     dn: fill_name(&self.section.user_dn_pattern, name),
                     name: name.trim().to_lowercase(),
+                    is_found_by_name: false,
                 }),
                 found => found,
             };
@@ -177,6 +182,12 @@ impl Directory {
             self.switch_to(for_groups, connection).await?;
         }
         Ok(user)
+    }
+
+    /// Returns whether a login searches with the user's own bind, which may see more than a lookup.
+    fn searches_as_user(&self) -> bool {
+        self.group_searcher == Searcher::User
+            || (self.section.dn_lookup_attribute.is_some() && self.user_searcher == Searcher::User)
     }
 
     /// Returns who searches in place of `searcher` if the user has given no password.
@@ -238,7 +249,11 @@ impl Directory {
                 .as_ref()
                 .and_then(|(pattern, dn)| pattern.capture(USERNAME, dn)?);
             let name = spelled.map_or_else(|| name.trim().to_lowercase(), str::to_owned);
-            return Ok(User { dn: entry.dn, name });
+            return Ok(User {
+                dn: entry.dn,
+                name,
+                is_found_by_name: true,
+            });
         };
         let wanted = dn::fill(pattern, name, false);
         let filter = Filter::equal(attribute, &wanted);
@@ -257,11 +272,11 @@ impl Directory {
             .iter()
             .find(|value| value.to_lowercase() == lowercase);
         let value = value.or(entry.values.first()).unwrap_or(&lowercase);
+        let name = dn::capture(pattern, USERNAME, value).unwrap_or(value);
         Ok(User {
             dn: entry.dn.clone(),
-            name: dn::capture(pattern, USERNAME, value)
-                .unwrap_or(value)
-                .to_owned(),
+            name: name.to_owned(),
+            is_found_by_name: dn::fill(pattern, name, false).to_lowercase() == value.to_lowercase(),
         })
     }
 }

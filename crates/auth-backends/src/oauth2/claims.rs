@@ -47,6 +47,7 @@ impl ClaimRules {
             name: name.to_owned(),
             tags: scopes.tags().to_vec(),
             grants: Grants::Scopes(Arc::new(scopes)),
+            can_be_looked_up: false,
             expires_at_ms,
             notes,
         })

@@ -14,16 +14,23 @@ pub(crate) const LINK_USER: &str = "(link)";
 
 impl AccessControl {
     /// Returns the author to record for a definition that `user` sets from `address`.
-    pub async fn author_of(&self, user: &Principal, address: IpAddr) -> Author {
+    ///
+    /// # Errors
+    /// If the backend is unavailable, and only it can tell whether the user can be looked up later.
+    pub async fn author_of(
+        &self,
+        user: &Principal,
+        address: IpAddr,
+    ) -> Result<Author, BackendError> {
         let (is_administrator, tags) = {
             let table = self.cluster.metadata().table().read();
             (user.is_administrator(&table), user.tags(&table).to_vec())
         };
         if is_administrator {
-            return Author::Administrator;
+            return Ok(Author::Administrator);
         }
         if user.is_internal() {
-            return Author::Internal(user.name().to_owned());
+            return Ok(Author::Internal(user.name().to_owned()));
         }
         let backend = self.permission_source(user.backend());
         let mut author = ExternalAuthor {
@@ -34,16 +41,29 @@ impl AccessControl {
             rights: ExternalRights::Remote,
         };
         if let Some(scopes) = user.scopes() {
-            // A directory may show less, or nothing, without the user's password.
             author.rights = ExternalRights::LookedUp;
-            let found = self.external_author(&author).await;
-            if !found.is_ok_and(|found| found.has_same_scopes(user)) {
+            // The login may come from the cache, so a comparison is only the last resort.
+            if !user.can_be_looked_up && !self.lookup_agrees(&author, user).await? {
                 let table = self.cluster.metadata().table();
                 let vhosts: Vec<_> = table.read().vhosts().map(str::to_owned).collect();
                 author.rights = ExternalRights::Scopes(scopes.permissions_for(&vhosts));
             }
         }
-        Author::External(Box::new(author))
+        Ok(Author::External(Box::new(author)))
+    }
+
+    /// Returns whether a lookup of `author` finds the scopes of `user`. A directory may show less,
+    /// or nothing, without the user's password.
+    async fn lookup_agrees(
+        &self,
+        author: &ExternalAuthor,
+        user: &Principal,
+    ) -> Result<bool, BackendError> {
+        match self.external_author(author).await {
+            Ok(found) => Ok(found.has_same_scopes(user)),
+            Err(BackendError::Refused(_) | BackendError::Rejected(_)) => Ok(false),
+            Err(error @ BackendError::Unavailable(_)) => Err(error),
+        }
     }
 
     /// Returns the principal of a link's session at one end.
@@ -85,6 +105,7 @@ impl AccessControl {
             name: author.name.clone(),
             tags: author.tags.clone(),
             grants,
+            can_be_looked_up: false,
             expires_at_ms: None,
             notes: Vec::new(),
         };

@@ -30,6 +30,8 @@ pub struct Principal {
     /// The tags of an external user.
     tags: Arc<[String]>,
     pub(super) rights: Rights,
+    /// See [`Identity::can_be_looked_up`].
+    pub(super) can_be_looked_up: bool,
 }
 
 /// Where a principal's permissions come from.
@@ -71,6 +73,7 @@ impl Principal {
             expires_at: None,
             tags: Arc::default(),
             rights: Rights::Internal(Arc::default()),
+            can_be_looked_up: false,
         }
     }
 
@@ -98,6 +101,7 @@ impl Principal {
             expires_at: None,
             tags: Arc::default(),
             rights: Rights::Scopes(Arc::default()),
+            can_be_looked_up: false,
         }
     }
 
@@ -120,6 +124,7 @@ impl Principal {
             backend,
             expires_at: expires_at.and_then(|lifetime| Instant::now().checked_add(lifetime)),
             tags: identity.tags.into(),
+            can_be_looked_up: identity.can_be_looked_up,
             rights: match identity.grants {
                 Grants::Scopes(scopes) => Rights::Scopes(scopes),
                 Grants::Remote(authorizer) => {
@@ -140,6 +145,7 @@ impl Principal {
             },
             tags: other.tags,
             rights: other.rights,
+            can_be_looked_up: other.can_be_looked_up,
             ..self
         }
     }

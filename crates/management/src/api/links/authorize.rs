@@ -43,10 +43,16 @@ fn uses_unknown_names(parameter: &Parameter) -> bool {
 }
 
 /// Returns the author of the current request's changes.
-pub(super) async fn author_of(node: &Node, caller: &Access) -> Author {
+pub(super) async fn author_of(node: &Node, caller: &Access) -> Result<Author, Error> {
     let peer = access::current_actor().peer.parse::<SocketAddr>();
     let address = peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip());
-    node.access().author_of(&caller.principal, address).await
+    let author = node.access().author_of(&caller.principal, address).await;
+    // The cause names the directory's servers, and the backend has logged it.
+    author.map_err(|_| {
+        Error::unavailable(
+            "failed to look up the link's author, because the directory is unavailable; the node's log has the cause",
+        )
+    })
 }
 
 /// Returns the author of a link that `caller` resumes. An administrator who resumes another user's
@@ -56,25 +62,29 @@ pub(super) async fn author_after_resume(
     caller: &Access,
     key: &ParameterKey,
     parameter: &Parameter,
-) -> Author {
+) -> Result<Author, Error> {
     let current = (node.metadata().table().read().parameter_author(key)).cloned();
     if let Some(current) = current.filter(|_| caller.is_administrator()) {
         let requirements = parameter.requirements(&key.vhost);
         if !(node.access().is_author_refused(&current, &requirements)).await {
-            return current;
+            return Ok(current);
         }
     }
     author_of(node, caller).await
 }
 
 /// Returns the command that sets a policy, with its author if it federates.
-pub(crate) async fn put_policy(node: &Node, caller: &Access, policy: Policy) -> Command {
+pub(crate) async fn put_policy(
+    node: &Node,
+    caller: &Access,
+    policy: Policy,
+) -> Result<Command, Error> {
     let definition = warren_protocol::Table::parse(&policy.definition).unwrap_or_default();
     if POLICY_KEYS.iter().all(|key| definition.get(key).is_none()) {
-        return Command::PutPolicy(policy);
+        return Ok(Command::PutPolicy(policy));
     }
-    let author = author_of(node, caller).await;
-    with_author(node, author, AuthoredChange::Policy(policy))
+    let author = author_of(node, caller).await?;
+    Ok(with_author(node, author, AuthoredChange::Policy(policy)))
 }
 
 /// Returns the command that makes a change, and records its author if all nodes support that.

@@ -54,7 +54,7 @@ pub(crate) async fn put_commands(
     if check_start(node, access, key, value).await?.is_none() {
         return Ok(None);
     }
-    let (author, value) = (authorize::author_of(node, access).await, value.to_string());
+    let (author, value) = (authorize::author_of(node, access).await?, value.to_string());
     let put = AuthoredChange::Parameter(key.clone(), value.clone());
     Ok(Some(if is_startable(&key.component) {
         let action = LinkAction::Start { value };
@@ -108,7 +108,7 @@ pub(crate) async fn resume(
     let value = stored_value(&node, &key)?;
     let json = serde_json::from_str(&value).unwrap_or_default();
     if let Some(parameter) = check_start(&node, &access, &key, &json).await? {
-        let author = authorize::author_after_resume(&node, &access, &key, &parameter).await;
+        let author = authorize::author_after_resume(&node, &access, &key, &parameter).await?;
         let resume = start(&node, author, key, LinkAction::Resume { value });
         propose_change(&node, resume).await?;
     }

@@ -437,7 +437,7 @@ pub(crate) async fn put(
     };
     let policy = parse_policy(kind, PolicySource::Request, vhost, name, &body)?;
     let headers = effects::without_effect_header(&Definition::Policy(policy.clone()));
-    let put = authorize::put_policy(&node, &access, policy).await;
+    let put = authorize::put_policy(&node, &access, policy).await?;
     propose_change(&node, put).await?;
     Ok((put_status(existed), headers))
 }
