@@ -160,6 +160,7 @@ REFUSED_PARAMETERS = {
     "shovel with a second URI": ("shovel", {"src-uri": [f"amqp:///{OWN}", LOCAL], "src-queue": "known", **TO_OWN}),
     "shovel with a user name": ("shovel", {"src-uri": f"amqp://owner@/{VICTIM}", "src-queue": "known", **TO_OWN}),
     "shovel as the loopback user": ("shovel", {"src-uri": f"amqp://{HOST}:PORT/{VICTIM}", "src-queue": "known", **TO_OWN}),
+    "shovel as the loopback user of a directory": ("shovel", {"src-uri": f"amqp://GUEST%20@{HOST}:PORT/{VICTIM}", "src-queue": "known", **TO_OWN}),
     "shovel into a queue": ("shovel", {**FROM_OWN, "dest-uri": LOCAL, "dest-queue": "known"}),
     "shovel into any exchange": ("shovel", {**FROM_OWN, "dest-uri": LOCAL}),
     "upstream": ("federation-upstream", {"uri": LOCAL}),

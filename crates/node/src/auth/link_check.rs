@@ -186,7 +186,10 @@ impl AccessControl {
                 return require(user.is_administrator(table), lack);
             }
             Permission::LogInAs(name) => {
-                let is_restricted = self.cluster.settings().loopback_users.contains(name);
+                // A directory ignores letter case and surrounding spaces.
+                let folded = |name: &str| name.trim().to_lowercase();
+                let mut restricted = self.cluster.settings().loopback_users.iter();
+                let is_restricted = restricted.any(|other| folded(other) == folded(name));
                 let lack = "may not let a link log in as a user in limits.loopback_users";
                 return require(!is_restricted, lack);
             }
