@@ -88,7 +88,7 @@ impl Authority {
         if policy_chooses_name {
             recorded.push(authors.policy);
         }
-        let keys_that_need_rights = [kind.name(), "trust-user-id", "keep-route"];
+        let keys_that_need_rights = [kind.name(), "trust-user-id"];
         if policy_chooses_name || keys_that_need_rights.into_iter().any(is_overridden) {
             recorded.extend(authors.set);
         }

@@ -56,15 +56,10 @@ fn administrators_and_unknown_authors_do_not_restrict_a_link() {
     assert!(unknown.authors.is_empty() && unknown.has_unknown_author);
 }
 
+/// A set's author does not count for this key, and an imported set is not validated.
 #[test]
-fn author_of_a_set_that_keeps_routes_restricts_the_link() {
-    let tenant = Author::Internal("tenant".into());
-    let authors = FederationAuthors {
-        upstream: Some(&Author::Administrator),
-        policy: None,
-        set: &[Some(&tenant)],
-    };
-    let values = [&json!({}), &json!({"keep-route": true})];
-    let authority = Authority::federated(&authors, LinkKind::Queue, values, None);
-    assert_eq!(authority.authors, std::slice::from_ref(&tenant));
+fn set_cannot_make_a_link_keep_routes() {
+    let member = json!({"keep-route": true});
+    let effective = with_overrides(&json!({"uri": "amqp://"}), member.as_object().unwrap());
+    assert!(!Upstream::parse(&effective).unwrap().keeps_route);
 }
