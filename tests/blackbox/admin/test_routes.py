@@ -239,6 +239,7 @@ def test_actions_on_queues(cluster):
 def alone(admin_cluster):
     """What node 1 answers without the others, when it has noticed, and in how many seconds: asked for side by side, since most answers wait for the others first."""
     admin_cluster[1].put("users/outsider", {"password": "guest", "tags": "management"})
+    assert admin_cluster[1].put("queues/%2F/hidden", {"durable": True, "arguments": {"x-queue-type": "quorum"}}) == 201
     admin_cluster[2].kill()
     admin_cluster[3].kill()
     deadline = time.monotonic() + 30
@@ -254,14 +255,27 @@ def alone(admin_cluster):
     with ThreadPoolExecutor(12) as pool:
         answers = dict(zip(GETS, pool.map(timed, GETS)))
     answers["outsider"] = admin_cluster[1].get("health/checks/virtual-hosts", user="outsider")
+    leaderless = "health/checks/quorum-queues-without-elected-leaders/all-vhosts"
+    deadline = time.monotonic() + 30
+    while admin_cluster[1].get(f"{leaderless}/pattern/hidden").status != 503:
+        assert time.monotonic() < deadline
+        time.sleep(0.05)
+    answers["guesses"] = [admin_cluster[1].get(leaderless + path, user="outsider") for path in ("", "/pattern/hidden", "/pattern/absent")]
     admin_cluster.heal()
     admin_cluster[1].delete("users/outsider")
+    admin_cluster[1].delete("queues/%2F/hidden")
     return answers
 
 
 def test_virtual_hosts_that_are_down_are_named_only_to_users_who_may_know_them(alone):
     assert "/" in alone["health/checks/virtual-hosts"][0].json["virtual-hosts"]
     assert (alone["outsider"].status, alone["outsider"].json["virtual-hosts"]) == (503, [])
+
+
+def test_pattern_of_a_health_check_reveals_no_queue_of_another_vhost(alone):
+    without_pattern, right, wrong = alone["guesses"]
+    assert (without_pattern.status, without_pattern.json["queues"]) == (503, [])
+    assert (right.status, right.json) == (wrong.status, wrong.json)
 
 
 @pytest.mark.parametrize("path", GETS)
