@@ -10,12 +10,16 @@ pub const REDACTED: &str = "[redacted]";
 
 /// A key that contains one of these words has a secret value.
 const SECRET_WORDS: [&str; 4] = ["password", "secret", "token", "credential"];
-/// How a JSON object starts in base64: with a key, a space or a line break.
-const JSON_PREFIXES: [&str; 4] = ["eyJ", "eyA", "ewo", "ew0"];
+/// How many characters are decoded to recognize a token. Every token's header is longer.
+const JSON_START_CHARS: usize = 12;
 /// Longer than the random part of the names that the broker generates.
 const JSON_TOKEN_BYTES_MIN: usize = 24;
 /// The length of 128 bits in hexadecimal.
 const OPAQUE_TOKEN_BYTES_MIN: usize = 32;
+/// A word that shares this many consecutive bytes with a secret quotes it.
+const QUOTE_BYTES_MIN: usize = 8;
+/// Login backends refuse longer names without quoting them.
+const QUOTED_NAME_BYTES_MAX: usize = 255;
 
 /// Returns whether the name of a key says that its value is secret.
 #[must_use]
@@ -27,20 +31,26 @@ pub fn is_secret_key(key: &str) -> bool {
 /// Replaces everything that starts like a JSON Web Token.
 #[must_use]
 pub fn tokens(text: &str) -> Cow<'_, str> {
+    replace_tokens(text, |_| REDACTED.to_owned())
+}
+
+/// Like [`tokens`], but `replacement` returns the text to show for each token.
+#[must_use]
+pub fn replace_tokens(text: &str, replacement: impl Fn(&str) -> String) -> Cow<'_, str> {
     let (mut shown, mut copied) = (String::new(), 0);
     for (start, _) in text.match_indices('e') {
         let (before, rest) = text.split_at(start);
         // A digit may be the end of `%20`.
         if start < copied
             || before.ends_with(|c: char| c.is_ascii_alphabetic())
-            || !JSON_PREFIXES.iter().any(|prefix| rest.starts_with(prefix))
+            || !starts_with_encoded_json(rest)
         {
             continue;
         }
         let is_part = |byte: &u8| *byte == b'.' || is_base64(char::from(*byte));
         let length = rest.bytes().take_while(is_part).count();
         if length >= JSON_TOKEN_BYTES_MIN {
-            shown.extend([&text[copied..start], REDACTED]);
+            shown.extend([&text[copied..start], &replacement(&rest[..length])]);
             copied = start + length;
         }
     }
@@ -71,10 +81,19 @@ pub fn user_name(name: &str) -> &str {
 #[must_use]
 pub fn refused_login<'a>(name: &'a str, reason: &str) -> (&'a str, String) {
     let (shown, reason) = (user_name(name), tokens(reason));
-    match shown == name {
-        true => (name, reason.into_owned()),
-        false => (shown, reason.replace(name, shown)),
+    if shown == name {
+        return (name, reason.into_owned());
     }
+    // A backend may have escaped or shortened the name.
+    let secret = &name.as_bytes()[..name.len().min(QUOTED_NAME_BYTES_MAX)];
+    let is_in_secret = |part: &[u8]| secret.windows(QUOTE_BYTES_MIN).any(|other| other == part);
+    let (mut safe, is_delimiter) = (String::new(), |c| matches!(c, ' ' | '\''));
+    for piece in reason.replace(name, shown).split_inclusive(is_delimiter) {
+        let (word, delimiter) = piece.split_at(piece.trim_end_matches(is_delimiter).len());
+        let is_quote = word.as_bytes().windows(QUOTE_BYTES_MIN).any(is_in_secret);
+        safe.extend([if is_quote { REDACTED } else { word }, delimiter]);
+    }
+    (shown, safe)
 }
 
 /// Returns a URI without its user information, query and fragment, which can all hold passwords.
@@ -149,6 +168,26 @@ pub fn toml_error(rendered: &str) -> String {
     shown
 }
 
+/// Returns whether `text` starts with the base64 encoding of a JSON object that has a key.
+fn starts_with_encoded_json(text: &str) -> bool {
+    let sextet = |byte: u8| match byte {
+        b'A'..=b'Z' => Some(byte - b'A'),
+        b'a'..=b'z' => Some(byte - b'a' + 26),
+        b'0'..=b'9' => Some(byte - b'0' + 52),
+        b'-' | b'+' => Some(62),
+        b'_' | b'/' => Some(63),
+        _ => None,
+    };
+    let start = text.as_bytes().get(..JSON_START_CHARS).unwrap_or_default();
+    let push = |bits: u128, byte: &u8| Some((bits << 6) | u128::from(sextet(*byte)?));
+    let bytes = start.iter().try_fold(0, push).unwrap_or(0).to_be_bytes();
+    let decoded = &bytes[bytes.len() - JSON_START_CHARS * 6 / 8..];
+    let is_text = |byte: &u8| byte.is_ascii_graphic() || byte.is_ascii_whitespace();
+    decoded.strip_prefix(b"{").is_some_and(|rest| {
+        matches!(rest.trim_ascii_start(), [] | [b'"', ..]) && rest.iter().all(is_text)
+    })
+}
+
 fn is_base64(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '+' | '/' | '=')
 }
@@ -186,6 +225,31 @@ mod tests {
         ] {
             assert_eq!(tokens(&text), expected);
         }
+    }
+
+    #[test]
+    fn only_encoded_json_starts_a_token() {
+        // `{"alg":"RS256"}` with different white space after the brace.
+        for header in [
+            "eyAiYWxnIjoiUlMyNTYifQ",
+            "ewogICJhbGciOiJSUzI1NiJ9",
+            "ew0KCSJhbGciOiJSUzI1NiJ9",
+        ] {
+            assert_eq!(tokens(&format!("{header}.e30.c2ln")), REDACTED);
+        }
+        for prefix in ["eyJ", "eyA", "ewo", "ew0", "ework", "ewog", "eyJh"] {
+            let name = format!("{prefix}-payroll.export.queue-2024");
+            assert_eq!(tokens(&name), name);
+        }
+    }
+
+    #[test]
+    fn escaped_or_shortened_name_is_removed_from_a_reason() {
+        let name = "Zm9vYmFy7Kq2pLw9ZrT4uVn8Yc3+DeF1gHiJk/mN0pQ=";
+        let escaped = name.replace('+', "\\2B").replace('=', "\\3D");
+        let reason = format!("refused 'uid={escaped},dc=x'; deny: {}...", &name[..20]);
+        let expected = "refused '[redacted]'; deny: [redacted]";
+        assert_eq!(refused_login(name, &reason).1, expected);
     }
 
     #[test]

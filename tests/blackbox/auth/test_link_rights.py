@@ -1,5 +1,6 @@
 """Shovels and federation links have the rights of their authors."""
 
+import hashlib
 import json
 
 import pytest
@@ -216,3 +217,13 @@ def test_audit_log_stays_valid_json_when_it_redacts_a_name(node, site):
     assert token[:60] not in text
     for line in text.splitlines():
         json.loads(line)
+
+
+def test_audit_log_identifies_a_name_that_looks_like_a_token(node, site):
+    ordinary, disguised = "eworkflow-payroll-export-2024", KEY.token()[:40]
+    for name in disguised, ordinary:
+        site.maker.put("policies", site.vhost, name, body={"pattern": "^$", "definition": {"max-length": 1}})
+    path = node.directory / "audit.log"
+    for expected in ordinary, f"[redacted]#{hashlib.sha256(disguised.encode()).hexdigest()[:16]}":
+        until(lambda: expected in path.read_text())
+    assert disguised not in path.read_text()

@@ -1,6 +1,7 @@
 //! The audit log file. The tracing subscriber appends lines to it, and it is reopened after it has
 //! been moved, for example by logrotate.
 
+use sha2::{Digest as _, Sha256};
 use std::fs::{File, OpenOptions};
 use std::io::{Result, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
@@ -8,9 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tracing_subscriber::fmt::MakeWriter;
+use warren_model::redact::{self, REDACTED};
 
 /// How often to check whether the file has been moved.
 const ROTATION_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How many hexadecimal digits of a token's hash are shown.
+const FINGERPRINT_DIGITS: usize = 16;
 
 /// An append-only audit log file that follows rotation.
 pub(crate) struct AuditFile {
@@ -92,10 +96,17 @@ fn without_tokens(mut json: &str) -> String {
         let (text, rest) = json.split_at(json.find('\\').unwrap_or(json.len()));
         let length = if rest.starts_with("\\u") { 6 } else { 2 };
         let (escape, rest) = rest.split_at_checked(length).unwrap_or((rest, ""));
-        shown.extend([&*warren_model::redact::tokens(text), escape]);
+        shown.extend([&*redact::replace_tokens(text, fingerprint), escape]);
         json = rest;
     }
     shown
+}
+
+/// Returns the text that stands for a token. A user may give an object a name that looks like one,
+/// and the hash still identifies that object.
+fn fingerprint(token: &str) -> String {
+    let hash = format!("{:x}", Sha256::digest(token));
+    format!("{REDACTED}#{}", &hash[..FINGERPRINT_DIGITS])
 }
 
 #[cfg(test)]
