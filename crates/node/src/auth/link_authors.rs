@@ -16,7 +16,7 @@ impl AccessControl {
     /// Returns the author to record for a definition that `user` sets from `address`.
     ///
     /// # Errors
-    /// If the backend is unavailable, and only it can tell whether the user can be looked up later.
+    /// If the backend is unavailable and must be asked whether the user can be looked up later.
     pub async fn author_of(
         &self,
         user: &Principal,
