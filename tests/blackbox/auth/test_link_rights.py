@@ -210,7 +210,7 @@ def test_http_backend_keeps_deciding_for_its_author(node, service, site):
 
 def test_audit_log_stays_valid_json_when_it_redacts_a_name(node, site):
     token = KEY.token("warren.tag:management")
-    for name in "\x0eyJ" + "a" * 30, "\n" + token[:60], "marker":
+    for name in "\x0e" + token[1:30], "\n" + token[:60], "marker":
         site.maker.put("policies", site.vhost, name, body={"pattern": "^$", "definition": {"max-length": 1}})
     path = node.directory / "audit.log"
     text = until(lambda: "marker" in (written := path.read_text()) and written.endswith("\n") and written)
