@@ -192,6 +192,12 @@ def test_imported_shovel_is_paused_until_it_is_started(cluster, site, tmp_path):
         site.await_shovel(state="running", forwarded=0)
     run("shovel", "pause", "s")
     site.await_shovel(state="paused")
+    run_import(a_to_b(site, dest_queue="d"), "--start-links")
+    assert site.shovels()[0]["state"] == "paused"
+    # An import that is interrupted before it starts its links leaves the same state as this one.
+    run_import(a_to_b(site, dest_queue="e"))
+    run_import(a_to_b(site, dest_queue="e"), "--start-links")
+    site.await_shovel(state="running", dest_queue="e")
     run("delete_shovel", "s")
     run("shovel", "declare", "t", json.dumps(a_to_b(site)))
     site.await_shovel(name="t", state="running")

@@ -84,7 +84,7 @@ pub(super) fn query(operation: &Operation) -> Vec<Value> {
                 flag("report", "Return a report of the import"),
                 flag(
                     "start_links",
-                    "Start new and changed shovels and federation upstreams",
+                    "Start the shovels and federation upstreams that are new, changed or have never run",
                 ),
                 text("ignore", "Comma-separated kinds of definitions to skip"),
                 flag("force", FORCE_USERS_DESCRIPTION),

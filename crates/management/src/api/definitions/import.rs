@@ -93,8 +93,8 @@ async fn run_import(
     }
     refusals.into_result()?;
     // A restore or a migration must not move messages before its operator is ready.
-    let should_start = Some(parameters.is_true("start_links"));
-    let mut links = ImportedLinks::new(node, &definitions.all, should_start);
+    let should_start = parameters.is_true("start_links");
+    let mut links = ImportedLinks::of_request(node, &definitions.all, should_start);
     definitions.dropped.append(&mut links.notes);
     let report = if dry_run || parameters.is_true("report") {
         Some(report::build_report(node, &definitions).await)

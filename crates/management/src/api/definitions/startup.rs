@@ -106,8 +106,7 @@ impl DefinitionsFile {
             peer: node.name().into(),
             via: "startup",
         };
-        let mut links =
-            ImportedLinks::new(node, &definitions.all, node.settings().links.start_imported);
+        let mut links = ImportedLinks::of_startup(node, &definitions.all);
         commit_import(node, actor.clone(), definitions).await?;
         for (object, reason) in links.notes.drain(..) {
             tracing::warn!(

@@ -21,9 +21,31 @@ pub(crate) struct ImportedLinks {
 }
 
 impl ImportedLinks {
+    /// Examines the definitions of a request. With `should_start`, it also starts the unchanged
+    /// links that have never run, so that repeating an interrupted import completes it.
+    pub(crate) fn of_request(node: &Node, definitions: &[Definition], should_start: bool) -> Self {
+        Self::new(node, definitions, Some(should_start), should_start)
+    }
+
+    /// Examines the definitions that are imported at startup.
+    pub(crate) fn of_startup(node: &Node, definitions: &[Definition]) -> Self {
+        Self::new(
+            node,
+            definitions,
+            node.settings().links.start_imported,
+            false,
+        )
+    }
+
     /// Examines definitions that have not been applied yet. Those that already exist with the same
-    /// value keep their state. If `should_start` is `None`, only those without a remote end start.
-    pub(crate) fn new(node: &Node, definitions: &[Definition], should_start: Option<bool>) -> Self {
+    /// value keep their state, unless `includes_unstarted` is set and they have none. If
+    /// `should_start` is `None`, only those without a remote end start.
+    fn new(
+        node: &Node,
+        definitions: &[Definition],
+        should_start: Option<bool>,
+        includes_unstarted: bool,
+    ) -> Self {
         let mut links = Self::default();
         for definition in definitions {
             let Definition::Parameter {
@@ -39,12 +61,15 @@ impl ImportedLinks {
             };
             let should_start =
                 should_start.unwrap_or(parsed.as_ref().is_ok_and(Parameter::is_local));
-            let is_unchanged =
-                node.metadata().table().read().parameter(key) == Some(value.as_str());
+            let keeps_state = {
+                let table = node.metadata().table().read();
+                table.parameter(key) == Some(value.as_str())
+                    && (!includes_unstarted || table.link_state(key).is_some())
+            };
             let note = match parsed.and_then(|parsed| parsed.check_allowed(&node.settings().links))
             {
                 Err(error) => format!("cannot run: {error}"),
-                Ok(()) if is_unchanged || !is_startable(&key.component) => continue,
+                Ok(()) if keeps_state || !is_startable(&key.component) => continue,
                 Ok(()) if should_start => {
                     links.starts.push(control::start(
                         node,
@@ -70,7 +95,7 @@ impl ImportedLinks {
         let started = futures::future::try_join_all(self.starts.into_iter().map(propose)).await;
         started.map(drop).map_err(|error| {
             Error::unavailable(format!(
-                "the definitions were imported, but some shovels or upstreams are still paused: {error}; resume them"
+                "the definitions were imported, but some shovels or upstreams are still paused: {error}; repeat the import, or resume them"
             ))
         })
     }

@@ -76,7 +76,7 @@ pub struct Import {
     /// Skip these kinds of definitions, for example policies,parameters.
     #[arg(long, value_name = "KIND,…")]
     ignore: Option<String>,
-    /// Start new and changed shovels and federation upstreams instead of leaving them paused.
+    /// Start the shovels and federation upstreams that are new, changed or have never run.
     #[arg(long)]
     start_links: bool,
     #[command(flatten)]
