@@ -131,6 +131,30 @@ def test_mistakes_are_refused_or_shown_and_unlink_leaves_other_vhosts(brokers):
     assert (api.get("parameters"), names(api, "policies")) == ([], ["bounded"])
 
 
+def test_unlink_keeps_a_link_that_holds_the_only_copy_of_messages(brokers):
+    old, new = brokers
+    source, api, node = old.api(1), new.api(1), new.nodes[0]
+    with Connection(old.amqp(1), timeout=60) as client:
+        before = client.channel()
+        before.confirm_select()
+        before.queue_declare("q", arguments={"x-max-length": 5, "x-overflow": "reject-publish"})
+        fill(before, "q", 1, 5)
+    warrenctl(node, source, "migrate", "start")
+    with Connection(new.amqp(1), timeout=60) as client:
+        after = client.channel()
+        after.confirm_select()
+        fill(after, "q", 6, 10)
+    warrenctl(node, source, "migrate", "drain")
+    await_step(node, source, "it is full")
+    old.kill(1)
+    eventually(lambda: api.get("shovels")[0]["state"] == "terminated", 60, "the link has lost its source")
+    assert "queue 'q' in vhost '/' holds messages" in warrenctl(node, source, "migrate", "unlink", "--yes", status=69)
+    assert api.get("shovels")[0]["pending"] > 0
+    warrenctl(node, source, "migrate", "unlink", "--yes", "--force")
+    assert api.get("shovels") == []
+    eventually(lambda: "link stopped with messages" in node.log, 60, "the node logs the discarded messages")
+
+
 class Application(threading.Thread):
     """A client that reconnects to the next of its addresses after a failure, and can be moved to others."""
 

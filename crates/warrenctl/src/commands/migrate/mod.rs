@@ -10,6 +10,7 @@
 
 mod copies;
 mod definitions;
+mod link_status;
 mod links;
 mod notes;
 mod progress;
@@ -30,6 +31,7 @@ use crate::failure::Failure;
 use crate::output;
 use copies::{Copies, QueueName};
 use definitions::DefinitionsCopy;
+use link_status::LinkStatuses;
 use links::{LinkKind, Links};
 use progress::{Orphan, Progress, QueueProgress};
 use source::{AmqpAddress, AmqpOption, Source, SourceOptions};
@@ -78,6 +80,10 @@ pub enum Verb {
         /// Remove only the links of this virtual host [default: all].
         #[arg(long)]
         vhost: Option<String>,
+        /// Also remove links that hold messages which they cannot forward. RabbitMQ may have
+        /// dropped those.
+        #[arg(long)]
+        force: bool,
     },
 }
 
@@ -144,7 +150,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Drain(options) => drain(context, options),
         Verb::Finish(options) => finish(context, options),
-        Verb::Unlink { vhost } => unlink(context, vhost.as_deref()),
+        Verb::Unlink { vhost, force } => unlink(context, vhost.as_deref(), *force),
     }
 }
 
@@ -319,10 +325,13 @@ fn await_completion(
     }
 }
 
-fn unlink(context: &Context, vhost: Option<&str>) -> Result<(), Failure> {
+fn unlink(context: &Context, vhost: Option<&str>, force: bool) -> Result<(), Failure> {
     let client = &context.client;
     let links = Links::read(client, vhost)?;
     context.confirm("Remove the migration's links, although RabbitMQ may still have messages")?;
+    if !force {
+        check_no_link_is_stalled(client, vhost, &links)?;
+    }
     links.remove(client)?;
     // The clients of these queues may still be on RabbitMQ.
     let copies = Copies::read(client, vhost, &links)?;
@@ -335,6 +344,28 @@ fn unlink(context: &Context, vhost: Option<&str>) -> Result<(), Failure> {
         ));
     }
     Ok(())
+}
+
+/// Fails if removing the links would discard messages of which they may have the only copy.
+fn check_no_link_is_stalled(
+    client: &Client,
+    vhost: Option<&str>,
+    links: &Links,
+) -> Result<(), Failure> {
+    let (copies, statuses) = (
+        Copies::read(client, vhost, links)?,
+        LinkStatuses::read(client)?,
+    );
+    let stalled: Vec<_> = copies
+        .names()
+        .filter(|name| statuses.is_stalled(name))
+        .collect();
+    match name_queues(&stalled) {
+        None => Ok(()),
+        Some(named) => Err(Failure::Unhealthy(format!(
+            "the links were kept, because the link of {named} holds messages that RabbitMQ may not keep; make room for them on Warren, or use --force"
+        ))),
+    }
 }
 
 fn name_queues(queues: &[&QueueName]) -> Option<String> {

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 
 use super::copies::{Copies, QueueName, name_of};
-use super::links::{LinkKind, Links, NAME, is_own, shovel_name};
+use super::link_status::{LinkStatus, LinkStatuses};
+use super::links::{LinkKind, Links, NAME, is_own};
 use super::source::Source;
 use super::steps::{Obstacle, Remainder};
 use super::topology::{Object, QueueKind, Topology};
@@ -35,19 +36,6 @@ pub(super) struct QueueProgress {
     pub(super) policy: String,
     pub(super) link: Option<LinkKind>,
     pub(super) status: LinkStatus,
-}
-
-/// The status of a queue's link.
-#[derive(Default, Debug)]
-pub(super) struct LinkStatus {
-    pub(super) state: Option<String>,
-    pub(super) error: Option<String>,
-    /// Whether the link has stopped retrying. Its error may then be out of date.
-    pub(super) is_halted: bool,
-    /// `flow` while the copy refuses messages, and `blocked` during a resource alarm.
-    pub(super) blocked_status: String,
-    pub(super) pending: u64,
-    pub(super) forwarded: u64,
 }
 
 /// A queue that the migration has created, that no client uses, and whose original is gone.
@@ -190,25 +178,15 @@ fn read_queues(
             .or_default() += 1;
     }
     let feeders = topology.upstream_of(old_consumers.keys().copied());
-    let shovels = list(client, "/api/shovels", &[])?;
-    let shovels: BTreeMap<QueueName, &Value> =
-        shovels.iter().map(|row| (name_of(row), row)).collect();
-    let federation = list(client, "/api/federation-links", &[])?;
-    let federation = federation.iter().filter(|row| row["upstream"] == NAME);
-    let federation: BTreeMap<_, _> = federation
-        .map(|row| ((text(row, "vhost"), text(row, "queue")), row))
-        .collect();
+    let statuses = LinkStatuses::read(client)?;
     let progress = |queue: &Value| {
         let object @ Object { vhost, name, .. } = Object::queue(queue);
         let copy = copies.get(&name_of(queue)).unwrap_or(&Value::Null);
-        let (link, status) = match shovels.get(&(vhost.to_owned(), shovel_name(name))) {
-            Some(row) => (
-                Some(LinkKind::Shovel),
-                Some(LinkStatus::new(row, "state", "reason")),
-            ),
+        let (link, status) = match statuses.of_shovel(vhost, name) {
+            Some(status) => (Some(LinkKind::Shovel), Some(status)),
             None => (
                 is_own(text(copy, "policy")).then_some(LinkKind::Federation),
-                (federation.get(&(vhost, name))).map(|row| LinkStatus::new(row, "status", "error")),
+                statuses.of_federation(vhost, name),
             ),
         };
         QueueProgress {
@@ -223,7 +201,7 @@ fn read_queues(
             consumers: copy["consumers"].as_u64(),
             policy: text(copy, "policy").to_owned(),
             link,
-            status: status.unwrap_or_default(),
+            status: status.cloned().unwrap_or_default(),
         }
     };
     let originals = (topology.queues.iter()).filter(|queue| queue["exclusive"] != true);
@@ -295,19 +273,6 @@ fn is_link(connection: &Value) -> bool {
     text(&connection["client_properties"], "connection_name").contains(NAME)
 }
 
-impl LinkStatus {
-    fn new(row: &Value, state_key: &str, error_key: &str) -> Self {
-        Self {
-            state: row[state_key].as_str().map(str::to_owned),
-            error: row[error_key].as_str().map(str::to_owned),
-            is_halted: row["halted"] == true,
-            blocked_status: text(row, "blocked_status").to_owned(),
-            pending: row["pending"].as_u64().unwrap_or(0),
-            forwarded: row["forwarded"].as_u64().unwrap_or(0),
-        }
-    }
-}
-
 impl Orphan {
     pub(super) fn object(&self) -> Object<'_> {
         Object {
@@ -332,12 +297,14 @@ impl QueueProgress {
         }
     }
 
-    /// Returns why a shovel would take messages from the source's consumers, if it would.
+    /// Returns why a shovel must not replace the queue's link yet, if there is a reason.
     pub(super) fn reason_not_to_drain(&self) -> Option<&'static str> {
         if self.link == Some(LinkKind::Shovel) || self.kind == QueueKind::Stream {
             None
         } else if self.old_consumers > 0 {
             Some("has consumers on RabbitMQ")
+        } else if self.status.holds_stalled_messages() {
+            Some("its link holds messages that it cannot forward yet")
         } else {
             // A retry queue has no consumers anywhere.
             let is_waiting = self.feeds_old_consumers && self.consumers.unwrap_or(0) == 0;

@@ -114,7 +114,11 @@ impl Remainder<'_> {
         if let Some(obstacle) = self.obstacles.iter().find(|obstacle| obstacle.is_early) {
             return Some(obstacle.step.clone());
         }
-        if let Some(named) = self.find(|q| is_undrained(q, QueueKind::Linkable)) {
+        // `drain` skips a stalled link, whose remedy is a later step.
+        let can_drain = |q: &QueueProgress| {
+            is_undrained(q, QueueKind::Linkable) && !q.status.holds_stalled_messages()
+        };
+        if let Some(named) = self.find(can_drain) {
             return Some(format!(
                 "run `warrenctl migrate drain` to move the messages of {named}"
             ));
@@ -218,6 +222,18 @@ mod tests {
             let next = step(0, |q| (q.link, q.status.pending) = (Some(link), 1));
             assert!(next.starts_with("wait"), "{next}");
         }
+    }
+
+    #[test]
+    fn stalled_federation_link_is_not_replaced() {
+        let next = step(0, |q| {
+            (q.link, q.remaining) = (Some(LinkKind::Federation), Some(1));
+            q.status.pending = 1;
+            assert_eq!(q.reason_not_to_drain(), None);
+            q.status.blocked_status = "flow".into();
+            assert!(q.reason_not_to_drain().is_some());
+        });
+        assert!(next.ends_with("it is full"), "{next}");
     }
 
     #[test]

@@ -1,0 +1,86 @@
+//! The status of a migration's links, as this cluster reports it.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::copies::QueueName;
+use super::links::{NAME, is_own, shovel_name};
+use super::{list, text};
+use crate::client::Client;
+use crate::failure::Failure;
+
+/// The status of a queue's link.
+#[derive(Clone, Default, Debug)]
+pub(super) struct LinkStatus {
+    pub(super) state: Option<String>,
+    pub(super) error: Option<String>,
+    /// Whether the link has stopped retrying. Its error may then be out of date.
+    pub(super) is_halted: bool,
+    /// `flow` while the copy refuses messages, and `blocked` during a resource alarm.
+    pub(super) blocked_status: String,
+    pub(super) pending: u64,
+    pub(super) forwarded: u64,
+}
+
+impl LinkStatus {
+    fn new(row: &Value, state_key: &str, error_key: &str) -> Self {
+        Self {
+            state: row[state_key].as_str().map(str::to_owned),
+            error: row[error_key].as_str().map(str::to_owned),
+            is_halted: row["halted"] == true,
+            blocked_status: text(row, "blocked_status").to_owned(),
+            pending: row["pending"].as_u64().unwrap_or(0),
+            forwarded: row["forwarded"].as_u64().unwrap_or(0),
+        }
+    }
+
+    /// Whether the link holds messages that it could not forward before it is removed. The source
+    /// may drop them at its delivery limit, or may have lost them already.
+    pub(super) fn holds_stalled_messages(&self) -> bool {
+        let is_refused = matches!(self.blocked_status.as_str(), "flow" | "blocked");
+        self.pending > 0 && (is_refused || self.error.is_some())
+    }
+}
+
+/// The statuses of all of the migration's links.
+pub(super) struct LinkStatuses {
+    /// By virtual host and the shovel's name.
+    shovels: BTreeMap<QueueName, LinkStatus>,
+    federation: BTreeMap<QueueName, LinkStatus>,
+}
+
+impl LinkStatuses {
+    pub(super) fn read(client: &Client) -> Result<Self, Failure> {
+        let key = |row: &Value, queue| (text(row, "vhost").to_owned(), text(row, queue).to_owned());
+        let shovels = list(client, "/api/shovels", &[])?;
+        let shovels = (shovels.iter())
+            .filter(|row| is_own(text(row, "name")))
+            .map(|row| (key(row, "name"), LinkStatus::new(row, "state", "reason")));
+        let federation = list(client, "/api/federation-links", &[])?;
+        let federation = (federation.iter())
+            .filter(|row| row["upstream"] == NAME)
+            .map(|row| (key(row, "queue"), LinkStatus::new(row, "status", "error")));
+        Ok(Self {
+            shovels: shovels.collect(),
+            federation: federation.collect(),
+        })
+    }
+
+    pub(super) fn of_shovel(&self, vhost: &str, queue: &str) -> Option<&LinkStatus> {
+        self.shovels.get(&(vhost.to_owned(), shovel_name(queue)))
+    }
+
+    pub(super) fn of_federation(&self, vhost: &str, queue: &str) -> Option<&LinkStatus> {
+        self.federation.get(&(vhost.to_owned(), queue.to_owned()))
+    }
+
+    /// Returns whether a link of the queue holds messages that it cannot forward.
+    pub(super) fn is_stalled(&self, (vhost, queue): &QueueName) -> bool {
+        let links = [
+            self.of_shovel(vhost, queue),
+            self.of_federation(vhost, queue),
+        ];
+        (links.into_iter().flatten()).any(LinkStatus::holds_stalled_messages)
+    }
+}
