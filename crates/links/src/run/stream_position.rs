@@ -184,13 +184,15 @@ impl<'a> PositionTracker<'a> {
         mut offset: u64,
         length: u32,
     ) -> Result<Subscription, Failure> {
-        // A stream that has been declared again starts at 0, and lacks the last forwarded message.
-        if offset > length.into() {
-            offset = match probe(source, consumer, offset - 1, true).await? {
-                Probe::Empty => 0,
-                Probe::Delivered(Some(found)) if found < offset - 1 => 0,
-                Probe::Delivered(_) | Probe::NotStream => offset,
-            };
+        if is_declared_again(source, consumer, offset, length).await? {
+            let (vhost, name) = (&self.task.id.vhost, &self.task.id.name);
+            tracing::info!(
+                vhost,
+                name,
+                offset,
+                "a shovel's stream lacks the last forwarded message; starting at its first message"
+            );
+            offset = 0;
         }
         let arguments = &with_offset(consumer.arguments, offset);
         let at_offset = Consumer {
@@ -266,6 +268,43 @@ fn with_offset(arguments: &[u8], offset: u64) -> Vec<u8> {
     arguments.into_bytes()
 }
 
+/// Returns whether a stream of `length` messages ends before `offset`, which means that it has been
+/// declared again.
+///
+/// Silence at the offset is no proof, because the source may be slow. Neither is the length, which
+/// lags in RabbitMQ. Both must agree, and a stream with messages must first show that it delivers.
+async fn is_declared_again(
+    source: &mut Connection,
+    consumer: Consumer<'_>,
+    offset: u64,
+    length: u32,
+) -> Result<bool, Failure> {
+    if offset <= length.into() {
+        return Ok(false);
+    }
+    if length > 0 {
+        // The length was counted first, so retention in between makes the end too high, not too low.
+        match probe(source, consumer, 0, true).await? {
+            Probe::NotStream => return Ok(false),
+            Probe::Delivered(Some(first)) if offset <= first.saturating_add(length.into()) => {
+                return Ok(false);
+            }
+            Probe::Delivered(_) => {}
+            Probe::Empty => {
+                return Err(End::Source.failure(format_args!(
+                    "the stream has {length} messages, but delivered none within {} s",
+                    DELIVERY_TIMEOUT.as_secs()
+                )));
+            }
+        }
+    }
+    Ok(match probe(source, consumer, offset - 1, true).await? {
+        Probe::Empty => true,
+        Probe::Delivered(Some(found)) => found < offset - 1,
+        Probe::Delivered(None) | Probe::NotStream => false,
+    })
+}
+
 /// Consumes briefly from `offset`, without filters. Waits for a delivery if one `is_expected`.
 async fn probe(
     source: &mut Connection,
@@ -312,5 +351,83 @@ async fn next_delivery(source: &mut Connection) -> Result<Probe, Failure> {
             Some(_) => {}
             None => poll_fn(|cx| source.poll_io(cx, true)).await?,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::ops::Range;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+    use warren_protocol::{
+        BasicCancelOk, BasicConsumeOk, BasicDeliver, CLASS_BASIC, Method, Properties, TableBuilder,
+        parse_frame, write_content,
+    };
+
+    /// Serves a stream that delivers the messages with these offsets.
+    async fn serve(mut socket: DuplexStream, offsets: Range<u64>) {
+        let mut input = Vec::new();
+        while matches!(socket.read_buf(&mut input).await, Ok(1..)) {
+            let mut out = Vec::new();
+            while let Some(frame) = parse_frame(&input, 0).unwrap() {
+                let (method, length) = (Method::decode(frame.payload).unwrap(), frame.wire_len());
+                if let Method::BasicQos(_) = method {
+                    Method::BasicQosOk.write(CHANNEL, &mut out);
+                } else if let Method::BasicCancel(_) = method {
+                    Method::from(BasicCancelOk::default()).write(CHANNEL, &mut out);
+                } else if let Method::BasicConsume(consume) = method {
+                    Method::from(BasicConsumeOk::default()).write(CHANNEL, &mut out);
+                    let start = consume.arguments.get(OFFSET).unwrap().as_integer().unwrap();
+                    let start = offsets.start.max(start.try_into().unwrap());
+                    if offsets.contains(&start) {
+                        deliver(start, &mut out);
+                    }
+                }
+                input.drain(..length);
+            }
+            let _ = socket.write_all(&out).await;
+        }
+    }
+
+    fn deliver(offset: u64, out: &mut Vec<u8>) {
+        let mut table = TableBuilder::new();
+        table.put(OFFSET, &offset.cast_signed().into());
+        let properties = headers::encode(Properties::default(), Some(table.as_table()));
+        Method::from(BasicDeliver::default()).write(CHANNEL, out);
+        write_content(out, CHANNEL, 4096, CLASS_BASIC, &properties, b"");
+    }
+
+    /// Returns the verdict for the stored offset 100.
+    async fn verdict(delivered: Range<u64>, length: u32) -> Result<bool, Failure> {
+        let (near, far) = tokio::io::duplex(4096);
+        tokio::spawn(serve(far, delivered));
+        let consumer = Consumer {
+            queue: "q",
+            tag: "tag",
+            arguments: &[],
+            prefetch: 1,
+            ack_mode: AckMode::OnConfirm,
+        };
+        let mut source = Connection::new(End::Source, Box::new(near), 4096);
+        is_declared_again(&mut source, consumer, 100, length).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_stream_does_not_count_as_declared_again() {
+        assert!(verdict(0..0, 10).await.is_err());
+        // Only the first message arrives in time.
+        assert_eq!(verdict(90..91, 10).await, Ok(false));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn outdated_length_does_not_count_as_declared_again() {
+        assert_eq!(verdict(0..100, 10).await, Ok(false));
+        assert_eq!(verdict(0..100, 0).await, Ok(false));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stream_that_ends_before_the_offset_is_declared_again() {
+        assert_eq!(verdict(0..10, 10).await, Ok(true));
+        assert_eq!(verdict(0..0, 0).await, Ok(true));
     }
 }
