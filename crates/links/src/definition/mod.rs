@@ -16,7 +16,7 @@ use serde_json::Value;
 use shovel::Shovel;
 use std::time::Duration;
 use upstream::Upstream;
-use uri::Uris;
+use uri::{Uri, Uris};
 use warren_model::link::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 
 const RECONNECT_DELAY_DEFAULT: Duration = Duration::from_secs(5);
@@ -66,6 +66,20 @@ impl Parameter {
             }
             Self::Upstream(upstream) => is_local(&upstream.uris),
             Self::UpstreamSet => true,
+        }
+    }
+
+    /// Names a key or URI option of this value that releases below feature level 9 cannot parse.
+    pub fn newer_option(&self) -> Option<&'static str> {
+        let of_uris = |uris: &Uris| uris.iter().find_map(Uri::newer_option);
+        match self {
+            Self::Shovel(shovel) => (shovel.keeps_route.then_some("dest-keep-route"))
+                .or_else(|| of_uris(&shovel.source_uris))
+                .or_else(|| of_uris(&shovel.destination_uris)),
+            Self::Upstream(upstream) => {
+                (upstream.keeps_route.then_some("keep-route")).or_else(|| of_uris(&upstream.uris))
+            }
+            Self::UpstreamSet => None,
         }
     }
 

@@ -468,6 +468,11 @@ impl AccessControl {
         {
             return Ok(());
         }
+        if matches!(&user.rights, Rights::Link(link) if link.has_unknown_author) {
+            return Err(Refusal::access_refused(format!(
+                "access to exchange '{EVENT_EXCHANGE}' refused: the link has no recorded author; once all nodes are upgraded, set it again as a user with the tag monitoring or administrator"
+            )));
+        }
         let user = user.refused_name();
         Err(Refusal::access_refused(format!(
             "access to exchange '{EVENT_EXCHANGE}' refused for user '{user}': it needs the tag monitoring or administrator"

@@ -85,6 +85,14 @@ async fn check_start(
             "shovels and federation require a newer release on all nodes",
         ));
     }
+    // An older node that took over the link would not run it.
+    if let Some(option) = parameter.newer_option()
+        && node.metadata().table().level() < FeatureLevel::LINK_PROGRESS
+    {
+        return Err(Error::unavailable(format!(
+            "{option} requires a newer release on all nodes; complete the upgrade first"
+        )));
+    }
     Ok(Some(parameter))
 }
 
