@@ -51,6 +51,8 @@ SUITES: dict[str, list[str]] = {
         "test_failover.py::test_a30_*",
         "test_link_failures.py::*busy_consumer",
         "test_link_failures.py::*declared_again",
+        "test_link_failures.py::*during_an_alarm",
+        "test_link_failures.py::*lease_expires",
         "test_link_failures.py::*without_a_gap",
         "test_stuck_follower.py::*",
     ],

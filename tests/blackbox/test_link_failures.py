@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import signal
 import time
 import urllib.request
 from pathlib import Path
@@ -154,6 +155,39 @@ def test_halt_and_stream_offset_survive_a_restart(tmp_path):
         site.close()
 
 
+@pytest.mark.slow
+def test_stopping_node_returns_unconfirmed_messages_during_an_alarm(tmp_path, site):
+    site.channel.queue_declare("q", arguments=FRAGILE)
+    with Server(tmp_path) as runner:
+        destination = Site(runner.api(), runner.amqp)
+        destination.put("shovel", "s", shovel(site.uri, destination.local_uri))
+        destination.await_shovel(state="running")
+        assert warrenctl(runner, "set_vm_memory_high_watermark", "0").returncode == 0
+        until(lambda: runner.api().get("nodes")[0]["mem_alarm"])
+        site.fill("q", numbered(0, 20))
+        destination.await_shovel(blocked_status="blocked", pending=20)
+    until(lambda: site.counts("q") == (20, 0))
+
+
+@pytest.mark.slow
+def test_only_node_keeps_its_links_when_its_lease_expires(tmp_path, site):
+    site.channel.queue_declare("q", arguments=FRAGILE)
+    site.fill("q", numbered(0, 5))
+    with Server(tmp_path) as runner:
+        destination = Site(runner.api(), runner.amqp)
+        destination.channel.queue_declare("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+        destination.put("shovel", "s", shovel(site.uri, destination.local_uri))
+        destination.await_shovel(blocked_status="flow", pending=4)
+        # The lease may be renewed before the supervisor notices its expiry.
+        for _ in range(3):
+            runner.process.send_signal(signal.SIGSTOP)
+            time.sleep(2.5)
+            runner.process.send_signal(signal.SIGCONT)
+            destination.await_shovel(pending=4)
+        destination.channel = destination.open_channel()
+        assert sorted(destination.take_bodies("q", 5)) == numbered(0, 5)
+
+
 @pytest.mark.parametrize("uri", ["uri", "local_uri"])
 def test_shovel_continues_in_a_stream(site, uri):
     check_shovel_from_stream(site, getattr(site, uri), site)
@@ -194,6 +228,21 @@ def test_migrating_queue_does_not_expire_upstream_behind_a_busy_consumer(new_sit
     upstream.api.put("policies", upstream.vhost, "unused", body={"pattern": "^fed$", "definition": {"expires": 2000}})
     time.sleep(4)
     assert upstream.names("queues") == ["fed"]
+
+
+def test_link_that_is_removed_without_permissions_warns_of_its_upstream_queue(server, new_site):
+    upstream, downstream = new_site(), new_site()
+    downstream.subscribe()
+    downstream.api.put("users", "leaver", body={"password": "p", "tags": "policymaker"})
+    for site in upstream, downstream:
+        site.api.put("permissions", site.vhost, "leaver", body=EVERYTHING)
+    server.api("leaver", "p").put("parameters", "federation-upstream", downstream.vhost, "u", body={"value": {"uri": upstream.local_uri}})
+    downstream.api.put("policies", downstream.vhost, "p", body={"pattern": "^fed$", "definition": {"federation-upstream": "u"}})
+    downstream.await_links("running")
+    downstream.api.delete("users", "leaver")
+    downstream.await_links("paused")
+    downstream.api.delete("policies", downstream.vhost, "p")
+    until(lambda: "has a queue 'federation: fed -> …'" in server.log)
 
 
 def test_upstream_with_delay_zero_reconnects(new_site):

@@ -4,14 +4,15 @@
 //!
 //! - A link's next task starts only after the previous one has ended.
 //! - All tasks are aborted within [`LEASE_GRACE`] of losing the lease. The cluster waits longer
-//!   than that before it marks the node down and gives its links to another.
+//!   than that before it marks the node down and gives its links to another. A cluster's only node
+//!   keeps its tasks, because an abort counts as a failed delivery at each source.
 //!
 //! Cost: none while no shovel or upstream has been started. Otherwise the supervisor wakes every
 //! [`TICK`], and plans again if the routing table has changed.
 
 use crate::host::Host;
 use crate::plan::{Definition, Link, LinkId, LinkKind, plan_with_cost};
-use crate::run::{Stop, Task};
+use crate::run::{DRAIN_TIMEOUT, Stop, Task};
 use crate::status::{Report, Status, Totals};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -29,8 +30,9 @@ const TICK: Duration = Duration::from_millis(100);
 const LEASE_GRACE: Duration = Duration::from_millis(750);
 /// The pause after planning, for each object examined. It bounds the share of time spent planning.
 const PAUSE_PER_OBJECT: Duration = Duration::from_micros(50);
-/// How long a shutdown waits for links to finish their confirms and close.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(4);
+/// How long a shutdown waits for links to stop. It outlasts their wait for confirms, because a link
+/// returns its unconfirmed messages only afterwards, and an abort counts as a failed delivery.
+const SHUTDOWN_TIMEOUT: Duration = DRAIN_TIMEOUT.saturating_add(Duration::from_secs(1));
 
 struct Running {
     task: Arc<Task>,
@@ -94,13 +96,18 @@ impl Supervisor {
                         + PAUSE_PER_OBJECT * u32::try_from(examined).unwrap_or(u32::MAX);
                 }
                 self.reconcile(&plan);
-            } else if last_leased.elapsed() > LEASE_GRACE {
+            } else if last_leased.elapsed() > LEASE_GRACE && self.has_other_nodes() {
                 self.abort_all();
                 // The links may have another owner by the time that the lease returns.
                 (planned_version, next_plan) = (None, Instant::now());
             }
             let _ = timeout(TICK, self.wake.notified()).await;
         }
+    }
+
+    fn has_other_nodes(&self) -> bool {
+        let own = self.host.node();
+        self.host.table().nodes().any(|node| node.id != own)
     }
 
     fn reconcile(&self, plan: &BTreeMap<LinkId, Link>) {

@@ -103,6 +103,7 @@ impl Connection {
             heartbeat: None,
             silent_ticks: 0,
             is_open: true,
+            consumer_tag: None,
             is_blocked: false,
             peer: Peer::default(),
         }

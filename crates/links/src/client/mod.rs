@@ -29,7 +29,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::{Interval, timeout};
 use warren_protocol::{
-    BasicPublish, CLASS_BASIC, ConnectionClose, Method, ShortStr, write_content, write_heartbeat,
+    BasicCancel, BasicNack, BasicPublish, CLASS_BASIC, ConnectionClose, Method, ShortStr,
+    write_content, write_heartbeat,
 };
 
 /// The channel that carries messages.
@@ -71,6 +72,8 @@ pub(crate) struct Connection {
     silent_ticks: u32,
     /// False once the socket has failed or the broker has closed the connection.
     is_open: bool,
+    /// The tag of the latest consumer that has been requested.
+    consumer_tag: Option<Vec<u8>>,
     /// Whether the broker has sent `connection.blocked`.
     pub(crate) is_blocked: bool,
     pub(crate) peer: Peer,
@@ -82,8 +85,19 @@ impl Connection {
     }
 
     pub(crate) fn send<'a>(&mut self, channel: u16, method: impl Into<Method<'a>>) {
-        let channel = channel.min(self.channel_max);
-        method.into().write(channel, &mut self.output);
+        let (channel, method) = (channel.min(self.channel_max), method.into());
+        if let Method::BasicConsume(consume) = &method {
+            self.consumer_tag = Some(consume.consumer_tag.as_bytes().to_vec());
+        }
+        method.write(channel, &mut self.output);
+    }
+
+    /// Cancels the latest consumer, even if the broker has yet to confirm it, and requeues its
+    /// deliveries. Returns false if none has been requested.
+    pub(crate) fn abandon_consumer(&mut self) -> bool {
+        let tag = self.consumer_tag.take();
+        tag.map(|tag| return_deliveries(CHANNEL, &tag, &mut self.output))
+            .is_some()
     }
 
     pub(crate) fn publish(&mut self, message: &Message, mandatory: bool) {
@@ -282,4 +296,20 @@ impl Connection {
         };
         let _ = timeout(CLOSE_TIMEOUT, close).await;
     }
+}
+
+/// Cancels a channel's consumer and requeues its deliveries. Unlike a close, that is no failed
+/// delivery in Warren or RabbitMQ 4.3.
+fn return_deliveries(channel: u16, consumer_tag: &[u8], out: &mut Vec<u8>) {
+    let cancel = BasicCancel {
+        consumer_tag: ShortStr::new(consumer_tag).unwrap_or_default(),
+        no_wait: false,
+    };
+    let all = BasicNack {
+        delivery_tag: 0,
+        multiple: true,
+        requeue: true,
+    };
+    Method::from(cancel).write(channel, out);
+    Method::from(all).write(channel, out);
 }

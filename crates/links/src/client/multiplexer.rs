@@ -7,7 +7,7 @@
 //! - Nothing is sent on a closed channel, because the broker would close the whole connection.
 //! - A channel number is reused only after the broker has confirmed the channel's close.
 
-use super::{CHANNEL, OUTPUT_KEPT_MAX};
+use super::{CHANNEL, OUTPUT_KEPT_MAX, return_deliveries};
 use crate::definition::uri::FRAME_MAX;
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
@@ -18,7 +18,9 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task;
-use warren_protocol::{ChannelClose, FrameKind, Method, RawFrame, parse_frame, write_frame};
+use warren_protocol::{
+    ChannelClose, FrameError, FrameKind, Method, RawFrame, parse_frame, write_frame,
+};
 
 /// Links wait while this much output is queued.
 const OUTPUT_MAX: usize = 256 * 1024;
@@ -57,6 +59,8 @@ struct Slot {
     membership: Membership,
     /// The task of the link.
     owner: Option<task::Id>,
+    /// The tag of the link's latest consumer.
+    consumer_tag: Option<Vec<u8>>,
     /// The frames that the link has not read yet.
     input: BytesMut,
     reader: Option<Waker>,
@@ -174,6 +178,11 @@ impl Multiplexer {
         slot.input = BytesMut::new();
         wake(&mut slot.reader);
         wake(&mut slot.writer);
+        if slot.state == ChannelState::Open
+            && let Some(tag) = slot.consumer_tag.take()
+        {
+            return_deliveries(number, &tag, &mut self.output);
+        }
         self.leave(number, Membership::Evicted(reason.to_owned()));
         owner
     }
@@ -185,7 +194,12 @@ impl Multiplexer {
             let frame = match parse_frame(input, FRAME_MAX) {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return,
-                Err(error) => return self.fail(&format!("invalid frame: {error}")),
+                Err(error) => {
+                    if matches!(error, FrameError::TooLarge { .. }) {
+                        self.show_oversized_frame(input);
+                    }
+                    return self.fail(&format!("invalid frame: {error}"));
+                }
             };
             let length = frame.wire_len();
             match frame.channel {
@@ -193,6 +207,17 @@ impl Multiplexer {
                 _ => self.receive_on_channel(&frame, &mut scratch),
             }
             input.advance(length);
+        }
+    }
+
+    /// Gives the header of an oversized frame to its link, which then halts. Otherwise each of its
+    /// retries would end the connection again, and have the deliveries of all links requeued.
+    fn show_oversized_frame(&mut self, input: &[u8]) {
+        if let Some(header @ [_, high, low, ..]) = input.first_chunk::<7>()
+            && let Some(slot) = self.slots.get_mut(&u16::from_be_bytes([*high, *low]))
+            && slot.membership == Membership::Active
+        {
+            slot.push_bytes(header);
         }
     }
 
@@ -257,6 +282,9 @@ impl Multiplexer {
                 self.leave(number, Membership::Leaving);
             }
             return;
+        }
+        if let Some(Method::BasicConsume(consume)) = &method {
+            slot.consumer_tag = Some(consume.consumer_tag.as_bytes().to_vec());
         }
         slot.state = match (slot.state, method) {
             // The broker's close has been answered already.

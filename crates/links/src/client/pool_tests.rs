@@ -10,8 +10,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::sleep;
 use warren_protocol::{
-    BasicAck, BasicDeliver, CLASS_BASIC, ChannelClose, ConnectionClose, Method, parse_frame,
-    write_content,
+    BasicAck, BasicConsume, BasicDeliver, CLASS_BASIC, ChannelClose, ConnectionClose, Method,
+    parse_frame, write_content,
 };
 
 /// A pool whose connections lead to pipes.
@@ -183,6 +183,7 @@ async fn link_that_does_not_read_is_evicted_and_stops_sharing() {
         let rig = rig.clone();
         async move {
             let mut link = rig.join().await.unwrap();
+            send(&mut link, BasicConsume::default()).await;
             sleep(Duration::from_secs(60)).await;
             (
                 link.reply().await.unwrap_err().reason,
@@ -202,10 +203,28 @@ async fn link_that_does_not_read_is_evicted_and_stops_sharing() {
         started.elapsed() > Duration::from_secs(4),
         "the backlog was not bounded"
     );
-    assert_eq!(rig.received().last().unwrap(), "1 channel.close");
+    let received = rig.received();
+    assert_eq!(
+        received[received.len() - 3..],
+        ["1 basic.cancel", "1 basic.nack", "1 channel.close"]
+    );
     let (reason, is_alone) = slow.await.unwrap();
     assert!(
         reason.contains("delayed the other links") && is_alone,
         "{reason}"
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn oversized_frame_is_invalid_input_only_for_its_own_link() {
+    let rig = Rig::default();
+    let mut links = [rig.join().await.unwrap(), rig.join().await.unwrap()];
+    let huge_header = [2, 0, 2, 0x7f, 0, 0, 0];
+    let written = rig.brokers.lock()[0].write_all(&huge_header).now_or_never();
+    written.unwrap().unwrap();
+    settle().await;
+    let [other, own] = &mut links;
+    assert!(poll_fn(|cx| other.poll_io(cx, true)).await.is_err());
+    poll_fn(|cx| own.poll_io(cx, true)).await.unwrap();
+    assert!(own.next_event().is_err());
 }

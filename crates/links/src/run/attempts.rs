@@ -14,6 +14,7 @@
 
 use super::held_bytes::HeldBytes;
 use super::pump::Pump;
+use super::subscription::Retention;
 use super::{Flow, Task, Transfer, subscription};
 use crate::client::Connection;
 use crate::definition::AckMode;
@@ -96,6 +97,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             }
         };
         self.drain().await;
+        self.warn_of_discarded_messages();
         self.close_source(true).await;
         self.close_destination().await;
         self.record();
@@ -146,11 +148,13 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         };
         match task.unless_stopped(prepared).await.transpose() {
             Ok(Some(subscription)) => self.pump.attach_source(source, subscription),
-            unprepared => {
+            Ok(None) => {
+                subscription::abandon(source).await;
+                return Err(Interrupt::Stopped);
+            }
+            Err(failure) => {
                 source.close().await;
-                return Err(unprepared
-                    .err()
-                    .map_or(Interrupt::Stopped, Interrupt::Failed));
+                return Err(failure.into());
             }
         }
         self.tick.as_mut().reset(Instant::now());
@@ -266,6 +270,27 @@ impl<'a, T: Transfer> Attempts<'a, T> {
                 Ok(()) => return self.record(),
                 Err(failure) => self.detach(&failure).await,
             }
+        }
+    }
+
+    /// Logs the held messages that an ending link cannot return to its source.
+    fn warn_of_discarded_messages(&self) {
+        let consequence = match self.pump.retention() {
+            Retention::Lost => "its source does not keep them, so they are lost",
+            Retention::Requeued if self.pump.source.is_none() => {
+                "its source has requeued them, unless they were at its delivery limit or it was deleted"
+            }
+            Retention::Requeued | Retention::Stream => return,
+        };
+        let (id, count) = (&self.task.id, self.pump.pending());
+        if count > 0 {
+            tracing::warn!(
+                kind = id.kind.name(),
+                vhost = id.vhost,
+                name = id.name,
+                count,
+                "link stopped with messages that the destination has not accepted; {consequence}"
+            );
         }
     }
 

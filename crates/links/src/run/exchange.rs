@@ -19,7 +19,7 @@ use super::{Endpoint, Flow, Stop, Task, Transfer, headers};
 use crate::client::{CHANNEL, Connection, Delivery, Message, short, table};
 use crate::definition::TransferOptions;
 use crate::definition::uri::Uris;
-use crate::plan::{Federated, LinkId};
+use crate::plan::{Federated, LinkId, LinkKind};
 use crate::status::{End, Failure};
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -73,9 +73,7 @@ pub(super) async fn run(task: &Task, link: &Federated) {
         lacks_gate_type: false,
     };
     task.retry(&mut transfer).await;
-    let is_removed = *task.stop.borrow() == Some(Stop::Removed);
-    if is_removed
-        && !link.upstream.keeps_queue
+    if should_delete_queue(task, link)
         && let Err(error) = transfer.delete_upstream_objects().await
     {
         let LinkId {
@@ -85,6 +83,24 @@ pub(super) async fn run(task: &Task, link: &Federated) {
             ..
         } = &task.id;
         tracing::warn!(vhost, exchange = name, upstream, %error, "failed to delete the upstream queue of a removed federation link; delete it there");
+    }
+}
+
+fn should_delete_queue(task: &Task, link: &Federated) -> bool {
+    let is_removed = *task.stop.borrow() == Some(Stop::Removed);
+    task.id.kind == LinkKind::Exchange && is_removed && !link.upstream.keeps_queue
+}
+
+/// Warns if a link that lacks the permission to connect has been removed.
+pub(super) fn warn_of_remaining_queue(task: &Task, link: &Federated) {
+    if should_delete_queue(task, link) {
+        tracing::warn!(
+            vhost = task.id.vhost,
+            exchange = task.id.name,
+            upstream = task.id.upstream,
+            "a federation link was removed while its author lacked a permission; if the upstream has a queue 'federation: {} -> …' for this cluster, delete it there, or it keeps collecting messages",
+            task.id.upstream_name
+        );
     }
 }
 

@@ -18,7 +18,6 @@ fn read(task: &Task) -> Option<Halt> {
 
 /// Stores the halt for a permanent failure. If it is not stored, waits until the task must stop.
 pub(super) async fn store(task: &Task, failure: &Failure) {
-    task.status.lock().is_halted = true;
     let reason = &failure.reason[..failure.reason.floor_char_boundary(REASON_BYTES_MAX)];
     let change = ProgressChange::Halt {
         link: task.id.short(),
@@ -41,8 +40,14 @@ pub(super) async fn store(task: &Task, failure: &Failure) {
             reason,
             "link halted on a message that it cannot forward; remove the message or the cause, then restart the link"
         );
-        task.unless_stopped(store).await;
+        // The first attempt is awaited before the halt is reported, and even if the task must stop.
+        // Otherwise a restart would find nothing to clear, and the proposal would halt its task.
+        if !task.can_store() || task.store(change.clone()).await.is_err() {
+            task.status.lock().is_halted = true;
+            task.unless_stopped(store).await;
+        }
     }
+    task.status.lock().is_halted = true;
     if read(task).is_none() {
         task.stopped().await;
     }

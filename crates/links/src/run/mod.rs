@@ -18,6 +18,8 @@ mod stream_position;
 mod subscription;
 mod upstream_queues;
 
+pub(crate) use pump::DRAIN_TIMEOUT;
+
 use crate::authority::Authority;
 use crate::client::{Connection, Delivery, Message};
 use crate::definition::TransferOptions;

@@ -5,7 +5,7 @@
 //!
 //! Cost: none for the links of administrators. Any other link wakes every [`CHECK_INTERVAL`].
 
-use super::{Stop, Task};
+use super::{Stop, Task, exchange};
 use crate::authority::{PermissionCheck, link_requirements};
 use crate::plan::Definition;
 use crate::status::{End, Phase};
@@ -25,6 +25,9 @@ impl Task {
         let mut check = self.host.permission_check(&self.authority, requirements);
         let permitted = self.unless_stopped(self.wait_for_permissions(&mut *check));
         let Some(rights) = permitted.await else {
+            if let Definition::Federated(link) = &definition {
+                exchange::warn_of_remaining_queue(&self, link);
+            }
             return;
         };
         let stop_on_change = async {

@@ -38,7 +38,7 @@ pub(super) const OUTPUT_MAX: usize = 256 * 1024;
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// How long a stopping link waits for outstanding confirms.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What happens to a message that the destination cannot route.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -255,6 +255,11 @@ impl Pump {
             Some((_, offset)) => *offset,
             None => self.last_offset?.checked_add(1),
         }
+    }
+
+    /// Returns how the source treats the held messages if the link ends now.
+    pub(super) fn retention(&self) -> Retention {
+        self.subscription.retention
     }
 
     pub(super) fn has_refusals(&self) -> bool {

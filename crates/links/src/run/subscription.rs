@@ -107,6 +107,14 @@ pub(super) async fn await_settlements(source: &mut Connection) {
     let _ = timeout(SETTLE_TIMEOUT, handled).await;
 }
 
+/// Closes a source whose preparation was interrupted. It may already be delivering.
+pub(super) async fn abandon(mut source: Connection) {
+    if source.abandon_consumer() {
+        await_settlements(&mut source).await;
+    }
+    source.close().await;
+}
+
 /// Returns the offset in a delivery's headers.
 pub(super) fn stream_offset(message: &Message) -> Option<u64> {
     let headers = Properties::parse(&message.properties).ok()?.headers?;
