@@ -112,6 +112,7 @@ mutants! {
     PublishDuringReplay "publish-during-replay" "publishers do not wait while an exchange replays its history to a new binding",
     SnapshotOmitsMessage "snapshot-omits-message" "an incremental snapshot omits the first message that its receiver lacks",
     PublishersForgotten "publishers-forgotten" "a stream's checkpoint omits the sequences of its publishers",
+    PeersNotAsked "peers-not-asked" "a replica takes its damaged messages for lost without asking its peers",
 }
 
 #[cfg(feature = "mutants")]

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_consensus::ShardStatus;
-use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_model::{FeatureLevel, NodeId, ShardId, mutant};
 use warren_transport::Frame;
 
 /// How long a peer that shows signs of life may take to read and send a few chunks.
@@ -56,7 +56,7 @@ pub(super) async fn from_peers(
         salvage.lacking.len(),
         BTreeSet::from_iter(salvage.lacking.clone()),
     );
-    for &peer in members.iter().filter(|member| **member != me) {
+    for &peer in (members.iter()).filter(|member| **member != me && !mutant!(PeersNotAsked)) {
         let fetch = PeerFetch {
             handles,
             status: &status,
