@@ -37,8 +37,17 @@ def publish_singly(channel, queue, numbers):
 def take_all(cluster, node, queue):
     """Returns the number and the redelivered flag of each small message in a queue."""
     numbers = {body(number, SMALL): number for number in range(100)}
-    with Connection(cluster.amqp(node), timeout=60) as connection:
-        return [(numbers[message.body], message.redelivered) for message in connection.channel().drain(queue)]
+
+    def drain_queue():
+        with Connection(cluster.amqp(node), timeout=60) as connection:
+            return [(numbers[message.body], message.redelivered) for message in connection.channel().drain(queue)]
+
+    try:
+        return drain_queue()
+    except ConnectionClosed as closed:
+        # A node is healthy before it has replayed a shard, which closes the connections that wait for it.
+        assert "recovered" in str(closed)
+        return drain_queue()
 
 
 def chunk_bytes(cluster):
@@ -101,10 +110,30 @@ def test_restored_messages_displace_none_from_a_queue_with_a_length_limit(tmp_pa
         cluster.kill(1)
         damage_entry(cluster, 1, body(1, SMALL))
         cluster.start(1)
-        assert [number for number, _ in take_all(cluster, 1, "q")] == [0, 11]
+        assert [number for number, _ in take_all(cluster, 1, "q")] == [9, 10, 11]
         fill(cluster, "parked", numbers=[])
         assert warrenctl(cluster.nodes[0], "queue", "parked", "q", "--move-to", "parked", "--yes").returncode == 0
-        assert [number for number, _ in take_all(cluster, 1, "parked")] == list(range(2, 11))
+        assert [number for number, _ in take_all(cluster, 1, "parked")] == [0, *range(2, 9)]
+
+
+@pytest.mark.timed
+def test_history_keeps_its_newest_messages_after_a_lost_entry(tmp_path):
+    with own_cluster(tmp_path / "cluster", 1) as cluster:
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            channel.exchange_declare("news", "x-recent-history", durable=True, arguments={"x-recent-history-length": 3})
+            for number in range(10):
+                publish_confirmed(channel, "news", "", [number], SMALL)
+        cluster.kill(1)
+        damage_entry(cluster, 1, body(1, SMALL))
+        cluster.start(1)
+        eventually(lambda: metric(cluster, 1, "log_entries_set_aside") == 1, 30, "the loss is reported")
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            channel = connection.channel()
+            channel.queue_declare("late", durable=True)
+            channel.queue_bind("late", "news")
+        assert [number for number, _ in take_all(cluster, 1, "late")] == [7, 8, 9]
 
 
 @pytest.mark.timed

@@ -111,8 +111,13 @@ impl Placer {
                 continue;
             }
             let was_open = self.placement.shards.is_open(shard);
+            let failures = &self.placement.inbox.open_failures;
+            let had_damaged_entry = failures.has_damaged_entry(shard);
             if let Err(error) = self.placement.refill(shard, refill).await {
                 tracing::error!(shard = shard.0, %error, "failed to discard the damaged data of a shard replica; will retry");
+            }
+            if had_damaged_entry && !failures.has_damaged_entry(shard) {
+                self.backoffs.remove(&shard);
             }
             if was_open && !self.placement.shards.is_open(shard) {
                 self.left_over.get_or_insert_default().insert(shard);

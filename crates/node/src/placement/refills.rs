@@ -121,10 +121,11 @@ impl PlacementView {
         if let Some(node) = ended.unresponsive.first() {
             return Err(io::Error::other(format!("node {node} does not respond")));
         }
-        (self
-            .workers
-            .replay_without(shard, missing, ReplayMode::Store))
-        .await
+        let stored = (self.workers).replay_without(shard, missing, ReplayMode::Store);
+        stored.await?;
+        // Otherwise a repeated request would close the sessions again.
+        self.inbox.open_failures.clear(shard);
+        Ok(())
     }
 
     async fn detach(&self, shard: ShardId) {

@@ -6,13 +6,13 @@
 //!
 //! Invariant: no message outside the lost entries is lost. The price is that later messages are
 //! delivered again although they were acknowledged, and that they have no keys. In a queue that drops
-//! its head at a length limit, they would displace older messages, so they are parked instead.
+//! its head at a length limit, they could displace intact messages, so the excess is parked instead.
 //!
 //! The caller must end all sessions that have used the shard, because their batch numbers and the
 //! positions of their unacked messages no longer apply.
 
 use super::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
-use super::index::{DeliveryHorizon, FIRST_POSITION};
+use super::index::{DeliveryHorizon, Extent, FIRST_POSITION, QueueIndex};
 use super::shard::ShardState;
 use crate::format::entry::{EntryOp, EntryReader, MalformedEntry, MessageSpan};
 use crate::stream::{StreamChange, StreamIndex, StreamLayout};
@@ -24,8 +24,8 @@ use warren_model::{QueueId, QueueSettings};
 #[derive(Debug, Default)]
 pub struct LossyReplay {
     streams: Vec<(QueueId, StreamSettings)>,
-    /// For each queue that drops its head, the messages that were taken out of it after the loss.
-    taken: BTreeMap<QueueId, Vec<MessageSpan>>,
+    /// The settings of the queues that drop their heads at a length limit.
+    limited: BTreeMap<QueueId, QueueSettings>,
     /// `None` until an entry is lost.
     ends: Option<ExactEnds>,
 }
@@ -41,7 +41,7 @@ impl LossyReplay {
         if let Some(stream) = settings.stream {
             self.streams.push((id, stream));
         } else if settings.exceeds_limits(u64::MAX, u64::MAX) && !settings.rejects_publishes() {
-            self.taken.insert(id, Vec::new());
+            self.limited.insert(id, settings.clone());
         }
     }
 
@@ -57,13 +57,7 @@ impl LossyReplay {
             (Some(entry), None) => return state.apply(index, entry, &mut |_| ()),
             (Some(entry), Some(ends)) => {
                 for op in EntryReader::new(entry) {
-                    let op = op?;
-                    for span in taken_by(&op) {
-                        if let Some(taken) = self.taken.get_mut(&span.queue) {
-                            taken.extend(ends.inexact_part(span));
-                        }
-                    }
-                    ends.add_safe_part(op, &mut ops);
+                    ends.add_safe_part(op?, &mut ops);
                 }
             }
             (None, Some(_)) => {}
@@ -95,35 +89,57 @@ impl LossyReplay {
 
     /// Ends the replay. After a loss, any message may have been delivered before.
     pub fn finish(self, state: &mut ShardState, now_ms: u64) {
-        let parked = DeliveryPhase::Parked(DeathReason::Maxlen);
-        let parked = DeliveryState::default().with_phase(parked, now_ms);
         for (id, index) in state.queues_mut() {
             if self.ends.is_some() && index.stream().is_none() {
                 index.set_delivered_to(index.delivered_to().max(index.next()));
                 index.set_horizon(DeliveryHorizon::default());
-                // If this queue has lost messages, the spans name later ones. Parking removes none,
-                // and still leaves the queue no longer than it was.
-                for span in self.taken.get(&id).into_iter().flatten() {
-                    index.set_state(span.position, span.count, parked);
+                if let Some(settings) = self.limited.get(&id) {
+                    park_excess(index, settings, now_ms);
                 }
             }
         }
     }
 }
 
-/// Returns the messages that stop counting towards their queue's length because of `op`.
-fn taken_by(op: &EntryOp<'_>) -> Vec<MessageSpan> {
-    if let EntryOp::Batch(batch) = op {
-        batch.removals().collect()
-    } else if let EntryOp::Removed(span) = op {
-        vec![*span]
-    } else if let EntryOp::StateSet(span, state) = op
-        && let DeliveryPhase::DeadLettering(_) | DeliveryPhase::Parked(_) = state.phase
-    {
-        vec![*span]
-    } else {
-        Vec::new()
+/// Parks a queue's oldest messages, so that the others are certain to be within its limits.
+fn park_excess(index: &mut QueueIndex, settings: &QueueSettings, now_ms: u64) {
+    // The index has no size for a single message, so each extent counts whole.
+    let bytes_of = |extent: &Extent| extent.body_bytes_of(extent.count.into());
+    let mut length = (index.extents_from(0).flat_map(|e| counted(index, e))).count() as u64;
+    let mut bytes: u64 = index.extents_from(0).map(bytes_of).sum();
+    let mut excess = Vec::new();
+    for extent in index.extents_from(0) {
+        for position in counted(index, extent) {
+            if settings.exceeds_limits(length, bytes) {
+                excess.push(position);
+                length -= 1;
+            }
+        }
+        if !settings.exceeds_limits(length, bytes) {
+            break;
+        }
+        bytes -= bytes_of(extent);
     }
+    let parked = DeliveryPhase::Parked(DeathReason::Maxlen);
+    for position in excess {
+        index.set_state(
+            position,
+            1,
+            DeliveryState::default().with_phase(parked, now_ms),
+        );
+    }
+}
+
+/// Returns the positions in `extent` that count towards the queue's length, now or after a delay.
+fn counted(index: &QueueIndex, extent: &Extent) -> impl Iterator<Item = u64> {
+    let live = (0..extent.count).filter(|n| extent.is_live(*n));
+    live.map(|n| extent.first + u64::from(n))
+        .filter(|position| {
+            !matches!(
+                index.states().get(*position).map(|state| state.phase),
+                Some(DeliveryPhase::DeadLettering(_) | DeliveryPhase::Parked(_))
+            )
+        })
 }
 
 impl ExactEnds {
@@ -183,16 +199,6 @@ impl ExactEnds {
         (count > 0).then_some(MessageSpan { count, ..span })
     }
 
-    /// Returns the part of `span` that [`Self::clip`] omits.
-    fn inexact_part(&self, span: MessageSpan) -> Option<MessageSpan> {
-        let exact = self.clip(span).map_or(0, |exact| exact.count);
-        (exact < span.count).then_some(MessageSpan {
-            queue: span.queue,
-            position: span.position.saturating_add(exact.into()),
-            count: span.count - exact,
-        })
-    }
-
     fn clip_change(&self, queue: QueueId, change: StreamChange) -> StreamChange {
         let end = self.0.get(&queue).map_or(0, |ends| ends.1);
         match change {
@@ -215,6 +221,7 @@ mod tests {
     use crate::testing::{number_of, plain};
     use bytes::Bytes;
     use warren_model::SessionId;
+    use warren_model::metadata::RecordMetadata;
     use warren_test_support::Rng;
 
     const QUEUE: QueueId = QueueId(1);
@@ -326,30 +333,43 @@ mod tests {
     }
 
     #[test]
-    fn queue_that_drops_its_head_keeps_all_other_messages_and_does_not_grow() {
-        let limited = QueueSettings {
-            length_max: Some(100),
-            ..QueueSettings::default()
-        };
-        let length = |state: &ShardState| {
-            let index = state.queue(QUEUE).unwrap();
-            index.live() - index.states().iter().count() as u64
-        };
+    fn queue_that_drops_its_head_keeps_all_other_messages_and_fits_its_limits() {
+        let body_bytes = |n| u64::from(RecordMetadata::of(&plain(n).record()).body_bytes);
         for seed in 0..200 {
             let mut rng = Rng::new(seed);
-            let mut log = random_log(&mut rng);
-            // The lost entry takes no message out of the queue.
-            let lost = rng.below_usize(log.len() - 1);
-            let number = lost as u64 + 1;
-            log[lost] = batch(number, |_| ());
+            let limited = QueueSettings {
+                length_max: Some(rng.below(24)),
+                bytes_max: rng.one_in(2).then(|| rng.below(40)),
+                ..QueueSettings::default()
+            };
+            let log = random_log(&mut rng);
+            let lost = rng.below_usize(log.len());
             let exact = replay(&log, log.len(), &limited);
             let state = replay(&log, lost, &limited);
             let kept = messages(&state, &log);
             for message in messages(&exact, &log) {
-                let is_lost = message.div_ceil(2) == number;
+                let is_lost = message.div_ceil(2) == lost as u64 + 1;
                 assert_eq!(kept.contains(&message), !is_lost, "seed {seed}");
             }
-            assert!(length(&state) <= length(&exact), "seed {seed}");
+            let index = state.queue(QUEUE).unwrap();
+            let positions = (0..index.next()).filter(|at| index.find(*at).is_some());
+            let ready = (positions.zip(kept)).filter(|(at, _)| index.states().get(*at).is_none());
+            let sizes: Vec<u64> = ready.map(|(_, message)| body_bytes(message)).collect();
+            let length = sizes.len() as u64;
+            assert!(
+                !limited.exceeds_limits(length, sizes.iter().sum()),
+                "seed {seed}"
+            );
+            if limited.bytes_max.is_none() {
+                let unlimited = replay(&log, lost, &QueueSettings::default());
+                let index = unlimited.queue(QUEUE).unwrap();
+                let all = index.live() - index.states().iter().count() as u64;
+                assert_eq!(
+                    Some(length),
+                    limited.length_max.min(Some(all)),
+                    "seed {seed}"
+                );
+            }
         }
     }
 

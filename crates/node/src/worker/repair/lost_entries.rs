@@ -147,7 +147,8 @@ fn prepare(handles: &WorkerHandles, shard: ShardId) -> (LossyReplay, bool) {
     let table = handles.cluster.metadata().table().read();
     let mut replay = LossyReplay::default();
     for id in table.queues_at(QueueLocation::Shard(shard)) {
-        if let Some(queue) = table.queue_by_id(id) {
+        // A history is meant to keep only its newest messages, and nobody could unpark any.
+        if let Some(queue) = table.queue_by_id(id).filter(|_| !table.is_history(id)) {
             replay.add_queue(id, &table.queue_settings(&queue));
         }
     }
