@@ -250,7 +250,9 @@ def test_replay_of_unreadable_history_stops_publishers_only_once(tmp_path):
             path.unlink()
         binder.channel().send("queue.bind", queue="late", exchange="news", routing_key="")
         eventually(lambda: "failed to replay the history" in cluster.nodes[0].log, 60, "the first round fails")
+        channel.exchange_declare("other", "x-lvc", durable=True)
         for number in range(10):
+            channel.queue_bind("late", "other", str(number))
             connection.pump_for(0.5)
             assert set(channel.confirms([channel.publish("news", "", body(number, 10))], timeout=5).values()) == {"ack"}
 

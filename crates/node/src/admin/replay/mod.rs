@@ -119,7 +119,6 @@ async fn run_rounds(handles: Arc<PublishHandles>, rounds: Arc<Rounds>, history: 
         sleep(pause.max(started.elapsed()).min(COMMAND_TIMEOUT / 4)).await;
         // A round stops the exchange's publishers, so start none that would wait for a repair again.
         while has_timed_out
-            && rounds.signals.load(Ordering::Relaxed) == signals
             && may_begin(&handles, history)
             && !reader::is_readable(&handles, history).await
         {
