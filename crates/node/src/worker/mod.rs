@@ -412,6 +412,15 @@ impl Worker {
                 self.read_stream(shard, read);
             }
         }
+        for (queue, messages) in std::mem::take(&mut self.out.lost_dead_letters) {
+            let (vhost, queue) = (&*queue.vhost, &*queue.name);
+            tracing::error!(
+                vhost,
+                queue,
+                messages,
+                "dropped the damaged dead letters of a deleted queue, because no intact copy was reachable; check the disk"
+            );
+        }
         if !self.out.unreadable.is_empty() {
             let (shard, lost) = (group.shard(), std::mem::take(&mut self.out.unreadable));
             let (shard, first, count) = (shard.map(|shard| shard.0), lost.first(), lost.len());

@@ -26,6 +26,8 @@ pub(super) struct DeletedQueue {
     pub(super) served: Box<ServedQueue>,
     /// When the queue stops waiting for repairs, in monotonic time.
     deadline: Duration,
+    /// The number of unreadable dead letters that it has given up.
+    skipped: u64,
 }
 
 /// A queue deletion to propose to the metadata log.
@@ -80,8 +82,12 @@ impl QueueLeader {
             let response = request.kind.response_for_deleted_queue();
             (step.out.outbox).respond(request.session, request.id, response);
         }
-        let deadline = step.now.monotonic + REPAIR_WAIT;
-        (self.deleted_queues).insert(id, DeletedQueue { served, deadline });
+        let deleted = DeletedQueue {
+            served,
+            deadline: step.now.monotonic + REPAIR_WAIT,
+            skipped: 0,
+        };
+        self.deleted_queues.insert(id, deleted);
         self.flush_dead_letters(id, step);
     }
 
@@ -96,11 +102,20 @@ impl QueueLeader {
             self.timers.remove(&(wake_ms, id));
         }
         let mut context = QueueContext::new(id, self.term(), step);
-        let skips_unreadable = now.monotonic >= deleted.deadline;
-        let stop = (served.queue).flush_dead_letters(skips_unreadable, &mut context);
+        let mut stop = served.queue.flush_dead_letters(&mut context);
+        while stop == SendStop::Unreadable && now.monotonic >= deleted.deadline {
+            served.queue.skip_dead_letter();
+            deleted.skipped += 1;
+            stop = served.queue.flush_dead_letters(&mut context);
+        }
         context.finish(served);
         match stop {
-            SendStop::Done => return self.drop_index(id, Some(served), step),
+            SendStop::Done => {
+                let lost =
+                    (deleted.skipped > 0).then(|| (served.definition.clone(), deleted.skipped));
+                step.out.lost_dead_letters.extend(lost);
+                return self.drop_index(id, Some(served), step);
+            }
             SendStop::Reading => self.reads.enqueue(id),
             SendStop::Unreadable => {
                 let wake_ms = served.wake_ms.insert(now.wall_ms + UNREADABLE_RETRY_MS);

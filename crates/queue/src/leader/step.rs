@@ -97,6 +97,8 @@ pub struct LeaderOutput {
     pub wasted_bytes: u64,
     /// Sources of live messages that could not be read from disk.
     pub unreadable: Vec<RecordSource>,
+    /// Deleted queues that could not read some of their dead letters, each with their number.
+    pub lost_dead_letters: Vec<(QueueDefinition, u64)>,
     /// Reads of streams to perform and respond to.
     pub stream_reads: Vec<StreamRead>,
 }

@@ -399,18 +399,13 @@ impl Queue {
         self.ready.len()
     }
 
-    /// Sends a deleted queue's remaining dead letters. With `skips_unreadable`, it drops those that
-    /// cannot be read.
-    pub(crate) fn flush_dead_letters(
-        &mut self,
-        skips_unreadable: bool,
-        context: &mut impl QueueEnv,
-    ) -> SendStop {
-        loop {
-            match self.send_within(FINAL_WINDOW_BYTES, context) {
-                SendStop::Unreadable if skips_unreadable => self.dead_letter_state().pop_unsent(),
-                stop => return stop,
-            }
-        }
+    /// Sends a deleted queue's remaining dead letters.
+    pub(crate) fn flush_dead_letters(&mut self, context: &mut impl QueueEnv) -> SendStop {
+        self.send_within(FINAL_WINDOW_BYTES, context)
+    }
+
+    /// Gives up the dead letter at which a deleted queue has stopped.
+    pub(crate) fn skip_dead_letter(&mut self) {
+        self.dead_letter_state().pop_unsent();
     }
 }
