@@ -5,6 +5,19 @@ use crate::command::{Command, ParameterKey, Policy};
 use crate::link::LinkChange;
 use rkyv::{Archive, Deserialize, Serialize};
 
+/// The component in the key of a policy's author. No parameter can be set with this component.
+pub const POLICY_COMPONENT: &str = "policy";
+
+/// Returns the key under which the author of a policy is recorded.
+#[must_use]
+pub fn policy_key(vhost: &str, name: &str) -> ParameterKey {
+    ParameterKey {
+        vhost: vhost.to_owned(),
+        component: POLICY_COMPONENT.to_owned(),
+        name: name.to_owned(),
+    }
+}
+
 /// The user whose rights a definition has.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Author {
@@ -40,6 +53,15 @@ pub enum ExternalRights {
     LookedUp,
     /// The scopes that the user had, because the backend cannot be asked again.
     Scopes(Vec<String>),
+}
+
+/// The author of a parameter or policy that precedes it in the same import.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct ImportedAuthor {
+    /// The key of the parameter, or the [`policy_key`].
+    pub key: ParameterKey,
+    /// The author to record.
+    pub author: Author,
 }
 
 /// A change together with its author. They are one command, so that a definition never has more

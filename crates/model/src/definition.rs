@@ -1,6 +1,7 @@
 //! Definitions of the objects that an import creates atomically. They are archived within a
 //! [`crate::Command`], so their rkyv layout is a stored format.
 
+use crate::author::ImportedAuthor;
 use crate::command::{
     Binding, Command, DeclareExchange, DeclareQueue, Destination, ParameterKey, Permission, Policy,
     TopicPermission, User, UserLimit, VhostDetails, VhostLimit,
@@ -69,6 +70,8 @@ pub enum Definition {
         /// The maximum. A negative number means unlimited, and `None` clears the limit.
         value: Option<i64>,
     },
+    /// The author of a link's parameter or policy.
+    Author(Box<ImportedAuthor>),
 }
 
 /// Converts a command to the equivalent definition. A command that defines nothing is returned as
@@ -182,6 +185,10 @@ impl fmt::Display for Definition {
             }
             Self::VhostLimit { vhost, .. } => write!(f, "a limit of vhost '{vhost}'"),
             Self::UserLimit { user, .. } => write!(f, "a limit of user '{user}'"),
+            Self::Author(imported) => {
+                let ParameterKey { vhost, name, .. } = &imported.key;
+                write!(f, "the author of '{name}' in vhost '{vhost}'")
+            }
         }
     }
 }

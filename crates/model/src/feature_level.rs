@@ -207,7 +207,12 @@ impl Command {
             | Command::SetVhostLimit { .. }
             | Command::SetUserLimit { .. } => FeatureLevel::FIRST,
             Command::Ring(command) => command.level(),
-            Command::Import { .. } => FeatureLevel::IMPORTS,
+            Command::Import { definitions } => {
+                match (definitions.iter()).any(|d| matches!(d, crate::Definition::Author(_))) {
+                    true => FeatureLevel::LINK_AUTHORS,
+                    false => FeatureLevel::IMPORTS,
+                }
+            }
             Command::RaiseLevel { .. } => FeatureLevel(2),
             Command::Barrier => FeatureLevel::BARRIERS,
             Command::Replay(_) => FeatureLevel::EXCHANGE_HISTORY,

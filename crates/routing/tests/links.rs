@@ -4,7 +4,9 @@
 
 mod world;
 
-use warren_model::author::{Author, Authored, AuthoredChange, ExternalAuthor, ExternalRights};
+use warren_model::author::{
+    Author, Authored, AuthoredChange, ExternalAuthor, ExternalRights, ImportedAuthor, policy_key,
+};
 use warren_model::command::{ApplyTo, ParameterKey, Policy};
 use warren_model::link::{Halt, LinkAction, LinkChange, ProgressChange, StreamPosition};
 use warren_model::{Command, Definition, FeatureLevel, NodeId};
@@ -131,6 +133,34 @@ fn policy_author_survives_a_refused_import_and_goes_with_its_vhost() {
     world.assert_consistent();
     world.run_ok(Command::DeleteVhost { name: "v".into() });
     assert_eq!(world.table.digest(), empty);
+}
+
+#[test]
+fn import_records_authors_atomically() {
+    let mut world = TableFixture::new();
+    let [old, new] = ["old", "new"].map(|name| Author::Internal(name.into()));
+    world.run_ok(Command::PutVhost { name: "v".into() });
+    world.run_ok(authored(&old, AuthoredChange::Policy(policy("v", "a"))));
+    let imported = ImportedAuthor {
+        key: policy_key("v", "p"),
+        author: new.clone(),
+    };
+    let mut definitions = vec![
+        Definition::Policy(policy("v", "b")),
+        Definition::Author(Box::new(imported)),
+        Definition::Policy(policy("missing", "b")),
+    ];
+    world.run_refused(Command::Import {
+        definitions: definitions.clone(),
+    });
+    assert_eq!(world.table.policy_author("v", "p"), Some(&old));
+    world.assert_consistent();
+    definitions.pop();
+    let import = Command::Import { definitions };
+    assert_eq!(import.level(), FeatureLevel::LINK_AUTHORS);
+    world.run_ok(import);
+    assert_eq!(world.table.policy_author("v", "p"), Some(&new));
+    world.assert_consistent();
 }
 
 #[test]

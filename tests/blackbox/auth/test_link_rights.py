@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+from urllib.request import Request, urlopen
 
 import pytest
 from identity import SigningKey, WebService, node_with, with_token
@@ -180,6 +181,30 @@ def test_federation_checks_each_object_and_shares_a_named_one(node, site):
     site.await_links("paused", "paused")
     site.put("federation-upstream", "u", {"uri": other.local_uri, "queue": "fed-private"})
     assert site.take_bodies("fed-private", 1) == [b"fed-private"]
+    other.close()
+
+
+def test_import_restores_the_authors_of_links(site):
+    other = Site(site.api, site.port)
+    other.channel.queue_declare("private")
+    other.fill("private", [b"secret"])
+    site.put("federation-upstream", "u", {"uri": other.local_uri, "queue": "shared"})
+    site.maker.put("parameters", "federation-upstream-set", site.vhost, "set", body={"value": [{"upstream": "u", "queue": "private"}]})
+    site.maker.put("policies", site.vhost, "p", body={"pattern": "^b$", "apply-to": "queues", "definition": {"federation-upstream-set": "set"}})
+    start(site.maker, site)
+    exported = site.api.get("definitions", site.vhost)
+    site.maker.delete("policies", site.vhost, "p")
+    site.maker.delete("parameters", "federation-upstream-set", site.vhost, "set")
+    site.maker.delete("parameters", "shovel", site.vhost, "s")
+    grant(site, read="^b$")
+
+    url = f"http://{HOST}:{site.api.port}/api/definitions/{site.vhost}?start_links=true"
+    headers = {"Authorization": site.api.authorization, "Content-Type": "application/json"}
+    urlopen(Request(url, json.dumps(exported).encode(), headers), timeout=30).close()
+    await_pause(site, "queue 'a'")
+    until(lambda: any("maker" in link.get("error", "") for link in site.await_links("paused")))
+    assert other.counts("private") == (1, 0)
+    assert site.api.get("definitions", site.vhost) == exported
     other.close()
 
 

@@ -471,6 +471,7 @@ fn summarize_import(definitions: &[Definition]) -> String {
             Definition::GlobalParameter { .. } => "global parameters",
             Definition::Parameter { .. } => "parameters",
             Definition::VhostLimit { .. } | Definition::UserLimit { .. } => "limits",
+            Definition::Author(_) => "link authors",
         };
         *counts.entry(kind).or_insert(0_usize) += 1;
     }

@@ -10,7 +10,8 @@
 use crate::command::apply::ApplyOutput;
 use crate::command::check::CheckResult;
 use crate::table::Table;
-use warren_model::command::{Binding, TopicPermission};
+use crate::vhost::authors::Authorship;
+use warren_model::command::{Binding, ParameterKey, TopicPermission};
 use warren_model::{Command, CommandOutcome, Definition, FeatureLevel, QueueId, Refusal};
 
 /// The effect that importing a definition would have on the table.
@@ -30,6 +31,8 @@ enum Undo<'a> {
     /// Removes a binding. Unlike an unbind, this keeps an auto-delete exchange that loses its last
     /// binding, because the exchange existed before the binding was added.
     Binding(&'a Binding),
+    /// Restores the record of an author.
+    Author(&'a ParameterKey, Option<Authorship>),
 }
 
 /// Returns the maximum number of queue ids that an import needs.
@@ -125,6 +128,10 @@ impl Table {
             } => self.set_vhost_limit(vhost, *limit, *value, applied),
             Definition::UserLimit { user, limit, value } => {
                 self.set_user_limit(user, *limit, *value, applied)
+            }
+            Definition::Author(imported) => {
+                self.record_author(&imported.key, &imported.author, applied);
+                Ok(())
             }
         }
         .map(|()| CommandOutcome::Done)
@@ -229,6 +236,10 @@ impl Table {
                     .user_limits(user)
                     .and_then(|limits| limits.get(limit).copied()),
             },
+            Definition::Author(imported) => {
+                let before = self.authors.get(&imported.key).cloned();
+                return Some(Undo::Author(&imported.key, before));
+            }
         };
         Some(Undo::Command(command))
     }
@@ -246,6 +257,7 @@ impl Table {
                         "{outcome:?}"
                     );
                 }
+                Undo::Author(key, before) => self.set_author(key, before, discarded),
                 Undo::Binding(binding) => {
                     if let Ok(Some(number)) = self.find_binding(binding) {
                         self.drop_binding(number, &mut Vec::new(), discarded);
@@ -325,6 +337,9 @@ impl Table {
                 let before = self.user_limits(user).and_then(|limits| limits.get(limit));
                 limit_effect(before.copied(), *value)
             }
+            Definition::Author(imported) => put(self
+                .parameter_author(&imported.key)
+                .map(|before| *before == imported.author)),
         }
     }
 }

@@ -28,10 +28,9 @@ use crate::exchange::Exchange;
 use crate::policy::pattern::Pattern;
 use crate::record;
 use crate::table::{Table, set_group_size};
-use crate::vhost::authors;
 use std::collections::BTreeMap;
 use warren_model::command::{ApplyTo, Policy};
-use warren_model::{FeatureLevel, Refusal};
+use warren_model::{FeatureLevel, Refusal, author};
 use warren_protocol::{Table as FieldTable, TableBuilder, Value};
 
 /// Keys for which the lower of the policy and operator policy values applies.
@@ -367,7 +366,7 @@ impl Table {
         if let Some(compiled) = by_name.remove(name) {
             let key = record::policy_key(vhost, operator, name);
             self.erase(applied, key, &record::policy_value(&compiled.policy));
-            self.erase_author(&authors::policy_key(vhost, name), applied);
+            self.erase_author(&author::policy_key(vhost, name), applied);
             applied.events.push(TableEvent::QueueSettingsChanged);
             self.refresh_policy_caches(number, Some(&compiled.policy));
         }
@@ -430,7 +429,7 @@ impl Table {
         for policy in policies.all() {
             let key = record::policy_key(&policy.vhost, policy.operator, &policy.name);
             self.erase(applied, key, &record::policy_value(policy));
-            self.erase_author(&authors::policy_key(&policy.vhost, &policy.name), applied);
+            self.erase_author(&author::policy_key(&policy.vhost, &policy.name), applied);
         }
     }
 

@@ -2,33 +2,22 @@
 //!
 //! # Invariants
 //!
-//! - An author applies only to the value that was authored. A value that an import or an older
-//!   release has stored therefore has none, and rolling an import back restores the author.
+//! - An author applies only to the value that was authored. A value that was stored without one
+//!   therefore has none, and restoring the previous value restores its author.
 //! - An author's record is deleted with its parameter or policy.
 
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::record;
 use crate::table::Table;
 use warren_model::Refusal;
-use warren_model::author::{Author, Authored, AuthoredChange};
+use warren_model::author::{Author, Authored, AuthoredChange, POLICY_COMPONENT, policy_key};
 use warren_model::command::ParameterKey;
-
-/// The component in the key of a policy's author. No parameter can be set with this component.
-const POLICY_COMPONENT: &str = "policy";
 
 /// The author of one value of a parameter or policy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Authorship {
     pub(crate) value_hash: [u8; 32],
     pub(crate) author: Author,
-}
-
-pub(crate) fn policy_key(vhost: &str, name: &str) -> ParameterKey {
-    ParameterKey {
-        vhost: vhost.to_owned(),
-        component: POLICY_COMPONENT.to_owned(),
-        name: name.to_owned(),
-    }
 }
 
 impl Table {
@@ -66,12 +55,22 @@ impl Table {
                 policy_key(&policy.vhost, &policy.name)
             }
         };
-        let authorship = self.authored_value_hash(&key).map(|value_hash| Authorship {
+        self.record_author(&key, author, applied);
+        Ok(())
+    }
+
+    /// Records the author of the current value of a parameter or policy, if that exists.
+    pub(crate) fn record_author(
+        &mut self,
+        key: &ParameterKey,
+        author: &Author,
+        applied: &mut ApplyOutput,
+    ) {
+        let authorship = self.authored_value_hash(key).map(|value_hash| Authorship {
             value_hash,
             author: author.clone(),
         });
-        self.set_author(&key, authorship, applied);
-        Ok(())
+        self.set_author(key, authorship, applied);
     }
 
     /// Returns the hash of the parameter or policy with this key, if it exists.
@@ -92,7 +91,7 @@ impl Table {
         }
     }
 
-    fn set_author(
+    pub(crate) fn set_author(
         &mut self,
         key: &ParameterKey,
         authorship: Option<Authorship>,

@@ -6,6 +6,7 @@
 //! is read in chunks and may change during the export. A binding is therefore exported only if each
 //! of its endpoints was exported or is built in.
 
+use super::authors::with_author;
 use super::put_arguments;
 use crate::api::topology::bindings::{collect_bindings, put_destination};
 use crate::api::topology::{globals, parameters, policies, vhosts};
@@ -189,10 +190,11 @@ impl Export {
         let (mut all_parameters, mut all_policies) = (Vec::new(), Vec::new());
         for vhost in vhosts {
             let table = read_table();
+            let export_row = |row| strip_vhost(with_author(&table, vhost, row));
             let parameters = parameters::parameter_rows(&table, vhost).into_iter();
-            all_parameters.extend(parameters.map(strip_vhost));
+            all_parameters.extend(parameters.map(export_row));
             let policies = table.policies(vhost, false).map(policies::policy_json);
-            all_policies.extend(policies.map(strip_vhost));
+            all_policies.extend(policies.map(export_row));
         }
         document["parameters"] = all_parameters.into();
         document["policies"] = all_policies.into();

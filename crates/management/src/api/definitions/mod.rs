@@ -6,6 +6,7 @@
 //! that field, and Warren's import prefers it. Bindings thus keep their identity, and AMQP clients
 //! can redeclare and unbind with their original types.
 
+mod authors;
 pub(crate) mod export;
 pub(crate) mod import;
 mod pairs;

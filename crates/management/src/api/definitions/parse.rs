@@ -5,6 +5,7 @@
 //! they are refused unless the request lists them in `ignore`. Global parameters that describe the
 //! exporting RabbitMQ cluster are skipped and listed in the report.
 
+use super::authors::parse_author;
 use super::refusals::Refusals;
 use super::skip::skip_unsupported_fields;
 use super::{pairs, parse_arguments};
@@ -20,6 +21,7 @@ use crate::server::extract::JsonBody;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use warren_model::author::policy_key;
 use warren_model::command::{
     Binding, DeclareExchange, Destination, ParameterKey, QueueLocation, User, VhostDetails,
 };
@@ -139,11 +141,14 @@ pub(super) fn parse_definitions(
             all.push(global);
         }
     }
-    parser.add(all, "policies", |body| {
+    let policies = parser.parse_list("policies", |body| {
         let (vhost, name) = (checked_name(body, "vhost")?, name_field(body)?);
-        policies::parse_policy(PolicyKind::Policy, PolicySource::Export, vhost, name, body)
-            .map(Definition::Policy)
+        let author = parse_author(policy_key(&vhost, &name), body)?;
+        let policy =
+            policies::parse_policy(PolicyKind::Policy, PolicySource::Export, vhost, name, body)?;
+        Ok([Definition::Policy(policy)].into_iter().chain(author))
     });
+    all.extend(policies.into_iter().flatten());
     all.extend(commands_to_definitions(limits));
     let parameters = parser.parse_list("parameters", |body| {
         let parameter = ParameterKey {
@@ -151,9 +156,11 @@ pub(super) fn parse_definitions(
             component: checked_name(body, "component")?,
             name: name_field(body)?,
         };
-        parameters::parse_parameter(parameter, PolicySource::Export, body)
+        let author = parse_author(parameter.clone(), body)?;
+        let commands = parameters::parse_parameter(parameter, PolicySource::Export, body)?;
+        Ok(commands_to_definitions(commands).chain(author))
     });
-    all.extend(commands_to_definitions(parameters.into_iter().flatten()));
+    all.extend(parameters.into_iter().flatten());
     (definitions, parser.finish(ignored))
 }
 

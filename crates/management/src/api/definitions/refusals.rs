@@ -92,6 +92,7 @@ fn dependencies(definition: &Definition) -> impl Iterator<Item = String> {
         }
         Definition::Policy(policy) => (Some(&policy.vhost), vec![]),
         Definition::Parameter { parameter, .. } => (Some(&parameter.vhost), vec![]),
+        Definition::Author(imported) => (Some(&imported.key.vhost), vec![]),
         Definition::UserLimit { user: name, .. } => (None, vec![user(name)]),
     };
     let vhost = vhost.map(|name| format!("vhost '{name}'"));

@@ -45,6 +45,8 @@ fn kind(definition: &Definition) -> &'static str {
         Definition::Parameter { .. } => "parameters",
         Definition::GlobalParameter { .. } => "global_parameters",
         Definition::VhostLimit { .. } | Definition::UserLimit { .. } => "limits",
+        // The report has no count for these.
+        Definition::Author(_) => "authors",
     }
 }
 

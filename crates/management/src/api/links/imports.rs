@@ -4,6 +4,7 @@
 use super::control;
 use crate::CHANGE_TIMEOUT;
 use crate::error::Error;
+use std::collections::BTreeMap;
 use warren_links::Parameter;
 use warren_model::author::Author;
 use warren_model::link::{LinkAction, is_startable};
@@ -46,7 +47,12 @@ impl ImportedLinks {
         should_start: Option<bool>,
         includes_unstarted: bool,
     ) -> Self {
-        let mut links = Self::default();
+        let (mut links, mut authors) = (Self::default(), BTreeMap::new());
+        for definition in definitions {
+            if let Definition::Author(imported) = definition {
+                authors.insert(&imported.key, imported.author.clone());
+            }
+        }
         for definition in definitions {
             let Definition::Parameter {
                 parameter: key,
@@ -73,7 +79,7 @@ impl ImportedLinks {
                 Ok(()) if should_start => {
                     links.starts.push(control::start(
                         node,
-                        Author::Administrator,
+                        authors.get(key).cloned().unwrap_or(Author::Administrator),
                         key.clone(),
                         LinkAction::Start {
                             value: value.clone(),
