@@ -147,7 +147,7 @@ fn prepare(handles: &WorkerHandles, shard: ShardId) -> (LossyReplay, bool) {
     let table = handles.cluster.metadata().table().read();
     let mut replay = LossyReplay::default();
     for id in table.queues_at(QueueLocation::Shard(shard)) {
-        // A history is meant to keep only its newest messages, and nobody could unpark any.
+        // A history keeps only its newest messages, and no command returns its parked ones.
         if let Some(queue) = table.queue_by_id(id).filter(|_| !table.is_history(id)) {
             replay.add_queue(id, &table.queue_settings(&queue));
         }
