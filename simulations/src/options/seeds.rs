@@ -48,6 +48,8 @@ pub(super) const SHOVEL_SEEDS: Range<u64> = 16_000_000..17_000_000;
 pub(super) const FAILING_DESTINATION_SEEDS: Range<u64> = 16_250_000..16_500_000;
 /// Seeds of that family in which a shovel's destination is full and refuses messages.
 pub(super) const FULL_DESTINATION_SEEDS: Range<u64> = 16_500_000..17_000_000;
+/// Those of them in which one shovel keeps the routes of its messages, as in a migration.
+pub(super) const KEPT_ROUTE_SEEDS: Range<u64> = 16_510_000..17_000_000;
 /// The family in which a single node with a slow disk loses power.
 pub(super) const POWER_LOSS_SEEDS: Range<u64> = 19_000_000..20_000_000;
 

@@ -26,6 +26,8 @@ pub(crate) enum ShovelScenario {
     Plain,
     /// The destination queue has a length limit, and refuses messages.
     FullDestination,
+    /// Like [`Self::FullDestination`], but messages enter the queue without being routed.
+    KeptRoute,
     /// The source has a delivery limit. The destination is an exchange that is at times missing, or
     /// internal so that publishes close the channel.
     FailingDestination,
@@ -37,12 +39,19 @@ impl ShovelScenario {
     /// Returns the definition of the shovel from `source`.
     pub(crate) fn definition(self, source: &str) -> String {
         let (key, delay) = match self {
-            Self::Plain | Self::FullDestination | Self::StreamSource => ("dest-queue", "1"),
+            Self::Plain | Self::FullDestination | Self::KeptRoute | Self::StreamSource => {
+                ("dest-queue", "1")
+            }
             Self::FailingDestination => ("dest-exchange", "0.1"),
         };
         let destination = destination_of(source);
+        let route = if self == Self::KeptRoute {
+            r#", "dest-keep-route": true"#
+        } else {
+            ""
+        };
         format!(
-            r#"{{"src-uri": "amqp://", "src-queue": "{source}", "dest-uri": "amqp://", "{key}": "{destination}", "reconnect-delay": {delay}}}"#
+            r#"{{"src-uri": "amqp://", "src-queue": "{source}", "dest-uri": "amqp://", "{key}": "{destination}", "reconnect-delay": {delay}{route}}}"#
         )
     }
 }
@@ -130,7 +139,7 @@ async fn start(
     let (mut of_source, mut of_destination) = (OwnedTable::new(), OwnedTable::new());
     match scenario {
         ShovelScenario::Plain => {}
-        ShovelScenario::FullDestination => {
+        ShovelScenario::FullDestination | ShovelScenario::KeptRoute => {
             of_destination.put("x-max-length", 150_i64);
             of_destination.put("x-overflow", "reject-publish");
         }
