@@ -149,6 +149,8 @@ def test_unlink_keeps_a_link_that_holds_the_only_copy_of_messages(brokers):
     old.kill(1)
     eventually(lambda: api.get("shovels")[0]["state"] == "terminated", 60, "the link has lost its source")
     assert "queue 'q' in vhost '/' holds messages" in warrenctl(node, source, "migrate", "unlink", "--yes", status=69)
+    api.delete("queues", "/", "q")
+    assert "queue 'q' in vhost '/' holds messages" in warrenctl(node, source, "migrate", "unlink", "--yes", status=69)
     assert api.get("shovels")[0]["pending"] > 0
     warrenctl(node, source, "migrate", "unlink", "--yes", "--force")
     assert api.get("shovels") == []

@@ -73,11 +73,6 @@ impl Copies {
         self.queues.get(name)
     }
 
-    /// Returns the names of all queues.
-    pub(super) fn names(&self) -> impl Iterator<Item = &QueueName> {
-        self.queues.keys()
-    }
-
     /// Returns the queues that the migration has created, and that still exist.
     pub(super) fn created(&self) -> impl Iterator<Item = (&QueueName, &Value)> {
         (self.queues.iter()).filter(|(name, _)| self.records.get(*name) == Some(&true))

@@ -1,6 +1,6 @@
 //! The status of a migration's links, as this cluster reports it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
@@ -75,12 +75,17 @@ impl LinkStatuses {
         self.federation.get(&(vhost.to_owned(), queue.to_owned()))
     }
 
-    /// Returns whether a link of the queue holds messages that it cannot forward.
-    pub(super) fn is_stalled(&self, (vhost, queue): &QueueName) -> bool {
-        let links = [
-            self.of_shovel(vhost, queue),
-            self.of_federation(vhost, queue),
-        ];
-        (links.into_iter().flatten()).any(LinkStatus::holds_stalled_messages)
+    /// Returns the queues whose links hold messages that they cannot forward, even if the queue has
+    /// been deleted. A shovel gives a hash in place of a very long name.
+    pub(super) fn stalled_queues(&self) -> BTreeSet<QueueName> {
+        let is_stalled = |(_, status): &(&QueueName, &LinkStatus)| status.holds_stalled_messages();
+        let shovels = (self.shovels.iter().filter(is_stalled)).map(|((vhost, name), _)| {
+            let queue = name.split_once(':').map_or("", |(_, queue)| queue);
+            (vhost.clone(), queue.to_owned())
+        });
+        let federation = self.federation.iter().filter(is_stalled);
+        shovels
+            .chain(federation.map(|(name, _)| name.clone()))
+            .collect()
     }
 }

@@ -330,7 +330,7 @@ fn unlink(context: &Context, vhost: Option<&str>, force: bool) -> Result<(), Fai
     let links = Links::read(client, vhost)?;
     context.confirm("Remove the migration's links, although RabbitMQ may still have messages")?;
     if !force {
-        check_no_link_is_stalled(client, vhost, &links)?;
+        check_no_link_is_stalled(client, vhost)?;
     }
     links.remove(client)?;
     // The clients of these queues may still be on RabbitMQ.
@@ -347,19 +347,10 @@ fn unlink(context: &Context, vhost: Option<&str>, force: bool) -> Result<(), Fai
 }
 
 /// Fails if removing the links would discard messages of which they may have the only copy.
-fn check_no_link_is_stalled(
-    client: &Client,
-    vhost: Option<&str>,
-    links: &Links,
-) -> Result<(), Failure> {
-    let (copies, statuses) = (
-        Copies::read(client, vhost, links)?,
-        LinkStatuses::read(client)?,
-    );
-    let stalled: Vec<_> = copies
-        .names()
-        .filter(|name| statuses.is_stalled(name))
-        .collect();
+fn check_no_link_is_stalled(client: &Client, vhost: Option<&str>) -> Result<(), Failure> {
+    let stalled = LinkStatuses::read(client)?.stalled_queues();
+    let is_selected = |name: &&QueueName| vhost.is_none_or(|vhost| name.0 == vhost);
+    let stalled: Vec<_> = stalled.iter().filter(is_selected).collect();
     match name_queues(&stalled) {
         None => Ok(()),
         Some(named) => Err(Failure::Unhealthy(format!(
