@@ -164,6 +164,30 @@ fn import_records_authors_atomically() {
 }
 
 #[test]
+fn value_that_returns_without_its_author_stays_paused() {
+    let mut world = TableFixture::new();
+    let started = start(&mut world, "s");
+    let imported = ImportedAuthor {
+        key: key("s"),
+        author: Author::Internal("u".into()),
+    };
+    let mut definitions = vec![
+        Definition::try_from(put("s", "2")).unwrap(),
+        Definition::Author(Box::new(imported)),
+        Definition::Policy(policy("missing", "b")),
+    ];
+    world.run_refused(Command::Import {
+        definitions: definitions.clone(),
+    });
+    assert_eq!(world.table.link_state(&key("s")), Some(started));
+    definitions.pop();
+    world.run_ok(Command::Import { definitions });
+    world.run_ok(put("s", "1"));
+    assert!(world.table.link_state(&key("s")).unwrap().paused);
+    world.assert_consistent();
+}
+
+#[test]
 fn progress_survives_a_pause_and_is_bound_to_its_revision() {
     let mut world = TableFixture::new();
     let revision = start(&mut world, "s").revision;

@@ -184,6 +184,24 @@ def test_federation_checks_each_object_and_shares_a_named_one(node, site):
     other.close()
 
 
+def import_and_start(site, definitions):
+    url = f"http://{HOST}:{site.api.port}/api/definitions/{site.vhost}?start_links=true"
+    headers = {"Authorization": site.api.authorization, "Content-Type": "application/json"}
+    urlopen(Request(url, json.dumps(definitions).encode(), headers), timeout=30).close()
+
+
+@pytest.mark.parametrize("is_resumed", [True, False])
+def test_first_start_of_an_imported_shovel_keeps_its_author(site, is_resumed):
+    grant(site, read="^b$")
+    shovel = {"component": "shovel", "name": "s"} | a_to_b(site)
+    site.api.post("definitions", site.vhost, body={"parameters": [shovel | {"author": {"user": "maker"}}]})
+    if is_resumed:
+        site.api.put("shovels", site.vhost, "s", "resume")
+    else:
+        import_and_start(site, {"parameters": [shovel]})
+    await_pause(site, "queue 'a'")
+
+
 def test_import_restores_the_authors_of_links(site):
     other = Site(site.api, site.port)
     other.channel.queue_declare("private")
@@ -198,9 +216,7 @@ def test_import_restores_the_authors_of_links(site):
     site.maker.delete("parameters", "shovel", site.vhost, "s")
     grant(site, read="^b$")
 
-    url = f"http://{HOST}:{site.api.port}/api/definitions/{site.vhost}?start_links=true"
-    headers = {"Authorization": site.api.authorization, "Content-Type": "application/json"}
-    urlopen(Request(url, json.dumps(exported).encode(), headers), timeout=30).close()
+    import_and_start(site, exported)
     await_pause(site, "queue 'a'")
     until(lambda: any("maker" in link.get("error", "") for link in site.await_links("paused")))
     assert other.counts("private") == (1, 0)

@@ -7,6 +7,7 @@
 //!
 //! Cost: that of the single commands, plus one undo step per definition.
 
+use crate::LinkState;
 use crate::command::apply::ApplyOutput;
 use crate::command::check::CheckResult;
 use crate::table::Table;
@@ -31,8 +32,8 @@ enum Undo<'a> {
     /// Removes a binding. Unlike an unbind, this keeps an auto-delete exchange that loses its last
     /// binding, because the exchange existed before the binding was added.
     Binding(&'a Binding),
-    /// Restores the record of an author.
-    Author(&'a ParameterKey, Option<Authorship>),
+    /// Restores the record of an author, and the state of the link.
+    Author(&'a ParameterKey, Option<Authorship>, Option<LinkState>),
 }
 
 /// Returns the maximum number of queue ids that an import needs.
@@ -130,6 +131,7 @@ impl Table {
                 self.set_user_limit(user, *limit, *value, applied)
             }
             Definition::Author(imported) => {
+                self.pause_replaced_link(&imported.key, applied);
                 self.record_author(&imported.key, &imported.author, applied);
                 Ok(())
             }
@@ -238,7 +240,8 @@ impl Table {
             },
             Definition::Author(imported) => {
                 let before = self.authors.get(&imported.key).cloned();
-                return Some(Undo::Author(&imported.key, before));
+                let link = self.links.get(&imported.key).copied();
+                return Some(Undo::Author(&imported.key, before, link));
             }
         };
         Some(Undo::Command(command))
@@ -257,7 +260,12 @@ impl Table {
                         "{outcome:?}"
                     );
                 }
-                Undo::Author(key, before) => self.set_author(key, before, discarded),
+                Undo::Author(key, author, link) => {
+                    self.set_author(key, author, discarded);
+                    if link.is_some() {
+                        self.set_link_state(key, link, discarded);
+                    }
+                }
                 Undo::Binding(binding) => {
                     if let Ok(Some(number)) = self.find_binding(binding) {
                         self.drop_binding(number, &mut Vec::new(), discarded);

@@ -144,6 +144,22 @@ impl Table {
         loads
     }
 
+    /// Pauses the state of a value that an import has replaced together with its author. If that value
+    /// were imported again, it would otherwise run without one.
+    pub(crate) fn pause_replaced_link(
+        &mut self,
+        parameter: &ParameterKey,
+        applied: &mut ApplyOutput,
+    ) {
+        if let (Some(&state), None) = (self.links.get(parameter), self.link_state(parameter)) {
+            let paused = LinkState {
+                paused: true,
+                ..state
+            };
+            self.set_link_state(parameter, Some(paused), applied);
+        }
+    }
+
     pub(crate) fn set_link_state(
         &mut self,
         parameter: &ParameterKey,

@@ -58,7 +58,9 @@ pub(super) fn with_author(table: &Table, vhost: &str, mut row: Value) -> Value {
 
 /// Parses the author in the row of the parameter or policy with this key, if there is one.
 pub(super) fn parse_author(key: ParameterKey, row: &JsonBody) -> Result<Option<Definition>, Error> {
-    let author = Option::<AuthorJson>::deserialize(row.0.get(FIELD).unwrap_or(&Value::Null))
+    // A file that was written by hand may use the field as a comment.
+    let field = row.0.get(FIELD).filter(|field| field.is_object());
+    let author = (field.map(AuthorJson::deserialize).transpose())
         .map_err(|error| Error::bad_request(format!("invalid {FIELD}: {error}")))?;
     let imported = author
         .map(from_json)
@@ -131,6 +133,11 @@ mod tests {
             let expected = Definition::Author(Box::new(ImportedAuthor { key, author }));
             assert_eq!(parsed, Some(expected));
         }
+    }
+
+    #[test]
+    fn text_in_the_field_is_a_comment() {
+        assert_eq!(parse(json!("operations team")).unwrap(), None);
     }
 
     #[test]

@@ -56,17 +56,22 @@ pub(super) async fn author_of(node: &Node, caller: &Access) -> Result<Author, Er
 }
 
 /// Returns the author of a link that `caller` resumes. An administrator who resumes another user's
-/// link does not raise its rights, unless that user can no longer run it.
+/// link does not raise its rights, unless its status shows that this user lacks one. It does not
+/// while an operator or an import has paused the link.
 pub(super) async fn author_after_resume(
     node: &Node,
     caller: &Access,
     key: &ParameterKey,
     parameter: &Parameter,
 ) -> Result<Author, Error> {
-    let current = (node.metadata().table().read().parameter_author(key)).cloned();
+    let (current, is_paused) = {
+        let table = node.metadata().table().read();
+        let is_paused = table.link_state(key).is_none_or(|state| state.paused);
+        (table.parameter_author(key).cloned(), is_paused)
+    };
     if let Some(current) = current.filter(|_| caller.is_administrator()) {
         let requirements = parameter.requirements(&key.vhost);
-        if !(node.access().is_author_refused(&current, &requirements)).await {
+        if is_paused || !(node.access().is_author_refused(&current, &requirements)).await {
             return Ok(current);
         }
     }

@@ -43,6 +43,12 @@ pub(super) fn start(
     authorize::with_author(node, author, change)
 }
 
+/// Returns an option of `parameter` with which an older node that took over the link would not run it.
+pub(super) fn unsupported_option(node: &Node, parameter: &Parameter) -> Option<&'static str> {
+    let has_older_nodes = node.metadata().table().level() < FeatureLevel::LINK_PROGRESS;
+    parameter.newer_option().filter(|_| has_older_nodes)
+}
+
 /// Validates and authorizes a parameter that is about to be set. If it defines links, returns the
 /// commands that set and start it.
 pub(crate) async fn put_commands(
@@ -85,10 +91,7 @@ async fn check_start(
             "shovels and federation require a newer release on all nodes",
         ));
     }
-    // An older node that took over the link would not run it.
-    if let Some(option) = parameter.newer_option()
-        && node.metadata().table().level() < FeatureLevel::LINK_PROGRESS
-    {
+    if let Some(option) = unsupported_option(node, &parameter) {
         return Err(Error::unavailable(format!(
             "{option} requires a newer release on all nodes; complete the upgrade first"
         )));

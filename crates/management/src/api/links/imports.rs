@@ -67,19 +67,23 @@ impl ImportedLinks {
             };
             let should_start =
                 should_start.unwrap_or(parsed.as_ref().is_ok_and(Parameter::is_local));
-            let keeps_state = {
-                let table = node.metadata().table().read();
-                table.parameter(key) == Some(value.as_str())
-                    && (!includes_unstarted || table.link_state(key).is_some())
-            };
+            let table = node.metadata().table().read();
+            let is_unchanged = table.parameter(key) == Some(value.as_str());
+            let keeps_state =
+                is_unchanged && (!includes_unstarted || table.link_state(key).is_some());
+            let recorded = table.parameter_author(key).filter(|_| is_unchanged);
+            let author = authors.get(key).or(recorded).cloned();
+            drop(table);
+            let newer_option =
+                (parsed.as_ref().ok()).and_then(|parsed| control::unsupported_option(node, parsed));
             let note = match parsed.and_then(|parsed| parsed.check_allowed(&node.settings().links))
             {
                 Err(error) => format!("cannot run: {error}"),
                 Ok(()) if keeps_state || !is_startable(&key.component) => continue,
-                Ok(()) if should_start => {
+                Ok(()) if should_start && newer_option.is_none() => {
                     links.starts.push(control::start(
                         node,
-                        authors.get(key).cloned().unwrap_or(Author::Administrator),
+                        author.unwrap_or(Author::Administrator),
                         key.clone(),
                         LinkAction::Start {
                             value: value.clone(),
@@ -87,7 +91,12 @@ impl ImportedLinks {
                     ));
                     continue;
                 }
-                Ok(()) => "paused until it is resumed".to_owned(),
+                Ok(()) => match newer_option {
+                    Some(option) => {
+                        format!("paused: {option} requires a newer release on all nodes")
+                    }
+                    None => "paused until it is resumed".to_owned(),
+                },
             };
             links.notes.push((definition.to_string(), note));
         }
