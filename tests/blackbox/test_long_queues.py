@@ -108,11 +108,15 @@ def test_a_queue_longer_than_memory(nodes, target, queue_type):
     print(f"{third} consumed at {third / (time.monotonic() - started):.0f}/s")
     memory.check("consuming")
     ready(nodes, "long", MESSAGES - third)
+    # A count does not show that acknowledgements are on disk, but the confirm of a later publish does.
+    last = ch.publish("", "long", body(MESSAGES), properties={"delivery_mode": 2})
+    assert ch.confirms([last], timeout=60) == {last: "ack"}
+    rest = MESSAGES + 1 - third
     nodes.restart_all()
-    ready(nodes, "long", MESSAGES - third)
+    ready(nodes, "long", rest)
     memory, started = Memory(target), time.monotonic()
-    consume_all(nodes.channel(3), "long", third, MESSAGES - third)  # flagged or not: after kill -9, all may have been delivered
-    print(f"{MESSAGES - third} consumed at {(MESSAGES - third) / (time.monotonic() - started):.0f}/s after the restart")
+    consume_all(nodes.channel(3), "long", third, rest)  # flagged or not: after kill -9, all may have been delivered
+    print(f"{rest} consumed at {rest / (time.monotonic() - started):.0f}/s after the restart")
     memory.check("consuming after the restart")
     ready(nodes, "long", 0)
 
