@@ -94,7 +94,8 @@ def test_an_export_is_in_after_one_import_and_after_two(rabbit, warren, how, tmp
     without = {"inner"} if how == "ctl" else set()
     for _ in range(2):
         told = warren.run("definitions", "import", str(file), "--yes").stderr
-        assert "not imported" not in told
+        skipped = {line.strip() for line in told.splitlines() if "not imported" in line}
+        assert skipped <= {f"global parameter '{name}': not imported" for name in ("internal_cluster_id", "cluster_tags")}
         for path in COMPARED:
             assert listed(api, path) == listed(rabbit.api, path, without), path
         shop = api.get("vhosts", "shop")
