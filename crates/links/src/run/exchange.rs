@@ -337,7 +337,7 @@ impl ExchangeTransfer<'_> {
             return None;
         }
         let mut entry = OwnedTable::new();
-        self.filter.downstream.describe(&mut entry);
+        self.filter.downstream.describe_binder(&mut entry);
         entry
             .put(
                 "exchange",
@@ -439,7 +439,7 @@ impl Transfer for ExchangeTransfer<'_> {
             .put("uri", self.uri.as_str())
             .put("exchange", self.task.id.upstream_name.as_str())
             .put("redelivered", redelivered);
-        self.site.describe(&mut entry);
+        self.site.describe_origin(&mut entry);
         let mut new = headers::copy_without(old, &[RECEIVED_FROM]);
         new.put(
             RECEIVED_FROM,

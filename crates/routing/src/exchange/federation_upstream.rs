@@ -58,15 +58,34 @@ impl Site {
             return false;
         };
         let text = |key| entry.get(key).and_then(|value| as_text(&value));
-        text("cluster-name") == Some(&self.cluster[..])
+        let (name, id) = (text("cluster-name"), text("cluster-id"));
+        let has_id = id == Some(&self.cluster_id[..]);
+        (name == Some(&self.cluster[..]) || (has_id && name == Some(self.displayed_name())))
             && text("vhost") == Some(&self.vhost[..])
-            && (self.cluster_id.is_empty()
-                || text("cluster-id").is_none_or(|id| id == &self.cluster_id[..]))
+            && (self.cluster_id.is_empty() || id.is_none() || has_id)
     }
 
-    /// Adds the keys that name this site to such an entry.
-    pub fn describe(&self, entry: &mut OwnedTable) {
-        entry.put("cluster-name", &self.cluster[..]);
+    /// Returns the name that the cluster's HTTP API shows. A cluster with the default name announces
+    /// it with its id appended.
+    fn displayed_name(&self) -> &[u8] {
+        let name = self.cluster.strip_suffix(&self.cluster_id[..]);
+        let name = name.filter(|_| !self.cluster_id.is_empty());
+        (name.and_then(|name| name.strip_suffix(b"-"))).unwrap_or(&self.cluster)
+    }
+
+    /// Adds the keys that name this site to an entry of `x-received-from`, which consumers read.
+    pub fn describe_origin(&self, entry: &mut OwnedTable) {
+        self.describe_as(self.displayed_name(), entry);
+    }
+
+    /// Adds the keys that name this site to an entry of `x-bound-from`, which RabbitMQ compares with
+    /// the announced name.
+    pub fn describe_binder(&self, entry: &mut OwnedTable) {
+        self.describe_as(&self.cluster, entry);
+    }
+
+    fn describe_as(&self, name: &[u8], entry: &mut OwnedTable) {
+        entry.put("cluster-name", name);
         entry.put("vhost", &self.vhost[..]);
         if !self.cluster_id.is_empty() {
             entry.put("cluster-id", &self.cluster_id[..]);
@@ -143,5 +162,32 @@ impl ExchangeType for FederationUpstream {
 
     fn reads_message(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn site(cluster: &str, id: &str) -> Site {
+        Site {
+            cluster: cluster.as_bytes().into(),
+            cluster_id: id.as_bytes().into(),
+            vhost: b"/"[..].into(),
+        }
+    }
+
+    #[test]
+    fn origin_has_the_displayed_name_and_names_only_its_own_cluster() {
+        let mut entry = OwnedTable::new();
+        site("warren-01", "01").describe_origin(&mut entry);
+        let bytes = entry.to_bytes();
+        let table = Table::parse(&bytes).unwrap();
+        let name = table.get("cluster-name").unwrap();
+        assert_eq!(as_text(&name), Some(&b"warren"[..]));
+        let is_named = |site: Site| site.is_named_by(&Value::Table(table));
+        assert!(is_named(site("warren-01", "01")));
+        assert!(!is_named(site("warren-02", "02")));
+        assert!(!is_named(site("restored", "01")));
     }
 }
