@@ -34,9 +34,19 @@ pub(crate) fn awaited_members(
         up,
     };
     let replayed = RaftLog::open_offline(store, METADATA).and_then(|log| {
-        log.replay(machine.applied(), |entry| {
+        let applied = machine.applied();
+        let replayed = log.replay(applied, |entry| {
             logged.apply(config, entry).map_err(Malformed::io)
-        })
+        });
+        if replayed.is_err() {
+            // The entries after a damaged one may be the only sign that this node has peers.
+            log.for_each_intact(applied.map_or(0, |id| id.index + 1), |entry| {
+                if Some(entry.log_id) > applied {
+                    let _ = logged.apply(config, entry);
+                }
+            });
+        }
+        replayed
     });
     // The log store now knows of the damage, so the group opens suspended.
     if let Err(error) = replayed {

@@ -279,11 +279,19 @@ impl RaftLog {
 
     /// Reads all entries from `from` on, so that the store knows which of them are damaged.
     pub(crate) fn search_for_damage(&self, from: u64) {
+        self.for_each_intact(from, drop);
+    }
+
+    /// Passes the readable entries from `from` on to `each`, in order.
+    pub(crate) fn for_each_intact(&self, from: u64, mut each: impl FnMut(Entry)) {
         let stored = self.indexes().unwrap_or_default();
         let mut next = from.max(stored.start);
         while next < stored.end {
-            next = match self.read_intact(next..stored.end, SEARCH_BYTES).last() {
-                Some(last) => last.log_id.index + 1,
+            let entries = self.read_intact(next..stored.end, SEARCH_BYTES);
+            let last = entries.last().map(|last| last.log_id.index);
+            entries.into_iter().for_each(&mut each);
+            next = match last {
+                Some(last) => last + 1,
                 None => match self.damaged_run_from(next) {
                     Some(run) if run.start == next => run.end,
                     Some(_) | None => next + 1,
