@@ -521,6 +521,8 @@ pub(crate) fn is_responding(replica: &ReplicaStatus) -> bool {
     (replica.acked_ago).is_some_and(|ago| ago <= CAUGHT_UP_ACK_AGE_MAX)
 }
 
+/// Returns whether a voter could take over soon. One that lacks purged entries needs a snapshot, however
+/// few they are.
 pub(crate) fn has_caught_up(status: &ShardStatus, node: NodeId) -> bool {
     let matched = status
         .replicas
@@ -535,6 +537,7 @@ pub(crate) fn has_caught_up(status: &ShardStatus, node: NodeId) -> bool {
     let enough = status
         .last_log_before
         .map_or(near, |before| near.min(before));
+    let enough = enough.max(status.purged.unwrap_or(0));
     status.voters.contains(&node) && matched.is_some_and(|at| at >= enough)
 }
 
