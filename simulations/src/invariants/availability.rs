@@ -160,7 +160,12 @@ impl ShardProgress {
                 let voter = replicas.iter().find(|other| other.id == **id);
                 voter.is_some_and(|voter| conditions.connects(replica.host, voter.host))
             };
-            let mut sets = self.membership.1.iter().chain(&replica.status.voter_sets);
+            // A replica with a longer log refuses its vote, and may be in a joint configuration.
+            let ahead = replicas.iter().filter(|other| {
+                other.status.last_log > replica.status.last_log && is_reached(&&other.id)
+            });
+            let logged = ahead.chain([replica]).flat_map(|r| &r.status.voter_sets);
+            let mut sets = self.membership.1.iter().chain(logged);
             replica.status.voters.contains(&replica.id)
                 && sets.all(|set| set.iter().filter(is_reached).count() * 2 > set.len())
         };
