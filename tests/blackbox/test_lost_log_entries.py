@@ -267,9 +267,13 @@ def test_unacked_message_in_damaged_entry_does_not_keep_the_log(tmp_path, is_cac
                 channel.wait("basic.deliver")
             else:
                 channel.get("q", no_ack=False)
+                eventually(lambda: cluster.api(1).get("queues", "/", "q")["memory"] < SIZE, 30, "the record leaves the cache")
             damage_entry(cluster, 1, body(0, SIZE))
-            count = 24 * MIB // SIZE
-            fill(cluster, "q", numbers=range(110, count))
+            beyond_limit, count = 24 * MIB // SIZE, 36 * MIB // SIZE
+            fill(cluster, "q", numbers=range(110, beyond_limit))
+            eventually(lambda: is_cached or metric(cluster, 1, "messages_set_aside") == 1, 60, "the message is set aside")
+            # Messages leave the log at a checkpoint, which needs further entries.
+            fill(cluster, "q", numbers=range(beyond_limit, count))
             eventually(lambda: chunk_bytes(cluster) > 12 * MIB and metric(cluster, 1, "message_sources_damaged") == 0, 60, "the messages leave the log")
         assert "stored messages are damaged" in cluster.nodes[0].log
         drain(cluster, 1, "q", range(0 if is_cached else 1, count))
