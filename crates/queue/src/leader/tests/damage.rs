@@ -81,20 +81,25 @@ fn new_leader_sets_nothing_aside_until_consumers_have_reattached() {
     assert_eq!(rig.set_aside(&[1]), [1]);
 }
 
-#[test]
-fn lost_dead_letter_does_not_block_the_others() {
-    let settings = QueueSettings {
+/// Returns a queue whose messages have all been rejected, and cannot be read.
+fn unreadable_dead_letters(count: u64) -> Rig {
+    let mut rig = Rig::replicated(QueueSettings {
         dead_letters: Some(DeadLetterTarget::default()),
         ..QueueSettings::default()
-    };
-    let mut rig = Rig::replicated(settings);
-    rig.publish((1..=4).map(plain));
-    let unacked = [(); 4].map(|()| rig.get().unwrap());
+    });
+    rig.publish((1..=count).map(plain));
+    let unacked: Vec<_> = (0..count).map(|_| rig.get().unwrap()).collect();
     rig.advance(2000);
     rig.env.is_corrupt = true;
     for got in &unacked {
         rig.settle(got, Settlement::Discard);
     }
+    rig
+}
+
+#[test]
+fn lost_dead_letter_does_not_block_the_others() {
+    let mut rig = unreadable_dead_letters(4);
     assert_eq!(rig.stats().1.dead_lettering, 4);
     assert_eq!(rig.set_aside(&[1, 3]), [1, 3]);
     rig.env.is_corrupt = false;
@@ -110,17 +115,7 @@ fn lost_dead_letter_does_not_block_the_others() {
 #[test]
 fn deleted_queue_waits_a_limited_time_for_repair_of_its_dead_letters() {
     for (repair_ms, expected) in [(50_000, 2), (70_000, 0)] {
-        let mut rig = Rig::replicated(QueueSettings {
-            dead_letters: Some(DeadLetterTarget::default()),
-            ..QueueSettings::default()
-        });
-        rig.publish((1..=2).map(plain));
-        let unacked = [(); 2].map(|()| rig.get().unwrap());
-        rig.advance(2000);
-        rig.env.is_corrupt = true;
-        for got in &unacked {
-            rig.settle(got, Settlement::Discard);
-        }
+        let mut rig = unreadable_dead_letters(2);
         rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
         rig.advance(repair_ms);
         rig.env.is_corrupt = false;
