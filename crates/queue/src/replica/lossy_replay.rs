@@ -17,6 +17,7 @@ use super::shard::ShardState;
 use crate::format::entry::{EntryOp, EntryReader, MalformedEntry, MessageSpan};
 use crate::stream::{StreamChange, StreamIndex, StreamLayout};
 use std::collections::BTreeMap;
+use warren_model::queue_settings::Overflow;
 use warren_model::stream::StreamSettings;
 use warren_model::{QueueId, QueueSettings};
 
@@ -40,7 +41,9 @@ impl LossyReplay {
     pub fn add_queue(&mut self, id: QueueId, settings: &QueueSettings) {
         if let Some(stream) = settings.stream {
             self.streams.push((id, stream));
-        } else if settings.exceeds_limits(u64::MAX, u64::MAX) && !settings.rejects_publishes() {
+        } else if settings.overflow == Overflow::DropHead
+            && (settings.length_max.is_some() || settings.bytes_max.is_some())
+        {
             self.limited.insert(id, settings.clone());
         }
     }

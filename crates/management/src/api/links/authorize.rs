@@ -56,8 +56,8 @@ pub(super) async fn author_of(node: &Node, caller: &Access) -> Result<Author, Er
 }
 
 /// Returns the author of a link that `caller` resumes. An administrator who resumes another user's
-/// link does not raise its rights, unless its status shows that this user lacks one. It does not
-/// while an operator or an import has paused the link.
+/// link takes it over only if its status shows that the author lacks a right. The status of a link
+/// that an operator or an import has paused never shows that.
 pub(super) async fn author_after_resume(
     node: &Node,
     caller: &Access,
