@@ -1,4 +1,4 @@
-//! Checks the layering of the node crate: each top-level module may import only earlier modules.
+//! Checks the layering within crates: each top-level module may import only earlier modules.
 //!
 //! The check is a text search, which the rules step calls. It covers everything that is compiled
 //! into the library. Unit tests are not, and may start a whole node.
@@ -8,31 +8,51 @@ use std::path::Path;
 
 use anyhow::{Context as _, Result};
 
-/// The top-level modules, from first to last.
-const LAYERS: [&str; 18] = [
-    "config",
-    "spans",
-    "local",
-    "stats",
-    "events",
-    "cluster",
-    "health",
-    "auth",
-    "alarms",
-    "publish",
-    "streams",
-    "connection",
-    "worker",
-    "placement",
-    "links",
-    "admin",
-    "recovery",
-    "node",
-];
+/// A crate whose top-level modules import in one direction.
+struct LayeredCrate {
+    /// The crate's directory in `crates`.
+    directory: &'static str,
+    /// The top-level modules, from first to last.
+    layers: &'static [&'static str],
+}
+
+const CRATES: &[LayeredCrate] = &[LayeredCrate {
+    directory: "node",
+    layers: &[
+        "config",
+        "spans",
+        "local",
+        "stats",
+        "events",
+        "cluster",
+        "health",
+        "auth",
+        "alarms",
+        "publish",
+        "streams",
+        "connection",
+        "worker",
+        "placement",
+        "links",
+        "admin",
+        "recovery",
+        "node",
+    ],
+}];
+
+/// Returns a message for each violation in the layered crates of the repository at `root`.
+pub fn violations(root: &Path) -> Result<Vec<String>> {
+    let mut violations = Vec::new();
+    for layered in CRATES {
+        let source = root.join("crates").join(layered.directory).join("src");
+        violations.extend(check_crate(&source, layered.layers)?);
+    }
+    Ok(violations)
+}
 
 /// Returns a message for each import of a later layer under `source`, and for each file that
 /// belongs to no layer.
-pub fn violations(source: &Path) -> Result<Vec<String>> {
+fn check_crate(source: &Path, layers: &[&str]) -> Result<Vec<String>> {
     let mut violations = Vec::new();
     let mut paths = vec![source.to_owned()];
     while let Some(path) = paths.pop() {
@@ -45,7 +65,7 @@ pub fn violations(source: &Path) -> Result<Vec<String>> {
             let text = fs::read_to_string(&path).with_context(read_error)?;
             let file = path.strip_prefix(source)?.with_extension("");
             let module: Vec<&str> = file.iter().filter_map(|part| part.to_str()).collect();
-            let found = check_module(&module, &text).into_iter();
+            let found = check_module(layers, &module, &text).into_iter();
             violations.extend(found.map(|message| format!("{}: {message}", path.display())));
         }
     }
@@ -54,14 +74,14 @@ pub fn violations(source: &Path) -> Result<Vec<String>> {
 }
 
 /// Checks one file, given the components of its path without the extension.
-fn check_module(file: &[&str], text: &str) -> Vec<String> {
+fn check_module(layers: &[&str], file: &[&str], text: &str) -> Vec<String> {
     let layer = match file {
         [] | ["lib" | "testing"] | [.., "tests"] | [.., "tests", _] => return Vec::new(),
         [layer, ..] => layer,
     };
-    let Some(rank) = LAYERS.iter().position(|name| name == layer) else {
+    let Some(rank) = layers.iter().position(|name| name == layer) else {
         return vec![format!(
-            "{layer} is not a layer; add it to LAYERS in layers.rs"
+            "{layer} is not a layer; add it to CRATES in layers.rs"
         )];
     };
     let depth = file.len() - usize::from(file.ends_with(&["mod"]));
@@ -78,9 +98,9 @@ fn check_module(file: &[&str], text: &str) -> Vec<String> {
             path.split(|c: char| !c.is_alphanumeric() && c != '_')
                 .next()
         })
-        .filter(|name| !LAYERS[..=rank].contains(name))
+        .filter(|name| !layers[..=rank].contains(name))
         .map(|name| {
-            if LAYERS.contains(&name) {
+            if layers.contains(&name) {
                 format!("{layer} imports {name}")
             } else {
                 // A re-export or a group of imports would hide the layer.
@@ -94,6 +114,8 @@ fn check_module(file: &[&str], text: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
+    const LAYERS: &[&str] = &["auth", "connection", "worker", "admin", "node"];
+
     #[test]
     fn only_imports_of_later_layers_are_violations() -> Result<()> {
         let source = tempfile::tempdir()?;
@@ -102,7 +124,7 @@ mod tests {
         let text = "use crate::auth::A;\n/// [`crate::admin`]\nuse crate::worker::B;\nmod tests {\nuse crate::admin;";
         fs::write(&file, text)?;
         let expected = format!("{}: connection imports worker", file.display());
-        assert_eq!(violations(source.path())?, [expected]);
+        assert_eq!(check_crate(source.path(), LAYERS)?, [expected]);
         Ok(())
     }
 
@@ -114,14 +136,14 @@ mod tests {
             "crate::{Node}",
             "super::node::Node",
         ] {
-            let found = check_module(&["auth", "mod"], &format!("use {import};"));
+            let found = check_module(LAYERS, &["auth", "mod"], &format!("use {import};"));
             assert_eq!(found.len(), 1, "{import}");
         }
-        assert!(check_module(&["auth", "limits"], "use super::AccessControl;").is_empty());
+        assert!(check_module(LAYERS, &["auth", "limits"], "use super::AccessControl;").is_empty());
     }
 
     #[test]
     fn unlisted_module_is_a_violation() {
-        assert_eq!(check_module(&["shovel"], "").len(), 1);
+        assert_eq!(check_module(LAYERS, &["shovel"], "").len(), 1);
     }
 }

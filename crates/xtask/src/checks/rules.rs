@@ -161,9 +161,7 @@ pub fn check(repository: &Repository) -> Result<()> {
     let dependencies = dependencies(&metadata)?;
     let mut violations = violations(&dependencies);
     violations.extend(check_clippy_links(repository)?);
-    violations.extend(super::layers::violations(
-        &repository.root.join("crates/node/src"),
-    )?);
+    violations.extend(super::layers::violations(&repository.root)?);
     if !violations.is_empty() {
         bail!("dependency rules violated:\n  {}", violations.join("\n  "));
     }
