@@ -13,17 +13,20 @@ import os
 import signal
 import statistics
 import struct
+import sys
 import tempfile
 import time
 from pathlib import Path
 
-from configured import configured_cluster
-from measure_queues import forget_files, processor_time
-from measure_restart import settled_rss
-from own import OwnCluster
-from ports import free_ports
-from stream_client import CONFIRM, OK, PUBLISH, Refused, StreamClient, array, at_offset, sized
-from targets import HOST, eventually
+sys.path.insert(0, str(Path(__file__).parent / "support"))
+
+from configured import configured_cluster  # noqa: E402
+from measure_queues import forget_files, processor_time  # noqa: E402
+from measure_restart import settled_rss  # noqa: E402
+from own import OwnCluster  # noqa: E402
+from ports import free_ports  # noqa: E402
+from stream_client import CONFIRM, OK, PUBLISH, Refused, StreamClient, array, at_offset, sized  # noqa: E402
+from targets import HOST, eventually  # noqa: E402
 
 STREAM = "long"
 SIZE, MESSAGES_PER_FRAME, FRAMES_IN_FLIGHT = 1024, 500, 4

@@ -15,7 +15,7 @@ from own import own_cluster
 from replicated import bodies, fill
 from targets import ApiError, eventually
 
-WARRENCTL = os.environ.get("WARRENCTL", Path(__file__).resolve().parents[2] / "target/release/warrenctl")
+WARRENCTL = os.environ.get("WARRENCTL", Path(__file__).resolve().parents[3] / "target/release/warrenctl")
 QUEUES = [f"q{number}" for number in range(12)]
 COUNT = 20
 

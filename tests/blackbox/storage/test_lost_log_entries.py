@@ -10,11 +10,11 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from amqp import Connection, ConnectionClosed
+from chunks import DISK_BYTES, FAST_SCRUB, NO_SCRUB, SIZE, drain, fill, findings, flip, leader, metric
 from configured import warrenctl
 from own import own_cluster
 from small_disks import MIB, body, cluster_on_small_disks, data_dir, publish_confirmed
 from targets import eventually
-from test_message_repair import DISK_BYTES, FAST_SCRUB, NO_SCRUB, SIZE, drain, fill, findings, flip, leader, metric
 
 SMALL = 100
 

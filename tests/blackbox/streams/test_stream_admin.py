@@ -12,8 +12,8 @@ import pytest
 from amqp import Connection
 from configured import TIMEOUT_S, configured_cluster, warrenctl
 from stream_client import OK
+from stream_nodes import stream_cluster
 from targets import HOST, ApiError, eventually
-from test_stream_listeners import stream_cluster
 
 
 @pytest.fixture(scope="module")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from targets import HOST, eventually
 
-WARRENCTL = os.environ.get("WARRENCTL", Path(__file__).resolve().parents[2] / "target/release/warrenctl")
+WARRENCTL = os.environ.get("WARRENCTL", Path(__file__).resolve().parents[3] / "target/release/warrenctl")
 USER, PASSWORD = "mover", "p@ss/w:rd"
 
 

@@ -11,7 +11,7 @@ import pika
 from ports import free_ports
 from targets import HOST, Api, eventually
 
-REPOSITORY = Path(__file__).resolve().parents[2]
+REPOSITORY = Path(__file__).resolve().parents[3]
 WARREN = Path(os.environ.get("WARREN_BIN", REPOSITORY / "target/release/warren"))
 WARRENCTL = Path(os.environ.get("WARRENCTL", REPOSITORY / "target/release/warrenctl"))
 

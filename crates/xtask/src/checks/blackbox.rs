@@ -95,7 +95,8 @@ pub fn screenshot() -> Result<()> {
     repository.build()?;
     let mut python = repository.command(python::environment(&repository)?);
     python.env("WARREN_BIN", repository.binaries.join("warren"));
-    run::execute(python.arg("tests/blackbox/screenshot.py"))
+    python.env("PYTHONPATH", repository.root.join("tests/blackbox"));
+    run::execute(python.arg("tests/blackbox/support/screenshot.py"))
 }
 
 /// Returns a pytest command for `tests`, with the paths of the release binaries in its environment.
