@@ -14,7 +14,7 @@ from own import own_cluster
 from targets import REPOSITORY
 
 IMAGE = REPOSITORY / "crates/docs/images/management-ui.png"
-VIEWPORT = {"width": 1300, "height": 700}
+VIEWPORT = {"width": 1300, "height": 820}
 BINDINGS = [binding for binding in shop.BINDINGS if MARKUP not in binding]
 
 
@@ -28,8 +28,9 @@ def main() -> None:
 
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=["--disable-gpu", "--disable-quic"])
         tab = Tab(browser.new_context(viewport=VIEWPORT).new_page(), cluster.nodes[0].http).log_in()
-        tab.go("topology")
+        tab.page.goto(f"{tab.origin}#/topology?vhost=%2F&exchange=orders&key=order.paid.eu&headers=speed%3Dexpress")
         expect(tab.main).to_contain_text(f"{len(BINDINGS)} of {len(BINDINGS)} bindings")
+        expect(tab.main).to_contain_text("Binding matches")
         tab.page.screenshot(path=IMAGE, animations="disabled")
         browser.close()
     print(f"wrote {IMAGE.relative_to(REPOSITORY)} ({IMAGE.stat().st_size // 1024} KiB)")
