@@ -1,8 +1,9 @@
-"""Runs the manual's tutorial, routing guide and example programs as they are written."""
+"""Runs the examples of the README and the manual as they are written."""
 
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -18,11 +19,21 @@ DOCS = REPOSITORY / "crates/docs"
 EXAMPLES = sorted(path.stem for path in (DOCS / "examples/rust").glob("*.rs"))
 RELEASE = REPOSITORY / "target/release"
 ENVIRONMENT = {
+    "PYTHON": sys.executable,
     "WARRENCTL": str(RELEASE / "warrenctl"),
     "WARREN_XTASK": str(RELEASE / "xtask"),
     **{name: value for name, value in os.environ.items() if name not in ("WARREN_URL", "WARREN_USER", "WARREN_PASSWORD")},
 }
-WARRENCTL = 'warrenctl() { "$WARRENCTL" "$@"; }'
+#: The pages with examples for a running cluster, in the order in which a new user reads them.
+PAGES = [REPOSITORY / "README.md", *(DOCS / f"{page}.md" for page in ("use/routing", "use/streams", "use/stream-protocol", "examples/README"))]
+#: The doctor's findings about the test machine are not part of the documented output.
+PROGRAMS = """
+python() { "$PYTHON" -B "$@"; }
+warrenctl() {
+    [ "$1" = doctor ] && set -- "$@" --ignore disk-hung,disk-slow,disk-space-low,file-limit-low,frequent-elections
+    "$WARRENCTL" "$@"
+}
+"""
 #: Makes `cargo xtask cluster` use the existing binaries and the test's data directory.
 CARGO = """
 cargo() {
@@ -33,7 +44,7 @@ cargo() {
 }
 trap 'cargo xtask cluster down' EXIT
 """
-#: The tutorial uses the default ports, which the shared cluster holds.
+#: The examples use the default ports, which the shared cluster holds.
 PRIVATE_NETWORK = [
     *("unshare", "--user", "--map-current-user", "--keep-caps", "--net", "--"),
     *("sh", "-c", 'ip link set lo up && exec "$@"', "sh"),
@@ -58,45 +69,37 @@ def amqp_url(cluster: OwnCluster, node: int) -> str:
     return f"amqp://guest:guest@{HOST}:{cluster.amqp(node)[1]}/%2F"
 
 
-def check_example(name: str, command: list[str | Path], cluster: OwnCluster) -> None:
-    [step] = [step for step in transcript.parse(DOCS / "examples/README.md") if step.command.endswith(f"/{name}.py")]
-    environment = {**ENVIRONMENT, "AMQP_URL": amqp_url(cluster, 1)}
-    result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=90)
-    assert result.returncode == 0, result.stderr
-    step.check(result.stdout)
+def check_pages(pages: list[Path], data: Path, setup: str = "") -> None:
+    from_environment().skip_on("rabbitmq", "the test starts Warren")
+    if subprocess.run([*PRIVATE_NETWORK, "true"], capture_output=True).returncode:
+        pytest.skip("this user may not create a network namespace")
+    transcript.check(pages, PROGRAMS + CARGO + setup, {**ENVIRONMENT, "TUTORIAL_DATA": str(data)}, PRIVATE_NETWORK)
 
 
 def test_tutorial_prints_the_documented_output(tmp_path: Path) -> None:
-    from_environment().skip_on("rabbitmq", "the tutorial starts Warren")
-    if subprocess.run([*PRIVATE_NETWORK, "true"], capture_output=True).returncode:
-        pytest.skip("this user may not create a network namespace")
-    environment = {**ENVIRONMENT, "TUTORIAL_DATA": str(tmp_path / "data")}
-    transcript.check(DOCS / "start/tutorial.md", WARRENCTL + CARGO, environment, PRIVATE_NETWORK)
+    check_pages([DOCS / "start/tutorial.md"], tmp_path / "data")
 
 
-def test_routing_guide_prints_the_documented_output(cluster: OwnCluster) -> None:
-    environment = {**ENVIRONMENT, "WARREN_URL": f"http://{HOST}:{cluster.nodes[0].http}"}
-    transcript.check(DOCS / "use/routing.md", WARRENCTL, environment)
+def test_examples_run_in_order_on_one_cluster_without_warnings(tmp_path: Path) -> None:
+    start = 'started=$(cargo xtask cluster --nodes 1 --detach 2>&1) || { echo "$started"; exit 1; }'
+    check_pages(PAGES, tmp_path / "data", start)
 
 
-@pytest.mark.parametrize("name", EXAMPLES)
-def test_python_example_prints_the_documented_output(cluster: OwnCluster, name: str) -> None:
-    check_example(name, [sys.executable, DOCS / f"examples/python/{name}.py"], cluster)
+def test_examples_use_no_adapter_that_pika_has_deprecated() -> None:
+    # pika warns about these from 1.5 on, so the pinned version would not reveal them.
+    deprecated = re.compile(r"(Blocking|Gevent|Tornado|Twisted\w*)Connection\(")
+    files = [REPOSITORY / "README.md", *DOCS.rglob("*.md"), *DOCS.rglob("*.py")]
+    assert not [file for file in files if deprecated.search(file.read_text())]
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_rust_example_prints_the_documented_output(cluster: OwnCluster, name: str) -> None:
     program = Path(os.environ.get("WARREN_RUST_EXAMPLES", REPOSITORY / "target/debug/examples")) / name
     assert program.exists(), f"{program} is not built: run `cargo xtask test clients`"
-    check_example(name, [program], cluster)
-
-
-def test_streams_page_example_prints_the_documented_output(cluster: OwnCluster) -> None:
-    page = (DOCS / "use/streams.md").read_text()
-    program, output = (page.split(f"```{kind}\n")[1].split("```")[0] for kind in ("python", "text"))
-    program = program.replace("BlockingConnection()", f"BlockingConnection(pika.URLParameters({amqp_url(cluster, 1)!r}))")
-    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=90)
-    assert result.stdout == output, result.stderr
+    [step] = [step for step in transcript.parse(DOCS / "examples/README.md") if step.command.endswith(f"/{name}.py")]
+    result = subprocess.run([program], env={**ENVIRONMENT, "AMQP_URL": amqp_url(cluster, 1)}, capture_output=True, text=True, timeout=90)
+    assert result.returncode == 0, result.stderr
+    step.check(result.stdout)
 
 
 def test_reconnect_example_survives_the_loss_of_its_node(three_nodes: OwnCluster) -> None:

@@ -311,8 +311,8 @@ BOUNDED = {
         *("Headers exchange", "Consistent-hash exchange", "Modulus-hash exchange", "Random exchanges", "Exchange-to-exchange bindings", "Alternate exchange"),
         *("x-match", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random"),
     ),
-    "It is one setting of a queue, consumer or connection.": (
-        *("Arguments and policies", "Leader placement", "Update a secret", "URIs", "x-expires", "x-consumer-*", "x-cancel-on-ha-failover"),
+    "It is one setting of an exchange, queue, consumer or connection.": (
+        *("Arguments and policies", "Durable exchanges", "Leader placement", "Update a secret", "URIs", "x-expires", "x-consumer-*", "x-cancel-on-ha-failover"),
         *("x-queue-*-locator", "x-initial-cluster-size", "x-quorum-initial-group-size"),
     ),
     "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages",),

@@ -1,27 +1,32 @@
 """Publish/subscribe: a fanout exchange copies each message to every subscriber."""
 
-import os
+from connection import run
 
-import pika
-
-URL = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/%2F")
 EXCHANGE = "example.news"
+SUBSCRIBERS = ["cache", "search"]
+received = []
 
-with pika.BlockingConnection(pika.URLParameters(URL)) as connection:
-    channel = connection.channel()
-    channel.exchange_declare(EXCHANGE, "fanout")
+
+def main(channel) -> None:
+    channel.exchange_declare(EXCHANGE, "fanout", durable=True)
 
     # Each subscriber needs its own queue. An exclusive queue is deleted with its connection.
-    queues = {}
-    for subscriber in ("cache", "search"):
-        queues[subscriber] = channel.queue_declare("", exclusive=True).method.queue
-        channel.queue_bind(queues[subscriber], EXCHANGE)
+    for subscriber in SUBSCRIBERS:
+        queue = f"example.{subscriber}"
+        channel.queue_declare(queue, exclusive=True)
+        channel.queue_bind(queue, EXCHANGE)
 
     channel.basic_publish(EXCHANGE, "", "price changed")
 
-    for subscriber, queue in queues.items():
-        _, _, body = next(channel.consume(queue, auto_ack=True))
-        print(f"{subscriber} received {body.decode()}")
-        channel.cancel()
+    for subscriber in SUBSCRIBERS:
+        channel.basic_consume(f"example.{subscriber}", receive, auto_ack=True, consumer_tag=subscriber)
 
-    channel.exchange_delete(EXCHANGE)
+
+def receive(channel, delivery, _properties, body: bytes) -> None:
+    received.append(f"{delivery.consumer_tag} received {body.decode()}")
+    if len(received) == len(SUBSCRIBERS):
+        channel.exchange_delete(EXCHANGE, callback=lambda _: channel.close())
+
+
+run(main)
+print("\n".join(sorted(received)))

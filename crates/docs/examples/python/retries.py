@@ -1,16 +1,43 @@
 """Retries: a rejected message waits in a second queue, whose TTL sends it back."""
 
-import os
-
 import pika
+from connection import run
 
-URL = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/%2F")
 WORK, WAIT, FAILED = "example.work", "example.wait", "example.failed"
 MAX_ATTEMPTS = 3
 
 
+def main(channel) -> None:
+    channel.queue_declare(WORK, durable=True, arguments=dead_letter_to(WAIT))
+    channel.queue_declare(WAIT, durable=True, arguments={**dead_letter_to(WORK), "x-message-ttl": 200})
+    channel.queue_declare(FAILED, durable=True)
+
+    channel.basic_publish("", WORK, "send invoice")
+
+    channel.basic_consume(WORK, work, consumer_tag=WORK)
+
+
 def dead_letter_to(queue: str) -> dict[str, str]:
     return {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue}
+
+
+def work(channel, delivery, properties: pika.BasicProperties, body: bytes) -> None:
+    attempt = rejections(properties) + 1
+    print(f"attempt {attempt} failed")
+    if attempt < MAX_ATTEMPTS:
+        channel.basic_reject(delivery.delivery_tag, requeue=False)
+        return
+
+    # Acknowledge only after the copy is confirmed, so that a crash cannot lose the message.
+    def on_confirm(frame) -> None:
+        if isinstance(frame.method, pika.spec.Basic.Ack):
+            channel.basic_ack(delivery.delivery_tag)
+            channel.basic_get(FAILED, report, auto_ack=True)
+        else:
+            channel.basic_publish("", FAILED, body, properties)
+
+    channel.confirm_delivery(on_confirm)
+    channel.basic_publish("", FAILED, body, properties)
 
 
 def rejections(properties: pika.BasicProperties) -> int:
@@ -19,29 +46,12 @@ def rejections(properties: pika.BasicProperties) -> int:
     return sum(int(death["count"]) for death in deaths if death["reason"] == "rejected")
 
 
-with pika.BlockingConnection(pika.URLParameters(URL)) as connection:
-    channel = connection.channel()
-    channel.confirm_delivery()
-    channel.queue_declare(WORK, durable=True, arguments=dead_letter_to(WAIT))
-    channel.queue_declare(WAIT, durable=True, arguments={**dead_letter_to(WORK), "x-message-ttl": 200})
-    channel.queue_declare(FAILED, durable=True)
-
-    channel.basic_publish("", WORK, "send invoice")
-
-    for delivery, properties, body in channel.consume(WORK):
-        attempt = rejections(properties) + 1
-        print(f"attempt {attempt} failed")
-        if attempt < MAX_ATTEMPTS:
-            channel.basic_reject(delivery.delivery_tag, requeue=False)
-            continue
-        # Acknowledge only after the copy is confirmed, so that a crash cannot lose the message.
-        channel.basic_publish("", FAILED, body, properties, mandatory=True)
-        channel.basic_ack(delivery.delivery_tag)
-        break
-    channel.cancel()
-
-    _, _, body = channel.basic_get(FAILED, auto_ack=True)
+def report(channel, _delivery, _properties, body: bytes) -> None:
     print(f"gave up on {body.decode()}")
+    channel.basic_cancel(WORK)
+    channel.queue_delete(WORK)
+    channel.queue_delete(WAIT)
+    channel.queue_delete(FAILED, callback=lambda _: channel.close())
 
-    for queue in (WORK, WAIT, FAILED):
-        channel.queue_delete(queue)
+
+run(main)

@@ -1,13 +1,27 @@
 """RPC: send a request, and receive the response through direct reply-to."""
 
-import os
+import sys
 
 import pika
+from connection import run
 
-URL = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/%2F")
 QUEUE = "example.uppercase"
 REPLY_TO = "amq.rabbitmq.reply-to"
 TIMEOUT_S = 30
+
+
+def main(channel) -> None:
+    channel.queue_declare(QUEUE, durable=True)
+    channel.basic_consume(QUEUE, serve, consumer_tag="server")
+
+    # The caller must consume before it publishes, and on the same channel.
+    channel.basic_consume(REPLY_TO, print_reply, auto_ack=True, callback=lambda _: call(channel))
+
+
+def call(channel) -> None:
+    request = pika.BasicProperties(reply_to=REPLY_TO, correlation_id="request-1")
+    channel.basic_publish("", QUEUE, "hello", request)
+    channel.connection.ioloop.call_later(TIMEOUT_S, lambda: sys.exit("no reply"))
 
 
 def serve(channel, delivery, properties: pika.BasicProperties, body: bytes) -> None:
@@ -18,24 +32,8 @@ def serve(channel, delivery, properties: pika.BasicProperties, body: bytes) -> N
 
 def print_reply(channel, _delivery, properties: pika.BasicProperties, body: bytes) -> None:
     print(f"reply to {properties.correlation_id}: {body.decode()}")
-    channel.stop_consuming()
+    channel.basic_cancel("server")
+    channel.queue_delete(QUEUE, callback=lambda _: channel.close())
 
 
-def time_out() -> None:
-    raise TimeoutError("no reply")
-
-
-with pika.BlockingConnection(pika.URLParameters(URL)) as connection:
-    server = connection.channel()
-    server.queue_declare(QUEUE, durable=True)
-    server.basic_consume(QUEUE, serve)
-
-    # The caller must consume before it publishes, and on the same channel.
-    caller = connection.channel()
-    caller.basic_consume(REPLY_TO, print_reply, auto_ack=True)
-    request = pika.BasicProperties(reply_to=REPLY_TO, correlation_id="request-1")
-    caller.basic_publish("", QUEUE, "hello", request)
-    connection.call_later(TIMEOUT_S, time_out)
-    caller.start_consuming()
-
-    server.queue_delete(QUEUE)
+run(main)

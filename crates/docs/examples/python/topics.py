@@ -1,27 +1,34 @@
 """Topics: subscribers select events by routing key pattern."""
 
-import os
+from connection import run
 
-import pika
-
-URL = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/%2F")
 EXCHANGE = "example.events"
+EXPECTED_MATCHES = 4
+# `*` matches one word, and `#` matches zero or more.
+matches = {"order.paid.*": [], "#.eu": []}
 
-with pika.BlockingConnection(pika.URLParameters(URL)) as connection:
-    channel = connection.channel()
-    channel.exchange_declare(EXCHANGE, "topic")
 
-    # `*` matches one word, and `#` matches zero or more.
-    queues = {}
-    for pattern in ("order.paid.*", "#.eu"):
-        queues[pattern] = channel.queue_declare("", exclusive=True).method.queue
-        channel.queue_bind(queues[pattern], EXCHANGE, pattern)
+def main(channel) -> None:
+    channel.exchange_declare(EXCHANGE, "topic", durable=True)
+    for pattern in matches:
+        queue = f"example.{pattern}"
+        channel.queue_declare(queue, exclusive=True)
+        channel.queue_bind(queue, EXCHANGE, pattern)
 
     for key in ("order.paid.eu", "order.paid.us", "user.created.eu", "user.created.us"):
         channel.basic_publish(EXCHANGE, key, b"")
 
-    for pattern, queue in queues.items():
-        while delivery := channel.basic_get(queue, auto_ack=True)[0]:
-            print(f"{pattern} matched {delivery.routing_key}")
+    for pattern in matches:
+        channel.basic_consume(f"example.{pattern}", receive, auto_ack=True, consumer_tag=pattern)
 
-    channel.exchange_delete(EXCHANGE)
+
+def receive(channel, delivery, _properties, _body) -> None:
+    matches[delivery.consumer_tag].append(delivery.routing_key)
+    if sum(map(len, matches.values())) == EXPECTED_MATCHES:
+        channel.exchange_delete(EXCHANGE, callback=lambda _: channel.close())
+
+
+run(main)
+for pattern, keys in matches.items():
+    for key in keys:
+        print(f"{pattern} matched {key}")

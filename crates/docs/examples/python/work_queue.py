@@ -1,30 +1,38 @@
 """Work queue: publish tasks with confirms, and acknowledge each one after processing it."""
 
-import os
+import sys
 
 import pika
+from connection import run
 
-URL = os.environ.get("AMQP_URL", "amqp://guest:guest@127.0.0.1:5672/%2F")
 QUEUE = "example.tasks"
-TASKS = 3
+TASKS = ["task 1", "task 2", "task 3"]
 
-with pika.BlockingConnection(pika.URLParameters(URL)) as connection:
-    publisher = connection.channel()
-    publisher.queue_declare(QUEUE, durable=True)
-    # In confirm mode, basic_publish returns once the message is replicated, or raises an exception.
-    publisher.confirm_delivery()
-    for number in range(1, TASKS + 1):
-        publisher.basic_publish("", QUEUE, f"task {number}", mandatory=True)
 
-    worker = connection.channel()
+def main(channel) -> None:
+    channel.queue_declare(QUEUE, durable=True)
+    # The broker acks a task once it is replicated.
+    channel.confirm_delivery(on_confirm)
+    for task in TASKS:
+        channel.basic_publish("", QUEUE, task)
+
     # The worker holds one task at a time, which leaves the rest for any other workers.
-    worker.basic_qos(prefetch_count=1)
-    deliveries = worker.consume(QUEUE)
-    for _ in range(TASKS):
-        delivery, _, body = next(deliveries)
-        print(f"finished {body.decode()}")
-        # Acknowledge after the work. If the worker dies first, the task is redelivered.
-        worker.basic_ack(delivery.delivery_tag)
-    worker.cancel()
+    channel.basic_qos(prefetch_count=1)
+    channel.basic_consume(QUEUE, work)
 
-    publisher.queue_delete(QUEUE)
+
+def on_confirm(frame) -> None:
+    if isinstance(frame.method, pika.spec.Basic.Nack):
+        sys.exit("the broker refused a task")
+
+
+def work(channel, delivery, _properties, body: bytes) -> None:
+    print(f"finished {body.decode()}")
+    # Acknowledge after the work. If the worker dies first, the task is redelivered.
+    channel.basic_ack(delivery.delivery_tag)
+    if body.decode() == TASKS[-1]:
+        channel.basic_cancel(delivery.consumer_tag)
+        channel.queue_delete(QUEUE, callback=lambda _: channel.close())
+
+
+run(main)
