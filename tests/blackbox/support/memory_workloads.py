@@ -318,7 +318,7 @@ BOUNDED = {
     "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages",),
     "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating links", "Operating streams"),
     "The section describes no state of a node.": (
-        *("Example", "Limits", "Guarantees", "Ordering", "Error codes", "Backups", "After an upgrade", "Reconnect to another node"),
+        *("Example", "Limits", "Guarantees", "Ordering", "Error codes", "Backups", "Reconnect to another node"),
         *("What clients see during a failure", "Addresses and load balancers"),
     ),
 }
