@@ -1,7 +1,7 @@
 //! Consistent hashing: spread accounts over queues, keeping each account's events in order.
 
 use anyhow::{Result, ensure};
-use lapin::options::{BasicGetOptions, QueueDeclareOptions};
+use lapin::options::{BasicGetOptions, ExchangeDeclareOptions, QueueDeclareOptions};
 use lapin::{Connection, ConnectionProperties, ExchangeKind};
 
 const DEFAULT_URL: &str = "amqp://guest:guest@127.0.0.1:5672/%2F";
@@ -15,13 +15,12 @@ async fn main() -> Result<()> {
     let channel = connection.create_channel().await?;
     channel.confirm_select(Default::default()).await?;
     let kind = ExchangeKind::Custom("x-consistent-hash".to_owned());
+    let durable = ExchangeDeclareOptions {
+        durable: true,
+        ..Default::default()
+    };
     channel
-        .exchange_declare(
-            EXCHANGE.into(),
-            kind,
-            Default::default(),
-            Default::default(),
-        )
+        .exchange_declare(EXCHANGE.into(), kind, durable, Default::default())
         .await?;
     for queue in QUEUES {
         channel

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result};
 use futures::StreamExt as _;
-use lapin::options::QueueDeclareOptions;
+use lapin::options::{ExchangeDeclareOptions, QueueDeclareOptions};
 use lapin::{Connection, ConnectionProperties, ExchangeKind};
 
 const DEFAULT_URL: &str = "amqp://guest:guest@127.0.0.1:5672/%2F";
@@ -13,11 +13,15 @@ async fn main() -> Result<()> {
     let url = std::env::var("AMQP_URL").unwrap_or_else(|_| DEFAULT_URL.to_owned());
     let connection = Connection::connect(&url, ConnectionProperties::default()).await?;
     let channel = connection.create_channel().await?;
+    let durable = ExchangeDeclareOptions {
+        durable: true,
+        ..Default::default()
+    };
     channel
         .exchange_declare(
             EXCHANGE.into(),
             ExchangeKind::Fanout,
-            Default::default(),
+            durable,
             Default::default(),
         )
         .await?;

@@ -1,7 +1,7 @@
 //! Topics: subscribers select events by routing key pattern.
 
 use anyhow::Result;
-use lapin::options::{BasicGetOptions, QueueDeclareOptions};
+use lapin::options::{BasicGetOptions, ExchangeDeclareOptions, QueueDeclareOptions};
 use lapin::{Connection, ConnectionProperties, ExchangeKind};
 
 const DEFAULT_URL: &str = "amqp://guest:guest@127.0.0.1:5672/%2F";
@@ -12,11 +12,15 @@ async fn main() -> Result<()> {
     let url = std::env::var("AMQP_URL").unwrap_or_else(|_| DEFAULT_URL.to_owned());
     let connection = Connection::connect(&url, ConnectionProperties::default()).await?;
     let channel = connection.create_channel().await?;
+    let durable = ExchangeDeclareOptions {
+        durable: true,
+        ..Default::default()
+    };
     channel
         .exchange_declare(
             EXCHANGE.into(),
             ExchangeKind::Topic,
-            Default::default(),
+            durable,
             Default::default(),
         )
         .await?;
