@@ -22,7 +22,7 @@ ENV WARREN_CONFIG=/etc/warren/warren.toml
 USER 10001:10001
 WORKDIR /var/lib/warren
 VOLUME /var/lib/warren
-# AMQP, HTTP and peer links.
+# AMQP, HTTP and peer connections.
 EXPOSE 5672 15672 7671/udp
 HEALTHCHECK --interval=5s --timeout=3s --start-period=30s \
     CMD ["bash", "-c", "exec 3<>/dev/tcp/127.0.0.1/15672 && printf 'GET /api/health HTTP/1.0\\r\\n\\r\\n' >&3 && head -n 1 <&3 | grep -q ' 200 '"]

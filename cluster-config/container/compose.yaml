@@ -32,7 +32,7 @@ x-node: &node
     WARREN_DEFAULT_PASSWORD: ${WARREN_PASSWORD:-}
 
 services:
-  # Creates or renews the certificates for peer links, as the nodes' user. The CA's key stays in a
+  # Creates or renews the node certificates, as the nodes' user. The CA's key stays in a
   # volume that no node mounts.
   certificates:
     <<: *container

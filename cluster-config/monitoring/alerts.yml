@@ -115,8 +115,8 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has only {{ $value }} peer links"
-          description: "Each node should have a link to every other node. Check whether a node is down or UDP traffic between nodes is blocked."
+          summary: "{{ $labels.instance }} has only {{ $value }} peer connections"
+          description: "Each node should be connected to every other node. Check whether a node is down or UDP traffic between nodes is blocked."
 
       - alert: WarrenQuorumCritical
         expr: warren_ring_members_up <= floor(warren_ring_members / 2) + 1 and warren_ring_members > 2 and warren_raft_is_leader == 1

@@ -12,7 +12,7 @@ pub(super) fn write(out: &mut Exposition, node: &Node) {
         *not_after = certificate.not_after_unix().min(*not_after);
     }
     let name = "warren_certificate_expiry_timestamp_seconds";
-    let help = "When the certificate chain for peer links or for clients expires, in seconds since the Unix epoch";
+    let help = "When the certificate chain for peers or for clients expires, in seconds since the Unix epoch";
     out.family(name, "gauge", help);
     for (usage, not_after) in earliest {
         out.sample(name, &[("use", usage.name())], not_after);

@@ -18,7 +18,7 @@ pub(super) fn write(out: &mut Exposition, node: &Node) {
     );
     out.gauge(
         "warren_links_broken",
-        "Running nodes to which this node has no link, although other nodes reach them",
+        "Running nodes to which this node has no connection, although other nodes reach them",
         report.broken_links.len(),
     );
     out.counter(

@@ -7,7 +7,7 @@ use warren_node::{ClassTraffic, LinkStatus, Node};
 
 pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
     let links = node.admin().links();
-    out.gauge("warren_links", "Open links to other nodes", links.len());
+    out.gauge("warren_links", "Open peer connections", links.len());
     if links.is_empty() {
         return;
     }
@@ -24,7 +24,7 @@ pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
         ),
         (
             "warren_link_age_seconds",
-            "Time since the link was established",
+            "Time since the peer connection was established",
             |link| link.age.as_secs_f64(),
         ),
         (

@@ -21,7 +21,7 @@ use crate::output;
 pub struct Join {
     /// Node name: a new one, or the name of a permanently lost node to replace.
     node: String,
-    /// UDP address for peer links.
+    /// UDP address for peer connections.
     #[arg(long, value_name = "ADDRESS:PORT")]
     address: SocketAddr,
     /// AMQP listen address.

@@ -33,7 +33,7 @@ pub enum Verb {
     /// Show whether the cluster is available and what to do if not, then its members.
     #[command(after_help = "Example: warrenctl cluster status --output json")]
     Status,
-    /// Check the cluster's health: each node's state, alarms and peer links, and any problems.
+    /// Check the cluster's health: each node's state, alarms, peer connections and problems.
     #[command(after_help = "Exits with 69 if the cluster is unhealthy.
 
 Example: warrenctl cluster health --output json")]

@@ -23,7 +23,7 @@ pub enum Verb {
     /// With --client, the certificates let users log in with SASL EXTERNAL on nodes whose
     /// client_tls.ca is this CA. The certificate for alice logs in as user 'CN=alice', or as
     /// 'alice' if client_tls.login_from is "common_name". Client certificates cannot open peer
-    /// links.
+    /// connections.
     #[command(
         after_help = "Example: warrenctl cert generate node1 node2 node3 --folder certificates --host broker.example.com\nExample: warrenctl cert generate --client alice --folder certificates"
     )]

@@ -221,7 +221,7 @@ impl Conversion {
         self.set("tls.certificate", "certificates/{node}.pem");
         self.set("tls.key", "certificates/{node}.key");
         self.notes.push(
-            "Peer links use UDP port 7671 and need certificates: `warrenctl cert generate NODE… --folder certificates`. Each node is named after its host, without the domain.",
+            "Peer connections use UDP port 7671 and need certificates: `warrenctl cert generate NODE… --folder certificates`. Each node is named after its host, without the domain.",
         );
     }
 }

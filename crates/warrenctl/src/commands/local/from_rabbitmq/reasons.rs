@@ -141,7 +141,7 @@ const REASONS: &[(&[&str], &str)] = &[
     ),
     (
         &["net_ticktime", "cluster_keepalive", "distribution."],
-        "peer links use QUIC on cluster.listen, with fixed timeouts",
+        "peer connections use QUIC on cluster.listen, with fixed timeouts",
     ),
     (
         &[
