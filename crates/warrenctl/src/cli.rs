@@ -369,6 +369,7 @@ mod tests {
             include_str!("../../docs/operate/production.md"),
             include_str!("../../docs/operate/security.md"),
             include_str!("../../docs/operate/troubleshooting.md"),
+            include_str!("../../docs/operate/upgrade.md"),
             include_str!("../../docs/reference/configuration.md"),
             include_str!("../../docs/reference/http-api.md"),
             include_str!("../../docs/reference/limits.md"),
