@@ -4,11 +4,12 @@
 
 mod world;
 
+use proptest::prelude::*;
 use warren_model::Command;
 use warren_model::command::Binding;
 use warren_protocol::{OwnedTable, OwnedValue};
 use warren_routing::RouteError;
-use world::{TableFixture, args, binding, text};
+use world::{TableFixture, args, binding, delete_queue, text};
 
 fn world(bindings: &[(&str, Vec<u8>)]) -> TableFixture {
     let mut world = TableFixture::new();
@@ -264,4 +265,75 @@ fn malformed_properties_fail_only_if_exchange_reads_them() {
         world.route_raw("amq.direct", &[b"k"], &broken).unwrap(),
         ["q"]
     );
+}
+
+/// Values that are equal across types, or that are nearly so.
+fn value() -> impl Strategy<Value = OwnedValue> {
+    let nested = |value| {
+        let mut table = OwnedTable::new();
+        table.put("k", value);
+        OwnedValue::Table(table)
+    };
+    prop::sample::select(vec![
+        OwnedValue::Void,
+        OwnedValue::Bool(true),
+        ONE,
+        OwnedValue::U8(1),
+        OwnedValue::I8(-1),
+        OwnedValue::I64(-1),
+        OwnedValue::Timestamp(1),
+        OwnedValue::F32(0.0),
+        OwnedValue::F64(-0.0),
+        OwnedValue::F64(f64::NAN),
+        text("1"),
+        OwnedValue::Bytes(b"1".to_vec()),
+        OwnedValue::Array(vec![ONE]),
+        OwnedValue::Array(vec![OwnedValue::U8(1)]),
+        nested(text("1")),
+        nested(OwnedValue::Bytes(b"1".to_vec())),
+    ])
+}
+
+/// Returns an encoded table, which may repeat a key.
+fn entries(count_max: usize) -> impl Strategy<Value = Vec<u8>> {
+    let key = prop::sample::select(vec!["a", "b", "c", "x-d", "BCC"]);
+    let entry = (key, value()).prop_map(|entry| args([entry]));
+    prop::collection::vec(entry, 0..=count_max).prop_map(|entries| entries.concat())
+}
+
+fn arguments() -> impl Strategy<Value = Vec<u8>> {
+    let mode = prop::sample::select(vec!["all", "any", "all-with-x", "any-with-x"]);
+    (mode, entries(3)).prop_map(|(mode, rest)| [args([("x-match", text(mode))]), rest].concat())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(48))]
+
+    /// An exchange with one binding does not use its index.
+    #[test]
+    fn indexed_exchange_routes_as_its_bindings_do_alone(
+        bindings in prop::collection::vec((arguments(), any::<bool>()), 40),
+        messages in prop::collection::vec(entries(5), 20),
+    ) {
+        let mut world = world(&[]);
+        let mut kept = Vec::new();
+        for (number, (arguments, _)) in bindings.iter().enumerate() {
+            let name = format!("{number:02}");
+            world.queue(&name).exchange(&name, "headers");
+            for exchange in ["h", &name] {
+                world.bind_with(exchange, "", &name, arguments.clone());
+            }
+        }
+        for (number, (_, is_kept)) in bindings.iter().enumerate() {
+            let name = format!("{number:02}");
+            match *is_kept || number % 2 == 0 {
+                true => kept.push(name),
+                false => drop(world.run(delete_queue(&name))),
+            }
+        }
+        for message in &messages {
+            let alone = kept.iter().flat_map(|name| world.route_headers(name, message));
+            prop_assert_eq!(world.route_headers("h", message), Vec::from_iter(alone));
+        }
+    }
 }

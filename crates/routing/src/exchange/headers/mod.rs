@@ -9,7 +9,12 @@
 //! arguments that start with `x-` are ignored. A void argument only requires the header to be
 //! present. With no conditions, `all` matches every message and `any` matches none.
 //!
-//! Cost: proportional to the total number of conditions in the exchange's bindings.
+//! Cost: an index of the conditions' fingerprints finds the candidates, so routing costs about as
+//! much as the message's headers and the bindings that match. An `all` binding also costs as far as
+//! its conditions hold in the index's order, and bindings share that cost if they begin alike.
+
+mod fingerprint;
+mod subsets;
 
 use super::{
     BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding, ParsedProperties, Scratch,
@@ -17,13 +22,21 @@ use super::{
 use crate::arguments::{as_float, as_text};
 use crate::table::bindings::DestinationSlot;
 use crate::text;
+use smallvec::SmallVec;
+use subsets::SubsetIndex;
 use warren_model::Refusal;
 use warren_protocol::{Table, Value};
+
+/// Up to this number of bindings, testing each is faster than hashing a message's headers.
+const LINEAR_SEARCH_MAX: usize = 8;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Headers {
     /// One entry per binding. A binding's matcher data is its index in this vector.
     rules: Vec<HeadersRule>,
+    /// The bindings' numbers, by the fingerprints that they require. Boxed, because every exchange
+    /// has the size of the largest matcher.
+    index: Box<SubsetIndex>,
 }
 
 #[derive(Clone, Debug)]
@@ -32,6 +45,8 @@ struct HeadersRule {
     destination: DestinationSlot,
     any: bool,
     conditions: Box<[(Box<[u8]>, ExpectedValue)]>,
+    /// Those of the conditions, sorted and distinct.
+    fingerprints: Box<[u64]>,
 }
 
 /// An owned, parsed argument value that headers are compared with.
@@ -123,6 +138,13 @@ impl ExpectedValue {
 }
 
 impl HeadersRule {
+    /// Returns sets of fingerprints. A message that matches has all those of at least one set.
+    fn required_sets(&self) -> impl Iterator<Item = &[u64]> {
+        let each = self.any.then(|| self.fingerprints.chunks(1));
+        let all = (!self.any).then_some(&*self.fingerprints);
+        each.into_iter().flatten().chain(all)
+    }
+
     /// Returns whether the rule matches the message, and the key of the first condition that
     /// decided the result.
     fn evaluate(&self, message: &ParsedProperties<'_>) -> (bool, Option<&[u8]>) {
@@ -166,6 +188,19 @@ fn match_mode(arguments: Table<'_>) -> Result<(bool, bool), Refusal> {
     }
 }
 
+impl Headers {
+    /// Returns the numbers of the bindings that match, and rarely of others.
+    fn candidates(&self, message: &ParsedProperties<'_>) -> SmallVec<[u32; 16]> {
+        let mut numbers = SmallVec::new();
+        let present = fingerprint::of_message(message);
+        (self.index).find_subsets(&present, |number| numbers.push(number));
+        // An `any` binding is found once for each condition that holds.
+        numbers.sort_unstable();
+        numbers.dedup();
+        numbers
+    }
+}
+
 impl ExchangeType for Headers {
     fn new(_: Table<'_>, _: &str) -> Result<Self, Refusal> {
         Ok(Self::default())
@@ -179,27 +214,34 @@ impl ExchangeType for Headers {
         // Bindings are checked before they are recorded.
         let (any, with_x) = match_mode(binding.arguments).unwrap_or((false, false));
         let is_condition = |key: &[u8]| key != b"x-match" && (with_x || !key.starts_with(b"x-"));
-        let conditions = binding
-            .arguments
-            .iter()
-            .filter(|(key, _)| is_condition(key.as_bytes()));
-        let conditions = conditions
-            .map(|(key, value)| (key.as_bytes().into(), ExpectedValue::new(&value)))
-            .collect();
-        store
-            .bindings
-            .set_matcher_data(binding.number, self.rules.len() as u32);
-        self.rules.push(HeadersRule {
+        let conditions = || {
+            let arguments = binding.arguments.iter();
+            (arguments.map(|(key, value)| (key.as_bytes(), value)))
+                .filter(|(key, _)| is_condition(key))
+        };
+        let rule = HeadersRule {
             number: binding.number,
             destination: binding.destination,
             any,
-            conditions,
-        });
+            conditions: conditions()
+                .map(|(key, value)| (key.into(), ExpectedValue::new(&value)))
+                .collect(),
+            fingerprints: fingerprint::of_conditions(conditions()).as_slice().into(),
+        };
+        for set in rule.required_sets() {
+            self.index.insert(set, rule.number);
+        }
+        store
+            .bindings
+            .set_matcher_data(binding.number, self.rules.len() as u32);
+        self.rules.push(rule);
     }
 
     fn remove(&mut self, store: &mut MatcherStore<'_>, number: u32) {
         let index = store.bindings.matcher_data(number);
-        self.rules.swap_remove(index as usize);
+        for set in self.rules.swap_remove(index as usize).required_sets() {
+            self.index.remove(set, number);
+        }
         if let Some(moved) = self.rules.get(index as usize) {
             store.bindings.set_matcher_data(moved.number, index);
         }
@@ -215,12 +257,14 @@ impl ExchangeType for Headers {
             return Ok(());
         }
         let message = lookup.message.parsed()?;
-        hits.extend(
-            self.rules
-                .iter()
-                .filter(|rule| rule.evaluate(message).0)
-                .map(|rule| rule.destination),
-        );
+        let destination = |rule: &HeadersRule| rule.evaluate(message).0.then_some(rule.destination);
+        if self.rules.len() <= LINEAR_SEARCH_MAX {
+            hits.extend(self.rules.iter().filter_map(destination));
+        } else {
+            let rule = |number| &self.rules[lookup.bindings.matcher_data(number) as usize];
+            let candidates = self.candidates(message).into_iter();
+            hits.extend(candidates.map(rule).filter_map(destination));
+        }
         Ok(())
     }
 
@@ -249,5 +293,37 @@ impl ExchangeType for Headers {
 
     fn reads_message(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use warren_protocol::{OwnedTable, Properties};
+
+    #[test]
+    fn only_matching_bindings_are_candidates_in_a_grid() {
+        let cell = |row: u32, column: u32| {
+            let mut table = OwnedTable::new();
+            table.put("kind", "order");
+            table.put("row", i64::from(row));
+            table.put("column", i64::from(column));
+            table.to_bytes()
+        };
+        let mut exchange = Headers::default();
+        for number in 0..900 {
+            let arguments = cell(number / 30, number % 30);
+            let conditions = Table::parse(&arguments).unwrap().iter();
+            let conditions = conditions.map(|(key, value)| (key.as_bytes(), value));
+            (exchange.index).insert(&fingerprint::of_conditions(conditions), number);
+        }
+        let (headers, mut encoded) = (cell(2, 1), Vec::new());
+        let properties = Properties {
+            headers: Some(Table::parse(&headers).unwrap()),
+            ..Properties::default()
+        };
+        properties.encode(&mut encoded);
+        let message = ParsedProperties::new(&encoded).unwrap();
+        assert_eq!(exchange.candidates(&message)[..], [61]);
     }
 }
