@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `definition` | parses and validates parameters and URIs |
 //! | `settings`, `host` | what a link may dial, and what it needs from its node |
-//! | `plan` | derives all links, and the node that runs each, from the routing table |
+//! | `plan` | derives all links, and the node that runs each, from the routing table, and limits their number |
 //! | `authority` | whose rights a link has, and which permissions it needs |
 //! | `client` | an AMQP connection, which several links may share |
 //! | `status` | what a running link reports |
@@ -44,7 +44,9 @@ pub use definition::uri::{Address, Uri, Uris};
 pub use definition::uri_query::{KeyPassword, TlsOptions};
 pub use definition::{DefinitionError, Parameter};
 pub use host::{Dialer, Host, Stream};
-pub use plan::{Definition, Federated, Link, LinkId, LinkKind, Runner, plan};
+pub use plan::{
+    Definition, Federated, LimitError, Link, LinkId, LinkKind, Runner, check_limits, plan,
+};
 pub use settings::{HostPattern, Settings};
 pub use status::{End, Failure, Phase, Report, Status, Totals};
 pub use supervisor::Supervisor;

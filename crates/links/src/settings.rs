@@ -1,5 +1,5 @@
-//! A node's configuration of links, which limits the hosts that they dial and the files that they
-//! read.
+//! A node's configuration of links, which limits their number, the hosts that they dial and the
+//! files that they read.
 
 use crate::definition::uri::{Address, split_host};
 use crate::host::Dialer;
@@ -7,7 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
 /// A node's configuration of links.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Settings {
     /// The hosts that links may dial. `None` allows all.
     pub allowed_hosts: Option<Vec<HostPattern>>,
@@ -16,8 +16,22 @@ pub struct Settings {
     /// Whether the shovels and upstreams that are imported at startup start immediately. `None`
     /// starts those without a remote end.
     pub start_imported: Option<bool>,
+    /// The most links in one virtual host that have an author who is not an administrator.
+    pub max_per_vhost: usize,
     /// Without a dialer, links can connect only to this cluster.
     pub dialer: Option<Arc<dyn Dialer>>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            allowed_hosts: None,
+            certificate_dir: None,
+            start_imported: None,
+            max_per_vhost: 5000,
+            dialer: None,
+        }
+    }
 }
 
 impl Settings {

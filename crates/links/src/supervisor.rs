@@ -10,8 +10,9 @@
 //! Cost: none while no shovel or upstream has been started. Otherwise the supervisor wakes every
 //! [`TICK`], and plans again if the routing table has changed.
 
+use crate::definition::DefinitionError;
 use crate::host::Host;
-use crate::plan::{Definition, Link, LinkId, LinkKind, plan_with_cost};
+use crate::plan::{Definition, Link, LinkId, LinkKind, Plan};
 use crate::run::{DRAIN_TIMEOUT, Stop, Task};
 use crate::status::{Report, Status, Totals};
 use parking_lot::Mutex;
@@ -36,7 +37,7 @@ const SHUTDOWN_TIMEOUT: Duration = DRAIN_TIMEOUT.saturating_add(Duration::from_s
 
 struct Running {
     task: Arc<Task>,
-    definition: Definition,
+    definition: Result<Definition, DefinitionError>,
     handle: JoinHandle<()>,
 }
 
@@ -76,12 +77,12 @@ impl Supervisor {
 
     /// Supervises links until [`Self::shutdown`].
     pub async fn run(self: Arc<Self>) {
-        let (mut plan, mut planned_version) = (BTreeMap::new(), None);
+        let (mut plan, mut planned_version) = (Plan::default(), None);
         let (mut next_plan, mut last_leased) = (Instant::now(), Instant::now());
         while !self.is_stopping.load(Ordering::Acquire) {
             let has_states = self.host.table().has_link_states();
             if !has_states && self.running.lock().is_empty() {
-                (plan, planned_version) = (BTreeMap::new(), None);
+                (plan, planned_version) = (Plan::default(), None);
                 self.wake.notified().await;
                 continue;
             }
@@ -89,11 +90,11 @@ impl Supervisor {
                 last_leased = Instant::now();
                 let version = Some(self.host.table_version());
                 if version != planned_version && last_leased >= next_plan {
-                    let examined;
-                    (plan, examined) = plan_with_cost(&*self.host, None).await;
+                    let limit = self.host.settings().max_per_vhost;
+                    plan = Plan::new(|| self.host.table(), None, limit).await;
                     planned_version = version;
                     next_plan = Instant::now()
-                        + PAUSE_PER_OBJECT * u32::try_from(examined).unwrap_or(u32::MAX);
+                        + PAUSE_PER_OBJECT * u32::try_from(plan.cost).unwrap_or(u32::MAX);
                 }
                 self.reconcile(&plan);
             } else if last_leased.elapsed() > LEASE_GRACE && self.has_other_nodes() {
@@ -110,7 +111,7 @@ impl Supervisor {
         self.host.table().nodes().any(|node| node.id != own)
     }
 
-    fn reconcile(&self, plan: &BTreeMap<LinkId, Link>) {
+    fn reconcile(&self, plan: &Plan) {
         let runs_here = |link: &Link| link.runner.node(&*self.host) == Some(self.host.node());
         let mut running = self.running.lock();
         running.retain(|_, link| !link.handle.is_finished());
@@ -121,15 +122,15 @@ impl Supervisor {
             },
         ) in running.iter()
         {
-            let Some(link) = plan.get(id) else {
-                task.request_stop(Stop::Removed);
-                continue;
+            let is_current = |link: &Link| {
+                runs_here(link)
+                    && link.revision == task.revision
+                    && link.authority == task.authority
+                    && link.definition == *definition
             };
-            if !runs_here(link)
-                || link.revision != task.revision
-                || link.authority != task.authority
-                || link.definition.as_ref() != Ok(definition)
-            {
+            if plan.is_removed(id) {
+                task.request_stop(Stop::Removed);
+            } else if !plan.links.get(id).is_some_and(is_current) {
                 task.request_stop(Stop::Suspended);
             }
         }
@@ -137,17 +138,14 @@ impl Supervisor {
         if self.is_stopping.load(Ordering::Acquire) {
             return;
         }
-        for (id, link) in plan {
-            if let Ok(definition) = &link.definition
-                && !running.contains_key(id)
-                && runs_here(link)
-            {
-                running.insert(id.clone(), self.start(id, link, definition));
+        for (id, link) in &plan.links {
+            if !running.contains_key(id) && runs_here(link) {
+                running.insert(id.clone(), self.start(id, link));
             }
         }
     }
 
-    fn start(&self, id: &LinkId, link: &Link, definition: &Definition) -> Running {
+    fn start(&self, id: &LinkId, link: &Link) -> Running {
         let status = Status {
             since: self.host.unix_time(),
             // Spreads links over the URIs of a list.
@@ -164,9 +162,13 @@ impl Supervisor {
             totals: self.totals.clone(),
             held_bytes: self.held_bytes.clone(),
         });
+        let handle = match link.definition.clone() {
+            Ok(definition) => tokio::spawn(task.clone().run_while_permitted(definition)),
+            Err(error) => tokio::spawn(task.clone().report_invalid(error)),
+        };
         Running {
-            handle: tokio::spawn(task.clone().run_while_permitted(definition.clone())),
-            definition: definition.clone(),
+            handle,
+            definition: link.definition.clone(),
             task,
         }
     }

@@ -51,6 +51,7 @@ pub use history::Retention;
 pub use history::replay::{ReplayBinding, ReplayRound};
 pub use policy::EffectivePolicy;
 pub use policy::locator::Locator;
+pub use policy::matcher::PolicyMatcher;
 pub use policy::pattern::{Pattern, PatternError};
 pub use policy::queue_arguments::{QUEUE_VERSION, QUORUM, STREAM, check_consumer, queue_types};
 pub use policy::queue_settings::{SettingSource, is_setting_argument, is_setting_policy_key};

@@ -37,6 +37,8 @@ def node(service, tmp_path_factory):
     configuration = f"""
         [authorization]
         queue_write_checks = true
+        [links]
+        max_per_vhost = 8
         [auth]
         backends = ["internal", "oauth2", "http"]
         timeout_ms = "60s"
@@ -268,3 +270,35 @@ def test_audit_log_identifies_a_name_that_looks_like_a_token(node, site):
     for expected in ordinary, f"[redacted]#{hashlib.sha256(disguised.encode()).hexdigest()[:16]}":
         until(lambda: expected in path.read_text())
     assert disguised not in path.read_text()
+
+
+def test_links_beyond_the_limit_are_refused_or_stop_without_losing_messages(node, site):
+    def metrics():
+        with urlopen(f"http://{HOST}:{node.http}/metrics") as response:
+            return response.read().decode()
+
+    def put_set(members):
+        value = [{"upstream": "origin", "exchange": f"source{number}"} for number in range(members)]
+        site.maker.put("parameters", "federation-upstream-set", site.vhost, "many", body={"value": value})
+
+    for number in range(8):
+        site.channel.exchange_declare(f"source{number}", "topic")
+    site.subscribe()
+    site.put("federation-upstream", "origin", {"uri": site.uri.replace("guest:guest", "maker:p")})
+    put_set(8)
+    policy = {"pattern": "^f", "apply-to": "exchanges", "definition": {"federation-upstream-set": "many"}}
+    site.maker.put("policies", site.vhost, "federate", body=policy)
+    site.await_links(*["running"] * 8)
+    for exceed in lambda: put_set(9), lambda: start(site.maker, site), lambda: site.maker.put("policies", site.vhost, "federate", body=policy | {"pattern": "."}):
+        with pytest.raises(ApiError, match=r"HTTP 400.*more than 8 .*links\.max_per_vhost"):
+            exceed()
+
+    # An earlier name takes all places.
+    site.channel.exchange_declare("f", "topic")
+    assert "links.max_per_vhost" in site.await_links(*["running"] * 8, "error")[-1]["error"]
+    until(lambda: 'rabbitmq_federation_links{status="error"} 1' in metrics())
+    [waiting] = [name for name in site.names("queues") if name.startswith("federation: source7 ") and name.endswith(":fed")]
+    until(lambda: site.counts(waiting) == (0, 0))
+    assert site.channel.confirms([site.channel.publish("source7", "key", b"kept")]).popitem()[1] == "ack"
+    site.channel.exchange_delete("f")
+    assert site.take_bodies("inbox", 1) == [b"kept"]

@@ -292,6 +292,21 @@ def shovel_into_memory(driver: Driver) -> None:
     eventually(lambda: api.get("nodes", "node1")["mem_alarm"], TIMEOUT_S, "the target raises the alarm")
 
 
+@workload("Operating links")
+def links_of_a_policymaker(driver: Driver) -> None:
+    api = driver.cluster.api(1)
+    api.put("users", "maker", body={"password": "p", "tags": "policymaker"})
+    api.put("permissions", "/", "maker", body={"configure": "", "write": "", "read": ""})
+    api.put("parameters", "federation-upstream", "/", "u", body={"value": {"uri": "amqp://"}})
+    maker = driver.cluster.api(1, "maker", "p")
+    members = [{"upstream": "u", "exchange": f"e{number}"} for number in range(1000)]
+    maker.put("parameters", "federation-upstream-set", "/", "s", body={"value": members})
+    maker.put("policies", "/", "p", body={"pattern": "^x", "definition": {"federation-upstream-set": "s"}})
+    for number in range(500):
+        driver.control.exchange_declare(f"x{number}", "fanout")
+    eventually(lambda: sum(link["status"] == "paused" for link in api.get("federation-links")) == 5000, TIMEOUT_S, "the links have started")
+
+
 @workload("Direct reply-to", may_block=True)
 def unread_replies(driver: Driver) -> None:
     driver.declare("requests")
@@ -316,7 +331,7 @@ BOUNDED = {
         *("x-queue-*-locator", "x-initial-cluster-size", "x-quorum-initial-group-size"),
     ),
     "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages",),
-    "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating links", "Operating streams"),
+    "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating streams"),
     "The section describes no state of a node.": (
         *("Example", "Limits", "Guarantees", "Ordering", "Error codes", "Backups", "Reconnect to another node"),
         *("What clients see during a failure", "Addresses and load balancers"),

@@ -32,6 +32,13 @@ impl DefinitionError {
     fn of_key(key: &str, cause: impl std::fmt::Display) -> Self {
         Self(format!("{key}: {cause}"))
     }
+
+    /// Returns the failure of the first link beyond a virtual host's limit.
+    pub(crate) fn over_limit(limit: usize) -> Self {
+        Self(format!(
+            "the virtual host has more than {limit} links of users who are not administrators, so this one does not run, and further ones neither run nor are listed; narrow the policies, or raise links.max_per_vhost"
+        ))
+    }
 }
 
 /// A valid parameter of one of the components that define links.
@@ -59,13 +66,19 @@ impl Parameter {
     /// Returns whether all URIs name this cluster, so that the links cannot compete with those of
     /// another.
     pub fn is_local(&self) -> bool {
-        let is_local = |uris: &Uris| uris.iter().all(|uri| uri.address.is_none());
+        let mut lists = self.uri_lists().into_iter();
+        lists.all(|(_, uris)| uris.iter().all(|uri| uri.address.is_none()))
+    }
+
+    /// Returns each list of URIs with its key.
+    pub(crate) fn uri_lists(&self) -> Vec<(&'static str, &Uris)> {
         match self {
-            Self::Shovel(shovel) => {
-                is_local(&shovel.source_uris) && is_local(&shovel.destination_uris)
-            }
-            Self::Upstream(upstream) => is_local(&upstream.uris),
-            Self::UpstreamSet => true,
+            Self::Shovel(shovel) => vec![
+                ("src-uri", &shovel.source_uris),
+                ("dest-uri", &shovel.destination_uris),
+            ],
+            Self::Upstream(upstream) => vec![("uri", &upstream.uris)],
+            Self::UpstreamSet => Vec::new(),
         }
     }
 
@@ -88,19 +101,11 @@ impl Parameter {
     /// # Errors
     /// Names the first key that is not allowed.
     pub fn check_allowed(&self, settings: &Settings) -> Result<(), DefinitionError> {
-        let check = |key, uris: &Uris| {
+        self.uri_lists().into_iter().try_for_each(|(key, uris)| {
             let mut addresses = uris.iter().filter_map(|uri| uri.address.as_ref());
             let checked = addresses.try_for_each(|address| settings.check(address).map(drop));
             checked.map_err(|cause| DefinitionError::of_key(key, cause))
-        };
-        match self {
-            Self::Shovel(shovel) => {
-                check("src-uri", &shovel.source_uris)?;
-                check("dest-uri", &shovel.destination_uris)
-            }
-            Self::Upstream(upstream) => check("uri", &upstream.uris),
-            Self::UpstreamSet => Ok(()),
-        }
+        })
     }
 }
 

@@ -22,8 +22,8 @@ pub(crate) use pump::DRAIN_TIMEOUT;
 
 use crate::authority::Authority;
 use crate::client::{Connection, Delivery, Message};
-use crate::definition::TransferOptions;
 use crate::definition::uri::{Uri, Uris};
+use crate::definition::{DefinitionError, TransferOptions};
 use crate::host::Host;
 use crate::plan::{Definition, Federated, LinkId, LinkKind};
 use crate::status::{End, Failure, Phase, Status, Totals};
@@ -133,6 +133,12 @@ impl Task {
                 Box::pin(async move { exchange::run(&self, &link).await })
             }
         }
+    }
+
+    /// Stands in for a link that cannot run, so that it is logged and counted as failed.
+    pub(crate) async fn report_invalid(self: Arc<Self>, error: DefinitionError) {
+        self.fail(End::Source.failure(error));
+        self.stopped().await;
     }
 
     /// Tells the task to stop. A removal overrides an earlier reason.

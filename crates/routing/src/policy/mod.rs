@@ -17,6 +17,7 @@
 //! exchanges or queues. A declaration scans the virtual host's policies.
 
 pub(crate) mod locator;
+pub(crate) mod matcher;
 pub(crate) mod pattern;
 pub(crate) mod pcre;
 pub(crate) mod queue_arguments;

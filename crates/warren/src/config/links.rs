@@ -18,6 +18,8 @@ pub struct LinksSection {
     /// Whether to start the shovels and upstreams that `[definitions]` creates or changes. If unset,
     /// those without a remote end start.
     pub start_imported: Option<bool>,
+    /// The most links in one virtual host that have an author who is not an administrator.
+    pub max_per_vhost: Option<usize>,
 }
 
 impl LinksSection {
@@ -28,6 +30,7 @@ impl LinksSection {
             allowed_hosts: self.allowed_hosts.clone(),
             certificate_dir: self.certificate_dir.as_ref().and_then(resolve),
             start_imported: self.start_imported,
+            max_per_vhost: (self.max_per_vhost).unwrap_or(Settings::default().max_per_vhost),
             dialer: Some(Arc::new(NetworkDialer)),
         }
     }

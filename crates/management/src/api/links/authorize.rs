@@ -89,7 +89,19 @@ pub(crate) async fn put_policy(
         return Ok(Command::PutPolicy(policy));
     }
     let author = author_of(node, caller).await?;
-    Ok(with_author(node, author, AuthoredChange::Policy(policy)))
+    let change = AuthoredChange::Policy(policy);
+    check_limits(node, &author, &change).await?;
+    Ok(with_author(node, author, change))
+}
+
+/// Fails if `author` is not an administrator and the change would exceed a limit on links.
+pub(super) async fn check_limits(
+    node: &Node,
+    author: &Author,
+    change: &AuthoredChange,
+) -> Result<(), Error> {
+    let checked = warren_links::check_limits(node.admin().forwarding().host(), author, change);
+    (checked.await).map_err(|error| Error::bad_request(error.to_string()))
 }
 
 /// Returns the command that makes a change, and records its author if all nodes support that.

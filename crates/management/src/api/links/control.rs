@@ -32,7 +32,7 @@ impl Component {
     }
 }
 
-/// Returns the command that starts or resumes a shovel or upstream with the rights of `author`.
+/// Returns the command that starts a shovel or upstream with the rights of `author`.
 pub(super) fn start(
     node: &Node,
     author: Author,
@@ -62,6 +62,7 @@ pub(crate) async fn put_commands(
     }
     let (author, value) = (authorize::author_of(node, access).await?, value.to_string());
     let put = AuthoredChange::Parameter(key.clone(), value.clone());
+    authorize::check_limits(node, &author, &put).await?;
     Ok(Some(if is_startable(&key.component) {
         let action = LinkAction::Start { value };
         vec![put.into(), start(node, author, key.clone(), action)]
@@ -120,8 +121,12 @@ pub(crate) async fn resume(
     let json = serde_json::from_str(&value).unwrap_or_default();
     if let Some(parameter) = check_start(&node, &access, &key, &json).await? {
         let author = authorize::author_after_resume(&node, &access, &key, &parameter).await?;
-        let resume = start(&node, author, key, LinkAction::Resume { value });
-        propose_change(&node, resume).await?;
+        let resume = AuthoredChange::Link(LinkChange {
+            parameter: key,
+            action: LinkAction::Resume { value },
+        });
+        authorize::check_limits(&node, &author, &resume).await?;
+        propose_change(&node, authorize::with_author(&node, author, resume)).await?;
     }
     Ok(StatusCode::NO_CONTENT)
 }

@@ -1,0 +1,121 @@
+//! Refuses the definitions of a non-administrator that are too large or would define too many links.
+//!
+//! Declarations and concurrent requests can still exceed the number, so the plan enforces it too.
+
+use super::definitions::{Definitions, is_limited};
+use super::objects::visit_objects;
+use crate::definition::Parameter;
+use crate::host::Host;
+use std::collections::BTreeMap;
+use std::ops::Deref;
+use warren_model::author::{Author, AuthoredChange};
+use warren_model::link::{LinkAction, LinkChange, is_startable};
+use warren_routing::Table;
+
+/// Maximum size of a shovel or upstream, of which each link may hold a copy.
+const VALUE_BYTES_MAX: usize = 8 << 10;
+/// Maximum length of a list of URIs. Each link checks its permissions for every URI.
+const URIS_MAX: usize = 16;
+
+/// Why only an administrator may make a change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum LimitError {
+    /// The virtual host would have more links than this limit.
+    #[error(
+        "the virtual host would have more than {0} shovels and federation links of users who are not administrators; narrow the policies, or raise links.max_per_vhost"
+    )]
+    TooManyLinks(usize),
+    /// The value is too large.
+    #[error("only an administrator can start a shovel or upstream above {VALUE_BYTES_MAX} bytes")]
+    TooLarge,
+    /// A list of URIs is too long.
+    #[error("only an administrator can start a link with a list of more than {URIS_MAX} URIs")]
+    TooManyUris,
+}
+
+/// Checks that `author` may make a change without exceeding the limits on links.
+///
+/// # Errors
+/// Names the limit.
+pub async fn check_limits(
+    host: &dyn Host,
+    author: &Author,
+    change: &AuthoredChange,
+) -> Result<(), LimitError> {
+    let limit = host.settings().max_per_vhost;
+    check(|| host.table(), limit, author, change).await
+}
+
+pub(super) async fn check<T: Deref<Target = Table>>(
+    lock_table: impl Fn() -> T,
+    limit: usize,
+    author: &Author,
+    change: &AuthoredChange,
+) -> Result<(), LimitError> {
+    if !is_limited(Some(author)) {
+        return Ok(());
+    }
+    let vhost = match change {
+        AuthoredChange::Parameter(parameter, value)
+        | AuthoredChange::Link(LinkChange {
+            parameter,
+            action: LinkAction::Start { value } | LinkAction::Resume { value },
+        }) => {
+            check_size(&parameter.component, value)?;
+            &parameter.vhost
+        }
+        AuthoredChange::Link(_) => return Ok(()),
+        AuthoredChange::Policy(policy) => &policy.vhost,
+    };
+    let mut after = Definitions::copy(&lock_table(), vhost);
+    let previous_author = after.apply(author, change);
+    if count_limited(&lock_table, vhost, &after, limit).await <= limit {
+        return Ok(());
+    }
+    // A virtual host that is already over the limit may need several edits to get below it.
+    if is_limited(previous_author.as_ref()) {
+        let before = Definitions::copy(&lock_table(), vhost);
+        if count_limited(&lock_table, vhost, &before, limit).await > limit {
+            return Ok(());
+        }
+    }
+    Err(LimitError::TooManyLinks(limit))
+}
+
+fn check_size(component: &str, value: &str) -> Result<(), LimitError> {
+    if !is_startable(component) {
+        return Ok(());
+    }
+    if value.len() > VALUE_BYTES_MAX {
+        return Err(LimitError::TooLarge);
+    }
+    let json = serde_json::from_str(value).unwrap_or_default();
+    let parameter = Parameter::parse(component, &json).and_then(Result::ok);
+    let mut lists = parameter.iter().flat_map(Parameter::uri_lists);
+    match lists.any(|(_, uris)| uris.iter().count() > URIS_MAX) {
+        true => Err(LimitError::TooManyUris),
+        false => Ok(()),
+    }
+}
+
+/// Counts the limited links without building them. The count is not exact above `limit`.
+async fn count_limited<T: Deref<Target = Table>>(
+    lock_table: &impl Fn() -> T,
+    vhost: &str,
+    definitions: &Definitions,
+    limit: usize,
+) -> usize {
+    let shovels = definitions.shovels.values();
+    let mut count = shovels.filter(|shovel| shovel.is_limited()).count();
+    let mut by_policy: BTreeMap<&str, usize> = BTreeMap::new();
+    visit_objects(lock_table, vhost, definitions, |_, policy| {
+        if count <= limit {
+            count += *by_policy.entry(&policy.name).or_insert_with(|| {
+                let selected = definitions.select(policy).into_iter();
+                selected.filter(|selected| selected.is_limited()).count()
+            });
+        }
+    })
+    .await;
+    count
+}
