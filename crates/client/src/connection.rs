@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use warren_protocol::Method;
 
 use crate::{
-    Assembler, Error, Event, FRAME_MAX, Handshake, Login, ReceiveBuffer, ReplyMethod, Termination,
+    Decoder, Error, Event, FRAME_MAX, Handshake, Login, ReceiveBuffer, Reply, Termination,
 };
 use crate::{is_timeout, request};
 
@@ -28,7 +28,7 @@ pub struct Connection {
     pub input: ReceiveBuffer,
     /// The negotiated frame size.
     pub frame_max: u32,
-    assembler: Assembler,
+    decoder: Decoder,
     timeout: Duration,
 }
 
@@ -44,16 +44,17 @@ impl Connection {
             socket,
             input: ReceiveBuffer::default(),
             frame_max: FRAME_MAX,
-            assembler: Assembler::default(),
+            decoder: Decoder::strict(),
             timeout,
         };
         let mut handshake = Handshake::new(login);
         while let Some((bytes, expected)) = handshake.step() {
             connection.send(&bytes)?;
             if let Some(expected) = expected {
-                connection.frame_max = handshake.negotiate(connection.wait_for_reply(expected)?);
+                handshake.handle_reply(&connection.wait_for_reply(expected)?.payload)?;
             }
         }
+        connection.frame_max = handshake.tuning().frame_max;
         Ok(connection)
     }
 
@@ -86,17 +87,18 @@ impl Connection {
 
     /// Waits for the reply method called `name`. Any other reply, or a consumer cancellation, is an
     /// error. Deliveries, returns and confirms that arrive first are skipped.
-    pub fn wait_for_reply(&mut self, name: &'static str) -> Result<ReplyMethod, Error> {
+    pub fn wait_for_reply(&mut self, name: &'static str) -> Result<Reply, Error> {
         let since = Instant::now();
         loop {
             match self.event_since(name, since)? {
-                Event::Reply(reply) if reply.name() == name => return Ok(reply),
+                Event::Reply(reply) if reply.name == name => return Ok(reply),
                 other @ (Event::Reply(_) | Event::GetOk(_) | Event::Cancelled(_)) => {
                     return Err(Error::Unexpected(Box::new(other), name));
                 }
                 Event::Confirm { .. }
                 | Event::Returned(_)
                 | Event::Delivered(_)
+                | Event::Oversized { .. }
                 | Event::Blocked(_) => {}
             }
         }
@@ -111,7 +113,7 @@ impl Connection {
     /// closing.
     pub fn close_reason(&mut self) -> Option<Termination> {
         loop {
-            match self.assembler.next(&mut self.input, self.frame_max) {
+            match self.decoder.next_event(&mut self.input, self.frame_max) {
                 Ok(Some(_)) => {}
                 Ok(None) => _ = self.input.fill(&mut self.socket).ok()??,
                 Err(end) => return Some(end),
@@ -121,7 +123,7 @@ impl Connection {
 
     fn event_since(&mut self, awaited: &'static str, since: Instant) -> Result<Event, Error> {
         loop {
-            if let Some(event) = self.assembler.next(&mut self.input, self.frame_max)? {
+            if let Some(event) = self.decoder.next_event(&mut self.input, self.frame_max)? {
                 return Ok(event);
             }
             self.check_timeout(awaited, since)?;

@@ -1,4 +1,7 @@
-//! Owned representations of the broker's methods and messages, which outlive the receive buffer.
+//! The broker's methods and messages. They share the memory of the frames that they came in.
+
+use bytes::Bytes;
+use warren_protocol::Method;
 
 /// A method from the broker, with its content if it has one.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -12,67 +15,101 @@ pub enum Event {
         /// Whether the confirm is a nack.
         refused: bool,
     },
-    /// `basic.return`, with the message's body.
-    Returned(Vec<u8>),
+    /// `basic.return`, with the message's body unless that is above the decoder's limit.
+    Returned(Bytes),
     /// `basic.deliver`.
     Delivered(Delivery),
     /// `basic.get-ok`.
     GetOk(Delivery),
+    /// A delivery whose body is above the decoder's limit, and has been skipped.
+    Oversized {
+        /// The delivery tag.
+        tag: u64,
+        /// The size of the body in bytes.
+        size: u64,
+        /// The limit in bytes.
+        limit: u64,
+    },
     /// `basic.cancel`, with the consumer's tag.
-    Cancelled(String),
+    Cancelled(Bytes),
     /// `connection.blocked` or, if false, `connection.unblocked`.
     Blocked(bool),
     /// Any other method.
-    Reply(ReplyMethod),
+    Reply(Reply),
+}
+
+impl Event {
+    /// Returns the method's name in the specification.
+    pub const fn name(&self) -> &'static str {
+        match self {
+            Self::Confirm { refused: false, .. } => "basic.ack",
+            Self::Confirm { refused: true, .. } => "basic.nack",
+            Self::Returned(_) => "basic.return",
+            Self::Delivered(_) | Self::Oversized { .. } => "basic.deliver",
+            Self::GetOk(_) => "basic.get-ok",
+            Self::Cancelled(_) => "basic.cancel",
+            Self::Blocked(true) => "connection.blocked",
+            Self::Blocked(false) => "connection.unblocked",
+            Self::Reply(reply) => reply.name,
+        }
+    }
 }
 
 /// A message from a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Delivery {
     /// The consumer's tag; empty for a get.
-    pub consumer: String,
+    pub consumer: Bytes,
     /// The delivery tag.
     pub tag: u64,
     /// Whether the message may have been delivered before.
     pub redelivered: bool,
-    /// The exchange that the message was published to.
-    pub exchange: String,
-    /// The routing key.
-    pub key: String,
     /// The number of messages left in the queue. Set only for `basic.get-ok`.
     pub remaining: u32,
+    /// The message.
+    pub message: Message,
+}
+
+/// A message with its exchange and routing key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Message {
+    /// The exchange that the message is published to.
+    pub exchange: Bytes,
+    /// The routing key.
+    pub key: Bytes,
     /// The encoded property list, starting at the flags word.
-    pub properties: Vec<u8>,
+    pub properties: Bytes,
     /// The message body.
-    pub body: Vec<u8>,
+    pub body: Bytes,
 }
 
 /// A method that the broker sends in reply to one of the client's methods.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReplyMethod {
-    /// `connection.tune`, with the broker's `frame_max` in bytes (0 means unlimited).
-    Tune(u32),
-    /// `queue.declare-ok`.
-    Declared {
-        /// Messages that are ready.
-        ready: u32,
-        /// Consumers.
-        consumers: u32,
-    },
-    /// `queue.purge-ok`, with the number of messages removed.
-    Purged(u32),
-    /// Any other method, identified by its name. Its arguments are discarded.
-    Other(&'static str),
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reply {
+    /// The method's name in the specification.
+    pub name: &'static str,
+    /// The encoded method, for [`Method::decode`].
+    pub payload: Bytes,
 }
 
-impl ReplyMethod {
-    /// The method's name in the specification.
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Tune(_) => "connection.tune",
-            Self::Declared { .. } => "queue.declare-ok",
-            Self::Purged(_) => "queue.purge-ok",
-            Self::Other(name) => name,
-        }
+/// The counts in `queue.declare-ok`.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct QueueCounts {
+    /// Messages that are ready.
+    pub ready: u32,
+    /// Consumers.
+    pub consumers: u32,
+}
+
+impl QueueCounts {
+    /// Returns `None` if `payload` is not that of `queue.declare-ok`.
+    pub fn from_reply(payload: &[u8]) -> Option<Self> {
+        let Ok(Method::QueueDeclareOk(ok)) = Method::decode(payload) else {
+            return None;
+        };
+        Some(Self {
+            ready: ok.message_count,
+            consumers: ok.consumer_count,
+        })
     }
 }

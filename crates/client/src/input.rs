@@ -1,13 +1,50 @@
-//! A receive buffer that is filled by large reads, consumed from the front, and compacted before
-//! each read.
+//! The buffers that hold the bytes from a broker until they are decoded.
 
 use std::io::{self, ErrorKind, Read};
+
+use bytes::{Bytes, BytesMut};
 
 /// Number of bytes by which the buffer grows when it is full. It grows only once if the caller
 /// consumes all complete frames after each read.
 const INPUT_LEN: usize = 256 * 1024;
 
-/// A buffer for the bytes received from the broker.
+/// A buffer from which a [`Decoder`](crate::Decoder) takes its frames.
+pub trait Input {
+    /// Returns the bytes that have been read and not taken.
+    fn unread(&self) -> &[u8];
+
+    /// Removes and returns the first `count` of those bytes.
+    fn take_front(&mut self, count: usize) -> Bytes;
+}
+
+/// Frames share the buffer's memory.
+impl Input for BytesMut {
+    #[inline]
+    fn unread(&self) -> &[u8] {
+        self
+    }
+
+    #[inline]
+    fn take_front(&mut self, count: usize) -> Bytes {
+        self.split_to(count).freeze()
+    }
+}
+
+/// Frames are copied, because each read reuses the buffer's memory.
+impl Input for ReceiveBuffer {
+    fn unread(&self) -> &[u8] {
+        Self::unread(self)
+    }
+
+    fn take_front(&mut self, count: usize) -> Bytes {
+        let front = Bytes::copy_from_slice(&self.unread()[..count]);
+        self.consume(count);
+        front
+    }
+}
+
+/// A buffer for blocking sockets. It is filled by large reads, consumed from the front, and
+/// compacted before each read.
 #[derive(Debug, Default)]
 pub struct ReceiveBuffer {
     bytes: Vec<u8>,

@@ -15,8 +15,8 @@ use nix::errno::Errno;
 use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use thiserror::Error;
 use warren_client::{
-    Assembler, CloseScope, Closed, Event, FRAME_MAX, Handshake, Login, ReceiveBuffer, ReplyMethod,
-    Termination, request,
+    CloseScope, Closed, Decoder, Event, FRAME_MAX, Handshake, Limit, Login, QueueCounts,
+    ReceiveBuffer, Reply, Termination, request,
 };
 use warren_protocol::{Method, QueueDeclare, Table, TableBuilder};
 
@@ -51,7 +51,7 @@ pub struct AmqpConnection {
     /// Number of bytes of `output` that have been written.
     written: usize,
     frame_max: u32,
-    assembler: Assembler,
+    decoder: Decoder,
     end: Option<ConnectionError>,
 }
 
@@ -67,21 +67,23 @@ impl AmqpConnection {
             output: Vec::new(),
             written: 0,
             frame_max: FRAME_MAX,
-            assembler: Assembler::default(),
+            decoder: Decoder::strict(),
             end: None,
         };
         let properties = &[("connection_name", name)];
         let mut handshake = Handshake::new(Login {
             properties,
-            channel_max: 16,
+            channel_max: Limit::Exactly(16),
             ..Login::guest()
         });
         while let Some((bytes, response)) = handshake.step() {
             wire.output.extend(bytes);
             if let Some(response) = response {
-                wire.frame_max = handshake.negotiate(wire.expect(response)?);
+                let handled = handshake.handle_reply(&wire.expect(response)?.payload);
+                handled.map_err(|error| ConnectionError::Protocol(error.to_string()))?;
             }
         }
+        wire.frame_max = handshake.tuning().frame_max;
         Ok(wire)
     }
 
@@ -100,8 +102,8 @@ impl AmqpConnection {
             arguments: arguments.as_table(),
             ..request::declare_queue(queue, true)
         })?;
-        if let ReplyMethod::Declared { ready, .. } = response {
-            return Ok(ready);
+        if let Some(counts) = QueueCounts::from_reply(&response.payload) {
+            return Ok(counts.ready);
         }
         Err(ConnectionError::Protocol(format!(
             "expected queue.declare-ok, received {response:?}"
@@ -116,7 +118,7 @@ impl AmqpConnection {
         let deadline = Instant::now() + RESPONSE_TIMEOUT;
         loop {
             let event = self.next(deadline, "connection.close-ok")?;
-            if event == Event::Reply(ReplyMethod::Other("connection.close-ok")) {
+            if event.name() == "connection.close-ok" {
                 return Ok(());
             }
         }
@@ -139,21 +141,18 @@ impl AmqpConnection {
     }
 
     /// Sends a method and waits for its response.
-    pub fn call<'a>(
-        &mut self,
-        method: impl Into<Method<'a>>,
-    ) -> Result<ReplyMethod, ConnectionError> {
+    pub fn call<'a>(&mut self, method: impl Into<Method<'a>>) -> Result<Reply, ConnectionError> {
         let method = method.into();
         self.send(method);
         self.expect(request::reply_name_for(&method))
     }
 
-    fn expect(&mut self, name: &str) -> Result<ReplyMethod, ConnectionError> {
+    fn expect(&mut self, name: &str) -> Result<Reply, ConnectionError> {
         let event = self.next(Instant::now() + RESPONSE_TIMEOUT, name)?;
-        if let Event::Reply(response) = event
-            && response.name() == name
+        if let Event::Reply(response) = &event
+            && response.name == name
         {
-            return Ok(response);
+            return Ok(response.clone());
         }
         Err(ConnectionError::Protocol(format!(
             "expected {name}, received {event:?}"
@@ -241,13 +240,15 @@ impl AmqpConnection {
     /// Returns the next event, if any. A connection error is returned only after all earlier
     /// events.
     pub fn event(&mut self) -> Result<Option<Event>, ConnectionError> {
-        match self.assembler.next(&mut self.input, self.frame_max) {
+        match self.decoder.next_event(&mut self.input, self.frame_max) {
             Ok(None) => self.end.clone().map_or(Ok(None), Err),
             Ok(Some(Event::GetOk(_))) => Err(ConnectionError::Protocol(
                 "basic.get-ok without a get".to_owned(),
             )),
             Ok(event) => Ok(event),
-            Err(Termination::ProtocolViolation(why)) => Err(ConnectionError::Protocol(why)),
+            Err(Termination::ProtocolViolation(why)) => {
+                Err(ConnectionError::Protocol(why.to_string()))
+            }
             Err(Termination::Closed(Closed { scope, code, text })) => {
                 if scope == CloseScope::Connection {
                     self.send(Method::ConnectionCloseOk);

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use warren_client::{Event, ReplyMethod, request};
+use warren_client::{Event, Reply, request};
 use warren_protocol::BasicNack;
 
 use crate::body::{BodyError, Stamp};
@@ -128,10 +128,11 @@ impl<'a> Consumer<'a> {
     fn handle_event(&mut self, event: Event) -> Result<(), ConnectionError> {
         match event {
             Event::Delivered(got) => {
-                self.handle_delivery(&got.consumer, got.tag, got.redelivered, &got.body)
+                let consumer = String::from_utf8_lossy(&got.consumer);
+                self.handle_delivery(&consumer, got.tag, got.redelivered, &got.message.body)
             }
             Event::Cancelled(consumer) => {
-                let queue = self.queue(&consumer)?;
+                let queue = self.queue(&String::from_utf8_lossy(&consumer))?;
                 Err(ConnectionError::Lost(format!(
                     "the broker cancelled the consumer of {}",
                     self.shared.queues[usize::from(queue)]
@@ -140,9 +141,13 @@ impl<'a> Consumer<'a> {
             Event::Confirm { .. }
             | Event::Returned(_)
             | Event::GetOk(_)
-            | Event::Reply(ReplyMethod::Declared { .. }) => Err(ConnectionError::Protocol(
-                format!("unexpected event on a consumer connection: {event:?}"),
-            )),
+            | Event::Oversized { .. }
+            | Event::Reply(Reply {
+                name: "queue.declare-ok",
+                ..
+            }) => Err(ConnectionError::Protocol(format!(
+                "unexpected event on a consumer connection: {event:?}"
+            ))),
             Event::Reply(_) | Event::Blocked(_) => Ok(()),
         }
     }

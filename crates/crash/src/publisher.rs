@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use warren_client::{Event, ReplyMethod, request};
+use warren_client::{Event, Reply, request};
 
 use crate::body::{MIN_BODY_LEN, Stamp};
 use crate::connection::{AmqpConnection, ConnectionError};
@@ -192,9 +192,13 @@ impl<'a> Publisher<'a> {
             Event::Delivered(_)
             | Event::Cancelled(_)
             | Event::GetOk(_)
-            | Event::Reply(ReplyMethod::Declared { .. }) => Err(ConnectionError::Protocol(
-                format!("unexpected event on a publisher connection: {event:?}"),
-            )),
+            | Event::Oversized { .. }
+            | Event::Reply(Reply {
+                name: "queue.declare-ok",
+                ..
+            }) => Err(ConnectionError::Protocol(format!(
+                "unexpected event on a publisher connection: {event:?}"
+            ))),
             Event::Reply(_) | Event::Blocked(_) => Ok(()),
         }
     }

@@ -2,7 +2,7 @@
 
 use crate::config::{Config, ProcessFiles, Settings};
 use crate::node::Node;
-use bytes::{Buf, BytesMut};
+use bytes::BytesMut;
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     PKCS_ED25519,
@@ -11,12 +11,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, timeout};
+use warren_client::{Closed, Decoder, Event, FRAME_MAX, Handshake, Login, Termination, request};
 use warren_model::FeatureLevel;
-use warren_protocol::{
-    BasicConsume, BasicGet, BasicPublish, CLASS_BASIC, ConnectionOpen, ConnectionStartOk,
-    ConnectionTuneOk, FrameKind, Method, PROTOCOL_HEADER, QueueDeclare, RawFrame, ShortStr, Table,
-    parse_frame, write_content,
-};
+use warren_protocol::{BasicGet, BasicPublish, CLASS_BASIC, Method, ShortStr, write_content};
 use warren_storage::memory::Disk;
 use warren_transport::{PeerAddress, SERVER_NAME, Tls, TokioNetwork};
 
@@ -110,6 +107,7 @@ pub(crate) async fn start_at_level(max_level: FeatureLevel) -> Arc<Node> {
 pub(crate) struct TestClient {
     stream: DuplexStream,
     incoming: BytesMut,
+    decoder: Decoder,
 }
 
 impl TestClient {
@@ -122,30 +120,23 @@ impl TestClient {
         let mut amqp = Self {
             stream,
             incoming: BytesMut::new(),
+            decoder: Decoder::strict(),
         };
-        amqp.write(&PROTOCOL_HEADER).await;
-        amqp.wait_for("connection.start").await;
-        let start_ok = ConnectionStartOk {
-            client_properties: Table::EMPTY,
-            mechanism: "PLAIN".into(),
-            response: b"\0guest\0guest",
-            locale: "en_US".into(),
-        };
-        amqp.send(0, start_ok).await;
-        amqp.wait_for("connection.tune").await;
-        let tune_ok = ConnectionTuneOk {
-            channel_max: 1,
-            frame_max: 1 << 17,
-            heartbeat: 0,
-        };
-        amqp.send(0, tune_ok).await;
-        let open = ConnectionOpen {
-            virtual_host: "/".into(),
-        };
-        amqp.send(0, open).await;
-        amqp.wait_for("connection.open-ok").await;
-        amqp.send(1, Method::ChannelOpen).await;
-        amqp.wait_for("channel.open-ok").await;
+        let mut handshake = Handshake::new(Login {
+            capabilities: &[],
+            ..Login::guest()
+        });
+        while let Some((bytes, reply)) = handshake.step() {
+            amqp.write(&bytes).await;
+            if let Some(name) = reply {
+                match amqp.next_event().await {
+                    Some(Ok(Event::Reply(reply))) => {
+                        handshake.handle_reply(&reply.payload).unwrap()
+                    }
+                    other => panic!("{other:?} instead of {name}"),
+                }
+            }
+        }
         amqp
     }
 
@@ -161,12 +152,7 @@ impl TestClient {
     }
 
     pub(crate) async fn declare(&mut self, queue: &str) {
-        let declare = QueueDeclare {
-            queue: ShortStr::truncated(queue),
-            durable: true,
-            ..QueueDeclare::default()
-        };
-        self.send(1, declare).await;
+        self.send(1, request::declare_queue(queue, true)).await;
         self.wait_for("queue.declare-ok").await;
     }
 
@@ -180,17 +166,13 @@ impl TestClient {
             let (mut bytes, mut body) = (Vec::new(), n.to_be_bytes().to_vec());
             body.resize(10_000, 0);
             Method::from(publish).write(1, &mut bytes);
-            write_content(&mut bytes, 1, 1 << 17, CLASS_BASIC, &[0, 0], &body);
+            write_content(&mut bytes, 1, FRAME_MAX, CLASS_BASIC, &[0, 0], &body);
             self.write(&bytes).await;
         }
     }
 
     pub(crate) async fn consume(&mut self, queue: &str) {
-        let consume = BasicConsume {
-            queue: ShortStr::truncated(queue),
-            ..BasicConsume::default()
-        };
-        self.send(1, consume).await;
+        self.send(1, request::consume(queue, "", false)).await;
     }
 
     /// Reads frames until the method `name` arrives.
@@ -198,13 +180,10 @@ impl TestClient {
         while self.next_method().await != name {}
     }
 
-    pub(crate) async fn next_method(&mut self) -> &'static str {
-        loop {
-            let found = self.frame(method_name).await;
-            if let Some(name) = found.expect("connection closed unexpectedly") {
-                return name;
-            }
-        }
+    async fn next_method(&mut self) -> &'static str {
+        let event = self.next_event().await;
+        let event = event.expect("connection closed unexpectedly");
+        event.as_ref().map_or_else(Closed::name, Event::name)
     }
 
     /// Sends `basic.get` and returns whether the queue had a message.
@@ -221,14 +200,14 @@ impl TestClient {
         }
     }
 
-    /// Reads the next frame and decodes it with `read`. Returns `None` if the node closed the
-    /// connection.
-    pub(crate) async fn frame<T>(&mut self, read: impl Fn(&RawFrame<'_>) -> T) -> Option<T> {
+    /// Reads the next method with its content. Returns `None` at the end of the stream.
+    pub(crate) async fn next_event(&mut self) -> Option<Result<Event, Closed>> {
         loop {
-            if let Some(frame) = parse_frame(&self.incoming, 0).unwrap() {
-                let (length, found) = (frame.wire_len(), read(&frame));
-                self.incoming.advance(length);
-                return Some(found);
+            match self.decoder.next_event(&mut self.incoming, 0) {
+                Ok(Some(event)) => return Some(Ok(event)),
+                Ok(None) => {}
+                Err(Termination::Closed(closed)) => return Some(Err(closed)),
+                Err(Termination::ProtocolViolation(violation)) => panic!("{violation}"),
             }
             let more = timeout(TEST_TIMEOUT, self.stream.read_buf(&mut self.incoming)).await;
             if more.expect("timed out reading from the node").unwrap() == 0 {
@@ -239,23 +218,16 @@ impl TestClient {
 
     /// Returns the numbers of the next `count` delivered messages.
     pub(crate) async fn delivered(&mut self, count: usize) -> Vec<u32> {
-        let number = |frame: &RawFrame<'_>| {
-            let first = frame.payload.first_chunk().copied();
-            first.filter(|_| frame.kind == FrameKind::Body)
-        };
         let mut numbers = Vec::new();
         while numbers.len() < count {
-            let found = self
-                .frame(number)
-                .await
-                .expect("connection closed unexpectedly");
-            numbers.extend(found.map(u32::from_be_bytes));
+            let event = self.next_event().await;
+            if let Event::Delivered(delivery) =
+                event.expect("connection closed unexpectedly").unwrap()
+            {
+                let number = delivery.message.body.first_chunk().unwrap();
+                numbers.push(u32::from_be_bytes(*number));
+            }
         }
         numbers
     }
-}
-
-pub(crate) fn method_name(frame: &RawFrame<'_>) -> Option<&'static str> {
-    let method = (frame.kind == FrameKind::Method).then(|| Method::decode(frame.payload).unwrap());
-    method.map(|method| method.name())
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt::Arguments;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_client::{ReplyMethod, request};
+use warren_client::request;
 use warren_protocol::{BasicCancel, BasicConsume, BasicGet, BasicReject, OwnedTable, Table};
 
 /// Time within which a healthy node notices that a connection has ended.
@@ -96,7 +96,7 @@ impl Client {
         let trace = |text: Arguments<'_>| self.oracle.trace(&self.host, text);
         match got
             .as_ref()
-            .map(|got| (MessageId::from_body(&got.body), got.redelivered))
+            .map(|got| (MessageId::from_body(&got.message.body), got.redelivered))
         {
             None => trace(format_args!("finds '{queue}' empty")),
             Some((Some(id), false)) => trace(format_args!("gets {id}")),
@@ -110,10 +110,10 @@ impl Client {
     async fn wait_for_get(&mut self, until: Instant) -> ClientResult<Option<WireDelivery>> {
         loop {
             if let Some(response) = self.next_method(until).await? {
-                if response == ReplyMethod::Other("basic.get-empty") {
+                if response.name == "basic.get-empty" {
                     return Ok(None);
                 }
-                self.report_unexpected(response, "basic.get-ok");
+                self.report_unexpected(&response, "basic.get-ok");
             }
             if let Some(got) = self.get_response.take() {
                 return Ok(Some(got));
@@ -160,10 +160,10 @@ impl Client {
             consumer: self.publisher,
             queue,
             durable,
-            exchange: &got.exchange,
-            key: &got.key,
+            exchange: &String::from_utf8_lossy(&got.message.exchange),
+            key: &String::from_utf8_lossy(&got.message.key),
             redelivered: got.redelivered,
-            body: &got.body,
+            body: &got.message.body,
         };
         self.oracle.count_operation();
         let disturbed = self.oracle.last_disturbance();

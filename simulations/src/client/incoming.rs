@@ -6,30 +6,25 @@ use crate::options::node_name;
 use std::fmt;
 use tokio::io::AsyncReadExt;
 use tokio::time::{Instant, timeout_at};
-use warren_client::{CloseScope, Closed, Event as WireEvent, ReplyMethod, Termination};
-use warren_protocol::{Method, parse_frame, write_heartbeat};
+use warren_client::{CloseScope, Closed, Event as WireEvent, Reply, Termination};
+use warren_protocol::{Method, write_heartbeat};
 
 impl Client {
-    /// Reads one frame. Returns a completed response, and queues any other completed method in
-    /// `events`.
-    pub(super) async fn next_method(
-        &mut self,
-        until: Instant,
-    ) -> ClientResult<Option<ReplyMethod>> {
-        match self.next_frame(until).await? {
-            Some(WireEvent::Reply(response)) => return Ok(Some(response)),
-            Some(WireEvent::Delivered(incoming)) => {
-                self.events.push_back(Event::Delivered(incoming))
-            }
-            Some(WireEvent::GetOk(incoming)) => self.get_response = Some(incoming),
-            Some(WireEvent::Returned(body)) => self.handle_return(&body)?,
-            Some(WireEvent::Confirm {
+    /// Reads one method. Returns a response, and queues any other method in `events`.
+    pub(super) async fn next_method(&mut self, until: Instant) -> ClientResult<Option<Reply>> {
+        match self.read_event(until).await? {
+            WireEvent::Reply(response) => return Ok(Some(response)),
+            WireEvent::Delivered(incoming) => self.events.push_back(Event::Delivered(incoming)),
+            WireEvent::GetOk(incoming) => self.get_response = Some(incoming),
+            WireEvent::Returned(body) => self.handle_return(&body)?,
+            WireEvent::Confirm {
                 tag,
                 multiple,
                 refused,
-            }) => self.handle_confirm(tag, multiple, !refused),
-            Some(WireEvent::Cancelled(_)) => self.events.push_back(Event::Cancelled),
-            Some(WireEvent::Blocked(_)) | None => {}
+            } => self.handle_confirm(tag, multiple, !refused),
+            WireEvent::Cancelled(_) => self.events.push_back(Event::Cancelled),
+            // The decoder has no limit, so no message is oversized.
+            WireEvent::Blocked(_) | WireEvent::Oversized { .. } => {}
         }
         Ok(None)
     }
@@ -76,26 +71,18 @@ impl Client {
         ClientError::Lost(description)
     }
 
-    /// Reads one frame and returns the event that it completes, if any. Sends heartbeats while it
-    /// waits.
-    async fn next_frame(&mut self, until: Instant) -> ClientResult<Option<WireEvent>> {
+    /// Reads one method with its content. Sends heartbeats while it waits.
+    async fn read_event(&mut self, until: Instant) -> ClientResult<WireEvent> {
         loop {
-            match parse_frame(&self.incoming, 0) {
-                Err(error) => return Err(self.report_protocol_error(error)),
-                Ok(Some(frame)) => {
-                    let (taken, length) = (self.assembler.handle_frame(frame), frame.wire_len());
-                    let _ = self.incoming.split_to(length);
-                    return match taken {
-                        Ok(event) => Ok(event),
-                        Err(Termination::ProtocolViolation(description)) => {
-                            Err(self.report_protocol_error(description))
-                        }
-                        Err(Termination::Closed(closed)) => {
-                            Err(self.handle_close(closed, until).await)
-                        }
-                    };
-                }
+            match self.decoder.next_event(&mut self.incoming, 0) {
+                Ok(Some(event)) => return Ok(event),
                 Ok(None) => {}
+                Err(Termination::ProtocolViolation(violation)) => {
+                    return Err(self.report_protocol_error(violation));
+                }
+                Err(Termination::Closed(closed)) => {
+                    return Err(self.handle_close(closed, until).await);
+                }
             }
             let beat = self.last_write + self.heartbeat / 2;
             let wake = if self.heartbeat.is_zero() {
@@ -129,7 +116,7 @@ impl Client {
                 Method::ConnectionCloseOk,
                 ClientError::ConnectionClosed(code, text),
             ),
-            CloseScope::Channel => (
+            CloseScope::Channel(_) => (
                 Method::ChannelCloseOk,
                 ClientError::ChannelClosed(code, text),
             ),

@@ -30,7 +30,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 use turmoil::net::TcpStream;
-use warren_client::{Assembler, CHANNEL, FRAME_MAX, Handshake, Login, ReplyMethod, request};
+use warren_client::{CHANNEL, Decoder, FRAME_MAX, Handshake, Limit, Login, Reply, request};
 use warren_protocol::{
     BasicPublish, CLASS_BASIC, Method, OwnedTable, Properties, QueueDeclare, QueueUnbind, ShortStr,
     write_content,
@@ -105,7 +105,7 @@ pub struct Client {
     stream: TcpStream,
     incoming: BytesMut,
     events: VecDeque<Event>,
-    assembler: Assembler,
+    decoder: Decoder,
     /// The message from the latest `basic.get-ok`.
     get_response: Option<WireDelivery>,
     heartbeat: Duration,
@@ -193,7 +193,7 @@ impl Client {
             stream,
             incoming: BytesMut::new(),
             events: VecDeque::new(),
-            assembler: Assembler::default(),
+            decoder: Decoder::strict(),
             get_response: None,
             heartbeat: Duration::from_secs(heartbeat_s.into()),
             last_write: Instant::now(),
@@ -211,15 +211,18 @@ impl Client {
     async fn open(&mut self, heartbeat_s: u16, until: Instant) -> ClientResult<()> {
         let mut handshake = Handshake::new(Login {
             capabilities: &["consumer_cancel_notify"],
-            channel_max: 10,
-            heartbeat_s,
+            channel_max: Limit::Exactly(10),
+            // The client does not negotiate: every node must accept frames of this size.
+            frame_max: Limit::Exactly(FRAME_MAX),
+            heartbeat_s: Limit::Exactly(heartbeat_s),
             ..Login::guest()
         });
-        // The client does not negotiate: every node must accept frames of `FRAME_MAX`.
         while let Some((bytes, response)) = handshake.step() {
             self.write(&bytes, until).await?;
             if let Some(response) = response {
-                self.wait_for(response, until).await?;
+                let handled =
+                    handshake.handle_reply(&self.wait_for(response, until).await?.payload);
+                handled.map_err(|error| self.report_protocol_error(error))?;
             }
         }
         Ok(())
@@ -439,7 +442,7 @@ impl Client {
                         break Ok(Some(event));
                     }
                 }
-                Ok(Some(response)) => self.report_unexpected(response, "nothing"),
+                Ok(Some(response)) => self.report_unexpected(&response, "nothing"),
             }
         };
         let got = self.check_result("wait", since, got);
@@ -454,7 +457,7 @@ impl Client {
         let closed = match sent {
             Ok(()) => loop {
                 match self.next_method(until).await {
-                    Ok(Some(ReplyMethod::Other("connection.close-ok"))) => break Ok(()),
+                    Ok(Some(reply)) if reply.name == "connection.close-ok" => break Ok(()),
                     // Ignore anything that was in flight, including a channel close.
                     Ok(_) | Err(ClientError::ChannelClosed(..)) => {}
                     Err(failure) => break Err(failure),
@@ -471,10 +474,7 @@ impl Client {
     }
 
     /// Sends a method and returns its response.
-    async fn request_response<'m>(
-        &mut self,
-        method: impl Into<Method<'m>>,
-    ) -> ClientResult<ReplyMethod> {
+    async fn request_response<'m>(&mut self, method: impl Into<Method<'m>>) -> ClientResult<Reply> {
         let method = method.into();
         let expected = request::reply_name_for(&method);
         let since = self.oracle.now();
@@ -514,7 +514,7 @@ impl Client {
         if let Err(ClientError::ChannelClosed(..)) = &result {
             let (since, until) = (self.oracle.now(), Instant::now() + OPERATION_TIMEOUT);
             self.events.clear();
-            (self.assembler, self.get_response) = (Assembler::default(), None);
+            (self.decoder, self.get_response) = (Decoder::strict(), None);
             self.unconfirmed.clear();
             self.unacked.clear();
             (self.confirming, self.published, self.last_publish_tag) = (false, 0, 0);
@@ -559,26 +559,22 @@ impl Client {
     }
 
     /// Reads until the method named `expected` arrives.
-    async fn wait_for(
-        &mut self,
-        expected: &'static str,
-        until: Instant,
-    ) -> ClientResult<ReplyMethod> {
+    async fn wait_for(&mut self, expected: &'static str, until: Instant) -> ClientResult<Reply> {
         loop {
             if let Some(response) = self.next_method(until).await? {
-                if response.name() == expected {
+                if response.name == expected {
                     return Ok(response);
                 }
-                self.report_unexpected(response, expected);
+                self.report_unexpected(&response, expected);
             }
         }
     }
 
-    fn report_unexpected(&self, response: ReplyMethod, expected: &str) {
+    fn report_unexpected(&self, response: &Reply, expected: &str) {
         let description = format!(
             "{} got {} from {} instead of {expected}",
             self.host,
-            response.name(),
+            response.name,
             node_name(self.node)
         );
         self.oracle

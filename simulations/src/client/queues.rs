@@ -4,8 +4,10 @@
 use super::{Client, ClientResult, short};
 use crate::message::MessageId;
 use std::time::Duration;
-use warren_client::{ReplyMethod, request};
-use warren_protocol::{ExchangeDeclare, OwnedTable, QueueDeclare, QueueDelete, QueuePurge, Table};
+use warren_client::{QueueCounts, request};
+use warren_protocol::{
+    ExchangeDeclare, Method, OwnedTable, QueueDeclare, QueueDelete, QueuePurge, Table,
+};
 
 impl Client {
     /// Declares a durable queue with arguments.
@@ -79,8 +81,8 @@ impl Client {
             passive: true,
             ..request::declare_queue(queue, false)
         };
-        let ReplyMethod::Declared { ready, consumers } = self.request_response(declare).await?
-        else {
+        let reply = self.request_response(declare).await?;
+        let Some(QueueCounts { ready, consumers }) = QueueCounts::from_reply(&reply.payload) else {
             return Err(self.report_protocol_error("queue.declare-ok without counts"));
         };
         Ok((ready.into(), consumers))
@@ -97,7 +99,7 @@ impl Client {
         // A get that is retried around a leader change can hide a message for a moment.
         for _ in 0..3 {
             while let Some(got) = self.get(queue, false).await? {
-                received.extend(MessageId::from_body(&got.body));
+                received.extend(MessageId::from_body(&got.message.body));
             }
             if check(&received).is_ok() {
                 break;
@@ -113,10 +115,11 @@ impl Client {
             queue: short(queue),
             ..QueuePurge::default()
         };
-        let ReplyMethod::Purged(count) = self.request_response(purge).await? else {
+        let reply = self.request_response(purge).await?;
+        let Ok(Method::QueuePurgeOk(purged)) = Method::decode(&reply.payload) else {
             return Err(self.report_protocol_error("queue.purge-ok without counts"));
         };
-        Ok(count.into())
+        Ok(purged.message_count.into())
     }
 
     /// Deletes a queue with the `if-unused` and `if-empty` conditions.

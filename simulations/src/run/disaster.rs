@@ -246,7 +246,7 @@ async fn drain(
     while let Some(event) = client.next_event(Duration::from_secs(3)).await? {
         if let Event::Delivered(got) = event {
             client.check_delivery(queue, &got);
-            delivered.extend(MessageId::from_body(&got.body));
+            delivered.extend(MessageId::from_body(&got.message.body));
             client.ack(got.tag, false).await?;
         }
     }

@@ -286,7 +286,7 @@ impl InspectionRound {
             Some(Event::Delivered(got)) => {
                 self.consumer.check_delivery(&self.queue, &got);
                 // `check_delivery` has already reported an unreadable body.
-                if let Some(id) = MessageId::from_body(&got.body) {
+                if let Some(id) = MessageId::from_body(&got.message.body) {
                     self.model.delivered(id);
                     self.unacked.insert(got.tag, id);
                 }

@@ -242,7 +242,7 @@ async fn collect(
     let (node, before) = (ctx.any_node(), missing.len());
     let mut client = ctx.connect_to(node).await?;
     while let Some(got) = client.get(destination, true).await? {
-        if let Some(id) = MessageId::from_body(&got.body) {
+        if let Some(id) = MessageId::from_body(&got.message.body) {
             missing.remove(&id);
         }
     }

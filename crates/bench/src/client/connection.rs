@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail};
-use warren_client::{Closed, Connection, Login};
+use warren_client::{CHANNEL, Closed, Connection, Login};
 use warren_protocol::{Method, ShortStr};
 
 use crate::client::target::Target;
@@ -33,7 +33,7 @@ pub fn open(target: &Target, name: &str) -> Result<Connection> {
 
 /// Fails if `method` closes the connection or the channel, or cancels a consumer.
 pub fn ensure_not_closed(method: &Method<'_>) -> Result<()> {
-    Closed::check(method)?;
+    Closed::check(CHANNEL, method)?;
     if let Method::BasicCancel(cancel) = method {
         bail!(
             "the broker cancelled the consumer of queue number {}",

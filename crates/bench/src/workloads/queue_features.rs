@@ -179,6 +179,7 @@ fn pump(connection: &mut Connection, batch: &[u8], duration: Duration) -> Result
             other @ (Event::Confirm { .. }
             | Event::Returned(_)
             | Event::GetOk(_)
+            | Event::Oversized { .. }
             | Event::Cancelled(_)
             | Event::Blocked(_)
             | Event::Reply(_)) => bail!("unexpected event from the broker: {other:?}"),

@@ -83,7 +83,7 @@ fn serve(mut server: Connection, mut callers: u16) -> Result<()> {
     while callers > 0 {
         let rpc_request =
             next_delivery(&mut server).context("server failed to receive a request")?;
-        match Properties::parse(&rpc_request.properties)?.reply_to {
+        match Properties::parse(&rpc_request.message.properties)?.reply_to {
             Some(address) => write_message(&mut out, address, None),
             None => callers -= 1,
         }

@@ -101,7 +101,10 @@ impl<'a> StreamClient<'a> {
                     }
                     Event::Cancelled(_) => return Err(ConnectionError::Lost("cancelled".into())),
                     Event::Returned(_) => self.report(FindingClass::Returned, "a publish returned"),
-                    Event::GetOk(_) | Event::Reply(_) | Event::Blocked(_) => {}
+                    Event::GetOk(_)
+                    | Event::Oversized { .. }
+                    | Event::Reply(_)
+                    | Event::Blocked(_) => {}
                 }
             }
         }
@@ -126,9 +129,9 @@ impl<'a> StreamClient<'a> {
     }
 
     fn handle_delivery(&mut self, delivery: &Delivery) {
-        let properties = Properties::parse(&delivery.properties).unwrap_or_default();
+        let properties = Properties::parse(&delivery.message.properties).unwrap_or_default();
         let offset = properties.headers.and_then(|headers| headers.get(OFFSET));
-        let stamp = Stamp::parse(&delivery.body).ok();
+        let stamp = Stamp::parse(&delivery.message.body).ok();
         let own =
             stamp.filter(|stamp| *stamp == self.stamp(stamp.seq) && stamp.seq < self.next_seq);
         if let (Some(Value::I64(offset)), Some(stamp)) = (offset, own) {

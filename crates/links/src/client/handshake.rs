@@ -1,21 +1,18 @@
 //! Opens a connection: dials, logs in, tunes, and opens the virtual host and a channel.
 
-use super::decoder::Decoder;
-use super::sasl::{self, Mechanism};
-use super::{CHANNEL, Connection, Peer, READ_MIN, short, table};
+use super::{Connection, Peer, READ_MIN, short};
 use crate::authority::Authority;
 use crate::definition::uri::Uri;
 use crate::host::{Host, Stream};
 use crate::status::{End, Failure};
+use bytes::BytesMut;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use std::future::ready;
 use std::time::Duration;
 use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
-use warren_protocol::{
-    ConnectionOpen, ConnectionSecureOk, ConnectionStartOk, ConnectionTune, ConnectionTuneOk,
-    FRAME_MIN_SIZE, Method, OwnedTable, PROTOCOL_HEADER, Table, Value,
-};
+use warren_client::{CHANNEL, Decoder, Handshake, Limit, Login, Mechanism};
+use warren_protocol::{ConnectionTuneOk, FRAME_MIN_SIZE, Method, Table, Value};
 
 /// How long the TLS and AMQP handshakes may take together.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -94,7 +91,8 @@ impl Connection {
         Self {
             end,
             stream,
-            decoder: Decoder::new(message_max),
+            input: BytesMut::new(),
+            decoder: Decoder::bounded(message_max),
             read_size: READ_MIN,
             output: Vec::new(),
             written: 0,
@@ -110,71 +108,35 @@ impl Connection {
     }
 
     async fn handshake(&mut self, uri: &Uri, vhost: &str, name: &str) -> Result<(), Failure> {
-        self.output.extend_from_slice(&PROTOCOL_HEADER);
-        let start = self.reply().await?;
-        let Ok(Method::ConnectionStart(start)) = Method::decode(&start) else {
-            return Err(self.failure("expected connection.start"));
-        };
-        self.peer = describe_peer(start.server_properties);
-        let allowed = match uri.address {
-            Some(_) => &uri.options.mechanisms[..],
-            None => &[Mechanism::External],
-        };
-        let mechanism =
-            sasl::choose(allowed, start.mechanisms).map_err(|reason| self.failure(reason))?;
-        let response = mechanism.initial_response(&uri.user, &uri.password);
-        let properties = client_properties(name);
-        let start_ok = ConnectionStartOk {
-            client_properties: table(&properties),
-            mechanism: mechanism.name().into(),
-            response: &response,
-            locale: "en_US".into(),
-        };
-        let mut tune = self.call(0, start_ok).await?;
-        if let Ok(Method::ConnectionSecure(_)) = Method::decode(&tune)
-            && let Some(response) = mechanism.challenge_response(&uri.password)
-        {
-            tune = self
-                .call(
-                    0,
-                    ConnectionSecureOk {
-                        response: &response,
-                    },
-                )
-                .await?;
+        let properties = [
+            ("product", "Warren"),
+            ("version", env!("CARGO_PKG_VERSION")),
+            ("connection_name", name),
+        ];
+        let mut handshake = Handshake::new(login(uri, vhost, &properties));
+        while let Some((bytes, reply)) = handshake.step() {
+            self.output.extend_from_slice(&bytes);
+            if reply.is_none() {
+                // The step is `connection.tune-ok`, after which the broker expects heartbeats.
+                self.apply_tuning(handshake.tuning());
+                continue;
+            }
+            let reply = self.reply().await?;
+            (handshake.handle_reply(&reply)).map_err(|error| self.failure(error))?;
+            if let Ok(Method::ConnectionStart(start)) = Method::decode(&reply) {
+                self.peer = describe_peer(start.server_properties);
+            }
         }
-        let Ok(Method::ConnectionTune(tune)) = Method::decode(&tune) else {
-            return Err(self.failure("expected connection.tune"));
-        };
-        self.tune(uri, &tune);
-        self.call(
-            0,
-            ConnectionOpen {
-                virtual_host: short(vhost),
-            },
-        )
-        .await
-        .map(drop)
+        Ok(())
     }
 
-    fn tune(&mut self, uri: &Uri, offer: &ConnectionTune) {
-        self.frame_max = lower_limit(uri.options.frame_max, offer.frame_max).max(FRAME_MIN_SIZE);
-        // A connection inside this process cannot fail silently.
-        let heartbeat = if uri.address.is_some() {
-            lower_limit(uri.options.heartbeat_s, offer.heartbeat)
-        } else {
-            0
-        };
-        let channel_max = lower_limit(uri.options.channel_max, offer.channel_max);
-        self.channel_max = lower_limit(channel_max, u16::MAX);
-        let tune_ok = ConnectionTuneOk {
-            channel_max,
-            frame_max: self.frame_max,
-            heartbeat,
-        };
-        self.send(0, tune_ok);
-        self.heartbeat = (heartbeat > 0).then(|| {
-            let period = Duration::from_secs(heartbeat.into()) / 2;
+    fn apply_tuning(&mut self, tuning: ConnectionTuneOk) {
+        self.frame_max = tuning.frame_max;
+        if tuning.channel_max > 0 {
+            self.channel_max = tuning.channel_max;
+        }
+        self.heartbeat = (tuning.heartbeat > 0).then(|| {
+            let period = Duration::from_secs(tuning.heartbeat.into()) / 2;
             let mut timer = interval_at(Instant::now() + period, period);
             timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
             timer
@@ -198,12 +160,25 @@ fn dial(host: &dyn Host, authority: &Authority, end: End, uri: &Uri) -> Dialing 
     })
 }
 
-/// Returns the lower of two limits, where 0 means unlimited.
-fn lower_limit<T: Ord + Default>(a: T, b: T) -> T {
-    if a == T::default() || b == T::default() {
-        a.max(b)
-    } else {
-        a.min(b)
+fn login<'a>(uri: &'a Uri, vhost: &'a str, properties: &'a [(&str, &str)]) -> Login<'a> {
+    let options = &uri.options;
+    let (mechanisms, heartbeat_s) = match uri.address {
+        Some(_) => (&options.mechanisms[..], Limit::AtMost(options.heartbeat_s)),
+        // A connection inside this process cannot fail silently.
+        None => (&[Mechanism::External][..], Limit::Exactly(0)),
+    };
+    Login {
+        user: uri.user.as_bytes(),
+        password: uri.password.as_bytes(),
+        mechanisms: Some(mechanisms),
+        vhost: short(vhost),
+        properties,
+        capabilities: &CAPABILITIES,
+        channel_max: Limit::AtMost(options.channel_max),
+        frame_max: Limit::AtMost(options.frame_max),
+        heartbeat_s,
+        // Each link on a shared connection opens its own.
+        opens_channel: false,
     }
 }
 
@@ -220,15 +195,4 @@ fn describe_peer(properties: Table<'_>) -> Peer {
         peer.has_consumer_priorities = matches!(priorities, Some(Value::Bool(true)));
     }
     peer
-}
-
-fn client_properties(name: &str) -> Vec<u8> {
-    let capabilities: OwnedTable = CAPABILITIES.into_iter().map(|name| (name, true)).collect();
-    let mut properties = OwnedTable::new();
-    properties
-        .put("product", "Warren")
-        .put("version", env!("CARGO_PKG_VERSION"))
-        .put("connection_name", name)
-        .put("capabilities", capabilities);
-    properties.to_bytes()
 }

@@ -1,26 +1,24 @@
-//! An AMQP client connection for one end of a link.
+//! An AMQP client connection for one end of a link. `warren_client` has the handshake and the
+//! decoder, and this module adds the socket, heartbeats and timeouts.
 //!
 //! The owner drives it: it queues methods with [`Connection::send`], waits in
 //! [`Connection::poll_io`], and then takes all events with [`Connection::next_event`]. One task can
 //! thus serve both ends. [`Connection::call`] does all three for a request with a reply.
 
-mod decoder;
 mod handshake;
 mod multiplexer;
 mod pool;
 #[cfg(test)]
 mod pool_tests;
-pub(crate) mod sasl;
 mod topology;
 
-pub(crate) use decoder::{Delivery, Event, Message};
 pub use pool::ConnectionPool;
-pub(crate) use topology::{QueueCounts, passive_queue, short, table};
+pub(crate) use topology::{passive_queue, short, table};
 
+use crate::definition::uri::FRAME_MAX;
 use crate::host::Stream;
 use crate::status::{End, Failure};
-use bytes::Bytes;
-use decoder::Decoder;
+use bytes::{Bytes, BytesMut};
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
@@ -28,13 +26,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::{Interval, timeout};
+use warren_client::{CHANNEL, CloseScope, Closed, Decoder, Event, Message, Termination, Violation};
 use warren_protocol::{
     BasicCancel, BasicNack, BasicPublish, CLASS_BASIC, ConnectionClose, Method, ShortStr,
     write_content, write_heartbeat,
 };
 
-/// The channel that carries messages.
-pub(crate) const CHANNEL: u16 = 1;
 /// How long a broker may take to reply to a request.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a broker may take to reply to `connection.close`. Acknowledgements can wait behind a
@@ -60,6 +57,7 @@ pub(crate) struct Peer {
 pub(crate) struct Connection {
     end: End,
     stream: Box<dyn Stream>,
+    input: BytesMut,
     decoder: Decoder,
     read_size: usize,
     output: Vec<u8>,
@@ -147,7 +145,7 @@ impl Connection {
         let reply = async {
             loop {
                 match self.next_event()? {
-                    Some(Event::Reply(payload)) => return Ok(payload),
+                    Some(Event::Reply(reply)) => return Ok(reply.payload),
                     Some(_) => {}
                     None => poll_fn(|cx| self.poll_io(cx, true)).await?,
                 }
@@ -165,34 +163,34 @@ impl Connection {
     /// connection is a failure with a reply code.
     pub(crate) fn next_event(&mut self) -> Result<Option<Event>, Failure> {
         loop {
-            let event = self.decoder.next_event().map_err(|reason| {
-                self.is_open = false;
-                self.failure(reason)
-            })?;
-            match event {
-                Some(Event::Blocked(is_blocked)) => self.is_blocked = is_blocked,
-                Some(Event::Closed {
-                    channel,
-                    code,
-                    text,
-                }) => {
-                    let closed = if channel == 0 {
-                        self.is_open = false;
-                        self.send(0, Method::ConnectionCloseOk);
-                        "connection"
-                    } else {
-                        self.send(channel, Method::ChannelCloseOk);
-                        "channel"
-                    };
-                    return Err(Failure {
-                        reply_code: Some(code),
-                        ..self.failure(format_args!(
-                            "the broker closed the {closed}: {code} {text}"
-                        ))
-                    });
+            let violation = match self.decoder.next_event(&mut self.input, FRAME_MAX) {
+                Ok(Some(Event::Blocked(is_blocked))) => {
+                    self.is_blocked = is_blocked;
+                    continue;
                 }
-                event => return Ok(event),
+                // A link sends no `basic.get`, and its next acknowledgement would cover the message.
+                Ok(Some(Event::GetOk(_))) => Violation::UnexpectedHeader,
+                Ok(event) => return Ok(event),
+                Err(Termination::Closed(closed)) => return Err(self.confirm_close(&closed)),
+                Err(Termination::ProtocolViolation(violation)) => violation,
+            };
+            self.is_open = false;
+            return Err(self.failure(violation));
+        }
+    }
+
+    /// Answers the broker's close, and returns it as a failure.
+    fn confirm_close(&mut self, closed: &Closed) -> Failure {
+        match closed.scope {
+            CloseScope::Connection => {
+                self.is_open = false;
+                self.send(0, Method::ConnectionCloseOk);
             }
+            CloseScope::Channel(channel) => self.send(channel, Method::ChannelCloseOk),
+        }
+        Failure {
+            reply_code: Some(closed.code),
+            ..self.failure(closed)
         }
     }
 
@@ -252,7 +250,7 @@ impl Connection {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let input = &mut self.decoder.input;
+        let input = &mut self.input;
         if input.capacity() - input.len() < READ_MIN / 2 {
             input.reserve(self.read_size);
         }

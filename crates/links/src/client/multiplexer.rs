@@ -7,7 +7,7 @@
 //! - Nothing is sent on a closed channel, because the broker would close the whole connection.
 //! - A channel number is reused only after the broker has confirmed the channel's close.
 
-use super::{CHANNEL, OUTPUT_KEPT_MAX, return_deliveries};
+use super::{OUTPUT_KEPT_MAX, return_deliveries};
 use crate::definition::uri::FRAME_MAX;
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task;
+use warren_client::CHANNEL;
 use warren_protocol::{
     ChannelClose, FrameError, FrameKind, Method, RawFrame, parse_frame, write_frame,
 };

@@ -8,7 +8,7 @@
 //! and uses its own connection from then on, so that its deliveries are requeued only once.
 
 use super::multiplexer::{ChannelStream, Multiplexer};
-use super::{CHANNEL, Connection, Peer};
+use super::{Connection, Peer};
 use crate::definition::uri::Uri;
 use crate::status::{End, Failure};
 use futures::future::BoxFuture;
@@ -22,6 +22,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::task;
 use tokio::time::{Instant, Sleep, sleep};
+use warren_client::CHANNEL;
 
 /// The most links on one connection. It limits how many links one failure interrupts.
 const LINKS_MAX: u16 = 256;
@@ -165,7 +166,7 @@ async fn serve(
         end: connection.end,
         peer: connection.peer.clone(),
         frame_max: connection.frame_max,
-        message_max: connection.decoder.message_max,
+        message_max: connection.decoder.message_max(),
     };
     // Under the group's lock, so that no link sees the connection as neither open nor opening.
     {
@@ -199,7 +200,7 @@ impl Driver {
         loop {
             let mut multiplexer = self.multiplexer.lock();
             multiplexer.register_driver(cx.waker());
-            multiplexer.receive(&mut self.connection.decoder.input);
+            multiplexer.receive(&mut self.connection.input);
             if multiplexer.failure().is_some() {
                 self.connection.is_open = false;
                 return Poll::Ready(());

@@ -1,5 +1,5 @@
 use super::pool::UNREAD_BYTES_MAX;
-use super::{CHANNEL, Connection, ConnectionPool, Event};
+use super::{Connection, ConnectionPool};
 use crate::definition::uri::Uri;
 use crate::status::End;
 use futures::FutureExt;
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::sleep;
+use warren_client::{CHANNEL, Event};
 use warren_protocol::{
     BasicAck, BasicConsume, BasicDeliver, CLASS_BASIC, ChannelClose, ConnectionClose, Method,
     parse_frame, write_content,
@@ -90,7 +91,7 @@ async fn send(link: &mut Connection, method: impl Into<Method<'_>>) {
 async fn next_delivery(link: &mut Connection) -> u64 {
     loop {
         match link.next_event().unwrap() {
-            Some(Event::Delivery(delivery)) => return delivery.tag,
+            Some(Event::Delivered(delivery)) => return delivery.tag,
             Some(_) => {}
             None => poll_fn(|cx| link.poll_io(cx, true)).await.unwrap(),
         }

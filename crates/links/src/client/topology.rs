@@ -1,29 +1,10 @@
 //! Requests about exchanges and queues, which a link makes before it consumes.
 
-use super::{CHANNEL, Connection};
+use super::Connection;
 use crate::status::Failure;
 use bytes::Bytes;
+use warren_client::{CHANNEL, QueueCounts};
 use warren_protocol::{ExchangeDeclare, Method, NOT_FOUND, QueueDeclare, ShortStr, Table};
-
-/// The counts in `queue.declare-ok`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct QueueCounts {
-    pub(crate) ready: u32,
-    pub(crate) consumers: u32,
-}
-
-impl QueueCounts {
-    /// Returns `None` if `payload` is not that of `queue.declare-ok`.
-    pub(crate) fn from_reply(payload: &[u8]) -> Option<Self> {
-        let Ok(Method::QueueDeclareOk(ok)) = Method::decode(payload) else {
-            return None;
-        };
-        Some(Self {
-            ready: ok.message_count,
-            consumers: ok.consumer_count,
-        })
-    }
-}
 
 /// Converts a name whose length has been checked.
 pub(crate) fn short(name: &str) -> ShortStr<'_> {

@@ -2,11 +2,11 @@
 //! its credentials.
 
 use super::uri_query::{ConnectionOptions, Query, TlsOptions};
-use crate::client::sasl::Mechanism;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use std::fmt;
 use std::net::Ipv6Addr;
 use std::time::Duration;
+use warren_client::Mechanism;
 use warren_protocol::ShortStr;
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC

@@ -2,10 +2,10 @@
 //! `shared_connection`. No error quotes a key or a value, because either may be part of a password.
 
 use super::uri::{FRAME_MAX, decode};
-use crate::client::sasl::Mechanism;
 use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
+use warren_client::Mechanism;
 use warren_protocol::{FRAME_MIN_SIZE, ShortStr};
 
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -87,7 +87,7 @@ impl Query {
             let value = decode(value)?;
             if key == "auth_mechanism" {
                 let invalid = "auth_mechanism must be plain, amqplain, external or crdemo";
-                mechanisms.push(Mechanism::from_option(&value).ok_or(invalid)?);
+                mechanisms.push(parse_mechanism(&value).ok_or(invalid)?);
             } else if !seen.contains(&key) {
                 // As in RabbitMQ, the first value of a repeated option applies.
                 query.set(key, &value)?;
@@ -161,6 +161,18 @@ impl TlsOptions {
             _ => return Err(UNKNOWN_OPTION),
         }
         Ok(())
+    }
+}
+
+/// Parses a value of `auth_mechanism`, which may name its Erlang module.
+fn parse_mechanism(value: &str) -> Option<Mechanism> {
+    let name = value.strip_prefix("amqp_auth_mechanisms:").unwrap_or(value);
+    match name.to_ascii_lowercase().as_str() {
+        "plain" => Some(Mechanism::Plain),
+        "amqplain" => Some(Mechanism::AmqPlain),
+        "external" => Some(Mechanism::External),
+        "crdemo" => Some(Mechanism::ChallengeDemo),
+        _ => None,
     }
 }
 

@@ -1,10 +1,11 @@
 //! Checks a destination before anything is consumed for it.
 
 use super::pump::Unroutable;
-use crate::client::{CHANNEL, Connection, short, table};
+use crate::client::{Connection, short, table};
 use crate::definition::AckMode;
 use crate::definition::shovel::Destination;
 use crate::status::Failure;
+use warren_client::CHANNEL;
 use warren_protocol::{ACCESS_REFUSED, ConfirmSelect, ExchangeDeclare, QueueDeclare};
 
 /// Where a link publishes.

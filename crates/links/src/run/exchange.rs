@@ -16,7 +16,7 @@ use super::pump::{OUTPUT_MAX, Pump};
 use super::subscription::{Consumer, Subscription};
 use super::upstream_queues::UpstreamQueues;
 use super::{Endpoint, Flow, Stop, Task, Transfer, headers};
-use crate::client::{CHANNEL, Connection, Delivery, Message, short, table};
+use crate::client::{Connection, short, table};
 use crate::definition::TransferOptions;
 use crate::definition::uri::Uris;
 use crate::plan::{Federated, LinkId, LinkKind};
@@ -25,6 +25,7 @@ use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_client::{CHANNEL, Delivery, Message};
 use warren_protocol::{
     COMMAND_INVALID, ExchangeBind, ExchangeDeclare, ExchangeDelete, ExchangeUnbind, Method,
     OwnedTable, PRECONDITION_FAILED, Properties, QueueBind, ShortStr,

@@ -21,7 +21,7 @@ mod upstream_queues;
 pub(crate) use pump::DRAIN_TIMEOUT;
 
 use crate::authority::Authority;
-use crate::client::{Connection, Delivery, Message};
+use crate::client::Connection;
 use crate::definition::uri::{Uri, Uris};
 use crate::definition::{DefinitionError, TransferOptions};
 use crate::host::Host;
@@ -38,6 +38,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 use subscription::Subscription;
 use tokio::sync::watch;
+use warren_client::{Delivery, Message};
 use warren_model::FeatureLevel;
 use warren_model::link::{LinkAction, LinkChange, ProgressChange};
 use warren_routing::LinkProgress;

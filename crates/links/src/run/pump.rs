@@ -14,7 +14,7 @@
 
 use super::held_bytes::{HeldBytes, LINK_BYTES_MAX};
 use super::subscription::{Consumer, Retention, Subscription, stream_offset};
-use crate::client::{CHANNEL, Connection, Delivery, Event, Message, QueueCounts, short};
+use crate::client::{Connection, short};
 use crate::definition::AckMode;
 use crate::status::{End, Failure};
 use std::collections::{BTreeMap, VecDeque};
@@ -23,6 +23,7 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 use tokio::time::{Sleep, sleep, timeout};
+use warren_client::{CHANNEL, Delivery, Event, Message, QueueCounts};
 use warren_protocol::{
     BasicAck, BasicCancel, BasicNack, CONNECTION_FORCED, CONTENT_TOO_LARGE, FRAME_ERROR, Method,
     PRECONDITION_FAILED,
@@ -283,7 +284,7 @@ impl Pump {
         self.handle_destination()?;
         while let Some(event) = self.next_source_event()? {
             match event {
-                Event::Delivery(delivery) => {
+                Event::Delivered(delivery) => {
                     if self.admit(delivery.tag)? {
                         let (tag, offset) = (delivery.tag, self.offset_of(&delivery));
                         self.hold(tag, offset, convert(delivery))?;
@@ -297,15 +298,15 @@ impl Pump {
                         self.hold(tag, None, Err(End::Source.failure(reason)))?;
                     }
                 }
-                Event::Cancelled => {
+                Event::Cancelled(_) => {
                     self.subscription.consumer = None;
                     return Err(End::Source.failure("the broker cancelled the consumer; the queue was deleted or is unavailable, or a delivery timed out"));
                 }
-                Event::Reply(payload) => self.handle_reply(&payload),
-                Event::Returned
+                Event::Reply(reply) => self.handle_reply(&reply.payload),
+                Event::Returned(_)
                 | Event::Confirm { .. }
                 | Event::Blocked(_)
-                | Event::Closed { .. } => {}
+                | Event::GetOk(_) => {}
             }
         }
         self.publish();
@@ -349,20 +350,20 @@ impl Pump {
                 Event::Confirm {
                     tag,
                     multiple,
-                    accepted,
-                } => self.confirm(tag, multiple, accepted),
+                    refused,
+                } => self.confirm(tag, multiple, !refused),
                 // A return precedes the message's confirm, so the message is not acknowledged.
-                Event::Returned if self.unroutable == Unroutable::Fail => {
+                Event::Returned(_) if self.unroutable == Unroutable::Fail => {
                     let reason = "a message was returned; the queue was deleted";
                     return Err(End::Destination.failure(reason));
                 }
-                Event::Returned => self.counts.unroutable += 1,
-                Event::Delivery(_)
+                Event::Returned(_) => self.counts.unroutable += 1,
+                Event::Delivered(_)
                 | Event::Oversized { .. }
-                | Event::Cancelled
+                | Event::Cancelled(_)
                 | Event::Reply(_)
                 | Event::Blocked(_)
-                | Event::Closed { .. } => {}
+                | Event::GetOk(_) => {}
             }
         }
         let needs_confirms =

@@ -1,13 +1,14 @@
 use super::held_bytes::{HeldBytes, NODE_BYTES_MAX};
 use super::pump::{Pump, Unroutable};
 use super::subscription::{self, Consumer, Retention, Subscription};
-use crate::client::{CHANNEL, Connection, Delivery, Message};
+use crate::client::Connection;
 use crate::definition::AckMode;
 use crate::status::{End, Failure};
 use futures::FutureExt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use warren_client::{CHANNEL, Delivery, Message};
 use warren_protocol::{
     BasicAck, BasicDeliver, BasicNack, BasicReturn, CLASS_BASIC, ChannelClose, FrameKind, Method,
     parse_frame, write_content,

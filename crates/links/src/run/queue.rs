@@ -8,7 +8,7 @@ use super::destination::Target;
 use super::pump::Pump;
 use super::subscription::{self, Subscription};
 use super::{Endpoint, Task, Transfer, headers};
-use crate::client::{CHANNEL, Connection, Delivery, Message, passive_queue, short, table};
+use crate::client::{Connection, passive_queue, short, table};
 use crate::definition::TransferOptions;
 use crate::definition::uri::Uris;
 use crate::plan::Federated;
@@ -16,6 +16,7 @@ use crate::status::{End, Failure};
 use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_client::{CHANNEL, Delivery, Message};
 use warren_protocol::{OwnedTable, Properties, QueueDeclare, Table, Value};
 use warren_routing::RECEIVED_FROM;
 

@@ -8,7 +8,7 @@ use super::pump::Pump;
 use super::stream_position::PositionTracker;
 use super::subscription::{Consumer, Retention, Subscription};
 use super::{Endpoint, Flow, Task, Transfer, destination, headers};
-use crate::client::{CHANNEL, Connection, Delivery, Message, passive_queue, short};
+use crate::client::{Connection, passive_queue, short};
 use crate::definition::TransferOptions;
 use crate::definition::shovel::{Destination, Limit, Shovel, Source};
 use crate::definition::uri::Uris;
@@ -17,6 +17,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use warren_client::{CHANNEL, Delivery, Message};
 use warren_model::link::LinkAction;
 use warren_protocol::{OwnedTable, QueueBind, QueueDeclare};
 

@@ -10,7 +10,7 @@
 
 use super::subscription::{Consumer, Retention, Subscription, stream_offset};
 use super::{Endpoint, Task, headers};
-use crate::client::{CHANNEL, Connection, Event, short, table};
+use crate::client::{Connection, short, table};
 use crate::definition::AckMode;
 use crate::definition::uri::Uris;
 use crate::status::{End, Failure};
@@ -19,6 +19,7 @@ use std::future::poll_fn;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
+use warren_client::{CHANNEL, Event};
 use warren_model::link::{ProgressChange, StreamPosition};
 use warren_model::stream::OFFSET;
 use warren_protocol::{BasicCancel, BasicNack, PRECONDITION_FAILED, Value};
@@ -343,7 +344,7 @@ async fn probe(
 async fn next_delivery(source: &mut Connection) -> Result<Probe, Failure> {
     loop {
         match source.next_event()? {
-            Some(Event::Delivery(delivery)) => {
+            Some(Event::Delivered(delivery)) => {
                 let offset = stream_offset(&delivery.message);
                 return Ok(offset.map_or(Probe::NotStream, |_| Probe::Delivered(offset)));
             }

@@ -1,10 +1,11 @@
 //! A link's consumer at its source.
 
-use crate::client::{CHANNEL, Connection, Message, short, table};
+use crate::client::{Connection, short, table};
 use crate::definition::AckMode;
 use crate::status::Failure;
 use std::time::Duration;
 use tokio::time::timeout;
+use warren_client::{CHANNEL, Message};
 use warren_model::stream::OFFSET;
 use warren_protocol::{BasicConsume, BasicQos, Method, Properties};
 

@@ -9,10 +9,11 @@
 
 use super::exchange::COMMAND_CHANNEL;
 use super::pump::Pump;
-use crate::client::{CHANNEL, Connection, passive_queue, short, table};
+use crate::client::{Connection, passive_queue, short, table};
 use crate::status::Failure;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_client::CHANNEL;
 use warren_protocol::{
     PRECONDITION_FAILED, QueueBind, QueueDeclare, QueueDelete, QueueUnbind, ShortStr,
 };

@@ -409,7 +409,6 @@ mod tests {
     use crate::testing::{TestClient, start};
     use std::sync::Arc;
     use warren_model::Command;
-    use warren_protocol::Method;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
     async fn snapshot_without_user_or_vhost_closes_connection() {
@@ -435,13 +434,8 @@ mod tests {
             deleted.unwrap();
             *node.messenger.sessions.write() = sessions;
             wiring.replaced(0);
-            let code = client.frame(|frame| {
-                let Ok(Method::ConnectionClose(close)) = Method::decode(frame.payload) else {
-                    panic!("{frame:?}")
-                };
-                close.reply_code
-            });
-            assert_eq!(code.await, Some(320));
+            let closed = client.next_event().await.unwrap().unwrap_err();
+            assert_eq!((closed.name(), closed.code), ("connection.close", 320));
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::repository::Repository;
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-test-support", &[]),
     ("warren-protocol", &[]),
+    ("warren-client", &["warren-protocol"]),
     ("warren-auth", &[]),
     ("warren-auth-backends", &["warren-auth"]),
     ("warren-model", &["warren-protocol"]),
@@ -26,7 +27,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-stream-protocol", &["warren-amqp10"]),
     ("warren-routing", &["warren-model"]),
     ("warren-queue", &["warren-model"]),
-    ("warren-links", &["warren-routing"]),
+    ("warren-links", &["warren-routing", "warren-client"]),
     ("warren-placement", &["warren-model"]),
     ("warren-passwords", &["warren-model"]),
     ("warren-storage", &["warren-model", "warren-test-support"]),
@@ -70,7 +71,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "warrenctl",
         &["warren-node", "warren-management", "warren-certificates"],
     ),
-    ("warren-client", &["warren-protocol"]),
     (
         "warren-bench",
         &["warren-node", "warren-management", "warren-client"],

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context as _, Result, bail};
 use serde_json::Value;
-use warren_client::{Connection, Event, Login, ReplyMethod, request};
+use warren_client::{Connection, Event, Login, request};
 use warren_protocol::Table;
 
 use super::health;
@@ -128,10 +128,10 @@ fn receive(node: &Node, queue: &str) -> Result<Vec<u8>> {
     // Close by hand, because `close` would ignore a duplicate delivery.
     connection.send(&request::frame(request::close()))?;
     let event = connection.event("connection.close-ok")?;
-    if event != Event::Reply(ReplyMethod::Other("connection.close-ok")) {
+    if event.name() != "connection.close-ok" {
         bail!("expected connection.close-ok, received {event:?}");
     }
-    Ok(delivery.body)
+    Ok(delivery.message.body.into())
 }
 
 fn remove(declaring: &mut Connection, name: &str) -> Result<()> {

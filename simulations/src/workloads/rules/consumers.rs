@@ -70,7 +70,7 @@ async fn collect_consumer_tags(
     let mut tags = Vec::new();
     while let Some(event) = client.next_event(idle_timeout).await? {
         if let Event::Delivered(delivery) = event {
-            tags.push(delivery.consumer);
+            tags.push(String::from_utf8_lossy(&delivery.consumer).into_owned());
         }
     }
     Ok(tags)

@@ -28,7 +28,7 @@ pub(super) async fn run(scenario: &Scenario, ctx: &mut WorkloadContext) -> Scena
             .await?;
         ctx.think().await;
         while let Some(request) = server.get(&scenario.queue, false).await? {
-            let properties = Properties::parse(&request.properties).unwrap_or_default();
+            let properties = Properties::parse(&request.message.properties).unwrap_or_default();
             let address = properties.reply_to.unwrap_or_default().to_string_lossy();
             awaited.insert(server.publish("", &address, false).await?);
             server.ack(request.tag, false).await?;
@@ -37,7 +37,7 @@ pub(super) async fn run(scenario: &Scenario, ctx: &mut WorkloadContext) -> Scena
     server.close().await?;
     while let Some(event) = caller.next_event(Deadline::LATE_MAX).await? {
         if let Event::Delivered(reply) = event
-            && !MessageId::from_body(&reply.body).is_some_and(|id| awaited.remove(&id))
+            && !MessageId::from_body(&reply.message.body).is_some_and(|id| awaited.remove(&id))
         {
             let description = "a reply was duplicated or delivered to the wrong caller";
             scenario.report(Breach::always(description.into()));

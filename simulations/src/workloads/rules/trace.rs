@@ -242,7 +242,7 @@ async fn roll_back_ack(client: &mut Client, tag: u64) -> ScenarioResult {
 }
 
 fn id_of(got: &WireDelivery) -> Result<MessageId, Breach> {
-    MessageId::from_body(&got.body).ok_or_else(|| Breach {
+    MessageId::from_body(&got.message.body).ok_or_else(|| Breach {
         description: "a message body was modified".into(),
         steady_from: None,
     })

@@ -11,17 +11,17 @@
 
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, timeout_at};
-use warren_client::{Assembler, Closed, Event, Handshake, ReplyMethod, Termination, request};
+use warren_client::{Closed, Decoder, Event, Handshake, Login, Reply, Termination, request};
 use warren_model::Refusal;
 use warren_node::Node;
 use warren_protocol::{
     BasicGet, BasicNack, CONNECTION_FORCED, INTERNAL_ERROR, Method, NOT_ALLOWED, QueueDeclare,
-    QueueDelete, QueuePurge, RESOURCE_ERROR, ShortStr, parse_frame, reply_name,
+    QueueDelete, QueuePurge, RESOURCE_ERROR, ShortStr, reply_name,
 };
 
 /// Total time allowed for a client, from opening to closing.
@@ -34,7 +34,7 @@ pub(crate) struct LocalClient {
     node: Arc<Node>,
     stream: DuplexStream,
     incoming: BytesMut,
-    assembler: Assembler,
+    decoder: Decoder,
     deadline: Instant,
 }
 
@@ -67,8 +67,8 @@ fn to_short_str<'a>(label: &str, name: &'a str) -> Result<ShortStr<'a>, Error> {
 }
 
 /// Converts the reason for which a session or channel closed into an HTTP error.
-fn close_error(end: impl Into<Termination>) -> Error {
-    let (code, text) = match end.into() {
+fn close_error(end: Termination) -> Error {
+    let (code, text) = match end {
         Termination::Closed(Closed { code, text, .. }) => (code, text),
         Termination::ProtocolViolation(why) => {
             return Error::unavailable(format!(
@@ -95,15 +95,14 @@ impl LocalClient {
         login: &HttpLogin,
         vhost: &str,
     ) -> Result<Self, Error> {
-        let mut handshake = Handshake::new(warren_client::Login {
+        let mut handshake = Handshake::new(Login {
             user: &login.user,
             password: &login.password,
             vhost: to_short_str("virtual host name", vhost)?,
             properties: &[("connection_name", "HTTP API")],
             // Otherwise a refused login would close the pipe without giving a reason.
             capabilities: &["authentication_failure_close"],
-            channel_max: 1,
-            heartbeat_s: 0,
+            ..Login::guest()
         });
         let (stream, server_end) = tokio::io::duplex(PIPE_BYTES);
         tokio::spawn(node.clone().serve(server_end, login.peer));
@@ -111,13 +110,14 @@ impl LocalClient {
             node: node.clone(),
             stream,
             incoming: BytesMut::new(),
-            assembler: Assembler::default(),
+            decoder: Decoder::strict(),
             deadline: Instant::now() + SESSION_TIMEOUT,
         };
         while let Some((bytes, reply)) = handshake.step() {
             client.write(&bytes).await?;
             if let Some(reply) = reply {
-                handshake.negotiate(client.expect(reply).await?);
+                let payload = client.expect(reply).await?.payload;
+                (handshake.handle_reply(&payload)).map_err(|_| unexpected_reply(reply))?;
             }
         }
         Ok(client)
@@ -146,19 +146,21 @@ impl LocalClient {
         };
         self.write(&request::frame(get)).await?;
         let event = self.next_event("basic.get-ok").await?;
-        if event == Event::Reply(ReplyMethod::Other("basic.get-empty")) {
+        if event.name() == "basic.get-empty" {
             return Ok(None);
         }
         let Event::GetOk(got) = event else {
             return Err(unexpected_reply("basic.get-ok"));
         };
+        // Copied, because each message would otherwise keep a whole read buffer.
+        let message = &got.message;
         Ok(Some(FetchedMessage {
             redelivered: got.redelivered,
-            exchange: got.exchange,
-            routing_key: got.key,
+            exchange: String::from_utf8_lossy(&message.exchange).into(),
+            routing_key: String::from_utf8_lossy(&message.key).into(),
             message_count: got.remaining,
-            properties: got.properties.into(),
-            body: got.body,
+            properties: Bytes::copy_from_slice(&message.properties),
+            body: got.message.body.into(),
         }))
     }
 
@@ -239,9 +241,9 @@ impl LocalClient {
     }
 
     /// Reads the next event and fails unless it is the reply called `name`.
-    async fn expect(&mut self, name: &str) -> Result<ReplyMethod, Error> {
+    async fn expect(&mut self, name: &str) -> Result<Reply, Error> {
         if let Event::Reply(reply) = self.next_event(name).await?
-            && reply.name() == name
+            && reply.name == name
         {
             return Ok(reply);
         }
@@ -251,12 +253,9 @@ impl LocalClient {
     /// Reads the next event. A close from the server is returned as an error.
     async fn next_event(&mut self, expected: &str) -> Result<Event, Error> {
         loop {
-            while let Some(frame) = parse_frame(&self.incoming, 0).map_err(close_error)? {
-                let (length, event) = (frame.wire_len(), self.assembler.handle_frame(frame));
-                self.incoming.advance(length);
-                if let Some(event) = event.map_err(close_error)? {
-                    return Ok(event);
-                }
+            let decoded = self.decoder.next_event(&mut self.incoming, 0);
+            if let Some(event) = decoded.map_err(close_error)? {
+                return Ok(event);
             }
             self.incoming.reserve(PIPE_BYTES);
             match timeout_at(self.deadline, self.stream.read_buf(&mut self.incoming)).await {

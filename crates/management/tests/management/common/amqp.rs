@@ -1,19 +1,19 @@
 //! A minimal AMQP client for tests, connected to an in-process node through an in-memory pipe.
 
+use bytes::BytesMut;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use warren_client::{Closed, Decoder, Event, Handshake, Limit, Login, Termination};
 use warren_node::{ConnectionOrigin, Node};
-use warren_protocol::{
-    ConnectionOpen, ConnectionStartOk, ConnectionTuneOk, FrameKind, Method, PROTOCOL_HEADER,
-    ShortStr, Table, parse_frame,
-};
+use warren_protocol::{Method, ShortStr};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub struct AmqpClient {
     stream: DuplexStream,
-    incoming: Vec<u8>,
+    incoming: BytesMut,
+    decoder: Decoder,
 }
 
 impl AmqpClient {
@@ -38,38 +38,34 @@ impl AmqpClient {
         tokio::spawn(node.clone().serve_from(server_end, origin));
         let mut amqp = Self {
             stream,
-            incoming: Vec::new(),
+            incoming: BytesMut::new(),
+            decoder: Decoder::strict(),
         };
-        amqp.stream.write_all(&PROTOCOL_HEADER).await.unwrap();
-        amqp.expect("connection.start").await;
-        let response = format!("\0{user}\0{password}");
-        let start_ok = ConnectionStartOk {
-            client_properties: Table::parse(b"\x0fconnection_nameS\0\0\0\x01n").unwrap(),
-            mechanism: "PLAIN".into(),
-            response: response.as_bytes(),
-            locale: "en_US".into(),
-        };
-        amqp.send(0, start_ok).await;
-        amqp.expect("connection.tune").await;
-        let tune_ok = ConnectionTuneOk {
-            channel_max: 1,
-            frame_max: 4096,
-            heartbeat: 0,
-        };
-        amqp.send(0, tune_ok).await;
-        let open = ConnectionOpen {
-            virtual_host: "/".into(),
-        };
-        amqp.send(0, open).await;
-        amqp.expect("connection.open-ok").await;
-        amqp.call(Method::ChannelOpen, "channel.open-ok").await;
+        let mut handshake = Handshake::new(Login {
+            user: user.as_bytes(),
+            password: password.as_bytes(),
+            properties: &[("connection_name", "n")],
+            capabilities: &[],
+            frame_max: Limit::Exactly(4096),
+            ..Login::guest()
+        });
+        while let Some((bytes, reply)) = handshake.step() {
+            amqp.write(&bytes).await;
+            if let Some(name) = reply {
+                match amqp.next_event(name).await {
+                    Ok(Event::Reply(reply)) => handshake.handle_reply(&reply.payload).unwrap(),
+                    other => panic!("{other:?} instead of {name}"),
+                }
+            }
+        }
         amqp
     }
 
-    /// Sends a method on channel 1 and asserts that the next frame is `reply`.
+    /// Sends a method on channel 1 and asserts that the next method is `reply`.
     pub async fn call<'a>(&mut self, method: impl Into<Method<'a>>, reply: &str) {
         self.send(1, method).await;
-        self.expect(reply).await;
+        let event = self.next_event(reply).await;
+        assert_eq!(method_name(&event), reply, "{event:?}");
     }
 
     pub async fn send<'a>(&mut self, channel: u16, method: impl Into<Method<'a>>) {
@@ -83,44 +79,34 @@ impl AmqpClient {
         self.stream.write_all(bytes).await.unwrap();
     }
 
-    /// Waits for the method `name` on any channel, discarding earlier frames, and returns its
+    /// Waits for the method `name` on any channel, discarding earlier ones, and returns its
     /// `Debug` output.
     pub async fn wait_for(&mut self, name: &str) -> String {
         loop {
-            if let Some(frame) = parse_frame(&self.incoming, 0).unwrap() {
-                let method = (frame.kind == FrameKind::Method)
-                    .then(|| Method::decode(frame.payload).unwrap());
-                let found = method
-                    .filter(|m| m.name() == name)
-                    .map(|m| format!("{m:?}"));
-                let length = frame.wire_len();
-                self.incoming.drain(..length);
-                match found {
-                    Some(found) => return found,
-                    None => continue,
-                }
+            let event = self.next_event(name).await;
+            if method_name(&event) == name {
+                return format!("{event:?}");
             }
-            let read = self.stream.read_buf(&mut self.incoming);
-            let read = tokio::time::timeout(TIMEOUT, read).await;
-            assert_ne!(read.expect(name).unwrap(), 0, "closed before {name}");
         }
     }
 
-    async fn expect(&mut self, name: &str) {
+    async fn next_event(&mut self, awaited: &str) -> Result<Event, Closed> {
         loop {
-            if let Some(frame) = parse_frame(&self.incoming, 0).unwrap() {
-                assert_eq!(frame.kind, FrameKind::Method);
-                let method = Method::decode(frame.payload).unwrap();
-                assert_eq!(method.name(), name, "{method:?}");
-                let length = frame.wire_len();
-                self.incoming.drain(..length);
-                return;
+            match self.decoder.next_event(&mut self.incoming, 0) {
+                Ok(Some(event)) => return Ok(event),
+                Ok(None) => {}
+                Err(Termination::Closed(closed)) => return Err(closed),
+                Err(Termination::ProtocolViolation(violation)) => panic!("{violation}"),
             }
             let read = self.stream.read_buf(&mut self.incoming);
             let read = tokio::time::timeout(TIMEOUT, read).await;
-            assert_ne!(read.expect(name).unwrap(), 0, "closed before {name}");
+            assert_ne!(read.expect(awaited).unwrap(), 0, "closed before {awaited}");
         }
     }
+}
+
+fn method_name(event: &Result<Event, Closed>) -> &'static str {
+    event.as_ref().map_or_else(Closed::name, Event::name)
 }
 
 pub fn short(text: &str) -> ShortStr<'_> {

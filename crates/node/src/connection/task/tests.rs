@@ -6,7 +6,7 @@ use crate::cluster::directory::leaders::{AnnouncedLeader, ReattachGuard};
 use crate::cluster::wire::{QueueRequest, QueueRequestKind, ToQueueLeader};
 use crate::connection::output::WRITE_HIGH;
 use crate::node::Node;
-use crate::testing::{TestClient, method_name, start};
+use crate::testing::{TestClient, start};
 use crate::worker::WorkerMessage;
 use tokio::time::timeout;
 use warren_model::{QueueRef, SessionId};
@@ -123,7 +123,7 @@ async fn client_that_keeps_writing_receives_close_reason() {
     client.write(&[1, 0, 1, 0, 0, 0, 1, 0, 0]).await;
     client.publish("q", 50).await;
     client.wait_for("connection.close").await;
-    assert_eq!(client.frame(method_name).await, None);
+    assert_eq!(client.next_event().await, None);
     let until = Instant::now() + SHORT_TIMEOUT;
     while node.messenger.session_count() > 0 {
         assert!(
