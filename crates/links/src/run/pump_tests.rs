@@ -1,6 +1,6 @@
 use super::held_bytes::{HeldBytes, NODE_BYTES_MAX};
 use super::pump::{Pump, Unroutable};
-use super::subscription::{self, Consumer, Retention, Subscription};
+use super::subscription::{self, Retention, Subscription, TEST_CONSUMER};
 use crate::client::Connection;
 use crate::definition::AckMode;
 use crate::status::{End, Failure};
@@ -340,15 +340,8 @@ async fn unreadable_delivery_is_permanent_but_a_closed_source_is_not() {
 #[tokio::test(start_paused = true)]
 async fn consumer_that_is_not_yet_confirmed_returns_its_deliveries() {
     let (mut source, mut broker) = Broker::connect(End::Source);
-    let consumer = Consumer {
-        queue: "q",
-        tag: "tag",
-        arguments: &[],
-        prefetch: 1,
-        ack_mode: AckMode::OnConfirm,
-    };
     broker.send(Method::BasicQosOk, b"").await;
-    assert!(consumer.start(&mut source).now_or_never().is_none());
+    assert!(TEST_CONSUMER.start(&mut source).now_or_never().is_none());
     subscription::abandon(source).await;
     assert_eq!(broker.received(), ["cancel", "nack"]);
 }

@@ -358,6 +358,7 @@ async fn next_delivery(source: &mut Connection) -> Result<Probe, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::run::subscription::TEST_CONSUMER;
     use std::ops::Range;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
     use warren_protocol::{
@@ -402,15 +403,8 @@ mod tests {
     async fn verdict(delivered: Range<u64>, length: u32) -> Result<bool, Failure> {
         let (near, far) = tokio::io::duplex(4096);
         tokio::spawn(serve(far, delivered));
-        let consumer = Consumer {
-            queue: "q",
-            tag: "tag",
-            arguments: &[],
-            prefetch: 1,
-            ack_mode: AckMode::OnConfirm,
-        };
         let mut source = Connection::new(End::Source, Box::new(near), 4096);
-        is_declared_again(&mut source, consumer, 100, length).await
+        is_declared_again(&mut source, TEST_CONSUMER, 100, length).await
     }
 
     #[tokio::test(start_paused = true)]

@@ -85,6 +85,15 @@ impl<'a> Consumer<'a> {
     }
 }
 
+#[cfg(test)]
+pub(super) const TEST_CONSUMER: Consumer<'static> = Consumer {
+    queue: "q",
+    tag: "tag",
+    arguments: &[],
+    prefetch: 1,
+    ack_mode: AckMode::OnConfirm,
+};
+
 /// Sets the prefetch count of later consumers. Declarations may reopen the channel, so they must
 /// come first.
 pub(super) async fn set_prefetch(source: &mut Connection, prefetch: u16) -> Result<(), Failure> {
