@@ -32,8 +32,8 @@ pub struct InvalidKey {
 }
 
 impl InvalidKey {
-    pub(crate) fn new(key: &'static str, problem: impl Into<String>) -> Self {
-        let problem = problem.into();
+    pub(crate) fn new(key: &'static str, problem: impl ToString) -> Self {
+        let problem = problem.to_string();
         Self { key, problem }
     }
 }

@@ -227,7 +227,7 @@ impl Service {
             HttpMethod::Post => client.post(url, form, None).await,
             HttpMethod::Get => client.get(url, form).await,
         };
-        parse_answer(url, &response.map_err(Unavailable)?, password)
+        parse_answer(url, &response?, password)
     }
 }
 

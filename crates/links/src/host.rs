@@ -9,9 +9,9 @@ use futures::future::BoxFuture;
 use parking_lot::RwLockReadGuard;
 use std::{fmt, io};
 use tokio::io::{AsyncRead, AsyncWrite};
-use warren_model::NodeId;
 use warren_model::command::QueueLocation;
 use warren_model::link::LinkChange;
+use warren_model::{NodeId, Refusal};
 use warren_routing::Table;
 
 /// A byte stream to a broker.
@@ -84,6 +84,6 @@ pub trait Host: Send + Sync {
         requirements: Vec<Requirement>,
     ) -> Box<dyn PermissionCheck>;
 
-    /// Commits a change to the routing table. The error describes why that failed.
-    fn propose(&self, change: LinkChange) -> BoxFuture<'static, Result<(), String>>;
+    /// Commits a change to the routing table.
+    fn propose(&self, change: LinkChange) -> BoxFuture<'static, Result<(), Refusal>>;
 }

@@ -36,7 +36,9 @@ mod settings;
 mod status;
 mod supervisor;
 
-pub use authority::{Authority, Permission, PermissionCheck, Requirement};
+pub use authority::{
+    Authority, Denial, Permission, PermissionCheck, PermissionError, Requirement, UserDenial,
+};
 pub use client::ConnectionPool;
 pub use definition::shovel::{Destination, Shovel, Source};
 pub use definition::upstream::{POLICY_KEYS, Upstream};
@@ -47,6 +49,6 @@ pub use host::{Dialer, Host, Stream};
 pub use plan::{
     Definition, Federated, LimitError, Link, LinkId, LinkKind, Runner, check_limits, plan,
 };
-pub use settings::{HostPattern, Settings};
+pub use settings::{HostPattern, InvalidHostPattern, NotAllowed, Settings};
 pub use status::{End, Failure, Phase, Report, Status, Totals};
 pub use supervisor::Supervisor;

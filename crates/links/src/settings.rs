@@ -39,11 +39,11 @@ impl Settings {
     ///
     /// # Errors
     /// Describes what is not allowed, and names the setting that would allow it.
-    pub fn check(&self, address: &Address) -> Result<Address, String> {
+    pub fn check(&self, address: &Address) -> Result<Address, NotAllowed> {
         if let Some(allowed) = &self.allowed_hosts
             && !allowed.iter().any(|pattern| pattern.matches(address))
         {
-            return Err(format!("{address} is not in links.allowed_hosts"));
+            return Err(NotAllowed::Host(address.clone().into()));
         }
         let mut address = address.clone();
         if let Some(tls) = &mut address.tls {
@@ -57,12 +57,9 @@ impl Settings {
         Ok(address)
     }
 
-    fn resolve(&self, path: &Path) -> Result<PathBuf, String> {
-        let shown = path.display();
+    fn resolve(&self, path: &Path) -> Result<PathBuf, NotAllowed> {
         let Some(directory) = &self.certificate_dir else {
-            return Err(format!(
-                "{shown} cannot be read, because links.certificate_dir is not set"
-            ));
+            return Err(NotAllowed::NoCertificateDir(path.into()));
         };
         // Symbolic links are followed: only the operator can create them, and mounted secrets
         // consist of them.
@@ -75,8 +72,22 @@ impl Settings {
         if resolved.strip_prefix(directory).is_ok_and(is_plain) {
             return Ok(resolved);
         }
-        Err(format!("{shown} is outside links.certificate_dir"))
+        Err(NotAllowed::OutsideCertificateDir(path.into()))
     }
+}
+
+/// A host or file that the [`Settings`] do not allow.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum NotAllowed {
+    /// No entry of the allowed hosts matches the address.
+    #[error("{0} is not in links.allowed_hosts")]
+    Host(Box<Address>),
+    /// No file is allowed.
+    #[error("{0} cannot be read, because links.certificate_dir is not set")]
+    NoCertificateDir(PathBuf),
+    /// The file is not in the directory.
+    #[error("{0} is outside links.certificate_dir")]
+    OutsideCertificateDir(PathBuf),
 }
 
 /// An entry of the allowed hosts: `HOST` or `*.DOMAIN`, optionally followed by `:PORT`.
@@ -98,10 +109,17 @@ impl HostPattern {
     }
 }
 
-impl TryFrom<String> for HostPattern {
-    type Error = String;
+/// A text that is no [`HostPattern`].
+#[derive(Debug, thiserror::Error)]
+#[error("'{text}' is not HOST, HOST:PORT or *.DOMAIN")]
+pub struct InvalidHostPattern {
+    text: String,
+}
 
-    fn try_from(text: String) -> Result<Self, String> {
+impl TryFrom<String> for HostPattern {
+    type Error = InvalidHostPattern;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
         let domain = text.strip_prefix("*.");
         match split_host(domain.unwrap_or(&text)) {
             Some((host, port)) if !host.is_empty() => Ok(Self {
@@ -109,7 +127,7 @@ impl TryFrom<String> for HostPattern {
                 matches_subdomains: domain.is_some(),
                 port,
             }),
-            Some(_) | None => Err(format!("'{text}' is not HOST, HOST:PORT or *.DOMAIN")),
+            Some(_) | None => Err(InvalidHostPattern { text }),
         }
     }
 }
@@ -119,7 +137,7 @@ mod tests {
     use super::*;
     use crate::Uri;
 
-    fn check(settings: &Settings, uri: &str) -> Result<Address, String> {
+    fn check(settings: &Settings, uri: &str) -> Result<Address, NotAllowed> {
         settings.check(&Uri::parse(uri).unwrap().address.unwrap())
     }
 

@@ -80,6 +80,7 @@ pub use alarms::{Alarms, LowResources};
 pub use auth::login::backends::{LoginError, LoginReport};
 pub use auth::login::counts::{LoginCount, LoginProtocol};
 pub use auth::principal::Principal;
+pub use auth::recovery::RecoverAdministratorError;
 pub use auth::tickets::{Ticket, TicketError};
 pub use auth::{AccessControl, audit};
 pub use cluster::clock::ClockStatus;

@@ -21,7 +21,7 @@ use warren_links::{
 };
 use warren_model::command::QueueLocation;
 use warren_model::link::LinkChange;
-use warren_model::{Command, NodeId};
+use warren_model::{Command, NodeId, Refusal};
 use warren_routing::Table;
 
 /// Buffer size of the pipe in each direction.
@@ -137,7 +137,7 @@ impl Host for LinkHost {
         Box::new(LinkCheck::new(access, &authority.authors, requirements))
     }
 
-    fn propose(&self, change: LinkChange) -> BoxFuture<'static, Result<(), String>> {
+    fn propose(&self, change: LinkChange) -> BoxFuture<'static, Result<(), Refusal>> {
         let actor = || Actor {
             user: LINK_USER.into(),
             peer: self.connections.cluster.local.config.name.clone(),
@@ -148,6 +148,6 @@ impl Host for LinkHost {
             .connections
             .proposer
             .propose_for(&actor, command, COMMAND_TIMEOUT);
-        Box::pin(async move { into_refusal_result(proposed.await).map_err(|refusal| refusal.text) })
+        Box::pin(async move { into_refusal_result(proposed.await) })
     }
 }

@@ -9,7 +9,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-use argon2::password_hash::{PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
+use argon2::password_hash::{self, PasswordHash, PasswordHasher, PasswordVerifier, SaltString};
 use argon2::{Algorithm, Argon2, Params, Version};
 use rand::RngCore;
 use sha2::{Digest, Sha256, Sha512};
@@ -107,26 +107,46 @@ pub fn dummy_hash(password: &[u8]) {
     std::hint::black_box(argon2id(&[0; SALT_LEN], password));
 }
 
+/// Why an imported Argon2id hash is refused.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidHash {
+    /// The text is not in the PHC string format.
+    #[error("not a PHC string: {0}")]
+    Format(password_hash::Error),
+    /// The hash has this other algorithm.
+    #[error("the algorithm is {0}, not argon2id")]
+    Algorithm(String),
+    /// The text has only parameters.
+    #[error("the salt or the hash is missing")]
+    Incomplete,
+    /// Argon2 does not allow the parameters.
+    #[error("invalid parameters: {0}")]
+    Parameters(password_hash::Error),
+    /// A login would take too much memory or time.
+    #[error(
+        "the cost is too high; the maximum is m={MEMORY_KIB_MAX}, t={PASSES_MAX} and p={PARALLELISM_MAX}"
+    )]
+    TooExpensive,
+}
+
 /// Validates that `text` is an Argon2id hash that can be verified at a reasonable cost.
 ///
 /// # Errors
-/// Returns the reason if the hash is invalid or too expensive.
-pub fn check_argon2id(text: &str) -> Result<(), String> {
-    let hash = PasswordHash::new(text).map_err(|error| format!("not a PHC string: {error}"))?;
+/// If the hash is invalid or too expensive.
+pub fn check_argon2id(text: &str) -> Result<(), InvalidHash> {
+    let hash = PasswordHash::new(text).map_err(InvalidHash::Format)?;
     if hash.algorithm != Algorithm::Argon2id.ident() {
-        return Err(format!("the algorithm is {}, not argon2id", hash.algorithm));
+        return Err(InvalidHash::Algorithm(hash.algorithm.to_string()));
     }
     if hash.salt.is_none() || hash.hash.is_none() {
-        return Err("the salt or the hash is missing".to_owned());
+        return Err(InvalidHash::Incomplete);
     }
-    let params = Params::try_from(&hash).map_err(|error| format!("invalid parameters: {error}"))?;
+    let params = Params::try_from(&hash).map_err(InvalidHash::Parameters)?;
     if params.m_cost() > MEMORY_KIB_MAX
         || params.t_cost() > PASSES_MAX
         || params.p_cost() > PARALLELISM_MAX
     {
-        return Err(format!(
-            "the cost is too high; the maximum is m={MEMORY_KIB_MAX}, t={PASSES_MAX} and p={PARALLELISM_MAX}"
-        ));
+        return Err(InvalidHash::TooExpensive);
     }
     Ok(())
 }

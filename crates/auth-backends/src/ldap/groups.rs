@@ -9,7 +9,7 @@ use super::dn::Dn;
 use super::filter::Filter;
 use crate::config::{InvalidKey, LdapSection};
 use std::collections::BTreeSet;
-use warren_auth::Scopes;
+use warren_auth::{ScopeError, Scopes};
 
 const VHOST: &str = "${vhost}";
 /// The entry in `groups` that applies to all users.
@@ -209,7 +209,16 @@ impl Partition {
     }
 }
 
-fn parse_group(group: &str, scopes: &[String]) -> Result<(Option<Dn>, Vec<String>), String> {
+/// Why an entry of the configured groups is invalid.
+#[derive(Debug, thiserror::Error)]
+enum InvalidGroup {
+    #[error("invalid scope '{0}': {1}")]
+    Scope(String, ScopeError),
+    #[error("'{0}' is not a DN")]
+    Name(String),
+}
+
+fn parse_group(group: &str, scopes: &[String]) -> Result<(Option<Dn>, Vec<String>), InvalidGroup> {
     // Scopes write variables without the dollar sign, but both forms are accepted here.
     let scopes: Vec<_> = scopes
         .iter()
@@ -217,8 +226,9 @@ fn parse_group(group: &str, scopes: &[String]) -> Result<(Option<Dn>, Vec<String
         .collect();
     for scope in &scopes {
         let added = Scopes::default().add(scope, &|name| (name == "username").then(String::new));
-        added.map_err(|error| format!("invalid scope '{scope}': {error}"))?;
+        added.map_err(|error| InvalidGroup::Scope(scope.clone(), error))?;
     }
-    let dn = (group != EVERYONE).then(|| Dn::parse(group).ok_or(format!("'{group}' is not a DN")));
+    let dn = (group != EVERYONE)
+        .then(|| Dn::parse(group).ok_or_else(|| InvalidGroup::Name(group.into())));
     Ok((dn.transpose()?, scopes))
 }

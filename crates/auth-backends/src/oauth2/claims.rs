@@ -17,6 +17,31 @@ const SCOPE_CLAIMS: [&str; 2] = ["scope", "authorization.permissions.scopes"];
 /// The claims that name the user if no preferred claim does.
 const NAME_CLAIMS: [&str; 2] = ["sub", "client_id"];
 
+/// Why a token's claims are refused.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ClaimError {
+    #[error("the token's issuer (iss) is '{found}', not '{}'", accepted.join("' or '"))]
+    Issuer {
+        found: String,
+        accepted: Vec<String>,
+    },
+    #[error("the token's audience (aud) is '{found}', which does not include '{required}'")]
+    Audience { found: String, required: String },
+    #[error("the token's claim '{0}' is not a number")]
+    NotANumber(&'static str),
+    #[error("the token is not valid for another {seconds:.0} s (nbf)")]
+    NotYetValid { seconds: f64 },
+    #[error("the token has no expiry time (exp)")]
+    NoExpiry,
+    #[error("the token expired {seconds:.0} s ago")]
+    Expired { seconds: f64 },
+    /// Lists the claims that were searched.
+    #[error("the token has no user name in {}", .0.join(" or "))]
+    NoUserName(Vec<String>),
+    #[error("the token has more than {SCOPES_MAX} scopes")]
+    TooManyScopes,
+}
+
 #[derive(Debug)]
 pub(super) struct ClaimRules {
     pub(super) section: Oauth2Section,
@@ -34,8 +59,8 @@ impl ClaimRules {
         }
     }
 
-    /// Returns the identity, or the reason for a refusal. `now` is the time since the Unix epoch.
-    pub(super) fn identity(&self, claims: &Claims, now: Duration) -> Result<Identity, String> {
+    /// Returns the identity that the claims grant. `now` is the time since the Unix epoch.
+    pub(super) fn identity(&self, claims: &Claims, now: Duration) -> Result<Identity, ClaimError> {
         let mut notes = Vec::new();
         notes.extend(self.check_issuer(claims)?);
         notes.extend(self.check_audience(claims)?);
@@ -53,7 +78,7 @@ impl ClaimRules {
         })
     }
 
-    fn check_issuer(&self, claims: &Claims) -> Result<Option<String>, String> {
+    fn check_issuer(&self, claims: &Claims) -> Result<Option<String>, ClaimError> {
         let accepted = self
             .section
             .issuer
@@ -72,14 +97,13 @@ impl ClaimRules {
         if accepted.contains(&issuer.trim_end_matches('/')) {
             return Ok(Some(format!("the issuer '{issuer}' is accepted")));
         }
-        Err(format!(
-            "the token's issuer (iss) is '{}', not '{}'",
-            excerpt(issuer),
-            accepted.join("' or '")
-        ))
+        Err(ClaimError::Issuer {
+            found: excerpt(issuer),
+            accepted: accepted.into_iter().map(str::to_owned).collect(),
+        })
     }
 
-    fn check_audience(&self, claims: &Claims) -> Result<Option<String>, String> {
+    fn check_audience(&self, claims: &Claims) -> Result<Option<String>, ClaimError> {
         if !self.section.verify_aud {
             return Ok(None);
         }
@@ -88,39 +112,34 @@ impl ClaimRules {
         if audience.contains(&id.as_str()) {
             return Ok(Some(format!("the audience includes '{id}'")));
         }
-        Err(format!(
-            "the token's audience (aud) is '{}', which does not include '{id}'",
-            excerpt(&audience.join(" "))
-        ))
+        Err(ClaimError::Audience {
+            found: excerpt(&audience.join(" ")),
+            required: id.clone(),
+        })
     }
 
     /// Returns when the token expires, in milliseconds since the Unix epoch.
-    fn check_lifetime(&self, claims: &Claims, now: Duration) -> Result<Option<u64>, String> {
+    fn check_lifetime(&self, claims: &Claims, now: Duration) -> Result<Option<u64>, ClaimError> {
         let time = |name| {
-            let seconds = claims.get(name).map(|value| value.as_f64().ok_or(()));
-            seconds
-                .transpose()
-                .map_err(|()| format!("the token's claim '{name}' is not a number"))
+            let seconds = |value: &Value| value.as_f64().ok_or(ClaimError::NotANumber(name));
+            claims.get(name).map(seconds).transpose()
         };
         let now = now.as_secs_f64();
         if let Some(start) =
             time("nbf")?.filter(|start| *start > now + self.clock_skew.as_secs_f64())
         {
-            return Err(format!(
-                "the token is not valid for another {:.0} s (nbf)",
-                start - now
-            ));
+            return Err(ClaimError::NotYetValid {
+                seconds: start - now,
+            });
         }
         match time("exp")? {
-            None if self.section.require_exp => {
-                Err("the token has no expiry time (exp)".to_owned())
-            }
-            Some(end) if end <= now => Err(format!("the token expired {:.0} s ago", now - end)),
+            None if self.section.require_exp => Err(ClaimError::NoExpiry),
+            Some(end) if end <= now => Err(ClaimError::Expired { seconds: now - end }),
             end => Ok(end.map(|end| (end * 1000.0) as u64)),
         }
     }
 
-    fn user_name<'a>(&'a self, claims: &'a Claims) -> Result<(&'a str, &'a str), String> {
+    fn user_name<'a>(&'a self, claims: &'a Claims) -> Result<(&'a str, &'a str), ClaimError> {
         let preferred = self
             .section
             .preferred_username_claims
@@ -133,13 +152,15 @@ impl ClaimRules {
                 .contains(&name.len())
                 .then_some((*claim, name))
         });
-        found.ok_or_else(|| format!("the token has no user name in {}", candidates.join(" or ")))
+        found.ok_or_else(|| {
+            ClaimError::NoUserName(candidates.into_iter().map(str::to_owned).collect())
+        })
     }
 
-    fn scopes(&self, claims: &Claims, notes: &mut Vec<String>) -> Result<Scopes, String> {
+    fn scopes(&self, claims: &Claims, notes: &mut Vec<String>) -> Result<Scopes, ClaimError> {
         let found = self.find_scopes(claims);
         if found.len() > SCOPES_MAX {
-            return Err(format!("the token has more than {SCOPES_MAX} scopes"));
+            return Err(ClaimError::TooManyScopes);
         }
         if found.is_empty() {
             let note = "the token has no scopes; auth.oauth2.additional_scopes_key names further claims to search";

@@ -107,7 +107,8 @@ impl Oauth2Backend {
             }
         }
         let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
-        let mut identity = self.rules.identity(&token.claims, now).map_err(Refused)?;
+        let identity = self.rules.identity(&token.claims, now);
+        let mut identity = identity.map_err(|error| Refused(error.to_string()))?;
         let note = format!("the {algorithm} signature matches key '{key_id}'");
         identity.notes.insert(0, note);
         Ok(identity)

@@ -88,11 +88,7 @@ impl Provider {
     }
 
     async fn fetch_json(&self, url: &Url) -> Result<Value, BackendError> {
-        let response = self
-            .client
-            .get(url, &Form::default())
-            .await
-            .map_err(Unavailable)?;
+        let response = self.client.get(url, &Form::default()).await?;
         if response.status != 200 {
             return Err(Unavailable(format!(
                 "{url} returned status {}",

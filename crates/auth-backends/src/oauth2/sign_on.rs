@@ -197,8 +197,7 @@ impl OpenIdSignOn {
         form: Form,
         header: Option<(&'static str, String)>,
     ) -> Result<(u16, Value), BackendError> {
-        let response = self.client.post(endpoint, &form, header).await;
-        let response = response.map_err(Unavailable)?;
+        let response = self.client.post(endpoint, &form, header).await?;
         let body = serde_json::from_slice(&response.body).unwrap_or_default();
         Ok((response.status, body))
     }

@@ -15,22 +15,38 @@ pub(super) struct Token<'a> {
     pub(super) signature: Vec<u8>,
 }
 
+/// Why a text is not a token.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MalformedToken {
+    #[error("it does not have three parts")]
+    Parts,
+    #[error("its header is not a JSON object")]
+    Header,
+    #[error("its header requires extensions (crit)")]
+    Extensions,
+    #[error("its header names no algorithm")]
+    NoAlgorithm,
+    #[error("its claims are not a JSON object")]
+    Claims,
+    #[error("its signature is not base64url")]
+    Signature,
+}
+
 impl<'a> Token<'a> {
-    pub(super) fn parse(text: &'a str) -> Result<Self, &'static str> {
-        const PARTS: &str = "it does not have three parts";
-        let (signed, signature) = text.rsplit_once('.').ok_or(PARTS)?;
-        let (header, claims) = signed.split_once('.').ok_or(PARTS)?;
-        let header = parse_object(header).ok_or("its header is not a JSON object")?;
+    pub(super) fn parse(text: &'a str) -> Result<Self, MalformedToken> {
+        let (signed, signature) = text.rsplit_once('.').ok_or(MalformedToken::Parts)?;
+        let (header, claims) = signed.split_once('.').ok_or(MalformedToken::Parts)?;
+        let header = parse_object(header).ok_or(MalformedToken::Header)?;
         if header.contains_key("crit") {
-            return Err("its header requires extensions (crit)");
+            return Err(MalformedToken::Extensions);
         }
         let member = |name| header.get(name).and_then(Value::as_str).map(str::to_owned);
         Ok(Self {
-            algorithm: member("alg").ok_or("its header names no algorithm")?,
+            algorithm: member("alg").ok_or(MalformedToken::NoAlgorithm)?,
             key_id: member("kid"),
-            claims: parse_object(claims).ok_or("its claims are not a JSON object")?,
+            claims: parse_object(claims).ok_or(MalformedToken::Claims)?,
             signed: signed.as_bytes(),
-            signature: decode(signature).ok_or("its signature is not base64url")?,
+            signature: decode(signature).ok_or(MalformedToken::Signature)?,
         })
     }
 }

@@ -6,6 +6,7 @@ use futures::FutureExt as _;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, io};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::TlsConnector;
@@ -26,6 +27,10 @@ pub(super) enum WebError {
     Io(#[from] io::Error),
     #[error("the service closed the connection without responding")]
     Closed,
+    #[error("no response within {} ms", .0.as_millis())]
+    TimedOut(Duration),
+    #[error("invalid URL")]
+    InvalidUrl,
     #[error("the request cannot be encoded")]
     InvalidRequest,
     #[error("the response is incomplete or not valid HTTP")]

@@ -18,12 +18,34 @@ use rustls::ClientConfig;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout};
+use warren_auth::BackendError;
 
 /// A connection that has been idle for longer is not reused, because a firewall may have dropped it.
 const IDLE_MAX: Duration = Duration::from_secs(15);
 const REDIRECTS_MAX: usize = 5;
 /// How often a request is sent if the service closes the connection without responding.
 const ATTEMPTS_MAX: usize = 3;
+
+/// A request without a response. A backend counts that as unavailable.
+#[derive(Debug, thiserror::Error)]
+#[error("request to {url} failed: {cause}")]
+pub(crate) struct RequestError {
+    url: Box<Url>,
+    cause: WebError,
+}
+
+impl RequestError {
+    fn new(url: &Url, cause: WebError) -> Self {
+        let url = Box::new(url.clone());
+        Self { url, cause }
+    }
+}
+
+impl From<RequestError> for BackendError {
+    fn from(error: RequestError) -> Self {
+        Self::Unavailable(error.to_string())
+    }
+}
 
 #[derive(Debug)]
 pub(crate) struct WebClient {
@@ -45,9 +67,9 @@ impl WebClient {
         }
     }
 
-    pub(crate) async fn get(&self, url: &Url, query: &Form) -> Result<Response, String> {
+    pub(crate) async fn get(&self, url: &Url, query: &Form) -> Result<Response, RequestError> {
         let complete = Url::parse(&url.with_query(query));
-        let complete = complete.map_err(|_| format!("request to {url} failed: invalid URL"))?;
+        let complete = complete.map_err(|_| RequestError::new(url, WebError::InvalidUrl))?;
         self.run(url, Request::get(complete)).await
     }
 
@@ -56,7 +78,7 @@ impl WebClient {
         url: &Url,
         form: &Form,
         header: Option<(&'static str, String)>,
-    ) -> Result<Response, String> {
+    ) -> Result<Response, RequestError> {
         let request = Request {
             url: url.clone(),
             form: Some(form),
@@ -65,7 +87,7 @@ impl WebClient {
         self.run(url, request).await
     }
 
-    async fn run(&self, url: &Url, request: Request<'_>) -> Result<Response, String> {
+    async fn run(&self, url: &Url, request: Request<'_>) -> Result<Response, RequestError> {
         let exchange = async {
             let _permit = self.throttle.acquire().await?;
             let result = timeout(self.timeout, self.follow_redirects(request)).await;
@@ -76,10 +98,10 @@ impl WebClient {
                 self.throttle.record_response();
                 return Ok(response);
             }
-            Some(Err(error)) => error.to_string(),
-            None => format!("no response within {} ms", self.timeout.as_millis()),
+            Some(Err(error)) => error,
+            None => WebError::TimedOut(self.timeout),
         };
-        Err(format!("request to {url} failed: {cause}"))
+        Err(RequestError::new(url, cause))
     }
 
     async fn follow_redirects(&self, mut request: Request<'_>) -> Result<Response, WebError> {
@@ -164,7 +186,7 @@ mod tests {
         });
         for (path, cause) in [("/close", "closed the connection"), ("/loop", "redirects")] {
             let result = client().get(&service.url(path), &Form::default()).await;
-            assert!(result.err().unwrap().contains(cause));
+            assert!(result.err().unwrap().to_string().contains(cause));
         }
         assert_eq!(service.requests().len(), ATTEMPTS_MAX + 1 + REDIRECTS_MAX);
     }

@@ -16,23 +16,29 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
 #[derive(Clone)]
 pub(crate) struct Url(pub(super) Uri);
 
+/// Why a text is not an acceptable [`Url`].
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UrlError {
+    #[error("expected a URL that starts with http:// or https://")]
+    NotHttp,
+    #[error("{0} must use https, unless it is on the loopback interface")]
+    Insecure(Url),
+}
+
 impl Url {
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, UrlError> {
         let is_web = |uri: &Uri| matches!(uri.scheme_str(), Some("http" | "https"));
         let uri = text.parse().ok().filter(is_web);
-        uri.map(Self)
-            .ok_or_else(|| "expected a URL that starts with http:// or https://".to_owned())
+        uri.map(Self).ok_or(UrlError::NotHttp)
     }
 
     /// Parses a URL whose responses cannot be forged on the network.
-    pub(crate) fn parse_secure(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse_secure(text: &str) -> Result<Self, UrlError> {
         let url = Self::parse(text)?;
         if url.is_secure() {
             return Ok(url);
         }
-        Err(format!(
-            "{url} must use https, unless it is on the loopback interface"
-        ))
+        Err(UrlError::Insecure(url))
     }
 
     fn is_secure(&self) -> bool {

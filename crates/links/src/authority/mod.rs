@@ -4,10 +4,12 @@
 //! [`Requirement`]s, which are checked before it starts and while it runs. Names that depend on a
 //! message or a binding are checked by its local sessions, which have its [`Authority`].
 
+mod error;
 mod requirements;
 #[cfg(test)]
 mod tests;
 
+pub use error::{Denial, PermissionError, UserDenial};
 pub(crate) use requirements::of_link as link_requirements;
 pub use requirements::{Permission, Requirement};
 
@@ -33,7 +35,7 @@ pub struct Authority {
 pub trait PermissionCheck: Send {
     /// Returns the reason if a requirement is not met. Otherwise returns a number that changes
     /// when the link's sessions have outdated rights and must be opened again.
-    fn verify(&mut self) -> BoxFuture<'_, Result<u64, String>>;
+    fn verify(&mut self) -> BoxFuture<'_, Result<u64, PermissionError>>;
 }
 
 /// The recorded authors of the definitions that make up a federation link.

@@ -25,7 +25,7 @@ const CAPABILITIES: [&str; 5] = [
 ];
 
 /// A stream that is being opened.
-type Dialing = BoxFuture<'static, Result<Box<dyn Stream>, String>>;
+type Dialing = BoxFuture<'static, Result<Box<dyn Stream>, Failure>>;
 
 impl Connection {
     /// Connects to `vhost` at `uri` under the connection name `name`, and opens [`CHANNEL`]. If the
@@ -73,7 +73,7 @@ impl Connection {
         message_max: u64,
     ) -> Result<Self, Failure> {
         let connect = async {
-            let stream = stream.await.map_err(|reason| end.failure(reason))?;
+            let stream = stream.await?;
             let mut connection = Self::new(end, stream, message_max);
             connection.handshake(&uri, &vhost, &name).await?;
             Ok(connection)
@@ -153,10 +153,11 @@ fn dial(host: &dyn Host, authority: &Authority, end: End, uri: &Uri) -> Dialing 
     let address = host.settings().check(address);
     let dialer = host.settings().dialer.clone();
     Box::pin(async move {
-        let address = address?;
-        let dialer = dialer.ok_or("this node cannot open network connections")?;
+        let address = address.map_err(|error| end.failure(error))?;
+        let dialer =
+            dialer.ok_or_else(|| end.failure("this node cannot open network connections"))?;
         let stream = dialer.dial(&address).await;
-        stream.map_err(|error| error.to_string())
+        stream.map_err(|error| end.failure(error))
     })
 }
 

@@ -1,6 +1,6 @@
 //! Reads typed values from a JSON object, and refuses the keys that nobody has read.
 
-use super::DefinitionError;
+use super::error::{DefinitionError, Problem};
 use super::uri::{Uri, Uris};
 use serde_json::{Map, Value};
 use std::fmt::Display;
@@ -16,7 +16,7 @@ pub(super) struct Fields<'a>(Vec<(&'a str, &'a Value)>);
 impl<'a> Fields<'a> {
     pub(super) fn new(value: &'a Value) -> Result<Self, DefinitionError> {
         let object = value.as_object();
-        let object = object.ok_or_else(|| DefinitionError("the value must be an object".into()))?;
+        let object = object.ok_or_else(|| DefinitionError::of_value(Problem::NotAnObject))?;
         let present = object.iter().filter(|(_, value)| !value.is_null());
         Ok(Self(
             present.map(|(key, value)| (key.as_str(), value)).collect(),
@@ -43,7 +43,8 @@ impl<'a> Fields<'a> {
         expected: impl Display,
         convert: impl FnOnce(&'a Value) -> Option<T>,
     ) -> Field<T> {
-        let invalid = || DefinitionError::of_key(key, format_args!("must be {expected}"));
+        let invalid =
+            || DefinitionError::of_key(key, Problem::Expected(expected.to_string().into()));
         self.take(key)
             .map(|value| convert(value).ok_or_else(invalid))
             .transpose()
@@ -60,7 +61,7 @@ impl<'a> Fields<'a> {
     /// Reads the name of a queue, which cannot be empty.
     pub(super) fn queue(&mut self, key: &str) -> Field<String> {
         match self.name(key)? {
-            Some(name) if name.is_empty() => Err(DefinitionError::of_key(key, "must not be empty")),
+            Some(name) if name.is_empty() => Err(DefinitionError::of_key(key, Problem::Empty)),
             name => Ok(name),
         }
     }
@@ -115,25 +116,25 @@ impl<'a> Fields<'a> {
 
     /// Reads a required URI or list of URIs.
     pub(super) fn uris(&mut self, key: &str) -> Result<Uris, DefinitionError> {
-        let invalid = |cause: &str| DefinitionError::of_key(key, cause);
-        let value = self.take(key).ok_or_else(|| invalid("is required"))?;
+        let invalid = |problem| DefinitionError::of_key(key, problem);
+        let value = self.take(key).ok_or_else(|| invalid(Problem::Missing))?;
         let values = value
             .as_array()
             .map_or(std::slice::from_ref(value), Vec::as_slice);
         let parse = |value: &Value| {
             let text = value
                 .as_str()
-                .ok_or_else(|| invalid("must be a URI or a list of URIs"))?;
-            Uri::parse(text).map_err(|cause| invalid(&format!("not a valid URI: {cause}")))
+                .ok_or_else(|| invalid(Problem::Expected("a URI or a list of URIs".into())))?;
+            Uri::parse(text).map_err(|cause| invalid(Problem::Uri(cause)))
         };
         Uris::new(values.iter().map(parse).collect::<Result<_, _>>()?)
-            .ok_or_else(|| invalid("must not be an empty list"))
+            .ok_or_else(|| invalid(Problem::EmptyList))
     }
 
     /// Fails if a key has not been read.
     pub(super) fn finish(self) -> Result<(), DefinitionError> {
         match self.0.first() {
-            Some((key, _)) => Err(DefinitionError::of_key(key, "is not a known key")),
+            Some((key, _)) => Err(DefinitionError::of_key(key, Problem::Unknown)),
             None => Ok(()),
         }
     }

@@ -1,6 +1,7 @@
 //! Parses the parameters that define links. The HTTP API validates new values with this code, and
 //! each node parses the stored values with it.
 
+mod error;
 mod fields;
 pub(crate) mod overrides;
 pub(crate) mod shovel;
@@ -10,7 +11,10 @@ pub(crate) mod upstream;
 pub(crate) mod uri;
 pub(crate) mod uri_query;
 
+pub use error::DefinitionError;
+
 use crate::settings::Settings;
+use error::Problem;
 use fields::Fields;
 use serde_json::Value;
 use shovel::Shovel;
@@ -22,24 +26,6 @@ use warren_model::link::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 const RECONNECT_DELAY_DEFAULT: Duration = Duration::from_secs(5);
 /// Shorter delays are raised to this, so that a failing link does not flood a broker.
 const RECONNECT_DELAY_MIN: Duration = Duration::from_millis(100);
-
-/// Why a parameter is invalid. The text names the key, and never quotes a URI.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct DefinitionError(String);
-
-impl DefinitionError {
-    fn of_key(key: &str, cause: impl std::fmt::Display) -> Self {
-        Self(format!("{key}: {cause}"))
-    }
-
-    /// Returns the failure of the first link beyond a virtual host's limit.
-    pub(crate) fn over_limit(limit: usize) -> Self {
-        Self(format!(
-            "the virtual host has more than {limit} links of users who are not administrators, so this one does not run, and further ones neither run nor are listed; narrow the policies, or raise links.max_per_vhost"
-        ))
-    }
-}
 
 /// A valid parameter of one of the components that define links.
 #[derive(Clone, PartialEq, Debug)]
@@ -104,7 +90,7 @@ impl Parameter {
         self.uri_lists().into_iter().try_for_each(|(key, uris)| {
             let mut addresses = uris.iter().filter_map(|uri| uri.address.as_ref());
             let checked = addresses.try_for_each(|address| settings.check(address).map(drop));
-            checked.map_err(|cause| DefinitionError::of_key(key, cause))
+            checked.map_err(|cause| DefinitionError::of_key(key, Problem::NotAllowed(cause)))
         })
     }
 }

@@ -1,5 +1,6 @@
 //! The definition of a shovel.
 
+use super::error::Problem;
 use super::fields::Fields;
 use super::overrides::PropertyOverrides;
 use super::uri::Uris;
@@ -99,7 +100,7 @@ impl Shovel {
         for key in ["src-protocol", "dest-protocol"] {
             fields.one_of(key, &["amqp091", "local"]).map_err(|error| {
                 match value[key].as_str() {
-                    Some("amqp10") => DefinitionError::of_key(key, "amqp10 is not supported"),
+                    Some("amqp10") => DefinitionError::of_key(key, Problem::Amqp10),
                     Some(_) | None => error,
                 }
             })?;
@@ -120,7 +121,12 @@ impl Shovel {
             limit: parse_limit(&mut fields)?,
             lifetime: lifetime_s.map(|s| Duration::from_secs(s.max(LIFETIME_MIN_S).into())),
             overrides: overrides
-                .map_err(|cause| DefinitionError::of_key("dest-publish-properties", cause))?
+                .map_err(|cause| {
+                    DefinitionError::of_key(
+                        "dest-publish-properties",
+                        Problem::Nested(cause.into()),
+                    )
+                })?
                 .flatten(),
             adds_forward_header: fields.flag("dest-add-forward-headers")?,
             adds_timestamp_header: fields.flag("dest-add-timestamp-header")?,
@@ -136,7 +142,7 @@ impl Shovel {
         {
             return Err(DefinitionError::of_key(
                 "src-exchange",
-                "cannot be combined with shared_connection",
+                Problem::Conflict("shared_connection"),
             ));
         }
         // Without acknowledgements, the deliveries beyond the limit would be lost.
@@ -144,7 +150,7 @@ impl Shovel {
             (AckMode::NoAck, Limit::Count(_)) => {
                 return Err(DefinitionError::of_key(
                     "src-delete-after",
-                    "a number cannot be combined with ack-mode no-ack",
+                    Problem::CountWithoutAcks,
                 ));
             }
             (AckMode::NoAck, Limit::QueueLength) => shovel.transfer.ack_mode = AckMode::OnPublish,
@@ -160,12 +166,7 @@ impl Shovel {
             }
             Destination::Exchange { .. } => None,
         };
-        uris.ok_or_else(|| {
-            DefinitionError::of_key(
-                KEEP_ROUTE_KEY,
-                "requires dest-queue, and a dest-uri without a host",
-            )
-        })
+        uris.ok_or_else(|| DefinitionError::of_key(KEEP_ROUTE_KEY, Problem::NoLocalQueue))
     }
 
     /// Returns whether the shovel deletes itself after a number of messages.
@@ -215,11 +216,9 @@ fn parse_source(fields: &mut Fields<'_>) -> Result<Source, DefinitionError> {
         (None, Some(name)) => Ok(Source::Exchange { name, key }),
         (Some(_), Some(_)) => Err(DefinitionError::of_key(
             "src-queue",
-            "cannot be combined with src-exchange",
+            Problem::Conflict("src-exchange"),
         )),
-        (None, None) => Err(DefinitionError(
-            "src-queue or src-exchange is required".into(),
-        )),
+        (None, None) => Err(DefinitionError::of_value(Problem::NoSource)),
     }
 }
 
@@ -232,7 +231,7 @@ fn parse_destination(fields: &mut Fields<'_>) -> Result<Destination, DefinitionE
         (None, name) => Ok(Destination::Exchange { name, key }),
         (Some(_), Some(_)) => Err(DefinitionError::of_key(
             "dest-queue",
-            "cannot be combined with dest-exchange",
+            Problem::Conflict("dest-exchange"),
         )),
     }
 }
@@ -248,7 +247,7 @@ fn parse_limit(fields: &mut Fields<'_>) -> Result<Limit, DefinitionError> {
         (_, Some(count)) => Ok(Limit::Count(count)),
         (_, None) => Err(DefinitionError::of_key(
             key,
-            "must be never, queue-length or an integer of at least 0",
+            Problem::Expected("never, queue-length or an integer of at least 0".into()),
         )),
     }
 }

@@ -1,5 +1,6 @@
 //! The definitions of federation upstreams and their sets.
 
+use super::error::Problem;
 use super::fields::Fields;
 use super::uri::Uris;
 use super::{DefinitionError, TransferOptions};
@@ -103,18 +104,15 @@ pub(crate) fn with_overrides(upstream: &Value, member: &Map<String, Value>) -> V
 }
 
 pub(super) fn check_set(value: &Value) -> Result<(), DefinitionError> {
-    let invalid = || DefinitionError("the value must be a list of objects".into());
+    let invalid = || DefinitionError::of_value(Problem::NotAListOfObjects);
     let any_upstream = serde_json::json!({"uri": "amqp://"});
     for member in value.as_array().ok_or_else(invalid)? {
         let object = member.as_object().ok_or_else(invalid)?;
         if Fields::new(member)?.name(MEMBER_KEY)?.is_none() {
-            return Err(DefinitionError::of_key(MEMBER_KEY, "is required"));
+            return Err(DefinitionError::of_key(MEMBER_KEY, Problem::Missing));
         }
         if let Some(key) = FIXED_KEYS.into_iter().find(|key| object.contains_key(*key)) {
-            return Err(DefinitionError::of_key(
-                key,
-                "cannot be overridden in a set",
-            ));
+            return Err(DefinitionError::of_key(key, Problem::FixedInSet));
         }
         Upstream::parse(&with_overrides(&any_upstream, object))?;
     }

@@ -1,6 +1,7 @@
 //! AMQP URIs. Neither the errors of the parser nor the `Display` and `Debug` forms of a URI contain
 //! its credentials.
 
+use super::error::UriError;
 use super::uri_query::{ConnectionOptions, Query, TlsOptions};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use std::fmt;
@@ -87,29 +88,27 @@ pub struct Address {
 }
 
 impl Uri {
-    pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
+    pub(crate) fn parse(text: &str) -> Result<Self, UriError> {
         let (rest, is_tls) = match text.split_once("://") {
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("amqp") => (rest, false),
             Some((scheme, rest)) if scheme.eq_ignore_ascii_case("amqps") => (rest, true),
-            Some(_) | None => return Err("it must start with amqp:// or amqps://"),
+            Some(_) | None => return Err(UriError::Scheme),
         };
         let (authority, rest) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
         // An unescaped slash in a password would otherwise show part of it as the virtual host.
         if rest.contains('@') || text.contains('#') {
-            return Err(
-                "reserved characters in the credentials, path and query must be percent-encoded",
-            );
+            return Err(UriError::ReservedCharacter);
         }
         let (path, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (login, host) = authority.rsplit_once('@').unwrap_or(("guest", authority));
         let (user, password) = login.split_once(':').unwrap_or((login, "guest"));
-        let (host, port) = split_host(host).ok_or("the host or port is invalid")?;
+        let (host, port) = split_host(host).ok_or(UriError::Host)?;
         if host.is_empty() && (port.is_some() || is_tls) {
-            return Err("a port or amqps:// requires a host");
+            return Err(UriError::Requires("a port or amqps://", "a host"));
         }
         let query = Query::parse(query)?;
         if host.is_empty() && query.options.shared_connection.is_some() {
-            return Err("shared_connection requires a host");
+            return Err(UriError::Requires("shared_connection", "a host"));
         }
         let address = (!host.is_empty()).then(|| Address {
             host,
@@ -169,24 +168,22 @@ impl Uri {
     }
 }
 
-fn parse_vhost(path: &str) -> Result<Option<String>, &'static str> {
+fn parse_vhost(path: &str) -> Result<Option<String>, UriError> {
     let Some(encoded) = path.strip_prefix('/').filter(|name| !name.is_empty()) else {
         return Ok(None);
     };
     if encoded.contains('/') {
-        return Err("a slash in the virtual host must be written as %2F");
+        return Err(UriError::SlashInVhost);
     }
     match decode(encoded)? {
-        vhost if vhost.len() > ShortStr::MAX => Err("the virtual host is longer than 255 bytes"),
+        vhost if vhost.len() > ShortStr::MAX => Err(UriError::LongVhost),
         vhost => Ok(Some(vhost)),
     }
 }
 
-pub(super) fn decode(text: &str) -> Result<String, &'static str> {
+pub(super) fn decode(text: &str) -> Result<String, UriError> {
     let decoded = percent_decode_str(text).decode_utf8();
-    decoded
-        .map(Into::into)
-        .map_err(|_| "it is not UTF-8 after percent-decoding")
+    decoded.map(Into::into).map_err(|_| UriError::NotUtf8)
 }
 
 /// Splits `HOST[:PORT]`, where the host may be empty or an IPv6 address in brackets.

@@ -1,6 +1,7 @@
 //! The query of an AMQP URI. It has the options of RabbitMQ's Erlang client, and
 //! `shared_connection`. No error quotes a key or a value, because either may be part of a password.
 
+use super::error::UriError::{self, InvalidOption};
 use super::uri::{FRAME_MAX, decode};
 use std::fmt;
 use std::path::PathBuf;
@@ -9,7 +10,6 @@ use warren_client::Mechanism;
 use warren_protocol::{FRAME_MIN_SIZE, ShortStr};
 
 const DEFAULT_CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-const UNKNOWN_OPTION: &str = "the query may contain only heartbeat, connection_timeout, channel_max, frame_max, auth_mechanism, shared_connection, cacertfile, certfile, keyfile, password, verify, depth, server_name_indication, customize_hostname_check and fail_if_no_peer_cert";
 
 /// The options of a URI.
 pub(super) struct Query {
@@ -75,7 +75,7 @@ impl fmt::Debug for KeyPassword {
 }
 
 impl Query {
-    pub(super) fn parse(text: &str) -> Result<Self, &'static str> {
+    pub(super) fn parse(text: &str) -> Result<Self, UriError> {
         let mut query = Self {
             options: ConnectionOptions::default(),
             connect_timeout: DEFAULT_CONNECT_TIMEOUT,
@@ -86,7 +86,8 @@ impl Query {
             let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
             let value = decode(value)?;
             if key == "auth_mechanism" {
-                let invalid = "auth_mechanism must be plain, amqplain, external or crdemo";
+                let invalid =
+                    InvalidOption("auth_mechanism", "plain, amqplain, external or crdemo");
                 mechanisms.push(parse_mechanism(&value).ok_or(invalid)?);
             } else if !seen.contains(&key) {
                 // As in RabbitMQ, the first value of a repeated option applies.
@@ -98,39 +99,40 @@ impl Query {
             query.options.mechanisms = mechanisms;
         }
         if query.tls.key.is_some() && query.tls.certificate.is_none() {
-            return Err("keyfile requires certfile");
+            return Err(UriError::Requires("keyfile", "certfile"));
         }
         Ok(query)
     }
 
-    fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+    fn set(&mut self, key: &str, value: &str) -> Result<(), UriError> {
         let options = &mut self.options;
         match (key, value) {
             ("heartbeat", _) => {
                 let seconds = value.parse();
                 options.heartbeat_s =
-                    seconds.map_err(|_| "heartbeat must be 0 to 65535 seconds")?;
+                    seconds.map_err(|_| InvalidOption("heartbeat", "0 to 65535 seconds"))?;
             }
             ("connection_timeout", "0") | ("frame_max", "0") => {}
             ("connection_timeout", _) => {
                 let ms = value.parse::<u32>();
-                let ms = ms.map_err(|_| "connection_timeout must be a number of milliseconds")?;
+                let ms = ms
+                    .map_err(|_| InvalidOption("connection_timeout", "a number of milliseconds"))?;
                 self.connect_timeout = Duration::from_millis(ms.into());
             }
             ("channel_max", _) => {
                 options.channel_max = value
                     .parse()
-                    .map_err(|_| "channel_max must be 0 to 65535")?;
+                    .map_err(|_| InvalidOption("channel_max", "0 to 65535"))?;
             }
             ("frame_max", _) => {
                 let max = value.parse().ok().filter(|max| *max >= FRAME_MIN_SIZE);
                 options.frame_max =
-                    FRAME_MAX.min(max.ok_or("frame_max must be 0, or at least 4096")?);
+                    FRAME_MAX.min(max.ok_or(InvalidOption("frame_max", "0, or at least 4096"))?);
             }
             ("shared_connection", _) if (1..=ShortStr::MAX).contains(&value.len()) => {
                 options.shared_connection = Some(value.to_owned());
             }
-            ("shared_connection", _) => return Err("shared_connection must have 1 to 255 bytes"),
+            ("shared_connection", _) => return Err(UriError::SharedConnectionName),
             _ => self.tls.set(key, value)?,
         }
         Ok(())
@@ -138,7 +140,7 @@ impl Query {
 }
 
 impl TlsOptions {
-    fn set(&mut self, key: &str, value: &str) -> Result<(), &'static str> {
+    fn set(&mut self, key: &str, value: &str) -> Result<(), UriError> {
         match (key, value) {
             ("cacertfile", _) => self.ca = Some(value.into()),
             ("certfile", _) => self.certificate = Some(value.into()),
@@ -147,18 +149,22 @@ impl TlsOptions {
             ("verify", "verify_peer" | "verify_none") => {
                 self.skips_verification = value == "verify_none";
             }
-            ("verify", _) => return Err("verify must be verify_peer or verify_none"),
+            ("verify", _) => return Err(InvalidOption("verify", "verify_peer or verify_none")),
             ("depth", _) => {
-                self.intermediates_max = Some(value.parse().map_err(|_| "depth must be 0 to 255")?);
+                self.intermediates_max = Some(
+                    value
+                        .parse()
+                        .map_err(|_| InvalidOption("depth", "0 to 255"))?,
+                );
             }
             ("server_name_indication", "disable") => self.omits_server_name = true,
             ("server_name_indication", _) => self.server_name = Some(value.into()),
             // Wildcard names always match as in HTTPS, and a server always presents a certificate.
             ("customize_hostname_check", "https") | ("fail_if_no_peer_cert", _) => {}
             ("customize_hostname_check", _) => {
-                return Err("customize_hostname_check must be https");
+                return Err(InvalidOption("customize_hostname_check", "https"));
             }
-            _ => return Err(UNKNOWN_OPTION),
+            _ => return Err(UriError::UnknownOption),
         }
         Ok(())
     }
@@ -215,7 +221,7 @@ mod tests {
             "frame_max=1",
             "shared_connection=",
         ] {
-            let error = Query::parse(pair).err().unwrap();
+            let error = Query::parse(pair).err().unwrap().to_string();
             assert!(
                 error.starts_with(pair.split('=').next().unwrap()),
                 "{error}"

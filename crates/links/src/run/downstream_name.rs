@@ -57,7 +57,7 @@ impl DownstreamName {
                 name = format!("{name}-{id}");
             }
             let stored = task.store(ProgressChange::DownstreamName(name)).await;
-            stored.map_err(|cause| failed(&cause))?;
+            stored.map_err(|refusal| failed(&refusal.text))?;
             // Another link may have stored its choice first.
             let name = task.stored(|progress| progress.downstream_name.clone());
             (self.is_stored, self.name) = (name.is_some(), name);

@@ -39,8 +39,8 @@ use std::time::Duration;
 use subscription::Subscription;
 use tokio::sync::watch;
 use warren_client::{Delivery, Message};
-use warren_model::FeatureLevel;
 use warren_model::link::{LinkAction, LinkChange, ProgressChange};
+use warren_model::{FeatureLevel, Refusal};
 use warren_routing::LinkProgress;
 
 /// Why a link's task must end.
@@ -192,7 +192,7 @@ impl Task {
         (uri, uri.vhost_or(local_default))
     }
 
-    fn propose(&self, action: LinkAction) -> BoxFuture<'static, Result<(), String>> {
+    fn propose(&self, action: LinkAction) -> BoxFuture<'static, Result<(), Refusal>> {
         let parameter = self.id.parameter();
         self.host.propose(LinkChange { parameter, action })
     }
@@ -203,7 +203,7 @@ impl Task {
     }
 
     /// Stores something for the link's successors.
-    fn store(&self, change: ProgressChange) -> BoxFuture<'static, Result<(), String>> {
+    fn store(&self, change: ProgressChange) -> BoxFuture<'static, Result<(), Refusal>> {
         self.propose(LinkAction::Store {
             revision: self.revision,
             change: change.into(),

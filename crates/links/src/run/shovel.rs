@@ -18,6 +18,7 @@ use futures::future::BoxFuture;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use warren_client::{CHANNEL, Delivery, Message};
+use warren_model::Refusal;
 use warren_model::link::LinkAction;
 use warren_protocol::{OwnedTable, QueueBind, QueueDeclare};
 
@@ -74,7 +75,7 @@ async fn finish(task: &Task) {
     let (vhost, name, forwarded) = (&task.id.vhost, &task.id.name, task.status.lock().forwarded);
     tracing::info!(vhost, name, forwarded, "shovel finished");
     let delete = async {
-        while let Err(error) = task
+        while let Err(Refusal { text: error, .. }) = task
             .propose(LinkAction::Finish {
                 revision: task.revision,
             })
@@ -115,7 +116,7 @@ impl ShovelTransfer<'_> {
     }
 
     /// Proposes the remaining count, if it has changed.
-    fn store_progress(&mut self) -> Option<BoxFuture<'static, Result<(), String>>> {
+    fn store_progress(&mut self) -> Option<BoxFuture<'static, Result<(), Refusal>>> {
         let remaining = self.remaining().filter(|left| Some(*left) != self.stored)?;
         self.stored = Some(remaining);
         let revision = self.task.revision;
@@ -246,7 +247,7 @@ impl Transfer for ShovelTransfer<'_> {
                     remaining,
                 })
                 .await;
-            stored.map_err(|error| {
+            stored.map_err(|Refusal { text: error, .. }| {
                 End::Source.failure(format_args!("failed to store the queue's length: {error}"))
             })?;
             self.stored = Some(remaining);

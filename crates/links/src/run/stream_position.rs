@@ -20,6 +20,7 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, timeout};
 use warren_client::{CHANNEL, Event};
+use warren_model::Refusal;
 use warren_model::link::{ProgressChange, StreamPosition};
 use warren_model::stream::OFFSET;
 use warren_protocol::{BasicCancel, BasicNack, PRECONDITION_FAILED, Value};
@@ -97,7 +98,7 @@ impl<'a> PositionTracker<'a> {
             Some(None) | None => self.find_start(source, consumer, length).await?,
         };
         let stored = self.store().await;
-        stored.map_err(|error| {
+        stored.map_err(|Refusal { text: error, .. }| {
             End::Source.failure(format_args!(
                 "failed to store the shovel's position: {error}"
             ))
@@ -243,7 +244,7 @@ impl<'a> PositionTracker<'a> {
     }
 
     /// Stores a changed position.
-    pub(super) async fn store(&mut self) -> Result<(), String> {
+    pub(super) async fn store(&mut self) -> Result<(), Refusal> {
         if let Some(handle) = self.storing.take() {
             self.stored = handle.await.ok().flatten();
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_auth::BackendError;
-use warren_links::{Permission, PermissionCheck, Requirement};
+use warren_links::{Denial, Permission, PermissionCheck, PermissionError, Requirement, UserDenial};
 use warren_model::author::{Author, ExternalRights};
 use warren_routing::Table;
 
@@ -28,13 +28,13 @@ pub(crate) struct LinkCheck {
     /// Counts the lookups that found other scopes than the one before.
     scope_changes: u64,
     /// The latest result with its table version, if it depends on nothing else.
-    cached: Option<(u64, Result<(), String>)>,
+    cached: Option<(u64, Result<(), PermissionError>)>,
 }
 
 struct TrackedAuthor {
     author: Author,
     /// The result of the latest lookup that had one, and the time of the latest attempt.
-    found: Option<(Result<Principal, String>, Instant)>,
+    found: Option<(Result<Principal, PermissionError>, Instant)>,
 }
 
 impl LinkCheck {
@@ -56,7 +56,7 @@ impl LinkCheck {
         }
     }
 
-    async fn check_authors(&mut self) -> Result<(), String> {
+    async fn check_authors(&mut self) -> Result<(), PermissionError> {
         for tracked in &mut self.authors {
             let (user, has_changed) = tracked.refresh(&self.access).await?;
             self.scope_changes += u64::from(has_changed);
@@ -67,7 +67,7 @@ impl LinkCheck {
 }
 
 impl PermissionCheck for LinkCheck {
-    fn verify(&mut self) -> BoxFuture<'_, Result<u64, String>> {
+    fn verify(&mut self) -> BoxFuture<'_, Result<u64, PermissionError>> {
         Box::pin(async move {
             let version = self.access.cluster.metadata().table().version();
             let result = match self.cached.take() {
@@ -85,7 +85,10 @@ impl PermissionCheck for LinkCheck {
 
 impl TrackedAuthor {
     /// Returns the author's principal, and whether its scopes have just changed.
-    async fn refresh(&mut self, access: &AccessControl) -> Result<(Principal, bool), String> {
+    async fn refresh(
+        &mut self,
+        access: &AccessControl,
+    ) -> Result<(Principal, bool), PermissionError> {
         let is_looked_up =
             matches!(&self.author, Author::External(a) if a.rights == ExternalRights::LookedUp);
         let before = match self.found.take() {
@@ -99,7 +102,7 @@ impl TrackedAuthor {
         let found = match (access.author_principal(&self.author).await, &before) {
             (Ok(user), _) => Ok(user),
             (Err(BackendError::Unavailable(_)), Some(before)) => Ok(before.clone()),
-            (Err(error), _) => Err(format!("failed to look up the author: {error}")),
+            (Err(error), _) => Err(PermissionError::Lookup(error.to_string())),
         };
         self.found = Some((found.clone(), Instant::now()));
         let user = found?;
@@ -117,7 +120,7 @@ impl AccessControl {
         &self,
         user: &Principal,
         requirements: &[Requirement],
-    ) -> Result<(), String> {
+    ) -> Result<(), PermissionError> {
         let check = || {
             let table = self.cluster.metadata().table().read();
             // Administrators can grant themselves any permission.
@@ -126,10 +129,8 @@ impl AccessControl {
             }
             requirements.iter().try_for_each(|requirement| {
                 let checked = self.check_requirement(&table, user, requirement);
-                checked.map_err(|cause| match requirement.uri_key {
-                    Some(key) => format!("{key}: {cause}"),
-                    None => cause,
-                })
+                let uri_key = requirement.uri_key;
+                checked.map_err(|denial| PermissionError::Denied { uri_key, denial })
             })
         };
         user.decide(check).await
@@ -155,10 +156,10 @@ impl AccessControl {
         Requirement {
             vhost, permission, ..
         }: &Requirement,
-    ) -> Result<(), String> {
-        let require = |is_met: bool, lack: &str| match is_met {
+    ) -> Result<(), Denial> {
+        let require = |is_met: bool, denial| match is_met {
             true => Ok(()),
-            false => Err(format!("user '{}' {lack}", user.name())),
+            false => Err(Denial::User(user.name().to_owned(), denial)),
         };
         let on_queue = |access, name: &str| user.check(table, vhost, access, "queue", name);
         let on_exchange = |access, name: &str, key: &Option<String>| {
@@ -169,29 +170,28 @@ impl AccessControl {
         let checked = match permission {
             Permission::DefineLinks => {
                 let exists = !user.is_internal() || table.user(user.name()).is_some();
-                require(exists, "no longer exists")?;
-                return require(user.has_tag(table, "policymaker"), "is not a policymaker");
+                require(exists, UserDenial::Deleted)?;
+                return require(
+                    user.has_tag(table, "policymaker"),
+                    UserDenial::NotPolicymaker,
+                );
             }
             Permission::Connect => {
-                let lack = format!("may not connect to vhost '{vhost}'");
-                return require(user.may_access_vhost(table, vhost), &lack);
+                let denial = UserDenial::Vhost(vhost.clone());
+                return require(user.may_access_vhost(table, vhost), denial);
             }
             Permission::Impersonate => {
-                let lack =
-                    "needs the impersonator tag to set user_id, or to trust another broker's";
-                return require(user.may_impersonate(table), lack);
+                return require(user.may_impersonate(table), UserDenial::NotImpersonator);
             }
             Permission::KeepRoute => {
-                let lack = "needs the administrator tag to keep the route of messages";
-                return require(user.is_administrator(table), lack);
+                return require(user.is_administrator(table), UserDenial::NotAdministrator);
             }
             Permission::LogInAs(name) => {
                 // A directory ignores letter case and surrounding spaces.
                 let folded = |name: &str| name.trim().to_lowercase();
                 let mut restricted = self.cluster.settings().loopback_users.iter();
                 let is_restricted = restricted.any(|other| folded(other) == folded(name));
-                let lack = "may not let a link log in as a user in limits.loopback_users";
-                return require(!is_restricted, lack);
+                return require(!is_restricted, UserDenial::LoopbackUser);
             }
             Permission::ConfigureQueue(name) => on_queue(Access::Configure, name),
             Permission::ReadQueue(name) => on_queue(Access::Read, name),
@@ -201,6 +201,6 @@ impl AccessControl {
                 .and_then(|()| self.check_event_source(table, user, name)),
             Permission::WriteExchange(name, key) => on_exchange(Access::Write, name, key),
         };
-        checked.map_err(|refusal| refusal.text)
+        checked.map_err(Denial::Resource)
     }
 }

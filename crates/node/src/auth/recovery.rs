@@ -7,7 +7,8 @@
 use crate::auth::AccessControl;
 use crate::auth::audit::Actor;
 use std::time::Duration;
-use warren_model::{Command, CommandOutcome};
+use warren_consensus::ProposeError;
+use warren_model::{Command, CommandOutcome, Refusal};
 
 /// How long to wait for the change to commit.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -15,28 +16,48 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(10);
 const NAME_BYTES_MAX: usize = 255;
 const ADMINISTRATOR: &str = "administrator";
 
+/// Why an administrator was not recovered.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoverAdministratorError {
+    /// The name has this invalid length.
+    #[error("the user name must be 1 to {NAME_BYTES_MAX} bytes long, not {0}")]
+    NameLength(usize),
+    /// The password is empty.
+    #[error("the password must not be empty")]
+    EmptyPassword,
+    /// The node has no users yet.
+    #[error("this node has not bootstrapped or joined a cluster yet")]
+    NoCluster,
+    /// The change is not known to have committed.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    /// The routing table refused the change.
+    #[error("{}", .0.text)]
+    Refused(Refusal),
+    /// The change must be proposed again.
+    #[error("cluster membership is changing; try again")]
+    MembershipChanging,
+}
+
 impl AccessControl {
     /// Sets a user's password and adds the administrator tag, creating the user if needed. Returns
-    /// a confirmation for the operator, or the reason for the failure.
+    /// a confirmation for the operator.
     pub async fn recover_administrator(
         &self,
         name: &str,
         password: &str,
         actor: Actor,
-    ) -> Result<String, String> {
+    ) -> Result<String, RecoverAdministratorError> {
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
-            return Err(format!(
-                "the user name must be 1 to {NAME_BYTES_MAX} bytes long, not {}",
-                name.len()
-            ));
+            return Err(RecoverAdministratorError::NameLength(name.len()));
         }
         if password.is_empty() {
-            return Err("the password must not be empty".into());
+            return Err(RecoverAdministratorError::EmptyPassword);
         }
         let existing = {
             let table = self.cluster.metadata().table().read();
             if table.cluster().is_none() {
-                return Err("this node has not bootstrapped or joined a cluster yet".into());
+                return Err(RecoverAdministratorError::NoCluster);
             }
             table.user(name).cloned()
         };
@@ -48,9 +69,11 @@ impl AccessControl {
         let proposed =
             self.proposer
                 .propose_for(&|| actor.clone(), Command::PutUser(user), RECOVERY_TIMEOUT);
-        match proposed.await.map_err(|error| error.to_string())?.outcome {
-            CommandOutcome::Refused(refusal) => return Err(refusal.text),
-            CommandOutcome::Retry => return Err("cluster membership is changing; try again".into()),
+        match proposed.await?.outcome {
+            CommandOutcome::Refused(refusal) => {
+                return Err(RecoverAdministratorError::Refused(refusal));
+            }
+            CommandOutcome::Retry => return Err(RecoverAdministratorError::MembershipChanging),
             CommandOutcome::Done | CommandOutcome::Queue { .. } => {}
         }
         let from = if self

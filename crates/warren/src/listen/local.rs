@@ -131,7 +131,7 @@ async fn serve_connection(node: &Arc<Node>, mut stream: UnixStream) -> anyhow::R
             );
             LocalResponse::Done(done)
         }
-        Err(reason) => LocalResponse::Refused(reason),
+        Err(error) => LocalResponse::Refused(error.to_string()),
     };
     stream.write_all(&serde_json::to_vec(&response)?).await?;
     Ok(())

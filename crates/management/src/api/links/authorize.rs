@@ -20,7 +20,7 @@ pub(super) async fn check_permissions(
 ) -> Result<(), Error> {
     let requirements = parameter.requirements(vhost);
     let checked = node.access().check_link(&caller.principal, &requirements);
-    checked.await.map_err(Error::bad_request)?;
+    (checked.await).map_err(|error| Error::bad_request(error.to_string()))?;
     if !caller.is_administrator() && !records_authors(node) && uses_unknown_names(parameter) {
         return Err(Error::unavailable(
             "until all nodes are upgraded, only an administrator can start this link, because older nodes cannot restrict it to its author's rights",
