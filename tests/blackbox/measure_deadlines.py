@@ -23,9 +23,11 @@ import time
 from pathlib import Path
 from typing import Callable, Iterator
 
-from amqp import Connection, V
-from own import OwnCluster, own_cluster
-from targets import eventually
+sys.path.insert(0, str(Path(__file__).parent / "support"))
+
+from amqp import Connection, V  # noqa: E402
+from launcher import Cluster  # noqa: E402
+from targets import eventually  # noqa: E402
 
 MESSAGES, JITTERED, BATCH = 1_000_000, 150_000, 10_000
 MEMORY_MARK_MB, RESTART_MARK_S, CONFIRM_MARK_MS = 60, 0.5, 50
@@ -35,16 +37,16 @@ HOUR_MS, DUE_MS = 3_600_000, 2000
 
 
 @contextlib.contextmanager
-def one_node() -> Iterator[OwnCluster]:
-    with tempfile.TemporaryDirectory() as folder, own_cluster(Path(folder), size=1) as cluster:
+def one_node() -> Iterator[Cluster]:
+    with tempfile.TemporaryDirectory() as folder, Cluster(Path(folder), size=1) as cluster:
         yield cluster
 
 
-def memory_mb(cluster: OwnCluster) -> float:
+def memory_mb(cluster: Cluster) -> float:
     return cluster.api(1).get("nodes", "node1")["mem_used"] / 1e6
 
 
-def fill(cluster: OwnCluster, expiry: str | None) -> float:
+def fill(cluster: Cluster, expiry: str | None) -> float:
     """Returns the node's memory in MB."""
     with Connection(cluster.amqp(1), timeout=60) as connection:
         channel = connection.channel()
@@ -57,7 +59,7 @@ def fill(cluster: OwnCluster, expiry: str | None) -> float:
     return memory_mb(cluster)
 
 
-def fill_delayed(cluster: OwnCluster) -> float:
+def fill_delayed(cluster: Cluster) -> float:
     """No two delays are the same, and they come in no order. Returns the node's memory in MB."""
     with Connection(cluster.amqp(1), timeout=60) as connection:
         channel = connection.channel()
@@ -72,7 +74,7 @@ def fill_delayed(cluster: OwnCluster) -> float:
     return memory_mb(cluster)
 
 
-def restart_s(cluster: OwnCluster) -> float:
+def restart_s(cluster: Cluster) -> float:
     """From the start of the process to the first message."""
     cluster.kill(1)
     begun = time.monotonic()
@@ -82,7 +84,7 @@ def restart_s(cluster: OwnCluster) -> float:
         return time.monotonic() - begun
 
 
-def restart_delayed_s(cluster: OwnCluster) -> float:
+def restart_delayed_s(cluster: Cluster) -> float:
     """From the start of the process to a message that came due while the node was down."""
     with Connection(cluster.amqp(1)) as connection:
         channel = connection.channel()
@@ -101,7 +103,7 @@ def restart_delayed_s(cluster: OwnCluster) -> float:
     return seconds
 
 
-def slowest_confirm_ms(cluster: OwnCluster, act: Callable[[], object], seconds: float, left: int) -> float:
+def slowest_confirm_ms(cluster: Cluster, act: Callable[[], object], seconds: float, left: int) -> float:
     """Of other queues, for so long after `act`. So many messages must be ready then."""
     with Connection(cluster.amqp(1)) as connection:
         channel, slowest = connection.channel(), 0.0
@@ -118,12 +120,12 @@ def slowest_confirm_ms(cluster: OwnCluster, act: Callable[[], object], seconds: 
         return slowest * 1000
 
 
-def at_once_ms(cluster: OwnCluster) -> float:
+def at_once_ms(cluster: Cluster) -> float:
     policy = {"pattern": "^q$", "definition": {"message-ttl": 1}}
     return slowest_confirm_ms(cluster, lambda: cluster.api(1).put("policies", "/", "end", body=policy), 3, 0)
 
 
-def in_any_order_ms(cluster: OwnCluster) -> float:
+def in_any_order_ms(cluster: Cluster) -> float:
     def delay() -> None:
         with Connection(cluster.amqp(1), timeout=60) as connection:
             channel = connection.channel()

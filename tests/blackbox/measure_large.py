@@ -22,14 +22,17 @@ from pathlib import Path
 from urllib.request import urlopen
 
 import pika
-from amqp import Closed, Connection, Deadline
-from own import OwnCluster, own_cluster
-from targets import HOST, eventually
+
+sys.path.insert(0, str(Path(__file__).parent / "support"))
+
+from amqp import Closed, Connection, Deadline  # noqa: E402
+from launcher import Cluster  # noqa: E402
+from targets import HOST, eventually  # noqa: E402
 
 MARK_MS, MESSAGES = 500, 6
 
 
-def terms(cluster: OwnCluster) -> int:
+def terms(cluster: Cluster) -> int:
     """Grows with every election."""
     with urlopen(f"http://{HOST}:{cluster.nodes[0].http}/metrics", timeout=30) as answer:
         return sum(map(int, re.findall(r"^(?:rabbitmq_raft_term_total|warren_raft_term) (\d+)", answer.read().decode(), re.M)))
@@ -46,7 +49,7 @@ def publish_small(address, longest_ms, confirmed) -> None:
         time.sleep(0.01)
 
 
-def measure(cluster: OwnCluster, mebibytes: int) -> bool:
+def measure(cluster: Cluster, mebibytes: int) -> bool:
     api = cluster.api(1)
     for queue in ("large", "a", "b", "c"):
         api.put("queues", "/", queue, body={"durable": True})
@@ -91,7 +94,7 @@ def measure(cluster: OwnCluster, mebibytes: int) -> bool:
 def main() -> int:
     reached = []
     for mebibytes in map(int, sys.argv[1:] or (16, 32, 64, 128)):
-        with tempfile.TemporaryDirectory() as folder, own_cluster(Path(folder), limits={"message_bytes_max": mebibytes << 20}) as cluster:
+        with tempfile.TemporaryDirectory() as folder, Cluster(Path(folder), 3, {"limits.message_bytes_max": mebibytes << 20}) as cluster:
             reached.append(measure(cluster, mebibytes))
     return 0 if all(reached) else 1
 

@@ -20,10 +20,9 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent / "support"))
 
-from configured import configured_cluster  # noqa: E402
+from launcher import Cluster  # noqa: E402
 from measure_queues import forget_files, processor_time  # noqa: E402
 from measure_restart import settled_rss  # noqa: E402
-from own import OwnCluster  # noqa: E402
 from ports import free_ports  # noqa: E402
 from stream_client import CONFIRM, OK, PUBLISH, Refused, StreamClient, array, at_offset, sized  # noqa: E402
 from targets import HOST, eventually  # noqa: E402
@@ -58,7 +57,7 @@ def seek_seconds(address: Address, start: bytes) -> float:
         client.drop()
 
 
-def restart_seconds(cluster: OwnCluster, address: Address) -> float:
+def restart_seconds(cluster: Cluster, address: Address) -> float:
     """Kills the node and empties the file cache. Returns the time from its start to a delivery."""
     node = cluster.nodes[0]
     node.stop(signal.SIGKILL)
@@ -72,7 +71,7 @@ def restart_seconds(cluster: OwnCluster, address: Address) -> float:
 
 def long_stream(directory: Path, gigabytes: int) -> None:
     address = (HOST, free_ports(1)[0])
-    with configured_cluster(directory, 1, shards=12, stream=f'listen = "{HOST}:{address[1]}"') as cluster:
+    with Cluster(directory, 1, {"stream.listen": f"{HOST}:{address[1]}"}) as cluster:
         client = StreamClient(address)
         assert (client.create(STREAM), client.declare_publisher(STREAM)) == (OK, OK)
         frames, began_ms = 10**9 // (SIZE * MESSAGES_PER_FRAME), time.time() * 1000
@@ -92,7 +91,7 @@ def long_stream(directory: Path, gigabytes: int) -> None:
 
 
 def idle_streams(directory: Path, count: int) -> None:
-    with configured_cluster(directory, 3, shards=12) as cluster:
+    with Cluster(directory, 3) as cluster:
         cluster.settle()
         print(f"busiest idle node without streams: {processor_time(cluster, IDLE_S):.1f}% of a core")
         api = cluster.api(1)

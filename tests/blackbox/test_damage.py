@@ -5,8 +5,8 @@ import signal
 import pytest
 
 from amqp import Connection
-from configured import warrenctl
 from own import own_cluster
+from programs import warrenctl
 from targets import eventually
 
 COUNT = 300

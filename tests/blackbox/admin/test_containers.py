@@ -15,8 +15,7 @@ from typing import Any
 import pytest
 import yaml
 from containers import CONTAINER_FILES, Container, Image, Network, in_build_context
-from servers import REPOSITORY
-from targets import eventually
+from targets import REPOSITORY, eventually
 
 NewContainer = Callable[[str, list[tuple[Path, str, str]], dict[str, str]], Container]
 

@@ -10,7 +10,8 @@ from typing import Any
 
 import pika
 import pytest
-from servers import WARREN, WARRENCTL, Server, run
+from launcher import Node
+from programs import WARREN, run, warrenctl
 from targets import HOST, Api, eventually
 
 SHOP = {
@@ -30,13 +31,13 @@ def names(api: Api, kind: str) -> list[str]:
 
 def test_rabbitmq_variables_create_first_user_and_vhost_once(tmp_path: Path) -> None:
     (tmp_path / "password").write_text(" p#ß w \n", encoding="utf-8")
-    server = Server(
-        tmp_path,
-        RABBITMQ_DEFAULT_USER="alice",
-        RABBITMQ_DEFAULT_PASS_FILE="password",
-        RABBITMQ_DEFAULT_VHOST="overridden",
-        WARREN_DEFAULT_VHOST="shop",
-    )
+    environment = {
+        "RABBITMQ_DEFAULT_USER": "alice",
+        "RABBITMQ_DEFAULT_PASS_FILE": "password",
+        "RABBITMQ_DEFAULT_VHOST": "overridden",
+        "WARREN_DEFAULT_VHOST": "shop",
+    }
+    server = Node(tmp_path, arguments=[], environment=environment)
     for _ in range(2):
         with server, server.connect("alice", " p#ß w ", "shop") as connection:
             connection.channel().queue_declare("orders", durable=True)
@@ -57,7 +58,7 @@ def test_each_content_of_directory_is_imported_once(tmp_path: Path) -> None:
     (directory / "10-shop.json").write_text(json.dumps(SHOP | {"shovels": [{}]}), encoding="utf-16")
     (directory / "20-queues.json").write_text(json.dumps(queues("a", "b")))
     (directory / "README").write_text("not JSON")
-    server = Server(tmp_path, WARREN_DEFINITIONS_FILE="definitions")
+    server = Node(tmp_path, {"definitions.file": "definitions"}, arguments=[])
     api = server.api("alice", "secret")
     with server:
         assert (names(api, "users"), names(api, "queues")) == (["alice"], ["a", "b"])
@@ -73,7 +74,7 @@ def test_each_content_of_directory_is_imported_once(tmp_path: Path) -> None:
 
 
 def test_cluster_imports_file_once_and_before_any_node_serves(tmp_path: Path) -> None:
-    run(WARRENCTL, "cert", "generate", "a", "b", "c", "--folder", ".", cwd=tmp_path)
+    warrenctl(None, "cert", "generate", "a", "b", "c", "--folder", ".", cwd=tmp_path)
     for name in ("common", "own"):
         (tmp_path / f"{name}.json").write_text(json.dumps(queues(name, vhost="/")))
     (tmp_path / "warren.toml").write_text(
@@ -82,8 +83,8 @@ def test_cluster_imports_file_once_and_before_any_node_serves(tmp_path: Path) ->
         definitions.file = "common.json"
         """
     )
-    servers = {name: Server(tmp_path / name, "--config", tmp_path / "warren.toml", WARREN_NODE_NAME=name) for name in "abc"}
-    peers = ",".join(f"{name}={HOST}:{server.links}" for name, server in servers.items())
+    servers = {name: Node(tmp_path / name, {"node.name": name}, arguments=["--config", tmp_path / "warren.toml"]) for name in "abc"}
+    peers = ",".join(f"{name}={HOST}:{server.quic}" for name, server in servers.items())
     with contextlib.ExitStack() as stack:
         for server in servers.values():
             server.environment["WARREN_CLUSTER_PEERS"] = peers
@@ -120,9 +121,9 @@ def test_cluster_imports_file_once_and_before_any_node_serves(tmp_path: Path) ->
 def test_unreadable_file_stops_start_and_check(tmp_path: Path, text: str | None, words: str) -> None:
     if text is not None:
         (tmp_path / "d.json").write_text(text)
-    environment = Server(tmp_path, WARREN_DEFINITIONS_FILE="d.json").environment
+    server = Node(tmp_path, {"definitions.file": "d.json"}, arguments=[])
     for arguments in ([], ["--check"]):
-        result = run(WARREN, *arguments, cwd=tmp_path, environment=environment, status=78)
+        result = server.run(*arguments, status=78)
         assert "WARREN_DEFINITIONS_FILE: definitions.file: " in result.stderr
         assert words in result.stderr
     assert not (tmp_path / "warren-data").exists()
@@ -130,10 +131,10 @@ def test_unreadable_file_stops_start_and_check(tmp_path: Path, text: str | None,
 
 def test_refused_file_stops_node_and_imports_nothing(tmp_path: Path) -> None:
     (tmp_path / "d.json").write_text(json.dumps(SHOP | queues("a", vhost="missing")))
-    server = Server(tmp_path, WARREN_DEFINITIONS_FILE="d.json", WARREN_DEFAULT_PASSWORD="first")
-    result = run(WARREN, cwd=tmp_path, environment=server.environment, status=78)
+    server = Node(tmp_path, {"definitions.file": "d.json"}, arguments=[], environment={"WARREN_DEFAULT_PASSWORD": "first"})
+    result = server.run(status=78)
     assert "d.json: nothing was imported" in result.stderr and "'missing'" in result.stderr
-    del server.environment["WARREN_DEFINITIONS_FILE"]
+    del server.config["definitions.file"]
     with server:
         assert names(server.api("guest", "first"), "users") == ["guest"]
         with pytest.raises(pika.exceptions.ProbableAuthenticationError):

@@ -1,36 +1,26 @@
 """The files that a new cluster begins with: `config example`, `cluster new`, `manual`, and `warren --check`."""
 
 import os
-import subprocess
 import tomllib
-from pathlib import Path
 
 import pytest
 
-RELEASE = Path(__file__).resolve().parents[3] / "target/release"
-WARREN, CTL = os.environ.get("WARREN_BIN", RELEASE / "warren"), os.environ.get("WARRENCTL", RELEASE / "warrenctl")
+from programs import WARREN, run, warrenctl
 
 
-@pytest.fixture
-def run(tmp_path):
-    """Runs a program in the test's folder, which must end with this code."""
-
-    def run(*words, code=0):
-        result = subprocess.run(words, cwd=tmp_path, capture_output=True, text=True, timeout=60)
-        assert result.returncode == code, result
-        return result
-
-    return run
+@pytest.fixture(autouse=True)
+def in_own_folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
 
 
-def test_the_example_is_right_and_a_check_writes_nothing(run, tmp_path):
-    (tmp_path / "w.toml").write_text(run(CTL, "config", "example").stdout.replace('# file = "/var/log/warren/', 'file = "'))
+def test_the_example_is_right_and_a_check_writes_nothing(tmp_path):
+    (tmp_path / "w.toml").write_text(warrenctl(None, "config", "example").stdout.replace('# file = "/var/log/warren/', 'file = "'))
     assert run(WARREN, "--check", "--config", "w.toml", "--data-dir", "data").stdout == "w.toml is valid\n"
     assert os.listdir(tmp_path) == ["w.toml"]
 
 
-def test_each_machine_gets_its_own_files(run, tmp_path):
-    run(CTL, "cluster", "new", "--nodes", "a.example.org,warren=192.0.2.2,c=2001:db8::3", "--name", 'the "shop"')
+def test_each_machine_gets_its_own_files(tmp_path):
+    warrenctl(None, "cluster", "new", "--nodes", "a.example.org,warren=192.0.2.2,c=2001:db8::3", "--name", 'the "shop"')
     for name, listen in [("a.example.org", "0.0.0.0"), ("warren", "0.0.0.0"), ("c", "[::]")]:
         folder = tmp_path / "warren-cluster" / name
         run(WARREN, "--check", "--config", folder / "warren.toml")
@@ -39,12 +29,12 @@ def test_each_machine_gets_its_own_files(run, tmp_path):
         assert [file[part]["listen"] for part in ("amqp", "http", "cluster")] == [f"{listen}:{port}" for port in (5672, 15672, 7671)]
         assert [peer["address"] for peer in file["cluster"]["peers"]] == ["a.example.org:7671", "192.0.2.2:7671", "[2001:db8::3]:7671"]
         assert {key.name: key.stat().st_mode & 0o777 for key in folder.rglob("*.key")} == {f"{name}.key": 0o600}
-    assert "not empty" in run(CTL, "cluster", "new", "--nodes", "c", code=65).stderr
+    assert "not empty" in warrenctl(None, "cluster", "new", "--nodes", "c", status=65).stderr
 
 
 @pytest.mark.parametrize("nodes", ["a,A", "a=h,b=h", "a,,b", "../a", "ca", 'a=h"', "a=h:1", "192.0.2.1", "a=127.0.0.1,b=192.0.2.2", "x" * 300])
-def test_nodes_that_cannot_be(run, tmp_path, nodes):
-    run(CTL, "cluster", "new", "--nodes", nodes, code=64)
+def test_nodes_that_cannot_be(tmp_path, nodes):
+    warrenctl(None, "cluster", "new", "--nodes", nodes, status=64)
     assert not os.listdir(tmp_path)
 
 
@@ -63,12 +53,12 @@ def test_nodes_that_cannot_be(run, tmp_path, nodes):
         ('# file = "/var', 'file = "/missing', "audit.file"),
     ],
 )
-def test_a_check_names_line_and_key(run, tmp_path, old, new, key):
-    run(CTL, "cluster", "new", "--nodes", "a,b", "--folder", ".")
+def test_a_check_names_line_and_key(tmp_path, old, new, key):
+    warrenctl(None, "cluster", "new", "--nodes", "a,b", "--folder", ".")
     text = (tmp_path / "a/warren.toml").read_text()
     (tmp_path / "a/warren.toml").write_text(text.replace(old, new))
     line = text[: text.index(old)].count("\n") + 1
-    assert f"a/warren.toml:{line}: {key}" in run(WARREN, "--check", "--config", "a/warren.toml", code=78).stderr
+    assert f"a/warren.toml:{line}: {key}" in run(WARREN, "--check", "--config", "a/warren.toml", status=78).stderr
 
 
 @pytest.mark.parametrize(
@@ -79,18 +69,18 @@ def test_a_check_names_line_and_key(run, tmp_path, old, new, key):
         ('"b:7671"', '"a:7671"', 'cluster.peers: "a" and "b" have the same address'),
     ],
 )
-def test_a_check_says_what_to_write_instead(run, tmp_path, old, new, words):
-    run(CTL, "cluster", "new", "--nodes", "a,b", "--folder", ".")
+def test_a_check_says_what_to_write_instead(tmp_path, old, new, words):
+    warrenctl(None, "cluster", "new", "--nodes", "a,b", "--folder", ".")
     file = tmp_path / "a/warren.toml"
     file.write_text(file.read_text().replace(old, new))
-    assert words in run(WARREN, "--check", "--config", file, code=78).stderr
+    assert words in run(WARREN, "--check", "--config", file, status=78).stderr
 
 
-def test_a_check_tells_of_an_empty_file(run, tmp_path):
+def test_a_check_tells_of_an_empty_file(tmp_path):
     (tmp_path / "w.toml").write_text("# nothing\n")
     assert run(WARREN, "--check", "--config", "w.toml").stdout.startswith("w.toml is empty")
 
 
-def test_manual_pages(run, tmp_path):
-    run(CTL, "manual", "man")
+def test_manual_pages(tmp_path):
+    warrenctl(None, "manual", "man")
     assert "certificates for a new cluster" in (tmp_path / "man/warrenctl-cluster-new.1").read_text()

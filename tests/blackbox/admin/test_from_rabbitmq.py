@@ -9,7 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from servers import WARREN, WARRENCTL, Server, run
+
+from launcher import Node
+from programs import WARREN, run, warrenctl
 
 TYPICAL = """\
 ## A comment
@@ -60,7 +62,7 @@ cluster_formation.classic_config.nodes.2 = rabbit@b
 
 def convert(directory: Path, *files: str) -> tuple[dict[str, Any], dict[str, str]]:
     """Writes warren.toml. Returns its content, and the reason for each key without an equivalent."""
-    result = run(WARRENCTL, "config", "from-rabbitmq", *files, cwd=directory)
+    result = warrenctl(None, "config", "from-rabbitmq", *files, cwd=directory)
     (directory / "warren.toml").write_text(result.stdout)
     assert all(f"# {line}\n" in result.stdout for line in result.stderr.splitlines())
     reasons = re.findall(r"^  (\S+) \(\S+:\d+\): (.+)$", result.stderr, re.M)
@@ -87,7 +89,7 @@ def test_converted_file_runs_node(tmp_path: Path) -> None:
     assert all(words in reasons[key] for key, words in expected.items()), reasons
     assert "hunter2" not in (tmp_path / "warren.toml").read_text()
     login = ("alice", 'p#ss "w" = \\ord')
-    with Server(tmp_path, "--config", "warren.toml") as server, server.connect(*login, "shop"):
+    with Node(tmp_path, arguments=["--config", "warren.toml"]) as server, server.connect(*login, "shop"):
         api = server.api(*login)
         (node,), (client,) = api.get("nodes"), api.get("connections")
         assert (node["queued_bytes_limit"], node["disk_free_limit"]) == (1 << 30, 2_000_000)
@@ -112,7 +114,7 @@ def test_tls_and_node_list_pass_check(tmp_path: Path) -> None:
     }
     assert config["cluster"]["peers"] == ["a.example.org:7671", "b:7671"]
     assert list(reasons) == ["management.ssl.certfile"]
-    run(WARRENCTL, "cert", "generate", "a", "b", "--folder", "certificates", cwd=tmp_path)
+    warrenctl(None, "cert", "generate", "a", "b", "--folder", "certificates", cwd=tmp_path)
     for name in "ab":
         environment = {"WARREN_NODE_NAME": name, "WARREN_CONFIG": "warren.toml"}
         run(WARREN, "--check", cwd=tmp_path, environment=environment)
@@ -132,7 +134,7 @@ def test_later_files_override_in_any_encoding(tmp_path: Path) -> None:
 @pytest.mark.parametrize("text, words", [("", "no settings"), ('default_pass = "a"', "quotes")])
 def test_doubtful_input_gets_note(tmp_path: Path, text: str, words: str) -> None:
     (tmp_path / "r.conf").write_text(text)
-    assert words in run(WARRENCTL, "config", "from-rabbitmq", "r.conf", cwd=tmp_path).stderr
+    assert words in warrenctl(None, "config", "from-rabbitmq", "r.conf", cwd=tmp_path).stderr
 
 
 @pytest.mark.parametrize(
@@ -147,5 +149,5 @@ def test_doubtful_input_gets_note(tmp_path: Path, text: str, words: str) -> None
 )
 def test_invalid_file_is_refused_with_its_line(tmp_path: Path, text: str, words: str) -> None:
     (tmp_path / "r.conf").write_text(text)
-    result = run(WARRENCTL, "config", "from-rabbitmq", "r.conf", cwd=tmp_path, status=65)
+    result = warrenctl(None, "config", "from-rabbitmq", "r.conf", cwd=tmp_path, status=65)
     assert words in result.stderr and not result.stdout

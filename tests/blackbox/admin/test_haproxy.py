@@ -10,9 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from amqp import Connection
-from configured import TIMEOUT_S, configured_cluster, lines_with, logged
 from debian import program
-from own import OwnCluster
+from launcher import TIMEOUT_S, Cluster, lines_with, logged
 from ports import free_ports
 from targets import HOST, REPOSITORY, eventually
 
@@ -20,7 +19,7 @@ PROXY = "127.0.0.2"
 
 
 @contextlib.contextmanager
-def haproxy(binary: Path, cluster: OwnCluster, amqp: int, web: int) -> Iterator[None]:
+def haproxy(binary: Path, cluster: Cluster, amqp: int, web: int) -> Iterator[None]:
     """Runs the example with only its addresses replaced."""
     text = (REPOSITORY / "cluster-config/haproxy/haproxy.cfg").read_text()
     text = re.sub(r"^#.*\n", "", text, flags=re.MULTILINE).replace("10.0.0.10", PROXY)
@@ -43,8 +42,7 @@ def haproxy(binary: Path, cluster: OwnCluster, amqp: int, web: int) -> Iterator[
 def test_example_passes_addresses_and_follows_readiness(tmp_path: Path) -> None:
     binary = program("haproxy", "usr/sbin/haproxy")
     amqp, web = free_ports(2)
-    trusted = f'trusted_proxies = ["{PROXY}"]'
-    keys = {"amqp": trusted, "http": f'{trusted}\npath_prefix = "/warren"'}
+    config = {"amqp.trusted_proxies": [PROXY], "http.trusted_proxies": [PROXY], "http.path_prefix": "/warren"}
 
     def serving_nodes() -> set[str]:
         with contextlib.ExitStack() as stack:
@@ -57,7 +55,7 @@ def test_example_passes_addresses_and_follows_readiness(tmp_path: Path) -> None:
             connection.request("GET", path, headers={"Authorization": "Basic eDp5"})
             return connection.getresponse().status
 
-    with configured_cluster(tmp_path, 3, **keys) as cluster, haproxy(binary, cluster, amqp, web):
+    with Cluster(tmp_path, 3, config, shards=2) as cluster, haproxy(binary, cluster, amqp, web):
         cluster.settle()
         eventually(lambda: serving_nodes() == {"node1", "node2", "node3"}, TIMEOUT_S)
         logged(cluster.nodes[0], "connection opened", f"peer={HOST}:")

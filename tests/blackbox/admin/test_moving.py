@@ -6,8 +6,10 @@ import json
 
 import pytest
 from amqp import Connection
+from launcher import Cluster
+from programs import warrenctl
 from rabbitmq import own_rabbitmq
-from targets import HOST, Api
+from targets import HOST
 from wire import V
 
 # RabbitMQ's start takes a processor for many seconds.
@@ -69,13 +71,9 @@ def rabbit(request, tmp_path_factory):
 
 
 @pytest.fixture
-def warren(new_cluster):
-    cluster = new_cluster(1)
-    try:
-        cluster.start()
-        yield cluster
-    finally:
-        cluster.stop()
+def warren(tmp_path):
+    with Cluster(tmp_path / "warren", 1) as cluster:
+        yield cluster.nodes[0]
 
 
 def listed(api, path, without=()):
@@ -85,7 +83,7 @@ def listed(api, path, without=()):
 
 @pytest.mark.parametrize("how", ["http", "ctl"])
 def test_an_export_is_in_after_one_import_and_after_two(rabbit, warren, how, tmp_path):
-    file, api = tmp_path / "rabbit.json", Api(warren[1].http)
+    file, api = tmp_path / "rabbit.json", warren.api()
     if how == "ctl":
         rabbit.ctl("export_definitions", str(file))
     else:
@@ -93,7 +91,7 @@ def test_an_export_is_in_after_one_import_and_after_two(rabbit, warren, how, tmp
     # rabbitmqctl exports no internal exchanges.
     without = {"inner"} if how == "ctl" else set()
     for _ in range(2):
-        told = warren.run("definitions", "import", str(file), "--yes").stderr
+        told = warrenctl(warren, "definitions", "import", str(file), "--yes").stderr
         skipped = {line.strip() for line in told.splitlines() if "not imported" in line}
         assert skipped <= {f"global parameter '{name}': not imported" for name in ("internal_cluster_id", "cluster_tags")}
         for path in COMPARED:
@@ -104,11 +102,11 @@ def test_an_export_is_in_after_one_import_and_after_two(rabbit, warren, how, tmp
             assert (shop["description"], shop["tags"]) == ("Der Laden", ["production", "eu"])
         assert api.get("global-parameters", "owner")["value"] == OBJECTS["global-parameters/owner"]["value"]
         assert [api.get("queues", "shop", name)["policy"] for name in ("orders", "grüße")] == ["retries", "all"]
-        warren[1].connect("alice", "alice-secret", "shop")
+        warren.connect("alice", "alice-secret", "shop").close()
 
 
 def test_no_field_is_null_where_rabbitmq_has_a_number(rabbit, warren, eventually):
-    api = Api(warren[1].http)
+    api = warren.api()
     api.post("definitions", body=rabbit.api.get("definitions"))
     for path, measured in [("nodes", "mem_used"), ("queues", "memory")]:
         eventually(lambda: any(measured in row for row in rabbit.api.get(path)), f"RabbitMQ has measured its {path}", 60)
@@ -133,13 +131,13 @@ def test_bindings_have_the_same_names_whatever_their_arguments_are(rabbit, warre
         assert len(found) == len(values)
         return found
 
-    assert names(warren[1].amqp, Api(warren[1].http)) == names(rabbit.amqp, rabbit.api)
+    assert names(warren.amqp, warren.api()) == names(rabbit.amqp, rabbit.api)
 
 
 def test_messages_move_by_shovel_and_all_finds_its_way_back(rabbit, warren, tmp_path, eventually):
-    node, file = warren[1], tmp_path / "warren.json"
-    assert node.ask("POST", "definitions", rabbit.api.get("definitions")).status == 204
-    old, new = (f"amqp://alice:alice-secret@{HOST}:{port}/shop" for port in (rabbit.amqp, node.amqp))
+    api, file = warren.api(), tmp_path / "warren.json"
+    assert api.request("POST", "definitions", body=rabbit.api.get("definitions"))[0] == 204
+    old, new = (f"amqp://alice:alice-secret@{HOST}:{port}/shop" for port in (rabbit.amqp, warren.amqp))
 
     def move(queue, source, destination, sending, receiving):
         bodies = [b"%d" % number for number in range(20)]
@@ -153,11 +151,11 @@ def test_messages_move_by_shovel_and_all_finds_its_way_back(rabbit, warren, tmp_
             assert [message.body for message in consuming.deliveries(len(bodies), 60)] == bodies
             rabbit.api.delete("parameters", "shovel", "shop", queue)
 
-    move("orders", old, new, rabbit.amqp, node.amqp)
-    assert node.put("users/bob", {"password": "bob-secret", "tags": "management"}) == 201
-    assert node.put("queues/shop/later", {"durable": True}) == 201
-    told = warren.run("definitions", "export", str(file), "--for-rabbitmq").stderr
+    move("orders", old, new, rabbit.amqp, warren.amqp)
+    assert api.put("users", "bob", body={"password": "bob-secret", "tags": "management"}) == 201
+    assert api.put("queues", "shop", "later", body={"durable": True}) == 201
+    told = warrenctl(warren, "definitions", "export", str(file), "--for-rabbitmq").stderr
     assert 'user "bob" has no password' in told and "alice" not in told
     rabbit.api.post("definitions", body=json.loads(file.read_text()))
     assert rabbit.api.get("users", "bob")["tags"] == ["management"]
-    move("later", new, old, node.amqp, rabbit.amqp)
+    move("later", new, old, warren.amqp, rabbit.amqp)

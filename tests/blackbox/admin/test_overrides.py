@@ -9,9 +9,10 @@ from pathlib import Path
 
 import pika
 import pytest
+from launcher import Node
 from ports import free_ports
-from servers import REPOSITORY, WARREN, Server, run
-from targets import HOST, Api
+from programs import WARREN, run
+from targets import HOST, REPOSITORY, Api
 
 
 def test_variables_files_and_units_reach_running_node(tmp_path: Path) -> None:
@@ -29,14 +30,14 @@ def test_variables_files_and_units_reach_running_node(tmp_path: Path) -> None:
         disk_free_bytes_min = "0.001%"
         """
     )
-    server = Server(
-        tmp_path / "node",
-        WARREN_CONFIG=str(tmp_path / "warren.toml"),
-        WARREN_NODE_NAME="42",
-        WARREN_LIMITS_CHANNEL_MAX_FILE=str(tmp_path / "channels"),
-        WARREN_LIMITS_MEMORY_WATERMARK="1.5GiB",
-        WARREN_LOG_LEVL="debug",
-    )
+    environment = {
+        "WARREN_CONFIG": str(tmp_path / "warren.toml"),
+        "WARREN_NODE_NAME": "42",
+        "WARREN_LIMITS_CHANNEL_MAX_FILE": str(tmp_path / "channels"),
+        "WARREN_LIMITS_MEMORY_WATERMARK": "1.5GiB",
+        "WARREN_LOG_LEVL": "debug",
+    }
+    server = Node(tmp_path / "node", arguments=[], environment=environment)
     with server, server.connect():
         (node,) = server.api().get("nodes")
         assert (node["name"], node["queued_bytes_limit"]) == ("42", 3 << 29)
@@ -95,9 +96,9 @@ def test_invalid_value_names_its_origin(tmp_path: Path, text: str, environment: 
 
 
 def test_listener_accepts_clients_on_each_address(tmp_path: Path) -> None:
-    server = Server(tmp_path)
+    server = Node(tmp_path, arguments=[])
     amqp, http = free_ports(2)
-    server.environment["WARREN_AMQP_LISTEN"] += f", {HOST}:{amqp}"
+    server.environment["WARREN_AMQP_LISTEN"] = f"{HOST}:{server.amqp}, {HOST}:{amqp}"
     server.environment["WARREN_HTTP_LISTEN"] = f'["{HOST}:{server.http}", "{HOST}:{http}"]'
     with server, server.connect(), pika.BlockingConnection(pika.ConnectionParameters(HOST, amqp)):
         listeners = Api(http).get("overview")["listeners"]
@@ -106,13 +107,13 @@ def test_listener_accepts_clients_on_each_address(tmp_path: Path) -> None:
         ("amqp", amqp),
         ("http", server.http),
         ("http", http),
-        ("clustering", server.links),
+        ("clustering", server.quic),
     }
 
 
 def test_name_defaults_to_host_name_and_stays_with_data(tmp_path: Path) -> None:
     def name(**environment: str) -> str:
-        with Server(tmp_path, **environment) as server:
+        with Node(tmp_path, arguments=[], environment=environment) as server:
             (node,) = server.api().get("nodes")
             return node["name"]
 

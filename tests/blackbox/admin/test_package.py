@@ -18,12 +18,12 @@ from pathlib import Path
 
 import pytest
 
+from programs import WARREN, XTASK
+from targets import REPOSITORY
+
 # The first test waits for both versions to be compressed, beside other tests' load.
 pytestmark = pytest.mark.timeout(480)
 
-REPOSITORY = Path(__file__).resolve().parents[3]
-RELEASE = REPOSITORY / "target/release"
-XTASK, WARREN = os.environ.get("WARREN_XTASK", RELEASE / "xtask"), Path(os.environ.get("WARREN_BIN", RELEASE / "warren"))
 DEBIAN = Path(os.environ.get("WARREN_DEBIAN", "/")).resolve()
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND": "noninteractive"}
 # Without lists of packages apt is quick, and fetches nothing.

@@ -5,6 +5,8 @@ import json
 import pika
 import pytest
 
+from programs import warrenctl
+
 DEAD = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"}
 
 
@@ -21,7 +23,7 @@ def channel(cluster):
 
 @pytest.fixture
 def ctl(cluster):
-    return lambda *words: json.loads(cluster.run(*words, "--vhost", "shelves", "--output", "json", node=3).stdout or "null")
+    return lambda *words: json.loads(warrenctl(cluster[3], *words, "--vhost", "shelves", "--output", "json").stdout or "null")
 
 
 def payloads(messages):
@@ -38,7 +40,7 @@ def rejected(channel, queue, *bodies):
 def test_a_paused_queue_is_looked_into_and_its_messages_moved(cluster, channel, ctl):
     for queue in ("q", "other"):
         channel.queue_declare(queue, durable=True)
-    cluster.run("queue", "pause", "q", "--vhost", "shelves")
+    warrenctl(cluster[1], "queue", "pause", "q", "--vhost", "shelves")
     for body in ("one", "two", "three"):
         channel.basic_publish("", "q", body)
     assert channel.basic_get("q")[0] is None
@@ -49,7 +51,7 @@ def test_a_paused_queue_is_looked_into_and_its_messages_moved(cluster, channel, 
     assert ctl("message", "move", "q", "q")["messages"] == 2, "those that it adds itself are not moved again"
     channel.basic_publish("", "other", "aü")
     assert payloads(ctl("message", "peek", "other", "--truncate", "2")) == ["on", "a"], "no character is cut"
-    cluster.run("queue", "resume", "q", "--vhost", "shelves")
+    warrenctl(cluster[1], "queue", "resume", "q", "--vhost", "shelves")
     method, _, body = channel.basic_get("q")
     assert (body, method.redelivered, channel.basic_get("other")[2]) == (b"two", False, b"one")
 
@@ -75,7 +77,7 @@ def test_a_dead_letter_without_a_route_is_parked_and_told_of(cluster, channel, c
     rejected(channel, "q", "m")
     [parked] = eventually(lambda: ctl("queue", "parked", "q"), "it is parked")
     assert (parked["payload"], parked["reason"], ctl("queue", "show", "q")["messages_parked"]) == ("m", "rejected", 1)
-    assert "queue 'q' in vhost 'shelves' has parked messages (1)" in cluster.run("cluster", "health", check=False).stdout
+    assert "queue 'q' in vhost 'shelves' has parked messages (1)" in warrenctl(cluster[1], "cluster", "health", status=None).stdout
     assert any(b"\nwarren_queue_messages_parked 1\n" in cluster[n].get("/metrics").body for n in (1, 2, 3))
     assert ctl("queue", "parked", "q", *action)["messages"] == 1
     assert [payloads(ctl("message", "peek", queue)) for queue in ("q", "other")] == [in_q, in_other]

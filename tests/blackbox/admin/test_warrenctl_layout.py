@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING, Any, Callable, Iterator
 
 import pytest
 
+from programs import warrenctl
+
 if TYPE_CHECKING:
     from .conftest import Cluster
 
@@ -17,9 +19,9 @@ LONG_NAME = "orders." * 30 + "last"
 
 @pytest.fixture
 def vhost(cluster: Cluster) -> Iterator[str]:
-    cluster.run("vhost", "declare", VHOST)
+    warrenctl(cluster[1], "vhost", "declare", VHOST)
     yield VHOST
-    cluster.run("vhost", "delete", VHOST, "--yes")
+    warrenctl(cluster[1], "vhost", "delete", VHOST, "--yes")
 
 
 def test_default_tables_fit_120_columns_and_wide_shows_the_rest(cluster: Cluster, vhost: str) -> None:
@@ -28,43 +30,43 @@ def test_default_tables_fit_120_columns_and_wide_shows_the_rest(cluster: Cluster
     channel.exchange_declare(LONG_NAME, "topic")
     channel.queue_bind(LONG_NAME, LONG_NAME, LONG_NAME)
     channel.basic_consume(LONG_NAME, lambda *_: None, consumer_tag=LONG_NAME)
-    cluster.run("policy", "declare", LONG_NAME, "-p", vhost, "--pattern", LONG_NAME, "--set", "max-length=5")
+    warrenctl(cluster[1], "policy", "declare", LONG_NAME, "-p", vhost, "--pattern", LONG_NAME, "--set", "max-length=5")
     lists = [(noun, "list") for noun in ("queue", "exchange", "binding", "policy", "connection", "channel", "consumer", "node", "vhost", "permission")]
     for command in (*lists, ("cluster", "status"), ("cluster", "health"), ("ring", "show"), ("routing", "digest")):
-        lines = cluster.run(*command, check=False).stdout.splitlines()
+        lines = warrenctl(cluster[1], *command, status=None).stdout.splitlines()
         assert len(lines) > 1 and max(map(len, lines)) <= 120, (command, lines)
 
-    narrow = cluster.run("queue", "list", "-p", vhost)
+    narrow = warrenctl(cluster[1], "queue", "list", "-p", vhost)
     assert "…" in narrow.stdout and "orders.last" in narrow.stdout and "x-max-length" not in narrow.stdout and "-o wide" in narrow.stderr
     for options in (("-o", "wide"), ("-o", "csv"), ("--quiet",), ("--columns", "name,arguments")):
-        whole = cluster.run("queue", "list", "-p", vhost, *options)
+        whole = warrenctl(cluster[1], "queue", "list", "-p", vhost, *options)
         assert LONG_NAME in whole.stdout and "x-max-length" in whole.stdout and not whole.stderr, options
 
 
 def test_taken_messages_are_never_shortened(cluster: Cluster, vhost: str) -> None:
-    cluster.run("queue", "declare", "q", "-p", vhost)
-    cluster.run("message", "publish", "--key", "q", "--payload", LONG_NAME, "-p", vhost)
-    assert LONG_NAME not in cluster.run("message", "peek", "q", "-p", vhost).stdout
-    assert LONG_NAME in cluster.run("message", "get", "q", "--take", "-p", vhost).stdout
+    warrenctl(cluster[1], "queue", "declare", "q", "-p", vhost)
+    warrenctl(cluster[1], "message", "publish", "--key", "q", "--payload", LONG_NAME, "-p", vhost)
+    assert LONG_NAME not in warrenctl(cluster[1], "message", "peek", "q", "-p", vhost).stdout
+    assert LONG_NAME in warrenctl(cluster[1], "message", "get", "q", "--take", "-p", vhost).stdout
 
 
 def test_vhost_and_output_options_are_accepted_anywhere(cluster: Cluster, vhost: str) -> None:
-    cluster.run("-p", vhost, "queue", "declare", "q")
+    warrenctl(cluster[1], "-p", vhost, "queue", "declare", "q")
     for line in ("-p V -o json queue list", "queue -p V -ojson list", "queue list -o json -p V", "--vhost=V queue list -o json", "-o json -p V list_queues"):
-        rows = json.loads(cluster.run(*line.replace("V", vhost).split()).stdout)
+        rows = json.loads(warrenctl(cluster[1], *line.replace("V", vhost).split()).stdout)
         assert [(row["vhost"], row["name"]) for row in rows] == [(vhost, "q")], line
-    refused = cluster.run("-p", vhost, "user", "delete", "nobody", "--yes", check=False)
+    refused = warrenctl(cluster[1], "-p", vhost, "user", "delete", "nobody", "--yes", status=None)
     assert refused.returncode == USAGE and "does not apply to a single virtual host" in refused.stderr
 
 
 def test_ring_show_lists_each_shard(cluster: Cluster, vhost: str, eventually: Callable[..., Any]) -> None:
     def shards() -> list[list[str]]:
-        header, *rows = [line.split() for line in cluster.run("ring", "show").stdout.split("\n\n")[-1].splitlines()]
+        header, *rows = [line.split() for line in warrenctl(cluster[1], "ring", "show").stdout.split("\n\n")[-1].splitlines()]
         assert header == ["shard", "state", "leader", "replicas", "lag", "queues"]
         return rows
 
     before = [int(row[5]) for row in shards()]
-    cluster.run("queue", "declare", "q", "-p", vhost)
+    warrenctl(cluster[1], "queue", "declare", "q", "-p", vhost)
     shard = cluster[1].get(f"queues/quorum/{vhost}/q/status").json["shard"]
     assert [int(row[5]) for row in shards()] == [count + (number == shard) for number, count in enumerate(before)]
 
@@ -74,13 +76,13 @@ def test_ring_show_lists_each_shard(cluster: Cluster, vhost: str, eventually: Ca
     eventually(is_settled, "every shard is running without lag")
     cluster[3].kill()
     eventually(lambda: all(row[1] == "degraded" and row[2] != "node3" and "node3(down)" in row[3] for row in shards()), "every shard lacks node3")
-    status = cluster.run("cluster", "status").stdout
+    status = warrenctl(cluster[1], "cluster", "status").stdout
     assert status.startswith("DEGRADED: ") and "`warrenctl cluster forget node3`" in status
 
 
 def test_join_names_the_command_that_says_what_it_does(cluster: Cluster) -> None:
-    new = cluster.run("cluster", "prepare-join", "node9", "--address", "127.0.0.1:9")
-    old = cluster.run("cluster", "join", "node9", "--address", "127.0.0.1:9")
+    new = warrenctl(cluster[1], "cluster", "prepare-join", "node9", "--address", "127.0.0.1:9")
+    old = warrenctl(cluster[1], "cluster", "join", "node9", "--address", "127.0.0.1:9")
     assert 'name = "node9"' in new.stdout and old.stdout == new.stdout
     assert "cluster prepare-join" in old.stderr and "cluster prepare-join" not in new.stderr
 
@@ -96,10 +98,10 @@ def test_doctor_reports_backlog_and_redelivery_loop(cluster: Cluster, vhost: str
     def requeue_then_examine() -> bool:
         for _ in range(20):
             channel.basic_nack(eventually(lambda: channel.basic_get("poison")[0], "the message is ready").delivery_tag)
-        result = cluster.run("doctor", "-p", vhost, "-o", "json", check=False)
+        result = warrenctl(cluster[1], "doctor", "-p", vhost, "-o", "json", status=None)
         found = {(finding["check"], finding["queue"]) for finding in json.loads(result.stdout)["findings"] if "queue" in finding}
         assert found == {("queue-without-consumers", "unread"), ("redelivery-loop", "poison")}
         return result.returncode == UNAVAILABLE
 
     eventually(requeue_then_examine, "the doctor reports both queues")
-    eventually(lambda: "WARNING" in cluster.run("doctor", "-p", vhost, "--fail-on", "error").stdout, "warnings alone exit with 0")
+    eventually(lambda: "WARNING" in warrenctl(cluster[1], "doctor", "-p", vhost, "--fail-on", "error").stdout, "warnings alone exit with 0")

@@ -3,6 +3,7 @@
 import pytest
 
 from amqp import Connection
+from programs import warrenctl
 
 USAGE = 64
 
@@ -14,7 +15,7 @@ USAGE = 64
 def test_a_limit_of_one_node_blocks_publishers_of_all_until_it_is_taken_back(cluster, eventually, command, tight, usual, alarm, reason):
     with Connection(("127.0.0.1", cluster[1].amqp)) as connection:
         channel = connection.channel()
-        cluster.run("-n", "node2", command, *tight)
+        warrenctl(cluster[1], "-n", "node2", command, *tight)
         try:
             assert [node["name"] for node in cluster[1].get("nodes").json if node[alarm]] == ["node2"]
 
@@ -26,7 +27,7 @@ def test_a_limit_of_one_node_blocks_publishers_of_all_until_it_is_taken_back(clu
             eventually(is_told, "connection.blocked")
             assert connection.wait(0, "connection.blocked").reason == reason
         finally:
-            cluster.run("-n", "node2", command, usual)
+            warrenctl(cluster[1], "-n", "node2", command, usual)
         connection.wait(0, "connection.unblocked")
 
 
@@ -37,7 +38,7 @@ def test_a_limit_is_shown_and_nonsense_changes_nothing(cluster):
         for body in ({}, {"memory": 5}, {"memory": {"of_memory": 1.1}}, {"disk_free": {"of_memory": -1}}, {"memory": {"bytes": 1}, "disk": {"bytes": 1}}):
             assert node.put(path, body) == 400, body
         for words in (["2"], ["nan"], ["absolute", "much"], ["1GB"]):
-            assert cluster.run("-n", "node3", "set_vm_memory_high_watermark", *words, check=False).returncode == USAGE, words
+            warrenctl(cluster[1], "-n", "node3", "set_vm_memory_high_watermark", *words, status=USAGE)
         shown = node.get("nodes/node3").json
         assert (shown["queued_bytes_limit"], shown["disk_free_limit"]) == (3 << 30, 1234)
     finally:

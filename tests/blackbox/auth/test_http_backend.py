@@ -6,8 +6,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pika
 import pytest
-from identity import SigningKey, WebService, explain, is_permitted, last_details, logs_in, node_with, with_token, written_by
-from servers import WARRENCTL, run
+from identity import STATIC_KEY, SigningKey, WebService, explain, http_backend, is_permitted, last_details, logs_in, node_from_file, node_with, with_token, written_by
+from programs import warrenctl
 from targets import ApiError, eventually
 
 PASSWORD = "s3cret &=+ü"
@@ -35,9 +35,6 @@ class Service(WebService):
             return "Allow Management" if parameters.get("password") == PASSWORD else f"deny wrong password {parameters.get('password')}"
         return "deny" if names & self.denied else "allow"
 
-    def section(self):
-        return "[auth.http]\n" + "".join(f'{kind}_path = "{self.url}/{kind}"\n' for kind in ("user", "vhost", "resource", "topic"))
-
 
 @pytest.fixture(scope="module")
 def service():
@@ -49,18 +46,8 @@ def service():
 def node(service, tmp_path_factory):
     directory = tmp_path_factory.mktemp("http")
     (directory / "k1.pub").write_bytes(KEY.pem())
-    configuration = f"""
-        [authorization]
-        queue_write_checks = true
-        [auth]
-        backends = ["http", "internal", "oauth2"]
-        timeout_ms = "60s"
-        cache_s = "1h"
-        [auth.oauth2]
-        resource_server_id = "warren"
-        signing_keys = {{ k1 = "k1.pub" }}
-        {service.section()}"""
-    with node_with(directory, configuration) as node:
+    config = {"authorization.queue_write_checks": True, "auth.backends": ["http", "internal", "oauth2"], "auth.timeout_ms": "60s", "auth.cache_s": "1h"}
+    with node_with(directory, config | STATIC_KEY | http_backend(service)) as node:
         yield node
 
 
@@ -106,7 +93,7 @@ def test_service_decides_on_each_operation(node):
     for index, operation in enumerate(operations):
         with node.connect("ann", PASSWORD) as connection:
             assert [is_permitted(connection, lambda channel: operation(channel, name)) for name in ("open", "secret", "broken")] == [True, False, False], index
-    audit = (node.directory / "audit.log").read_text()
+    audit = (node.folder / "audit.log").read_text()
     assert "backend http is unavailable" in audit and "'open' in vhost '/' refused" not in audit
     assert "returned status 500" in node.log
 
@@ -224,7 +211,7 @@ def test_converted_configuration_revokes_permissions_and_survives_outage(tmp_pat
         settings = "auth_backends.1 = internal\nauth_backends.2 = cache\nauth_cache.cached_backend = http\nauth_cache.cache_ttl = 1000\n"
         settings += "".join(f"auth_http.{kind}_path = {service.url}/{kind}\n" for kind in ("user", "vhost", "resource"))
         (tmp_path / "rabbitmq.conf").write_text(settings)
-        with node_with(tmp_path, run(WARRENCTL, "config", "from-rabbitmq", "rabbitmq.conf", cwd=tmp_path).stdout) as node, node.connect("ann", PASSWORD) as connection:
+        with node_from_file(tmp_path, warrenctl(None, "config", "from-rabbitmq", "rabbitmq.conf", cwd=tmp_path).stdout) as node, node.connect("ann", PASSWORD) as connection:
 
             def may_publish():
                 return is_permitted(connection, lambda channel: channel.basic_publish("amq.topic", "secret", b""))
@@ -242,7 +229,7 @@ def test_converted_configuration_revokes_permissions_and_survives_outage(tmp_pat
 
 
 def test_service_decides_again_after_a_failure_and_after_the_cache_time(tmp_path):
-    with Service() as service, node_with(tmp_path, f'[auth]\nbackends = ["http", "internal"]\ncache_s = 0\n{service.section()}') as node:
+    with Service() as service, node_with(tmp_path, {"auth.backends": ["http", "internal"], "auth.cache_s": 0} | http_backend(service)) as node:
         node.api().put("users", "both", body={"password": PASSWORD, "tags": "monitoring"})
         for respond, tag in [(lambda *_: (503, ""), "monitoring"), (service.decide, "management")]:
             service.respond = respond

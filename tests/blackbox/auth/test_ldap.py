@@ -10,9 +10,10 @@ from pathlib import Path
 
 import pika
 import pytest
-from identity import explain, is_permitted, last_details, logs_in, node_with, server_certificate, with_token, written_by
+from identity import explain, is_permitted, last_details, logs_in, node_from_file, node_with, server_certificate, with_token, written_by
+from launcher import as_toml
 from ports import free_ports
-from servers import WARRENCTL, run
+from programs import warrenctl
 from targets import HOST, ApiError, eventually
 
 PEOPLE, GROUPS = "ou=people,dc=example", "ou=groups,dc=example"
@@ -25,18 +26,17 @@ MEMBERS = {
     **{f"g{n}": [f"uid=many,{PEOPLE}"] for n in range(600)},
     **{f"V{n}-Users": [f"uid=many,{PEOPLE}"] for n in range(501)},
 }
-RIGHTS = f"""
-group_lookup_base = "{GROUPS}"
-nested_group_depth = 5
-[auth.ldap.groups]
-"CN=Admins, {GROUPS}" = ["tag:administrator", "configure:*/*", "write:*/*/*", "read:*/*/*"]
-"cn=readers,{GROUPS}" = ["tag:management", "read:%2F/*", "configure:%2F/{{username}}.*"]
-"cn=${{vhost}}-users,{GROUPS}" = ["write:{{vhost}}/*"]
-"cn=missing,{GROUPS}" = ["tag:monitoring"]
-"""
-BY_PATTERN = f'user_dn_pattern = "uid=${{username}},{PEOPLE}"\n'
-BY_SEARCH = f'dn_lookup_base = "{PEOPLE}"\ndn_lookup_attribute = "uid"\nbind_dn = "cn=service,dc=example"\nbind_password = "service-secret"\n'
-TRUST = 'ca = "{}/certificates/ca.pem"\n'
+SCOPES = {
+    f"CN=Admins, {GROUPS}": ["tag:administrator", "configure:*/*", "write:*/*/*", "read:*/*/*"],
+    f"cn=readers,{GROUPS}": ["tag:management", "read:%2F/*", "configure:%2F/{username}.*"],
+    f"cn=${{vhost}}-users,{GROUPS}": ["write:{vhost}/*"],
+    f"cn=missing,{GROUPS}": ["tag:monitoring"],
+}
+RIGHTS = {"group_lookup_base": GROUPS, "nested_group_depth": 5, "groups": SCOPES}
+BY_PATTERN = {"user_dn_pattern": f"uid=${{username}},{PEOPLE}"}
+BY_SEARCH = {"dn_lookup_base": PEOPLE, "dn_lookup_attribute": "uid", "bind_dn": "cn=service,dc=example", "bind_password": "service-secret"}
+STARTTLS = {"use_starttls": True}
+PATIENT = {"auth.timeout_ms": "60s"}
 
 
 class Slapd:
@@ -88,14 +88,15 @@ def slapd(tmp_path_factory):
     server.stop()
 
 
-def ldap_node(directory, servers, settings, auth=""):
-    return node_with(directory, f'[auth]\nbackends = ["internal", "ldap"]\n{auth}\n[auth.ldap]\nservers = {servers}\n{settings}')
+def ldap_node(directory, servers, settings, config=None):
+    """Returns a node that has `settings` in the section auth.ldap."""
+    return node_with(directory, {"auth.backends": ["internal", "ldap"], "auth.ldap": {"servers": servers, **settings}, **(config or {})})
 
 
 @pytest.fixture(scope="module", params=["pattern over StartTLS", "search over LDAPS"])
 def node(request, slapd, tmp_path_factory):
-    server, settings = (slapd.ldap, BY_PATTERN + "use_starttls = true\n") if "pattern" in request.param else (slapd.ldaps, BY_SEARCH)
-    with ldap_node(tmp_path_factory.mktemp("ldap"), [server], TRUST.format(slapd.directory) + settings + RIGHTS, 'timeout_ms = "60s"') as node:
+    server, settings = (slapd.ldap, BY_PATTERN | STARTTLS) if "pattern" in request.param else (slapd.ldaps, BY_SEARCH)
+    with ldap_node(tmp_path_factory.mktemp("ldap"), [server], {"ca": slapd.directory / "certificates/ca.pem"} | settings | RIGHTS, PATIENT) as node:
         yield node
 
 
@@ -120,15 +121,15 @@ def test_user_may_be_in_more_groups_than_one_search_returns(node):
 
 
 def test_many_groups_without_nesting_are_narrowed_to_those_with_scopes(tmp_path, slapd):
-    rights = RIGHTS.replace("nested_group_depth = 5", "").replace("cn=missing", "cn=G598")
-    with ldap_node(tmp_path, [slapd.ldap], BY_PATTERN + rights, 'timeout_ms = "60s"') as node:
+    rights = {"group_lookup_base": GROUPS, "groups": {group.replace("cn=missing", "cn=G598"): scopes for group, scopes in SCOPES.items()}}
+    with ldap_node(tmp_path, [slapd.ldap], BY_PATTERN | rights, PATIENT) as node:
         report = explain(node, user="many", password="ldap-secret")
         assert (report["user"]["tags"], len(report["user"]["permissions"])) == (["monitoring"], 501)
         assert "member of 452 more groups" in last_details(report)
 
 
 def test_empty_bind_name_is_refused(tmp_path, slapd):
-    with ldap_node(tmp_path, [slapd.ldap], BY_PATTERN + 'user_bind_pattern = "${ad_user}"\ngroups = { "*" = ["read:*/*"] }') as node:
+    with ldap_node(tmp_path, [slapd.ldap], BY_PATTERN | {"user_bind_pattern": "${ad_user}", "groups": {"*": ["read:*/*"]}}) as node:
         for name in ("corp\\", "corp\\ ", " ", "corp\\\0"):
             assert explain(node, user=name, password="wrong").get("user") is None, repr(name)
         assert logs_in(node, f"corp\\uid=ann,{PEOPLE}", "ldap-secret")
@@ -140,8 +141,8 @@ def test_converted_configuration_looks_users_up_anonymously(tmp_path, slapd):
         f"auth_ldap.dn_lookup_base = {PEOPLE}\nauth_ldap.dn_lookup_attribute = uid\nauth_ldap.dn_lookup_bind = anon\n"
         f"auth_ldap.other_bind = anon\nauth_ldap.group_lookup_base = {GROUPS}\n"
     )
-    converted = run(WARRENCTL, "config", "from-rabbitmq", "rabbitmq.conf", cwd=tmp_path).stdout
-    with node_with(tmp_path, converted + RIGHTS[RIGHTS.index("\n[auth.ldap.groups]") :]) as node:
+    converted = warrenctl(None, "config", "from-rabbitmq", "rabbitmq.conf", cwd=tmp_path).stdout
+    with node_from_file(tmp_path, converted + "[auth.ldap.groups]\n" + as_toml({f'"{group}"': scopes for group, scopes in SCOPES.items()})) as node:
         anonymous_binds = slapd.count('BIND dn="" method')
         assert logs_in(node, "ann", "ldap-secret") and not logs_in(node, "ann", "wrong-secret")
         assert slapd.count('BIND dn="" method') == anonymous_binds + 3
@@ -183,7 +184,7 @@ def test_logins_are_cached_and_connections_reused(node, slapd):
 @pytest.mark.parametrize("scheme", ["ldap", "ldaps"])
 def test_untrusted_certificate_is_refused_before_any_bind(tmp_path, slapd, scheme):
     binds = slapd.count("method=128")
-    with ldap_node(tmp_path, [getattr(slapd, scheme)], BY_PATTERN + "use_starttls = true\n" + RIGHTS) as node:
+    with ldap_node(tmp_path, [getattr(slapd, scheme)], BY_PATTERN | STARTTLS | RIGHTS) as node:
         assert not logs_in(node, "ann", "ldap-secret")
         assert "invalid peer certificate" in node.log and slapd.count("method=128") == binds
 
@@ -200,7 +201,7 @@ def test_login_fails_over_and_recovers(tmp_path, slapd):
 
         threading.Thread(target=respond, daemon=True).start()
         servers = [f"ldap://{HOST}:{server.getsockname()[1]}" for server in (silent, malformed)] + [slapd.ldap]
-        with ldap_node(tmp_path, servers, BY_PATTERN + RIGHTS, "cache_s = 0\ntimeout_ms = 2000") as node, node.connect("ann", "ldap-secret") as connection:
+        with ldap_node(tmp_path, servers, BY_PATTERN | RIGHTS, {"auth.cache_s": 0, "auth.timeout_ms": 2000}) as node, node.connect("ann", "ldap-secret") as connection:
             assert "no response within 2000 ms" in node.log and "not valid LDAP" in node.log
             slapd.stop()
             try:
@@ -217,9 +218,9 @@ def test_converted_configuration_takes_permissions_from_internal_users(tmp_path,
         f"auth_backends.1.authn = ldap\nauth_backends.1.authz = internal\nauth_backends.2 = internal\nauth_ldap.servers.1 = {HOST}\n"
         f"auth_ldap.port = {slapd.ports[0]}\nauth_ldap.user_dn_pattern = uid=${{username}},{PEOPLE}\nauth_ldap.queries.tags = '''\n[]\n'''\n"
     )
-    converted = run(WARRENCTL, "config", "from-rabbitmq", "rabbitmq.conf", cwd=tmp_path)
+    converted = warrenctl(None, "config", "from-rabbitmq", "rabbitmq.conf", cwd=tmp_path)
     assert "map groups to scopes" in converted.stderr
-    with node_with(tmp_path, converted.stdout) as node:
+    with node_from_file(tmp_path, converted.stdout) as node:
         node.api().put("users", "Bob", body={"password_hash": "", "tags": "monitoring"})
         assert node.api("bob", "ldap-secret").get("whoami")["tags"] == ["monitoring"]
         assert "internal has no permissions for them" in str(explain(node, user="ann", password="ldap-secret"))
@@ -229,19 +230,19 @@ def test_converted_configuration_takes_permissions_from_internal_users(tmp_path,
 
 def test_certificate_login_looks_user_up(tmp_path, slapd):
     server_certificate(tmp_path)
-    run(WARRENCTL, "cert", "generate", "--client", "ann", "--folder", "certificates", cwd=tmp_path)
+    warrenctl(None, "cert", "generate", "--client", "ann", "--folder", "certificates", cwd=tmp_path)
     (port,) = free_ports(1)
-    tls = f'[amqp]\ntls_listen = "{HOST}:{port}"\n[client_tls]\nlogin_from = "common_name"\n'
-    tls += 'certificate = "certificates/provider.pem"\nkey = "certificates/provider.key"\nca = "certificates/ca.pem"\n'
+    files = {"certificate": "certificates/provider.pem", "key": "certificates/provider.key", "ca": "certificates/ca.pem"}
+    tls = {"amqp.tls_listen": f"{HOST}:{port}", "client_tls": {"login_from": "common_name", **files}}
     context = ssl.create_default_context(cafile=tmp_path / "certificates/ca.pem")
     context.load_cert_chain(tmp_path / "certificates/ann.pem", tmp_path / "certificates/ann.key")
     parameters = pika.ConnectionParameters(HOST, port, credentials=pika.credentials.ExternalCredentials(), ssl_options=pika.SSLOptions(context, HOST))
-    with ldap_node(tmp_path, [slapd.ldap], BY_SEARCH + "certificate_logins = true\n" + RIGHTS + tls) as node, pika.BlockingConnection(parameters) as connection:
+    with ldap_node(tmp_path, [slapd.ldap], BY_SEARCH | {"certificate_logins": True} | RIGHTS, tls) as node, pika.BlockingConnection(parameters) as connection:
         assert is_permitted(connection, lambda channel: channel.queue_declare("q"))
         assert "0 entries" in last_details(explain(node, user="nobody"))
 
 
-LINK_RIGHTS = f'group_lookup_base = "{GROUPS}"\n[auth.ldap.groups]\n"*" = ["tag:policymaker", "configure:*/*", "write:*/*"]\n"cn=team,{GROUPS}" = ["read:*/*"]\n'
+LINK_RIGHTS = {"group_lookup_base": GROUPS, "groups": {"*": ["tag:policymaker", "configure:*/*", "write:*/*"], f"cn=team,{GROUPS}": ["read:*/*"]}}
 BOB_LEAVES_TEAM = f"dn: cn=team,{GROUPS}\nchangetype: modify\ndelete: member\nmember: uid=Bob,{PEOPLE}\n"
 
 
@@ -263,7 +264,7 @@ def await_pause_for_queue(node):
 
 
 def test_link_follows_the_groups_of_its_author(tmp_path, own_slapd):
-    with ldap_node(tmp_path, [own_slapd.ldap], BY_SEARCH + LINK_RIGHTS, auth="cache_s = 0") as node:
+    with ldap_node(tmp_path, [own_slapd.ldap], BY_SEARCH | LINK_RIGHTS, {"auth.cache_s": 0}) as node:
         set_shovel_as_bob(node)
         eventually(lambda: node.api().get("shovels")[0]["state"] == "running", 30)
         own_slapd.stop()
@@ -276,7 +277,7 @@ def test_link_follows_the_groups_of_its_author(tmp_path, own_slapd):
 
 @pytest.mark.parametrize("is_down", [True, False], ids=["directory is down", "directory has changed"])
 def test_link_does_not_keep_the_groups_of_a_cached_login(tmp_path, own_slapd, is_down):
-    with ldap_node(tmp_path, [own_slapd.ldap], BY_SEARCH + LINK_RIGHTS, auth='cache_s = 600\ntimeout_ms = "60s"') as node:
+    with ldap_node(tmp_path, [own_slapd.ldap], BY_SEARCH | LINK_RIGHTS, PATIENT | {"auth.cache_s": 600}) as node:
         node.api("Bob", "ldap-secret").get("whoami")
         own_slapd.stop()
         own_slapd.modify(BOB_LEAVES_TEAM)
@@ -289,7 +290,7 @@ def test_link_does_not_keep_the_groups_of_a_cached_login(tmp_path, own_slapd, is
 
 
 def test_link_is_refused_during_an_outage_if_logins_search_as_the_user(tmp_path, own_slapd):
-    with ldap_node(tmp_path, [own_slapd.ldap], BY_SEARCH + 'other_bind = "as_user"\n' + LINK_RIGHTS, auth='cache_s = 600\ntimeout_ms = "60s"') as node:
+    with ldap_node(tmp_path, [own_slapd.ldap], BY_SEARCH | {"other_bind": "as_user"} | LINK_RIGHTS, PATIENT | {"auth.cache_s": 600}) as node:
         node.api("Bob", "ldap-secret").get("whoami")
         own_slapd.stop()
         with pytest.raises(ApiError, match="HTTP 503"):
@@ -301,7 +302,7 @@ def test_link_is_refused_during_an_outage_if_logins_search_as_the_user(tmp_path,
 
 
 def test_token_that_the_bind_name_escapes_is_not_logged(tmp_path, slapd):
-    with ldap_node(tmp_path, [slapd.ldap], BY_PATTERN, 'timeout_ms = "60s"') as node:
+    with ldap_node(tmp_path, [slapd.ldap], BY_PATTERN, PATIENT) as node:
         assert not logs_in(node, "Zm9vYmFy7Kq2pLw9ZrT4uVn8Yc3+DeF1gHiJkLmN0pQ=", "p")
         eventually(lambda: written_by(node).count("result code 49") >= 2, 30)
         assert "7Kq2pLw9" not in written_by(node) and "gHiJkLmN" not in written_by(node)

@@ -5,7 +5,7 @@ import json
 from urllib.request import Request, urlopen
 
 import pytest
-from identity import SigningKey, WebService, node_with, with_token
+from identity import STATIC_KEY, SigningKey, WebService, http_backend, node_with, with_token
 from links import EVERYTHING, Site, until
 from targets import HOST, ApiError
 
@@ -33,22 +33,9 @@ def service():
 def node(service, tmp_path_factory):
     directory = tmp_path_factory.mktemp("link-rights")
     (directory / "k1.pub").write_bytes(KEY.pem())
-    paths = "".join(f'{kind}_path = "{service.url}/{kind}"\n' for kind in ("user", "vhost", "resource"))
-    configuration = f"""
-        [authorization]
-        queue_write_checks = true
-        [links]
-        max_per_vhost = 8
-        [auth]
-        backends = ["internal", "oauth2", "http"]
-        timeout_ms = "60s"
-        cache_s = 0
-        [auth.oauth2]
-        resource_server_id = "warren"
-        signing_keys = {{ k1 = "k1.pub" }}
-        [auth.http]
-        {paths}"""
-    with node_with(directory, configuration) as node:
+    config = {"authorization.queue_write_checks": True, "auth.backends": ["internal", "oauth2", "http"], "auth.timeout_ms": "60s", "auth.cache_s": 0}
+    config |= {"links.max_per_vhost": 8, **STATIC_KEY, **http_backend(service, "user", "vhost", "resource")}
+    with node_with(directory, config) as node:
         yield node
 
 
@@ -255,7 +242,7 @@ def test_audit_log_stays_valid_json_when_it_redacts_a_name(node, site):
     token = KEY.token("warren.tag:management")
     for name in "\x0e" + token[1:30], "\n" + token[:60], "marker":
         site.maker.put("policies", site.vhost, name, body={"pattern": "^$", "definition": {"max-length": 1}})
-    path = node.directory / "audit.log"
+    path = node.folder / "audit.log"
     text = until(lambda: "marker" in (written := path.read_text()) and written.endswith("\n") and written)
     assert token[:60] not in text
     for line in text.splitlines():
@@ -266,7 +253,7 @@ def test_audit_log_identifies_a_name_that_looks_like_a_token(node, site):
     ordinary, disguised = "eworkflow-payroll-export-2024", KEY.token()[:40]
     for name in disguised, ordinary:
         site.maker.put("policies", site.vhost, name, body={"pattern": "^$", "definition": {"max-length": 1}})
-    path = node.directory / "audit.log"
+    path = node.folder / "audit.log"
     for expected in ordinary, f"[redacted]#{hashlib.sha256(disguised.encode()).hexdigest()[:16]}":
         until(lambda: expected in path.read_text())
     assert disguised not in path.read_text()

@@ -6,22 +6,22 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import requests
-from identity import FULL_ACCESS, SigningKey, WebService, closed_with, explain, is_permitted, last_details
-from identity import logs_in, node_with, self_signed_certificate, server_certificate, warrenctl, with_token, written_by
-from servers import WARREN, WARRENCTL, run
+from identity import FULL_ACCESS, STATIC_KEY, SigningKey, WebService, closed_with, explain, is_permitted, last_details, logs_in, node_from_file, node_with, self_signed_certificate, server_certificate, with_token, written_by
+from programs import WARREN, run, warrenctl
 from targets import HOST, ApiError, eventually
 
 KEY = SigningKey("k1", "ES256")
 ADMINISTRATOR = f"{FULL_ACCESS} warren.tag:administrator"
-OAUTH2 = '[auth]\nbackends = ["internal", "oauth2"]\n{auth}\n[auth.oauth2]\nresource_server_id = "warren"\n'
-STATIC = OAUTH2 + 'signing_keys = {{ k1 = "k1.pub" }}\n'
+OAUTH2 = {"auth.backends": ["internal", "oauth2"], "auth.oauth2.resource_server_id": "warren"}
+#: The same keys as the start of a file, for tests of the line numbers in errors.
+OAUTH2_FILE = '[auth]\nbackends = ["internal", "oauth2"]\n\n[auth.oauth2]\nresource_server_id = "warren"\n'
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
     directory = tmp_path_factory.mktemp("oauth2")
     (directory / "k1.pub").write_bytes(KEY.pem())
-    with node_with(directory, STATIC.format(auth="")) as node:
+    with node_with(directory, OAUTH2 | STATIC_KEY) as node:
         yield node
 
 
@@ -129,25 +129,24 @@ def test_refusal_names_its_cause_but_not_the_token(node):
 
 def test_warrenctl_logs_in_with_token_and_explains_one(node, tmp_path):
     token = KEY.token("openid warren.read:%2F/q-{sub}* warren.tag:monitoring")
-    result = warrenctl(node, "auth", "explain", "--token-stdin", stdin=token + "\n", WARREN_TOKEN=KEY.token(ADMINISTRATOR))
-    assert result.returncode == 0, result
+    result = warrenctl(node, "auth", "explain", "--token-stdin", stdin=token + "\n", environment={"WARREN_TOKEN": KEY.token(ADMINISTRATOR)})
     for line in ["oauth2: accepted", "  ignored the scope 'openid': it does not start with 'warren.'", "user: ann", "tags: monitoring", "  read:%2F/q-ann*"]:
         assert line in result.stdout.splitlines()
-    result = warrenctl(node, "auth", "explain", "--token-stdin", stdin=KEY.token(exp=1))
-    assert result.returncode == 65 and "the token expired" in result.stdout
-    result = warrenctl(node, "auth", "explain", "guest", "--password-stdin", stdin="wrong\n")
-    assert result.returncode == 65 and "wrong password" in result.stdout
-    result = warrenctl(node, "auth", "explain", "guest", "--token", token)
-    assert result.returncode == 77 and "refused the token" in result.stderr and "Not administrator user" in result.stderr
+    result = warrenctl(node, "auth", "explain", "--token-stdin", stdin=KEY.token(exp=1), status=65)
+    assert "the token expired" in result.stdout
+    result = warrenctl(node, "auth", "explain", "guest", "--password-stdin", stdin="wrong\n", status=65)
+    assert "wrong password" in result.stdout
+    result = warrenctl(node, "auth", "explain", "guest", "--token", token, status=77)
+    assert "refused the token" in result.stderr and "Not administrator user" in result.stderr
     (tmp_path / "token").write_text(token)
     (tmp_path / "token").chmod(0o600)
     (tmp_path / "profiles.toml").write_text('[default]\ntoken_file = "token"\n')
-    assert "refused the token" in warrenctl(node, "user", "list", "--profiles", str(tmp_path / "profiles.toml")).stderr
+    assert "refused the token" in warrenctl(node, "user", "list", "--profiles", tmp_path / "profiles.toml", status=77).stderr
 
 
 def test_passwords_can_be_disabled_and_rights_taken_from_internal_users(tmp_path):
     (tmp_path / "k1.pub").write_bytes(KEY.pem())
-    node = node_with(tmp_path, STATIC.format(auth='disable_basic_auth = true\npermissions_from = { oauth2 = "internal" }'))
+    node = node_with(tmp_path, OAUTH2 | STATIC_KEY | {"auth.disable_basic_auth": True, "auth.permissions_from": {"oauth2": "internal"}})
     with node:
         with pytest.raises(ApiError, match="only tokens"):
             node.api().get("whoami")
@@ -169,8 +168,8 @@ class Provider(WebService):
 
 def test_keys_are_discovered_and_rotated(tmp_path):
     with Provider(server_certificate(tmp_path)) as provider:
-        configuration = OAUTH2.format(auth="key_refresh_s = 1") + f'issuer = "{provider.url}"\nca = "certificates/ca.pem"'
-        with node_with(tmp_path, configuration) as node:
+        config = {"auth.key_refresh_s": 1, "auth.oauth2.issuer": provider.url, "auth.oauth2.ca": "certificates/ca.pem"}
+        with node_with(tmp_path, OAUTH2 | config) as node:
             assert logs_in(node, "", KEY.token(iss=provider.url))
             for issuer in ("https://other.example", None):
                 assert "issuer (iss)" in last_details(explain(node, token=KEY.token(iss=issuer)))
@@ -184,7 +183,7 @@ def test_keys_are_discovered_and_rotated(tmp_path):
 
 
 def test_provider_with_untrusted_certificate_is_refused(tmp_path):
-    with Provider(server_certificate(tmp_path)) as provider, node_with(tmp_path, OAUTH2.format(auth="") + f'jwks_uri = "{provider.url}/keys"') as node:
+    with Provider(server_certificate(tmp_path)) as provider, node_with(tmp_path, OAUTH2 | {"auth.oauth2.jwks_uri": f"{provider.url}/keys"}) as node:
         assert not logs_in(node, "", KEY.token())
         assert "certificate" in last_details(explain(node, token=KEY.token())) and not provider.requests
 
@@ -192,7 +191,7 @@ def test_provider_with_untrusted_certificate_is_refused(tmp_path):
 def test_provider_may_redirect_and_have_a_self_signed_certificate(tmp_path):
     with Provider(self_signed_certificate(tmp_path)) as provider:
         provider.respond = lambda path, _: (301, "", ("Location", "keys")) if path == "/moved" else provider.document(path, _)
-        with node_with(tmp_path, OAUTH2.format(auth="") + f'jwks_uri = "{provider.url}/moved"\nca = "self-signed.pem"') as node:
+        with node_with(tmp_path, OAUTH2 | {"auth.oauth2.jwks_uri": f"{provider.url}/moved", "auth.oauth2.ca": "self-signed.pem"}) as node:
             assert logs_in(node, "", KEY.token())
 
 
@@ -205,14 +204,14 @@ def test_single_sign_on_works_for_client_registered_with_secret_in_form(tmp_path
         return {"jwks_uri": f"{provider.url}/keys", "token_endpoint": f"{provider.url}/token", "token_endpoint_auth_methods_supported": methods}
 
     with WebService(respond) as provider:
-        configuration = OAUTH2.format(auth="") + f'issuer = "{provider.url}"\n[auth.sso]\nclient_id = "ui"\nclient_secret = "s3cret"'
+        configuration = OAUTH2_FILE + f'issuer = "{provider.url}"\n[auth.sso]\nclient_id = "ui"\nclient_secret = "s3cret"'
         if is_converted:
             (tmp_path / "rabbitmq.conf").write_text(
                 f"auth_backends.1 = internal\nauth_backends.2 = oauth2\nauth_oauth2.resource_server_id = warren\nauth_oauth2.issuer = {provider.url}\n"
                 "management.oauth_enabled = true\nmanagement.oauth_client_id = ui\nmanagement.oauth_client_secret = s3cret\n"
             )
-            configuration = run(WARRENCTL, "config", "from-rabbitmq", "rabbitmq.conf", cwd=tmp_path).stdout
-        with node_with(tmp_path, configuration) as node:
+            configuration = warrenctl(None, "config", "from-rabbitmq", "rabbitmq.conf", cwd=tmp_path).stdout
+        with node_from_file(tmp_path, configuration) as node:
             ui_url = f"http://{HOST}:{node.http}/"
             tokens = requests.post(f"{ui_url}api/auth/sso/token", json={"ui_url": ui_url, "code": "c", "verifier": "v"}, timeout=30).json()
             assert (tokens.get("access_token"), len(provider.asked("/token"))) == ("issued", attempts)
@@ -220,7 +219,7 @@ def test_single_sign_on_works_for_client_registered_with_secret_in_form(tmp_path
 
 
 def test_unknown_key_ids_cause_few_fetches_and_delay_no_other_login(tmp_path):
-    with Provider() as provider, node_with(tmp_path, OAUTH2.format(auth='timeout_ms = "60s"') + f'jwks_uri = "{provider.url}/keys"') as node:
+    with Provider() as provider, node_with(tmp_path, OAUTH2 | {"auth.timeout_ms": "60s", "auth.oauth2.jwks_uri": f"{provider.url}/keys"}) as node:
         started = time.monotonic()
         assert logs_in(node, "", KEY.token())
         assert not any(logs_in(node, "", KEY.token(header={"kid": str(n), "jku": f"{provider.url}/other"})) for n in range(30))
@@ -242,10 +241,10 @@ def test_unknown_key_ids_cause_few_fetches_and_delay_no_other_login(tmp_path):
     [
         ('[auth]\nbackends = ["ldap"]', "the section [auth.ldap] is missing"),
         ('[auth.http]\nuser_path = "http://a/"', "has no effect unless auth.backends"),
-        (OAUTH2.format(auth=""), "set signing_keys, issuer or jwks_uri"),
-        (OAUTH2.format(auth="") + 'issuer = "http://login.example"', "warren.toml:6: auth.oauth2.issuer"),
-        (OAUTH2.format(auth="") + 'algorithms = ["none"]', "none is not one of"),
-        (OAUTH2.format(auth="") + 'signing_keys = { k = "warren.toml" }', "is not an RSA"),
+        (OAUTH2_FILE, "set signing_keys, issuer or jwks_uri"),
+        (OAUTH2_FILE + 'issuer = "http://login.example"', "warren.toml:6: auth.oauth2.issuer"),
+        (OAUTH2_FILE + 'algorithms = ["none"]', "none is not one of"),
+        (OAUTH2_FILE + 'signing_keys = { k = "warren.toml" }', "is not an RSA"),
         ('[auth]\nbackends = ["ldap"]\n[auth.ldap]\nservers = ["ldap://a"]\ngroups = { "*" = ["read:/"], "cn=a" = ["write"] }', "invalid scope 'write'"),
     ],
 )

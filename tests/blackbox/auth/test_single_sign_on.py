@@ -13,11 +13,10 @@ import jwt
 import pytest
 import requests
 from browser import Tab
-from configured import configured_cluster
 from playwright.sync_api import expect, sync_playwright
+from launcher import Cluster
 from ports import free_ports
-from servers import REPOSITORY
-from targets import HOST, eventually
+from targets import HOST, REPOSITORY, eventually
 
 
 class RoundRobin(BaseHTTPRequestHandler):
@@ -58,15 +57,15 @@ def provider_directory(tmp_path_factory):
 def site(request, provider_directory, tmp_path_factory):
     ui_port, provider_port = free_ports(2)
     issuer, is_public = f"http://{HOST}:{provider_port}", request.param == "public"
-    sections = {
-        "auth": 'backends = ["internal", "oauth2"]',
-        "auth.oauth2": f'resource_server_id = "warren"\nissuer = "{issuer}"\nadditional_scopes_key = "roles"\n'
-        'scope_aliases = { operator = ["warren.tag:administrator", "warren.configure:*/*"] }',
-        "auth.sso": f'client_id = "{request.param}"\nscopes = "openid broker"\n' + ("" if is_public else 'client_secret = "client-secret+/"\npassword_form = true'),
+    aliases = {"operator": ["warren.tag:administrator", "warren.configure:*/*"]}
+    config = {
+        "auth.backends": ["internal", "oauth2"],
+        "auth.oauth2": {"resource_server_id": "warren", "issuer": issuer, "additional_scopes_key": "roles", "scope_aliases": aliases},
+        "auth.sso": {"client_id": request.param, "scopes": "openid broker"} | ({} if is_public else {"client_secret": "client-secret+/", "password_form": True}),
     }
     provider = subprocess.Popen(["node", "provider.js", str(provider_port), f"http://{HOST}:{ui_port}/"], cwd=provider_directory)
     try:
-        with configured_cluster(tmp_path_factory.mktemp("sso"), 2, 1, **sections) as cluster, ThreadingHTTPServer((HOST, ui_port), RoundRobin) as balancer:
+        with Cluster(tmp_path_factory.mktemp("sso"), 2, config, shards=1) as cluster, ThreadingHTTPServer((HOST, ui_port), RoundRobin) as balancer:
             eventually(lambda: requests.get(f"{issuer}/jwks", timeout=5).ok, 60, "the provider listens")
             balancer.socket.listen(128)
             balancer.nodes, balancer.turns, balancer.bodies = cluster.nodes, itertools.cycle(cluster.nodes), []

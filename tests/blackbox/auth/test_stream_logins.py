@@ -3,7 +3,7 @@
 import time
 
 import pytest
-from identity import SigningKey, WebService, node_with
+from identity import STATIC_KEY, SigningKey, WebService, http_backend, node_with
 from ports import free_ports
 from stream_client import ACCESS_REFUSED, LOGIN_REFUSED, METADATA_UPDATE, OK, VHOST_REFUSED, Refused, StreamClient
 from targets import HOST
@@ -25,19 +25,8 @@ def connect(tmp_path_factory):
         return clients[-1]
 
     with WebService(decide) as service:
-        paths = "".join(f'{kind}_path = "{service.url}/{kind}"\n' for kind in ("user", "vhost", "resource", "topic"))
-        configuration = f"""
-            [stream]
-            listen = "{HOST}:{port}"
-            [auth]
-            backends = ["internal", "oauth2", "http"]
-            timeout_ms = "60s"
-            [auth.oauth2]
-            resource_server_id = "warren"
-            signing_keys = {{ k1 = "k1.pub" }}
-            [auth.http]
-            {paths}"""
-        with node_with(directory, configuration) as node:
+        config = {"stream.listen": f"{HOST}:{port}", "auth.backends": ["internal", "oauth2", "http"], "auth.timeout_ms": "60s"}
+        with node_with(directory, config | STATIC_KEY | http_backend(service)) as node:
             node.api().put("vhosts", "secret")
             assert [connect().create(name) for name in ("open", "secret")] == [OK, OK]
             yield connect

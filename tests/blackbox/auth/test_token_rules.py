@@ -7,9 +7,9 @@ import time
 
 import pika
 import pytest
-from identity import FULL_ACCESS, SigningKey, is_permitted, node_with, with_token
+from identity import FULL_ACCESS, SigningKey, is_permitted, node_from_file, with_token
+from programs import warrenctl
 from rabbitmq import own_rabbitmq
-from servers import WARRENCTL, run
 from targets import HOST
 
 KEYS = {algorithm: SigningKey(algorithm.lower(), algorithm) for algorithm in ("RS256", "PS384", "ES256", "ES384", "EdDSA")}
@@ -42,9 +42,9 @@ def broker(request, tmp_path_factory):
             yield request.param, rabbit.amqp, rabbit.api.port
         return
     (directory / "rabbitmq.conf").write_text(settings)
-    converted = run(WARRENCTL, "config", "from-rabbitmq", "rabbitmq.conf", cwd=directory)
+    converted = warrenctl(None, "config", "from-rabbitmq", "rabbitmq.conf", cwd=directory)
     assert "No equivalent" not in converted.stderr
-    with node_with(directory, converted.stdout) as node:
+    with node_from_file(directory, converted.stdout) as node:
         declare_topology(node.api())
         yield request.param, node.amqp, node.http
 

@@ -136,7 +136,7 @@ class Broker:
 @pytest.fixture(scope="module")
 def running(tmp_path_factory):
     [port] = free_ports(1)
-    with node_with(tmp_path_factory.mktemp("isolation"), f'[stream]\nlisten = "{HOST}:{port}"\n') as node:
+    with node_with(tmp_path_factory.mktemp("isolation"), {"stream.listen": f"{HOST}:{port}"}) as node:
         broker = Broker(node, port)
         yield broker
         for client in broker.clients:

@@ -8,12 +8,12 @@ from __future__ import annotations
 import contextlib
 import re
 from pathlib import Path
-from typing import Any, Iterator
+from typing import Iterator
 
 import pytest
 
 from amqp import Channel, Connection
-from own import OwnCluster
+from launcher import Cluster, Config
 from small_disks import MIB, cluster_on_small_disks, consume_exactly, data_dir, has_disk_alarm, leave_free, publish_confirmed
 from targets import eventually
 
@@ -28,7 +28,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
 class Outage:
     """A cluster with the queue `q`, whose preferred leader `away` goes down and returns. Clients use the node `other`."""
 
-    def __init__(self, cluster: OwnCluster) -> None:
+    def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         cluster.settle()
         cluster.api(1).put("queues", "/", "q", body={"durable": True})
@@ -78,12 +78,12 @@ class Outage:
 
 
 @contextlib.contextmanager
-def outage_on_small_disks(folder: Path, **limits: Any) -> Iterator[Outage]:
-    with cluster_on_small_disks(folder / "cluster", 3, DISK_BYTES, limits) as cluster:
+def outage_on_small_disks(folder: Path, config: Config | None = None) -> Iterator[Outage]:
+    with cluster_on_small_disks(folder / "cluster", 3, DISK_BYTES, config) as cluster:
         yield Outage(cluster)
 
 
-def chunk_bytes(cluster: OwnCluster, node: int, name: str = "*") -> int:
+def chunk_bytes(cluster: Cluster, node: int, name: str = "*") -> int:
     total = 0
     for path in data_dir(cluster, node).glob(f"chunks/*/{name}.chunk"):
         with contextlib.suppress(FileNotFoundError):
@@ -143,7 +143,7 @@ def test_replica_that_the_quorum_needs_catches_up_below_the_watermark(tmp_path: 
 @pytest.mark.timed
 def test_sender_reclaims_space_during_slow_transfer(tmp_path: Path) -> None:
     backlog = range(40 * PER_MIB)
-    with outage_on_small_disks(tmp_path, snapshot_bytes_per_second=MIB) as outage:
+    with outage_on_small_disks(tmp_path, {"limits.snapshot_bytes_per_second": MIB}) as outage:
         outage.begin()
         outage.publish(backlog)
         sender = outage.cluster.number_of(outage.leader(outage.other))

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 from amqp import Connection
-from own import OwnCluster
-from targets import eventually, from_environment
+from launcher import Cluster
+from targets import eventually
 
 HOUR_S = 3600
 TTL = {"x-message-ttl": HOUR_S * 1000}
@@ -39,7 +39,7 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 """
 
 
-class ClockCluster(OwnCluster):
+class ClockCluster(Cluster):
     """A cluster in which each node's wall clock can be stepped."""
 
     def __init__(self, directory: Path, size: int) -> None:
@@ -48,7 +48,7 @@ class ClockCluster(OwnCluster):
         subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=PRELOAD, text=True, timeout=60, check=True)
         for node in self.nodes:
             (node.folder / "offset").write_bytes(bytes(8))
-            node.within = ["env", f"LD_PRELOAD={library}", f"CLOCK_OFFSET={node.folder / 'offset'}"]
+            node.environment = {"LD_PRELOAD": str(library), "CLOCK_OFFSET": str(node.folder / "offset")}
 
     def set_clock(self, node: int, offset_s: int) -> None:
         with (self.nodes[node - 1].folder / "offset").open("r+b") as file:
@@ -85,16 +85,11 @@ class ClockCluster(OwnCluster):
 
 @contextlib.contextmanager
 def filled_cluster(directory: Path, size: int) -> Iterator[ClockCluster]:
-    from_environment().skip_on("rabbitmq", "the test starts its own nodes")
-    cluster = ClockCluster(directory, size)
-    try:
-        cluster.up()
+    with ClockCluster(directory, size) as cluster:
         cluster.settle(size)
         cluster.publish(1)
         cluster.wait_until_leading(size)
         yield cluster
-    finally:
-        cluster.down()
 
 
 def test_one_wrong_clock_is_reported_and_expires_nothing(tmp_path: Path) -> None:

@@ -3,12 +3,12 @@
 from pathlib import Path
 
 import pytest
-from own import own_cluster
+from launcher import Cluster
 from targets import ApiError, eventually
 
 
 def test_first_node_to_start_after_a_crash_has_the_current_users(tmp_path: Path) -> None:
-    with own_cluster(tmp_path) as cluster:
+    with Cluster(tmp_path) as cluster:
         cluster.api(1).put("users", "admin", body={"password": "secret", "tags": "administrator"})
         cluster.api(1, "admin", "secret").request("DELETE", "users", "guest")
         cluster.kill(1, 2, 3)

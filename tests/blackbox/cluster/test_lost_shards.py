@@ -5,21 +5,20 @@ from __future__ import annotations
 import contextlib
 import json
 import shutil
-import subprocess
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from amqp import Connection
-from configured import TIMEOUT_S, configured_cluster, lines_with, logged, warrenctl
-from own import OwnCluster
+from launcher import TIMEOUT_S, Cluster, lines_with, logged
+from programs import warrenctl
 from targets import eventually
 
 REFUSED, UNAVAILABLE = 65, 69
 
 
-def form(cluster: OwnCluster) -> tuple[int, list[int], int]:
+def form(cluster: Cluster) -> tuple[int, list[int], int]:
     """Declares queue `q` with one message. Returns its leader, its followers and a node without a replica."""
     cluster.settle()
     eventually(lambda: all(member["voter"] for member in cluster.view(1)["members"]), TIMEOUT_S, "all nodes vote")
@@ -31,37 +30,36 @@ def form(cluster: OwnCluster) -> tuple[int, list[int], int]:
     return leader, [node for node in replicas if node != leader], next(node for node in cluster.all() if node not in replicas)
 
 
-def shard(cluster: OwnCluster, node: int) -> dict[str, Any]:
+def shard(cluster: Cluster, node: int) -> dict[str, Any]:
     return cluster.api(node).get("ring")["placements"][0]
 
 
-def findings(cluster: OwnCluster, node: int) -> dict[str, dict[str, Any]]:
+def findings(cluster: Cluster, node: int) -> dict[str, dict[str, Any]]:
     return {finding["check"]: finding for finding in cluster.api(node).get("doctor")["findings"]}
 
 
-def publish(cluster: OwnCluster, node: int, body: bytes) -> None:
+def publish(cluster: Cluster, node: int, body: bytes) -> None:
     with Connection(cluster.amqp(node), timeout=TIMEOUT_S) as connection:
         channel = connection.channel()
         channel.confirm_select()
         assert channel.routed("", "q", body)
 
 
-def bodies(cluster: OwnCluster, node: int) -> list[bytes]:
+def bodies(cluster: Cluster, node: int) -> list[bytes]:
     with Connection(cluster.amqp(node), timeout=TIMEOUT_S) as connection:
         return connection.channel().bodies("q")
 
 
-def assert_refused(cluster: OwnCluster, node: int, reason: str) -> None:
+def assert_refused(cluster: Cluster, node: int, reason: str) -> None:
     for verb in ("recover", "retire"):
-        result = warrenctl(cluster.nodes[node - 1], "ring", verb, "0", "--yes")
-        assert result.returncode == REFUSED and reason in " ".join(result.stderr.split()), result
+        result = warrenctl(cluster.nodes[node - 1], "ring", verb, "0", "--yes", status=REFUSED)
+        assert reason in " ".join(result.stderr.split()), result
     assert "warrenctl ring re" not in json.dumps(findings(cluster, node))
 
 
-def survives_loss_of(cluster: OwnCluster, survivor: int, other: int, expected: list[bytes]) -> None:
+def survives_loss_of(cluster: Cluster, survivor: int, other: int, expected: list[bytes]) -> None:
     """Waits for three replicas, kills the survivor of the recovery, and checks the queue's messages."""
-    ready = warrenctl(cluster.nodes[other - 1], "cluster", "await-ready", "--nodes", "5", "--timeout", "45")
-    assert ready.returncode == 0, ready
+    warrenctl(cluster.nodes[other - 1], "cluster", "await-ready", "--nodes", "5", "--timeout", "45")
     eventually(lambda: [member["state"] for member in shard(cluster, other)["members"]] == ["current"] * 3, TIMEOUT_S, "the shard has three replicas")
     cluster.kill(survivor)
     eventually(lambda: shard(cluster, other)["leader"], TIMEOUT_S, "another replica leads")
@@ -70,7 +68,7 @@ def survives_loss_of(cluster: OwnCluster, survivor: int, other: int, expected: l
 
 
 def test_shard_on_replaced_disks_is_reported_and_recovered(tmp_path: Path) -> None:
-    with configured_cluster(tmp_path, 5, shards=1) as cluster, contextlib.ExitStack() as connections:
+    with Cluster(tmp_path, 5, shards=1) as cluster, contextlib.ExitStack() as connections:
         leader, followers, other = form(cluster)
         survivor = cluster.nodes[leader - 1]
         consumer, bystander = (connections.enter_context(Connection(cluster.amqp(other), timeout=TIMEOUT_S)) for _ in range(2))
@@ -97,11 +95,11 @@ def test_shard_on_replaced_disks_is_reported_and_recovered(tmp_path: Path) -> No
             assert (shard(cluster, node)["state"], shard(cluster, node)["leader"]) == ("no-quorum", None)
         for queue in (cluster.api(other).get("queues", "/", "q"), *cluster.api(other).get("queues")):
             assert queue["state"] == "down" and set(queue["online"]) <= {survivor.name}, queue
-        assert "shard 0 has none" in warrenctl(survivor, "cluster", "await-ready", "--timeout", "1").stderr
-        assert warrenctl(survivor, "check", "node-is-quorum-critical").returncode == UNAVAILABLE
+        assert "shard 0 has none" in warrenctl(survivor, "cluster", "await-ready", "--timeout", "1", status=UNAVAILABLE).stderr
+        warrenctl(survivor, "check", "node-is-quorum-critical", status=UNAVAILABLE)
 
         result = warrenctl(cluster.nodes[other - 1], "ring", "recover", "0", "--yes", "--timeout", "45")
-        assert result.returncode == 0 and f"replica on {survivor.name}" in " ".join(result.stdout.split()), result
+        assert f"replica on {survivor.name}" in " ".join(result.stdout.split()), result
         assert "recovered from a single replica" in consumer.expect_close(320).text
         bystander.channel().barrier()
         eventually(lambda: lines_with(survivor, "shards regained quorum")[recoveries:], TIMEOUT_S, "the recovery is logged")
@@ -110,7 +108,7 @@ def test_shard_on_replaced_disks_is_reported_and_recovered(tmp_path: Path) -> No
 
 @pytest.mark.timed
 def test_recovery_survives_a_crash_and_the_return_of_newer_replicas(tmp_path: Path) -> None:
-    with configured_cluster(tmp_path, 5, shards=1) as cluster:
+    with Cluster(tmp_path, 5, shards=1) as cluster:
         leader, (survivor, follower), other = form(cluster)
         cluster.kill(survivor)
         publish(cluster, leader, b"missed")
@@ -118,7 +116,7 @@ def test_recovery_survives_a_crash_and_the_return_of_newer_replicas(tmp_path: Pa
         cluster.start(survivor)
         for node in (leader, follower):
             forget = ("cluster", "forget", cluster.nodes[node - 1].name, "--force", "--yes")
-            eventually(lambda command=forget: warrenctl(cluster.nodes[other - 1], *command).returncode == 0, TIMEOUT_S, "the node is forgotten")
+            eventually(lambda command=forget: warrenctl(cluster.nodes[other - 1], *command), TIMEOUT_S, "the node is forgotten")
 
         status, plan = cluster.api(other).request("POST", "ring", "shards", "0", "recovery", timeout=TIMEOUT_S)
         assert (status, plan.get("survivor"), plan.get("complete")) == (200, cluster.nodes[survivor - 1].name, False), plan
@@ -136,7 +134,7 @@ def test_recovery_survives_a_crash_and_the_return_of_newer_replicas(tmp_path: Pa
 
 @pytest.mark.timed
 def test_shard_with_two_replicas_is_recovered_whole_and_survives_a_forced_cluster(tmp_path: Path) -> None:
-    with configured_cluster(tmp_path, 3, shards=1) as cluster:
+    with Cluster(tmp_path, 3, shards=1) as cluster:
         cluster.settle()
         cluster.api(1).post("cluster", "drain", "node3")
         cluster.settle(replicas=2)
@@ -151,14 +149,13 @@ def test_shard_with_two_replicas_is_recovered_whole_and_survives_a_forced_cluste
             shutil.rmtree(cluster.nodes[1].folder / "data")
             cluster.start(2)
             result = warrenctl(cluster.nodes[2], "ring", "recover", "0", "--yes", "--timeout", "45")
-            assert result.returncode == 0 and "has every confirmed message" in result.stdout, result
+            assert "has every confirmed message" in result.stdout, result
             assert "recovered from a single replica" in reader.expect_close(320).text
         publish(cluster, 1, b"recovered")
 
         cluster.kill(1, 2, 3)
         founder = cluster.nodes[1]
-        force = [founder.binary, "force-new-cluster", "--config", founder.folder / "node.toml", "--yes"]
-        subprocess.run(force, capture_output=True, timeout=TIMEOUT_S, check=True)
+        founder.run("force-new-cluster", "--yes")
         cluster.start(2)
         eventually(lambda: shard(cluster, 2)["leader"], TIMEOUT_S, "the founder leads")
         assert bodies(cluster, 2) == [b"shared", b"recovered"]

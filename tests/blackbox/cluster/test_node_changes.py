@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import shutil
 import signal
-import subprocess
 import time
 
 import pytest
 
 from amqp import Connection
-from configured import TIMEOUT_S, configured_cluster, lines_with, logged, warrenctl
-from own import Authority, OwnCluster, OwnNode
+from launcher import TIMEOUT_S, Cluster, Node, lines_with, logged
+from own import Authority
 from ports import free_ports
+from programs import warrenctl
 from replicated import bodies, fill
 from targets import HOST, ApiError, eventually
 
@@ -21,12 +21,7 @@ QUEUES = [f"q{number}" for number in range(6)]
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-def run(node: OwnNode, *arguments: str) -> None:
-    result = warrenctl(node, *arguments)
-    assert result.returncode == 0, result
-
-
-def publish(cluster: OwnCluster, number: int, first: int, last: int) -> None:
+def publish(cluster: Cluster, number: int, first: int, last: int) -> None:
     with Connection(cluster.amqp(number), timeout=TIMEOUT_S) as connection:
         channel = connection.channel()
         channel.confirm_select()
@@ -35,13 +30,13 @@ def publish(cluster: OwnCluster, number: int, first: int, last: int) -> None:
             fill(channel, queue, first, last)
 
 
-def assert_contents(cluster: OwnCluster, number: int, last: int) -> None:
+def assert_contents(cluster: Cluster, number: int, last: int) -> None:
     with Connection(cluster.amqp(number), timeout=TIMEOUT_S) as connection:
         channel = connection.channel()
         assert {queue: channel.bodies(queue) for queue in QUEUES} == dict.fromkeys(QUEUES, bodies(1, last))
 
 
-def health_failure(node: OwnNode) -> bytes:
+def health_failure(node: Node) -> bytes:
     try:
         node.api().get("health")
     except ApiError as error:
@@ -50,16 +45,16 @@ def health_failure(node: OwnNode) -> bytes:
 
 
 def test_cluster_shrinks_to_one_node_without_outage(tmp_path):
-    with configured_cluster(tmp_path, 2) as cluster:
+    with Cluster(tmp_path, 2, shards=2) as cluster:
         cluster.settle(2)
         publish(cluster, 1, 1, 5)
         leaving = cluster.leader(1)
         staying = 3 - leaving
         node, name = cluster.nodes[staying - 1], cluster.nodes[leaving - 1].name
-        run(node, "cluster", "drain", name, "--wait", "--yes", "--force")
+        warrenctl(node, "cluster", "drain", name, "--wait", "--yes", "--force")
         cluster.kill(leaving)
         publish(cluster, staying, 6, 10)
-        run(node, "cluster", "forget", name, "--yes")
+        warrenctl(node, "cluster", "forget", name, "--yes")
         cluster.kill(staying)
         cluster.start(staying)
         assert_contents(cluster, staying, 10)
@@ -67,47 +62,46 @@ def test_cluster_shrinks_to_one_node_without_outage(tmp_path):
 
 @pytest.mark.timed
 def test_sole_voter_that_stopped_before_its_drained_peer_is_told_how_to_continue(tmp_path):
-    with configured_cluster(tmp_path, 2) as cluster:
+    with Cluster(tmp_path, 2, shards=2) as cluster:
         cluster.settle(2)
         publish(cluster, 1, 1, 5)
         node = cluster.nodes[0]
-        run(node, "cluster", "drain", "node2", "--wait", "--yes", "--force")
+        warrenctl(node, "cluster", "drain", "node2", "--wait", "--yes", "--force")
         cluster.kill(1, 2)
         node.start()
-        eventually(lambda: "force-new-cluster" in warrenctl(node, "doctor").stdout, TIMEOUT_S, "the doctor names the remedy")
+        eventually(lambda: "force-new-cluster" in warrenctl(node, "doctor", status=None).stdout, TIMEOUT_S, "the doctor names the remedy")
         node.stop()
-        force = [node.binary, "force-new-cluster", "--config", node.folder / "node.toml", "--yes"]
-        subprocess.run(force, capture_output=True, timeout=TIMEOUT_S, check=True)
+        node.run("force-new-cluster", "--yes")
         cluster.start(1)
         assert_contents(cluster, 1, 5)
 
 
 def test_drain_of_stopped_node_does_not_finish_while_it_has_the_only_replica(tmp_path):
-    with configured_cluster(tmp_path, 3, shards=3, cluster="replicas = 1") as cluster:
+    with Cluster(tmp_path, 3, {"cluster.replicas": 1}, shards=3) as cluster:
         cluster.settle(1)
         cluster.nodes[2].stop()
         eventually(lambda: [m["name"] for m in cluster.view(1)["members"] if not m["up"]] == ["node3"], TIMEOUT_S, "the node is marked down")
-        result = warrenctl(cluster.nodes[0], "cluster", "drain", "node3", "--wait", "--yes", "--timeout", "1")
+        result = warrenctl(cluster.nodes[0], "cluster", "drain", "node3", "--wait", "--yes", "--timeout", "1", status=None)
         assert result.returncode != 0 and "may still need it" in " ".join(result.stderr.split()), result
         cluster.nodes[2].start()
-        run(cluster.nodes[0], "cluster", "drain", "node3", "--wait", "--yes", "--timeout", "45")
+        warrenctl(cluster.nodes[0], "cluster", "drain", "node3", "--wait", "--yes", "--timeout", "45")
 
 
 def test_lowest_named_node_rejoins_from_new_address(tmp_path):
-    with configured_cluster(tmp_path, 3) as cluster:
+    with Cluster(tmp_path, 3, shards=2) as cluster:
         cluster.settle()
         node = cluster.nodes[0]
         node.stop()
         (port,) = free_ports(1)
-        config = node.folder / "node.toml"
-        config.write_text(config.read_text().replace(f'{HOST}:{node.quic}"', f'{HOST}:{port}"'))
+        node.config["cluster.listen"], node.announced = f"{HOST}:{port}", port
+        cluster.configure(node)
         cluster.start(1)
         eventually(lambda: f"{HOST}:{port}" in [m["address"] for m in cluster.view(3)["members"]], TIMEOUT_S, "the new address is recorded")
         publish(cluster, 1, 1, 1)
 
 
 def test_replacement_that_forms_second_cluster_is_fenced(tmp_path):
-    with configured_cluster(tmp_path, 3) as cluster:
+    with Cluster(tmp_path, 3, shards=2) as cluster:
         cluster.settle()
         publish(cluster, 1, 1, 5)
         node = cluster.nodes[0]
@@ -131,16 +125,15 @@ def test_replacement_that_forms_second_cluster_is_fenced(tmp_path):
 
 @pytest.mark.parametrize("removal", ["forget", pytest.param("force-new-cluster", marks=pytest.mark.timed)])
 def test_replacement_of_removed_node_that_forms_second_cluster_is_fenced(tmp_path, removal):
-    with configured_cluster(tmp_path, 3) as cluster:
+    with Cluster(tmp_path, 3, shards=2) as cluster:
         cluster.settle()
         node, survivor = cluster.nodes[:2]
         node.stop()
         if removal == "forget":
-            run(survivor, "cluster", "forget", node.name, "--yes")
+            warrenctl(survivor, "cluster", "forget", node.name, "--yes")
         cluster.kill(2, 3)
         if removal == "force-new-cluster":
-            force = [survivor.binary, removal, "--config", survivor.folder / "node.toml", "--yes"]
-            subprocess.run(force, capture_output=True, timeout=TIMEOUT_S, check=True)
+            survivor.run(removal, "--yes")
         shutil.rmtree(node.folder / "data")
         cluster.configure(node, {})
         cluster.start(1)
@@ -151,7 +144,7 @@ def test_replacement_of_removed_node_that_forms_second_cluster_is_fenced(tmp_pat
 @pytest.mark.timed
 @pytest.mark.parametrize("joined", [[], ["node6"]], ids=["replacements only", "with another node"])
 def test_second_cluster_of_several_nodes_is_fenced_only_if_all_are_replacements(tmp_path, joined):
-    with configured_cluster(tmp_path, 5) as cluster:
+    with Cluster(tmp_path, 5, shards=2) as cluster:
         cluster.settle()
         cluster.kill(*cluster.all())
         first, second = cluster.nodes[:2]
@@ -175,7 +168,7 @@ def test_second_cluster_of_several_nodes_is_fenced_only_if_all_are_replacements(
 
 @pytest.mark.timed
 def test_rebuilt_cluster_is_not_fenced_by_remnant_of_former_cluster(tmp_path):
-    with configured_cluster(tmp_path, 3) as cluster:
+    with Cluster(tmp_path, 3, shards=2) as cluster:
         cluster.settle()
         cluster.kill(1, 2, 3)
         first, second, remnant = cluster.nodes
@@ -192,7 +185,7 @@ def test_rebuilt_cluster_is_not_fenced_by_remnant_of_former_cluster(tmp_path):
 
 @pytest.mark.timed
 def test_replicas_of_node_that_stays_down_are_restored_on_spare_node(tmp_path):
-    with configured_cluster(tmp_path, 4, shards=4, cluster="restore_replicas_after_s = 1") as cluster:
+    with Cluster(tmp_path, 4, {"cluster.restore_replicas_after_s": 1}, shards=4) as cluster:
         cluster.settle()
         publish(cluster, 1, 1, 5)
 
@@ -211,12 +204,12 @@ def test_replicas_of_node_that_stays_down_are_restored_on_spare_node(tmp_path):
 
 
 def test_ca_is_rotated_without_restart(tmp_path):
-    with configured_cluster(tmp_path / "cluster", 3) as cluster:
+    with Cluster(tmp_path / "cluster", 3, shards=2) as cluster:
         cluster.settle()
         publish(cluster, 1, 1, 5)
         live, new = cluster.authority.folder, Authority(tmp_path / "new", "new CA")
 
-        def reload(node: OwnNode, outcome: str = "reloaded peer TLS") -> None:
+        def reload(node: Node, outcome: str = "reloaded peer TLS") -> None:
             before = len(lines_with(node, outcome))
             node.process.send_signal(signal.SIGHUP)
             eventually(lambda: len(lines_with(node, outcome)) > before, TIMEOUT_S, f"{node.name} logs {outcome}")

@@ -12,8 +12,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from incidents import TIMEOUT, await_finding, connect, disk_alarm, findings, warrenctl
-from own import OwnCluster, own_cluster
+from incidents import TIMEOUT, await_finding, connect, disk_alarm, findings
+from launcher import Cluster
+from programs import warrenctl
 from targets import ApiError, eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timed("faults must be worked around within seconds"), pytest.mark.timeout(300)]
@@ -43,23 +44,20 @@ int fdatasync(int fd) { return delayed(SYS_fdatasync, fd); }
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[OwnCluster]:
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
     """Three nodes whose syncs obey the control files in their directories."""
     library = tmp_path / "syncs.so"
     subprocess.run(["cc", "-shared", "-fPIC", "-xc", "-", "-o", library], input=SYNC_INTERPOSER, text=True, check=True, timeout=60)
-    cluster = OwnCluster(tmp_path)
+    cluster = Cluster(tmp_path)
     for node in cluster.nodes:
-        node.within = ["env", f"LD_PRELOAD={library}"]
-    try:
-        cluster.up()
+        node.environment["LD_PRELOAD"] = str(library)
+    with cluster:
         prepare(cluster)
         yield cluster
-    finally:
-        cluster.down()
 
 
 @contextlib.contextmanager
-def disk_fault(cluster: OwnCluster, fault: str, *nodes: int) -> Iterator[None]:
+def disk_fault(cluster: Cluster, fault: str, *nodes: int) -> Iterator[None]:
     files = [cluster.nodes[node - 1].folder / fault for node in nodes]
     for file in files:
         file.touch()
@@ -71,7 +69,7 @@ def disk_fault(cluster: OwnCluster, fault: str, *nodes: int) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def stalled_threads(cluster: OwnCluster, node: int, prefix: str = "warren-shard") -> Iterator[None]:
+def stalled_threads(cluster: Cluster, node: int, prefix: str = "warren-shard") -> Iterator[None]:
     """Stops the threads of a node whose names have this prefix with ptrace, while its other threads keep running."""
     seize, interrupt, detach, any_thread, ptrace = 0x4206, 0x4207, 17, 0x40000000, ctypes.CDLL(None).ptrace
     tasks = Path(f"/proc/{cluster.pid(node)}/task").iterdir()
@@ -86,7 +84,7 @@ def stalled_threads(cluster: OwnCluster, node: int, prefix: str = "warren-shard"
         yield
 
 
-def prepare(cluster: OwnCluster) -> None:
+def prepare(cluster: Cluster) -> None:
     eventually(cluster.nodes[0].has_shards, TIMEOUT, "the shards are placed")
     await_preferred_leaders(cluster)
     with connect(cluster, "setup") as connection:
@@ -95,21 +93,21 @@ def prepare(cluster: OwnCluster) -> None:
             channel.queue_declare(queue, arguments={"x-queue-type": "quorum"})
 
 
-def leaders(cluster: OwnCluster, node: int) -> list[str | None]:
+def leaders(cluster: Cluster, node: int) -> list[str | None]:
     return [shard["leader"] for shard in cluster.api(node).get("ring")["placements"]]
 
 
-def await_preferred_leaders(cluster: OwnCluster) -> None:
+def await_preferred_leaders(cluster: Cluster) -> None:
     expected = sorted(node.name for node in cluster.nodes * 4)
     eventually(lambda: sorted(map(str, leaders(cluster, 1))) == expected, TIMEOUT, "each node leads four shards")
     eventually(lambda: all(node.healthy() for node in cluster.nodes), TIMEOUT, "all nodes are ready")
 
 
-def elections(cluster: OwnCluster) -> int:
+def elections(cluster: Cluster) -> int:
     return sum(node.log.count("became shard leader") + node.log.count("metadata leader changed") for node in cluster.nodes)
 
 
-def assert_serves(cluster: OwnCluster, node: int) -> None:
+def assert_serves(cluster: Cluster, node: int) -> None:
     """Asserts that a node completes a declare, and confirms a message for every queue."""
     with connect(cluster, "order-service", node) as connection:
         channel = connection.channel()
@@ -120,7 +118,7 @@ def assert_serves(cluster: OwnCluster, node: int) -> None:
 
 
 @pytest.mark.parametrize(("store", "is_leader"), [("log", True), ("state", False)])
-def test_node_with_hung_disk_hands_over_reports_itself_and_returns(cluster: OwnCluster, store: str, is_leader: bool) -> None:
+def test_node_with_hung_disk_hands_over_reports_itself_and_returns(cluster: Cluster, store: str, is_leader: bool) -> None:
     hung = cluster.leader(1) if is_leader else cluster.leader(1) % 3 + 1
     node, other = cluster.nodes[hung - 1], hung % 3 + 1
     with disk_fault(cluster, f"hang-{store}", hung):
@@ -146,7 +144,7 @@ def test_node_with_hung_disk_hands_over_reports_itself_and_returns(cluster: OwnC
     assert_serves(cluster, hung)
 
 
-def test_node_with_hung_log_closes_its_connections_and_blocks_no_publishers(cluster: OwnCluster) -> None:
+def test_node_with_hung_log_closes_its_connections_and_blocks_no_publishers(cluster: Cluster) -> None:
     consumer = connect(cluster, "consumer", 2)
     consumer.channel().consume(QUEUES[0])
     with disk_alarm(cluster):
@@ -161,8 +159,8 @@ def test_node_with_hung_log_closes_its_connections_and_blocks_no_publishers(clus
     assert_serves(cluster, 2)
 
 
-def test_alarm_of_a_hung_node_that_shards_need_is_reported(cluster: OwnCluster) -> None:
-    assert warrenctl(cluster, "ring", "set", "replicas", "1", "--yes").returncode == 0
+def test_alarm_of_a_hung_node_that_shards_need_is_reported(cluster: Cluster) -> None:
+    warrenctl(cluster.nodes[0], "ring", "set", "replicas", "1", "--yes")
     cluster.settle(1)
     with disk_alarm(cluster):
         with disk_fault(cluster, "hang-state", 2):
@@ -174,7 +172,7 @@ def test_alarm_of_a_hung_node_that_shards_need_is_reported(cluster: OwnCluster) 
         await_preferred_leaders(cluster)
 
 
-def test_node_with_hung_log_exits_after_a_stop_signal(cluster: OwnCluster) -> None:
+def test_node_with_hung_log_exits_after_a_stop_signal(cluster: Cluster) -> None:
     node = cluster.nodes[1]
     with disk_fault(cluster, "hang-log", 2):
         eventually(lambda: "the disk is not responding" in node.log, FAILOVER, "the node notices the hang")
@@ -184,7 +182,7 @@ def test_node_with_hung_log_exits_after_a_stop_signal(cluster: OwnCluster) -> No
     assert_serves(cluster, 1)
 
 
-def test_slow_or_stalled_disks_on_all_nodes_are_reported_and_cause_no_election(cluster: OwnCluster) -> None:
+def test_slow_or_stalled_disks_on_all_nodes_are_reported_and_cause_no_election(cluster: Cluster) -> None:
     before = elections(cluster)
     with disk_fault(cluster, "slow", *cluster.all()):
         assert "a sync takes about" in await_finding(cluster, "disk-slow")["summary"]
@@ -197,7 +195,7 @@ def test_slow_or_stalled_disks_on_all_nodes_are_reported_and_cause_no_election(c
 
 
 def test_stalled_shard_threads_cause_no_election_that_the_peer_cannot_win(tmp_path: Path) -> None:
-    with own_cluster(tmp_path, 2) as cluster:
+    with Cluster(tmp_path, 2) as cluster:
         cluster.settle(2)
         eventually(lambda: leaders(cluster, 1).count("node2") == 6, TIMEOUT, "each node leads six shards")
         before = elections(cluster)
@@ -211,7 +209,7 @@ def test_stalled_shard_threads_cause_no_election_that_the_peer_cannot_win(tmp_pa
         assert elections(cluster) == before
 
 
-def test_short_stall_of_the_control_thread_causes_no_election(cluster: OwnCluster) -> None:
+def test_short_stall_of_the_control_thread_causes_no_election(cluster: Cluster) -> None:
     before = sum(node.log.count("became shard leader") for node in cluster.nodes)
     with connect(cluster, "order-service", 1) as connection:
         channel = connection.channel()
@@ -225,7 +223,7 @@ def test_short_stall_of_the_control_thread_causes_no_election(cluster: OwnCluste
     assert sum(node.log.count("became shard leader") for node in cluster.nodes) == before
 
 
-def test_node_with_stalled_shard_threads_loses_its_shards_reports_itself_and_returns(cluster: OwnCluster) -> None:
+def test_node_with_stalled_shard_threads_loses_its_shards_reports_itself_and_returns(cluster: Cluster) -> None:
     with stalled_threads(cluster, 2):
         eventually(lambda: "a shard thread is not responding" in cluster.nodes[1].log, FAILOVER, "the node logs the stall")
         eventually(lambda: not {"node2", None} & set(leaders(cluster, 1)), FAILOVER, "the shards have moved")
@@ -238,7 +236,7 @@ def test_node_with_stalled_shard_threads_loses_its_shards_reports_itself_and_ret
 
 
 def test_leaders_avoid_a_broken_link_and_return(tmp_path: Path) -> None:
-    with own_cluster(tmp_path, far=True) as cluster:
+    with Cluster(tmp_path, far=True) as cluster:
         assert cluster.relay
         prepare(cluster)
         # The first cut includes the metadata leader, which then moves, so the second is between followers.
@@ -266,18 +264,18 @@ def test_leaders_avoid_a_broken_link_and_return(tmp_path: Path) -> None:
 
 
 def test_drain_during_a_broken_link_keeps_a_connected_majority(tmp_path: Path) -> None:
-    with own_cluster(tmp_path, far=True) as cluster:
+    with Cluster(tmp_path, far=True) as cluster:
         assert cluster.relay
         prepare(cluster)
         cluster.relay.dropped_ports = {cluster.nodes[0].quic}
         eventually(lambda: set(leaders(cluster, 2)) == {"node2"}, FAILOVER, "all shards have moved")
         eventually(lambda: all(node.healthy() for node in cluster.nodes), FAILOVER, "all nodes are ready")
-        result = warrenctl(cluster, "cluster", "drain", "node2", "--yes", "--wait", "--timeout", "5", node=2)
+        result = warrenctl(cluster.nodes[1], "cluster", "drain", "node2", "--yes", "--wait", "--timeout", "5", status=None)
         assert result.returncode != 0, "the drain cannot finish"
         assert_serves(cluster, 1)
 
 
-def test_doctor_reports_elections_caused_by_a_pausing_node(cluster: OwnCluster) -> None:
+def test_doctor_reports_elections_caused_by_a_pausing_node(cluster: Cluster) -> None:
     assert not findings(cluster, "frequent-elections")
     for _ in range(4):
         before = sum(node.log.count("became shard leader") for node in cluster.nodes[:2])

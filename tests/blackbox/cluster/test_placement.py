@@ -8,8 +8,8 @@ from collections import Counter
 import pytest
 
 from amqp import Connection
-from configured import TIMEOUT_S, add_keys, configured_cluster, logged, warrenctl
-from own import OwnCluster
+from launcher import TIMEOUT_S, Cluster, logged
+from programs import warrenctl
 from targets import eventually
 
 
@@ -28,12 +28,8 @@ def shares(ring):
     return {member["name"]: (member["shards_owned"], member["shards_placed"]) for member in ring["members"]}
 
 
-def succeeds(result):
-    assert result.returncode == 0, result
-
-
 def test_joining_node_gets_even_share_of_old_and_new_shards(tmp_path):
-    with configured_cluster(tmp_path, 3, shards=6) as cluster:
+    with Cluster(tmp_path, 3, shards=6) as cluster:
         assert set(shares(settled_ring(cluster, 6)).values()) == {(2, 6)}
         with Connection(cluster.amqp(1), timeout=TIMEOUT_S) as connection:
             channel = connection.channel()
@@ -58,41 +54,36 @@ def test_joining_node_gets_even_share_of_old_and_new_shards(tmp_path):
 
 def test_zones_and_weights_shape_placement(tmp_path):
     zones = {"node1": "a", "node2": "b", "node3": "c", "node4": "c"}
-    cluster = OwnCluster(tmp_path, 4)
+    cluster = Cluster(tmp_path, 4, {"cluster.shards_per_node": 0}, shards=6)
     for node in cluster.nodes:
-        path = node.folder / "node.toml"
-        path.write_text(path.read_text().replace("shards = 12", "shards = 6\nshards_per_node = 0"))
-        add_keys(node, node=f'zone = "{zones[node.name]}"\nweight = {3 if node.name == "node1" else 1}')
-    try:
-        cluster.up()
+        node.config |= {"node.zone": zones[node.name], "node.weight": 3 if node.name == "node1" else 1}
+    with cluster:
         expected = {"node1": (3, 6), "node2": (1, 6), "node3": (1, 3), "node4": (1, 3)}
         eventually(lambda: shares(cluster.api(1).get("ring")) == expected, TIMEOUT_S, "shares follow weights and zones")
         ring = settled_ring(cluster, 6)
         assert {member["name"]: member["zone"] for member in ring["members"]} == zones
         assert all(sorted(zones[name] for name in shard["replicas"]) == ["a", "b", "c"] for shard in ring["placements"])
-    finally:
-        cluster.down()
 
 
 def test_pin_survives_restart_and_rebalance_until_unpinned(tmp_path):
-    with configured_cluster(tmp_path, 3, shards=3) as cluster:
+    with Cluster(tmp_path, 3, shards=3) as cluster:
         before = settled_ring(cluster, 3)["owners"]
         pinned = next(node for node in cluster.nodes[1:] if node.name != before[0])
-        succeeds(warrenctl(cluster.nodes[0], "ring", "pin", "0", pinned.name))
+        warrenctl(cluster.nodes[0], "ring", "pin", "0", pinned.name)
         assert settled_ring(cluster, 3)["owners"] == [pinned.name, *before[1:]]
         cluster.kill(cluster.number_of(pinned.name))
         cluster.start(cluster.number_of(pinned.name))
-        succeeds(warrenctl(cluster.nodes[0], "ring", "rebalance"))
+        warrenctl(cluster.nodes[0], "ring", "rebalance")
         shard = settled_ring(cluster, 3)["placements"][0]
         assert (shard["leader"], shard["pinned_to"]) == (pinned.name, pinned.name)
-        succeeds(warrenctl(cluster.nodes[0], "ring", "unpin", "0"))
+        warrenctl(cluster.nodes[0], "ring", "unpin", "0")
         assert settled_ring(cluster, 3)["owners"] == before
         for arguments in (("pin", "3", "node1"), ("pin", "0", "nobody"), ("set", "replicas", "2", "--yes"), ("set", "shards", "2", "--yes")):
-            assert warrenctl(cluster.nodes[0], "ring", *arguments).returncode == 65, arguments
+            warrenctl(cluster.nodes[0], "ring", *arguments, status=65)
 
 
 def test_replica_counts_by_default_argument_and_policy(tmp_path):
-    with configured_cluster(tmp_path, 3, shards=1, cluster="replicas = 1") as cluster:
+    with Cluster(tmp_path, 3, {"cluster.replicas": 1}, shards=1) as cluster:
         api = cluster.api(1)
 
         def counts():
@@ -103,8 +94,8 @@ def test_replica_counts_by_default_argument_and_policy(tmp_path):
 
         settled_ring(cluster, 1)
         assert counts() == {1: 1}
-        succeeds(warrenctl(cluster.nodes[0], "ring", "set", "replicas", "3", "--yes"))
-        succeeds(warrenctl(cluster.nodes[0], "ring", "set", "shards", "2", "--yes"))
+        warrenctl(cluster.nodes[0], "ring", "set", "replicas", "3", "--yes")
+        warrenctl(cluster.nodes[0], "ring", "set", "shards", "2", "--yes")
         settled_ring(cluster, 2)
         assert counts() == {3: 2}
 
@@ -129,7 +120,7 @@ def test_replica_counts_by_default_argument_and_policy(tmp_path):
 
 def test_leader_transfer_waits_for_the_first_placement(tmp_path):
     # A new cluster is healthy a moment before it has placed its shards.
-    with configured_cluster(tmp_path, 3) as cluster:
+    with Cluster(tmp_path, 3, shards=2) as cluster:
         api = cluster.api(1)
         api.put("queues", "/", "q", body={"durable": True})
         status, response = api.request("PUT", "queues", "quorum", "/", "q", "leader", body={"node": "node2"}, timeout=TIMEOUT_S)
@@ -138,7 +129,7 @@ def test_leader_transfer_waits_for_the_first_placement(tmp_path):
 
 @pytest.mark.parametrize("disk", ["lost", "returns"])
 def test_retiring_a_lost_shard_restores_health_and_keeps_other_queues(tmp_path, disk):
-    with configured_cluster(tmp_path, 3, shards=3, cluster="replicas = 1") as cluster:
+    with Cluster(tmp_path, 3, {"cluster.replicas": 1}, shards=3) as cluster:
         shard = str(settled_ring(cluster, 3)["owners"].index("node3"))
         queues, first = [f"q{number}" for number in range(20)], cluster.nodes[0]
         with Connection(cluster.amqp(1), timeout=TIMEOUT_S) as connection:
@@ -149,21 +140,21 @@ def test_retiring_a_lost_shard_restores_health_and_keeps_other_queues(tmp_path, 
                 assert channel.routed("", queue, b"old")
             lost = [queue for queue in queues if cluster.api(1).get("queues", "/", queue)["members"] == ["node3"]]
             assert 0 < len(lost) < len(queues)
-            assert "has a leader" in warrenctl(first, "ring", "retire", shard, "--yes").stderr
+            assert "has a leader" in warrenctl(first, "ring", "retire", shard, "--yes", status=65).stderr
 
             cluster.kill(3)
             if disk == "lost":
                 shutil.rmtree(cluster.nodes[2].folder / "data")
                 cluster.start(3)
-            assert warrenctl(first, "cluster", "health").returncode != 0
-            succeeds(warrenctl(first, "definitions", "export", str(tmp_path / "definitions.json")))
-            succeeds(warrenctl(first, "ring", "retire", shard, "--yes"))
+            warrenctl(first, "cluster", "health", status=69)
+            warrenctl(first, "definitions", "export", str(tmp_path / "definitions.json"))
+            warrenctl(first, "ring", "retire", shard, "--yes")
             if disk == "returns":
                 cluster.start(3)
                 logged(cluster.nodes[2], "shard was retired")
             assert {each["shard"] for each in settled_ring(cluster, 3)["placements"]} == {0, 1, 2, 3} - {int(shard)}
-            succeeds(warrenctl(first, "definitions", "import", str(tmp_path / "definitions.json")))
-            eventually(lambda: warrenctl(first, "cluster", "health").returncode == 0, TIMEOUT_S, "the cluster is healthy")
+            warrenctl(first, "definitions", "import", str(tmp_path / "definitions.json"))
+            eventually(lambda: warrenctl(first, "cluster", "health"), TIMEOUT_S, "the cluster is healthy")
             for queue in queues:
                 assert channel.routed("", queue, b"new")
                 assert channel.bodies(queue) == ([b"new"] if queue in lost else [b"old", b"new"])

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from amqp import Channel, Connection
-from own import own_cluster
+from launcher import Cluster
 from targets import eventually
 
 #: Declares a subscription to the exchange with the given name, and returns its queue.
@@ -67,7 +67,7 @@ SUBSCRIPTIONS: dict[str, Subscribe] = {
 
 @pytest.mark.parametrize("how", [signal.SIGKILL, pytest.param(signal.SIGTERM, marks=pytest.mark.timed)], ids=["kill", "stop"])
 def test_first_attempt_subscribes_again_and_abandoned_exchange_is_deleted(tmp_path: Path, how: signal.Signals) -> None:
-    with own_cluster(tmp_path) as cluster:
+    with Cluster(tmp_path) as cluster:
         cluster.settle()
         old = {name: Connection(cluster.amqp(3), timeout=30).channel() for name in SUBSCRIPTIONS}
         for name, channel in old.items():

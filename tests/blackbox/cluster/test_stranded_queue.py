@@ -8,7 +8,7 @@ import pytest
 
 from amqp import Connection
 from helpers import missing
-from own import own_cluster
+from launcher import Cluster
 from replicated import bodies, fill
 
 pytestmark = pytest.mark.slow
@@ -37,7 +37,7 @@ def declare_on(cluster, channel, nodes, prefix, arguments=None):
 
 
 def test_a30_most_replicas_of_a_queue_are_down(tmp_path):
-    with own_cluster(tmp_path / "cluster", 5) as cluster:
+    with Cluster(tmp_path / "cluster", 5) as cluster:
         cluster.settle()
         setup = Connection(cluster.amqp(1)).channel()
         setup.confirm_select()

@@ -6,24 +6,8 @@ import contextlib
 from pathlib import Path
 
 from amqp import Connection
-from own import OwnCluster
-from targets import ApiError, eventually, from_environment
-
-TIMEOUT_S = 60
-
-
-@contextlib.contextmanager
-def cluster_with(folder, variables, far=False):
-    """Starts a cluster whose nodes have these environment variables, one list per node."""
-    from_environment().skip_on("rabbitmq", "the test configures Warren")
-    cluster = OwnCluster(folder, far=far)
-    for node, own in zip(cluster.nodes, variables, strict=True):
-        node.within = ["env", *own]
-    try:
-        cluster.up()
-        yield cluster
-    finally:
-        cluster.down()
+from launcher import TIMEOUT_S, Cluster
+from targets import ApiError, eventually
 
 
 def thread_names(cluster, node):
@@ -58,7 +42,10 @@ def send_and_receive(cluster, queue, durable, declare_at, consume_at):
 
 def test_nodes_with_different_thread_counts_serve_all_queues(tmp_path):
     counts = [1, 3, 8]
-    with cluster_with(tmp_path, [[f"WARREN_RUNTIME_THREADS={count}"] for count in counts]) as cluster:
+    cluster = Cluster(tmp_path)
+    for node, count in zip(cluster.nodes, counts, strict=True):
+        node.config["runtime.threads"] = count
+    with cluster:
         for node, count in enumerate(counts, 1):
             assert len({name for name in thread_names(cluster, node) if name.startswith("warren-shard-")}) == count
         for number in range(30):
@@ -68,7 +55,7 @@ def test_nodes_with_different_thread_counts_serve_all_queues(tmp_path):
 
 
 def test_slow_links_are_logged_and_make_the_node_unhealthy(tmp_path):
-    with cluster_with(tmp_path, [[]] * 3, far=True) as cluster:
+    with Cluster(tmp_path, far=True) as cluster:
         far = cluster.nodes[2]
         far.stop()
         cluster.relay.delay_s = 0.1
@@ -91,7 +78,7 @@ def test_slow_links_are_logged_and_make_the_node_unhealthy(tmp_path):
 
 
 def test_cluster_works_at_200_ms_with_the_setting(tmp_path):
-    with cluster_with(tmp_path, [["WARREN_CLUSTER_ROUND_TRIP_MAX_MS=250ms"]] * 3, far=True) as cluster:
+    with Cluster(tmp_path, 3, {"cluster.round_trip_max_ms": "250ms"}, far=True) as cluster:
         cluster.relay.delay_s = 0.1
         # Every commit and every lease now needs the slow link.
         cluster.nodes[1].stop()

@@ -14,7 +14,7 @@ from collections import Counter, defaultdict
 import pytest
 
 from amqp import ChannelClosed, Connection
-from own import own_cluster
+from launcher import Cluster
 from queue_model import BY_KEY, CHANNELS, CONFIRMED, FANOUTS, LONG_MS, OPERATORS, POLICIES, QUEUES, SHORT_MS, TRANSACTED, USERS, Model, NotDrawn
 from rabbitmq import own_rabbitmq
 from targets import HOST, ApiError, eventually
@@ -338,7 +338,7 @@ def steps(seed):
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
-    with own_rabbitmq("4.2.5", tmp_path_factory.mktemp("rabbitmq")) as rabbit, own_cluster(tmp_path_factory.mktemp("warren")) as cluster:
+    with own_rabbitmq("4.2.5", tmp_path_factory.mktemp("rabbitmq")) as rabbit, Cluster(tmp_path_factory.mktemp("warren")) as cluster:
         yield [((HOST, rabbit.amqp), rabbit.api), (cluster.amqp(1), cluster.api(2))]
 
 

@@ -12,16 +12,16 @@ from typing import Iterator
 import pytest
 
 import transcript
-from own import OwnCluster, own_cluster
+from launcher import Cluster
+from programs import WARRENCTL, XTASK
 from targets import HOST, REPOSITORY, from_environment
 
 DOCS = REPOSITORY / "crates/docs"
 EXAMPLES = sorted(path.stem for path in (DOCS / "examples/rust").glob("*.rs"))
-RELEASE = REPOSITORY / "target/release"
 ENVIRONMENT = {
     "PYTHON": sys.executable,
-    "WARRENCTL": str(RELEASE / "warrenctl"),
-    "WARREN_XTASK": str(RELEASE / "xtask"),
+    "WARRENCTL": str(WARRENCTL),
+    "WARREN_XTASK": str(XTASK),
     **{name: value for name, value in os.environ.items() if name not in ("WARREN_URL", "WARREN_USER", "WARREN_PASSWORD")},
 }
 #: The pages with examples for a running cluster, in the order in which a new user reads them.
@@ -52,20 +52,20 @@ PRIVATE_NETWORK = [
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OwnCluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """One node whose default virtual host the examples have to themselves."""
-    with own_cluster(tmp_path_factory.mktemp("examples"), size=1) as cluster:
+    with Cluster(tmp_path_factory.mktemp("examples"), size=1) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def three_nodes(tmp_path: Path) -> Iterator[OwnCluster]:
-    with own_cluster(tmp_path) as cluster:
+def three_nodes(tmp_path: Path) -> Iterator[Cluster]:
+    with Cluster(tmp_path) as cluster:
         cluster.settle()
         yield cluster
 
 
-def amqp_url(cluster: OwnCluster, node: int) -> str:
+def amqp_url(cluster: Cluster, node: int) -> str:
     return f"amqp://guest:guest@{HOST}:{cluster.amqp(node)[1]}/%2F"
 
 
@@ -93,7 +93,7 @@ def test_examples_use_no_adapter_that_pika_has_deprecated() -> None:
 
 
 @pytest.mark.parametrize("name", EXAMPLES)
-def test_rust_example_prints_the_documented_output(cluster: OwnCluster, name: str) -> None:
+def test_rust_example_prints_the_documented_output(cluster: Cluster, name: str) -> None:
     program = Path(os.environ.get("WARREN_RUST_EXAMPLES", REPOSITORY / "target/debug/examples")) / name
     assert program.exists(), f"{program} is not built: run `cargo xtask test clients`"
     [step] = [step for step in transcript.parse(DOCS / "examples/README.md") if step.command.endswith(f"/{name}.py")]
@@ -102,7 +102,7 @@ def test_rust_example_prints_the_documented_output(cluster: OwnCluster, name: st
     step.check(result.stdout)
 
 
-def test_reconnect_example_survives_the_loss_of_its_node(three_nodes: OwnCluster) -> None:
+def test_reconnect_example_survives_the_loss_of_its_node(three_nodes: Cluster) -> None:
     cluster = three_nodes
     command = [sys.executable, DOCS / "examples/python/reconnect.py", *(amqp_url(cluster, node) for node in cluster.all())]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as publisher:

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from amqp import Connection
-from own import own_cluster
+from launcher import Cluster
 from targets import eventually
 
 PATIENCE_S = 90
@@ -42,7 +42,7 @@ if __name__ == "__main__":
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with own_cluster(tmp_path_factory.mktemp("nodes")) as cluster:
+    with Cluster(tmp_path_factory.mktemp("nodes")) as cluster:
         yield cluster
 
 

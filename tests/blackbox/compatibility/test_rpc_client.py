@@ -4,7 +4,7 @@ import os
 import subprocess
 
 from amqp import Connection
-from own import own_cluster
+from launcher import Cluster
 from targets import eventually
 
 CLASSPATH = os.environ.get("AMQP_CLIENT_JAR", "/usr/share/java/amqp-client.jar") + ":/usr/share/java/slf4j-api.jar:/usr/share/java/slf4j-nop.jar"
@@ -40,7 +40,7 @@ public class Rpc {
 
 def test_every_call_is_answered_while_the_queues_leader_restarts(tmp_path):
     (tmp_path / "Rpc.java").write_text(PROGRAM)
-    with own_cluster(tmp_path / "nodes") as cluster:
+    with Cluster(tmp_path / "nodes") as cluster:
         with Connection(cluster.amqp(1)) as connection:
             connection.channel().queue_declare("rpc", arguments={"x-queue-type": "quorum"})
         leader = cluster.number_of(eventually(lambda: cluster.api(1).get("queues", "/", "rpc")["leader"], 30, "the queue has a leader"))

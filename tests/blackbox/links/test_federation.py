@@ -5,14 +5,15 @@ from __future__ import annotations
 import json
 
 import pytest
-from configured import configured_cluster, warrenctl
+from launcher import Cluster
 from links import Site, check_exchange_federation, check_queue_federation, numbered, until
+from programs import warrenctl
 from targets import ApiError
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with configured_cluster(tmp_path_factory.mktemp("federation"), 3) as cluster:
+    with Cluster(tmp_path_factory.mktemp("federation"), 3, shards=2) as cluster:
         cluster.settle()
         yield cluster
 
@@ -72,9 +73,7 @@ def test_backlog_survives_a_pause_an_edit_and_a_restart(cluster, sites):
     upstream, downstream, _ = sites
 
     def run(*arguments):
-        result = warrenctl(cluster.nodes[2], *arguments)
-        assert result.returncode == 0, result
-        return result.stdout
+        return warrenctl(cluster.nodes[2], *arguments).stdout
 
     downstream.subscribe("kept")
     downstream.channel.queue_bind("inbox", "fed", "stale")

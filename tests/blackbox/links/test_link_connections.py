@@ -4,10 +4,10 @@ import subprocess
 
 import pytest
 from amqp import Connection
+from launcher import Node
 from links import EVERYTHING, Site, check_exchange_federation, until
 from own import Authority
 from ports import free_ports
-from servers import Server
 from targets import HOST, ApiError
 
 
@@ -20,15 +20,12 @@ def server(tmp_path_factory):
     encrypt = ["openssl", "pkcs8", "-topk8", "-in", "guest.key", "-out", "locked.key", "-passout", "pass:s&cret"]
     subprocess.run(encrypt, cwd=authority.folder, check=True, timeout=30)
     [port] = free_ports(1)
-    environment = {
-        "WARREN_AMQP_TLS_LISTEN": f"{HOST}:{port}",
-        "WARREN_CLIENT_TLS_CERTIFICATE": f"{broker}.pem",
-        "WARREN_CLIENT_TLS_KEY": f"{broker}.key",
-        "WARREN_CLIENT_TLS_CA": f"{authority.folder}/ca.pem",
-        "WARREN_CLIENT_TLS_LOGIN_FROM": "common_name",
-        "WARREN_LINKS_CERTIFICATE_DIR": str(authority.folder),
+    config = {
+        "amqp.tls_listen": f"{HOST}:{port}",
+        "client_tls": {"certificate": f"{broker}.pem", "key": f"{broker}.key", "ca": authority.folder / "ca.pem", "login_from": "common_name"},
+        "links.certificate_dir": authority.folder,
     }
-    with Server(folder / "node", **environment) as server:
+    with Node(folder / "node", config) as server:
         server.tls_port = port
         yield server
 

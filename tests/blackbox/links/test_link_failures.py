@@ -10,9 +10,9 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from configured import warrenctl
+from launcher import Node
 from links import EVERYTHING, Site, check_halt_keeps_messages, check_shovel_from_stream, check_upstream_edit, numbered, shovel, until
-from servers import Server
+from programs import warrenctl
 from targets import HOST
 
 SIZE_MAX = 100_000
@@ -22,14 +22,14 @@ FRAGILE = {"x-queue-type": "quorum", "x-delivery-limit": 0}
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    with Server(tmp_path_factory.mktemp("links"), WARREN_HTTP_METRICS_OBJECTS_MAX="10") as server:
+    with Node(tmp_path_factory.mktemp("links"), {"http.metrics_objects_max": 10}) as server:
         yield server
 
 
 @pytest.fixture(scope="module")
 def small(tmp_path_factory):
     """Another cluster with the default name, which accepts only small messages."""
-    with Server(tmp_path_factory.mktemp("small"), WARREN_LIMITS_MESSAGE_BYTES_MAX=str(SIZE_MAX)) as server:
+    with Node(tmp_path_factory.mktemp("small"), {"limits.message_bytes_max": SIZE_MAX}) as server:
         yield server
 
 
@@ -84,7 +84,7 @@ def test_missing_exchange_is_found_before_consuming_and_reported_everywhere(serv
     assert (finding["severity"], finding["shovel"]) == ("error", "s") and cause in finding["summary"]
     [link] = site.api.get("overview")["failed_links"]
     assert (link["name"], link["reason"]) == ("s", cause)
-    checked = warrenctl(server, "check", "links")
+    checked = warrenctl(server, "check", "links", status=None)
     assert checked.returncode == 69 and cause in checked.stderr
     assert f'reason="{cause}"' in metrics(server)
     site.api.put("users", "viewer", body={"password": "p", "tags": "management"})
@@ -94,7 +94,7 @@ def test_missing_exchange_is_found_before_consuming_and_reported_everywhere(serv
 
     site.channel.exchange_declare("misspelt", "fanout")
     site.await_shovel(state="running", forwarded=20)
-    assert warrenctl(server, "check", "links").returncode == 0
+    warrenctl(server, "check", "links")
 
 
 def test_deliveries_are_held_while_the_destination_refuses_publishes(server, site):
@@ -135,7 +135,7 @@ def test_oversized_message_halts_the_shovel(new_site, small, failed_end):
 
 
 def test_halt_and_stream_offset_survive_a_restart(tmp_path):
-    server = Server(tmp_path)
+    server = Node(tmp_path)
     with server:
         site = Site(server.api(), server.amqp)
         site.channel.queue_declare("log", arguments={"x-queue-type": "stream"})
@@ -158,11 +158,11 @@ def test_halt_and_stream_offset_survive_a_restart(tmp_path):
 @pytest.mark.slow
 def test_stopping_node_returns_unconfirmed_messages_during_an_alarm(tmp_path, site):
     site.channel.queue_declare("q", arguments=FRAGILE)
-    with Server(tmp_path) as runner:
+    with Node(tmp_path) as runner:
         destination = Site(runner.api(), runner.amqp)
         destination.put("shovel", "s", shovel(site.uri, destination.local_uri))
         destination.await_shovel(state="running")
-        assert warrenctl(runner, "set_vm_memory_high_watermark", "0").returncode == 0
+        warrenctl(runner, "set_vm_memory_high_watermark", "0")
         until(lambda: runner.api().get("nodes")[0]["mem_alarm"])
         site.fill("q", numbered(0, 20))
         destination.await_shovel(blocked_status="blocked", pending=20)
@@ -173,7 +173,7 @@ def test_stopping_node_returns_unconfirmed_messages_during_an_alarm(tmp_path, si
 def test_only_node_keeps_its_links_when_its_lease_expires(tmp_path, site):
     site.channel.queue_declare("q", arguments=FRAGILE)
     site.fill("q", numbered(0, 5))
-    with Server(tmp_path) as runner:
+    with Node(tmp_path) as runner:
         destination = Site(runner.api(), runner.amqp)
         destination.channel.queue_declare("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
         destination.put("shovel", "s", shovel(site.uri, destination.local_uri))
@@ -291,9 +291,9 @@ def test_clusters_with_one_name_get_every_message_and_forward_to_each_other(serv
         site.api.put("cluster-name", body={"name": "warren"})
 
 
-@pytest.mark.parametrize(("setting", "local"), [({}, "running"), ({"WARREN_LINKS_START_IMPORTED": "false"}, "paused")])
+@pytest.mark.parametrize(("setting", "local"), [({}, "running"), ({"links.start_imported": False}, "paused")])
 def test_file_imported_at_startup_starts_only_local_shovels(tmp_path: Path, setting, local):
-    server = Server(tmp_path, WARREN_DEFINITIONS_FILE="definitions.json", **setting)
+    server = Node(tmp_path, {"definitions.file": "definitions.json", **setting})
     values = {"local": shovel("amqp://", "amqp://", dest_queue="b"), "remote": shovel("amqp://", f"amqp://{HOST}:{server.amqp}", dest_queue="b")}
     parameters = [{"component": "shovel", "vhost": "/", "name": name, "value": value} for name, value in values.items()]
     (tmp_path / "definitions.json").write_text(json.dumps({"parameters": parameters}))

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import pytest
+from launcher import Node
 from links import Site, check_exchange_federation, check_halt_keeps_messages, check_queue_federation, check_shovel_from_stream, check_upstream_edit, numbered, until
 from rabbitmq import own_rabbitmq
-from servers import Server
 
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
     with own_rabbitmq("4.2.5", tmp_path_factory.mktemp("rabbitmq")) as rabbit:
-        with Server(tmp_path_factory.mktemp("warren")) as warren:
+        with Node(tmp_path_factory.mktemp("warren")) as warren:
             yield {"rabbitmq": (rabbit.api, rabbit.amqp), "warren": (warren.api(), warren.amqp)}
 
 
@@ -60,7 +60,7 @@ def test_shovel(sites, source, destination):
 
 
 def test_oversized_message_halts_a_shovel_without_loss(sites, tmp_path):
-    with Server(tmp_path, WARREN_LIMITS_MESSAGE_BYTES_MAX="100000") as small:
+    with Node(tmp_path, {"limits.message_bytes_max": 100_000}) as small:
         site = Site(small.api(), small.amqp)
         check_halt_keeps_messages(sites["rabbitmq"], site, site, 100_000)
 

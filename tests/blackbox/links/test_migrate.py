@@ -10,8 +10,8 @@ import threading
 import pytest
 
 from amqp import Closed, Connection, Deadline
-from migration import PASSWORD, USER, await_step, progress, warrenctl
-from own import own_cluster
+from launcher import Cluster
+from migration import PASSWORD, USER, await_step, from_source, progress
 from rabbitmq import own_rabbitmq
 from replicated import bodies, fill
 from targets import HOST, eventually
@@ -36,7 +36,7 @@ def prepare(source):
 
 @pytest.fixture
 def brokers(tmp_path):
-    with own_cluster(tmp_path / "old", 1) as old, own_cluster(tmp_path / "new", 1) as new:
+    with Cluster(tmp_path / "old", 1) as old, Cluster(tmp_path / "new", 1) as new:
         prepare(old.api(1))
         yield old, new
 
@@ -56,20 +56,20 @@ def test_consumers_then_publishers_move_and_no_link_remains(brokers):
         fill(before, ODD, 1, 20)
         tag = before.consume("orders", no_ack=True)
 
-        report = warrenctl(node, source, "migrate", "start", "--dry-run")
+        report = from_source(node, source, "migrate", "start", "--dry-run")
         for expected in ("2 queues with 20 messages", "1 temporary queue", "exchange 'ring'", "user 'guest' keeps"):
             assert expected in report
         assert names(api, "vhosts") == ["/"] and api.get("parameters") == []
         await_step(node, source, "run `warrenctl migrate start`")
 
-        assert "linked 2 queues" in warrenctl(node, source, "migrate", "start")
+        assert "linked 2 queues" in from_source(node, source, "migrate", "start")
         linked = api.get("definitions")
-        warrenctl(node, source, "migrate", "start")
+        from_source(node, source, "migrate", "start")
         assert api.get("definitions") == linked
         assert api.get("users", "guest")["tags"] == ["administrator", "kept"]
         assert api.get("queues", "shop", "orders")["effective_policy_definition"]["max-length"] == 1_000_000
         await_step(node, source, "move the consumers of queue 'orders'")
-        assert "skip: has consumers" in warrenctl(node, source, "migrate", "drain", "--queue", "orders")
+        assert "skip: has consumers" in from_source(node, source, "migrate", "drain", "--queue", "orders")
         assert api.get("shovels") == []
 
         after = stack.enter_context(Connection(new.amqp(1), vhost="shop", timeout=60)).channel()
@@ -80,18 +80,18 @@ def test_consumers_then_publishers_move_and_no_link_remains(brokers):
         assert [message.body for message in after.deliveries(10, 60)] == bodies(1, 10)
         assert sorted(link["queue"] for link in api.get("federation-links")) == [ODD, "orders"]
         assert await_step(node, source, "run `warrenctl migrate drain`")["queues"][ODD]["remaining"] == 20
-        assert "links were kept" in warrenctl(node, source, "migrate", "finish", status=69)
+        assert "links were kept" in from_source(node, source, "migrate", "finish", status=69)
 
-        warrenctl(node, source, "migrate", "drain", "--dry-run")
+        from_source(node, source, "migrate", "drain", "--dry-run")
         assert api.get("shovels") == []
-        warrenctl(node, source, "migrate", "drain")
-        warrenctl(node, source, "migrate", "start")
+        from_source(node, source, "migrate", "drain")
+        from_source(node, source, "migrate", "start")
         assert {row["link"] for row in progress(node, source)["queues"].values()} == {"shovel"}
         fill(before, ODD, 21, 30)
         assert await_step(node, source, "move the publishers")["clients"] == [{"user": "guest", "host": HOST, "connections": 1}]
-        assert "links were kept" in warrenctl(node, source, "migrate", "finish", status=69)
+        assert "links were kept" in from_source(node, source, "migrate", "finish", status=69)
 
-    warrenctl(node, source, "migrate", "finish", "--timeout", "60", "--settle", "1")
+    from_source(node, source, "migrate", "finish", "--timeout", "60", "--settle", "1")
     assert (api.get("parameters"), names(api, "policies")) == ([], ["bounded"])
     assert api.get("queues", "shop", "orders")["policy"] == "bounded"
     with Connection(new.amqp(1), vhost="shop", user=USER, password=PASSWORD, timeout=60) as connection:
@@ -107,27 +107,27 @@ def test_mistakes_are_refused_or_shown_and_unlink_leaves_other_vhosts(brokers):
     source.put("users", "watcher", body={"password": PASSWORD, "tags": "monitoring"})
     source.put("users", "outsider", body={"password": PASSWORD, "tags": "administrator"})
     for user in ("nobody", "watcher"):
-        assert "set --from-user" in warrenctl(node, source, "migrate", "status", user=user, status=77)
-    assert "rabbitmqctl set_permissions -p shop outsider" in warrenctl(node, source, "migrate", "start", "-p", "shop", user="outsider", status=77)
-    assert "returned 404" in warrenctl(node, source, "migrate", "status", "-p", "typo", status=65)
-    assert "the same cluster" in warrenctl(old.nodes[0], source, "migrate", "start", status=64)
-    assert "must not contain a login" in warrenctl(node, source, "migrate", "status", "--from", f"http://{USER}:p%40ss@{HOST}:{source.port}", status=64)
+        assert "set --from-user" in from_source(node, source, "migrate", "status", user=user, status=77)
+    assert "rabbitmqctl set_permissions -p shop outsider" in from_source(node, source, "migrate", "start", "-p", "shop", user="outsider", status=77)
+    assert "returned 404" in from_source(node, source, "migrate", "status", "-p", "typo", status=65)
+    assert "the same cluster" in from_source(old.nodes[0], source, "migrate", "start", status=64)
+    assert "must not contain a login" in from_source(node, source, "migrate", "status", "--from", f"http://{USER}:p%40ss@{HOST}:{source.port}", status=64)
     assert names(api, "vhosts") == ["/"]
 
     # The management port does not speak AMQP.
-    warrenctl(node, source, "migrate", "start", "-p", "shop")
+    from_source(node, source, "migrate", "start", "-p", "shop")
     assert names(api, "queues") == ["in shop"]
-    warrenctl(node, source, "migrate", "drain", "-p", "shop", "--from-amqp", f"amqp://{HOST}:{source.port}")
-    warrenctl(node, source, "migrate", "start", "-p", "/")
+    from_source(node, source, "migrate", "drain", "-p", "shop", "--from-amqp", f"amqp://{HOST}:{source.port}")
+    from_source(node, source, "migrate", "start", "-p", "/")
     await_step(node, source, "repair the link of queue 'in shop'")
-    assert "cannot be drained" in warrenctl(node, source, "migrate", "drain", "--queue", "typo", status=65)
+    assert "cannot be drained" in from_source(node, source, "migrate", "drain", "--queue", "typo", status=65)
 
     old.kill(1)
-    assert "check --from" in warrenctl(node, source, "migrate", "finish", status=69)
-    warrenctl(node, source, "migrate", "unlink", status=64)
-    warrenctl(node, source, "migrate", "unlink", "-p", "shop", "--yes")
+    assert "check --from" in from_source(node, source, "migrate", "finish", status=69)
+    from_source(node, source, "migrate", "unlink", status=64)
+    from_source(node, source, "migrate", "unlink", "-p", "shop", "--yes")
     assert {row["vhost"] for row in api.get("parameters")} == {"/"}
-    warrenctl(node, source, "migrate", "unlink", "--yes")
+    from_source(node, source, "migrate", "unlink", "--yes")
     assert (api.get("parameters"), names(api, "policies")) == ([], ["bounded"])
 
 
@@ -139,20 +139,20 @@ def test_unlink_keeps_a_link_that_holds_the_only_copy_of_messages(brokers):
         before.confirm_select()
         before.queue_declare("q", arguments={"x-max-length": 5, "x-overflow": "reject-publish"})
         fill(before, "q", 1, 5)
-    warrenctl(node, source, "migrate", "start")
+    from_source(node, source, "migrate", "start")
     with Connection(new.amqp(1), timeout=60) as client:
         after = client.channel()
         after.confirm_select()
         fill(after, "q", 6, 10)
-    warrenctl(node, source, "migrate", "drain")
+    from_source(node, source, "migrate", "drain")
     await_step(node, source, "it is full")
     old.kill(1)
     eventually(lambda: api.get("shovels")[0]["state"] == "terminated", 60, "the link has lost its source")
-    assert "queue 'q' in vhost '/' holds messages" in warrenctl(node, source, "migrate", "unlink", "--yes", status=69)
+    assert "queue 'q' in vhost '/' holds messages" in from_source(node, source, "migrate", "unlink", "--yes", status=69)
     api.delete("queues", "/", "q")
-    assert "queue 'q' in vhost '/' holds messages" in warrenctl(node, source, "migrate", "unlink", "--yes", status=69)
+    assert "queue 'q' in vhost '/' holds messages" in from_source(node, source, "migrate", "unlink", "--yes", status=69)
     assert api.get("shovels")[0]["pending"] > 0
-    warrenctl(node, source, "migrate", "unlink", "--yes", "--force")
+    from_source(node, source, "migrate", "unlink", "--yes", "--force")
     assert api.get("shovels") == []
     eventually(lambda: "link stopped with messages" in node.log, 60, "the node logs the discarded messages")
 
@@ -210,7 +210,7 @@ class Consumer(Application):
 @pytest.mark.timeout(900)
 def test_live_rabbitmq_is_migrated_without_loss_while_a_node_is_killed(tmp_path):
     (tmp_path / "rabbitmq").mkdir()
-    with own_rabbitmq("4.2.5", tmp_path / "rabbitmq") as rabbit, own_cluster(tmp_path / "warren") as cluster, contextlib.ExitStack() as stack:
+    with own_rabbitmq("4.2.5", tmp_path / "rabbitmq") as rabbit, Cluster(tmp_path / "warren") as cluster, contextlib.ExitStack() as stack:
         source, old, new = rabbit.api, [(HOST, rabbit.amqp)], [cluster.amqp(number) for number in cluster.all()]
         prepare(source)
         source.put("exchanges", "shop", "events", body={"type": "topic", "durable": True})
@@ -226,11 +226,11 @@ def test_live_rabbitmq_is_migrated_without_loss_while_a_node_is_killed(tmp_path)
         def kill_and_restart(number, resume):
             cluster.kill(number)
             consumer.await_more(100)
-            warrenctl(cluster.nodes[number % 3], source, "migrate", resume)
+            from_source(cluster.nodes[number % 3], source, "migrate", resume)
             cluster.start(number)
 
         node = cluster.nodes[0]
-        assert "stream 'journal'" in warrenctl(node, source, "migrate", "start", "--yes")
+        assert "stream 'journal'" in from_source(node, source, "migrate", "start", "--yes")
         await_step(node, source, "move the consumers of queue 'orders'")
         consumer.addresses = new
         await_step(node, source, "run `warrenctl migrate drain`")
@@ -239,14 +239,14 @@ def test_live_rabbitmq_is_migrated_without_loss_while_a_node_is_killed(tmp_path)
         assert link["status"] == "running", link
         kill_and_restart(cluster.number_of(link["node"]), "start")
 
-        warrenctl(node, source, "migrate", "drain")
+        from_source(node, source, "migrate", "drain")
         await_step(node, source, "move the publishers")
-        assert "links were kept" in warrenctl(node, source, "migrate", "finish", status=69)
+        assert "links were kept" in from_source(node, source, "migrate", "finish", status=69)
         [shovel] = [shovel for shovel in cluster.api(1).get("shovels") if shovel["src_queue"] == "archive"]
         kill_and_restart(cluster.number_of(shovel["node"]), "drain")
 
         publisher.addresses = new
-        warrenctl(node, source, "migrate", "finish", "--timeout", "120")
+        from_source(node, source, "migrate", "finish", "--timeout", "120")
         publisher.await_more(50)
         publisher.stop()
         eventually(lambda: publisher.seen <= consumer.seen, 60, "every confirmed message was consumed")

@@ -5,16 +5,15 @@ import contextlib
 import os
 import random
 import time
-import types
 
 import pytest
 
 from amqp import Connection, Deadline
+from launcher import Node
 from links import EVERYTHING, Site, numbered, until
-from migration import PASSWORD, USER, await_step, progress, warrenctl
+from migration import PASSWORD, USER, await_step, from_source, progress
 from rabbitmq import own_rabbitmq
 from random_topology import RandomTopology
-from servers import Server
 from targets import HOST
 from wire import method_frame
 
@@ -32,7 +31,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(500)]
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):
     with own_rabbitmq("4.2.5", tmp_path_factory.mktemp("rabbitmq"), plugins=PLUGINS, settings=SETTINGS) as rabbit:
-        with Server(tmp_path_factory.mktemp("warren")) as warren:
+        with Node(tmp_path_factory.mktemp("warren")) as warren:
             rabbit.api.put("users", USER, body={"password": PASSWORD, "tags": "administrator"})
             yield rabbit, warren
 
@@ -43,11 +42,11 @@ class Migration:
     def __init__(self, rabbit, warren):
         self.old, self.warren, self.api = Site(rabbit.api, rabbit.amqp), warren, warren.api()
         self.vhost, self.connections = self.old.vhost, []
-        self.ends = types.SimpleNamespace(http=self.api.port), rabbit.api
+        self.ends = warren, rabbit.api
         rabbit.api.put("permissions", self.vhost, USER, body=EVERYTHING)
 
     def run(self, *arguments, status=0):
-        return warrenctl(*self.ends, "migrate", *arguments, "-p", self.vhost, status=status)
+        return from_source(*self.ends, "migrate", *arguments, "-p", self.vhost, status=status)
 
     def await_step(self, step, *options):
         return await_step(*self.ends, step, "-p", self.vhost, *options)

@@ -7,17 +7,17 @@ import signal
 import urllib.request
 
 import pytest
-from configured import configured_cluster, warrenctl
+from launcher import Cluster, Node
 from links import EVERYTHING, Site, numbered, until
 from own import Authority
 from ports import free_ports
-from servers import Server
+from programs import warrenctl
 from targets import HOST, ApiError
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with configured_cluster(tmp_path_factory.mktemp("shovels"), 3, links=f'allowed_hosts = ["{HOST}"]') as cluster:
+    with Cluster(tmp_path_factory.mktemp("shovels"), 3, {"links.allowed_hosts": [HOST]}, shards=2) as cluster:
         cluster.settle()
         yield cluster
 
@@ -164,7 +164,6 @@ def test_uri_without_host_needs_the_permissions_of_whoever_starts_it(cluster, si
 def test_imported_shovel_is_paused_until_it_is_started(cluster, site, tmp_path):
     def run(*arguments):
         result = warrenctl(cluster.nodes[1], *arguments, "--vhost", site.vhost)
-        assert result.returncode == 0, result
         return result.stdout + result.stderr
 
     def run_import(value, *options):
@@ -234,15 +233,12 @@ def test_tls_verifies_the_server_and_presents_a_certificate(tmp_path):
     broker = authority.issue("broker")
     authority.issue("guest")
     [port] = free_ports(1)
-    environment = {
-        "WARREN_AMQP_TLS_LISTEN": f"{HOST}:{port}",
-        "WARREN_CLIENT_TLS_CERTIFICATE": f"{broker}.pem",
-        "WARREN_CLIENT_TLS_KEY": f"{broker}.key",
-        "WARREN_CLIENT_TLS_CA": f"{authority.folder}/ca.pem",
-        "WARREN_CLIENT_TLS_LOGIN_FROM": "common_name",
-        "WARREN_LINKS_CERTIFICATE_DIR": str(authority.folder),
+    config = {
+        "amqp.tls_listen": f"{HOST}:{port}",
+        "client_tls": {"certificate": f"{broker}.pem", "key": f"{broker}.key", "ca": authority.folder / "ca.pem", "login_from": "common_name"},
+        "links.certificate_dir": authority.folder,
     }
-    with Server(tmp_path / "node", **environment) as server:
+    with Node(tmp_path / "node", config) as server:
         site = Site(server.api(), server.amqp)
 
         def with_query(query, password="guest"):

@@ -10,7 +10,7 @@ import pytest
 
 import wire
 from amqp import Channel, Connection
-from own import OwnCluster, own_cluster
+from launcher import Cluster
 from targets import eventually
 
 MIB = 1 << 20
@@ -19,18 +19,18 @@ TIMEOUT_S = 60
 
 
 @pytest.fixture
-def node(tmp_path: Path) -> Iterator[OwnCluster]:
+def node(tmp_path: Path) -> Iterator[Cluster]:
     """A fresh single node, so that its resident size does not depend on other tests."""
-    with own_cluster(tmp_path / "own", size=1) as cluster:
+    with Cluster(tmp_path / "own", size=1) as cluster:
         cluster.api(1).put("nodes", "node1", "watermarks", body={"memory": {"bytes": WATERMARK}})
         yield cluster
 
 
-def open_channel(node: OwnCluster) -> Channel:
+def open_channel(node: Cluster) -> Channel:
     return Connection(node.amqp(1), timeout=TIMEOUT_S).channel()
 
 
-def status(node: OwnCluster) -> dict[str, Any]:
+def status(node: Cluster) -> dict[str, Any]:
     return node.api(1).get("nodes", "node1")
 
 
@@ -43,7 +43,7 @@ def publish(ch: Channel, queue: str, count: int, size: int) -> None:
     assert not ch.connection.inbox[0]
 
 
-def backlog(node: OwnCluster, queue: str, mebibytes: int, size: int) -> int:
+def backlog(node: Cluster, queue: str, mebibytes: int, size: int) -> int:
     """Fills a durable queue and returns its length."""
     ch = open_channel(node)
     ch.queue_declare(queue)
@@ -65,7 +65,7 @@ def settled(read: Any) -> Any:
     return seen[-1]
 
 
-def test_few_unacked_messages_do_not_keep_acked_ones_in_memory(node: OwnCluster) -> None:
+def test_few_unacked_messages_do_not_keep_acked_ones_in_memory(node: Cluster) -> None:
     publisher, consumer = open_channel(node), open_channel(node)
     publisher.queue_declare("q", durable=False)
     publisher.confirm_select()
@@ -79,7 +79,7 @@ def test_few_unacked_messages_do_not_keep_acked_ones_in_memory(node: OwnCluster)
     assert node.rss(1) - before < WATERMARK
 
 
-def test_consumers_on_a_stalled_connection_do_not_load_the_backlog(node: OwnCluster) -> None:
+def test_consumers_on_a_stalled_connection_do_not_load_the_backlog(node: Cluster) -> None:
     size = 32 << 10
     count = backlog(node, "q", 192, size)
     ch = open_channel(node)
@@ -96,7 +96,7 @@ def test_consumers_on_a_stalled_connection_do_not_load_the_backlog(node: OwnClus
     eventually(lambda: status(node)["queued_bytes"] < MIB, TIMEOUT_S, "the buffers are released")
 
 
-def test_dead_letters_wait_on_disk_while_their_target_has_no_memory(node: OwnCluster) -> None:
+def test_dead_letters_wait_on_disk_while_their_target_has_no_memory(node: Cluster) -> None:
     count = backlog(node, "source", 64, 64 << 10)
     ch = open_channel(node)
     ch.queue_declare("target", durable=False)
@@ -116,7 +116,7 @@ def test_dead_letters_wait_on_disk_while_their_target_has_no_memory(node: OwnClu
 @pytest.mark.parametrize("target_node", [1, 2])
 def test_dead_letters_reach_consumers_during_a_memory_alarm(tmp_path: Path, target_node: int) -> None:
     """The waiting dead letters can be what holds the alarm, so they must not wait for its end."""
-    with own_cluster(tmp_path / "own", size=target_node) as cluster:
+    with Cluster(tmp_path / "own", size=target_node) as cluster:
         count, size = 64, 64 << 10
         publisher, consumer = open_channel(cluster), Connection(cluster.amqp(target_node), timeout=TIMEOUT_S).channel()
         publisher.queue_declare("source", arguments={"x-queue-leader-locator": "client-local"})
@@ -136,7 +136,7 @@ def test_dead_letters_reach_consumers_during_a_memory_alarm(tmp_path: Path, targ
         assert len(consumer.deliveries(count)) == count
 
 
-def test_cached_messages_do_not_block_publishers(node: OwnCluster) -> None:
+def test_cached_messages_do_not_block_publishers(node: Cluster) -> None:
     publisher, consumer = open_channel(node), open_channel(node)
     publisher.confirm_select()
     consumer.qos(1)
@@ -156,14 +156,14 @@ def test_cached_messages_do_not_block_publishers(node: OwnCluster) -> None:
         consumer.ack(consumer.deliveries(1)[0].delivery_tag)
 
 
-def metric(cluster: OwnCluster, number: int, name: str) -> int:
+def metric(cluster: Cluster, number: int, name: str) -> int:
     lines = cluster.nodes[number].metrics().splitlines()
     return next(int(line.split()[1]) for line in lines if line.startswith(f"{name} "))
 
 
 def test_deduplication_keys_are_evicted_and_block_no_publisher(tmp_path: Path) -> None:
     watermark, keys = 16 * MIB, 40_000
-    with own_cluster(tmp_path / "own", size=3) as cluster:
+    with Cluster(tmp_path / "own", size=3) as cluster:
         for number in (1, 2, 3):
             cluster.api(1).put("nodes", f"node{number}", "watermarks", body={"memory": {"bytes": watermark}})
         ch = open_channel(cluster)

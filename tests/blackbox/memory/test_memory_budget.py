@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from configured import configured_cluster
+from launcher import Cluster
 from memory_workloads import BOUNDED, KIB, MIB, STREAM, TIMEOUT_S, WATERMARK, WORKLOADS, Driver, names
 from ports import free_ports
 from stream_client import CREDIT, OK, at_offset
@@ -26,8 +26,8 @@ ALLOWANCE = 112 * MIB
 def driven_cluster(directory: Path, size: int = 1, shards: int = 12) -> Iterator[Driver]:
     (port,) = free_ports(1)
     # The nodes share their configuration, so only a single one can have this listener.
-    listener = {"stream": f'listen = "{HOST}:{port}"'} if size == 1 else {}
-    with configured_cluster(directory, size, shards, limits=f'memory_watermark = "{WATERMARK // MIB}MiB"', runtime="threads = 2", **listener) as cluster:
+    listener = {"stream.listen": f"{HOST}:{port}"} if size == 1 else {}
+    with Cluster(directory, size, {"limits.memory_watermark": f"{WATERMARK // MIB}MiB", "runtime.threads": 2, **listener}, shards=shards) as cluster:
         cluster.settle(size)
         with contextlib.closing(Driver(cluster, port)) as driver:
             yield driver

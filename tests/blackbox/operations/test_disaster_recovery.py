@@ -1,48 +1,31 @@
 """`warren force-new-cluster` and `warren export`, as the manual's page on disaster recovery describes them."""
 
 import json
-import os
 import re
 import shutil
 import stat
-import subprocess
-from pathlib import Path
 
 import pytest
 
 from amqp import Connection
-from own import own_cluster
+from launcher import Cluster
+from programs import warrenctl
 from replicated import bodies, fill
 from targets import ApiError, eventually
 
-WARRENCTL = os.environ.get("WARRENCTL", Path(__file__).resolve().parents[3] / "target/release/warrenctl")
 QUEUES = [f"q{number}" for number in range(12)]
 COUNT = 20
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
 
-@pytest.fixture(autouse=True)
-def few_shards(monkeypatch):
-    monkeypatch.setenv("WARREN_CLUSTER_SHARDS", "5")
-
-
 def data(node):
     return node.folder / "data"
 
 
-def run(*command, status=0):
-    result = subprocess.run([str(word) for word in command], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=120)
-    assert result.returncode == status, result
-    return result.stdout + result.stderr
-
-
 def warren(node, *arguments, status=0):
-    return run(node.binary, *arguments, "--config", node.folder / "node.toml", status=status)
-
-
-def warrenctl(node, *arguments, status=0):
-    return run(WARRENCTL, "--url", f"http://127.0.0.1:{node.http}", *arguments, status=status)
+    result = node.run(*arguments, status=status)
+    return result.stdout + result.stderr
 
 
 def shard_rows(report):
@@ -99,7 +82,7 @@ def rejoin(cluster, *numbers):
 
 
 def test_one_survivor_of_three_founds_a_cluster_and_fences_the_others(tmp_path):
-    with own_cluster(tmp_path / "cluster") as cluster:
+    with Cluster(tmp_path / "cluster", shards=5) as cluster:
         cluster.settle()
         first, second, survivor = cluster.nodes
         publish(cluster, 1, 1, COUNT)
@@ -142,7 +125,7 @@ def test_one_survivor_of_three_founds_a_cluster_and_fences_the_others(tmp_path):
 
 @pytest.mark.timed
 def test_forced_recovery_is_refused_until_the_majority_has_stopped(tmp_path):
-    with own_cluster(tmp_path / "cluster") as cluster:
+    with Cluster(tmp_path / "cluster", shards=5) as cluster:
         cluster.settle()
         stale = cluster.nodes[2]
         stale.stop()
@@ -159,7 +142,7 @@ def test_forced_recovery_is_refused_until_the_majority_has_stopped(tmp_path):
 
 
 def test_two_survivors_of_five_combine_their_shards(tmp_path):
-    with own_cluster(tmp_path / "cluster", 5) as cluster:
+    with Cluster(tmp_path / "cluster", 5, shards=5) as cluster:
         cluster.settle()
         publish(cluster, 1, 1, COUNT)
         wait_for_replicas(cluster)
@@ -202,7 +185,7 @@ def test_export_of_a_stopped_node_is_imported_into_another_cluster(tmp_path):
     headers = {"bytes": b"\xff\x00", "nested": {"n": 1}, "CC": ["bulk"]}
     # Enough to move messages from the log to chunks, since the first stays and most others are consumed.
     bulk = [b"%d" % number + bytes([number]) * 200_000 for number in range(100)]
-    with own_cluster(tmp_path / "old", 1) as old, Connection(old.amqp(1), timeout=60) as connection:
+    with Cluster(tmp_path / "old", 1, shards=5) as old, Connection(old.amqp(1), timeout=60) as connection:
         node, channel = old.nodes[0], connection.channel()
         channel.confirm_select()
         channel.exchange_declare("events", "topic")
@@ -234,13 +217,13 @@ def test_export_of_a_stopped_node_is_imported_into_another_cluster(tmp_path):
     assert "is not the data directory of a node" in warren(node, "export", tmp_path / "none", "--data-dir", tmp_path / "typo", status=69)
     assert not (tmp_path / "typo").exists()
 
-    with own_cluster(tmp_path / "new", 1) as new, Connection(new.amqp(1), timeout=60) as connection:
+    with Cluster(tmp_path / "new", 1, shards=5) as new, Connection(new.amqp(1), timeout=60) as connection:
         node, channel = new.nodes[0], connection.channel()
         warrenctl(node, "definitions", "import", export / "definitions.json", "--yes")
         channel.queue_delete("later")
-        assert "resume with --skip 1010" in warrenctl(node, "message", "import", export / "messages.jsonl", status=65)
+        assert "resume with --skip 1010" in warrenctl(node, "message", "import", export / "messages.jsonl", status=65).stderr
         channel.queue_declare("later")
-        assert "6 messages imported into 3 queues" in warrenctl(node, "message", "import", export / "messages.jsonl", "--skip", "1010")
+        assert "6 messages imported into 3 queues" in warrenctl(node, "message", "import", export / "messages.jsonl", "--skip", "1010").stdout
 
         assert channel.bodies("bulk") == bulk[:1] + bulk[91:] + bodies(1, 1000)
         assert channel.bodies("later") == [b"ready"]

@@ -15,21 +15,20 @@ from pathlib import Path
 import pika
 import pytest
 from amqp import Connection
-from configured import TIMEOUT_S, add_keys, configured_cluster, lines_with, logged, warrenctl
-from own import OwnCluster, OwnNode
-from ports import free_ports
+from launcher import TIMEOUT_S, Cluster, Node, lines_with, listen, logged
+from programs import warrenctl
 from targets import HOST, ApiError, eventually
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OwnCluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp("incidents")
-    with configured_cluster(directory, 3, log="stuck_consumer_s = 1") as cluster:
+    with Cluster(directory, 3, {"log.stuck_consumer_s": 1}, shards=2) as cluster:
         cluster.settle()
         yield cluster
 
 
-def connect(node: OwnNode, name: str, **options: object) -> pika.BlockingConnection:
+def connect(node: Node, name: str, **options: object) -> pika.BlockingConnection:
     properties = {"connection_name": name}
     parameters = pika.ConnectionParameters(HOST, node.amqp, client_properties=properties, **options)
     return pika.BlockingConnection(parameters)
@@ -40,14 +39,14 @@ def identity(name: str) -> tuple[str, ...]:
     return f"peer={HOST}:", 'user="guest"', 'vhost="/"', f'client="{name}"'
 
 
-def test_start_logs_version_and_listeners(cluster: OwnCluster) -> None:
+def test_start_logs_version_and_listeners(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     version = node.api().get("overview")["product_version"]
     assert f'starting Warren version="{version}" node="node1"' in node.log.splitlines()[0]
     logged(node, "listening", f"amqp={HOST}:{node.amqp}", f"http={HOST}:{node.http}")
 
 
-def test_channel_error_names_client_and_reply_text(cluster: OwnCluster) -> None:
+def test_channel_error_names_client_and_reply_text(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     with connect(node, "billing") as connection, pytest.raises(pika.exceptions.ChannelClosed):
         connection.channel(7).queue_declare("missing", passive=True)
@@ -56,7 +55,7 @@ def test_channel_error_names_client_and_reply_text(cluster: OwnCluster) -> None:
     logged(node, "INFO", "connection closed", 'closed_by="client"', *identity("billing"))
 
 
-def test_close_is_attributed_to_its_initiator(cluster: OwnCluster) -> None:
+def test_close_is_attributed_to_its_initiator(cluster: Cluster) -> None:
     node = cluster.nodes[0]
 
     def open_connection(name: str) -> Connection:
@@ -80,7 +79,7 @@ def test_close_is_attributed_to_its_initiator(cluster: OwnCluster) -> None:
     logged(cluster.nodes[1], 'action="connection.close"', name, 'user="guest"')
 
 
-def test_refused_logins_and_handshakes_give_reason(cluster: OwnCluster) -> None:
+def test_refused_logins_and_handshakes_give_reason(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     with pytest.raises(pika.exceptions.AMQPConnectionError):
         connect(node, "typo", credentials=pika.PlainCredentials("guest", "s3cret"))
@@ -94,7 +93,7 @@ def test_refused_logins_and_handshakes_give_reason(cluster: OwnCluster) -> None:
     assert "s3cret" not in node.log
 
 
-def test_administrative_changes_name_their_author(cluster: OwnCluster) -> None:
+def test_administrative_changes_name_their_author(cluster: Cluster) -> None:
     node, alice = cluster.nodes[0], cluster.api(1, "alice", "s3cret")
     node.api().put("users", "alice", body={"password": "s3cret", "tags": "administrator"})
     alice.put("permissions", "/", "alice", body={"configure": ".*", "write": ".*", "read": ".*"})
@@ -117,7 +116,7 @@ def test_administrative_changes_name_their_author(cluster: OwnCluster) -> None:
     assert "s3cret" not in node.log
 
 
-def test_repeated_lines_are_limited_and_counted(cluster: OwnCluster) -> None:
+def test_repeated_lines_are_limited_and_counted(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     with connect(node, "looping") as connection:
         for _ in range(60):
@@ -132,33 +131,33 @@ def test_repeated_lines_are_limited_and_counted(cluster: OwnCluster) -> None:
     assert counts()[:10] == [1] * 10 and len(counts()) < 30
 
 
-def test_log_level_changes_at_runtime(cluster: OwnCluster) -> None:
+def test_log_level_changes_at_runtime(cluster: Cluster) -> None:
     first, second, _ = cluster.nodes
 
     def levels() -> list[str]:
         rows = json.loads(warrenctl(first, "log", "level", "--output", "json").stdout)
         return [row["log_level"] for row in rows]
 
-    def probe(node: OwnNode) -> str:
+    def probe(node: Node) -> str:
         with socket.create_connection((HOST, node.amqp)) as sock:
             return f"peer={HOST}:{sock.getsockname()[1]} "
 
     assert levels() == ["info"] * 3
-    assert warrenctl(first, "log", "level", "DEBUG", "--node", "node2").returncode == 0
+    warrenctl(first, "log", "level", "DEBUG", "--node", "node2")
     assert levels() == ["info", "debug", "info"]
     logged(second, "log level changed", 'level="debug"', 'user="guest"')
     probe(first)
     logged(second, "DEBUG", probe(second))
     assert not lines_with(first, "DEBUG")
 
-    assert warrenctl(first, "log", "level", "error").returncode == 0
+    warrenctl(first, "log", "level", "error")
     assert levels() == ["error"] * 3
     connect(second, "unseen").close()
     assert not lines_with(second, "connection opened", "unseen")
-    assert warrenctl(first, "log", "level", "info").returncode == 0
+    warrenctl(first, "log", "level", "info")
 
-    assert warrenctl(first, "log", "level", "loud").returncode == 64
-    assert warrenctl(first, "log", "level", "--node", "node9").returncode != 0
+    warrenctl(first, "log", "level", "loud", status=64)
+    assert warrenctl(first, "log", "level", "--node", "node9", status=None).returncode != 0
     for name, level, status in [("node1", "loud", 400), ("node1", 3, 400), ("node9", "info", 404)]:
         with pytest.raises(ApiError) as refusal:
             first.api().put("nodes", name, "log-level", body={"level": level})
@@ -166,7 +165,7 @@ def test_log_level_changes_at_runtime(cluster: OwnCluster) -> None:
     assert levels() == ["info"] * 3
 
 
-def test_wrong_binding_key_is_logged_once(cluster: OwnCluster) -> None:
+def test_wrong_binding_key_is_logged_once(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     with connect(node, "shop") as connection:
         channel = connection.channel()
@@ -180,7 +179,7 @@ def test_wrong_binding_key_is_logged_once(cluster: OwnCluster) -> None:
     assert "no binding" in line and "warrenctl routing explain" in line
 
 
-def test_stuck_consumer_is_logged_once(cluster: OwnCluster) -> None:
+def test_stuck_consumer_is_logged_once(cluster: Cluster) -> None:
     node = cluster.nodes[1]
     with connect(node, "worker") as connection:
         channel = connection.channel()
@@ -203,7 +202,7 @@ def test_stuck_consumer_is_logged_once(cluster: OwnCluster) -> None:
     assert len(lines_with(node, "consumer is stuck")) == 2
 
 
-def test_disk_alarm_names_node_and_remedy_on_every_node(cluster: OwnCluster) -> None:
+def test_disk_alarm_names_node_and_remedy_on_every_node(cluster: Cluster) -> None:
     def set_limit(limit: int) -> None:
         cluster.api(1).put("nodes", "node2", "watermarks", body={"disk_free": {"bytes": limit}})
 
@@ -220,7 +219,7 @@ def test_disk_alarm_names_node_and_remedy_on_every_node(cluster: OwnCluster) -> 
         logged(node, "unblocking publishers")
 
 
-def test_lost_and_regained_quorum_names_nodes_and_queues(cluster: OwnCluster) -> None:
+def test_lost_and_regained_quorum_names_nodes_and_queues(cluster: Cluster) -> None:
     node = cluster.nodes[0]
     node.api().put("queues", "/", "affected", body={"durable": True})
     queues = f"queues={len(node.api().get('queues'))}"
@@ -243,7 +242,7 @@ def test_lost_and_regained_quorum_names_nodes_and_queues(cluster: OwnCluster) ->
 
 
 def test_shards_without_quorum_are_logged_with_their_queues(tmp_path: Path) -> None:
-    with configured_cluster(tmp_path, 5) as cluster:
+    with Cluster(tmp_path, 5, shards=2) as cluster:
         cluster.settle()
         eventually(lambda: all(m["voter"] for m in cluster.view(1)["members"]), TIMEOUT_S)
         for number in range(8):
@@ -262,7 +261,7 @@ def test_shards_without_quorum_are_logged_with_their_queues(tmp_path: Path) -> N
         logged(node, "INFO", "shards regained quorum", 'shards="0')
 
 
-def reissue(cluster: OwnCluster, name: str, seconds: int) -> None:
+def reissue(cluster: Cluster, name: str, seconds: int) -> None:
     """Replaces a certificate with one that expires in `seconds`."""
     directory = cluster.authority.folder
     (directory / "index").write_text("")
@@ -274,19 +273,15 @@ def reissue(cluster: OwnCluster, name: str, seconds: int) -> None:
 
 
 def test_expired_certificates_are_named_with_remedy(tmp_path: Path) -> None:
-    with configured_cluster(tmp_path, 3) as cluster:
+    with Cluster(tmp_path, 3, shards=2) as cluster:
         first, _, third = cluster.nodes
         logged(first, "WARN", "peer certificate expires soon", "node1.pem", "days_left=1")
         third.stop()
-        (port,) = free_ports(1)
         server = cluster.authority.issue("server")
         reissue(cluster, "server", -60)
         reissue(cluster, "node3", 8)
-        add_keys(
-            third,
-            http=f'tls_listen = "{HOST}:{port}"',
-            client_tls=f'certificate = "{server}.pem"\nkey = "{server}.key"',
-        )
+        port = listen(third, "http.tls_listen")
+        third.config["client_tls"] = {"certificate": f"{server}.pem", "key": f"{server}.key"}
         third.start()
         logged(third, "ERROR", "peer certificate has expired", "node3.pem", "replace the file")
         logged(third, "ERROR", "client certificate has expired", "server.pem", "replace the file")
@@ -307,7 +302,7 @@ def test_expired_certificates_are_named_with_remedy(tmp_path: Path) -> None:
 
 
 def test_json_log_has_same_fields_and_final_count(tmp_path: Path) -> None:
-    with configured_cluster(tmp_path, 1, log='format = "json"') as cluster:
+    with Cluster(tmp_path, 1, {"log.format": "json"}, shards=2) as cluster:
         (node,) = cluster.nodes
         for _ in range(15):
             connect(node, "churn").close()

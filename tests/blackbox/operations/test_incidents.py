@@ -10,8 +10,9 @@ from typing import Any, Iterator
 import pytest
 
 import incidents
-from incidents import TIMEOUT, await_finding, findings, warrenctl
-from own import OwnCluster, own_cluster
+from incidents import TIMEOUT, await_finding, findings
+from launcher import Cluster
+from programs import warrenctl
 from targets import eventually
 
 UNAVAILABLE = 69
@@ -22,42 +23,39 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OwnCluster]:
-    with own_cluster(tmp_path_factory.mktemp("incidents")) as cluster:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(tmp_path_factory.mktemp("incidents")) as cluster:
         cluster.settle()
         yield cluster
 
 
-def doctor_text(cluster: OwnCluster, node: int = 1) -> str:
+def doctor_text(cluster: Cluster, node: int = 1) -> str:
     """Runs `warrenctl doctor`, which must find a problem, and returns its output without line wrapping."""
-    result = warrenctl(cluster, "doctor", "--ignore", BACKGROUND, node=node)
-    assert result.returncode == UNAVAILABLE, result
+    result = warrenctl(cluster.nodes[node - 1], "doctor", "--ignore", BACKGROUND, status=UNAVAILABLE)
     return " ".join(result.stdout.split())
 
 
-def output_json(cluster: OwnCluster, *arguments: str, node: int = 1) -> Any:
-    return json.loads(warrenctl(cluster, *arguments, "-o", "json", node=node).stdout)
+def output_json(cluster: Cluster, *arguments: str, node: int = 1) -> Any:
+    return json.loads(warrenctl(cluster.nodes[node - 1], *arguments, "-o", "json", status=None).stdout)
 
 
-def await_recovery(cluster: OwnCluster) -> None:
+def await_recovery(cluster: Cluster) -> None:
     def is_clear() -> bool:
-        result = warrenctl(cluster, "doctor", "--ignore", BACKGROUND)
-        assert (result.returncode, result.stdout, result.stderr) == (0, "No problems found.\n", "")
-        return warrenctl(cluster, "cluster", "status").stdout.startswith("AVAILABLE: ")
+        result = warrenctl(cluster.nodes[0], "doctor", "--ignore", BACKGROUND)
+        assert (result.stdout, result.stderr) == ("No problems found.\n", "")
+        return warrenctl(cluster.nodes[0], "cluster", "status").stdout.startswith("AVAILABLE: ")
 
     eventually(is_clear, TIMEOUT, "the doctor finds nothing")
 
 
-def run_suggested_command(cluster: OwnCluster, finding: dict[str, Any]) -> str:
+def run_suggested_command(cluster: Cluster, finding: dict[str, Any]) -> str:
     """Runs the first command in a finding's remedy exactly as written."""
     command = re.search(r"`warrenctl ([^`]+)`", finding["remedy"])
     assert command, finding
-    result = warrenctl(cluster, "--yes", *shlex.split(command[1]))
-    assert result.returncode == 0, result
-    return result.stdout
+    return warrenctl(cluster.nodes[0], "--yes", *shlex.split(command[1])).stdout
 
 
-def test_two_nodes_down(cluster: OwnCluster) -> None:
+def test_two_nodes_down(cluster: Cluster) -> None:
     # The survivor is a follower, whose last known metadata leader is then dead.
     survivor = 2 if cluster.leader(1) == 1 else 1
     me, (first, second) = f"node{survivor}", [f"node{number}" for number in cluster.all() if number != survivor]
@@ -69,7 +67,7 @@ def test_two_nodes_down(cluster: OwnCluster) -> None:
         assert [finding["node"] for finding in findings(cluster, "node-down", survivor)] == [first, second]
         assert cluster.api(survivor).get("doctor")["partial"]
 
-        status = warrenctl(cluster, "cluster", "status", node=survivor).stdout
+        status = warrenctl(cluster.nodes[survivor - 1], "cluster", "status", status=None).stdout
         assert status.startswith(f"UNAVAILABLE: Clients of {me} cannot publish") and "Fix: Start" in status and "leader none" in status
         members = output_json(cluster, "cluster", "status", node=survivor)["members"]
         assert {member["name"]: (member["up"], member["shards_led"]) for member in members} == {me: (True, 0), first: (False, 0), second: (False, 0)}
@@ -78,13 +76,13 @@ def test_two_nodes_down(cluster: OwnCluster) -> None:
         assert {(shard["state"], shard["leader"]) for shard in shards} == {("no-quorum", None)}
         assert {shard["preferred_leader"] for shard in shards} <= {me, None}
         assert sum(shard["queues"] for shard in shards) == 1
-        plan = warrenctl(cluster, "ring", "plan", node=survivor).stdout
+        plan = warrenctl(cluster.nodes[survivor - 1], "ring", "plan", status=None).stdout
         assert plan.startswith("12 of 12 shards have no quorum") and f"{first} is down" in plan and "every shard has" not in plan
         assert output_json(cluster, "ring", "plan", node=survivor) == []
     await_recovery(cluster)
 
 
-def test_node_restarted_without_quorum_reports_itself_as_up(cluster: OwnCluster) -> None:
+def test_node_restarted_without_quorum_reports_itself_as_up(cluster: Cluster) -> None:
     # A graceful stop records the node as down, and only a quorum can record its return.
     cluster.nodes[0].stop()
     try:
@@ -102,17 +100,17 @@ def test_node_restarted_without_quorum_reports_itself_as_up(cluster: OwnCluster)
         cluster.settle()
 
 
-def test_disk_alarm(cluster: OwnCluster) -> None:
+def test_disk_alarm(cluster: Cluster) -> None:
     with incidents.disk_alarm(cluster):
         assert await_finding(cluster, "disk-alarm")["node"] == "node2"
         text = doctor_text(cluster)
         assert re.search(r"ERROR disk-alarm node2 has a disk alarm: .* is free, and the limit is 1024.0 TiB. Publishers are blocked", text), text
         assert "Fix: Free disk space on node2" in text and "set_disk_free_limit" in text
-        eventually(lambda: warrenctl(cluster, "cluster", "status").stdout.startswith("BLOCKED: Publishers"), TIMEOUT, "the verdict names the alarm")
+        eventually(lambda: warrenctl(cluster.nodes[0], "cluster", "status", status=None).stdout.startswith("BLOCKED: Publishers"), TIMEOUT, "the verdict names the alarm")
     await_recovery(cluster)
 
 
-def test_stuck_consumer(cluster: OwnCluster) -> None:
+def test_stuck_consumer(cluster: Cluster) -> None:
     with incidents.stuck_consumer(cluster) as consumer:
         finding = await_finding(cluster, "consumer-stuck", timeout=incidents.STUCK_AFTER + TIMEOUT)
         assert (finding["vhost"], finding["queue"], finding["node"]) == ("/", "invoices", "node2")
@@ -128,7 +126,7 @@ def test_stuck_consumer(cluster: OwnCluster) -> None:
     await_recovery(cluster)
 
 
-def test_wrong_binding_key(cluster: OwnCluster) -> None:
+def test_wrong_binding_key(cluster: Cluster) -> None:
     with incidents.wrong_binding_key(cluster) as publisher:
         eventually(lambda: "routed 3 messages" in await_finding(cluster, "unroutable-messages")["summary"], TIMEOUT, "all messages are counted")
         text = doctor_text(cluster)
@@ -142,7 +140,7 @@ def test_wrong_binding_key(cluster: OwnCluster) -> None:
     await_recovery(cluster)
 
 
-def test_expired_certificate(cluster: OwnCluster) -> None:
+def test_expired_certificate(cluster: Cluster) -> None:
     with incidents.expired_certificate(cluster):
         refused = await_finding(cluster, "link-refused")
         assert refused["node"] == "node3" and "expired" in refused["summary"] and "warrenctl cert generate" in refused["remedy"]

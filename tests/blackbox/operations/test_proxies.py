@@ -9,21 +9,19 @@ import json
 import socket
 import ssl
 import struct
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import wire
 from amqp import Connection
-from configured import TIMEOUT_S, add_keys, configured_cluster, logged, warrenctl
-from own import OwnCluster, OwnNode
+from launcher import TIMEOUT_S, Cluster, Node, logged
 from ports import free_ports
+from programs import warrenctl
 from targets import HOST, ApiError, eventually
 
 #: The tests play the proxy from this address, and a direct client from `HOST`.
 PROXY = "127.0.0.2"
-TRUSTED = f'trusted_proxies = ["{PROXY}/32"]'
 #: A documentation address. It appears only inside headers.
 REMOTE = "192.0.2.7"
 
@@ -44,16 +42,17 @@ def https_port() -> int:
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory, https_port: int) -> Iterator[OwnCluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory, https_port: int) -> Iterator[Cluster]:
     directory = tmp_path_factory.mktemp("proxies")
     files = directory / "certificates/node1"
-    with configured_cluster(
-        directory,
-        1,
-        amqp=TRUSTED,
-        http=f'{TRUSTED}\npath_prefix = "/mq/"\ntls_listen = "{HOST}:{https_port}"',
-        client_tls=f'certificate = "{files}.pem"\nkey = "{files}.key"',
-    ) as cluster:
+    config = {
+        "amqp.trusted_proxies": [f"{PROXY}/32"],
+        "http.trusted_proxies": [f"{PROXY}/32"],
+        "http.path_prefix": "/mq/",
+        "http.tls_listen": f"{HOST}:{https_port}",
+        "client_tls": {"certificate": f"{files}.pem", "key": f"{files}.key"},
+    }
+    with Cluster(directory, 1, config, shards=2) as cluster:
         everything = {"configure": ".*", "write": ".*", "read": ".*"}
         cluster.api(1).put("users", "app", body={"password": "app", "tags": "management"})
         cluster.api(1).put("permissions", "/", "app", body=everything)
@@ -66,7 +65,7 @@ def dial(port: int, header: bytes, source: str = PROXY) -> socket.socket:
     return sock
 
 
-def start_login(node: OwnNode, header: bytes, user: str) -> Connection:
+def start_login(node: Node, header: bytes, user: str) -> Connection:
     """Sends the header, and credentials whose password is the user's name."""
     connection = Connection((HOST, node.amqp), handshake=False)
     connection.sock.close()
@@ -86,7 +85,7 @@ def get(sock: socket.socket, path: str, user: str = "guest") -> tuple[int, dict[
 
 
 @pytest.mark.parametrize("header", [v1(REMOTE), v2(REMOTE)], ids=["v1", "v2"])
-def test_connection_has_address_from_header(cluster: OwnCluster, header: bytes) -> None:
+def test_connection_has_address_from_header(cluster: Cluster, header: bytes) -> None:
     (node,) = cluster.nodes
     with start_login(node, header, "app") as connection:
         tune = connection.wait(0, "connection.tune")
@@ -99,7 +98,7 @@ def test_connection_has_address_from_header(cluster: OwnCluster, header: bytes) 
 
 
 @pytest.mark.parametrize("header", [v1(REMOTE), v2(REMOTE), b"PROXY UNKNOWN\r\n"], ids=["v1", "v2", "unknown"])
-def test_remote_guest_is_refused_through_local_proxy(cluster: OwnCluster, header: bytes) -> None:
+def test_remote_guest_is_refused_through_local_proxy(cluster: Cluster, header: bytes) -> None:
     (node,) = cluster.nodes
     connection = start_login(node, header, "guest")
     connection.expect_close(403)
@@ -109,7 +108,7 @@ def test_remote_guest_is_refused_through_local_proxy(cluster: OwnCluster, header
     assert get(dial(node.http, v2(HOST)), "/api/whoami")[0] == 200
 
 
-def test_header_precedes_tls_handshake(cluster: OwnCluster, https_port: int) -> None:
+def test_header_precedes_tls_handshake(cluster: Cluster, https_port: int) -> None:
     context = ssl.create_default_context(cafile=cluster.authority.folder / "ca.pem")
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
     for client, status in [(REMOTE, 401), (HOST, 200)]:
@@ -117,7 +116,7 @@ def test_header_precedes_tls_handshake(cluster: OwnCluster, https_port: int) -> 
         assert get(sock, "/api/whoami")[0] == status
 
 
-def test_header_from_untrusted_address_is_refused(cluster: OwnCluster) -> None:
+def test_header_from_untrusted_address_is_refused(cluster: Cluster) -> None:
     (node,) = cluster.nodes
     with dial(node.amqp, v1(HOST) + wire.PROTOCOL_HEADER, source=HOST) as sock:
         assert sock.makefile("rb").read() == wire.PROTOCOL_HEADER
@@ -134,7 +133,7 @@ def test_header_from_untrusted_address_is_refused(cluster: OwnCluster) -> None:
     ],
     ids=["missing", "malformed", "long"],
 )
-def test_proxy_must_send_valid_header(cluster: OwnCluster, sent: bytes, cause: str) -> None:
+def test_proxy_must_send_valid_header(cluster: Cluster, sent: bytes, cause: str) -> None:
     (node,) = cluster.nodes
     for port in (node.amqp, node.http):
         with dial(port, sent) as sock, contextlib.suppress(ConnectionResetError):
@@ -142,7 +141,7 @@ def test_proxy_must_send_valid_header(cluster: OwnCluster, sent: bytes, cause: s
         logged(node, "WARN", f"peer={PROXY}:", f"listener={HOST}:{port}", cause)
 
 
-def test_api_and_ui_are_served_under_prefix(cluster: OwnCluster) -> None:
+def test_api_and_ui_are_served_under_prefix(cluster: Cluster) -> None:
     (node,) = cluster.nodes
 
     def fetch(path: str) -> tuple[int, dict[str, str], bytes]:
@@ -154,24 +153,19 @@ def test_api_and_ui_are_served_under_prefix(cluster: OwnCluster) -> None:
     assert (status, headers["location"]) == (307, "/mq/")
     assert fetch("/mqapi/whoami")[0] == 404
     assert json.loads(fetch("/mq/api/openapi.json")[2])["servers"] == [{"url": "/mq"}]
-    assert "app" in warrenctl(node, "user", "list", prefix="/mq").stdout
+    assert "app" in warrenctl(node, "user", "list", environment={"WARREN_URL": f"http://{HOST}:{node.http}/mq"}).stdout
 
 
 @pytest.mark.parametrize(
-    "line",
-    ['path_prefix = "mq"', 'path_prefix = "/api"', 'path_prefix = "/a b"', 'trusted_proxies = ["x"]'],
+    ("key", "value"),
+    [("path_prefix", "mq"), ("path_prefix", "/api"), ("path_prefix", "/a b"), ("trusted_proxies", ["x"])],
 )
-def test_invalid_proxy_settings_are_refused(cluster: OwnCluster, line: str) -> None:
-    node = cluster.stranger("unused")
-    cluster.configure(node)
-    add_keys(node, http=line)
-    command = [str(node.binary), "--config", str(node.folder / "node.toml"), "--check"]
-    result = subprocess.run(command, capture_output=True, text=True, timeout=30, check=False)
-    assert result.returncode == 78 and line.split()[0] in result.stderr, result
+def test_invalid_proxy_settings_are_refused(tmp_path: Path, key: str, value: str | list[str]) -> None:
+    assert key in Node(tmp_path, {f"http.{key}": value}).run("--check", status=78).stderr
 
 
 def test_drained_node_fails_readiness_but_is_healthy(tmp_path: Path) -> None:
-    with configured_cluster(tmp_path, 3) as cluster:
+    with Cluster(tmp_path, 3, shards=2) as cluster:
         cluster.settle()
         first, _, third = cluster.nodes
         first.api().post("cluster", "drain", "node3")
@@ -180,14 +174,14 @@ def test_drained_node_fails_readiness_but_is_healthy(tmp_path: Path) -> None:
                 third.api().get(*route.split("/"))
         Connection(cluster.amqp(3)).close()
         assert first.healthy()
-        eventually(lambda: warrenctl(first, "cluster", "health").returncode == 0, TIMEOUT_S)
-        assert warrenctl(third, "await_startup", "--timeout", "20").returncode == 0
+        eventually(lambda: warrenctl(first, "cluster", "health"), TIMEOUT_S)
+        warrenctl(third, "await_startup", "--timeout", "20")
         first.api().post("cluster", "revive", "node3")
         eventually(third.healthy, TIMEOUT_S, "the revived node is ready")
 
 
 def test_stopping_node_fails_readiness(tmp_path: Path) -> None:
-    with configured_cluster(tmp_path, 1) as cluster:
+    with Cluster(tmp_path, 1, shards=2) as cluster:
         (node,) = cluster.nodes
         # The node waits for this client, which does not respond to connection.close.
         silent = Connection(cluster.amqp(1))

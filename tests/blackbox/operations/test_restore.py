@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from amqp import Connection
-from own import own_cluster
+from launcher import Cluster
 from replicated import bodies, fill
 from targets import ApiError, eventually
 
@@ -53,7 +53,7 @@ def identity(cluster, number, asked):
 @pytest.mark.parametrize(("number", "how"), [(1, signal.SIGKILL), (2, signal.SIGTERM)], ids=["kill", "stop"])
 def test_a_node_on_an_older_copy_is_given_everything_anew(tmp_path, number, how):
     """The node notices that the others know more of it, says so, and comes back under another identity with all that was confirmed."""
-    with own_cluster(tmp_path / "cluster") as cluster:
+    with Cluster(tmp_path / "cluster") as cluster:
         node, other = cluster.nodes[number - 1], number % 3 + 1
         publish(cluster, other, 1, BEFORE)
         before = identity(cluster, number, other)
@@ -76,7 +76,7 @@ def test_a_node_on_an_older_copy_is_given_everything_anew(tmp_path, number, how)
 
 def test_health_says_that_the_data_is_older_while_the_others_may_need_it(tmp_path):
     """With all others up the node leaves this state too soon to be asked. While one of them is away it stays there."""
-    with own_cluster(tmp_path / "cluster") as cluster:
+    with Cluster(tmp_path / "cluster") as cluster:
         cluster.settle()
         cluster.stop(1)
         copy(cluster, 1)
@@ -110,7 +110,7 @@ def waits_for(cluster, number, name):
 
 def test_a_copy_waits_for_the_only_node_that_has_what_it_lacks(tmp_path):
     """The copy and the third node are a majority that knows nothing of the last messages."""
-    with own_cluster(tmp_path / "cluster") as cluster:
+    with Cluster(tmp_path / "cluster") as cluster:
         publish(cluster, 1, 1, BEFORE)
         cluster.settle()
         cluster.kill(3)
@@ -129,7 +129,7 @@ def test_a_copy_waits_for_the_only_node_that_has_what_it_lacks(tmp_path):
 
 
 def test_a_node_waits_for_all_until_its_copy_is_whole_or_while_it_is_told_to(tmp_path):
-    with own_cluster(tmp_path / "cluster") as cluster:
+    with Cluster(tmp_path / "cluster") as cluster:
         publish(cluster, 1, 1, BEFORE)
         cluster.stop(1)
         copy(cluster, 1)
@@ -144,8 +144,7 @@ def test_a_node_waits_for_all_until_its_copy_is_whole_or_while_it_is_told_to(tmp
         assert taken(cluster, 1) == bodies(1, BEFORE)
 
         cluster.kill(1)
-        configuration = cluster.nodes[0].folder / "node.toml"
-        configuration.write_text(configuration.read_text().replace("[node]", "[node]\nawait_all_at_start = true"))
+        cluster.nodes[0].config["node.await_all_at_start"] = True
         cluster.start_process(1)
         waits_for(cluster, 1, cluster.nodes[2].name)
         cluster.start(3)
@@ -154,7 +153,7 @@ def test_a_node_waits_for_all_until_its_copy_is_whole_or_while_it_is_told_to(tmp
 
 def test_of_two_nodes_one_on_an_older_copy_gets_what_it_lacks(tmp_path):
     """Neither can do without the other, which has everything that was confirmed."""
-    with own_cluster(tmp_path / "cluster", 2) as cluster:
+    with Cluster(tmp_path / "cluster", 2) as cluster:
         publish(cluster, 2, 1, BEFORE)
         cluster.stop(1)
         copy(cluster, 1)
@@ -169,7 +168,7 @@ def test_of_two_nodes_one_on_an_older_copy_gets_what_it_lacks(tmp_path):
 
 def test_a_cluster_is_restored_to_what_it_was_at_the_backup(tmp_path):
     """All nodes are stopped in order and copied; later all copies are put back. All nodes have everything of then, and nothing newer, and serve."""
-    with own_cluster(tmp_path / "cluster") as cluster:
+    with Cluster(tmp_path / "cluster") as cluster:
         publish(cluster, 1, 1, BEFORE)
         for number in cluster.all():
             cluster.stop(number)

@@ -9,21 +9,21 @@ import pytest
 from playwright.sync_api import Browser, Page, sync_playwright
 
 from browser import Tab
-from own import OwnCluster, own_cluster
+from launcher import Cluster
 from targets import Api
 
 WIDE = {"width": 1360, "height": 860}
 
 
 @pytest.fixture(scope="package")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OwnCluster]:
-    with own_cluster(tmp_path_factory.mktemp("page")) as cluster:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(tmp_path_factory.mktemp("page")) as cluster:
         cluster.settle()
         yield cluster
 
 
 @pytest.fixture
-def api(cluster: OwnCluster) -> Api:
+def api(cluster: Cluster) -> Api:
     return cluster.api(1)
 
 
@@ -47,7 +47,7 @@ def chromium() -> Iterator[Browser]:
 
 
 @pytest.fixture
-def new_tab(chromium: Browser, cluster: OwnCluster) -> Iterator[Callable[..., Tab]]:
+def new_tab(chromium: Browser, cluster: Cluster) -> Iterator[Callable[..., Tab]]:
     """Opens the page of a node in a fresh profile. An error in its scripts fails the test."""
     tabs: list[Tab] = []
 
@@ -69,7 +69,7 @@ def window(chromium: Browser) -> Page:
 
 
 @pytest.fixture
-def tab(window: Page, cluster: OwnCluster) -> Iterator[Tab]:
+def tab(window: Page, cluster: Cluster) -> Iterator[Tab]:
     """The page of the first node, loaded anew, with an administrator logged in. An error in its scripts fails the test."""
     tab = Tab(window, cluster.nodes[0].http)
     try:

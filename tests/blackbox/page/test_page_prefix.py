@@ -5,13 +5,13 @@ from __future__ import annotations
 from pathlib import Path
 
 from browser import Tab
-from configured import configured_cluster
+from launcher import Cluster
 from playwright.sync_api import Browser, expect
 
 
 def test_ui_stays_under_its_prefix(chromium: Browser, tmp_path: Path) -> None:
     with (
-        configured_cluster(tmp_path, 1, http='path_prefix = "/mq"') as cluster,
+        Cluster(tmp_path, 1, {"http.path_prefix": "/mq"}, shards=2) as cluster,
         chromium.new_context() as context,
     ):
         cluster.api(1).put("queues", "/", "orders", body={"durable": True})

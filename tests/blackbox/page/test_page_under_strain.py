@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from playwright.sync_api import expect
 
-from own import own_cluster
+from launcher import Cluster
 from targets import eventually
 
 pytestmark = pytest.mark.alone("a browser takes a whole processor, and its time is measured")
@@ -20,7 +20,7 @@ STOPWATCH = """window.drawn = new Promise((done) => {
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     """Not the shared one: these tests leave it unfit for others."""
-    with own_cluster(tmp_path_factory.mktemp("strain")) as cluster:
+    with Cluster(tmp_path_factory.mktemp("strain")) as cluster:
         cluster.settle()
         yield cluster
 

@@ -10,7 +10,7 @@ import pytest
 from playwright.sync_api import expect
 
 from browser import Tab
-from own import OwnCluster
+from launcher import Cluster
 from targets import Api, eventually
 
 pytestmark = pytest.mark.alone("a browser needs a whole CPU")
@@ -31,7 +31,7 @@ def previewed_shares(tab: Tab) -> list[tuple[int, ...]]:
     return [tuple(int(cell.split()[-1]) for cell in row) for row in zip(*columns, strict=True)]
 
 
-def test_drain_and_resume_have_previewed_result(cluster: OwnCluster, api: Api, tab: Tab) -> None:
+def test_drain_and_resume_have_previewed_result(cluster: Cluster, api: Api, tab: Tab) -> None:
     before = shares(api)
     tab.go("nodes")
     row = tab.rows("node3", tab.card("Members"))
@@ -66,7 +66,7 @@ def test_drain_and_resume_have_previewed_result(cluster: OwnCluster, api: Api, t
         cluster.settle()
 
 
-def test_rebalance_returns_transferred_leader(cluster: OwnCluster, api: Api, vhost: str, tab: Tab) -> None:
+def test_rebalance_returns_transferred_leader(cluster: Cluster, api: Api, vhost: str, tab: Tab) -> None:
     tab.go("ring")
     tab.press("Rebalance")
     expect(tab.dialog).to_contain_text("Nothing to move")
@@ -95,7 +95,7 @@ def test_monitor_sees_nodes_but_no_actions(api: Api, new_tab: Callable[..., Tab]
     api.delete("users", "watcher")
 
 
-def test_node_view_shows_only_its_own_node(cluster: OwnCluster, api: Api, vhost: str, tab: Tab) -> None:
+def test_node_view_shows_only_its_own_node(cluster: Cluster, api: Api, vhost: str, tab: Tab) -> None:
     ready = tab.card("Queued messages").locator(".figures .ready strong")
     with pika.BlockingConnection(pika.ConnectionParameters(*cluster.amqp(3), virtual_host=vhost)) as connection:
         channel = connection.channel()

@@ -10,16 +10,16 @@ from playwright.sync_api import Locator, expect
 
 import incidents
 from browser import Tab
-from own import OwnCluster, own_cluster
+from launcher import Cluster
 from targets import Api
 
 pytestmark = pytest.mark.alone("a browser needs a whole CPU")
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OwnCluster]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
     """A separate cluster, because these tests stop nodes."""
-    with own_cluster(tmp_path_factory.mktemp("ui-incidents")) as cluster:
+    with Cluster(tmp_path_factory.mktemp("ui-incidents")) as cluster:
         cluster.settle()
         yield cluster
 
@@ -36,7 +36,7 @@ def dismiss_all(tab: Tab) -> None:
         buttons.first.click()
 
 
-def test_two_nodes_down(cluster: OwnCluster, api: Api, vhost: str, tab: Tab) -> None:
+def test_two_nodes_down(cluster: Cluster, api: Api, vhost: str, tab: Tab) -> None:
     for queue, count in (("replicated", 5), ("local", 3)):
         api.put("queues", "/", queue, body={"durable": queue == "replicated"})
         message = {"routing_key": queue, "properties": {}, "payload": "", "payload_encoding": "string"}
@@ -73,7 +73,7 @@ def test_two_nodes_down(cluster: OwnCluster, api: Api, vhost: str, tab: Tab) -> 
         tab.shoot("incident-doctor")
 
 
-def test_disk_alarm_returns_after_dismissal(cluster: OwnCluster, tab: Tab) -> None:
+def test_disk_alarm_returns_after_dismissal(cluster: Cluster, tab: Tab) -> None:
     alarm = banner(tab, "node2 has a disk alarm")
     with incidents.disk_alarm(cluster):
         expect(alarm).to_contain_text(re.compile("Publishers are blocked.*Free disk space on node2"))
@@ -94,7 +94,7 @@ def test_disk_alarm_returns_after_dismissal(cluster: OwnCluster, tab: Tab) -> No
         expect(tab.card("Details")).to_contain_text("(alarm)")
 
 
-def test_stuck_consumer(cluster: OwnCluster, tab: Tab) -> None:
+def test_stuck_consumer(cluster: Cluster, tab: Tab) -> None:
     with incidents.stuck_consumer(cluster) as consumer:
         incidents.await_finding(cluster, "consumer-stuck", timeout=incidents.STUCK_AFTER + incidents.TIMEOUT)
         stuck = banner(tab, "Consumer 'invoice-worker' of queue 'invoices'")
@@ -106,7 +106,7 @@ def test_stuck_consumer(cluster: OwnCluster, tab: Tab) -> None:
         tab.shoot("incident-stuck-consumer")
 
 
-def test_wrong_binding_key(cluster: OwnCluster, tab: Tab) -> None:
+def test_wrong_binding_key(cluster: Cluster, tab: Tab) -> None:
     with incidents.wrong_binding_key(cluster):
         unroutable = banner(tab, "Exchange 'events'")
         expect(unroutable).to_contain_text(re.compile(r"'orders\.created'.*'order\.\*'.*Correct the binding"))
@@ -117,7 +117,7 @@ def test_wrong_binding_key(cluster: OwnCluster, tab: Tab) -> None:
         expect(tab.rows("shipping")).to_contain_text("word 1 ('order') does not match")
 
 
-def test_expired_certificate(cluster: OwnCluster, tab: Tab, new_tab: Callable[..., Tab]) -> None:
+def test_expired_certificate(cluster: Cluster, tab: Tab, new_tab: Callable[..., Tab]) -> None:
     with incidents.expired_certificate(cluster):
         expect(banner(tab, "node3 is running, but the link")).to_contain_text(re.compile("expired.*warrenctl cert generate"))
         expect(banner(tab, "node3 is down")).to_have_count(0)

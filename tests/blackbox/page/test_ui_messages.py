@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 
 import shop
 from browser import MARKUP, Tab
-from own import OwnCluster
+from launcher import Cluster
 from targets import Api, eventually
 
 pytestmark = pytest.mark.alone("a browser needs a whole CPU")
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.alone("a browser needs a whole CPU")
 NONZERO_RATE = re.compile(r"^(?!0/s)[\d.,]+/s$")
 
 
-def connect(cluster: OwnCluster, vhost: str) -> pika.BlockingConnection:
+def connect(cluster: Cluster, vhost: str) -> pika.BlockingConnection:
     return pika.BlockingConnection(pika.ConnectionParameters(*cluster.amqp(2), virtual_host=vhost))
 
 
@@ -27,7 +27,7 @@ def publish(api: Api, vhost: str, queue: str, payload: str) -> None:
     api.post("exchanges", vhost, "amq.default", "publish", body=message)
 
 
-def test_exchange_behind_another_has_rate_until_idle(cluster: OwnCluster, api: Api, vhost: str, tab: Tab) -> None:
+def test_exchange_behind_another_has_rate_until_idle(cluster: Cluster, api: Api, vhost: str, tab: Tab) -> None:
     bindings = [("front", "inner", "", {}), ("inner", "a", "", {}), ("inner", "b", "", {})]
     api.post("definitions", vhost, body=shop.definitions({"front": "fanout", "inner": "fanout"}, bindings))
     with connect(cluster, vhost) as connection:
@@ -82,7 +82,7 @@ def test_chart_range_covers_24_hours(api: Api, vhost: str, tab: Tab) -> None:
     tab.shoot("overview-24-hours")
 
 
-def test_consumers_are_listed_filtered_and_sorted(cluster: OwnCluster, vhost: str, tab: Tab) -> None:
+def test_consumers_are_listed_filtered_and_sorted(cluster: Cluster, vhost: str, tab: Tab) -> None:
     with connect(cluster, vhost) as connection:
         channel = connection.channel()
         channel.basic_qos(prefetch_count=7)

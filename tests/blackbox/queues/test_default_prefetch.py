@@ -7,15 +7,15 @@ from pathlib import Path
 import pytest
 
 from amqp import Connection
-from own import own_cluster
+from launcher import Cluster
 from replicated import fill
 
 COUNT = 2010
 
 
-@pytest.mark.parametrize(("limits", "capped"), [({}, 2000), ({"quorum_default_prefetch": 0}, COUNT)])
+@pytest.mark.parametrize(("limits", "capped"), [({}, 2000), ({"limits.quorum_default_prefetch": 0}, COUNT)])
 def test_only_quorum_queues_cap_consumers_that_acknowledge(tmp_path: Path, limits: dict[str, int], capped: int) -> None:
-    with own_cluster(tmp_path, size=1, limits=limits) as cluster, Connection(cluster.amqp(1), timeout=30) as connection:
+    with Cluster(tmp_path, 1, limits) as cluster, Connection(cluster.amqp(1), timeout=30) as connection:
         for kind, no_ack, expected in [("quorum", False, capped), ("quorum", True, COUNT), ("classic", False, COUNT)]:
             channel, queue = connection.channel(), f"{kind}-{no_ack}"
             channel.confirm_select()

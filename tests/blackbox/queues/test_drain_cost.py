@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from amqp import Connection
-from own import OwnCluster, own_cluster
+from launcher import Cluster
 from targets import eventually
 
 BODY_BYTES = 1000
@@ -17,7 +17,7 @@ BATCH = 5000
 COUNT = 24 * BATCH
 
 
-def bytes_read(node: OwnCluster) -> int:
+def bytes_read(node: Cluster) -> int:
     fields = dict(line.split(": ") for line in Path(f"/proc/{node.pid(1)}/io").read_text().splitlines())
     return int(fields["rchar"])
 
@@ -29,7 +29,7 @@ def options(kind: str, rank: int) -> dict:
 @pytest.mark.timed
 @pytest.mark.parametrize(("kind", "restarts"), [("priorities", True), ("delays", False)])
 def test_backlog_is_read_a_few_times(tmp_path: Path, kind: str, restarts: bool) -> None:
-    with own_cluster(tmp_path / "own", size=1) as node:
+    with Cluster(tmp_path / "own", size=1) as node:
         ch = Connection(node.amqp(1), timeout=120).channel()
         ch.queue_declare("q", arguments={"x-max-priority": 255})
         ch.confirm_select()

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from amqp import Connection
-from own import own_cluster
+from launcher import Cluster
 from replicated import BALANCED, leader
 from targets import eventually
 
@@ -22,7 +22,7 @@ def test_non_durable_queue_is_on_the_declaring_node(nodes: Any) -> None:
 
 
 def test_subscriber_keeps_its_queues_when_other_nodes_stop(tmp_path: Path) -> None:
-    with own_cluster(tmp_path / "own") as cluster, Connection(cluster.amqp(1), timeout=30) as connection:
+    with Cluster(tmp_path / "own") as cluster, Connection(cluster.amqp(1), timeout=30) as connection:
         api, ch = cluster.api(1), connection.channel()
         for name in NAMES:
             ch.queue_declare(name, durable=False, auto_delete=True)

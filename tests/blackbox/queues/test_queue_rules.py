@@ -8,7 +8,7 @@ import pytest
 
 from amqp import Connection, refused
 from helpers import missing
-from own import own_cluster
+from launcher import Cluster
 from targets import ApiError, eventually
 
 PATIENCE_S = 20
@@ -175,7 +175,7 @@ def test_delays(nodes):
 
 
 def test_deadlines_counts_places_and_pauses_outlive_all_nodes(tmp_path):
-    with own_cluster(tmp_path) as cluster:
+    with Cluster(tmp_path) as cluster:
         with Connection(cluster.amqp(1)) as connection:
             ch = connection.channel()
             ch.confirm_select()
@@ -215,7 +215,7 @@ def test_only_queues_behind_a_delaying_exchange_get_a_message_late(nodes, way):
 
 def test_times_run_on_when_leaders_change(tmp_path):
     """No leader lasts for as long as the times, so they would never end if each began anew."""
-    with own_cluster(tmp_path) as cluster, Connection(cluster.amqp(1), timeout=PATIENCE_S) as connection:
+    with Cluster(tmp_path) as cluster, Connection(cluster.amqp(1), timeout=PATIENCE_S) as connection:
         ch, api = connection.channel(), cluster.api(1)
         ch.queue_declare("unused", arguments={"x-expires": 4000})
         ch.queue_declare("q", arguments={"x-consumer-timeout": 4000})
@@ -235,9 +235,11 @@ def test_times_run_on_when_leaders_change(tmp_path):
         ch.wait("basic.cancel")
 
 
-def test_the_message_of_a_lost_node_waits_and_the_log_says_why(tmp_path, monkeypatch):
-    monkeypatch.setenv("RUST_LOG", "info,warren::messages=trace")
-    with own_cluster(tmp_path) as cluster, Connection(cluster.amqp(1), timeout=PATIENCE_S) as connection:
+def test_the_message_of_a_lost_node_waits_and_the_log_says_why(tmp_path):
+    cluster = Cluster(tmp_path)
+    for node in cluster.nodes:
+        node.environment["RUST_LOG"] = "info,warren::messages=trace"
+    with cluster, Connection(cluster.amqp(1), timeout=PATIENCE_S) as connection:
         ch, api = connection.channel(), cluster.api(1)
         ch.queue_declare("q", arguments={"x-consumer-disconnected-timeout": 600_000, **QUORUM})
         api.put("queues", "quorum", "/", "q", "leader", body={"node": "node1"})
@@ -279,7 +281,7 @@ def test_dead_letters_that_wait_for_a_full_queue_are_parked_when_it_is_unbound(n
 def test_delays_in_any_order_cost_few_reads_and_no_message(tmp_path):
     """More than the log's cache holds, so that each read of an entry is one of the process."""
     count = 60_000
-    with own_cluster(tmp_path, size=1) as cluster, Connection(cluster.amqp(1), timeout=PATIENCE_S) as connection:
+    with Cluster(tmp_path, size=1) as cluster, Connection(cluster.amqp(1), timeout=PATIENCE_S) as connection:
         ch, api = connection.channel(), cluster.api(1)
         ch.queue_declare("q")
         frames = b"".join(ch.publish_bytes("", "q", bytes(1024), headers={"x-delivery-delay": 3000 + n * 7919 % 2003}) for n in range(5000))

@@ -8,7 +8,7 @@ import signal
 import pytest
 
 from amqp import ChannelClosed, Connection, refused
-from configured import TIMEOUT_S, configured_cluster
+from launcher import TIMEOUT_S, Cluster
 from targets import ApiError, eventually
 
 EVENTS = "amq.rabbitmq.event"
@@ -53,7 +53,7 @@ class Listener:
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with configured_cluster(tmp_path_factory.mktemp("events"), 3) as cluster:
+    with Cluster(tmp_path_factory.mktemp("events"), 3, shards=2) as cluster:
         cluster.settle()
         yield cluster
 
@@ -200,7 +200,7 @@ def test_binding_requires_the_monitoring_tag(cluster):
 
 
 def test_setting_opens_the_exchange_to_all_users(tmp_path):
-    with configured_cluster(tmp_path, 1, authorization="open_event_exchange = true") as cluster:
+    with Cluster(tmp_path, 1, {"authorization.open_event_exchange": True}, shards=2) as cluster:
         events = Listener(cluster, 1, **add_user(cluster, "tenant"))
         events.channel.queue_declare("visible")
         assert events.one("queue.created", name="visible")["user_who_performed_action"] == "tenant"

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import secrets
 import signal
 import subprocess
@@ -12,16 +11,16 @@ import time
 import pytest
 
 from amqp import Connection
-from configured import TIMEOUT_S, add_keys, configured_cluster, warrenctl
-from own import OwnCluster
-from targets import HOST, REPOSITORY, from_environment
+from launcher import TIMEOUT_S, Cluster
+from programs import WARRENCTL, warrenctl
+from targets import HOST
 
 TRACE = "amq.rabbitmq.trace"
 
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with configured_cluster(tmp_path_factory.mktemp("firehose"), 3) as cluster:
+    with Cluster(tmp_path_factory.mktemp("firehose"), 3, shards=2) as cluster:
         cluster.settle()
         yield cluster
 
@@ -57,9 +56,9 @@ def test_only_messages_between_trace_on_and_trace_off_are_copied(cluster, vhost,
 
     bind_copies(ch)
     publish_and_get("order.before")
-    assert warrenctl(cluster.nodes[0], "trace_on", "-p", vhost).returncode == 0
+    warrenctl(cluster.nodes[0], "trace_on", "-p", vhost)
     publish_and_get("order.traced")
-    assert warrenctl(cluster.nodes[2], "trace_off", vhost).returncode == 0
+    warrenctl(cluster.nodes[2], "trace_off", vhost)
     publish_and_get("order.after")
     copies = ch.drain("copies")
     assert [copy.routing_key for copy in copies] == ["publish.shop", "deliver.work"]
@@ -132,9 +131,8 @@ def test_copy_of_large_headers_fits_in_a_frame(cluster, vhost, ch):
 
 
 def start_trace(cluster, vhost, *options):
-    program = os.environ.get("WARRENCTL", str(REPOSITORY / "target/release/warrenctl"))
     url = f"http://{HOST}:{cluster.nodes[2].http}"
-    command = [program, "trace", "--url", url, "--vhost", vhost, "--duration", str(TIMEOUT_S), *options]
+    command = [WARRENCTL, "trace", "--url", url, "--vhost", vhost, "--duration", str(TIMEOUT_S), *options]
     process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     assert any("waiting for messages" in line for line in process.stderr)
     return process
@@ -173,20 +171,14 @@ def test_last_interrupted_trace_restores_the_flag(cluster, vhost, ch, was_on):
 
 @pytest.mark.parametrize("mode", ["if-missing", "always"])
 def test_interceptors_stamp_incoming_messages(tmp_path, mode):
-    from_environment().skip_on("rabbitmq", "the test configures its own node")
-    cluster = OwnCluster(tmp_path, 1)
-    add_keys(cluster.nodes[0], interceptors=f'timestamp = "{mode}"\nrouting_node = "{mode}"')
-    try:
-        cluster.up()
-        with Connection(cluster.amqp(1)) as connection:
-            ch = connection.channel()
-            ch.queue_declare("q")
-            before = int(time.time())
-            ch.publish("", "q")
-            ch.publish("", "q", properties={"timestamp": 5}, headers={"x-routed-by": "me", "kept": 1})
-            bare, preset = ch.drain("q")
-    finally:
-        cluster.down()
+    config = {"interceptors.timestamp": mode, "interceptors.routing_node": mode}
+    with Cluster(tmp_path, 1, config) as cluster, Connection(cluster.amqp(1)) as connection:
+        ch = connection.channel()
+        ch.queue_declare("q")
+        before = int(time.time())
+        ch.publish("", "q")
+        ch.publish("", "q", properties={"timestamp": 5}, headers={"x-routed-by": "me", "kept": 1})
+        bare, preset = ch.drain("q")
     name = cluster.nodes[0].name
     assert before <= bare.properties["timestamp"] == bare.headers["timestamp_in_ms"] // 1000 <= time.time()
     assert bare.headers["x-routed-by"] == name

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from amqp import Connection
-from configured import warrenctl
-from own import OwnCluster, own_cluster
+from launcher import Cluster
+from programs import warrenctl
 from small_disks import MIB, body, cluster_on_small_disks, data_dir, publish_confirmed
 from targets import eventually
 from test_damage import all_there, filled, identity, restored
@@ -64,14 +64,14 @@ DAMAGES: dict[str, Callable[[Path], None]] = {
 }
 
 
-def publish(cluster: OwnCluster, numbers: range) -> None:
+def publish(cluster: Cluster, numbers: range) -> None:
     with Connection(cluster.amqp(1), timeout=60) as connection:
         channel = connection.channel()
         channel.confirm_select()
         publish_confirmed(channel, "amq.fanout", "", numbers, SIZE)
 
 
-def assert_all_messages(cluster: OwnCluster, node: int, count: int) -> None:
+def assert_all_messages(cluster: Cluster, node: int, count: int) -> None:
     """Reads the queue and the stream from their start, and leaves the messages in them."""
     for queue, arguments in (("q", {}), ("s", {"x-stream-offset": "first"})):
         with Connection(cluster.amqp(node), timeout=60) as connection:
@@ -82,9 +82,9 @@ def assert_all_messages(cluster: OwnCluster, node: int, count: int) -> None:
                 assert channel.wait("basic.deliver", timeout=60).body == body(number, SIZE), f"message {number} of {queue}"
 
 
-def has_recovered(cluster: OwnCluster) -> bool:
+def has_recovered(cluster: Cluster) -> bool:
     findings = {finding["check"] for finding in cluster.api(1).get("doctor")["findings"]}
-    are_redundant = all(node.healthy() and warrenctl(node, "check", "node-is-quorum-critical").returncode == 0 for node in cluster.nodes)
+    are_redundant = all(node.healthy() and warrenctl(node, "check", "node-is-quorum-critical", status=None).returncode == 0 for node in cluster.nodes)
     return are_redundant and not findings & DAMAGE_CHECKS
 
 
@@ -133,7 +133,7 @@ def test_node_recovers_from_any_damage_to_file(tmp_path: Path, kind: str) -> Non
 
 
 def test_corrupt_state_store_serves_while_peer_is_down_and_resyncs_with_replaced_binary(tmp_path: Path) -> None:
-    with own_cluster(tmp_path / "cluster") as cluster:
+    with Cluster(tmp_path / "cluster") as cluster:
         node, before = cluster.nodes[2], identity(cluster, 3)
         filled(cluster)
         cluster.kill(2, 3)

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from amqp import Channel, Connection
-from own import OwnCluster
+from launcher import Cluster
 from small_disks import MIB, body, cluster_on_small_disks, consume_exactly, data_dir, has_disk_alarm, idle_bytes_max, publish_confirmed, used_bytes
 from targets import eventually
 
@@ -22,7 +22,7 @@ SIZES = [1, pytest.param(3, marks=pytest.mark.timed)]
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]
 
 
-def leave_above_watermark(cluster: OwnCluster, node: int, room: int) -> Path:
+def leave_above_watermark(cluster: Cluster, node: int, room: int) -> Path:
     """Fills a node's disk until `room` bytes are left above its watermark. Returns the file that does so."""
     watermark = cluster.api(node).get("nodes", cluster.nodes[node - 1].name)["disk_free_limit"]
     disk, filler = os.statvfs(data_dir(cluster, node)), data_dir(cluster, node) / "filler"
@@ -41,7 +41,7 @@ def length(channel: Channel, queue: str) -> int:
     return channel.exists(queue).message_count
 
 
-def logged(cluster: OwnCluster, text: str) -> int:
+def logged(cluster: Cluster, text: str) -> int:
     return sum(node.log.count(text) for node in cluster.nodes)
 
 

@@ -12,9 +12,9 @@ from typing import Iterator
 import pytest
 
 from amqp import Connection, ConnectionClosed
-from own import OwnCluster, OwnNode
+from launcher import Cluster, Node
 from small_disks import publish_confirmed
-from targets import HOST, ApiError, eventually, from_environment
+from targets import HOST, ApiError, eventually
 from test_damage import QUEUE, identity, restored
 
 QUORUM_CRITICAL = ("health", "checks", "node-is-quorum-critical")
@@ -22,22 +22,14 @@ CONNECTION_LIMIT = ("health", "checks", "below-node-connection-limit")
 
 
 @pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[OwnCluster]:
+def cluster(tmp_path: Path) -> Iterator[Cluster]:
     """Three nodes with only two shards, which resync quickly."""
-    from_environment().skip_on("rabbitmq", "the test starts nodes with a configuration of its own")
-    cluster = OwnCluster(tmp_path / "cluster")
-    for node in cluster.nodes:
-        config = node.folder / "node.toml"
-        config.write_text(config.read_text().replace("shards = 12", "shards = 2"))
-    try:
-        cluster.up()
+    with Cluster(tmp_path / "cluster", shards=2) as cluster:
         cluster.settle()
         yield cluster
-    finally:
-        cluster.down()
 
 
-def failure_of(node: OwnNode, *path: str) -> str:
+def failure_of(node: Node, *path: str) -> str:
     """Returns the body of a failed check, or an empty string if the check passes."""
     try:
         node.api().get(*path)
@@ -47,20 +39,20 @@ def failure_of(node: OwnNode, *path: str) -> str:
     return ""
 
 
-def checkpointed_index(node: OwnNode) -> float:
+def checkpointed_index(node: Node) -> float:
     with urllib.request.urlopen(f"http://{HOST}:{node.http}/metrics", timeout=10) as response:
         lines = response.read().decode().splitlines()
     return sum(float(line.split()[-1]) for line in lines if line.startswith("rabbitmq_raft_log_snapshot_index"))
 
 
-def state_files(node: OwnNode) -> list[Path]:
+def state_files(node: Node) -> list[Path]:
     """Returns RocksDB's data files and their sync watermark."""
     patterns = ["*.log", "*.sst", "*.blob", "MANIFEST-*", "CURRENT", "state-synced-mark"]
     return [path for pattern in patterns for path in (node.folder / "data").glob(pattern)]
 
 
 @pytest.mark.slow
-def test_flipped_bit_in_write_ahead_log_leads_to_resync(cluster: OwnCluster) -> None:
+def test_flipped_bit_in_write_ahead_log_leads_to_resync(cluster: Cluster) -> None:
     number, bodies = 3, [b"%d" % index for index in range(10)]
     with Connection(cluster.amqp(1), timeout=30) as connection:
         channel = connection.channel()
@@ -86,7 +78,7 @@ def test_flipped_bit_in_write_ahead_log_leads_to_resync(cluster: OwnCluster) -> 
 
 
 @pytest.mark.slow
-def test_replica_that_fails_to_open_is_reported_until_resync(cluster: OwnCluster) -> None:
+def test_replica_that_fails_to_open_is_reported_until_resync(cluster: Cluster) -> None:
     peer, _, node = cluster.nodes
     before = identity(cluster, 3)
     with Connection(cluster.amqp(1), timeout=30) as connection:
@@ -121,13 +113,10 @@ def test_replica_that_fails_to_open_is_reported_until_resync(cluster: OwnCluster
 
 
 def test_clients_cannot_use_descriptors_of_storage(tmp_path: Path) -> None:
-    from_environment().skip_on("rabbitmq", "the test starts a node with limits of its own")
-    cluster = OwnCluster(tmp_path / "cluster", 1)
+    cluster = Cluster(tmp_path / "cluster", 1)
     node = cluster.nodes[0]
     node.within = ["prlimit", "--nofile=128:256"]
-    with contextlib.ExitStack() as stack:
-        stack.callback(cluster.down)
-        cluster.up()
+    with cluster, contextlib.ExitStack() as stack:
         assert resource.prlimit(cluster.pid(1), resource.RLIMIT_NOFILE) == (256, 256)
         assert node.api().get("nodes", node.name)["sockets_total"] == 112
         first = stack.enter_context(Connection(cluster.amqp(1)))

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from amqp import Connection
-from configured import warrenctl
-from own import OwnCluster, OwnNode, own_cluster
+from launcher import Cluster, Node
+from programs import warrenctl
 from targets import eventually
 from test_damage import all_there, filled, identity, restored
 
@@ -49,7 +49,7 @@ DAMAGES: dict[str, Callable[[Path], None]] = {
 }
 
 
-def bind_across_restarts(cluster: OwnCluster, number: int) -> list[str]:
+def bind_across_restarts(cluster: Cluster, number: int) -> list[str]:
     """Binds queues to amq.fanout in several runs of a node, so that they are in different files. Leaves the node stopped."""
     queues = []
     for run in range(RUNS):
@@ -97,14 +97,14 @@ def record_offset(table: bytearray, item: bytes) -> int:
     return found
 
 
-def checks_found(node: OwnNode) -> set[str]:
+def checks_found(node: Node) -> set[str]:
     return {finding["check"] for finding in node.api().get("doctor")["findings"]}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", ["truncated-manifest", *(pytest.param(name, marks=pytest.mark.timed) for name in list(DAMAGES)[1:])])
 def test_node_with_incomplete_files_resyncs_and_routes_to_all_queues(tmp_path: Path, damage: str) -> None:
-    with own_cluster(tmp_path / "cluster") as cluster:
+    with Cluster(tmp_path / "cluster") as cluster:
         peer, node, _ = cluster.nodes
         data, before = node.folder / "data", identity(cluster, 2)
         cluster.settle()
@@ -128,7 +128,7 @@ def test_node_with_incomplete_files_resyncs_and_routes_to_all_queues(tmp_path: P
 
 @pytest.mark.slow
 def test_single_node_with_truncated_manifest_refuses_to_start_and_keeps_its_files(tmp_path: Path) -> None:
-    with own_cluster(tmp_path / "cluster", 1) as cluster:
+    with Cluster(tmp_path / "cluster", 1) as cluster:
         (node,) = cluster.nodes
         data = node.folder / "data"
         bind_across_restarts(cluster, 1)
@@ -144,7 +144,7 @@ def test_single_node_with_truncated_manifest_refuses_to_start_and_keeps_its_file
 @pytest.mark.slow
 @pytest.mark.timed
 def test_node_that_cannot_start_keeps_its_files_while_a_peer_is_down(tmp_path: Path) -> None:
-    with own_cluster(tmp_path / "cluster") as cluster:
+    with Cluster(tmp_path / "cluster") as cluster:
         node = cluster.nodes[2]
         data, before = node.folder / "data", identity(cluster, 3)
         filled(cluster)
@@ -161,14 +161,14 @@ def test_node_that_cannot_start_keeps_its_files_while_a_peer_is_down(tmp_path: P
 @pytest.mark.slow
 @pytest.mark.timed
 def test_first_node_of_grown_cluster_resyncs_although_it_lists_no_peer(tmp_path: Path) -> None:
-    with own_cluster(tmp_path / "cluster", 1) as cluster:
+    with Cluster(tmp_path / "cluster", 1) as cluster:
         # With lesser names, these nodes must ask the emptied node to dial them.
         for name in ("joiner1", "joiner2"):
             cluster.add(name)
         cluster.settle()
         filled(cluster)
         before = identity(cluster, 1)
-        assert warrenctl(cluster.nodes[0], "cluster", "await-ready", "--nodes", "3").returncode == 0
+        warrenctl(cluster.nodes[0], "cluster", "await-ready", "--nodes", "3")
         cluster.kill(1)
         # Only a node that runs knows its peers, and it starts with a damaged vote of a shard.
         damage_shard_votes(cluster.nodes[0].folder / "data")

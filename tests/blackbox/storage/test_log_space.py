@@ -9,13 +9,13 @@ from typing import Iterator
 import pytest
 
 from amqp import Channel, Connection
-from own import OwnCluster
+from launcher import Cluster
 from small_disks import MIB, body, cluster_on_small_disks, consume_exactly, has_disk_alarm, leave_free, publish_confirmed
 from targets import eventually
 
 #: The logs of the first two nodes hold more than the third node's whole disk.
 UNEQUAL_DISKS = [2048 * MIB, 2048 * MIB, 64 * MIB]
-LIMITS = {"disk_free_bytes_min": 4 * MIB}
+LIMITS = {"limits.disk_free_bytes_min": 4 * MIB}
 #: Enough to reach all 12 shards, each of which stores a copy of every message.
 QUEUES = [f"q{number}" for number in range(60)]
 
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timed, pytest.mark.timeout(600)]
 
 
 @contextlib.contextmanager
-def fanout(cluster: OwnCluster) -> Iterator[Channel]:
+def fanout(cluster: Cluster) -> Iterator[Channel]:
     cluster.settle(cluster.size)
     with Connection(cluster.amqp(1), timeout=60) as connection:
         channel = connection.channel()
@@ -34,11 +34,11 @@ def fanout(cluster: OwnCluster) -> Iterator[Channel]:
         yield channel
 
 
-def failed_nodes(cluster: OwnCluster) -> list[str]:
+def failed_nodes(cluster: Cluster) -> list[str]:
     return [node.name for node in cluster.nodes if "storage failed" in node.log]
 
 
-def assert_deleting_restores_service(cluster: OwnCluster) -> None:
+def assert_deleting_restores_service(cluster: Cluster) -> None:
     assert not failed_nodes(cluster)
     for queue in QUEUES:
         cluster.api(1).delete("queues", "/", queue)

@@ -11,8 +11,8 @@ import pytest
 
 from amqp import Connection, ConnectionClosed
 from chunks import DISK_BYTES, FAST_SCRUB, NO_SCRUB, SIZE, drain, fill, findings, flip, leader, metric
-from configured import warrenctl
-from own import own_cluster
+from launcher import Cluster
+from programs import warrenctl
 from small_disks import MIB, body, cluster_on_small_disks, data_dir, publish_confirmed
 from targets import eventually
 
@@ -59,7 +59,7 @@ def raft_metric(cluster, name):
 
 
 def test_single_node_starts_without_entries_that_it_has_yet_to_apply(tmp_path):
-    with own_cluster(tmp_path / "cluster", 1) as cluster:
+    with Cluster(tmp_path / "cluster", 1) as cluster:
         with Connection(cluster.amqp(1), timeout=60) as connection:
             channel = connection.channel()
             channel.confirm_select()
@@ -96,7 +96,7 @@ def test_single_node_starts_without_entries_that_it_has_yet_to_apply(tmp_path):
 
 @pytest.mark.timed
 def test_restored_messages_displace_none_from_a_queue_with_a_length_limit(tmp_path):
-    with own_cluster(tmp_path / "cluster", 1) as cluster:
+    with Cluster(tmp_path / "cluster", 1) as cluster:
         with Connection(cluster.amqp(1), timeout=60) as connection:
             channel = connection.channel()
             channel.confirm_select()
@@ -112,13 +112,13 @@ def test_restored_messages_displace_none_from_a_queue_with_a_length_limit(tmp_pa
         cluster.start(1)
         assert [number for number, _ in take_all(cluster, 1, "q")] == [9, 10, 11]
         fill(cluster, "parked", numbers=[])
-        assert warrenctl(cluster.nodes[0], "queue", "parked", "q", "--move-to", "parked", "--yes").returncode == 0
+        warrenctl(cluster.nodes[0], "queue", "parked", "q", "--move-to", "parked", "--yes")
         assert [number for number, _ in take_all(cluster, 1, "parked")] == [0, *range(2, 9)]
 
 
 @pytest.mark.timed
 def test_history_keeps_its_newest_messages_after_a_lost_entry(tmp_path):
-    with own_cluster(tmp_path / "cluster", 1) as cluster:
+    with Cluster(tmp_path / "cluster", 1) as cluster:
         with Connection(cluster.amqp(1), timeout=60) as connection:
             channel = connection.channel()
             channel.confirm_select()
@@ -138,7 +138,7 @@ def test_history_keeps_its_newest_messages_after_a_lost_entry(tmp_path):
 
 @pytest.mark.timed
 def test_quiet_sole_replica_checkpoints_so_that_damage_undoes_no_acknowledgement(tmp_path):
-    with own_cluster(tmp_path / "cluster", 1) as cluster:
+    with Cluster(tmp_path / "cluster", 1) as cluster:
         with Connection(cluster.amqp(1), timeout=60) as connection:
             channel = connection.channel()
             channel.confirm_select()
@@ -172,9 +172,9 @@ def test_message_in_damaged_entry_that_opening_reads_is_set_aside(tmp_path):
 
 @pytest.mark.timed
 def test_connections_on_other_nodes_are_closed_when_a_sole_replica_loses_an_entry(tmp_path):
-    with own_cluster(tmp_path / "cluster", 3) as cluster:
+    with Cluster(tmp_path / "cluster", 3) as cluster:
         cluster.settle()
-        assert warrenctl(cluster.nodes[0], "ring", "set", "replicas", "1", "--yes").returncode == 0
+        warrenctl(cluster.nodes[0], "ring", "set", "replicas", "1", "--yes")
         cluster.settle(1)
         fill(cluster, "q", numbers=[])
         holder = leader(cluster, "q")
@@ -194,9 +194,9 @@ def test_connections_on_other_nodes_are_closed_when_a_sole_replica_loses_an_entr
 
 @pytest.mark.timed
 def test_closing_connection_sends_no_ack_to_a_replica_that_has_lost_an_entry(tmp_path):
-    with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES, {"unroutable_wait_ms": 30_000}) as cluster:
+    with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES, {"limits.unroutable_wait_ms": 30_000}) as cluster:
         cluster.settle()
-        assert warrenctl(cluster.nodes[0], "ring", "set", "replicas", "1", "--yes").returncode == 0
+        warrenctl(cluster.nodes[0], "ring", "set", "replicas", "1", "--yes")
         cluster.settle(1)
         fill(cluster, "q", numbers=[])
         holder = leader(cluster, "q")
@@ -219,9 +219,9 @@ def test_closing_connection_sends_no_ack_to_a_replica_that_has_lost_an_entry(tmp
 
 @pytest.mark.timed
 def test_move_removes_no_message_from_a_replica_that_has_lost_an_entry(tmp_path):
-    with own_cluster(tmp_path / "cluster", 3) as cluster, ThreadPoolExecutor(1) as pool:
+    with Cluster(tmp_path / "cluster", 3) as cluster, ThreadPoolExecutor(1) as pool:
         cluster.settle()
-        assert warrenctl(cluster.nodes[0], "ring", "set", "replicas", "1", "--yes").returncode == 0
+        warrenctl(cluster.nodes[0], "ring", "set", "replicas", "1", "--yes")
         cluster.settle(1)
         holders, numbers = {}, itertools.count()
         while len(holders) < 2:
@@ -236,7 +236,7 @@ def test_move_removes_no_message_from_a_replica_that_has_lost_an_entry(tmp_path)
             publish_singly(channel, source, range(4))
         # The move has read two messages, and waits for its target while the source's node fails.
         os.kill(cluster.pid(paused), signal.SIGSTOP)
-        move = pool.submit(warrenctl, cluster.nodes[other - 1], "message", "move", source, target, "--count", "2")
+        move = pool.submit(warrenctl, cluster.nodes[other - 1], "message", "move", source, target, "--count", "2", status=None)
         with pytest.raises(TimeoutError):
             move.result(timeout=0.5)
         cluster.kill(holder)

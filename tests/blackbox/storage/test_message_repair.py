@@ -11,7 +11,7 @@ import pytest
 
 from amqp import Connection
 from chunks import COUNT, DISK_BYTES, FAST_SCRUB, FIRST, NO_SCRUB, SECOND, SIZE, THIRD, drain, fill, findings, flip, leader, locate, metric
-from configured import warrenctl
+from programs import warrenctl
 from small_disks import body, cluster_on_small_disks, data_dir, publish_confirmed
 from targets import eventually
 

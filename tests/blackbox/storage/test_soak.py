@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from amqp import Channel, Connection
-from own import OwnCluster
+from launcher import Cluster
 from small_disks import MIB, body, cluster_on_small_disks, consume_exactly, data_dir, has_disk_alarm, idle_bytes_max, publish_confirmed, used_bytes
 from targets import eventually
 
@@ -43,12 +43,12 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(600 + 1200 * SCALE)]
 Terms = dict[str, tuple[str, int]]
 
 
-def terms(cluster: OwnCluster) -> Terms:
+def terms(cluster: Cluster) -> Terms:
     groups = {queue: cluster.api(1).get("queues", "quorum", "/", queue, "status") for queue in DIRECT + FANOUT}
     return {name: (group["leader"], group["term"]) for name, group in {**groups, "metadata": cluster.view(1)}.items()}
 
 
-def has_caught_up(cluster: OwnCluster, leaders: Terms) -> bool:
+def has_caught_up(cluster: Cluster, leaders: Terms) -> bool:
     """Whether each shard is led by the same node as in `leaders`, and all its replicas have the committed entries."""
     for queue in DIRECT + FANOUT:
         leader = leaders[queue][0]
@@ -58,7 +58,7 @@ def has_caught_up(cluster: OwnCluster, leaders: Terms) -> bool:
     return True
 
 
-def set_watermark(cluster: OwnCluster, node: int) -> None:
+def set_watermark(cluster: Cluster, node: int) -> None:
     cluster.api(node).put("nodes", f"node{node}", "watermarks", body={"memory": {"bytes": WATERMARK_BYTES}})
 
 
@@ -135,7 +135,7 @@ def expect_deliveries(channel: Channel, queue: str, numbers: range, arguments: d
     channel.close()
 
 
-def flip_bit_in_stream(cluster: OwnCluster, node: int, stream: str) -> None:
+def flip_bit_in_stream(cluster: Cluster, node: int, stream: str) -> None:
     """Damages the node's copy of the first message of a stream."""
     message = body(stream_numbers(stream, rounds(0, 1))[0], SIZE)
     for path in data_dir(cluster, node).glob("chunks/*/*.chunk"):
@@ -150,7 +150,7 @@ def flip_bit_in_stream(cluster: OwnCluster, node: int, stream: str) -> None:
 
 
 def test_backlog_and_streams_survive_restart_and_flipped_bits_on_crowded_disks(tmp_path: Path) -> None:
-    limits = {"disk_free_bytes_min": DISK_BYTES // 25}
+    limits = {"limits.disk_free_bytes_min": DISK_BYTES // 25}
     with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES, limits) as cluster, Connection(cluster.amqp(1), timeout=60) as connection:
         channel = connection.channel()
         channel.confirm_select()

@@ -10,7 +10,8 @@ import urllib.request
 import pytest
 
 from amqp import Connection
-from configured import TIMEOUT_S, configured_cluster, warrenctl
+from launcher import TIMEOUT_S, Cluster
+from programs import warrenctl
 from stream_client import OK
 from stream_nodes import stream_cluster
 from targets import HOST, ApiError, eventually
@@ -18,7 +19,7 @@ from targets import HOST, ApiError, eventually
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with configured_cluster(tmp_path_factory.mktemp("streams"), 3, http="metrics_objects_max = 100") as cluster:
+    with Cluster(tmp_path_factory.mktemp("streams"), 3, {"http.metrics_objects_max": 100}, shards=2) as cluster:
         cluster.settle()
         yield cluster
 
@@ -36,8 +37,7 @@ def ctl(cluster, vhost):
     """Runs warrenctl in the test's virtual host, and returns its JSON output."""
 
     def run(*arguments, status=0):
-        result = warrenctl(cluster.nodes[2], *arguments, "--vhost", vhost, "--yes", "-o", "json")
-        assert result.returncode == status, result
+        result = warrenctl(cluster.nodes[2], *arguments, "--vhost", vhost, "--yes", "-o", "json", status=status)
         return json.loads(result.stdout) if result.stdout else result.stderr
 
     return run

@@ -10,7 +10,7 @@ import shutil
 import pytest
 
 from amqp import Connection
-from own import own_cluster
+from launcher import Cluster
 from small_disks import MIB, body, cluster_on_small_disks, data_dir, has_disk_alarm, publish_confirmed
 from targets import eventually
 
@@ -116,7 +116,7 @@ def test_stream_is_refused_before_the_disk_alarm_and_queues_continue(tmp_path):
 
 def test_backups_restore_the_definition_and_the_offsets(tmp_path):
     arguments = {"x-queue-type": "stream", "x-max-age": "7D", "x-stream-max-segment-size-bytes": 20_000}
-    with own_cluster(tmp_path / "cluster", 1) as cluster:
+    with Cluster(tmp_path / "cluster", 1) as cluster:
         api, data = cluster.api(1), cluster.nodes[0].folder / "data"
         api.put("queues", "/", "s", body={"durable": True, "arguments": arguments})
         publish(cluster, 1, range(10))

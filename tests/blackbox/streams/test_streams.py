@@ -3,7 +3,7 @@
 import random
 
 from amqp import Connection
-from own import own_cluster
+from launcher import Cluster
 from targets import eventually
 
 STREAM = {"x-queue-type": "stream"}
@@ -119,7 +119,7 @@ def test_stream_survives_failover_and_restart(tmp_path):
             assert offsets([delivery]) == [offset] and delivery.body == bodies[offset]
             consumer.ack(delivery.delivery_tag)
 
-    with own_cluster(tmp_path) as cluster:
+    with Cluster(tmp_path) as cluster:
         cluster.api(1).put("queues", "/", "s", body={"durable": True, "arguments": STREAM})
         cluster.settle()
         leader = cluster.number_of(cluster.api(1).get("queues", "/", "s")["leader"])

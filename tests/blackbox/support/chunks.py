@@ -12,8 +12,8 @@ SIZE = 32 << 10
 COUNT = 12 * MIB // SIZE
 #: Messages that are in different chunks once `COUNT` have been published.
 FIRST, SECOND, THIRD = 5, 55, 105
-FAST_SCRUB = {"scrub_interval_s": 1, "scrub_bytes_per_second": 0}
-NO_SCRUB = {"scrub_interval_s": 0}
+FAST_SCRUB = {"limits.scrub_interval_s": 1, "limits.scrub_bytes_per_second": 0}
+NO_SCRUB = {"limits.scrub_interval_s": 0}
 
 
 def fill(cluster, queue, kind="classic", numbers=range(COUNT)):

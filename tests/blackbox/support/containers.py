@@ -17,7 +17,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from servers import REPOSITORY, WARREN, WARRENCTL
+from programs import WARREN, WARRENCTL
+from targets import REPOSITORY
 
 CONTAINER_FILES = REPOSITORY / "cluster-config/container"
 #: The programs of the base image that the Dockerfile, the compose file and this module use.

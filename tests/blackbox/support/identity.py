@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import json
 import ssl
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -24,10 +23,14 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from pika.adapters.blocking_connection import BlockingChannel
-from servers import WARRENCTL, Server
+from launcher import Config, Node
+from programs import warrenctl
 from targets import HOST
 
 FULL_ACCESS = "warren.configure:*/* warren.write:*/*/* warren.read:*/*/*"
+#: The OAuth 2.0 backend's keys, for the signing key in the file k1.pub.
+STATIC_KEY = {"auth.oauth2.resource_server_id": "warren", "auth.oauth2.signing_keys": {"k1": "k1.pub"}}
+AUDITED = {"audit.file": "audit.log", "limits.login_failures_per_minute": 0}
 
 
 class SigningKey:
@@ -57,8 +60,7 @@ class SigningKey:
 
 def server_certificate(directory: Path) -> ssl.SSLContext:
     """Writes certificates/ca.pem and certificates/provider.{pem,key} for the loopback address."""
-    command = [WARRENCTL, "cert", "generate", "provider", "--folder", "certificates", "--host", HOST]
-    subprocess.run(command, cwd=directory, check=True, capture_output=True)
+    warrenctl(None, "cert", "generate", "provider", "--folder", "certificates", "--host", HOST, cwd=directory)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(directory / "certificates/provider.pem", directory / "certificates/provider.key")
     return context
@@ -127,13 +129,23 @@ class WebService:
         return [parameters for _, requested, parameters in self.requests if requested == path]
 
 
-def node_with(directory: Path, configuration: str) -> Server:
+def node_with(directory: Path, config: Config) -> Node:
     """Returns a node with this configuration, an audit log, and no delay after failed logins."""
-    (directory / "warren.toml").write_text(configuration)
-    return Server(directory, "--config", "warren.toml", WARREN_AUDIT_FILE="audit.log", WARREN_LIMITS_LOGIN_FAILURES_PER_MINUTE="0")
+    return Node(directory, AUDITED | config)
 
 
-def logs_in(node: Server, user: str, password: str) -> bool:
+def node_from_file(directory: Path, text: str) -> Node:
+    """Like `node_with`, for a file that `warrenctl config from-rabbitmq` has written."""
+    (directory / "warren.toml").write_text(text)
+    return Node(directory, AUDITED, arguments=["--config", "warren.toml"])
+
+
+def http_backend(service: WebService, *kinds: str) -> Config:
+    """Returns the keys that make a node ask `service` these kinds of question, by default all."""
+    return {f"auth.http.{kind}_path": f"{service.url}/{kind}" for kind in kinds or ("user", "vhost", "resource", "topic")}
+
+
+def logs_in(node: Node, user: str, password: str) -> bool:
     """Returns whether an AMQP client can log in and open the default virtual host."""
     try:
         node.connect(user, password).close()
@@ -167,7 +179,7 @@ def with_token(port: int, token: str, path: str, method: str = "GET", body: Any 
     return requests.request(method, f"http://{HOST}:{port}/api/{path}", headers=headers, json=body, timeout=30)
 
 
-def explain(node: Server, **credentials: str) -> dict[str, Any]:
+def explain(node: Node, **credentials: str) -> dict[str, Any]:
     return node.api().post("auth", "explain", body=credentials)
 
 
@@ -175,11 +187,6 @@ def last_details(report: dict[str, Any]) -> str:
     return "\n".join(report["backends"][-1]["details"])
 
 
-def warrenctl(node: Server, *arguments: str, stdin: str = "", **environment: str) -> subprocess.CompletedProcess[str]:
-    environment["WARREN_URL"] = f"http://{HOST}:{node.http}"
-    return subprocess.run([WARRENCTL, "--deadline", "30", *arguments], env=environment, input=stdin, capture_output=True, text=True, timeout=60)
-
-
-def written_by(node: Server) -> str:
+def written_by(node: Node) -> str:
     """Returns the node's log and audit log."""
-    return node.log + (node.directory / "audit.log").read_text()
+    return node.log + (node.folder / "audit.log").read_text()

@@ -8,19 +8,16 @@ open its management UI. Tests of `warrenctl doctor`, the log and the UI all use 
 from __future__ import annotations
 
 import contextlib
-import os
 import signal
 import subprocess
 import time
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any, Iterator
 
 from amqp import Channel, Connection
-from own import OwnCluster
-from targets import HOST, REPOSITORY, eventually
+from launcher import Cluster
+from targets import eventually
 
-WARRENCTL = Path(os.environ.get("WARRENCTL", REPOSITORY / "target/release/warrenctl"))
 #: How long a fault or its repair may take to show on a busy machine.
 TIMEOUT = 60
 #: The doctor reports a consumer without a consumer timeout after this many seconds.
@@ -29,30 +26,23 @@ STUCK_AFTER = 30
 CERTIFICATE_LIFETIME = 8
 
 
-def warrenctl(cluster: OwnCluster, *arguments: str, node: int = 1) -> subprocess.CompletedProcess[str]:
-    """Runs warrenctl against a node, whatever its exit code."""
-    environment = {key: value for key, value in os.environ.items() if not key.startswith("WARREN_")}
-    command = [str(WARRENCTL), "--url", f"http://{HOST}:{cluster.nodes[node - 1].http}", "--deadline", "20", *arguments]
-    return subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=90)
-
-
-def findings(cluster: OwnCluster, check: str, node: int = 1) -> list[dict[str, Any]]:
+def findings(cluster: Cluster, check: str, node: int = 1) -> list[dict[str, Any]]:
     """Returns the current findings of one check."""
     return [finding for finding in cluster.api(node).get("doctor")["findings"] if finding["check"] == check]
 
 
-def await_finding(cluster: OwnCluster, check: str, node: int = 1, timeout: float = TIMEOUT) -> dict[str, Any]:
+def await_finding(cluster: Cluster, check: str, node: int = 1, timeout: float = TIMEOUT) -> dict[str, Any]:
     """Waits for a finding of one check, and returns the first."""
     return eventually(lambda: findings(cluster, check, node), timeout, f"the doctor reports {check}")[0]
 
 
-def connect(cluster: OwnCluster, name: str, node: int = 1) -> Connection:
+def connect(cluster: Cluster, name: str, node: int = 1) -> Connection:
     """Opens a connection whose client-provided name is `name`."""
     return Connection(cluster.amqp(node), properties={"connection_name": name})
 
 
 @contextlib.contextmanager
-def two_nodes_down(cluster: OwnCluster, survivor: int = 1) -> Iterator[None]:
+def two_nodes_down(cluster: Cluster, survivor: int = 1) -> Iterator[None]:
     """Kills the other two nodes, so that the survivor loses quorum. The durable queue `orders` has one message."""
     others = [number for number in cluster.all() if number != survivor]
     with connect(cluster, "order-service", survivor) as connection:
@@ -71,7 +61,7 @@ def two_nodes_down(cluster: OwnCluster, survivor: int = 1) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def disk_alarm(cluster: OwnCluster) -> Iterator[None]:
+def disk_alarm(cluster: Cluster) -> Iterator[None]:
     """Raises node2's free space limit above any disk's size, which blocks publishers on all nodes."""
     api = cluster.api(1)
     usual_limit = api.get("nodes", "node2")["disk_free_limit"]
@@ -97,7 +87,7 @@ class StuckConsumer:
 
 
 @contextlib.contextmanager
-def stuck_consumer(cluster: OwnCluster, timeout_ms: int | None = None) -> Iterator[StuckConsumer]:
+def stuck_consumer(cluster: Cluster, timeout_ms: int | None = None) -> Iterator[StuckConsumer]:
     """The consumer `invoice-worker` on node2 holds 2 of the 5 messages of the queue `invoices` and acknowledges none.
 
     Without `timeout_ms`, the doctor reports it after `STUCK_AFTER` seconds. With it, the doctor reports
@@ -120,7 +110,7 @@ def stuck_consumer(cluster: OwnCluster, timeout_ms: int | None = None) -> Iterat
 
 
 @contextlib.contextmanager
-def wrong_binding_key(cluster: OwnCluster) -> Iterator[Channel]:
+def wrong_binding_key(cluster: Cluster) -> Iterator[Channel]:
     """The queue `shipping` is bound to the exchange `events` with `order.*`, but a client of node2 publishes 3 messages with `orders.created`.
 
     Yields the publisher's channel.
@@ -139,7 +129,7 @@ def wrong_binding_key(cluster: OwnCluster) -> Iterator[Channel]:
         cluster.api(1).delete("exchanges", "/", "events")
 
 
-def reissue_certificate(cluster: OwnCluster, name: str, not_after: int) -> None:
+def reissue_certificate(cluster: Cluster, name: str, not_after: int) -> None:
     """Replaces a certificate with one that expires at a Unix time. Unlike `openssl x509`, `openssl ca` accepts an exact time."""
     directory = cluster.authority.folder
     (directory / "index.txt").write_text("")
@@ -153,7 +143,7 @@ def reissue_certificate(cluster: OwnCluster, name: str, not_after: int) -> None:
 
 
 @contextlib.contextmanager
-def expired_certificate(cluster: OwnCluster) -> Iterator[None]:
+def expired_certificate(cluster: Cluster) -> Iterator[None]:
     """Lets node3's peer certificate expire, then breaks its links. It runs and serves its HTTP API, but the other nodes refuse new links."""
     node, certificate = cluster.nodes[2], cluster.authority.folder / "node3.pem"
     valid = certificate.read_bytes()

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from amqp import Channel, Connection
-from configured import TIMEOUT_S
+from launcher import TIMEOUT_S
 from targets import HOST, Api, eventually
 
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}

@@ -16,7 +16,7 @@ from typing import Any
 
 import wire
 from amqp import Channel, Connection
-from own import OwnCluster
+from launcher import Cluster
 from stream_client import OK, StreamClient, data_section, sized, sub_batch
 from targets import HOST, eventually
 
@@ -31,7 +31,7 @@ STREAM = {"x-queue-type": "stream"}
 class Driver:
     """The clients of one workload. They stay connected until `close`."""
 
-    def __init__(self, cluster: OwnCluster, stream_port: int) -> None:
+    def __init__(self, cluster: Cluster, stream_port: int) -> None:
         self.cluster, self.stream_port = cluster, stream_port
         self.clients = contextlib.ExitStack()
         self.control = self.channel()

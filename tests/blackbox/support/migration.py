@@ -1,27 +1,23 @@
 """Helpers for the tests of `warrenctl migrate`."""
 
 import json
-import os
-import subprocess
-from pathlib import Path
 
+from programs import warrenctl
 from targets import HOST, eventually
 
-WARRENCTL = os.environ.get("WARRENCTL", Path(__file__).resolve().parents[3] / "target/release/warrenctl")
 USER, PASSWORD = "mover", "p@ss/w:rd"
 
 
-def warrenctl(node, source, *arguments, status=0, user=USER):
-    command = [WARRENCTL, "--url", f"http://{HOST}:{node.http}", "--deadline", "60", *arguments]
-    environment = {"WARREN_FROM": f"http://{HOST}:{source.port}", "WARREN_FROM_USER": user, "WARREN_FROM_PASSWORD": PASSWORD}
-    result = subprocess.run(command, env=environment, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=240)
-    assert result.returncode == status, result
+def from_source(node, source, *arguments, status=0, user=USER):
+    """Runs warrenctl with the login of the source broker, checks that it hides the password, and returns its output."""
+    login = {"WARREN_FROM": f"http://{HOST}:{source.port}", "WARREN_FROM_USER": user, "WARREN_FROM_PASSWORD": PASSWORD}
+    result = warrenctl(node, *arguments, status=status, environment=login, deadline_s=60)
     assert "p@ss" not in result.stdout + result.stderr and "p%40ss" not in result.stdout + result.stderr
     return result.stdout if "json" in arguments else " ".join((result.stdout + result.stderr).split())
 
 
 def progress(node, source, *options):
-    status = json.loads(warrenctl(node, source, "migrate", "status", "-o", "json", *options))
+    status = json.loads(from_source(node, source, "migrate", "status", "-o", "json", *options))
     return {**status, "queues": {row["queue"]: row for row in status["queues"]}}
 
 

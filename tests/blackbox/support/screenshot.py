@@ -10,7 +10,7 @@ from playwright.sync_api import expect, sync_playwright
 
 import shop
 from browser import MARKUP, Tab
-from own import own_cluster
+from launcher import Cluster
 from targets import REPOSITORY
 
 IMAGE = REPOSITORY / "crates/docs/images/management-ui.png"
@@ -19,7 +19,7 @@ BINDINGS = [binding for binding in shop.BINDINGS if MARKUP not in binding]
 
 
 def main() -> None:
-    with tempfile.TemporaryDirectory() as directory, own_cluster(Path(directory), size=1) as cluster, sync_playwright() as playwright:
+    with tempfile.TemporaryDirectory() as directory, Cluster(Path(directory), size=1) as cluster, sync_playwright() as playwright:
         definitions = shop.definitions(shop.EXCHANGES, BINDINGS)
         for queue in definitions["queues"]:
             queue["durable"] = True

@@ -7,13 +7,12 @@ import os
 import random
 import subprocess
 from pathlib import Path
-from typing import Any, Iterator
+from typing import Iterator
 
 import pytest
 
 from amqp import Channel
-from own import OwnCluster
-from targets import from_environment
+from launcher import Cluster, Config
 
 MIB = 1 << 20
 UNSHARE = ["unshare", "--mount"] + ([] if os.geteuid() == 0 else ["--map-root-user"])
@@ -32,29 +31,26 @@ def small_disk(mount_point: Path, size: int, inodes: int | None = None) -> Itera
 
 
 @contextlib.contextmanager
-def cluster_on_small_disks(folder: Path, nodes: int, disk_bytes: int | list[int], limits: dict[str, Any] | None = None, inodes: int | None = None) -> Iterator[OwnCluster]:
-    """Yields a running cluster with the default limits, apart from `limits`. A list gives each node's disk its own size."""
-    from_environment().skip_on("rabbitmq", "the test starts nodes with a configuration of its own")
-    cluster = OwnCluster(folder, nodes, limits)
+def cluster_on_small_disks(folder: Path, nodes: int, disk_bytes: int | list[int], config: Config | None = None, inodes: int | None = None) -> Iterator[Cluster]:
+    """Yields a running cluster. A list gives each node's disk its own size."""
+    cluster = Cluster(folder, nodes, config)
     with contextlib.ExitStack() as stack:
         sizes = disk_bytes if isinstance(disk_bytes, list) else [disk_bytes] * nodes
         for node, size in zip(cluster.nodes, sizes):
             (node.folder / "data").symlink_to(stack.enter_context(small_disk(node.folder / "disk", size, inodes)))
-        stack.callback(cluster.down)
-        cluster.up()
-        yield cluster
+        yield stack.enter_context(cluster)
 
 
-def data_dir(cluster: OwnCluster, node: int) -> Path:
+def data_dir(cluster: Cluster, node: int) -> Path:
     return cluster.nodes[node - 1].folder / "data"
 
 
-def used_bytes(cluster: OwnCluster, node: int) -> int:
+def used_bytes(cluster: Cluster, node: int) -> int:
     disk = os.statvfs(data_dir(cluster, node))
     return (disk.f_blocks - disk.f_bfree) * disk.f_frsize
 
 
-def leave_free(cluster: OwnCluster, node: int, free_bytes: int) -> None:
+def leave_free(cluster: Cluster, node: int, free_bytes: int) -> None:
     """Creates the file `filler`, which takes all but `free_bytes` of the node's disk."""
     disk = os.statvfs(data_dir(cluster, node))
     with open(data_dir(cluster, node) / "filler", "wb") as filler:
@@ -66,7 +62,7 @@ def idle_bytes_max(disk_bytes: int) -> int:
     return 2 * min(64 * MIB, disk_bytes // 8) + min(48 * MIB, disk_bytes // 12)
 
 
-def has_disk_alarm(cluster: OwnCluster, node: int) -> bool:
+def has_disk_alarm(cluster: Cluster, node: int) -> bool:
     return cluster.api(node).get("nodes", cluster.nodes[node - 1].name)["disk_free_alarm"]
 
 

@@ -2,28 +2,20 @@
 
 import contextlib
 
-from configured import add_keys
-from own import OwnCluster
-from ports import free_ports
+from launcher import Cluster, listen
 from stream_client import StreamClient
-from targets import HOST, from_environment
+from targets import HOST
 
 
 @contextlib.contextmanager
 def stream_cluster(directory, size, data=None):
-    from_environment().skip_on("rabbitmq", "the test configures its own nodes")
-    cluster, clients = OwnCluster(directory, size), []
-    authority = cluster.authority
+    cluster, clients = Cluster(directory, size), []
     if data:
         (cluster.nodes[0].folder / "data").symlink_to(data)
     for node in cluster.nodes:
-        node.stream, node.stream_tls = free_ports(2)
-        certificate = authority.issue(node.name)
-        add_keys(
-            node,
-            stream=f'listen = "{HOST}:{node.stream}"\ntls_listen = "{HOST}:{node.stream_tls}"\nadvertised_host = "localhost"\nadvertised_tls_port = 443',
-            client_tls=f'certificate = "{certificate}.pem"\nkey = "{certificate}.key"\nca = "{authority.folder}/ca.pem"\nlogin_from = "common_name"',
-        )
+        node.stream, node.stream_tls = listen(node, "stream.listen"), listen(node, "stream.tls_listen")
+        node.config |= {f"client_tls.{key}": node.config[f"tls.{key}"] for key in ("certificate", "key", "ca")}
+        node.config |= {"client_tls.login_from": "common_name", "stream.advertised_host": "localhost", "stream.advertised_tls_port": 443}
 
     def connect(number, **options):
         node = cluster.nodes[number - 1]
@@ -31,9 +23,8 @@ def stream_cluster(directory, size, data=None):
         return clients[-1]
 
     try:
-        cluster.up()
-        yield cluster, connect
+        with cluster:
+            yield cluster, connect
     finally:
-        cluster.down()
         for client in clients:
             client.drop()
