@@ -173,7 +173,9 @@ def told(admin_cluster, tmp_path_factory):
 
 def call(cluster, command, case, told, **options):
     arguments = [word.format(**{"connection": "none", "channel": "none", **told}) for word in case.arguments.split()]
-    return cluster.run(*command.split(), *arguments, check=False, **options)
+    result = cluster.run(*command.split(), *arguments, check=False, **options)
+    assert (Path(arguments[0]) / "warrenctl.1").is_file() if command == "manual" else result.stdout or result.stderr, result
+    return result
 
 
 def test_every_command_has_a_case(commands):

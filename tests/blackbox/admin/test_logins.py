@@ -58,6 +58,7 @@ def test_a_change_holds_at_once_everywhere(user):
     # rabbitmqctl's commands keep the password, and so do ours.
     user.run("set_user_tags", "someone", "management")
     user.run("user", "declare", "someone", "--tags", "monitoring")
+    assert user[3].get("whoami", user="someone", password="second").json["tags"] == ["monitoring"]
     assert user[3].get("overview", user="someone", password="second").status == 200
     # A PUT without a password takes it away, as in RabbitMQ, and so does one with an empty one.
     for body in ({"tags": "monitoring"}, {"password": "", "tags": "monitoring"}):

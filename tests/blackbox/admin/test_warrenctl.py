@@ -433,8 +433,13 @@ def test_global_parameters(cluster):
 
 def test_definitions_by_rabbitmqctls_names(cluster, tmp_path):
     file = tmp_path / "d.json"
+    cluster.run("parameter", "set", "exported", "5")
     cluster.run("export_definitions", str(file))
+    assert {"name": "exported", "value": 5} in json.loads(file.read_text())["global_parameters"]
+    cluster.run("parameter", "clear", "exported", "--yes")
     cluster.run("import_definitions", str(file))
+    assert cluster[1].get("global-parameters/exported").json["value"] == 5
+    cluster.run("parameter", "clear", "exported", "--yes")
 
 
 def test_https_needs_the_ca_and_works_with_it(cluster):
