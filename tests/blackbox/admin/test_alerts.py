@@ -5,9 +5,13 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import pytest
 import yaml
+
 from debian import program
 from targets import REPOSITORY
+
+pytestmark = pytest.mark.suite("tools")
 
 ALERTS = REPOSITORY / "cluster-config/monitoring/alerts.yml"
 DAY = 24 * 60 * 60

@@ -9,11 +9,15 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 from amqp import Connection
 from debian import program
 from launcher import TIMEOUT_S, Cluster, lines_with, logged
 from ports import free_ports
 from targets import HOST, REPOSITORY, eventually
+
+pytestmark = pytest.mark.suite("tools")
 
 PROXY = "127.0.0.2"
 

@@ -13,7 +13,7 @@ from targets import HOST
 from wire import V
 
 # RabbitMQ's start takes a processor for many seconds.
-pytestmark = pytest.mark.alone
+pytestmark = [pytest.mark.suite("rabbitmq"), pytest.mark.alone]
 
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
 #: Every kind of object, by its path below /api.

@@ -22,7 +22,7 @@ from programs import WARREN, XTASK
 from targets import REPOSITORY
 
 # The first test waits for both versions to be compressed, beside other tests' load.
-pytestmark = pytest.mark.timeout(480)
+pytestmark = [pytest.mark.suite("packages"), pytest.mark.timeout(480)]
 
 DEBIAN = Path(os.environ.get("WARREN_DEBIAN", "/")).resolve()
 ENVIRONMENT = {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND": "noninteractive"}

@@ -16,6 +16,8 @@ from ports import free_ports
 from programs import warrenctl
 from targets import HOST, ApiError, eventually
 
+pytestmark = pytest.mark.suite("providers")
+
 PEOPLE, GROUPS = "ou=people,dc=example", "ou=groups,dc=example"
 USERS = {"ann": "ann", "Bob": "Bob", "guest": "guest", "o,dd*(x)": r"o\,dd*(x)", "many": "many"}
 MEMBERS = {

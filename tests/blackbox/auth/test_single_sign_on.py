@@ -18,6 +18,8 @@ from launcher import Cluster
 from ports import free_ports
 from targets import HOST, REPOSITORY, eventually
 
+pytestmark = pytest.mark.suite("providers")
+
 
 class RoundRobin(BaseHTTPRequestHandler):
     """Sends each request to the next node, and never two steps of a login to the same one."""

@@ -29,7 +29,7 @@ auth_oauth2.scope_aliases.2.scope = warren.read:*/orders
 """
 
 
-@pytest.fixture(scope="module", params=["warren", "rabbitmq"])
+@pytest.fixture(scope="module", params=["warren", pytest.param("rabbitmq", marks=pytest.mark.suite("rabbitmq"))])
 def broker(request, tmp_path_factory):
     """The name, AMQP port and HTTP port of a broker. Warren runs on a conversion of RabbitMQ's configuration."""
     directory, settings = tmp_path_factory.mktemp("tokens"), SETTINGS

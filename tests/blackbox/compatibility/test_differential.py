@@ -19,7 +19,7 @@ from queue_model import BY_KEY, CHANNELS, CONFIRMED, FANOUTS, LONG_MS, OPERATORS
 from rabbitmq import own_rabbitmq
 from targets import HOST, ApiError, eventually
 
-pytestmark = pytest.mark.alone("a leader that is replaced for lack of time marks messages as redelivered")
+pytestmark = [pytest.mark.suite("rabbitmq"), pytest.mark.alone("a leader that is replaced for lack of time marks messages as redelivered")]
 
 FIRST, LAST = map(int, os.environ.get("WARREN_SEEDS", "1-10").split("-"))
 STEPS = 70

@@ -92,6 +92,7 @@ def test_examples_use_no_adapter_that_pika_has_deprecated() -> None:
     assert not [file for file in files if deprecated.search(file.read_text())]
 
 
+@pytest.mark.suite("clients")
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_rust_example_prints_the_documented_output(cluster: Cluster, name: str) -> None:
     program = Path(os.environ.get("WARREN_RUST_EXAMPLES", REPOSITORY / "target/debug/examples")) / name

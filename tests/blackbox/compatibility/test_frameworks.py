@@ -11,6 +11,8 @@ from amqp import Connection
 from launcher import Cluster
 from targets import eventually
 
+pytestmark = pytest.mark.suite("frameworks")
+
 PATIENCE_S = 90
 DELAY_MS = 2000
 PERSISTENT = {"delivery_mode": 2}

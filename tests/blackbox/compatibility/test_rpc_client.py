@@ -3,9 +3,13 @@
 import os
 import subprocess
 
+import pytest
+
 from amqp import Connection
 from launcher import Cluster
 from targets import eventually
+
+pytestmark = pytest.mark.suite("clients")
 
 CLASSPATH = os.environ.get("AMQP_CLIENT_JAR", "/usr/share/java/amqp-client.jar") + ":/usr/share/java/slf4j-api.jar:/usr/share/java/slf4j-nop.jar"
 # Calls without a pause and without a second try. It echoes a byte of its input after a call that began later.

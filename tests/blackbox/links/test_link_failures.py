@@ -155,6 +155,7 @@ def test_halt_and_stream_offset_survive_a_restart(tmp_path):
         site.close()
 
 
+@pytest.mark.timed
 @pytest.mark.slow
 def test_stopping_node_returns_unconfirmed_messages_during_an_alarm(tmp_path, site):
     site.channel.queue_declare("q", arguments=FRAGILE)
@@ -169,6 +170,7 @@ def test_stopping_node_returns_unconfirmed_messages_during_an_alarm(tmp_path, si
     until(lambda: site.counts("q") == (20, 0))
 
 
+@pytest.mark.timed
 @pytest.mark.slow
 def test_only_node_keeps_its_links_when_its_lease_expires(tmp_path, site):
     site.channel.queue_declare("q", arguments=FRAGILE)
@@ -193,6 +195,7 @@ def test_shovel_continues_in_a_stream(site, uri):
     check_shovel_from_stream(site, getattr(site, uri), site)
 
 
+@pytest.mark.timed
 @pytest.mark.slow
 def test_shovel_starts_over_in_a_stream_that_was_declared_again(site):
     site.channel.queue_declare("q", arguments={"x-queue-type": "stream"})
@@ -209,11 +212,13 @@ def test_shovel_starts_over_in_a_stream_that_was_declared_again(site):
     assert site.take_bodies("moved", 11) == numbered(0, 11)
 
 
+@pytest.mark.timed
 @pytest.mark.slow
 def test_upstream_queue_is_replaced_without_a_gap(new_site):
     check_upstream_edit(new_site(), new_site())
 
 
+@pytest.mark.timed
 @pytest.mark.slow
 def test_migrating_queue_does_not_expire_upstream_behind_a_busy_consumer(new_site):
     upstream, downstream = new_site(), new_site()

@@ -7,6 +7,8 @@ from launcher import Node
 from links import Site, check_exchange_federation, check_halt_keeps_messages, check_queue_federation, check_shovel_from_stream, check_upstream_edit, numbered, until
 from rabbitmq import own_rabbitmq
 
+pytestmark = pytest.mark.suite("rabbitmq")
+
 
 @pytest.fixture(scope="module")
 def brokers(tmp_path_factory):

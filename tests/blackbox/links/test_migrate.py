@@ -206,6 +206,7 @@ class Consumer(Application):
                 channel.ack(message.delivery_tag)
 
 
+@pytest.mark.suite("rabbitmq")
 @pytest.mark.alone
 @pytest.mark.timeout(900)
 def test_live_rabbitmq_is_migrated_without_loss_while_a_node_is_killed(tmp_path):

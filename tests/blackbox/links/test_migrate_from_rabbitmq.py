@@ -25,7 +25,7 @@ FINISH = ["finish", "--timeout", "120", "--settle", "7"]
 #: A delivery count starts again, and the brokers number a stream's messages themselves.
 LOCAL_HEADERS = {"x-delivery-count", "x-acquired-count", "x-stream-offset"}
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(500)]
+pytestmark = [pytest.mark.suite("rabbitmq"), pytest.mark.slow, pytest.mark.timeout(500)]
 
 
 @pytest.fixture(scope="module")

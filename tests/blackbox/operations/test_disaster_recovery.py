@@ -141,6 +141,7 @@ def test_forced_recovery_is_refused_until_the_majority_has_stopped(tmp_path):
         assert "only member of a new cluster" in warren(stale, "force-new-cluster", "--yes")
 
 
+@pytest.mark.suite("scenarios")
 def test_two_survivors_of_five_combine_their_shards(tmp_path):
     with Cluster(tmp_path / "cluster", 5, shards=5) as cluster:
         cluster.settle()

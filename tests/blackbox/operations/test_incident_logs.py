@@ -272,6 +272,7 @@ def reissue(cluster: Cluster, name: str, seconds: int) -> None:
     subprocess.run(command.split(), cwd=directory, capture_output=True, timeout=30, check=True)
 
 
+@pytest.mark.suite("scenarios")
 def test_expired_certificates_are_named_with_remedy(tmp_path: Path) -> None:
     with Cluster(tmp_path, 3, shards=2) as cluster:
         first, _, third = cluster.nodes

@@ -110,6 +110,7 @@ def test_disk_alarm(cluster: Cluster) -> None:
     await_recovery(cluster)
 
 
+@pytest.mark.suite("scenarios")
 def test_stuck_consumer(cluster: Cluster) -> None:
     with incidents.stuck_consumer(cluster) as consumer:
         finding = await_finding(cluster, "consumer-stuck", timeout=incidents.STUCK_AFTER + TIMEOUT)

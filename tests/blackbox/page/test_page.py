@@ -17,7 +17,7 @@ import shop
 from browser import MARKUP
 from targets import ApiError, eventually
 
-pytestmark = pytest.mark.alone("a browser takes a whole processor")
+pytestmark = [pytest.mark.suite("browser"), pytest.mark.alone("a browser takes a whole processor")]
 
 #: Names of screenshots, the addresses of their views, and a text that each must show.
 VIEWS = {
@@ -84,6 +84,7 @@ def test_a_login_holds_on_every_node_until_it_ends(cluster, api, new_tab):
     expect(tab.page.locator("form")).to_contain_text("Your session has ended")
 
 
+@pytest.mark.suite("standard")
 def test_the_browser_refuses_markup_from_text(new_tab):
     tab = new_tab()
     policy = tab.page.reload().headers["content-security-policy"]
@@ -137,6 +138,7 @@ def test_a_monitor_sees_the_ring_and_all_connections_but_closes_only_its_own(clu
     assert status(monitor, "users") == 401
 
 
+@pytest.mark.suite("standard")
 def test_a_queue_and_an_exchange_from_declaration_to_deletion(api, vhost, tab):
     tab.go("queues")
     tab.press("Add queue")
@@ -543,6 +545,7 @@ def test_history_is_there_at_the_first_look_and_true(cluster, new_tab):
     expect(chart).to_contain_text(re.compile(r"Publish \d"))
 
 
+@pytest.mark.suite("standard")
 @pytest.mark.parametrize("suffix, options", [("", {}), ("-phone-dark", {"viewport": {"width": 390, "height": 800}, "color_scheme": "dark"})])
 def test_every_view(new_tab, suffix, options):
     tab = new_tab(**options).log_in()

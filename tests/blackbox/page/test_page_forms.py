@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 
 from targets import eventually
 
-pytestmark = pytest.mark.alone("a browser takes a whole processor")
+pytestmark = [pytest.mark.suite("browser"), pytest.mark.alone("a browser takes a whole processor")]
 
 
 def tick(tab, **boxes):

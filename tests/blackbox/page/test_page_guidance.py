@@ -13,7 +13,7 @@ import shop
 from browser import MARKUP
 from targets import eventually
 
-pytestmark = pytest.mark.alone("a browser takes a whole processor")
+pytestmark = [pytest.mark.suite("browser"), pytest.mark.alone("a browser takes a whole processor")]
 
 PHONE = {"width": 390, "height": 800}
 

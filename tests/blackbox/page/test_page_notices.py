@@ -11,7 +11,7 @@ from playwright.sync_api import expect
 from browser import MARKUP
 from targets import eventually
 
-pytestmark = pytest.mark.alone("a browser takes a whole processor")
+pytestmark = [pytest.mark.suite("browser"), pytest.mark.alone("a browser takes a whole processor")]
 
 
 @pytest.fixture

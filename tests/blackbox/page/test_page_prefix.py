@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from browser import Tab
 from launcher import Cluster
 from playwright.sync_api import Browser, expect
+
+pytestmark = pytest.mark.suite("browser")
 
 
 def test_ui_stays_under_its_prefix(chromium: Browser, tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ import pika
 import pytest
 from playwright.sync_api import expect
 
-pytestmark = pytest.mark.alone("a browser takes a whole processor")
+pytestmark = [pytest.mark.suite("browser"), pytest.mark.alone("a browser takes a whole processor")]
 
 NODES = ["node1", "node2", "node3"]
 

@@ -7,7 +7,7 @@ from playwright.sync_api import expect
 
 from browser import Tab
 
-pytestmark = pytest.mark.alone("a browser takes a whole processor")
+pytestmark = [pytest.mark.suite("browser"), pytest.mark.alone("a browser takes a whole processor")]
 
 
 def test_a_view_that_cannot_be_shown_says_why(tab):

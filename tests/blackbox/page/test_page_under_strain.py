@@ -8,7 +8,7 @@ from playwright.sync_api import expect
 from launcher import Cluster
 from targets import eventually
 
-pytestmark = pytest.mark.alone("a browser takes a whole processor, and its time is measured")
+pytestmark = [pytest.mark.suite("browser"), pytest.mark.alone("a browser takes a whole processor, and its time is measured")]
 
 #: Milliseconds from the request for the page to its first view, by the browser's clock: the test's own polling would add to them.
 STOPWATCH = """window.drawn = new Promise((done) => {

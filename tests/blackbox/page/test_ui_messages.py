@@ -13,7 +13,7 @@ from browser import MARKUP, Tab
 from launcher import Cluster
 from targets import Api, eventually
 
-pytestmark = pytest.mark.alone("a browser needs a whole CPU")
+pytestmark = [pytest.mark.suite("browser"), pytest.mark.alone("a browser needs a whole CPU")]
 
 NONZERO_RATE = re.compile(r"^(?!0/s)[\d.,]+/s$")
 

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
 from playwright.sync_api import expect
 
 from amqp import Connection
 from targets import eventually
+
+pytestmark = pytest.mark.suite("browser")
 
 
 def test_stream_shows_lag_and_is_truncated(cluster, api, vhost, tab):

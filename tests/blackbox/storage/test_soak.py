@@ -37,7 +37,7 @@ PER_ROUND = max(DISK_BYTES // 100 // (len(DIRECT) + SHARDS + len(STREAMS)) // SI
 #: Streams number their bodies from here, so that a search of the chunk files cannot find a queue's message instead.
 FIRST_OF_STREAMS = 1 << 32
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(600 + 1200 * SCALE)]
+pytestmark = [pytest.mark.suite("soak"), pytest.mark.slow, pytest.mark.timeout(600 + 1200 * SCALE)]
 
 #: The leader and term of the metadata group and of each queue's shard.
 Terms = dict[str, tuple[str, int]]
