@@ -36,7 +36,7 @@ fn first_seeds_pass() {
 }
 
 #[test]
-#[ignore = "`cargo xtask test simulate` runs these through `cargo xtask simulate pinned`"]
+#[ignore = "`cargo xtask test pinned` runs these"]
 fn regression_seeds_pass() {
     let text = succeeds(&["pinned"]);
     assert!(text.contains("all invariants held"), "{text}");

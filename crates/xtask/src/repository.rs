@@ -182,9 +182,7 @@ impl Repository {
     pub fn compiler_into(&self, target: &Path, arguments: &[&str]) -> Result<Command> {
         let mut cargo = self.compiler(arguments)?;
         cargo.arg("--target-dir").arg(target);
-        if std::env::var_os("CARGO_BUILD_BUILD_DIR").is_none() {
-            cargo.env("CARGO_BUILD_BUILD_DIR", self.target());
-        }
+        cargo.env("CARGO_BUILD_BUILD_DIR", self.build_directory());
         // `cargo install` does not read `.cargo/config.toml`. Cargo has already set `CXX`, unless
         // xtask was run directly.
         if std::env::var_os("CXX").is_none() {
@@ -255,6 +253,11 @@ impl Repository {
     /// Returns the directory of the sample cluster configuration.
     pub fn cluster_config(&self) -> PathBuf {
         self.root.join("cluster-config")
+    }
+
+    /// Returns the directory of cargo's intermediate files, which CI keeps between runs.
+    pub fn build_directory(&self) -> PathBuf {
+        std::env::var_os("CARGO_BUILD_BUILD_DIR").map_or_else(|| self.target(), PathBuf::from)
     }
 
     /// Returns the target directory, which also holds other generated files.

@@ -10,7 +10,7 @@ use anyhow::Result;
 
 use super::background::{BackgroundJob, in_network_namespace};
 use super::debian_root::{DEBIAN_ROOT_VARIABLE, debian_root, may_mount};
-use super::python;
+use super::{python, skips};
 use crate::repository::Repository;
 use crate::run;
 use crate::system_packages::{self, Requirement};
@@ -28,6 +28,7 @@ const RABBITMQ_VERSIONS: [&str; 2] = ["3.10.8", "4.2.5"];
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Suite {
     Standard,
+    Scenarios,
     Clients,
     Frameworks,
     Tools,
@@ -63,7 +64,12 @@ fn prepare_programs(repository: &Repository, suite: Suite) -> Result<Vec<(&'stat
     let directory = repository.target().join("packages");
     let mut variables = vec![("WARREN_PACKAGES", directory.clone())];
     match suite {
-        Suite::Standard | Suite::Frameworks | Suite::Browser | Suite::Soak | Suite::Timed => {}
+        Suite::Standard
+        | Suite::Scenarios
+        | Suite::Frameworks
+        | Suite::Browser
+        | Suite::Soak
+        | Suite::Timed => {}
         Suite::Clients => variables.extend([
             ("WARREN_CLIENT_LAPIN", build_lapin_client(repository)?),
             ("WARREN_RUST_EXAMPLES", repository.build_examples()?),
@@ -103,6 +109,7 @@ pub fn screenshot() -> Result<()> {
 pub fn pytest(repository: &Repository, python: &Path, tests: &str) -> Command {
     let mut pytest = repository.command(python);
     pytest.args(["-m", "pytest", tests]);
+    pytest.arg(format!("--skip-log={}", skips::log(repository).display()));
     // Cache bytecode in the target directory. On a machine that disables bytecode files, every
     // process would otherwise recompile all its imports.
     pytest
@@ -178,7 +185,7 @@ fn requirements(suite: Suite) -> Vec<Requirement> {
             Requirement::package("golang-github-rabbitmq-amqp091-go-dev", "the Go client"),
             Requirement::package("amqp-tools", "the C client"),
         ]),
-        Suite::Frameworks | Suite::Rabbitmq | Suite::Soak => {}
+        Suite::Scenarios | Suite::Frameworks | Suite::Rabbitmq | Suite::Soak => {}
         Suite::Tools => required.extend([
             Requirement::program("dpkg-deb", "dpkg", "dpkg, to unpack packages"),
             Requirement::package("liblua5.3-0", "a library of HAProxy"),

@@ -3,7 +3,7 @@
 //! The standard tier is deterministic and gates every change. The full tier adds the slow steps and
 //! those that use random seeds or assert on timing. `steps` defines the steps and their tiers; this
 //! module schedules them. Each test runner prints its own results, so this module adds only a
-//! heading and the duration of each step.
+//! heading, the duration of each step, and the tests that it skipped for a missing prerequisite.
 
 mod background;
 mod blackbox;
@@ -18,13 +18,15 @@ mod python;
 mod released;
 mod rules;
 mod simulations;
+mod skips;
 mod steps;
 mod web;
+mod workflows;
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result, anyhow, bail};
 
 use crate::repository::Repository;
 use background::BackgroundJob;
@@ -44,6 +46,9 @@ pub struct Arguments {
     /// Continue with the remaining steps after a failure.
     #[arg(long)]
     keep_going: bool,
+    /// Fail a step that skips tests for a missing prerequisite, as CI does.
+    #[arg(long)]
+    no_skips: bool,
     /// Time budget in minutes. Only the simulator adapts to it, by running fewer seeds.
     #[arg(long, value_name = "MINUTES")]
     limit: Option<u16>,
@@ -103,7 +108,7 @@ impl StepRunner<'_> {
                 println!("\n== {}", step.name());
                 let start = Instant::now();
                 let result = step.run(self.repository, self.arguments, self.limit);
-                self.record_result(&step.name(), start.elapsed(), result);
+                self.record_step(step, start.elapsed(), result)?;
             }
         }
         Ok(())
@@ -144,6 +149,7 @@ impl StepRunner<'_> {
         let mut command = background::idle_priority(self.repository, &self.xtask);
         command.arg("test");
         command.args(steps.iter().map(|step| step.name()));
+        command.args(self.arguments.no_skips.then_some("--no-skips"));
         if self.arguments.limit.is_some() {
             let left = self.limit.minutes_left(u64::from(u16::MAX));
             command.args(["--limit", &left.to_string()]);
@@ -153,6 +159,23 @@ impl StepRunner<'_> {
 
     fn should_stop(&self) -> bool {
         !self.failures.is_empty() && !self.arguments.keep_going
+    }
+
+    /// Records the result of a step that ran in this process, with the tests that it skipped.
+    fn record_step(&mut self, step: Step, time: Duration, result: Result<()>) -> Result<()> {
+        let name = step.name();
+        match skips::take_summary(self.repository)? {
+            Some(skipped) if result.is_ok() && self.arguments.no_skips => {
+                let error = anyhow!("a prerequisite is missing: {skipped}");
+                self.record_result(&name, time, Err(error));
+            }
+            Some(skipped) if result.is_ok() => {
+                let outcome = format!("INCOMPLETE, {skipped}");
+                self.summary.push(summary_line(&name, time, &outcome));
+            }
+            Some(_) | None => self.record_result(&name, time, result),
+        }
+        Ok(())
     }
 
     fn record_result(&mut self, name: &str, time: Duration, result: Result<()>) {
@@ -190,6 +213,50 @@ impl TimeBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Returns the summary and the failures after a step that skipped three tests, and one that
+    /// skipped none.
+    fn results_with_skips(options: &[&str]) -> Result<(Vec<String>, Vec<String>)> {
+        use clap::{Args as _, FromArgMatches as _};
+
+        let target = tempfile::tempdir()?;
+        let repository = Repository {
+            root: target.path().to_path_buf(),
+            binaries: target.path().join("release"),
+        };
+        let command = Arguments::augment_args(clap::Command::new("test").no_binary_name(true));
+        let mut runner = StepRunner {
+            repository: &repository,
+            arguments: &Arguments::from_arg_matches(&command.try_get_matches_from(options)?)?,
+            xtask: PathBuf::new(),
+            limit: TimeBudget::within(None),
+            summary: Vec::new(),
+            failures: Vec::new(),
+        };
+        for reason in ["no mounts", "no tool", "no mounts"] {
+            skips::record(&repository, reason)?;
+        }
+        runner.record_step(Step::Blackbox, Duration::ZERO, Ok(()))?;
+        runner.record_step(Step::Cluster, Duration::ZERO, Ok(()))?;
+        Ok((runner.summary, runner.failures))
+    }
+
+    #[test]
+    fn summary_names_the_missing_prerequisites() -> Result<()> {
+        let (summary, failures) = results_with_skips(&[])?;
+        let expected = "INCOMPLETE, 2 skipped: no mounts; 1 skipped: no tool";
+        assert!(summary[0].ends_with(expected), "{summary:?}");
+        assert!(summary[1].ends_with("ok"), "{summary:?}");
+        assert!(failures.is_empty());
+        Ok(())
+    }
+
+    #[test]
+    fn no_skips_fails_only_the_step_that_skipped() -> Result<()> {
+        let (_, failures) = results_with_skips(&["--no-skips"])?;
+        assert_eq!(failures, ["blackbox"]);
+        Ok(())
+    }
 
     #[test]
     fn minutes_left_is_capped_and_rounded_down() {

@@ -30,7 +30,8 @@ pub fn check_all_upgrades(repository: &Repository) -> Result<()> {
 /// Builds the servers of the releases in `upgrades` and runs `tests`.
 fn run_tests(repository: &Repository, tests: &str, upgrades: &[String]) -> Result<()> {
     repository.build()?;
-    let servers = repository.target().join("released");
+    // A release never changes, so CI keeps its server with the compiled dependencies.
+    let servers = repository.build_directory().join("released");
     for commit in upgrades {
         build_server(repository, commit, &servers)?;
     }
@@ -66,7 +67,9 @@ fn build_server(repository: &Repository, commit: &str, into: &Path) -> Result<()
         return Ok(());
     }
     fs::create_dir_all(into).with_context(|| format!("failed to create {}", into.display()))?;
-    let checkout = into.join(format!("{commit}.checkout"));
+    let checkout = repository
+        .target()
+        .join(format!("released/{commit}.checkout"));
     let git = |args: &[&str]| run::execute(repository.command("git").args(args).arg(&checkout));
     if checkout.exists() {
         git(&["worktree", "remove", "--force"])?;

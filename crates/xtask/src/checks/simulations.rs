@@ -1,7 +1,7 @@
 //! The simulator steps.
 //!
-//! The `simulate` step runs a fixed set of short seeds and every regression seed. The `fresh` step
-//! runs the regression seeds and, for a few minutes, seeds derived from the commit id, both with
+//! The `simulate` step runs a fixed set of short seeds, and `pinned` runs every regression seed with
+//! assertions. The `fresh` step runs seeds derived from the commit id for a few minutes, also with
 //! assertions. It then checks that a sample of mutants, chosen in the same way, is detected.
 //!
 //! Each commit is therefore tested with new seeds. The run is still reproducible, because the
@@ -21,18 +21,27 @@ const MUTANT_SAMPLE_SIZE: &str = "6";
 /// Mutants are skipped if fewer minutes than this remain.
 const MUTANTS_MIN_MINUTES: u64 = 2;
 
-/// Simulator arguments for the short seeds that always run in addition to the regression seeds.
+/// Simulator arguments for the short seeds of the standard tier.
 const FIRST_SEEDS: [&str; 5] = ["run", "--first", "6000000", "--seeds", "100"];
 
-/// Runs the simulator's tests, the fixed short seeds and the regression seeds, as far as the time
-/// budget allows.
+/// Runs the simulator's tests and the fixed short seeds, as far as the time budget allows.
 pub fn run_fixed_seeds(repository: &Repository, limit: TimeBudget) -> Result<()> {
     repository.test_simulator()?;
-    for args in [&FIRST_SEEDS[..], &["pinned"]] {
-        let minutes = limit.minutes_left(u16::MAX.into()).max(1).to_string();
-        simulate(repository, &[args, &["--limit", &minutes]].concat())?;
-    }
-    Ok(())
+    let minutes = minutes_for_all_seeds(limit);
+    simulate(
+        repository,
+        &[&FIRST_SEEDS[..], &["--limit", &minutes]].concat(),
+    )
+}
+
+/// Runs the regression seeds with assertions, as far as the time budget allows.
+pub fn run_pinned_seeds(repository: &Repository, limit: TimeBudget) -> Result<()> {
+    let minutes = minutes_for_all_seeds(limit);
+    simulate_checked(repository, &["pinned", "--limit", &minutes])
+}
+
+fn minutes_for_all_seeds(limit: TimeBudget) -> String {
+    limit.minutes_left(u16::MAX.into()).max(1).to_string()
 }
 
 /// Runs fresh seeds and a sample of mutants, as far as the time budget allows.
@@ -43,7 +52,6 @@ pub fn run_fresh_seeds(repository: &Repository, limit: TimeBudget) -> Result<()>
     println!("running fresh seeds for {minutes} of {FRESH_MINUTES} minutes");
     if minutes > 0 {
         let minutes = minutes.to_string();
-        simulate_checked(repository, &["pinned", "--limit", &minutes])?;
         simulate_checked(repository, &["fresh", "--minutes", &minutes])?;
     }
     // Mutants have no shorter limit of their own, because it could expire while other steps occupy

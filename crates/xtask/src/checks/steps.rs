@@ -8,7 +8,7 @@ use clap::ValueEnum;
 use super::blackbox::{self, Suite};
 use super::{
     Arguments, TimeBudget, cargo, cluster, crash, docs, install, python, released, rules,
-    simulations, web,
+    simulations, web, workflows,
 };
 use crate::repository::Repository;
 use crate::run;
@@ -43,8 +43,6 @@ pub enum Step {
     Compile,
     /// Unit and property tests of the other crates.
     Unit,
-    /// Documentation tests.
-    Doc,
     /// Stored data and interfaces of every release, and a rolling upgrade from the latest.
     Released,
     /// Python clients against one node and three nodes, and a browser smoke test.
@@ -53,11 +51,17 @@ pub enum Step {
     Cluster,
     /// One minute of the crash test, with a fixed seed.
     CrashShort,
-    /// Simulator: the pinned seeds and 100 short seeds.
+    /// Simulator: 100 short seeds.
     Simulate,
 
     /// Licenses, bans and sources of dependencies (cargo-deny).
     Deny,
+    /// The GitHub Actions workflows (actionlint).
+    Workflows,
+    /// Documentation tests.
+    Doc,
+    /// Black-box scenarios that take too long for the standard tier.
+    Scenarios,
     /// Compile the Rust client for the black-box tests.
     Programs,
     /// Clients in Node.js, Java, Go, Rust and C.
@@ -87,8 +91,10 @@ pub enum Step {
     CrashLong,
     /// Verify that the crash test detects a mutant in the server.
     CrashFinds,
-    /// Property tests with a random seed, the pinned seeds and ten minutes of seeds derived from the
-    /// commit id with assertions, and a sample of mutants.
+    /// Simulator: the regression seeds, with assertions.
+    Pinned,
+    /// Property tests with a random seed, ten minutes of seeds derived from the commit id with
+    /// assertions, and a sample of mutants.
     Fresh,
     /// Simulator: verify that every mutant is detected.
     Mutants,
@@ -121,18 +127,15 @@ pub const CONCURRENT_STAGES: [(&[Step], &str, &[Step]); 2] = [
 
 /// Tests of real processes, which mostly wait, and steps that need the same ports or are compiled
 /// in the meantime.
-const MOSTLY_IDLE: [Step; 5] = [
-    Step::Blackbox,
-    Step::Cluster,
-    Step::CrashShort,
-    Step::Unit,
-    Step::Doc,
-];
+const MOSTLY_IDLE: [Step; 4] = [Step::Blackbox, Step::Cluster, Step::CrashShort, Step::Unit];
 
 /// The steps that the full tier adds. They run one at a time, because even idle-priority work
 /// triples the latencies that some of them check.
-pub const FULL_ONLY: [Step; 19] = [
+pub const FULL_ONLY: [Step; 23] = [
     Step::Deny,
+    Step::Workflows,
+    Step::Doc,
+    Step::Scenarios,
     Step::Programs,
     Step::Clients,
     Step::Frameworks,
@@ -147,6 +150,7 @@ pub const FULL_ONLY: [Step; 19] = [
     Step::Crash,
     Step::CrashLong,
     Step::CrashFinds,
+    Step::Pinned,
     Step::Fresh,
     Step::Mutants,
     Step::Soak,
@@ -176,13 +180,15 @@ impl Step {
             Self::Pure => run::execute(&mut cargo::pure_tests(repository)?),
             Self::Compile => repository.test(&["--tests", "--no-run"]),
             Self::Unit => repository.test(&["--tests"]),
-            Self::Doc => repository.test(&["--doc"]),
             Self::Released => released::check(repository),
             Self::Blackbox => suite(Suite::Standard),
             Self::Cluster => cluster::check(repository),
             Self::CrashShort => crash::run_with(repository, &["--minutes", "1", "--seed", "1"]),
             Self::Simulate => simulations::run_fixed_seeds(repository, limit),
             Self::Deny => cargo::deny(repository),
+            Self::Workflows => workflows::lint(repository),
+            Self::Doc => repository.test(&["--doc"]),
+            Self::Scenarios => suite(Suite::Scenarios),
             Self::Programs => blackbox::build_lapin_client(repository).map(drop),
             Self::Clients => suite(Suite::Clients),
             Self::Frameworks => suite(Suite::Frameworks),
@@ -197,6 +203,7 @@ impl Step {
             Self::Crash => crash::run(repository, &arguments.crash),
             Self::CrashLong => crash::run_with(repository, &["--minutes", "30", "--operator"]),
             Self::CrashFinds => crash::check_detects_mutant(repository),
+            Self::Pinned => simulations::run_pinned_seeds(repository, limit),
             Self::Fresh => {
                 cargo::pure_tests_with_random_seed(repository)?;
                 simulations::run_fresh_seeds(repository, limit)

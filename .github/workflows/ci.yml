@@ -1,0 +1,44 @@
+# Runs the standard test tier. See crates/docs/internals/testing.md.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  standard:
+    runs-on: ubuntu-24.04
+    # A run without a cache also compiles RocksDB and all other dependencies.
+    timeout-minutes: 120
+    container:
+      # The tests install Debian's packages, and mount disks and create networks in namespaces.
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    env:
+      WARREN_CI_CACHE: /var/cache/warren
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          # The upgrade test builds the latest release from the history.
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/cache@v5
+        with:
+          path: ${{ env.WARREN_CI_CACHE }}
+          key: build-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.cargo/*') }}
+          restore-keys: build-
+      - name: Prepare the container
+        run: |
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+          rustup component add clippy rustfmt
+      - name: Run the standard tier
+        run: bash .ci/run
