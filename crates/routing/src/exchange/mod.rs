@@ -260,6 +260,8 @@ pub(crate) struct ParsedProperties<'a> {
     /// a binding that depends on it would reveal the blind copies to its consumer.
     headers: SmallVec<[(&'a [u8], Value<'a>); 8]>,
     pub properties: Properties<'a>,
+    /// Those of the headers, once a headers exchange has needed them.
+    fingerprints: OnceCell<Vec<u64>>,
 }
 
 impl<'a> Message<'a> {
@@ -289,6 +291,7 @@ impl<'a> ParsedProperties<'a> {
             return Ok(Self {
                 headers: SmallVec::new(),
                 properties: Properties::default(),
+                fingerprints: OnceCell::new(),
             });
         }
         let properties = Properties::parse(raw).map_err(|_| BadProperties)?;
@@ -303,6 +306,7 @@ impl<'a> ParsedProperties<'a> {
         Ok(Self {
             headers,
             properties,
+            fingerprints: OnceCell::new(),
         })
     }
 

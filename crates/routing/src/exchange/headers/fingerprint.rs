@@ -3,29 +3,27 @@
 
 use crate::exchange::ParsedProperties;
 use crate::table::hash::{self, mix};
-use smallvec::SmallVec;
 use warren_protocol::Value;
 
-/// Sorted and distinct fingerprints.
-pub(super) type Fingerprints = SmallVec<[u64; 16]>;
-
-/// Returns one fingerprint for each of a binding's conditions.
+/// Returns one fingerprint for each of a binding's conditions, sorted and distinct.
 pub(super) fn of_conditions<'a>(
     conditions: impl Iterator<Item = (&'a [u8], Value<'a>)>,
-) -> Fingerprints {
+) -> Vec<u64> {
     sorted(conditions.map(|(key, value)| of_entry(hash::bytes(key), &value)))
 }
 
-/// Returns two fingerprints for each header: of its value, and of its presence.
-pub(super) fn of_message(message: &ParsedProperties<'_>) -> Fingerprints {
-    sorted(message.headers.iter().flat_map(|(key, value)| {
-        let key = hash::bytes(key);
-        [of_entry(key, value), of_entry(key, &Value::Void)]
-    }))
+/// Returns two fingerprints for each header, of its value and of its presence, sorted and distinct.
+pub(super) fn of_message<'a>(message: &'a ParsedProperties<'_>) -> &'a [u64] {
+    message.fingerprints.get_or_init(|| {
+        sorted(message.headers.iter().flat_map(|(key, value)| {
+            let key = hash::bytes(key);
+            [of_entry(key, value), of_entry(key, &Value::Void)]
+        }))
+    })
 }
 
-fn sorted(fingerprints: impl Iterator<Item = u64>) -> Fingerprints {
-    let mut fingerprints: Fingerprints = fingerprints.collect();
+fn sorted(fingerprints: impl Iterator<Item = u64>) -> Vec<u64> {
+    let mut fingerprints: Vec<u64> = fingerprints.collect();
     fingerprints.sort_unstable();
     fingerprints.dedup();
     fingerprints

@@ -27,7 +27,8 @@ use subsets::SubsetIndex;
 use warren_model::Refusal;
 use warren_protocol::{Table, Value};
 
-/// Up to this number of bindings, testing each is faster than hashing a message's headers.
+/// Up to this number of bindings, or as many as a message has headers, testing each binding is
+/// faster than hashing the headers.
 const LINEAR_SEARCH_MAX: usize = 8;
 
 #[derive(Clone, Debug, Default)]
@@ -193,7 +194,7 @@ impl Headers {
     fn candidates(&self, message: &ParsedProperties<'_>) -> SmallVec<[u32; 16]> {
         let mut numbers = SmallVec::new();
         let present = fingerprint::of_message(message);
-        (self.index).find_subsets(&present, |number| numbers.push(number));
+        (self.index).find_subsets(present, |number| numbers.push(number));
         // An `any` binding is found once for each condition that holds.
         numbers.sort_unstable();
         numbers.dedup();
@@ -226,7 +227,7 @@ impl ExchangeType for Headers {
             conditions: conditions()
                 .map(|(key, value)| (key.into(), ExpectedValue::new(&value)))
                 .collect(),
-            fingerprints: fingerprint::of_conditions(conditions()).as_slice().into(),
+            fingerprints: fingerprint::of_conditions(conditions()).into(),
         };
         for set in rule.required_sets() {
             self.index.insert(set, rule.number);
@@ -258,7 +259,7 @@ impl ExchangeType for Headers {
         }
         let message = lookup.message.parsed()?;
         let destination = |rule: &HeadersRule| rule.evaluate(message).0.then_some(rule.destination);
-        if self.rules.len() <= LINEAR_SEARCH_MAX {
+        if self.rules.len() <= LINEAR_SEARCH_MAX.max(message.headers.len()) {
             hits.extend(self.rules.iter().filter_map(destination));
         } else {
             let rule = |number| &self.rules[lookup.bindings.matcher_data(number) as usize];
