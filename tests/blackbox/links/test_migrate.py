@@ -151,6 +151,9 @@ def test_unlink_keeps_a_link_that_holds_the_only_copy_of_messages(brokers):
     assert "queue 'q' in vhost '/' holds messages" in from_source(node, source, "migrate", "unlink", "--yes", status=69)
     api.delete("queues", "/", "q")
     assert "queue 'q' in vhost '/' holds messages" in from_source(node, source, "migrate", "unlink", "--yes", status=69)
+    old.start_process(1)
+    eventually(lambda: source.get("queues", "/", "q"), 60, "the source is back")
+    assert "queue 'q' in vhost '/' holds messages" in from_source(node, source, "migrate", "drain", status=69)
     assert api.get("shovels")[0]["pending"] > 0
     from_source(node, source, "migrate", "unlink", "--yes", "--force")
     assert api.get("shovels") == []

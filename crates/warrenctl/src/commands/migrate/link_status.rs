@@ -76,10 +76,15 @@ impl LinkStatuses {
     }
 
     /// Returns the queues whose links hold messages that they cannot forward, even if the queue has
-    /// been deleted. A shovel gives a hash in place of a very long name.
-    pub(super) fn stalled_queues(&self) -> BTreeSet<QueueName> {
+    /// been deleted. A shovel gives a hash in place of a very long name. `ignored_shovels` are keyed
+    /// by virtual host and the shovel's name.
+    pub(super) fn stalled_queues(
+        &self,
+        ignored_shovels: &BTreeSet<QueueName>,
+    ) -> BTreeSet<QueueName> {
         let is_stalled = |(_, status): &(&QueueName, &LinkStatus)| status.holds_stalled_messages();
-        let shovels = (self.shovels.iter().filter(is_stalled)).map(|((vhost, name), _)| {
+        let shovels = (self.shovels.iter()).filter(|(key, _)| !ignored_shovels.contains(*key));
+        let shovels = shovels.filter(is_stalled).map(|((vhost, name), _)| {
             let queue = name.split_once(':').map_or("", |(_, queue)| queue);
             (vhost.clone(), queue.to_owned())
         });

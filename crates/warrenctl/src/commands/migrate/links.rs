@@ -12,10 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use super::copies::QueueName;
+use super::link_status::LinkStatuses;
 use super::progress::QueueProgress;
 use super::source::AmqpAddress;
 use super::topology::QueueKind;
-use super::{delete, import, list, text};
+use super::{delete, import, list, name_queues, text};
 use crate::client::{Client, segment};
 use crate::failure::Failure;
 
@@ -49,6 +51,8 @@ pub(super) struct Links {
     own: Vec<String>,
     /// The virtual hosts of those objects.
     linked_vhosts: BTreeSet<String>,
+    /// The values of the migration's shovels, by virtual host and name.
+    shovels: BTreeMap<QueueName, Value>,
 }
 
 impl Links {
@@ -74,6 +78,10 @@ impl Links {
             .map(|row| text(row, "vhost").to_owned())
             .collect();
         let own = own.map(path_of).collect();
+        let shovels = of(SHOVEL).filter(|row| is_own(text(row, "name")));
+        let shovels = shovels
+            .map(|row| (key_of(row), row["value"].clone()))
+            .collect();
         let (mut policies, mut unfederable) =
             (BTreeMap::<_, BTreeMap<_, _>>::new(), BTreeSet::new());
         for policy in all_policies {
@@ -91,6 +99,7 @@ impl Links {
             unfederable,
             own,
             linked_vhosts,
+            shovels,
         }
     }
 
@@ -115,15 +124,40 @@ impl Links {
     ) -> Result<(), Failure> {
         let (policies, mut parameters) = self.define(wanted, |vhost| address.uri(vhost));
         let kept = policies.iter().chain(&parameters).map(path_of).collect();
+        let unchanged =
+            (parameters.iter()).filter(|row| self.shovels.get(&key_of(row)) == Some(&row["value"]));
+        self.check_none_is_stalled(client, &unchanged.map(key_of).collect())?;
         parameters.extend(records);
         let definitions = json!({"policies": policies, "parameters": parameters});
         import(client, &definitions, &[("start_links", "true")])?;
         self.remove_except(client, &kept)
     }
 
-    /// Removes all of the migration's links.
-    pub(super) fn remove(&self, client: &Client) -> Result<(), Failure> {
+    /// Removes all of the migration's links. Only `force` removes one that is stalled.
+    pub(super) fn remove(&self, client: &Client, force: bool) -> Result<(), Failure> {
+        if !force {
+            self.check_none_is_stalled(client, &BTreeSet::new())?;
+        }
         self.remove_except(client, &BTreeSet::new())
+    }
+
+    /// Fails if stopping the links would discard messages of which they may have the only copy. Any
+    /// change can restart a federation link, so only unchanged shovels are exempt.
+    fn check_none_is_stalled(
+        &self,
+        client: &Client,
+        unchanged_shovels: &BTreeSet<QueueName>,
+    ) -> Result<(), Failure> {
+        let stalled = LinkStatuses::read(client)?.stalled_queues(unchanged_shovels);
+        let stalled: Vec<_> = (stalled.iter())
+            .filter(|(vhost, _)| self.exist_in(vhost))
+            .collect();
+        match name_queues(&stalled) {
+            None => Ok(()),
+            Some(named) => Err(Failure::Unhealthy(format!(
+                "the links were kept, because the link of {named} holds messages that RabbitMQ may not keep; make room for them on Warren, or discard them with `warrenctl migrate unlink --force`"
+            ))),
+        }
     }
 
     fn remove_except(&self, client: &Client, kept: &BTreeSet<String>) -> Result<(), Failure> {
@@ -255,6 +289,10 @@ fn shovel(queue: &QueueProgress, uri: &str) -> Value {
         value["src-consumer-args"] = json!({"x-stream-offset": "first"});
     }
     json!({"component": SHOVEL, "vhost": queue.vhost, "name": shovel_name(&queue.name), "value": value})
+}
+
+fn key_of(row: &Value) -> QueueName {
+    (text(row, "vhost").to_owned(), text(row, "name").to_owned())
 }
 
 /// Returns the API path of a parameter or policy.

@@ -31,7 +31,6 @@ use crate::failure::Failure;
 use crate::output;
 use copies::{Copies, QueueName};
 use definitions::DefinitionsCopy;
-use link_status::LinkStatuses;
 use links::{LinkKind, Links};
 use progress::{Orphan, Progress, QueueProgress};
 use source::{AmqpAddress, AmqpOption, Source, SourceOptions};
@@ -282,7 +281,7 @@ fn finish(context: &Context, options: &Finish) -> Result<(), Failure> {
         )?;
         context.print_status(&format!("deleted {}", orphan.object()));
     }
-    progress.links.remove(client)?;
+    progress.links.remove(client, false)?;
     progress.copies.release(client, &[])?;
     context.print_status("removed the migration's links");
     if let Some(named) = name_queues(&progress.copies.at_risk_of_expiry()) {
@@ -329,10 +328,7 @@ fn unlink(context: &Context, vhost: Option<&str>, force: bool) -> Result<(), Fai
     let client = &context.client;
     let links = Links::read(client, vhost)?;
     context.confirm("Remove the migration's links, although RabbitMQ may still have messages")?;
-    if !force {
-        check_no_link_is_stalled(client, vhost)?;
-    }
-    links.remove(client)?;
+    links.remove(client, force)?;
     // The clients of these queues may still be on RabbitMQ.
     let copies = Copies::read(client, vhost, &links)?;
     let kept = copies.at_risk_of_expiry();
@@ -344,19 +340,6 @@ fn unlink(context: &Context, vhost: Option<&str>, force: bool) -> Result<(), Fai
         ));
     }
     Ok(())
-}
-
-/// Fails if removing the links would discard messages of which they may have the only copy.
-fn check_no_link_is_stalled(client: &Client, vhost: Option<&str>) -> Result<(), Failure> {
-    let stalled = LinkStatuses::read(client)?.stalled_queues();
-    let is_selected = |name: &&QueueName| vhost.is_none_or(|vhost| name.0 == vhost);
-    let stalled: Vec<_> = stalled.iter().filter(is_selected).collect();
-    match name_queues(&stalled) {
-        None => Ok(()),
-        Some(named) => Err(Failure::Unhealthy(format!(
-            "the links were kept, because the link of {named} holds messages that RabbitMQ may not keep; make room for them on Warren, or use --force"
-        ))),
-    }
 }
 
 fn name_queues(queues: &[&QueueName]) -> Option<String> {
