@@ -35,6 +35,16 @@ struct Partial {
     body: Vec<u8>,
 }
 
+impl Partial {
+    fn skip(&mut self, size: u64, limit: u64) {
+        self.is_skipped = true;
+        if let Event::Delivered(delivery) | Event::GetOk(delivery) = &self.event {
+            let tag = delivery.tag;
+            self.event = Event::Oversized { tag, size, limit };
+        }
+    }
+}
+
 impl Decoder {
     /// Returns a decoder for a connection with one channel, which accepts bodies of any size. Only
     /// heartbeats may come between the frames of a message.
@@ -59,6 +69,30 @@ impl Decoder {
     /// Returns the size of the largest body that the decoder accepts.
     pub const fn message_max(&self) -> u64 {
         self.message_max
+    }
+
+    /// Returns the announced size of the delivery whose body is being buffered, or 0.
+    pub fn incomplete_delivery_size(&self) -> u64 {
+        match &self.partial {
+            Some(Partial {
+                event: Event::Delivered(_),
+                missing: Some(missing),
+                body,
+                ..
+            }) => missing + body.len() as u64,
+            Some(_) | None => 0,
+        }
+    }
+
+    /// Treats every further body as oversized, including the one that is being buffered.
+    pub fn skip_bodies(&mut self) {
+        self.message_max = 0;
+        if let Some(partial) = &mut self.partial
+            && let Some(missing) = partial.missing
+        {
+            let size = missing + std::mem::take(&mut partial.body).len() as u64;
+            partial.skip(size, 0);
+        }
     }
 
     /// Consumes frames from `input` until an event is complete. Returns `None` if more input is
@@ -116,13 +150,12 @@ impl Decoder {
         let partial = (self.partial.as_mut()).filter(|partial| partial.missing.is_none());
         let partial = partial.ok_or(Violation::UnexpectedHeader)?;
         let (size, limit) = (header.body_size, self.message_max);
-        (partial.missing, partial.is_skipped) = (Some(size), size > limit);
+        partial.missing = Some(size);
         if let Event::Delivered(delivery) | Event::GetOk(delivery) = &mut partial.event {
             delivery.message.properties = payload.slice_ref(header.properties);
-            if partial.is_skipped {
-                let tag = delivery.tag;
-                partial.event = Event::Oversized { tag, size, limit };
-            }
+        }
+        if size > limit {
+            partial.skip(size, limit);
         }
         Ok(match size {
             0 => self.finish(Bytes::new()),
@@ -243,6 +276,20 @@ mod tests {
             }
         }
         out
+    }
+
+    #[test]
+    fn incomplete_delivery_reports_its_size_and_can_be_skipped() {
+        let (mut decoder, bytes) = (Decoder::bounded(10_000), delivery(&[0; 9000]));
+        // The last frame has the remainder of two full ones.
+        let (first, last) = bytes.split_at(bytes.len() - (9000 - 2 * 4088) - FRAME_OVERHEAD);
+        assert_eq!(decode(&mut decoder, first), Ok(Vec::new()));
+        assert_eq!(decoder.incomplete_delivery_size(), 9000);
+        decoder.skip_bodies();
+        assert_eq!(decoder.incomplete_delivery_size(), 0);
+        let (tag, size, limit) = (9, 9000, 0);
+        let skipped = Event::Oversized { tag, size, limit };
+        assert_eq!(decode(&mut decoder, last), Ok(vec![skipped]));
     }
 
     #[test]

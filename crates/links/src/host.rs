@@ -66,6 +66,10 @@ pub trait Host: Send + Sync {
     /// priority is not negative could take a message.
     fn has_idle_consumer<'a>(&'a self, vhost: &'a str, queue: &'a str) -> BoxFuture<'a, bool>;
 
+    /// Reserves a file descriptor for a link until the result is dropped, or returns `None` if the
+    /// node cannot spare one.
+    fn reserve_socket(&self, authority: &Authority) -> Option<Box<dyn Send>>;
+
     /// Opens an AMQP connection to this node that accepts the EXTERNAL mechanism and has the
     /// rights of `authority` at one end of a link.
     ///

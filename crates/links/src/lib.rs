@@ -40,6 +40,7 @@ pub use authority::{
     Authority, Denial, Permission, PermissionCheck, PermissionError, Requirement, UserDenial,
 };
 pub use client::ConnectionPool;
+pub use definition::level::newer_form;
 pub use definition::shovel::{Destination, Shovel, Source};
 pub use definition::upstream::{POLICY_KEYS, Upstream};
 pub use definition::uri::{Address, Uri, Uris};

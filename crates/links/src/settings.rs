@@ -28,7 +28,7 @@ impl Default for Settings {
             allowed_hosts: None,
             certificate_dir: None,
             start_imported: None,
-            max_per_vhost: 5000,
+            max_per_vhost: 1000,
             dialer: None,
         }
     }

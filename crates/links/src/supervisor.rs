@@ -13,7 +13,7 @@
 use crate::definition::DefinitionError;
 use crate::host::Host;
 use crate::plan::{Definition, Link, LinkId, LinkKind, Plan};
-use crate::run::{DRAIN_TIMEOUT, Stop, Task};
+use crate::run::{DRAIN_TIMEOUT, Stop, TURNS, Task};
 use crate::status::{Report, Status, Totals};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -30,6 +30,7 @@ const TICK: Duration = Duration::from_millis(100);
 /// interrupt them.
 const LEASE_GRACE: Duration = Duration::from_millis(750);
 /// The pause after planning, for each object examined. It bounds the share of time spent planning.
+/// The pause is also at least as long as the planning took.
 const PAUSE_PER_OBJECT: Duration = Duration::from_micros(50);
 /// How long a shutdown waits for links to stop. It outlasts their wait for confirms, because a link
 /// returns its unconfirmed messages only afterwards, and an abort counts as a failed delivery.
@@ -47,6 +48,8 @@ pub struct Supervisor {
     running: Mutex<BTreeMap<LinkId, Running>>,
     totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
     held_bytes: Arc<AtomicUsize>,
+    /// The turns of each virtual host that has limited links.
+    turns: Mutex<BTreeMap<String, Arc<Semaphore>>>,
     wake: Notify,
     is_stopping: AtomicBool,
 }
@@ -59,6 +62,7 @@ impl Supervisor {
             running: Mutex::default(),
             totals: Arc::default(),
             held_bytes: Arc::default(),
+            turns: Mutex::default(),
             wake: Notify::new(),
             is_stopping: AtomicBool::new(false),
         }
@@ -90,11 +94,13 @@ impl Supervisor {
                 last_leased = Instant::now();
                 let version = Some(self.host.table_version());
                 if version != planned_version && last_leased >= next_plan {
-                    let limit = self.host.settings().max_per_vhost;
-                    plan = Plan::new(|| self.host.table(), None, limit).await;
-                    planned_version = version;
-                    next_plan = Instant::now()
-                        + PAUSE_PER_OBJECT * u32::try_from(plan.cost).unwrap_or(u32::MAX);
+                    let started = last_leased;
+                    let Some(new) = self.plan_while_leased(&mut last_leased).await else {
+                        continue;
+                    };
+                    let by_cost = PAUSE_PER_OBJECT * u32::try_from(new.cost).unwrap_or(u32::MAX);
+                    next_plan = Instant::now() + by_cost.max(started.elapsed());
+                    (plan, planned_version) = (new, version);
                 }
                 self.reconcile(&plan);
             } else if last_leased.elapsed() > LEASE_GRACE && self.has_other_nodes() {
@@ -103,6 +109,22 @@ impl Supervisor {
                 (planned_version, next_plan) = (None, Instant::now());
             }
             let _ = timeout(TICK, self.wake.notified()).await;
+        }
+    }
+
+    /// Plans, unless the lease is lost first. A long plan must not delay the abort of the tasks.
+    async fn plan_while_leased(&self, last_leased: &mut Instant) -> Option<Plan> {
+        let limit = self.host.settings().max_per_vhost;
+        let lease_lost = async {
+            while self.host.has_lease() {
+                *last_leased = Instant::now();
+                sleep(TICK).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            plan = Plan::new(|| self.host.table(), None, limit) => Some(plan),
+            () = lease_lost => None,
         }
     }
 
@@ -115,6 +137,7 @@ impl Supervisor {
         let runs_here = |link: &Link| link.runner.node(&*self.host) == Some(self.host.node());
         let mut running = self.running.lock();
         running.retain(|_, link| !link.handle.is_finished());
+        (self.turns.lock()).retain(|_, turns| Arc::strong_count(turns) > 1);
         for (
             id,
             Running {
@@ -161,6 +184,7 @@ impl Supervisor {
             stop: watch::Sender::new(None),
             totals: self.totals.clone(),
             held_bytes: self.held_bytes.clone(),
+            turns: (link.authority.is_limited).then(|| self.turns_of(&id.vhost)),
         });
         let handle = match link.definition.clone() {
             Ok(definition) => tokio::spawn(task.clone().run_while_permitted(definition)),
@@ -171,6 +195,12 @@ impl Supervisor {
             definition: link.definition.clone(),
             task,
         }
+    }
+
+    fn turns_of(&self, vhost: &str) -> Arc<Semaphore> {
+        let mut turns = self.turns.lock();
+        let of_vhost = turns.entry(vhost.to_owned());
+        (of_vhost.or_insert_with(|| Semaphore::new(TURNS).into())).clone()
     }
 
     fn abort_all(&self) {

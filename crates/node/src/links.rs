@@ -103,6 +103,11 @@ impl Host for LinkHost {
         })
     }
 
+    fn reserve_socket(&self, authority: &Authority) -> Option<Box<dyn Send>> {
+        let sockets = &self.connections.registry.sockets;
+        Some(Box::new(sockets.admit_link(authority.is_limited)?))
+    }
+
     fn connect_locally(
         &self,
         authority: &Authority,

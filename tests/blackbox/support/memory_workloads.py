@@ -304,7 +304,7 @@ def links_of_a_policymaker(driver: Driver) -> None:
     maker.put("policies", "/", "p", body={"pattern": "^x", "definition": {"federation-upstream-set": "s"}})
     for number in range(500):
         driver.control.exchange_declare(f"x{number}", "fanout")
-    eventually(lambda: sum(link["status"] == "paused" for link in api.get("federation-links")) == 5000, TIMEOUT_S, "the links have started")
+    eventually(lambda: sum(link["status"] == "paused" for link in api.get("federation-links")) == 1000, TIMEOUT_S, "the links have started")
 
 
 @workload("Direct reply-to", may_block=True)

@@ -29,6 +29,9 @@ pub struct Authority {
     pub has_unknown_author: bool,
     /// Whether every message comes from this cluster, which has already validated its `user_id`.
     pub has_local_source: bool,
+    /// Whether a user who is not an administrator wrote any part of the definition, even one that
+    /// needs no rights. Such links get only a share of the node's resources.
+    pub is_limited: bool,
 }
 
 /// Checks a link's requirements against the current permissions of its authors.
@@ -55,6 +58,7 @@ impl Authority {
         let mut authority = Self {
             authors: Vec::new(),
             has_unknown_author: false,
+            is_limited: false,
             has_local_source: definition
                 .is_some_and(|link| source_uris(link).iter().all(|uri| uri.address.is_none())),
         };
@@ -66,6 +70,7 @@ impl Authority {
                 Some(user) => authority.authors.push(user.clone()),
             }
         }
+        authority.is_limited = !authority.authors.is_empty();
         authority
     }
 

@@ -24,8 +24,8 @@ const CAPABILITIES: [&str; 5] = [
     "publisher_confirms",
 ];
 
-/// A stream that is being opened.
-type Dialing = BoxFuture<'static, Result<Box<dyn Stream>, Failure>>;
+/// A stream that is being opened, with the reservation of its file descriptor.
+type Dialing = BoxFuture<'static, Result<(Box<dyn Stream>, Option<Box<dyn Send>>), Failure>>;
 
 impl Connection {
     /// Connects to `vhost` at `uri` under the connection name `name`, and opens [`CHANNEL`]. If the
@@ -73,8 +73,9 @@ impl Connection {
         message_max: u64,
     ) -> Result<Self, Failure> {
         let connect = async {
-            let stream = stream.await?;
+            let (stream, reservation) = stream.await?;
             let mut connection = Self::new(end, stream, message_max);
+            connection._reservation = reservation;
             connection.handshake(&uri, &vhost, &name).await?;
             Ok(connection)
         };
@@ -91,6 +92,7 @@ impl Connection {
         Self {
             end,
             stream,
+            _reservation: None,
             input: BytesMut::new(),
             decoder: Decoder::bounded(message_max),
             read_size: READ_MIN,
@@ -147,17 +149,24 @@ impl Connection {
 fn dial(host: &dyn Host, authority: &Authority, end: End, uri: &Uri) -> Dialing {
     let Some(address) = &uri.address else {
         let stream = host.connect_locally(authority, end, uri.target_queue.as_deref());
-        return Box::pin(ready(Ok(stream)));
+        return Box::pin(ready(Ok((stream, None))));
     };
     // Checked on every attempt, because the nodes' settings may differ or may have changed.
     let address = host.settings().check(address);
     let dialer = host.settings().dialer.clone();
+    let reservation = host.reserve_socket(authority);
     Box::pin(async move {
         let address = address.map_err(|error| end.failure(error))?;
         let dialer =
             dialer.ok_or_else(|| end.failure("this node cannot open network connections"))?;
+        let reservation = reservation.ok_or_else(|| {
+            end.failure("too few file descriptors are left for links; raise the open file limit (ulimit -n, LimitNOFILE)")
+        })?;
         let stream = dialer.dial(&address).await;
-        stream.map_err(|error| end.failure(error))
+        Ok((
+            stream.map_err(|error| end.failure(error))?,
+            Some(reservation),
+        ))
     })
 }
 

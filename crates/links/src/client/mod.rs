@@ -57,6 +57,8 @@ pub(crate) struct Peer {
 pub(crate) struct Connection {
     end: End,
     stream: Box<dyn Stream>,
+    /// Held for as long as the stream has a file descriptor.
+    _reservation: Option<Box<dyn Send>>,
     input: BytesMut,
     decoder: Decoder,
     read_size: usize,
@@ -123,6 +125,16 @@ impl Connection {
     /// Returns the size of the output buffer, which is 0 once everything is written and flushed.
     pub(crate) fn output_len(&self) -> usize {
         self.output.len()
+    }
+
+    /// Returns the announced size of the delivery that is being received, or 0.
+    pub(crate) fn incomplete_size(&self) -> usize {
+        usize::try_from(self.decoder.incomplete_delivery_size()).unwrap_or(usize::MAX)
+    }
+
+    /// Keeps no more bodies in memory, because the connection is about to be closed.
+    pub(crate) fn skip_bodies(&mut self) {
+        self.decoder.skip_bodies();
     }
 
     /// Sends a request and returns the payload of its reply. The channel must have no consumer.
@@ -270,6 +282,7 @@ impl Connection {
     /// Writes the remaining output and closes the connection. Errors are ignored, because the
     /// broker requeues unacknowledged messages however the connection ends.
     pub(crate) async fn close(mut self) {
+        self.skip_bodies();
         let close = async {
             // A broker that has blocked the connection would not read the request.
             if !self.is_open || self.is_blocked {

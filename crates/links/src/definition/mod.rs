@@ -3,6 +3,7 @@
 
 mod error;
 mod fields;
+pub(crate) mod level;
 pub(crate) mod overrides;
 pub(crate) mod shovel;
 #[cfg(test)]
@@ -20,7 +21,7 @@ use serde_json::Value;
 use shovel::Shovel;
 use std::time::Duration;
 use upstream::Upstream;
-use uri::{Uri, Uris};
+use uri::Uris;
 use warren_model::link::{SHOVEL, UPSTREAM, UPSTREAM_SET};
 
 const RECONNECT_DELAY_DEFAULT: Duration = Duration::from_secs(5);
@@ -65,20 +66,6 @@ impl Parameter {
             ],
             Self::Upstream(upstream) => vec![("uri", &upstream.uris)],
             Self::UpstreamSet => Vec::new(),
-        }
-    }
-
-    /// Names a key or URI option of this value that releases below feature level 9 cannot parse.
-    pub fn newer_option(&self) -> Option<&'static str> {
-        let of_uris = |uris: &Uris| uris.iter().find_map(Uri::newer_option);
-        match self {
-            Self::Shovel(shovel) => (shovel.keeps_route.then_some("dest-keep-route"))
-                .or_else(|| of_uris(&shovel.source_uris))
-                .or_else(|| of_uris(&shovel.destination_uris)),
-            Self::Upstream(upstream) => {
-                (upstream.keeps_route.then_some("keep-route")).or_else(|| of_uris(&upstream.uris))
-            }
-            Self::UpstreamSet => None,
         }
     }
 

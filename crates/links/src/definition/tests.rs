@@ -31,27 +31,6 @@ fn uri_is_decoded_and_shown_without_credentials() {
 }
 
 #[test]
-fn options_that_earlier_releases_refuse_are_named() {
-    let newer = |changes| Parameter::Shovel(shovel(changes).unwrap().into()).newer_option();
-    assert_eq!(
-        newer(json!({"src-uri": "amqps://h?auth_mechanism=external"})),
-        None
-    );
-    assert_eq!(
-        newer(json!({"dest-keep-route": true})),
-        Some("dest-keep-route")
-    );
-    assert_eq!(
-        newer(json!({"src-uri": "amqps://h?depth=2"})),
-        Some("depth")
-    );
-    assert_eq!(
-        newer(json!({"dest-uri": ["amqp://", "amqp://h?shared_connection=a"]})),
-        Some("shared_connection")
-    );
-}
-
-#[test]
 fn invalid_uri_is_refused_without_being_quoted() {
     for text in [
         "http://u:secret@h",

@@ -132,31 +132,6 @@ impl Uri {
         (self.options.mechanisms.iter()).any(|mechanism| *mechanism != Mechanism::External)
     }
 
-    /// Names an option in use that releases below feature level 9 do not have.
-    pub(crate) fn newer_option(&self) -> Option<&'static str> {
-        let tls = (self.address.as_ref()).and_then(|address| address.tls.as_ref());
-        let is_newer =
-            |mechanism: &Mechanism| !matches!(mechanism, Mechanism::Plain | Mechanism::External);
-        let options = &self.options;
-        let has_newer_mechanism = options.mechanisms.iter().any(is_newer)
-            && options.mechanisms != ConnectionOptions::default().mechanisms;
-        [
-            ("shared_connection", options.shared_connection.is_some()),
-            ("this auth_mechanism", has_newer_mechanism),
-            ("channel_max=1", options.channel_max == 1),
-            (
-                "depth",
-                tls.is_some_and(|tls| tls.intermediates_max.is_some()),
-            ),
-            (
-                "password",
-                tls.is_some_and(|tls| tls.key_password.is_some()),
-            ),
-        ]
-        .into_iter()
-        .find_map(|(name, is_used)| is_used.then_some(name))
-    }
-
     /// Returns the virtual host to open. `local_default` is that of a URI without host and path.
     pub fn vhost_or<'a>(&'a self, local_default: &'a str) -> &'a str {
         let default = if self.address.is_some() {

@@ -33,7 +33,29 @@ pub(super) struct Definitions {
     sets: BTreeMap<String, StoredParameter>,
     pub(super) policies: PolicyMatcher,
     /// Has an entry for each policy that federates.
-    policy_authors: BTreeMap<String, Option<Author>>,
+    federating: BTreeMap<String, FederatingPolicy>,
+}
+
+struct FederatingPolicy {
+    author: Option<Author>,
+    has_upstream_pattern: bool,
+}
+
+impl FederatingPolicy {
+    fn new(policy: &Policy, author: Option<&Author>) -> Self {
+        Self {
+            author: author.cloned(),
+            has_upstream_pattern: upstream_pattern(policy).is_some(),
+        }
+    }
+}
+
+/// The limited definitions of federation, which every plan reads even if they define no link.
+pub(super) struct Usage {
+    /// Upstreams, sets and policies.
+    pub(super) definitions: usize,
+    pub(super) set_bytes: usize,
+    pub(super) upstream_patterns: usize,
 }
 
 /// A shovel, an upstream or a set of upstreams.
@@ -56,7 +78,7 @@ pub(super) struct Selected<'a> {
     set: Option<(&'a StoredParameter, &'a Map<String, Value>)>,
 }
 
-/// What the links of one policy and one upstream have in common.
+/// The parts that the links of one policy and one upstream share.
 pub(super) struct LinkTemplate {
     upstream: String,
     state: Option<LinkState>,
@@ -84,14 +106,14 @@ impl Definitions {
             .filter(|policy| selectors(policy) != [None; 3]);
         let with_author = |policy: &Policy| {
             let author = table.policy_author(vhost, &policy.name);
-            (policy.name.clone(), author.cloned())
+            (policy.name.clone(), FederatingPolicy::new(policy, author))
         };
         let mut definitions = Self {
             shovels: BTreeMap::new(),
             upstreams: BTreeMap::new(),
             sets: BTreeMap::new(),
             policies: table.policy_matcher(vhost),
-            policy_authors: federating.map(with_author).collect(),
+            federating: federating.map(with_author).collect(),
         };
         for (key, value) in table.parameters(vhost) {
             if let Some(stored) = definitions.entry(key) {
@@ -132,14 +154,15 @@ impl Definitions {
             AuthoredChange::Policy(policy) => {
                 // The table refuses an invalid pattern with its own message.
                 self.policies.put(policy.clone()).ok()?;
-                (self.policy_authors).insert(policy.name.clone(), Some(author))?
+                let new = FederatingPolicy::new(policy, Some(&author));
+                self.federating.insert(policy.name.clone(), new)?.author
             }
         }
     }
 
     /// Returns whether any policy may select an upstream.
     pub(super) fn has_federation(&self) -> bool {
-        !self.policy_authors.is_empty() && !self.upstreams.is_empty()
+        !self.federating.is_empty() && !self.upstreams.is_empty()
     }
 
     /// Returns the number of parameters.
@@ -147,8 +170,19 @@ impl Definitions {
         self.shovels.len() + self.upstreams.len() + self.sets.len()
     }
 
+    pub(super) fn usage(&self) -> Usage {
+        let upstreams = self.upstreams.values().filter(|one| one.is_limited());
+        let sets = self.sets.values().filter(|set| set.is_limited());
+        let policies = (self.federating.values()).filter(|one| is_limited(one.author.as_ref()));
+        Usage {
+            definitions: upstreams.count() + sets.clone().count() + policies.clone().count(),
+            set_bytes: sets.map(|set| set.value.len()).sum(),
+            upstream_patterns: policies.filter(|one| one.has_upstream_pattern).count(),
+        }
+    }
+
     pub(super) fn policy_author(&self, policy: &Policy) -> Option<&Author> {
-        self.policy_authors.get(&policy.name)?.as_ref()
+        self.federating.get(&policy.name)?.author.as_ref()
     }
 
     /// Returns the existing upstreams that a policy selects.
@@ -199,6 +233,12 @@ impl Definitions {
         });
         existing.collect()
     }
+}
+
+/// Returns the pattern with which a policy selects upstreams.
+pub(super) fn upstream_pattern(policy: &Policy) -> Option<&str> {
+    let [_, _, pattern] = selectors(policy);
+    pattern
 }
 
 /// Returns the policy's value for each of [`POLICY_KEYS`].
@@ -262,7 +302,10 @@ impl Selected<'_> {
             // queue, when an import makes its upstream invalid.
             let name = value[kind.name()].as_str().filter(|name| !name.is_empty());
             let valid = definition.as_ref().ok();
-            let authority = Authority::federated(&authors, kind, [&original, &value], valid);
+            let authority = Authority {
+                is_limited: self.is_limited(),
+                ..Authority::federated(&authors, kind, [&original, &value], valid)
+            };
             (name.map(str::to_owned), Arc::new(authority))
         });
         LinkTemplate {
@@ -277,13 +320,10 @@ impl Selected<'_> {
 impl LinkTemplate {
     pub(super) fn link(&self, vhost: &str, object: &Object) -> (LinkId, Link) {
         let [of_exchanges, of_queues] = &self.by_kind;
-        let (kind, (upstream_name, authority)) = match object.queue {
-            Some(_) => (LinkKind::Queue, of_queues),
-            None => (LinkKind::Exchange, of_exchanges),
-        };
+        let (upstream_name, authority) = object.queue.map_or(of_exchanges, |_| of_queues);
         let id = LinkId {
             vhost: vhost.to_owned(),
-            kind,
+            kind: object.kind(),
             name: object.name.clone(),
             upstream: self.upstream.clone(),
             upstream_name: upstream_name.as_ref().unwrap_or(&object.name).clone(),

@@ -12,7 +12,7 @@ use warren_model::command::{ParameterKey, QueueLocation};
 use warren_model::link::{SHOVEL, UPSTREAM};
 use warren_routing::LinkState;
 
-/// What a link moves messages for.
+/// The purpose of a link.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum LinkKind {
@@ -104,7 +104,7 @@ pub struct Link {
     pub runner: Runner,
     /// The revision of its parameter; 0 if that was never started.
     pub revision: u64,
-    /// What it does. Imports and older releases may have stored an invalid parameter.
+    /// Its parsed parameter. Imports and older releases may have stored an invalid parameter.
     pub definition: Result<Definition, DefinitionError>,
     /// Whose rights it has in this cluster.
     pub authority: Arc<Authority>,
@@ -140,7 +140,7 @@ impl Runner {
     }
 }
 
-/// What a link does.
+/// The parsed parameter of a link.
 #[derive(Clone, PartialEq, Debug)]
 pub enum Definition {
     /// A shovel.

@@ -3,7 +3,8 @@
 //! A policy has a link for each pair of an object and an upstream, so a few requests could define
 //! millions. The plan therefore has at most [`Settings::max_per_vhost`] *limited* links in each
 //! virtual host: those with an author who is not an administrator. It takes shovels first, then
-//! exchanges, then queues, each by name. The next link is listed as failed, and the rest are left out.
+//! exchanges, then queues, each by name. The next link is listed as failed, and the rest are left
+//! out. The link of an exchange with many bindings counts several times.
 //!
 //! Cost: the link parameters and the planned links, plus every exchange and queue of the virtual
 //! hosts that have a federation policy.
@@ -23,7 +24,7 @@ pub use link::{Definition, Federated, Link, LinkId, LinkKind, Runner};
 use crate::definition::DefinitionError;
 use crate::host::Host;
 use definitions::{Definitions, LinkTemplate, is_limited};
-use objects::visit_objects;
+use objects::Objects;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 use warren_model::command::Policy;
@@ -39,8 +40,8 @@ pub async fn plan(host: &dyn Host, only_vhost: Option<&str>) -> BTreeMap<LinkId,
 #[derive(Default)]
 pub(crate) struct Plan {
     pub(crate) links: BTreeMap<LinkId, Link>,
-    /// The virtual hosts that are over the limit.
-    incomplete: BTreeSet<String>,
+    /// The virtual host, kind and name of each object whose links the limit may have left out.
+    incomplete: BTreeSet<(String, LinkKind, String)>,
     /// The number of objects examined.
     pub(crate) cost: usize,
 }
@@ -71,7 +72,6 @@ impl Plan {
                 link.runner = Runner::Owner(reporter);
                 link.definition = Err(DefinitionError::over_limit(limit));
                 plan.links.insert(id, link);
-                plan.incomplete.insert(vhost.clone());
             }
         }
         plan.cost += vhosts.len() + plan.links.len();
@@ -81,15 +81,17 @@ impl Plan {
     /// Returns whether a link no longer exists. One that may only be left out has not been removed,
     /// so it keeps its upstream queue.
     pub(crate) fn is_removed(&self, id: &LinkId) -> bool {
-        !self.links.contains_key(id) && !self.incomplete.contains(&id.vhost)
+        !self.links.contains_key(id)
+            && !(self.incomplete).contains(&(id.vhost.clone(), id.kind, id.name.clone()))
     }
 
     fn add_shovels(&mut self, vhost: &str, definitions: &Definitions, quota: &mut Quota) {
         for (name, shovel) in &definitions.shovels {
             let link = std::iter::once_with(|| (LinkId::shovel(vhost, name), shovel.shovel_link()));
-            match shovel.is_limited() {
-                true => quota.admit(link, &mut self.links),
-                false => self.links.extend(link),
+            if !shovel.is_limited() {
+                self.links.extend(link);
+            } else if !quota.admit(link, 1, &mut self.links) {
+                (self.incomplete).insert((vhost.to_owned(), LinkKind::Shovel, name.clone()));
             }
         }
     }
@@ -102,15 +104,25 @@ impl Plan {
         quota: &mut Quota,
     ) {
         let mut by_policy: BTreeMap<&str, Templates> = BTreeMap::new();
-        let examined = visit_objects(lock_table, vhost, definitions, |object, policy| {
+        let mut objects = Objects::new(lock_table, vhost, definitions);
+        while let Some((object, policy)) = objects.next().await {
             let templates = by_policy
                 .entry(&policy.name)
                 .or_insert_with(|| Templates::new(definitions, policy, quota.wanted()));
-            let link = |template: &LinkTemplate| template.link(vhost, object);
+            let link = |template: &LinkTemplate| template.link(vhost, &object);
             self.links.extend(templates.unlimited.iter().map(link));
-            quota.admit(templates.limited.iter().map(link), &mut self.links);
-        });
-        self.cost += examined.await;
+            if !templates.has_limited {
+                continue;
+            }
+            let weight = match quota.wanted() {
+                0 => 1,
+                _ => objects.weight(&object).await,
+            };
+            if !quota.admit(templates.limited.iter().map(link), weight, &mut self.links) {
+                (self.incomplete).insert((vhost.to_owned(), object.kind(), object.name));
+            }
+        }
+        self.cost += objects.examined;
     }
 }
 
@@ -119,6 +131,8 @@ impl Plan {
 struct Templates {
     unlimited: Vec<LinkTemplate>,
     limited: Vec<LinkTemplate>,
+    /// Whether the policy may have limited upstreams, even if none was prepared.
+    has_limited: bool,
 }
 
 impl Templates {
@@ -126,9 +140,11 @@ impl Templates {
     fn new(definitions: &Definitions, policy: &Policy, wanted: usize) -> Self {
         let mut templates = Self::default();
         if wanted == 0 && is_limited(definitions.policy_author(policy)) {
+            templates.has_limited = true;
             return templates;
         }
         for selected in definitions.select(policy) {
+            templates.has_limited |= selected.is_limited();
             if !selected.is_limited() {
                 templates.unlimited.push(selected.template());
             } else if templates.limited.len() < wanted {
@@ -153,23 +169,33 @@ impl Quota {
         }
     }
 
-    /// Returns how many more links [`Self::admit`] would look at.
+    /// Returns how many more links [`Self::admit`] could look at.
     fn wanted(&self) -> usize {
-        (self.left).saturating_add(usize::from(self.first_excess.is_none()))
+        match self.first_excess {
+            Some(_) => 0,
+            None => self.left.saturating_add(1),
+        }
     }
 
+    /// Adds the candidates that fit, each of which counts `weight` times. Returns whether the
+    /// virtual host is still within its limit.
     fn admit(
         &mut self,
-        candidates: impl Iterator<Item = (LinkId, Link)>,
+        mut candidates: impl Iterator<Item = (LinkId, Link)>,
+        weight: usize,
         links: &mut BTreeMap<LinkId, Link>,
-    ) {
-        for (id, link) in candidates.take(self.wanted()) {
-            if self.left == 0 {
-                self.first_excess = Some((id, link));
-            } else {
-                self.left -= 1;
-                links.insert(id, link);
+    ) -> bool {
+        while self.first_excess.is_none()
+            && let Some((id, link)) = candidates.next()
+        {
+            match self.left.checked_sub(weight) {
+                Some(left) => {
+                    self.left = left;
+                    links.insert(id, link);
+                }
+                None => self.first_excess = Some((id, link)),
             }
         }
+        self.first_excess.is_none()
     }
 }

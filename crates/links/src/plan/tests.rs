@@ -2,10 +2,10 @@ use super::admission::check;
 use super::*;
 use serde_json::{Value, json};
 use std::cell::Cell;
-use warren_model::Command;
 use warren_model::author::{Author, Authored, AuthoredChange};
-use warren_model::command::{ApplyTo, DeclareExchange, ParameterKey};
+use warren_model::command::{ApplyTo, Binding, DeclareExchange, Destination, ParameterKey};
 use warren_model::link::{LinkAction, LinkChange, SHOVEL, UPSTREAM, UPSTREAM_SET};
+use warren_model::{Command, SessionId};
 use warren_protocol::OwnedTable;
 use warren_routing::ApplyOutput;
 
@@ -53,8 +53,12 @@ fn set(members: usize) -> AuthoredChange {
 }
 
 fn policy(name: &str, pattern: &str, set: &str) -> AuthoredChange {
+    policy_with(name, pattern, "federation-upstream-set", set)
+}
+
+fn policy_with(name: &str, pattern: &str, key: &str, value: &str) -> AuthoredChange {
     let mut definition = OwnedTable::new();
-    definition.put("federation-upstream-set", set);
+    definition.put(key, value);
     AuthoredChange::Policy(Policy {
         vhost: "v".into(),
         operator: false,
@@ -245,4 +249,69 @@ async fn large_upstream_is_refused_unless_an_administrator_sets_it() {
         assert_eq!(try_put(&table, tenant(), change.clone()).await, expected);
         assert_eq!(try_put(&table, ADMINISTRATOR, change).await, Ok(()));
     }
+}
+
+#[tokio::test]
+async fn link_of_a_deleted_policy_is_removed_although_others_are_left_out() {
+    let mut table = table();
+    put(&mut table, tenant(), set(20));
+    put(&mut table, tenant(), policy("p", "^x0$", "s"));
+    put(&mut table, ADMINISTRATOR, policy("q", "^x4$", "all"));
+    let (id, link) = plan_of(&table).await.links.pop_last().unwrap();
+    assert_eq!((id.name.as_str(), link.authority.is_limited), ("x4", false));
+    put(&mut table, ADMINISTRATOR, policy("q", "^$", "all"));
+    assert!(plan_of(&table).await.is_removed(&id));
+}
+
+#[tokio::test]
+async fn link_counts_more_if_its_exchange_has_many_bindings() {
+    let mut table = table();
+    put(&mut table, tenant(), set(5));
+    put(&mut table, tenant(), policy("p", "^x0$", "s"));
+    for number in 0..600 {
+        let binding = Binding {
+            vhost: "v".into(),
+            source: "x0".into(),
+            destination: Destination::Exchange("x1".into()),
+            key: format!("{number:0128}").into(),
+            arguments: Vec::new(),
+            session: SessionId::default(),
+        };
+        apply(&mut table, Command::Bind(binding));
+    }
+    assert_eq!(counts(&plan_of(&table).await), (LIMIT / 3, 1));
+    put(&mut table, tenant(), set(3));
+    let refused = Err(LimitError::TooManyLinks(LIMIT));
+    assert_eq!(try_put(&table, tenant(), set(4)).await, refused);
+}
+
+#[tokio::test]
+async fn definitions_without_links_are_limited_too() {
+    let mut table = table();
+    let by_pattern =
+        |name: &str, text| policy_with(name, "^$", "federation-upstream-pattern", text);
+    let costly = by_pattern("p", r"\pL{200}");
+    assert_eq!(
+        try_put(&table, tenant(), costly).await,
+        Err(LimitError::Pattern)
+    );
+    assert_eq!(
+        try_put(&table, tenant(), set(10_000)).await,
+        Err(LimitError::SetsTooLarge)
+    );
+    for number in 0..16 {
+        put(
+            &mut table,
+            tenant(),
+            by_pattern(&number.to_string(), "^eu-"),
+        );
+    }
+    let refused = Err(LimitError::TooManyDefinitions(LIMIT));
+    assert_eq!(try_put(&table, tenant(), upstream("w")).await, refused);
+    assert_eq!(
+        try_put(&table, tenant(), by_pattern("0", r"^\w+-\d+$")).await,
+        Ok(())
+    );
+    let another = check(|| &table, 100, &tenant(), &by_pattern("p", "a")).await;
+    assert_eq!(another, Err(LimitError::Pattern));
 }

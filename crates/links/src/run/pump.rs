@@ -163,6 +163,7 @@ impl Pump {
             self.acknowledge();
         }
         self.settled.clear();
+        self.held_bytes.end_arrival();
         (self.subscription.consumer, self.source_counts) = (None, None);
         let mut source = self.source.take()?;
         if is_channel_open && self.subscription.retention == Retention::Requeued {
@@ -285,10 +286,9 @@ impl Pump {
         while let Some(event) = self.next_source_event()? {
             match event {
                 Event::Delivered(delivery) => {
-                    if self.admit(delivery.tag)? {
-                        let (tag, offset) = (delivery.tag, self.offset_of(&delivery));
-                        self.hold(tag, offset, convert(delivery))?;
-                    }
+                    let held = self.receive(delivery, &mut convert);
+                    self.held_bytes.end_arrival();
+                    held?;
                 }
                 Event::Oversized { tag, size, limit } => {
                     if self.admit(tag)? {
@@ -311,6 +311,18 @@ impl Pump {
         }
         self.publish();
         Ok(())
+    }
+
+    fn receive(
+        &mut self,
+        delivery: Delivery,
+        convert: impl FnOnce(Delivery) -> Result<Option<Message>, Failure>,
+    ) -> Result<(), Failure> {
+        if !self.admit(delivery.tag)? {
+            return Ok(());
+        }
+        let (tag, offset) = (delivery.tag, self.offset_of(&delivery));
+        self.hold(tag, offset, convert(delivery))
     }
 
     fn next_source_event(&mut self) -> Result<Option<Event>, Failure> {
@@ -518,7 +530,8 @@ impl Pump {
                 is_ready |= destination.poll_io(cx, true)?.is_ready();
             }
             if let Some(source) = &mut self.source {
-                let has_room = self.held_bytes.has_room() && source.output_len() < LINK_BYTES_MAX;
+                let has_room = source.output_len() < LINK_BYTES_MAX
+                    && self.held_bytes.poll_room(cx, source.incomplete_size());
                 is_ready |= source.poll_io(cx, has_room)?.is_ready();
             }
             if self

@@ -77,7 +77,11 @@ impl Rig {
         let [(from, source), (to, destination)] =
             [End::Source, End::Destination].map(Broker::connect);
         let node_bytes = Arc::new(AtomicUsize::new(0));
-        let mut pump = Pump::new(ack_mode, unroutable, HeldBytes::new(node_bytes.clone()));
+        let mut pump = Pump::new(
+            ack_mode,
+            unroutable,
+            HeldBytes::new(node_bytes.clone(), None),
+        );
         pump.attach_source(from, subscription);
         pump.destination = Some(to);
         pump.request_consume("q", "tag", &[]);

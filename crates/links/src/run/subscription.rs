@@ -107,6 +107,7 @@ pub(super) async fn set_prefetch(source: &mut Connection, prefetch: u16) -> Resu
 /// Waits until the source has handled everything that was sent on the link's channel. A
 /// `connection.close` could overtake settlements that wait behind a cancellation.
 pub(super) async fn await_settlements(source: &mut Connection) {
+    source.skip_bodies();
     source.send(CHANNEL, BasicQos::default());
     let handled = async {
         while let Ok(reply) = source.reply().await

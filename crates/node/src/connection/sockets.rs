@@ -3,7 +3,7 @@
 //!
 //! Each listener asks for a permit right after accepting a socket, and closes the socket if it gets
 //! none. AMQP clients cannot take the last permits, so health checks and operators still reach a
-//! full node over HTTP.
+//! full node over HTTP. The sockets of shovels and federation links count like those of AMQP clients.
 
 use parking_lot::Mutex;
 use std::net::SocketAddr;
@@ -12,6 +12,8 @@ use std::sync::Arc;
 /// The limit divided by this number is kept for HTTP, up to `HTTP_RESERVE_MAX`.
 const HTTP_RESERVE_DIVISOR: u64 = 8;
 const HTTP_RESERVE_MAX: u64 = 64;
+/// The links of users who are not administrators may have the limit divided by this number.
+const LIMITED_LINKS_DIVISOR: u64 = 2;
 
 /// The protocol of a client socket, with or without TLS.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
@@ -30,11 +32,16 @@ pub struct SocketBudget(Mutex<BudgetState>);
 struct BudgetState {
     limit: Option<u64>,
     open: u64,
+    /// The part of `open` that belongs to links of users who are not administrators.
+    limited_links: u64,
 }
 
 /// The right to keep one client socket open. Drop it when the socket is closed.
 #[derive(Debug)]
-pub struct SocketPermit(Arc<SocketBudget>);
+pub struct SocketPermit {
+    budget: Arc<SocketBudget>,
+    is_limited_link: bool,
+}
 
 impl SocketBudget {
     /// Sets the maximum number of client sockets.
@@ -57,12 +64,30 @@ impl SocketBudget {
         let mut state = self.0.lock();
         if state.has_room(kind) {
             state.open += 1;
-            return Some(SocketPermit(self.clone()));
+            return Some(SocketPermit {
+                budget: self.clone(),
+                is_limited_link: false,
+            });
         }
         let sockets = state.open;
         drop(state);
         tracing::warn!(%peer, protocol = ?kind, sockets, "refusing connections: too few file descriptors are left; raise the open file limit (ulimit -n, LimitNOFILE)");
         None
+    }
+
+    /// Returns a permit for a socket that a link is about to open.
+    pub(crate) fn admit_link(self: &Arc<Self>, is_limited: bool) -> Option<SocketPermit> {
+        let mut state = self.0.lock();
+        let share = (state.limit).map_or(u64::MAX, |limit| limit / LIMITED_LINKS_DIVISOR);
+        if !state.has_room(SocketKind::Amqp) || (is_limited && state.limited_links >= share) {
+            return None;
+        }
+        state.open += 1;
+        state.limited_links += u64::from(is_limited);
+        Some(SocketPermit {
+            budget: self.clone(),
+            is_limited_link: is_limited,
+        })
     }
 }
 
@@ -80,6 +105,28 @@ impl BudgetState {
 
 impl Drop for SocketPermit {
     fn drop(&mut self) {
-        self.0.0.lock().open -= 1;
+        let mut state = self.budget.0.lock();
+        state.open -= 1;
+        state.limited_links -= u64::from(self.is_limited_link);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn links_leave_sockets_for_clients_and_operators() {
+        let budget = Arc::new(SocketBudget::default());
+        budget.set_limit(80);
+        let take_all =
+            |is_limited| Vec::from_iter((0..100).map_while(|_| budget.admit_link(is_limited)));
+        let limited = take_all(true);
+        assert_eq!(limited.len(), 40);
+        let others = take_all(false);
+        assert_eq!(others.len(), 30);
+        assert!(budget.has_room(SocketKind::Http) && !budget.has_room(SocketKind::Amqp));
+        drop(limited);
+        assert_eq!(take_all(true).len(), 40);
     }
 }

@@ -11,7 +11,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::Value;
-use warren_links::{Link, LinkId, LinkKind, Parameter, Runner, plan};
+use warren_links::{Link, LinkId, LinkKind, Parameter, Runner, newer_form, plan};
 use warren_model::author::{Author, AuthoredChange};
 use warren_model::command::ParameterKey;
 use warren_model::link::{LinkAction, LinkChange, ProgressChange, is_startable};
@@ -43,10 +43,10 @@ pub(super) fn start(
     authorize::with_author(node, author, change)
 }
 
-/// Returns an option of `parameter` with which an older node that took over the link would not run it.
-pub(super) fn unsupported_option(node: &Node, parameter: &Parameter) -> Option<&'static str> {
+/// Names a part of a parameter with which an older node that took over the link would not run it.
+pub(super) fn unsupported_option(node: &Node, value: &Value) -> Option<&'static str> {
     let has_older_nodes = node.metadata().table().level() < FeatureLevel::LINK_PROGRESS;
-    parameter.newer_option().filter(|_| has_older_nodes)
+    newer_form(value).filter(|_| has_older_nodes)
 }
 
 /// Validates and authorizes a parameter that is about to be set. If it defines links, returns the
@@ -92,7 +92,7 @@ async fn check_start(
             "shovels and federation require a newer release on all nodes",
         ));
     }
-    if let Some(option) = unsupported_option(node, &parameter) {
+    if let Some(option) = unsupported_option(node, value) {
         return Err(Error::unavailable(format!(
             "{option} requires a newer release on all nodes; complete the upgrade first"
         )));
@@ -125,7 +125,9 @@ pub(crate) async fn resume(
             parameter: key,
             action: LinkAction::Resume { value },
         });
-        authorize::check_limits(&node, &author, &resume).await?;
+        if !access.is_administrator() {
+            authorize::check_limits(&node, &author, &resume).await?;
+        }
         propose_change(&node, authorize::with_author(&node, author, resume)).await?;
     }
     Ok(StatusCode::NO_CONTENT)

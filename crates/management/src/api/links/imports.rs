@@ -74,8 +74,7 @@ impl ImportedLinks {
             let recorded = table.parameter_author(key).filter(|_| is_unchanged);
             let author = authors.get(key).or(recorded).cloned();
             drop(table);
-            let newer_option =
-                (parsed.as_ref().ok()).and_then(|parsed| control::unsupported_option(node, parsed));
+            let newer_option = control::unsupported_option(node, &json);
             let note = match parsed.and_then(|parsed| parsed.check_allowed(&node.settings().links))
             {
                 Err(error) => format!("cannot run: {error}"),
@@ -93,7 +92,9 @@ impl ImportedLinks {
                 }
                 Ok(()) => match newer_option {
                     Some(option) => {
-                        format!("paused: {option} requires a newer release on all nodes")
+                        format!(
+                            "paused: {option} requires a newer release on all nodes; resume it after the upgrade"
+                        )
                     }
                     None => "paused until it is resumed".to_owned(),
                 },
