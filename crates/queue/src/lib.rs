@@ -8,7 +8,8 @@
 //!   each [`entry`] of the shard's log. It is independent of queue settings and consumers.
 //! - `queue` holds the leader's state of one queue. It assigns messages to consumers and enforces
 //!   the queue's settings. It works on positions and reads a record only when it needs one.
-//! - [`stream`] adds what a stream needs: offsets, retention, deduplication and reads.
+//! - [`stream`] adds what a stream needs: offsets, retention and deduplication. [`stream_read`]
+//!   plans and performs its reads on any replica.
 //! - [`leader`] contains `QueueLeader`, which serves all queues of a shard, or all unreplicated
 //!   queues of one queue worker. It turns messages from sessions ([`protocol`]) into log
 //!   entries, deliveries and responses.
@@ -20,6 +21,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod codec;
 mod format;
 pub mod leader;
 mod message;
@@ -28,14 +30,19 @@ mod queue;
 mod replica;
 pub mod stats;
 pub mod stream;
+pub mod stream_read;
 #[cfg(test)]
 mod testing;
+mod types;
 
-pub use format::{entry, stand_in, stored};
-pub use message::{cause, death, headers};
+pub use format::{entry, stored};
+pub use message::{death, headers};
 pub use queue::{
     CacheLimit, DeadLetter, DeadLetterOutcome, HeldMessages, MemoryUse, OrderProperties, PARKED_MAX,
 };
-pub use replica::keys::KeyUpdate;
-pub use replica::{delivery_state, index, lossy_replay, refusals, removed, shard};
+pub use replica::{index, lossy_replay, refusals, removed, shard, stand_in};
 pub use stats::MessageCounts;
+pub use types::horizon::DeliveryHorizon;
+pub use types::keys::KeyUpdate;
+pub use types::refused_items::RefusedItems;
+pub use types::{cause, delivery_state};

@@ -9,8 +9,8 @@
 // rkyv's derive generates public archived types that cannot be documented.
 #![allow(missing_docs)]
 
-use crate::replica::delivery_state::DeathReason;
 use crate::stream::{StreamRequest, StreamResponse};
+use crate::types::delivery_state::DeathReason;
 use bytes::Bytes;
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use std::sync::{Arc, LazyLock};
 use warren_model::{NodeId, QueueId, QueueSettings};
 use warren_queue::leader::{LeaderEnv, QueueDefinition};
+use warren_queue::stream_read::RecentEntries;
 
 /// The default settings, shared because most queues use them.
 static DEFAULT_SETTINGS: LazyLock<Arc<QueueSettings>> = LazyLock::new(Arc::default);
@@ -17,6 +18,12 @@ pub(super) struct WorkerEnvironment<'a> {
     pub(super) group: QueueGroup,
     pub(super) replica: &'a ShardReplica,
     pub(super) log_space: &'a LogSpace,
+}
+
+impl RecentEntries for WorkerEnvironment<'_> {
+    fn recent_entry(&self, index: u64) -> Option<&Bytes> {
+        self.replica.recent.get(index)
+    }
 }
 
 impl LeaderEnv for WorkerEnvironment<'_> {
@@ -38,10 +45,6 @@ impl LeaderEnv for WorkerEnvironment<'_> {
                 settings.into()
             },
         })
-    }
-
-    fn recent_entry(&self, index: u64) -> Option<&Bytes> {
-        self.replica.recent.get(index)
     }
 
     fn streams_may_grow(&self) -> bool {

@@ -11,7 +11,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use warren_model::{QueueId, ShardId};
 use warren_queue::leader::{DiskRead, RecordSource, RecordStorage};
-use warren_queue::stream::{StoredValues, StreamRead, StreamStorage};
+use warren_queue::stream_read::{StoredValues, StreamRead, StreamStorage};
 use warren_storage::StorageError;
 
 impl Worker {

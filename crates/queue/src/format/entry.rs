@@ -46,13 +46,13 @@
 //! Invariant: [`EntryReader`] checks every length, so a corrupt entry causes an error and never a
 //! panic.
 
-use crate::format::codec::{ByteReader, put_consumer, put_session, put_u32, put_u64};
-use crate::message::cause::ChangeCause;
-use crate::replica::delivery_state::DeliveryState;
-use crate::replica::index::DeliveryHorizon;
-use crate::replica::keys::KeyUpdate;
-use crate::replica::refusals::RefusedItems;
+use crate::codec::{ByteReader, put_consumer, put_session, put_u32, put_u64};
 use crate::stream::StreamChange;
+use crate::types::cause::ChangeCause;
+use crate::types::delivery_state::DeliveryState;
+use crate::types::horizon::DeliveryHorizon;
+use crate::types::keys::KeyUpdate;
+use crate::types::refused_items::RefusedItems;
 use bytes::Bytes;
 use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId};
 
@@ -78,7 +78,7 @@ const STREAM: u8 = 24;
 /// Size of a batch header, excluding the op code.
 const BATCH_HEADER_BYTES: usize = 24 + 8 + 4 * 4;
 const RUN_BYTES: usize = 12;
-pub(super) const ITEM_BYTES: usize = 8;
+pub(crate) const ITEM_BYTES: usize = 8;
 const SPAN_BYTES: usize = 20;
 
 /// Consecutive positions in one queue.

@@ -8,7 +8,7 @@
 use super::{QueueLeader, StepContext};
 use crate::protocol::{PublishBatch, PublishItem, SettlementItem, ShardBatch, ToSession};
 use crate::queue::{Admission, QueueChange};
-use crate::replica::refusals::RefusedItems;
+use crate::types::refused_items::RefusedItems;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::message::preload;

@@ -5,8 +5,8 @@
 //! so all replicas apply it alike. In a stream it leaves a gap, which readers skip.
 
 use super::{QueueLeader, StepContext};
-use crate::message::cause::ChangeCause;
 use crate::queue::{HeldMessages, QueueChange};
+use crate::types::cause::ChangeCause;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use warren_model::{FeatureLevel, QueueId};

@@ -9,7 +9,7 @@
 
 use super::proposals::DeferredAction;
 use super::{DeletionReason, QueueLeader, StepContext};
-use crate::replica::delivery_state::deadline_after;
+use crate::types::delivery_state::deadline_after;
 use warren_model::{FeatureLevel, QueueId, mutant};
 
 /// How long an expired queue waits before checking again whether its settings are current.

@@ -8,7 +8,7 @@ use super::streams::PendingQuery;
 use crate::format::entry::{EntryBuilder, MessageSpan};
 use crate::protocol::{QueueRequest, QueueResponse};
 use crate::queue::QueueChange;
-use crate::replica::delivery_state::DeliveryPhase;
+use crate::types::delivery_state::DeliveryPhase;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::ops::Range;

@@ -4,9 +4,9 @@
 use super::context::QueueContext;
 use super::served::ServedQueue;
 use super::{QueueLeader, StepContext};
-use crate::message::cause::ChangeCause;
 use crate::protocol::{ConsumerControl, ControlAction};
 use crate::queue::consumers_of;
+use crate::types::cause::ChangeCause;
 use warren_model::{Credit, Incarnation, NodeId, QueueId, SessionId};
 
 /// Slack in a session's queue list before deleted queues are pruned from it.

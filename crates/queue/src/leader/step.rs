@@ -4,8 +4,7 @@
 use super::{Outbox, QueueDeletion, RecordSource};
 use crate::queue::DeadLetter;
 use crate::replica::shard::ShardState;
-use crate::stream::StreamRead;
-use bytes::Bytes;
+use crate::stream_read::{RecentEntries, StreamRead};
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::{FeatureLevel, NodeId, QueueId, QueueSettings};
@@ -46,11 +45,9 @@ impl StepTime {
 }
 
 /// In-memory lookups that the queue worker provides to a leader. They must not block.
-pub trait LeaderEnv {
+pub trait LeaderEnv: RecentEntries {
     /// Returns the definition of one of this leader's queues from the routing table.
     fn definition(&self, queue: QueueId) -> Option<QueueDefinition>;
-    /// Returns the payload of an applied log entry, if it is recent enough to be cached.
-    fn recent_entry(&self, index: u64) -> Option<&Bytes>;
     /// Returns a counter that grows while a linked node is alive, or `None` if `node` is neither
     /// linked nor this node.
     fn peer_activity(&self, node: NodeId) -> Option<u64>;

@@ -11,11 +11,11 @@ use super::proposals::DeferredAction;
 use super::{QueueLeader, StepContext};
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
 use crate::stats::StreamGauges;
-use crate::stream::read::ReadSource;
 use crate::stream::{
     ReadRequest, ReaderLabel, ReaderProgress, ReaderStats, StreamChange, StreamIndex, StreamLayout,
     StreamQuery, StreamRequest, StreamResponse, StreamStats,
 };
+use crate::stream_read::ReadSource;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use warren_model::{ConsumerId, QueueId, SessionId};

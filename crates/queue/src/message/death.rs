@@ -6,7 +6,7 @@
 //! continued; one sent by a client is replaced.
 
 use crate::message::headers::{HEADER_BYTES, copy_headers, encode_record};
-use crate::replica::delivery_state::DeathReason;
+use crate::types::delivery_state::DeathReason;
 use warren_model::message::Message;
 use warren_model::metadata::RecordFlags;
 use warren_model::queue_settings::DeadLetterTarget;

@@ -1,7 +1,7 @@
 //! Rewrites a stored record for delivery: adds the delivery count headers, removes `BCC`, and
 //! negates the delay header. Most records need no change and are delivered without a copy.
 
-use crate::replica::delivery_state::DeliveryState;
+use crate::types::delivery_state::DeliveryState;
 use bytes::Bytes;
 use warren_model::message::Message;
 use warren_model::metadata::{RecordFlags, delay_ms};

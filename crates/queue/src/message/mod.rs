@@ -1,5 +1,4 @@
-//! The headers that the broker adds to a message, and the causes of a message's state changes.
+//! The headers that the broker adds to a message.
 
-pub mod cause;
 pub mod death;
 pub mod headers;

@@ -6,7 +6,7 @@
 use super::lookup::LookupMiss;
 use super::{MessageInfo, Queue, QueueEnv, Record, ServiceMode, SharedBlock};
 use crate::message::death::has_died_in;
-use crate::replica::delivery_state::{DeathReason, DeliveryState};
+use crate::types::delivery_state::{DeathReason, DeliveryState};
 use bytes::Bytes;
 use std::sync::Arc;
 use warren_model::metadata::{RecordFlags, RecordMetadata};

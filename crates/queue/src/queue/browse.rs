@@ -4,10 +4,10 @@
 use super::lookup::{LookupMiss, SizeAccuracy};
 use super::ready::ReadyMessages;
 use super::{MessageInfo, Queue, QueueChange, QueueEnv};
-use crate::message::cause::ChangeCause;
 use crate::protocol::{BrowseCursor, BrowsedMessage, MessageSet};
-use crate::replica::delivery_state::{DeliveryPhase, DeliveryState};
 use crate::stats::{DeduplicationStats, QueueGauges};
+use crate::types::cause::ChangeCause;
+use crate::types::delivery_state::{DeliveryPhase, DeliveryState};
 use warren_model::message::Message;
 use warren_protocol::Properties;
 

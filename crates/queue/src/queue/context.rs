@@ -2,10 +2,10 @@
 //! implements them, which keeps the queue free of I/O.
 
 use super::{DeadLetter, RecordBuffer, WantedRecords};
-use crate::message::cause::ChangeCause;
-use crate::replica::delivery_state::DeliveryState;
-use crate::replica::index::DeliveryHorizon;
-use crate::replica::keys::KeyUpdate;
+use crate::types::cause::ChangeCause;
+use crate::types::delivery_state::DeliveryState;
+use crate::types::horizon::DeliveryHorizon;
+use crate::types::keys::KeyUpdate;
 use bytes::Bytes;
 use std::ops::Range;
 use warren_model::ConsumerId;

@@ -9,8 +9,8 @@
 
 use super::lookup::LookupMiss;
 use super::{Queue, QueueEnv};
-use crate::message::cause::ChangeCause;
-use crate::replica::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
+use crate::types::cause::ChangeCause;
+use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use bytes::Bytes;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

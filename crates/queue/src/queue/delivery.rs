@@ -6,9 +6,9 @@ use super::{
     ConsumeError, Delivery, EventSink, MessageInfo, Queue, QueueChange, QueueEnv, Record,
     ServiceMode,
 };
-use crate::message::cause::ChangeCause;
 use crate::message::headers::rewrite_for_delivery;
-use crate::replica::delivery_state::{DeathReason, DeliveryState};
+use crate::types::cause::ChangeCause;
+use crate::types::delivery_state::{DeathReason, DeliveryState};
 use warren_model::message::extension;
 use warren_model::{ConsumerId, ConsumerOptions, Credit, Subscription};
 

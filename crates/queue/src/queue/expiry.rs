@@ -7,9 +7,9 @@
 
 use super::lookup::{LOOKAHEAD_MS, LookupMiss, UNREADABLE_RETRY_MS};
 use super::{MessageInfo, Queue, QueueEnv, TICK_BUDGET};
-use crate::message::cause::ChangeCause;
 use crate::protocol::UnackedAge;
-use crate::replica::delivery_state::{DeathReason, DeliveryPhase, DeliveryState, deadline_after};
+use crate::types::cause::ChangeCause;
+use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState, deadline_after};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;

@@ -13,7 +13,8 @@
 //! - No bound is set at or below a message that this or an earlier leader may have delivered.
 
 use super::{MessageInfo, Queue, QueueChange, ServiceMode};
-use crate::replica::index::{DeliveryHorizon, QueueIndex, Sequence};
+use crate::replica::index::QueueIndex;
+use crate::types::horizon::{DeliveryHorizon, Sequence};
 
 const UNBOUNDED: u64 = DeliveryHorizon::UNBOUNDED;
 /// The lead of a sequence that is not being consumed, in messages.

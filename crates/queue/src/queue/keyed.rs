@@ -15,9 +15,9 @@
 
 use super::admission::Admission;
 use super::{Queue, QueueChange, ServiceMode};
-use crate::message::cause::ChangeCause;
-use crate::replica::delivery_state::DeliveryState;
-use crate::replica::keys::{KeyHolder, KeyIndex, KeyUpdate, MessageKey, WITH_MESSAGE};
+use crate::types::cause::ChangeCause;
+use crate::types::delivery_state::DeliveryState;
+use crate::types::keys::{KeyHolder, KeyIndex, KeyUpdate, MessageKey, WITH_MESSAGE};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use warren_model::message::Message;

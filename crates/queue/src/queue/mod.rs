@@ -55,11 +55,11 @@ pub use set_aside::HeldMessages;
 pub(crate) use shared_block::{SharedBlock, SharedBlocks};
 pub(crate) use window::{RecordWindow, WINDOW_OVERHEAD, WindowBuilder};
 
-use crate::message::cause::ChangeCause;
-use crate::replica::delivery_state::DeliveryState;
-use crate::replica::delivery_state::DeliveryStateMap;
-use crate::replica::index::FIRST_POSITION;
 use crate::stats::{Flow, MessageCounts};
+use crate::types::FIRST_POSITION;
+use crate::types::cause::ChangeCause;
+use crate::types::delivery_state::DeliveryState;
+use crate::types::delivery_state::DeliveryStateMap;
 use claims::Claims;
 use consumers::Consumers;
 use dead_letter::DeadLetterState;

@@ -4,7 +4,7 @@
 //! or a dead-letter target has may stay too, as [`HeldMessages`] says. The caller tries again later.
 
 use super::{Queue, QueueEnv};
-use crate::message::cause::ChangeCause;
+use crate::types::cause::ChangeCause;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::ConsumerId;

@@ -4,8 +4,8 @@
 use super::lookup::SizeAccuracy;
 use super::unacked::UnackedMessage;
 use super::{ConsumeError, Queue, QueueEnv};
-use crate::message::cause::ChangeCause;
-use crate::replica::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
+use crate::types::cause::ChangeCause;
+use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use std::collections::BTreeSet;
 use warren_model::{ConsumerId, ConsumerOptions, SessionId, Settlement, Subscription, mutant};
 

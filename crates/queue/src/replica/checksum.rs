@@ -9,9 +9,10 @@
 //!
 //! Cost: O(queues + sessions), however many messages there are.
 
-use crate::replica::index::{FIRST_POSITION, QueueIndex};
-use crate::replica::keys::KeyIndex;
+use crate::replica::index::QueueIndex;
 use crate::replica::shard::ShardState;
+use crate::types::FIRST_POSITION;
+use crate::types::keys::KeyIndex;
 
 impl ShardState {
     /// Returns a checksum that is equal on all replicas that have applied the same entries.

@@ -11,11 +11,13 @@
 //! The caller must end all sessions that have used the shard, because their batch numbers and the
 //! positions of their unacked messages no longer apply.
 
-use super::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
-use super::index::{DeliveryHorizon, Extent, FIRST_POSITION, QueueIndex};
+use super::index::{Extent, QueueIndex};
 use super::shard::ShardState;
 use crate::format::entry::{EntryOp, EntryReader, MalformedEntry, MessageSpan};
 use crate::stream::{StreamChange, StreamIndex, StreamLayout};
+use crate::types::FIRST_POSITION;
+use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
+use crate::types::horizon::DeliveryHorizon;
 use std::collections::BTreeMap;
 use warren_model::queue_settings::Overflow;
 use warren_model::stream::StreamSettings;
@@ -220,8 +222,8 @@ mod tests {
     use super::*;
     use crate::format::entry::{EntryBuilder, record_at};
     use crate::replica::index::ExtentLocation;
-    use crate::replica::keys::{KeyHolder, KeyUpdate, MessageKey, WITH_MESSAGE};
     use crate::testing::{number_of, plain};
+    use crate::types::keys::{KeyHolder, KeyUpdate, MessageKey, WITH_MESSAGE};
     use bytes::Bytes;
     use warren_model::SessionId;
     use warren_model::metadata::RecordMetadata;

@@ -2,10 +2,9 @@
 //! the early removal of messages in [`removed`].
 
 mod checksum;
-pub mod delivery_state;
 pub mod index;
-pub(crate) mod keys;
 pub mod lossy_replay;
 pub mod refusals;
 pub mod removed;
 pub mod shard;
+pub mod stand_in;

@@ -16,7 +16,7 @@
 //! queue  id (8) first offset (8) ranges (4) { start (8) end (8) }*
 //! ```
 
-use crate::format::codec::{ByteReader, put_u32, put_u64};
+use crate::codec::{ByteReader, put_u32, put_u64};
 use crate::replica::shard::ShardState;
 use crate::stream::StreamIndex;
 use std::collections::BTreeMap;
@@ -165,8 +165,8 @@ mod tests {
     use super::*;
     use crate::format::entry::{EntryBuilder, MessageSpan};
     use crate::replica::index::QueueIndex;
-    use crate::replica::keys::{KeyHolder, KeyUpdate, MessageKey, WITH_MESSAGE};
     use crate::stream::{StreamChange, StreamLayout};
+    use crate::types::keys::{KeyHolder, KeyUpdate, MessageKey, WITH_MESSAGE};
     use bytes::Bytes;
     use warren_model::{Incarnation, NodeId, SessionId};
     use warren_test_support::Rng;

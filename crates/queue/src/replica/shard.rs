@@ -12,12 +12,12 @@
 use crate::format::entry::{
     EntryOp, EntryReader, MalformedEntry, MessageRun, MessageSpan, record_at,
 };
-use crate::message::cause::ChangeCause;
-use crate::replica::delivery_state::DeliveryState;
 use crate::replica::index::{ExtentLocation, ExtentSummary, IndexUsage, QueueIndex};
-use crate::replica::keys::KeyUpdate;
 use crate::replica::refusals::Refusals;
 use crate::stream::StreamIndex;
+use crate::types::cause::ChangeCause;
+use crate::types::delivery_state::DeliveryState;
+use crate::types::keys::KeyUpdate;
 use std::collections::BTreeMap;
 use warren_model::metadata::RecordMetadata;
 use warren_model::mutant;

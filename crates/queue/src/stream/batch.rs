@@ -60,12 +60,12 @@ impl StreamBatch {
         self.data.len()
     }
 
-    pub(super) fn reserve(&mut self, bytes: usize) {
+    pub(crate) fn reserve(&mut self, bytes: usize) {
         self.data.reserve_exact(bytes);
     }
 
     #[inline]
-    pub(super) fn push(&mut self, offset: u64, timestamp_ms: u64, record: &[u8]) {
+    pub(crate) fn push(&mut self, offset: u64, timestamp_ms: u64, record: &[u8]) {
         let mut header = [0; HEADER_BYTES];
         header[..8].copy_from_slice(&offset.to_le_bytes());
         header[8..16].copy_from_slice(&timestamp_ms.to_le_bytes());

@@ -14,7 +14,7 @@
 use super::index::Mark;
 use super::tracking::Tracking;
 use super::{StreamChange, StreamCursor, StreamIndex, StreamLayout};
-use crate::format::codec::{ByteReader, put_u32, put_u64};
+use crate::codec::{ByteReader, put_u32, put_u64};
 use warren_model::mutant;
 
 const LAYOUT: u8 = 1;

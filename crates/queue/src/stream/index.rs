@@ -9,7 +9,7 @@
 
 use super::tracking::Tracking;
 use super::{StreamStats, StreamTracking};
-use crate::replica::index::FIRST_POSITION;
+use crate::types::FIRST_POSITION;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::VecDeque;
 use warren_model::stream::{StreamPayload, StreamSettings, StreamStart};
@@ -35,10 +35,10 @@ pub struct StreamCursor {
 
 /// The start of a block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(super) struct Mark {
-    pub(super) at: StreamCursor,
+pub(crate) struct Mark {
+    pub(crate) at: StreamCursor,
     /// The size of all earlier entries, including removed ones.
-    pub(super) bytes: u64,
+    pub(crate) bytes: u64,
     pub(super) segment: u64,
 }
 
@@ -68,9 +68,9 @@ pub enum StreamChange {
 pub struct StreamIndex {
     pub(super) layout: StreamLayout,
     /// Never empty. The first mark is at or before `first_offset`.
-    pub(super) marks: VecDeque<Mark>,
+    pub(crate) marks: VecDeque<Mark>,
     /// The place after the last entry.
-    pub(super) end: Mark,
+    pub(crate) end: Mark,
     pub(super) first_offset: u64,
     /// The offset of the first entry of the last run.
     pub(super) last_chunk: u64,
@@ -170,7 +170,7 @@ impl StreamIndex {
         }
     }
 
-    pub(super) fn last_chunk_offset(&self) -> u64 {
+    pub(crate) fn last_chunk_offset(&self) -> u64 {
         self.last_chunk.max(self.first_offset)
     }
 
@@ -249,17 +249,17 @@ impl StreamIndex {
     }
 
     /// Returns the index of the mark whose block holds `offset`, or of the nearest one.
-    pub(super) fn block_of(&self, offset: u64) -> usize {
+    pub(crate) fn block_of(&self, offset: u64) -> usize {
         (self.marks.partition_point(|mark| mark.at.offset <= offset)).saturating_sub(1)
     }
 
     /// Returns the index of the first mark whose block may hold entries from `time_ms` on.
-    pub(super) fn block_at(&self, time_ms: u64) -> usize {
+    pub(crate) fn block_at(&self, time_ms: u64) -> usize {
         (self.marks.partition_point(|mark| mark.at.time_ms < time_ms)).saturating_sub(1)
     }
 
     /// Returns the place at which the block of the mark with this index ends.
-    pub(super) fn block_end(&self, block: usize) -> Mark {
+    pub(crate) fn block_end(&self, block: usize) -> Mark {
         *self.marks.get(block + 1).unwrap_or(&self.end)
     }
 

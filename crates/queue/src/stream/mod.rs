@@ -5,8 +5,9 @@
 //! that maps offsets and times to positions, deduplicates publishers and stores offsets.
 //!
 //! Readers pull. Each [`StreamRequest::Read`] carries the reader's place, so a new leader needs
-//! nothing from its predecessor. The leader turns the request into a [`StreamRead`], which the
-//! queue worker performs. A follower can do the same for the offsets that it has applied.
+//! nothing from its predecessor. The leader turns the request into a
+//! [`StreamRead`](crate::stream_read::StreamRead), which the queue worker performs. A follower can do
+//! the same for the offsets that it has applied.
 //!
 //! Invariant: offsets are assigned when an entry is applied. They start at 0, have no gaps and
 //! never change, and only applied entries can be read. Only damage to every copy of an entry leaves
@@ -17,7 +18,6 @@ mod format;
 mod index;
 mod pages;
 mod protocol;
-pub(crate) mod read;
 mod tracking;
 
 pub use batch::StreamBatch;
@@ -26,5 +26,4 @@ pub use protocol::{
     ReadRequest, ReaderLabel, ReaderProgress, ReaderStats, StreamQuery, StreamRequest,
     StreamResponse, StreamStats, StreamTracking,
 };
-pub use read::{StoredValues, StreamRead, StreamStorage};
 pub use tracking::NAMES_MAX;

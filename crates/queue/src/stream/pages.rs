@@ -7,7 +7,7 @@
 
 use super::StreamIndex;
 use super::index::Mark;
-use crate::format::codec::ByteReader;
+use crate::codec::ByteReader;
 
 const MARKS_PER_PAGE: usize = 32;
 

@@ -19,7 +19,7 @@ use parking_lot::RwLock;
 use std::ops::Range;
 use std::sync::Arc;
 use warren_model::QueueId;
-use warren_queue::stream::StoredValues;
+use warren_queue::stream_read::StoredValues;
 use warren_storage::{Space, StorageError};
 
 /// The most that is read beyond the requested bytes.

@@ -1,10 +1,10 @@
 //! Tests of the causes logged for removals and requeues, and of their effects.
 
 use super::harness::{GETTER, NODE, QUEUE, Rig, SESSION};
-use crate::message::cause::ChangeCause;
 use crate::protocol::QueueRequestKind;
 use crate::replica::shard::{ApplyEffect, ShardState};
 use crate::testing::plain;
+use crate::types::cause::ChangeCause;
 use warren_model::{FeatureLevel, QueueSettings, Settlement};
 
 /// Removes or requeues messages in several ways, and returns the positions and causes that a

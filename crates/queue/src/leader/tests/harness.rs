@@ -7,12 +7,13 @@ use crate::leader::{
     RecordSource, RecordStorage, StepContext, StepTime,
 };
 use crate::protocol::*;
-use crate::replica::delivery_state::DeathReason;
 use crate::replica::index::{ExtentLocation, QueueIndex};
 use crate::replica::refusals::Refusals;
 use crate::replica::shard::ShardState;
 use crate::stats::{MessageCounts, QueueGauges};
+use crate::stream_read::RecentEntries;
 use crate::testing::{TestMessage, number_of};
+use crate::types::delivery_state::DeathReason;
 use crate::{DeadLetter, DeadLetterOutcome, stored};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -89,6 +90,12 @@ impl RecordStorage for &TestEnv {
     }
 }
 
+impl RecentEntries for TestEnv {
+    fn recent_entry(&self, index: u64) -> Option<&Bytes> {
+        self.log.get(index as usize).filter(|_| self.is_warm)
+    }
+}
+
 impl LeaderEnv for TestEnv {
     fn definition(&self, queue: QueueId) -> Option<QueueDefinition> {
         (queue == QUEUE).then(|| QueueDefinition {
@@ -97,10 +104,6 @@ impl LeaderEnv for TestEnv {
             auto_delete: self.auto_delete,
             settings: self.settings.clone().into(),
         })
-    }
-
-    fn recent_entry(&self, index: u64) -> Option<&Bytes> {
-        self.log.get(index as usize).filter(|_| self.is_warm)
     }
 
     fn peer_activity(&self, _: NodeId) -> Option<u64> {

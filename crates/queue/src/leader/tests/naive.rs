@@ -4,8 +4,8 @@
 use super::harness::{GETTER, QUEUE, Received, Rig};
 use crate::DeadLetterOutcome;
 use crate::protocol::QueueRequestKind;
-use crate::replica::delivery_state::DeathReason;
 use crate::testing::{TestMessage, plain};
+use crate::types::delivery_state::DeathReason;
 use std::cmp::Reverse;
 use warren_model::queue_settings::{DeadLetterTarget, Overflow};
 use warren_model::{QueueSettings, Settlement};

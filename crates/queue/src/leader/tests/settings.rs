@@ -3,8 +3,8 @@
 use super::harness::{Rig, SESSION};
 use crate::DeadLetterOutcome;
 use crate::protocol::{MessageSet, QueueOperation, QueueRequestKind, QueueResponse, ToSession};
-use crate::replica::delivery_state::DeathReason;
 use crate::testing::{TestMessage, headers_of, plain};
+use crate::types::delivery_state::DeathReason;
 use warren_model::queue_settings::{DeadLetterTarget, DelayedRetry, Overflow};
 use warren_model::{FeatureLevel, QueueSettings, Settlement};
 

@@ -4,9 +4,9 @@ use super::harness::{QUEUE, Rig, TestEnv};
 use crate::leader::RecordSource;
 use crate::protocol::{PublishItem, QueueRequestKind, QueueResponse};
 use crate::stream::{
-    NAMES_MAX, ReadRequest, StoredValues, StreamBatch, StreamQuery, StreamRequest, StreamResponse,
-    StreamStats, StreamStorage,
+    NAMES_MAX, ReadRequest, StreamBatch, StreamQuery, StreamRequest, StreamResponse, StreamStats,
 };
+use crate::stream_read::{StoredValues, StreamStorage};
 use bytes::Bytes;
 use std::num::NonZeroU64;
 use std::ops::Range;

@@ -26,11 +26,11 @@
 
 use super::journal::Journal;
 use super::{DeliveryHorizon, Extent, ExtentLocation, ExtentSummary, QueueIndex};
-use crate::format::codec::{ByteReader, put_consumer, put_u32, put_u64};
-use crate::replica::delivery_state::DeliveryState;
-use crate::replica::delivery_state::DeliveryStateMap;
-use crate::replica::keys::KeyIndex;
+use crate::codec::{ByteReader, put_consumer, put_u32, put_u64};
 use crate::stream::StreamIndex;
+use crate::types::delivery_state::DeliveryState;
+use crate::types::delivery_state::DeliveryStateMap;
+use crate::types::keys::KeyIndex;
 use std::ops::Range;
 use warren_model::FeatureLevel;
 

@@ -22,9 +22,9 @@
 //! constant number of times on average.
 
 use super::{ExtentLocation, QueueIndex};
-use crate::format::codec::{ByteReader, put_u32, put_u64};
-use crate::replica::delivery_state::DeliveryState;
-use crate::replica::keys::{KeyIndex, KeyUpdate};
+use crate::codec::{ByteReader, put_u32, put_u64};
+use crate::types::delivery_state::DeliveryState;
+use crate::types::keys::{KeyIndex, KeyUpdate};
 use warren_model::FeatureLevel;
 
 const MESSAGES: u8 = 1;

@@ -13,28 +13,25 @@
 
 mod extent;
 mod format;
-mod horizon;
 mod journal;
 mod prune;
 mod stream;
 mod usage;
 
 pub use extent::{Extent, ExtentLocation, ExtentSummary};
-pub use horizon::DeliveryHorizon;
-pub(crate) use horizon::Sequence;
 pub use journal::JournalUpdate;
 pub use usage::IndexUsage;
 
-use crate::replica::delivery_state::DeliveryState;
-use crate::replica::delivery_state::DeliveryStateMap;
-use crate::replica::keys::{KeyIndex, KeyUpdate};
 use crate::stream::StreamIndex;
+use crate::types::FIRST_POSITION;
+use crate::types::delivery_state::DeliveryState;
+use crate::types::delivery_state::DeliveryStateMap;
+use crate::types::horizon::DeliveryHorizon;
+use crate::types::keys::{KeyIndex, KeyUpdate};
 use journal::Journal;
 use std::collections::VecDeque;
 use warren_model::ConsumerId;
 
-/// The first position of a queue. Position 0 is never used.
-pub(crate) const FIRST_POSITION: u64 = 1;
 /// The `delivered_to` value of a queue that has had a consumer: any current or future message may
 /// have been delivered.
 pub const USED_BY_CONSUMERS: u64 = u64::MAX;

@@ -1,8 +1,8 @@
 //! Operations on ranges of positions, for replicas that catch up by snapshot.
 
 use super::{Extent, FIRST_POSITION, QueueIndex};
-use crate::replica::keys::KeyIndex;
 use crate::stream::StreamChange;
+use crate::types::keys::KeyIndex;
 use std::ops::Range;
 
 impl QueueIndex {

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::replica::index::ExtentSummary;
-use crate::replica::keys::{KeyHolder, MessageKey, WITH_MESSAGE};
+use crate::types::keys::{KeyHolder, MessageKey, WITH_MESSAGE};
 use warren_test_support::Rng;
 
 const BEFORE_JOURNALS: FeatureLevel = FeatureLevel(FeatureLevel::INDEX_JOURNALS.0 - 1);

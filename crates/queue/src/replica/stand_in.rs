@@ -1,12 +1,12 @@
 //! Builds a stand-in for a log entry that cannot be read, from the stored values of its live
 //! messages.
 //!
-//! [`record_at`](super::entry::record_at) finds each of those messages in the stand-in where the
+//! [`record_at`](crate::format::entry::record_at) finds each of those messages in the stand-in where the
 //! index says that it is, so deliveries, moves and snapshots can use it like the entry. It holds no
 //! operations, and must never be applied or written to a log.
 
-use super::entry::ITEM_BYTES;
-use super::stored;
+use crate::format::entry::ITEM_BYTES;
+use crate::format::stored;
 use crate::replica::index::{Extent, ExtentLocation};
 use bytes::Bytes;
 use std::collections::BTreeMap;

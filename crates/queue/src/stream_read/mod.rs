@@ -8,13 +8,14 @@
 
 mod gap;
 
-use super::{ReadRequest, StreamBatch, StreamCursor, StreamIndex, StreamRequest, StreamResponse};
 use crate::format::entry::record_at;
 use crate::format::stored;
-use crate::leader::LeaderEnv;
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
 use crate::replica::index::{Extent, ExtentLocation, QueueIndex};
 use crate::replica::shard::ShardState;
+use crate::stream::{
+    ReadRequest, StreamBatch, StreamCursor, StreamIndex, StreamRequest, StreamResponse,
+};
 use bytes::Bytes;
 use gap::Gap;
 use std::ops::Range;
@@ -33,6 +34,12 @@ const LOG_BYTES_MAX: usize = 16 << 20;
 /// The bounds of one read of stored values. The upper one keeps them in the CPU's cache.
 const PIECE_BYTES_MIN: usize = 16 << 10;
 const PIECE_BYTES_MAX: usize = 256 << 10;
+
+/// The newest entries of a shard's log, which the queue worker keeps in memory.
+pub trait RecentEntries {
+    /// Returns the payload of an applied log entry, if it is recent enough to be cached.
+    fn recent_entry(&self, index: u64) -> Option<&Bytes>;
+}
 
 /// The data of a shard on disk. The methods may block, and return `None` if the data cannot be read.
 pub trait StreamStorage {
@@ -112,7 +119,7 @@ pub(crate) struct ReadSource<'a> {
     queue: QueueId,
     index: &'a QueueIndex,
     pub(crate) stream: &'a StreamIndex,
-    env: &'a dyn LeaderEnv,
+    recent: &'a dyn RecentEntries,
     pub(crate) term: u64,
 }
 
@@ -121,7 +128,7 @@ impl<'a> ReadSource<'a> {
     pub(crate) fn new(
         queue: QueueId,
         state: &'a ShardState,
-        env: &'a dyn LeaderEnv,
+        recent: &'a dyn RecentEntries,
         term: u64,
     ) -> Option<Self> {
         let index = state.queue(queue)?;
@@ -129,7 +136,7 @@ impl<'a> ReadSource<'a> {
             queue,
             index,
             stream: index.stream()?,
-            env,
+            recent,
             term,
         })
     }
@@ -142,7 +149,7 @@ impl<'a> ReadSource<'a> {
     /// Plans a read of an offset that the stream has reached.
     pub(crate) fn read(&self, to: (SessionId, u64), request: ReadRequest) -> StreamRead {
         let (stream, marks) = (self.stream, &self.stream.marks);
-        let offset = request.offset.max(stream.first_offset);
+        let offset = request.offset.max(stream.first_offset());
         let mark = marks[stream.block_of(offset)];
         let is_closer = |at: &StreamCursor| (mark.at.offset..=offset).contains(&at.offset);
         let start = request.cursor.filter(is_closer).unwrap_or(mark.at);
@@ -166,7 +173,7 @@ impl<'a> ReadSource<'a> {
         let (stream, block) = (self.stream, self.stream.block_at(time_ms));
         let (start, until) = (stream.marks[block].at, stream.block_end(block).at.position);
         let goal = Goal::Timestamp(time_ms);
-        self.plan(to, (start, until, usize::MAX), stream.first_offset, goal)
+        self.plan(to, (start, until, usize::MAX), stream.first_offset(), goal)
     }
 
     fn plan(
@@ -210,7 +217,7 @@ impl<'a> ReadSource<'a> {
             location: extent.location,
             arrived_ms: extent.summary.arrived_ms,
             cached: match extent.location {
-                ExtentLocation::Entry { index, .. } => self.env.recent_entry(index).cloned(),
+                ExtentLocation::Entry { index, .. } => self.recent.recent_entry(index).cloned(),
                 ExtentLocation::Stored => None,
             },
         }
@@ -223,7 +230,7 @@ impl StreamRead {
     pub fn on_follower(
         request: &QueueRequest,
         state: &ShardState,
-        env: &dyn LeaderEnv,
+        recent: &dyn RecentEntries,
         term: u64,
     ) -> Option<Self> {
         let QueueRequestKind::Stream(operation) = &request.kind else {
@@ -232,7 +239,7 @@ impl StreamRead {
         let StreamRequest::Read(read) = &**operation else {
             return None;
         };
-        let source = ReadSource::new(request.queue, state, env, term)?;
+        let source = ReadSource::new(request.queue, state, recent, term)?;
         (source.has_reached(read)).then(|| source.read((request.session, request.id), read.clone()))
     }
 

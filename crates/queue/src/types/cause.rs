@@ -3,7 +3,7 @@
 //! From feature level 4, the shard's log records a cause with each change, so every replica can
 //! trace a message's history. The variant names appear in the `warren::messages` trace log.
 
-use crate::replica::delivery_state::DeathReason;
+use crate::types::delivery_state::DeathReason;
 use warren_model::FeatureLevel;
 
 /// Why a message was removed or changed state.

@@ -13,7 +13,7 @@
 //! Cost: O(log keys) per operation, and about 110 bytes per key, however long the original is. A key
 //! with a TTL takes 30 more.
 
-use crate::format::codec::{ByteReader, put_u32, put_u64};
+use crate::codec::{ByteReader, put_u32, put_u64};
 use std::collections::BTreeMap;
 use std::ops::Range;
 

@@ -9,8 +9,8 @@
 //! days of each other.
 
 use super::{DeliveryStateMap, PAGE_LEN, Page, bits_below};
-use crate::format::codec::{ByteReader, put_u32, put_u64};
-use crate::replica::delivery_state::DeliveryState;
+use crate::codec::{ByteReader, put_u32, put_u64};
+use crate::types::delivery_state::DeliveryState;
 use std::ops::Range;
 
 impl DeliveryStateMap {
@@ -100,7 +100,7 @@ impl Page {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::delivery_state::DeliveryPhase;
+    use crate::types::delivery_state::DeliveryPhase;
 
     #[test]
     fn pages_match_golden_bytes() {

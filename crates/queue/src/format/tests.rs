@@ -2,13 +2,13 @@
 //! `golden.txt` has one line for each format; add a line for each new one.
 
 use crate::format::entry::{EntryBuilder, MessageSpan};
-use crate::message::cause::ChangeCause;
 use crate::protocol::*;
-use crate::replica::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use crate::replica::index::QueueIndex;
-use crate::replica::refusals::RefusedItems;
 use crate::replica::shard::ShardState;
 use crate::testing::{TestMessage, plain};
+use crate::types::cause::ChangeCause;
+use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
+use crate::types::refused_items::RefusedItems;
 use bytes::Bytes;
 use rkyv::rancor::Error;
 use warren_model::{

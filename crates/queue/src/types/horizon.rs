@@ -5,7 +5,7 @@
 //! horizon   bounds (4) { sequence (2) bound (8) }*
 //! ```
 
-use crate::format::codec::{ByteReader, put_u32, put_u64};
+use crate::codec::{ByteReader, put_u32, put_u64};
 
 /// Messages of a queue whose first deliveries follow the order of a *key*.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]

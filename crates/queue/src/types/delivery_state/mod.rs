@@ -13,7 +13,7 @@ mod map;
 
 pub use map::DeliveryStateMap;
 
-use crate::format::codec::ByteReader;
+use crate::codec::ByteReader;
 use rkyv::{Archive, Deserialize, Serialize};
 
 /// Why a message is dead-lettered.

@@ -9,7 +9,7 @@
 
 mod format;
 
-use crate::replica::delivery_state::{DeliveryPhase, DeliveryState};
+use crate::types::delivery_state::{DeliveryPhase, DeliveryState};
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Range;
@@ -215,8 +215,8 @@ fn bits_below(count: u64) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::format::codec::ByteReader;
-    use crate::replica::delivery_state::DeathReason;
+    use crate::codec::ByteReader;
+    use crate::types::delivery_state::DeathReason;
     use warren_test_support::Rng;
 
     fn random_state(random: &mut Rng) -> DeliveryState {

@@ -1,0 +1,10 @@
+//! The values that log entries, replicas and the leader share, with their stored formats.
+
+pub mod cause;
+pub mod delivery_state;
+pub(crate) mod horizon;
+pub(crate) mod keys;
+pub(crate) mod refused_items;
+
+/// The first position of a queue. Position 0 is never used.
+pub(crate) const FIRST_POSITION: u64 = 1;
