@@ -49,12 +49,13 @@ mod shards;
 #[cfg(test)]
 mod tests;
 
+pub use health::election_log::ElectionLog;
 pub use health::{DiskState, NodeHealth};
 pub use metadata::{
-    Config, MemberStatus, Metadata, OpenError, ProposeError, Proposed, SharedTable, Status,
+    Config, MemberStatus, Metadata, MetadataHooks, OpenError, ProposeError, Proposed, SharedTable,
+    Status,
 };
 pub use raft::blocking::BlockingPool;
-pub use raft::election_log::ElectionLog;
 pub use raft::snapshot_sender::{IncrementalSnapshot, ShardSnapshot};
 pub use recovery::{
     DataGenerations, RollbackStatus, StateComparison, StateDifference, StateSample, Verdict,
@@ -64,25 +65,3 @@ pub use shards::{
     ChangeError, Committed, ElectionStatus, Leadership, LogPosition, Replica, ReplicaStatus,
     ShardOpenError, ShardStatus, Shards, ShardsConfig,
 };
-
-/// Callbacks from the metadata group to its node. Those about entries are called in log order from
-/// the task that applies the log. None may block.
-pub trait MetadataHooks: Send + Sync + 'static {
-    /// Called after an entry has been applied to the table and before it is acknowledged or
-    /// reported to the leader.
-    fn applied(&self, index: u64, events: &[warren_routing::TableEvent]);
-
-    /// Called before [`Self::applied`] with the changes of a command, on one node of the cluster
-    /// and not again after a restart. That node is the proposer, or a survivor if the command marks
-    /// its proposer down. `sequence` identifies the proposal to [`crate::Metadata::author`].
-    fn report_changes(&self, _sequence: u64, _changes: &[warren_routing::RecordChange]) {}
-
-    /// Called when [`Metadata::is_table_confirmed`] has become true.
-    fn table_confirmed(&self) {}
-
-    /// Called after a snapshot has replaced the whole table. This node has not seen the individual
-    /// entries, so all state derived from the table must be rebuilt.
-    fn replaced(&self, index: u64) {
-        self.applied(index, &[]);
-    }
-}

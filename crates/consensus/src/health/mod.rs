@@ -14,6 +14,8 @@
 //! Such a replica still acknowledges heartbeats, so a leader keeps its lease when all disks stall.
 //! Nothing here affects safety. While the local disk works, each check costs one atomic load.
 
+pub(crate) mod election_log;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -21,7 +23,7 @@ use parking_lot::RwLock;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::NodeId;
 
-use crate::raft::election_log::ElectionLog;
+use election_log::ElectionLog;
 
 /// Whether a node's disk completes its operations. Nodes send it to each other.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]

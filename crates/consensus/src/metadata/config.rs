@@ -7,8 +7,9 @@ use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
 use warren_storage::StorageError;
 use warren_transport::{PeerAddress, RoundTripMax};
 
+use crate::health::NodeHealth;
+use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::Malformed;
-use crate::{BlockingPool, NodeHealth};
 
 /// Configuration of this node's member of the metadata group.
 #[derive(Clone, Debug)]

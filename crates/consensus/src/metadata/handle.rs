@@ -23,6 +23,7 @@ use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
 use warren_storage::StorageError;
 use warren_transport::{Frame, Hello, ReplyTo, TrafficClass, Transport};
 
+use crate::metadata::Raft;
 use crate::metadata::batcher::{ProposalBatcher, SharedLeaseTable};
 use crate::metadata::config::{Config, ProposeError};
 use crate::metadata::lease::holder::Lease;
@@ -35,9 +36,10 @@ use crate::raft::election_gate::ElectionGate;
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order;
 use crate::raft::log::RaftLog;
+use crate::raft::messages::{LeaderHint, Reply, Request};
 use crate::raft::vote_policy::VotePolicy;
-use crate::raft::wire::{LeaderHint, Reply, ReplySender, Request, Wire, WireSlot};
-use crate::raft::{CallbackResponder, LeaderId, Payload, Raft, Spawner, WriteResult};
+use crate::raft::wire::{ReplySender, Wire, WireSlot};
+use crate::raft::{CallbackResponder, LeaderId, Payload, Spawner, WriteResult};
 use crate::recovery::{DataGenerations, RollbackStatus, StateDifference};
 
 /// Handle to this node's member of the metadata group. Clones refer to one member.

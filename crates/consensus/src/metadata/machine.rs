@@ -33,7 +33,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftStateMachine, Snapshot};
 use openraft::{OptionalSend, RaftSnapshotBuilder};
@@ -42,19 +41,20 @@ use rkyv::rancor;
 use warren_model::mutant;
 use warren_model::{Command, CommandOutcome, FeatureLevel, Incarnation, NodeId};
 use warren_routing::{NodeRecord, Table};
-use warren_storage::{Scan, Space, StateStore, StorageError, Write};
+use warren_storage::{Space, StateStore, StorageError, Write};
 
+use crate::metadata::MetadataHooks;
 use crate::metadata::config::OpenError;
 use crate::metadata::dedup::{Dedup, DedupVerdict, KeyChange};
 use crate::metadata::shared_table::SharedTable;
+use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::{
     Decision, EntryResults, LogIdRecord, Malformed, MembershipRecord, ProposalBatch, VERSION,
     strip_version,
 };
-use crate::raft::snapshot_sender::ShardSnapshot;
+use crate::raft::snapshot_data::SnapshotData;
 use crate::raft::{EntryPayload, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::recovery::StateSample;
-use crate::{BlockingPool, MetadataHooks};
 use checksum::RecordVerifier;
 use digest_history::DigestHistory;
 
@@ -119,32 +119,6 @@ struct AppliedState {
 struct RestoredState {
     table: Table,
     position: AppliedState,
-}
-
-/// The contents of a snapshot, for both kinds of group.
-pub(crate) enum SnapshotData {
-    /// The state store itself, synced in place.
-    Durable,
-    /// A consistent scan of the state store, to be sent to a peer.
-    Scan(Scan),
-    /// A scan of a shard's state that the replica is still preparing.
-    PendingScan(BoxFuture<'static, Result<ShardSnapshot, StorageError>>),
-    /// Records received from the leader.
-    Received(Vec<(Bytes, Bytes)>),
-    /// Records received from the leader and already staged in a shard's replica.
-    Staged,
-}
-
-impl std::fmt::Debug for SnapshotData {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self {
-            SnapshotData::Durable => "Durable",
-            SnapshotData::Scan(_) => "Scan",
-            SnapshotData::PendingScan(_) => "PendingScan",
-            SnapshotData::Staged => "Staged",
-            SnapshotData::Received(_) => "Received",
-        })
-    }
 }
 
 impl MetadataMachine {

@@ -7,11 +7,13 @@ mod damage;
 mod dedup;
 mod election_timer;
 mod handle;
+mod hooks;
 mod lease;
 pub(crate) mod machine;
 mod membership;
 mod open;
 mod proposer;
+mod restored_backup;
 mod serve;
 mod shared_table;
 mod snapshots;
@@ -22,6 +24,10 @@ pub use config::{Config, OpenError, ProposeError};
 pub use handle::Metadata;
 pub(crate) use handle::MetadataCore;
 use handle::{BOOTSTRAP, DUTIES, PRESENCE};
+pub use hooks::MetadataHooks;
 pub use proposer::Proposed;
 pub use shared_table::SharedTable;
 pub use status::{MemberStatus, Status};
+
+/// The metadata group's openraft instance.
+pub(crate) type Raft = openraft::Raft<crate::raft::TypeConfig, machine::MetadataMachine>;

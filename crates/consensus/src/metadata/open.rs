@@ -12,7 +12,8 @@ use tokio::sync::watch;
 use warren_model::{FeatureLevel, NodeId};
 use warren_transport::{Frame, TrafficClass};
 
-use crate::MetadataHooks;
+use crate::metadata::MetadataHooks;
+use crate::metadata::Raft;
 use crate::metadata::batcher::{ProposalBatcher, SharedLeaseTable};
 use crate::metadata::config::{Config, OpenError};
 use crate::metadata::lease::holder::Lease;
@@ -25,11 +26,12 @@ use crate::raft::election_gate::ElectionGate;
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::log::verify::verify_state;
 use crate::raft::log::{METADATA, OpenFailure, RaftLog};
+use crate::raft::messages::Notification;
 use crate::raft::network::{GroupNetwork, NetworkConfig};
 use crate::raft::vote_policy::VotePolicy;
-use crate::raft::wire::{Notification, WireSlot};
-use crate::raft::{LogId, Raft, Spawner};
-use crate::recovery::DataGenerations;
+use crate::raft::wire::WireSlot;
+use crate::raft::{LogId, Spawner};
+use crate::recovery::{DataGenerations, RecoveryConfig};
 
 impl Metadata {
     /// Restores the table from storage and prepares this node's member of the group. The node
@@ -76,7 +78,7 @@ impl Metadata {
         let network = GroupNetwork {
             wire: Arc::clone(&wire),
             config: NetworkConfig::metadata(config.heartbeat * 5),
-            generations: generations.clone(),
+            bounds: Arc::new(generations.clone()),
             blocking: config.blocking,
             // Not throttled: the table is small, and a node cannot route until it has it.
             throttle: Arc::default(),
@@ -86,14 +88,14 @@ impl Metadata {
             on_no_space: None,
         };
         let spawner = Spawner::new(config.seed ^ config.node.0);
-        let raft = build_raft(&config, &spawner, &network, &log, &machine).await?;
+        let raft = build_raft(&config, &spawner, &network, &log, &machine, &generations).await?;
         generations.add_group(METADATA, raft.metrics());
         let last_cleared = log.last_cleared();
         let last_cleared = last_cleared.map_err(|error| OpenError::Raft(error.to_string()))?;
         let elections = ElectionGate::new(
             raft.clone(),
             METADATA,
-            generations.clone(),
+            Arc::new(generations.clone()),
             log.last_id(),
             last_cleared,
         );
@@ -155,7 +157,14 @@ fn prepare_rollback_check(
         config.may_be_restored = true;
         members.entry(witness).or_insert(true);
     }
-    generations.open(config, members, machine.applied())
+    let check = RecoveryConfig {
+        name: &config.name,
+        incarnation: config.incarnation,
+        may_be_restored: config.may_be_restored,
+        // Wait as long as it takes for an unresponsive node to be marked down.
+        report_timeout: config.lease + config.node_down_after,
+    };
+    generations.open(&check, members, machine.applied())
 }
 
 /// Builds openraft. If an entry after the stored table is damaged, suspends the log so that a peer
@@ -166,6 +175,7 @@ async fn build_raft(
     network: &GroupNetwork,
     log: &RaftLog,
     machine: &MetadataMachine,
+    generations: &DataGenerations,
 ) -> Result<Raft, OpenError> {
     let raft_config = Arc::new(raft_config(config)?);
     let build = || {
@@ -183,7 +193,7 @@ async fn build_raft(
         Err(OpenFailure::Damaged(index)) => index,
         Err(OpenFailure::Other(reason)) => return Err(OpenError::Raft(reason)),
     };
-    let members = awaited_members(config, machine, network.generations.storage().log());
+    let members = awaited_members(config, machine, generations.storage().log());
     if members.len().max(config.names().len()) < 2 {
         log.payload(index)?;
         return Err(OpenError::Raft(format!("failed to read log entry {index}")));

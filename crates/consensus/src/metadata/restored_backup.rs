@@ -17,11 +17,12 @@ use warren_model::ring::SHARDS_MAX;
 use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_transport::Hello;
 
-use crate::metadata::MetadataCore;
+use super::MetadataCore;
 use crate::raft::log::{self, METADATA, RaftLog};
-use crate::raft::wire::{Members, Reply, Request};
+use crate::raft::messages::{Members, Reply, Request};
+use crate::raft::position::RaftPosition;
 use crate::recovery::RollbackStatus;
-use crate::recovery::vote_bound::{RaftPosition, VoteLowerBounds};
+use crate::recovery::vote_bound::VoteLowerBounds;
 
 /// Polling intervals: the first applies while reports are missing, the second while the node
 /// catches up.

@@ -16,11 +16,14 @@ use warren_transport::{Frame, Hello, TrafficClass};
 
 use crate::metadata::lease::table::{AppliedReport, LeaseRefusal};
 use crate::metadata::{BOOTSTRAP, MetadataCore};
+use crate::raft::bulk::unpack_entries;
 use crate::raft::entry::{Malformed, Proposal};
 use crate::raft::log::METADATA;
+use crate::raft::messages::{Notification, Reply, Request};
+use crate::raft::position::LowerBounds;
 use crate::raft::serve;
 use crate::raft::vote_policy::VoteKind;
-use crate::raft::wire::{Notification, Reply, ReplySender, Request, unpack_entries};
+use crate::raft::wire::ReplySender;
 
 impl MetadataCore {
     pub(crate) fn admit(&self, peer: &Hello) -> Result<(), String> {

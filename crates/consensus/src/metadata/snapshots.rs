@@ -11,9 +11,12 @@ use openraft::storage::Snapshot;
 use warren_model::NodeId;
 
 use crate::metadata::MetadataCore;
-use crate::metadata::machine::{SnapshotData, checksum};
+use crate::metadata::machine::checksum;
+use crate::raft::bulk::unpack_records;
 use crate::raft::entry::Malformed;
-use crate::raft::wire::{Reply, ReplySender, SnapshotEnd, unpack_records};
+use crate::raft::messages::{Reply, SnapshotEnd};
+use crate::raft::snapshot_data::SnapshotData;
+use crate::raft::wire::ReplySender;
 use crate::raft::{LogId, SnapshotMeta};
 
 /// A partially received snapshot.
@@ -126,8 +129,8 @@ impl MetadataCore {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::bulk::pack_record;
     use crate::raft::entry::{MembershipRecord, VoteRecord};
-    use crate::raft::wire::pack_record;
 
     fn part(key: &str) -> Bytes {
         let mut bulk = Vec::new();

@@ -11,10 +11,11 @@ use warren_routing::{ApplyOutput, Table};
 use warren_storage::Storage;
 use warren_transport::successor_cluster;
 
-use super::{LogEnd, sole_membership};
-use crate::SharedTable;
+use super::LogEnd;
+use crate::metadata::SharedTable;
 use crate::metadata::machine::offline;
 use crate::raft::log::{METADATA, RaftLog};
+use crate::raft::sole_membership;
 use crate::raft::{LogId, Member};
 use crate::recovery::generations::ROLLBACK_RECORDS;
 

@@ -16,18 +16,8 @@ pub use checkpoint::{checkpointed_entry, verify_checkpoint};
 pub use metadata::StoredMetadata;
 pub use shard::{StoredShardLog, discard_shard, make_sole_voter};
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::io;
-
-use warren_model::NodeId;
-
-use crate::raft::{LogId, Member, Membership};
+use crate::raft::LogId;
 
 /// How far one copy of a group reaches. Only copies of the same group are comparable.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LogEnd(LogId);
-
-pub(crate) fn sole_membership(node: NodeId, member: Member) -> io::Result<Membership> {
-    let (voters, members) = (BTreeSet::from([node]), BTreeMap::from([(node, member)]));
-    Membership::new(vec![voters], members).map_err(io::Error::other)
-}

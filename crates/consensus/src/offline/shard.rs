@@ -8,9 +8,10 @@ use bytes::Bytes;
 use warren_model::{NodeId, ShardId};
 use warren_storage::{Storage, StorageError};
 
-use super::{LogEnd, sole_membership};
+use super::LogEnd;
 use crate::raft::entry::Malformed;
 use crate::raft::log::{RaftLog, group_of, is_being_cleared};
+use crate::raft::sole_membership;
 use crate::raft::{EntryPayload, LogId, Member, StoredMembership};
 use crate::shards::ShardPosition;
 

@@ -21,8 +21,8 @@ use openraft::storage::RaftStateMachine;
 use parking_lot::Mutex;
 use warren_model::mutant;
 
+use crate::raft::position::LowerBounds;
 use crate::raft::{LogId, TypeConfig};
-use crate::recovery::DataGenerations;
 
 /// The id of a log's last entry, which `RaftLog` keeps current.
 pub(crate) type LastLogId = Arc<Mutex<Option<LogId>>>;
@@ -30,7 +30,7 @@ pub(crate) type LastLogId = Arc<Mutex<Option<LogId>>>;
 /// Enables and disables the elections of one replica.
 pub(crate) struct ElectionGate {
     group: u64,
-    generations: DataGenerations,
+    bounds: Arc<dyn LowerBounds>,
     last: LastLogId,
     enable: Box<dyn Fn(bool) + Send + Sync>,
     state: Mutex<GateState>,
@@ -53,13 +53,13 @@ impl ElectionGate {
     pub(crate) fn new<M: RaftStateMachine<TypeConfig>>(
         raft: openraft::Raft<TypeConfig, M>,
         group: u64,
-        generations: DataGenerations,
+        bounds: Arc<dyn LowerBounds>,
         last: LastLogId,
         last_cleared: Option<LogId>,
     ) -> Self {
         Self {
             group,
-            generations,
+            bounds,
             last,
             enable: Box::new(move |is_enabled| raft.runtime_config().elect(is_enabled)),
             state: Mutex::new(GateState {
@@ -95,7 +95,7 @@ impl ElectionGate {
     }
 
     fn reaches(&self, required: Option<LogId>) -> bool {
-        let bound = self.generations.enforced_bound(self.group);
+        let bound = self.bounds.enforced_bound(self.group);
         let required = required.max(bound.and_then(|bound| bound.last()));
         *self.last.lock() >= required || mutant!(StandsOnOldMembership)
     }

@@ -138,11 +138,13 @@ mod tests {
     use warren_transport::{Frame, PeerAddress, RequestError, TrafficClass};
 
     use super::*;
+    use crate::DataGenerations;
+    use crate::raft::blocking::BlockingPool;
     use crate::raft::entry::proposed_payload;
+    use crate::raft::messages::{GroupId, Reply};
     use crate::raft::network::{GroupNetwork, NetworkConfig};
-    use crate::raft::wire::{GroupId, Reply, Wire, WireSlot};
+    use crate::raft::wire::{Wire, WireSlot};
     use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Member, Vote};
-    use crate::{BlockingPool, DataGenerations};
 
     /// A request's bulk size and timeout, and the sender of its reply.
     type Sent = (usize, Duration, oneshot::Sender<Frame>);
@@ -202,7 +204,7 @@ mod tests {
                 group: GroupId::Shard(ShardId(shard)),
                 ..NetworkConfig::metadata(Duration::from_millis(100))
             },
-            generations: DataGenerations::unchecked(Arc::new(Disk::new().open())),
+            bounds: Arc::new(DataGenerations::unchecked(Arc::new(Disk::new().open()))),
             blocking: BlockingPool::Threads,
             throttle: Arc::default(),
             acks: None,

@@ -1,5 +1,4 @@
-//! The messages exchanged between the members of a group, and the transport interface that this
-//! crate needs.
+//! The messages exchanged between the members of a group.
 //!
 //! A transport frame has a head and a bulk part. The head is one of:
 //! - a [`FeatureLevel`] byte and an archived [`Request`]
@@ -7,212 +6,18 @@
 //! - a version byte and an archived [`Notification`], for a one-way message
 //!
 //! A request to a shard group has a prefix before its head: the shard (`u16`, little-endian) and a
-//! byte for the format of the bulk. The bulk carries log entries ([`pack_entries`]) or snapshot
-//! records ([`pack_record`]). Everything is validated on arrival.
+//! byte for the format of the [bulk](crate::raft::bulk). Everything is validated on arrival.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::time::Duration;
-
-use bytes::{Buf, BufMut, Bytes};
-use futures::future::BoxFuture;
-use parking_lot::{Mutex, RwLock};
+use bytes::Bytes;
 use rkyv::rancor;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::{FeatureLevel, Incarnation, NodeId, ShardId};
-use warren_transport::{Frame, PeerAddress, ReplyTo, RequestError, TrafficClass, Transport};
 
 use crate::raft::entry::{
     Decision, LogIdRecord, Malformed, MembershipRecord, Proposal, VERSION, VoteRecord,
-    decode_entry, encode_entry, required_level, strip_level, strip_version,
+    required_level, strip_level, strip_version,
 };
-use crate::raft::flow_control::PeerWindow;
-use crate::raft::{Entry, EntryPayload};
-use crate::recovery::vote_bound::RaftPosition;
-
-/// The transport operations that this crate uses. Tests substitute a simulated network.
-pub(crate) trait Wire: Send + Sync + 'static {
-    /// Queues a one-way message; it may be lost.
-    fn send(&self, to: NodeId, class: TrafficClass, frame: Frame);
-    /// Sends a request and waits for its reply.
-    fn request(
-        &self,
-        to: NodeId,
-        class: TrafficClass,
-        frame: Frame,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<Frame, RequestError>>;
-    /// Sends a request on [`TrafficClass::Shard`], from and to the threads that run `shard`.
-    fn request_for_shard(
-        &self,
-        to: NodeId,
-        shard: ShardId,
-        frame: Frame,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<Frame, RequestError>>;
-    /// Returns the highest feature level that a node supports, or `None` if there is no link.
-    fn peer_level(&self, node: NodeId) -> Option<FeatureLevel>;
-    /// Returns the measured round-trip time to a node, or `None` if there is no link.
-    fn round_trip(&self, node: NodeId) -> Option<Duration>;
-    /// Whether a link to the node is up.
-    fn is_linked(&self, to: NodeId) -> bool;
-    /// Records that the heartbeat task is running.
-    fn record_tick(&self) {}
-    /// Whether a node, which may be this one, has just reported that its heartbeat task stalls.
-    fn is_stalled(&self, _node: NodeId) -> bool {
-        false
-    }
-    /// Sets the nodes to keep links to.
-    fn set_peers(&self, peers: Vec<PeerAddress>);
-    /// Sets the id of the cluster that this node belongs to.
-    fn set_cluster(&self, cluster: u128);
-}
-
-/// Holds the transport while a group runs. It is empty before the start and after the stop, which
-/// breaks the reference cycle between a group and the transport whose handler holds it.
-#[derive(Default)]
-pub(crate) struct WireSlot {
-    wire: RwLock<Option<Arc<dyn Wire>>>,
-    windows: Mutex<BTreeMap<NodeId, PeerWindow>>,
-}
-
-impl WireSlot {
-    pub(crate) fn set(&self, wire: Option<Arc<dyn Wire>>) {
-        *self.wire.write() = wire;
-    }
-
-    pub(crate) fn get(&self) -> Option<Arc<dyn Wire>> {
-        self.wire.read().clone()
-    }
-
-    /// Returns the window that all users of this slot share for bulk traffic to a peer.
-    pub(crate) fn window(&self, to: NodeId) -> PeerWindow {
-        self.windows.lock().entry(to).or_default().clone()
-    }
-
-    /// Queues a one-way message, if the group is running.
-    pub(crate) fn send(&self, to: NodeId, class: TrafficClass, frame: Frame) {
-        if let Some(wire) = self.get() {
-            wire.send(to, class, frame);
-        }
-    }
-
-    /// Sends a request, if the group is running.
-    pub(crate) fn request(
-        &self,
-        to: NodeId,
-        class: TrafficClass,
-        frame: Frame,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<Frame, RequestError>> {
-        match self.get() {
-            Some(wire) => wire.request(to, class, frame, timeout),
-            None => Box::pin(std::future::ready(Err(RequestError::Unreachable))),
-        }
-    }
-
-    /// Like [`Self::request`], but a shard's bulk traffic stays on the shard's threads.
-    pub(crate) fn request_for_group(
-        &self,
-        (to, group): (NodeId, GroupId),
-        class: TrafficClass,
-        frame: Frame,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<Frame, RequestError>> {
-        if let (GroupId::Shard(shard), TrafficClass::Shard) = (group, class)
-            && let Some(wire) = self.get()
-        {
-            return wire.request_for_shard(to, shard, frame, timeout);
-        }
-        self.request(to, class, frame, timeout)
-    }
-}
-
-impl Wire for Transport {
-    fn send(&self, to: NodeId, class: TrafficClass, frame: Frame) {
-        if let Err(error) = Transport::send(self, to, class, frame) {
-            tracing::trace!(%to, %error, "failed to send a message");
-        }
-    }
-
-    fn request(
-        &self,
-        to: NodeId,
-        class: TrafficClass,
-        frame: Frame,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<Frame, RequestError>> {
-        let transport = self.clone();
-        Box::pin(async move { transport.request(to, class, frame, timeout).await })
-    }
-
-    fn request_for_shard(
-        &self,
-        to: NodeId,
-        shard: ShardId,
-        frame: Frame,
-        timeout: Duration,
-    ) -> BoxFuture<'static, Result<Frame, RequestError>> {
-        let transport = self.clone();
-        Box::pin(async move { transport.request_for_shard(to, shard, frame, timeout).await })
-    }
-
-    fn peer_level(&self, node: NodeId) -> Option<FeatureLevel> {
-        Transport::peer_level(self, node)
-    }
-
-    fn round_trip(&self, node: NodeId) -> Option<Duration> {
-        let link = self.links().into_iter().find(|l| l.hello.node == node);
-        link.map(|link| link.rtt)
-    }
-
-    fn is_linked(&self, to: NodeId) -> bool {
-        Transport::is_linked(self, to)
-    }
-
-    fn record_tick(&self) {
-        Transport::record_tick(self);
-    }
-
-    fn is_stalled(&self, node: NodeId) -> bool {
-        Transport::is_stalled(self, node)
-    }
-
-    fn set_peers(&self, peers: Vec<PeerAddress>) {
-        Transport::set_peers(self, peers);
-    }
-
-    fn set_cluster(&self, cluster: u128) {
-        Transport::set_cluster(self, cluster);
-    }
-}
-
-/// Sends the reply to one request.
-pub(crate) enum ReplySender {
-    /// Replies over the transport.
-    Transport(ReplyTo),
-    /// Replies to a callback of the test network.
-    #[cfg(test)]
-    Call(Box<dyn FnOnce(Frame) + Send>),
-}
-
-impl ReplySender {
-    pub(crate) fn send(self, reply: &Reply) {
-        match reply.encode() {
-            Ok(head) => self.send_frame(Frame::from_head(head)),
-            // Dropping the sender signals to the requester that no reply will come.
-            Err(error) => tracing::error!(%error, "failed to encode a reply"),
-        }
-    }
-
-    pub(crate) fn send_frame(self, frame: Frame) {
-        match self {
-            ReplySender::Transport(reply_to) => reply_to.send(frame),
-            #[cfg(test)]
-            ReplySender::Call(call) => call(frame),
-        }
-    }
-}
+use crate::raft::position::RaftPosition;
 
 /// A request from one group member to another.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Debug)]
@@ -285,9 +90,9 @@ pub(crate) enum GroupId {
 /// The format of the bulk in an append to a shard group.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub(crate) enum BulkFormat {
-    /// Any number of entries, encoded by [`pack_entries`].
+    /// Any number of entries, encoded by [`pack_entries`](crate::raft::bulk::pack_entries).
     Packed,
-    /// One large entry, encoded by [`single_entry`].
+    /// One large entry, encoded by [`single_entry`](crate::raft::bulk::single_entry).
     Single,
 }
 
@@ -555,106 +360,9 @@ impl Request {
 versioned_archive!(Reply, "reply");
 versioned_archive!(Notification, "message");
 
-/// Minimum encoded size at which a received entry keeps sharing the receive buffer. For an entry
-/// this large, the rest of the pinned buffer is negligible.
-const SHARED_BYTES_MIN: usize = 64 << 10;
-
-/// Encodes entries as bulk. Each is `index u64, length u32, encoded entry`, little-endian.
-pub(crate) fn pack_entries(entries: &[Entry]) -> Result<Bytes, Malformed> {
-    let stored: Vec<Bytes> = entries
-        .iter()
-        .map(encode_entry)
-        .collect::<Result<_, Malformed>>()?;
-    let mut bulk = Vec::with_capacity(stored.iter().map(|stored| stored.len() + 12).sum());
-    for (entry, stored) in entries.iter().zip(stored) {
-        bulk.put_u64_le(entry.log_id.index);
-        bulk.put_u32_le(length(&stored)?);
-        bulk.put_slice(&stored);
-    }
-    Ok(bulk.into())
-}
-
-/// Decodes the entries in `bulk`. Their payloads share its memory.
-pub(crate) fn unpack_entries(mut bulk: Bytes) -> Result<Vec<Entry>, Malformed> {
-    let mut entries = Vec::new();
-    while !bulk.is_empty() {
-        let truncated = || Malformed::new("entries", "truncated");
-        let index = bulk.try_get_u64_le().map_err(|_| truncated())?;
-        let len = bulk.try_get_u32_le().map_err(|_| truncated())? as usize;
-        if bulk.len() < len {
-            return Err(truncated());
-        }
-        entries.push(decode_received(index, &bulk.split_to(len))?);
-    }
-    Ok(entries)
-}
-
-/// Decodes one received entry.
-fn decode_received(index: u64, stored: &Bytes) -> Result<Entry, Malformed> {
-    let mut entry = decode_entry(index, stored)?;
-    if stored.len() < SHARED_BYTES_MIN
-        && let EntryPayload::Normal(payload) = &mut entry.payload
-    {
-        // The log caches entries for a long time, so a small one must not pin the whole receive
-        // buffer.
-        payload.detach();
-    }
-    Ok(entry)
-}
-
-/// Encodes a single large entry as bulk without copying, or returns `None` if `entries` is anything
-/// else. The receiver derives the index from the previous log id.
-pub(crate) fn single_entry(entries: &[Entry]) -> Option<Bytes> {
-    let [entry] = entries else { return None };
-    let stored = encode_entry(entry).ok()?;
-    (stored.len() >= SHARED_BYTES_MIN).then_some(stored)
-}
-
-/// Decodes bulk produced by [`single_entry`].
-pub(crate) fn unpack_single_entry(index: u64, bulk: &Bytes) -> Result<Entry, Malformed> {
-    decode_received(index, bulk)
-}
-
-/// Appends a snapshot record to `bulk`: `key length u32, value length u32, key, value`,
-/// little-endian.
-pub(crate) fn pack_record(key: &[u8], value: &[u8], bulk: &mut Vec<u8>) -> Result<(), Malformed> {
-    bulk.put_u32_le(length(key)?);
-    bulk.put_u32_le(length(value)?);
-    bulk.put_slice(key);
-    bulk.put_slice(value);
-    Ok(())
-}
-
-/// Decodes the snapshot records in `bulk` into `records`. They share its memory.
-pub(crate) fn unpack_records(
-    mut bulk: Bytes,
-    records: &mut Vec<(Bytes, Bytes)>,
-) -> Result<(), Malformed> {
-    while !bulk.is_empty() {
-        let truncated = || Malformed::new("records", "truncated");
-        let key = bulk.try_get_u32_le().map_err(|_| truncated())? as usize;
-        let value = bulk.try_get_u32_le().map_err(|_| truncated())? as usize;
-        if bulk.len() < key.saturating_add(value) {
-            return Err(truncated());
-        }
-        records.push((bulk.split_to(key), bulk.split_to(value)));
-    }
-    Ok(())
-}
-
-fn length(bytes: &[u8]) -> Result<u32, Malformed> {
-    u32::try_from(bytes.len()).map_err(|_| {
-        Malformed::new(
-            "bulk",
-            format!("item of {} bytes is too large", bytes.len()),
-        )
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::{LeaderId, LogId, Payload};
 
     #[test]
     fn request_head_round_trips_and_rejects_truncation() {
@@ -731,79 +439,5 @@ mod tests {
             .to_vec();
         unknown[2] = 7;
         assert!(GroupId::decode_shard_head(&unknown).is_err());
-    }
-
-    #[test]
-    fn large_entry_is_sent_and_received_without_copy() {
-        let log_id = LogId::new(
-            LeaderId {
-                term: 1,
-                node_id: NodeId(2),
-            },
-            7,
-        );
-        let payload = EntryPayload::Normal(Payload::new(vec![7; SHARED_BYTES_MIN].into()));
-        let stored = encode_entry(&Entry { log_id, payload }).unwrap();
-        let read = decode_entry(7, &stored).unwrap();
-        let bulk = single_entry(std::slice::from_ref(&read)).unwrap();
-        assert_eq!(bulk.as_ptr(), stored.as_ptr());
-        let arrived = unpack_single_entry(7, &bulk).unwrap();
-        assert_eq!(format!("{arrived:?}"), format!("{read:?}"));
-        assert_eq!(encode_entry(&arrived).unwrap().as_ptr(), bulk.as_ptr());
-        let packed = unpack_entries(pack_entries(&[read.clone(), read]).unwrap()).unwrap();
-        assert_eq!(encode_entry(&packed[1]).unwrap(), stored);
-        let small = decode_entry(7, &stored.slice(..100)).unwrap();
-        assert_eq!(single_entry(std::slice::from_ref(&small)), None);
-        let small = unpack_entries(pack_entries(&[small]).unwrap()).unwrap();
-        let EntryPayload::Normal(payload) = &small[0].payload else {
-            panic!("{small:?}")
-        };
-        assert_eq!(
-            payload.stored(),
-            None,
-            "a small entry does not pin the receive buffer"
-        );
-    }
-
-    #[test]
-    fn bulk_round_trips_and_rejects_truncation() {
-        let entry = |index, payload| Entry {
-            log_id: LogId::new(
-                LeaderId {
-                    term: 1,
-                    node_id: NodeId(2),
-                },
-                index,
-            ),
-            payload,
-        };
-        let entries = vec![
-            entry(4, EntryPayload::Blank),
-            entry(
-                5,
-                EntryPayload::Normal(Payload::new(Bytes::from_static(b"hare"))),
-            ),
-        ];
-        let bulk = pack_entries(&entries).unwrap();
-        let back = unpack_entries(bulk.clone()).unwrap();
-        assert_eq!(format!("{back:?}"), format!("{entries:?}"));
-        let first = pack_entries(&entries[..1]).unwrap().len();
-        for cut in (1..bulk.len()).filter(|cut| *cut != first) {
-            assert!(unpack_entries(bulk.slice(..cut)).is_err(), "cut to {cut}");
-        }
-        let mut bulk = Vec::new();
-        pack_record(b"key", b"value", &mut bulk).unwrap();
-        let mut records = Vec::new();
-        unpack_records(bulk.clone().into(), &mut records).unwrap();
-        assert_eq!(
-            records,
-            vec![(Bytes::from_static(b"key"), Bytes::from_static(b"value"))]
-        );
-        for cut in 1..bulk.len() {
-            assert!(
-                unpack_records(Bytes::copy_from_slice(&bulk[..cut]), &mut Vec::new()).is_err(),
-                "cut to {cut}"
-            );
-        }
     }
 }

@@ -2,17 +2,20 @@
 //! shard groups share it.
 
 pub(crate) mod blocking;
+pub(crate) mod bulk;
 pub(crate) mod election_gate;
-pub(crate) mod election_log;
 pub(crate) mod entry;
 pub(crate) mod flow_control;
 pub(crate) mod follower_acks;
 pub(crate) mod heartbeat_ack;
 pub(crate) mod in_order;
 pub(crate) mod log;
+pub(crate) mod messages;
 pub(crate) mod network;
+pub(crate) mod position;
 mod runtime;
 pub(crate) mod serve;
+pub(crate) mod snapshot_data;
 pub(crate) mod snapshot_sender;
 mod types;
 pub(crate) mod vote_policy;

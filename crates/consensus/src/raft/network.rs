@@ -33,19 +33,19 @@ use warren_model::NodeId;
 use warren_model::ring::RecoveryEpoch;
 use warren_transport::{Frame, RequestError, TrafficClass};
 
-use crate::NodeHealth;
-use crate::metadata::machine::SnapshotData;
+use crate::health::NodeHealth;
 use crate::raft::blocking::BlockingPool;
+use crate::raft::bulk::{pack_entries, single_entry};
 use crate::raft::entry::Malformed;
 use crate::raft::flow_control::{PeerWindow, Reservation, Throttle, transmission_time};
 use crate::raft::follower_acks::FollowerAcks;
 use crate::raft::log::ReplicationStall;
+use crate::raft::messages::{BulkFormat, Candidacy, GroupId, Reply, Request};
+use crate::raft::position::LowerBounds;
+use crate::raft::snapshot_data::SnapshotData;
 use crate::raft::vote_policy::{VoteKind, VotePolicy};
-use crate::raft::wire::{
-    BulkFormat, Candidacy, GroupId, Reply, Request, WireSlot, pack_entries, single_entry,
-};
+use crate::raft::wire::WireSlot;
 use crate::raft::{Entry, EntryPayload, LogId, Member, Snapshot, TypeConfig, Vote};
-use crate::recovery::DataGenerations;
 
 /// Timeout for a vote request. The voter persists its vote before it replies.
 const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -112,7 +112,7 @@ impl NetworkConfig {
 pub(crate) struct GroupNetwork {
     pub(crate) wire: Arc<WireSlot>,
     pub(crate) config: NetworkConfig,
-    pub(crate) generations: DataGenerations,
+    pub(crate) bounds: Arc<dyn LowerBounds>,
     pub(crate) blocking: BlockingPool,
     pub(crate) throttle: Arc<Throttle>,
     /// The record of acknowledgements, in a group that uses node heartbeats.
@@ -220,7 +220,7 @@ impl GroupConnection {
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
         let GroupNetwork {
             config,
-            generations,
+            bounds,
             health,
             ..
         } = &self.network;
@@ -232,7 +232,7 @@ impl GroupConnection {
             health.elections.note_candidacy(shard, candidacy.vote.term);
         }
         // A candidate counts its own vote, so its own lower bound applies to its candidacy too.
-        let bound = generations.enforced_bound(config.group.number());
+        let bound = bounds.enforced_bound(config.group.number());
         let epoch = RecoveryEpoch::of_term(candidacy.vote.term);
         let bound = bound.filter(|bound| bound.applies_in(epoch));
         let reply = match VotePolicy::check_lower_bound(&candidacy, bound) {

@@ -20,14 +20,15 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use warren_model::NodeId;
 
-use crate::NodeHealth;
+use crate::health::NodeHealth;
 use crate::raft::entry::{LogIdRecord, VoteRecord};
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order;
+use crate::raft::messages::{Candidacy, Reply, Request};
+use crate::raft::position::RaftPosition;
 use crate::raft::vote_policy::{VoteKind, VotePolicy, Voter};
-use crate::raft::wire::{Candidacy, Reply, ReplySender, Request};
+use crate::raft::wire::ReplySender;
 use crate::raft::{Entry, LogId, TypeConfig, Vote};
-use crate::recovery::vote_bound::RaftPosition;
 
 type Raft<M> = openraft::Raft<TypeConfig, M>;
 

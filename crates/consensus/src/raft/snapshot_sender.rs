@@ -20,10 +20,11 @@ use tokio::time::Instant;
 use warren_storage::Scan;
 use warren_transport::RequestError;
 
-use crate::metadata::machine::SnapshotData;
+use crate::raft::bulk::pack_record;
 use crate::raft::entry::{Malformed, MembershipRecord};
+use crate::raft::messages::{BulkFormat, Reply, Request, SnapshotEnd};
 use crate::raft::network::{GroupConnection, RaftRpcError};
-use crate::raft::wire::{BulkFormat, Reply, Request, SnapshotEnd, pack_record};
+use crate::raft::snapshot_data::SnapshotData;
 use crate::raft::{SnapshotMeta, TypeConfig, Vote};
 
 /// Size at which a part is full. Small enough not to delay other traffic on its class.

@@ -4,22 +4,21 @@
 //! openraft draws election timeouts from a task-local generator. Every task that calls into it must
 //! therefore be wrapped by a [`Spawner`], which gives the task its own seed.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::future::Future;
+use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use openraft_rt::deterministic_rng::DeterministicRng;
 use warren_model::NodeId;
 
-use crate::metadata::machine::MetadataMachine;
 use crate::raft::entry::EntryResults;
 use crate::raft::runtime::MinTimeoutRuntime;
 
 /// The tokio runtime with seeded randomness.
 pub(crate) type Runtime = DeterministicRng<MinTimeoutRuntime>;
-/// The metadata group's openraft instance.
-pub(crate) type Raft = openraft::Raft<TypeConfig, MetadataMachine>;
 pub(crate) type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, NodeId>;
 pub(crate) type LogId = openraft::LogId<LeaderId>;
 pub(crate) type Vote = openraft::impls::Vote<LeaderId>;
@@ -163,6 +162,12 @@ pub(crate) struct Member {
     pub(crate) name: String,
     /// The node's transport address when it joined. The routing table has the current one.
     pub(crate) address: String,
+}
+
+/// Returns the membership in which `node` is the only member.
+pub(crate) fn sole_membership(node: NodeId, member: Member) -> io::Result<Membership> {
+    let (voters, members) = (BTreeSet::from([node]), BTreeMap::from([(node, member)]));
+    Membership::new(vec![voters], members).map_err(io::Error::other)
 }
 
 /// An openraft responder that runs a callback where the entry is applied, without waking another

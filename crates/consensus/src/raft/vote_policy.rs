@@ -8,8 +8,8 @@ use tokio::time::Instant;
 use warren_model::NodeId;
 
 use crate::raft::LogId;
-use crate::raft::wire::{Candidacy, Reply};
-use crate::recovery::vote_bound::RaftPosition;
+use crate::raft::messages::{Candidacy, Reply};
+use crate::raft::position::RaftPosition;
 
 /// Decides which vote requests of one group reach openraft.
 #[derive(Debug)]

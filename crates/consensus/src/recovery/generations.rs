@@ -22,13 +22,14 @@ use warren_transport::Hello;
 
 use super::gate::RequestGate;
 use super::peer_reports::DataGeneration;
-use super::state::{RecoveryState, RollbackStatus, decode};
+use super::state::{RecoveryConfig, RecoveryState, RollbackStatus, decode};
 use super::storage::{TrackedStorage, WriteSignal};
-use super::vote_bound::{RaftPosition, VoteLowerBounds};
-use crate::metadata::{Config, OpenError};
+use super::vote_bound::VoteLowerBounds;
 use crate::raft::blocking::BlockingPool;
+use crate::raft::entry::Malformed;
 use crate::raft::log::METADATA;
-use crate::raft::wire::Notification;
+use crate::raft::messages::Notification;
+use crate::raft::position::{LowerBounds, RaftPosition};
 use crate::raft::{LogId, MetricsReceiver};
 
 /// Name of the record in the metadata group's log that holds the known generations of all nodes.
@@ -211,12 +212,12 @@ impl DataGenerations {
 
     /// Loads the stored generations and starts waiting for the peers' reports. `members` maps each
     /// member's name to whether it votes, as of the last applied entry, `applied`.
-    pub(crate) fn open(
+    pub(crate) fn open<E: From<StorageError> + From<Malformed>>(
         &self,
-        config: &Config,
+        config: &RecoveryConfig<'_>,
         members: BTreeMap<String, bool>,
         applied: Option<LogId>,
-    ) -> Result<(), OpenError> {
+    ) -> Result<(), E> {
         let record = self.inner.raw.log().get_record(METADATA, RECORD)?;
         let opened = RecoveryState::new(config, record.as_deref(), members, applied)?;
         self.input(|state| *state = opened);
@@ -335,12 +336,12 @@ impl DataGenerations {
     }
 
     /// Modifies the lower bounds, if there are any.
-    pub(super) fn update_lower_bounds(&self, update: impl FnOnce(&mut VoteLowerBounds)) {
+    pub(crate) fn update_lower_bounds(&self, update: impl FnOnce(&mut VoteLowerBounds)) {
         self.input(|state| state.update_lower_bounds(update));
     }
 
     /// Removes the lower bounds, once this node has reached them.
-    pub(super) async fn clear_lower_bounds(&self) {
+    pub(crate) async fn clear_lower_bounds(&self) {
         for record in ROLLBACK_RECORDS {
             if let Err(error) = self.put(record, Bytes::new()).await {
                 tracing::debug!(%error, "failed to record that this node has caught up");
@@ -349,21 +350,8 @@ impl DataGenerations {
         self.input(RecoveryState::handle_caught_up);
     }
 
-    pub(super) fn lower_bound(&self, group: u64) -> Option<RaftPosition> {
+    pub(crate) fn lower_bound(&self, group: u64) -> Option<RaftPosition> {
         self.inner.lower_bounds.borrow().as_ref()?.for_group(group)
-    }
-
-    /// Returns the lower bound that Raft requests in `group` are checked against. Takes no lock
-    /// unless there are bounds.
-    #[inline]
-    pub(crate) fn enforced_bound(&self, group: u64) -> Option<RaftPosition> {
-        if mutant!(FloorsIgnored) {
-            return None;
-        }
-        if !self.inner.has_lower_bounds.load(Ordering::Acquire) {
-            return None;
-        }
-        self.lower_bound(group)
     }
 
     /// Waits until the lower bounds are removed.
@@ -449,5 +437,19 @@ impl DataGenerations {
             .log()
             .put_record(METADATA, name, record, done);
         async { durable.await.unwrap_or(Err(StorageError::Closed)) }
+    }
+}
+
+impl LowerBounds for DataGenerations {
+    /// Takes no lock unless there are bounds.
+    #[inline]
+    fn enforced_bound(&self, group: u64) -> Option<RaftPosition> {
+        if mutant!(FloorsIgnored) {
+            return None;
+        }
+        if !self.inner.has_lower_bounds.load(Ordering::Acquire) {
+            return None;
+        }
+        self.lower_bound(group)
     }
 }

@@ -35,11 +35,11 @@ mod comparison;
 mod gate;
 pub(crate) mod generations;
 mod peer_reports;
-mod restored_backup;
 mod state;
 mod storage;
 pub(crate) mod vote_bound;
 
 pub use comparison::{StateComparison, StateDifference, StateSample, Verdict};
 pub use generations::DataGenerations;
+pub(crate) use state::RecoveryConfig;
 pub use state::RollbackStatus;

@@ -22,10 +22,20 @@ use warren_model::{Incarnation, NodeId, mutant};
 
 use super::peer_reports::{DataGeneration, PeerReports, RollbackVerdict};
 use super::vote_bound::VoteLowerBounds;
-use crate::metadata::Config;
 use crate::raft::LogId;
 use crate::raft::entry::{Malformed, VERSION, strip_version};
-use crate::raft::wire::Notification;
+use crate::raft::messages::Notification;
+
+/// The settings of the rollback check.
+pub(crate) struct RecoveryConfig<'a> {
+    /// This node's name.
+    pub(crate) name: &'a str,
+    pub(crate) incarnation: Incarnation,
+    /// Whether the data may be a restored backup.
+    pub(crate) may_be_restored: bool,
+    /// How long to wait for missing reports once a majority has reported.
+    pub(crate) report_timeout: Duration,
+}
 
 /// Result of the rollback check at startup.
 #[derive(Copy, Clone, PartialEq, Eq, Debug, Default)]
@@ -75,13 +85,13 @@ impl RecoveryState {
     /// Returns the state at startup, given the stored `record`. `members` maps each member's name
     /// to whether it votes, as of the last applied entry, `applied`, or of a later one.
     pub(super) fn new(
-        config: &Config,
+        config: &RecoveryConfig<'_>,
         record: Option<&[u8]>,
         members: BTreeMap<String, bool>,
         applied: Option<LogId>,
     ) -> Result<Self, Malformed> {
         let (own, known) = record.map(decode).transpose()?.unwrap_or_default();
-        let others = members.keys().filter(|name| **name != config.name);
+        let others = members.keys().filter(|name| *name != config.name);
         let lower_bounds = config
             .may_be_restored
             .then(|| VoteLowerBounds::new(others.cloned().collect(), applied));
@@ -91,10 +101,9 @@ impl RecoveryState {
             own,
             incarnation: config.incarnation,
             known,
-            reports: PeerReports::new(own, &config.name, members),
+            reports: PeerReports::new(own, config.name, members),
             linked: BTreeMap::new(),
-            // Wait as long as it takes for an unresponsive node to be marked down.
-            report_timeout: config.lease + config.node_down_after,
+            report_timeout: config.report_timeout,
         })
     }
 

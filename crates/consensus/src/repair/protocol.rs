@@ -18,9 +18,10 @@ use warren_model::{FeatureLevel, NodeId};
 use warren_transport::{Frame, TrafficClass};
 
 use crate::raft::blocking::BlockingPool;
+use crate::raft::bulk::{pack_entries, unpack_entries};
 use crate::raft::entry::{LogIdRecord, Malformed};
 use crate::raft::log::RaftLog;
-use crate::raft::wire::{WireSlot, pack_entries, unpack_entries};
+use crate::raft::wire::WireSlot;
 use crate::raft::{Entry, LogId};
 use crate::recovery::{DataGenerations, RollbackStatus};
 

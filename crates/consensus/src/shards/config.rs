@@ -7,7 +7,8 @@ use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
 use warren_transport::{RoundTripMax, ShardThreads};
 
-use crate::{BlockingPool, NodeHealth};
+use crate::health::NodeHealth;
+use crate::raft::blocking::BlockingPool;
 
 /// Settings shared by all shard groups on a node.
 #[derive(Clone, Debug)]

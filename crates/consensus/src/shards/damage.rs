@@ -12,9 +12,9 @@ use warren_storage::StorageError;
 
 use super::handle::Shards;
 use super::replica_feed::ShardPosition;
-use crate::offline::sole_membership;
 use crate::raft::entry::Malformed;
 use crate::raft::log::{RaftLog, group_of};
+use crate::raft::sole_membership;
 use crate::raft::{EntryPayload, LeaderId, LogId, Member, StoredMembership};
 use crate::repair::{GroupState, LogRepair, RepairOutcome};
 

@@ -23,10 +23,10 @@ use super::election_status::LogPosition;
 use super::group::ShardGroup;
 use super::handle::Shards;
 use super::replica_feed::ShardPosition;
-use crate::offline::sole_membership;
 use crate::raft::entry::Malformed;
 use crate::raft::log::{RaftLog, group_of};
-use crate::raft::wire::{Candidacy, Reply, Request, SnapshotEnd};
+use crate::raft::messages::{Candidacy, Reply, Request, SnapshotEnd};
+use crate::raft::sole_membership;
 use crate::raft::{LeaderId, LogId, Member};
 
 /// Returns a log id that follows those of all earlier epochs, and precedes all entries of `epoch`.

@@ -38,9 +38,11 @@ use crate::raft::follower_acks::FollowerAcks;
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order::CallQueue;
 use crate::raft::log::{self, OpenFailure, RaftLog};
+use crate::raft::messages::GroupId;
 use crate::raft::network::{GroupNetwork, NetworkConfig};
+use crate::raft::position::LowerBounds;
 use crate::raft::vote_policy::VotePolicy;
-use crate::raft::wire::{GroupId, WireSlot};
+use crate::raft::wire::WireSlot;
 use crate::raft::{LogId, Member, Membership, MetricsReceiver, Spawner, TypeConfig};
 use crate::recovery::DataGenerations;
 
@@ -185,7 +187,7 @@ impl ShardGroup {
         let network = GroupNetwork {
             wire: Arc::clone(&wire),
             config: network_config(shard, &config),
-            generations: generations.clone(),
+            bounds: Arc::new(generations.clone()),
             blocking: config.blocking,
             throttle,
             acks: Some(Arc::clone(&acks)),
@@ -213,7 +215,7 @@ impl ShardGroup {
         let elections = ElectionGate::new(
             raft.clone(),
             log::group_of(shard),
-            generations.clone(),
+            Arc::new(generations.clone()),
             log.last_id(),
             last_cleared,
         );

@@ -24,7 +24,9 @@ use super::config::ShardsConfig;
 use super::group::{Metrics, ShardGroup};
 use super::handle::Groups;
 use crate::raft::entry::{LogIdRecord, VoteRecord};
-use crate::raft::wire::{Reply, ReplySender, Wire, WireSlot};
+use crate::raft::messages::Reply;
+use crate::raft::position::LowerBounds;
+use crate::raft::wire::{ReplySender, Wire, WireSlot};
 use crate::raft::{LeaderId, LogId, in_order, log, serve};
 
 /// The head of a node heartbeat. No request to a single group has this prefix.

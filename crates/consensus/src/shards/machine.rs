@@ -22,9 +22,9 @@ use warren_storage::StorageError;
 
 use super::replica::Committed;
 use super::replica_feed::ReplicaFeed;
-use crate::metadata::machine::SnapshotData;
 use crate::raft::entry::{EntryResults, Malformed};
 use crate::raft::log::RaftLog;
+use crate::raft::snapshot_data::SnapshotData;
 use crate::raft::{EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 /// Entries are passed to the replica once they reach this size or the input ends, so that a replay

@@ -19,9 +19,11 @@ use warren_model::NodeId;
 use warren_storage::StorageError;
 
 use super::group::ShardGroup;
-use crate::metadata::machine::SnapshotData;
+use crate::raft::bulk::unpack_records;
 use crate::raft::entry::{Malformed, VoteRecord};
-use crate::raft::wire::{Reply, ReplySender, SnapshotEnd, unpack_records};
+use crate::raft::messages::{Reply, SnapshotEnd};
+use crate::raft::snapshot_data::SnapshotData;
+use crate::raft::wire::ReplySender;
 use crate::raft::{LogId, SnapshotMeta};
 
 /// How often a replica that may have staged data checks whether a transfer can still continue.
@@ -275,8 +277,8 @@ impl ShardGroup {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::raft::bulk::pack_record;
     use crate::raft::entry::{MembershipRecord, VoteRecord};
-    use crate::raft::wire::pack_record;
 
     fn part(from: u64, number: u64, end: Option<blake3::Hash>) -> SnapshotPart {
         let mut bulk = Vec::new();

@@ -23,7 +23,8 @@ use warren_model::{FeatureLevel, NodeId, mutant};
 use warren_storage::{Space, StorageError, StorageLocation};
 
 use crate::metadata::MetadataCore;
-use crate::raft::wire::{Reply, ReplySender, Request};
+use crate::raft::messages::{Reply, Request};
+use crate::raft::wire::ReplySender;
 use crate::recovery::{RollbackStatus, StateComparison, StateDifference, StateSample, Verdict};
 
 impl MetadataCore {

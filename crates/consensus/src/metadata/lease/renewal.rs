@@ -21,7 +21,7 @@ use crate::metadata::{BOOTSTRAP, MetadataCore};
 use crate::raft::LeaderId;
 use crate::raft::entry::Proposal;
 use crate::raft::in_order;
-use crate::raft::wire::{LeaderHint, Reply, Request};
+use crate::raft::messages::{LeaderHint, Reply, Request};
 
 /// Minimum interval between reads of openraft's metrics, which change with every entry.
 const METRICS_POLL_INTERVAL: Duration = Duration::from_millis(2);

@@ -32,7 +32,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{Incarnation, NodeId, mutant};
 
-use crate::raft::wire::LeaseGrant;
+use crate::raft::messages::LeaseGrant;
 use crate::raft::{LeaderId, LogId};
 
 /// The leader's table of leases. `W` is a waiter, which is held until all lease holders have

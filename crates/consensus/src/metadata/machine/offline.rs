@@ -11,11 +11,12 @@ use warren_storage::StateStore;
 use super::{
     LOG_ID, MEMBERSHIP, MetadataMachine, TABLE, archive_log_id, archive_membership, checksum,
 };
+use crate::metadata::MetadataHooks;
 use crate::metadata::shared_table::SharedTable;
+use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::{Malformed, MembershipRecord};
 use crate::raft::log::RaftLog;
 use crate::raft::{LogId, Membership};
-use crate::{BlockingPool, MetadataHooks};
 
 struct NoHooks;
 

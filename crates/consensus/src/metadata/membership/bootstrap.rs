@@ -31,7 +31,7 @@ use warren_transport::Hello;
 
 use crate::metadata::{BOOTSTRAP, MetadataCore, PRESENCE};
 use crate::raft::Member;
-use crate::raft::wire::{LeaderHint, Reply, Request};
+use crate::raft::messages::{LeaderHint, Reply, Request};
 use crate::recovery::RollbackStatus;
 
 /// Longer than a probe, because a join must commit a membership entry.

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use warren_model::{FeatureLevel, Incarnation, NodeId};
 
 use crate::metadata::{DUTIES, MetadataCore};
-use crate::raft::wire::{Reply, Request};
+use crate::raft::messages::{Reply, Request};
 
 /// Delay before a node repeats a refused `NodeUpCheck` request.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);

@@ -16,7 +16,7 @@ use warren_model::{Command, CommandOutcome, Incarnation, NodeId};
 use warren_transport::PeerAddress;
 
 use crate::metadata::{MetadataCore, PRESENCE};
-use crate::raft::wire::Request;
+use crate::raft::messages::Request;
 use crate::recovery::RollbackStatus;
 
 const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);

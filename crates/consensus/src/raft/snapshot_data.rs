@@ -1,0 +1,33 @@
+//! The type in which openraft passes a snapshot between a state machine and the network.
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use warren_storage::{Scan, StorageError};
+
+use crate::raft::snapshot_sender::ShardSnapshot;
+
+/// The contents of a snapshot, for both kinds of group.
+pub(crate) enum SnapshotData {
+    /// The state store itself, synced in place.
+    Durable,
+    /// A consistent scan of the state store, to be sent to a peer.
+    Scan(Scan),
+    /// A scan of a shard's state that the replica is still preparing.
+    PendingScan(BoxFuture<'static, Result<ShardSnapshot, StorageError>>),
+    /// Records received from the leader.
+    Received(Vec<(Bytes, Bytes)>),
+    /// Records received from the leader and already staged in a shard's replica.
+    Staged,
+}
+
+impl std::fmt::Debug for SnapshotData {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            SnapshotData::Durable => "Durable",
+            SnapshotData::Scan(_) => "Scan",
+            SnapshotData::PendingScan(_) => "PendingScan",
+            SnapshotData::Staged => "Staged",
+            SnapshotData::Received(_) => "Received",
+        })
+    }
+}
