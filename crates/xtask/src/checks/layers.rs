@@ -16,29 +16,53 @@ struct LayeredCrate {
     layers: &'static [&'static str],
 }
 
-const CRATES: &[LayeredCrate] = &[LayeredCrate {
-    directory: "node",
-    layers: &[
-        "config",
-        "spans",
-        "local",
-        "stats",
-        "events",
-        "cluster",
-        "health",
-        "auth",
-        "alarms",
-        "publish",
-        "streams",
-        "connection",
-        "worker",
-        "placement",
-        "links",
-        "admin",
-        "recovery",
-        "node",
-    ],
-}];
+const CRATES: &[LayeredCrate] = &[
+    LayeredCrate {
+        directory: "queue",
+        layers: &[
+            "codec",
+            "types",
+            "stats",
+            "stream",
+            "format",
+            "message",
+            "protocol",
+            "replica",
+            "stream_read",
+            "queue",
+            "leader",
+        ],
+    },
+    LayeredCrate {
+        directory: "consensus",
+        layers: &[
+            "health", "raft", "recovery", "repair", "shards", "metadata", "offline",
+        ],
+    },
+    LayeredCrate {
+        directory: "node",
+        layers: &[
+            "config",
+            "spans",
+            "local",
+            "stats",
+            "events",
+            "cluster",
+            "health",
+            "auth",
+            "alarms",
+            "publish",
+            "streams",
+            "connection",
+            "worker",
+            "placement",
+            "links",
+            "admin",
+            "recovery",
+            "node",
+        ],
+    },
+];
 
 /// Returns a message for each violation in the layered crates of the repository at `root`.
 pub fn violations(root: &Path) -> Result<Vec<String>> {
@@ -86,9 +110,7 @@ fn check_module(layers: &[&str], file: &[&str], text: &str) -> Vec<String> {
     };
     let depth = file.len() - usize::from(file.ends_with(&["mod"]));
     let roots = ["crate::".to_owned(), "super::".repeat(depth)];
-    text.lines()
-        .take_while(|line| !line.ends_with("mod tests {"))
-        .filter(|line| !line.trim_start().starts_with("//"))
+    library_lines(text)
         .flat_map(|line| {
             roots
                 .iter()
@@ -108,6 +130,17 @@ fn check_module(layers: &[&str], file: &[&str], text: &str) -> Vec<String> {
             }
         })
         .collect()
+}
+
+/// Returns the lines of code that are compiled outside tests.
+fn library_lines(text: &str) -> impl Iterator<Item = &str> {
+    let lines = text.lines().map(str::trim_start);
+    let previous = std::iter::once("").chain(lines.clone());
+    lines
+        .zip(previous)
+        .take_while(|(line, _)| !line.ends_with("mod tests {"))
+        .filter(|(line, previous)| !line.starts_with("//") && *previous != "#[cfg(test)]")
+        .map(|(line, _)| line)
 }
 
 #[cfg(test)]
@@ -140,6 +173,15 @@ mod tests {
             assert_eq!(found.len(), 1, "{import}");
         }
         assert!(check_module(LAYERS, &["auth", "limits"], "use super::AccessControl;").is_empty());
+    }
+
+    #[test]
+    fn test_attribute_exempts_only_the_next_line() {
+        let text = "#[cfg(test)]\ncrate::admin::a();\ncrate::worker::b();";
+        assert_eq!(
+            check_module(LAYERS, &["auth"], text),
+            ["auth imports worker"]
+        );
     }
 
     #[test]
