@@ -44,51 +44,34 @@
 //! the [`ShardThreads`] of two nodes.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-mod claim;
-mod close;
 mod config;
-mod credentials;
 mod error;
-mod frame;
 mod handler;
 mod handshake;
-mod handshake_slots;
-mod hello;
-mod identity;
 mod link;
-mod loopback;
 mod network;
 mod peers;
-mod probe;
-mod queue;
-mod quic;
-mod restart;
 mod round_trip;
-#[cfg(feature = "turmoil")]
-mod sim;
 mod stalls;
-mod succession;
-mod thread_links;
 mod threads;
 mod tls;
-mod traffic;
 mod transport;
 
-pub use claim::MemberClaim;
 pub use config::{Config, PeerAddress, TransportLimits};
 pub use error::{RequestError, SendFrameError, StartError};
-pub use frame::{Frame, TrafficClass};
 pub use handler::{Handler, ReplyTo};
-pub use hello::Hello;
+pub use handshake::claim::MemberClaim;
+pub use handshake::hello::Hello;
+pub use handshake::probe::{ProbeResult, ServiceState, probe_peers};
+pub use handshake::succession::{lineage, shares_lineage, successor_cluster};
+pub use link::frame::{Frame, TrafficClass};
+pub use link::traffic::{ClassTraffic, TrafficVolume};
 pub use link::{LinkId, LinkInfo};
-pub use network::{Network, TokioNetwork};
-pub use probe::{ProbeResult, ServiceState, probe_peers};
-pub use round_trip::RoundTripMax;
 #[cfg(feature = "turmoil")]
-pub use sim::SimNetwork;
-pub use succession::{lineage, shares_lineage, successor_cluster};
+pub use network::sim::SimNetwork;
+pub use network::{Network, TokioNetwork};
+pub use round_trip::RoundTripMax;
 pub use threads::ShardThreads;
 pub use tls::{SERVER_NAME, Tls, TlsError};
-pub use traffic::{ClassTraffic, TrafficVolume};
 pub use transport::Transport;
 pub use warren_model::{Incarnation, NodeId};

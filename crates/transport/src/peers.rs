@@ -8,12 +8,10 @@
 //! through their configuration after all their addresses have changed. The address in a dial-back
 //! request is tried too, because a node that has moved cannot announce that without a link.
 
-use crate::{
-    Hello, PeerAddress,
-    close::Disconnect,
-    handshake::{self, Purpose},
-    transport::TransportState,
-};
+use crate::handshake::{self, Purpose};
+use crate::link::close::Disconnect;
+use crate::transport::TransportState;
+use crate::{Hello, PeerAddress};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::{

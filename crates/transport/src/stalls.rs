@@ -7,10 +7,10 @@
 //! A notice is only a hint that delays elections, so a lost or late one is harmless. The notices are
 //! rate-limited, so a lasting stall delays a failover by about half a second.
 
-use crate::close::CloseCode;
 use crate::handshake::Purpose;
-use crate::hello::LinkOptions;
-use crate::quic::{self, EndpointRole};
+use crate::handshake::hello::LinkOptions;
+use crate::link::close::CloseCode;
+use crate::network::quic::{self, EndpointRole};
 use crate::transport::TransportState;
 use crate::{Config, Hello, Network, SERVER_NAME, StartError};
 use parking_lot::Mutex;

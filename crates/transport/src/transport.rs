@@ -4,19 +4,19 @@
 //! There is at most one link per peer. A new link is installed only after the previous one has been
 //! closed and reported to the handler.
 
+use crate::handshake::hello::LinkOptions;
+use crate::handshake::{self, Established};
+use crate::link::close::{CloseCode, Disconnect};
+use crate::link::loopback::Loopback;
+use crate::link::thread_links::{self, ThreadEndpoint};
+use crate::link::{Link, Streams};
+use crate::network::quic::{self, EndpointRole};
+use crate::peers::{self, Peers};
+use crate::stalls::{self, LastTick, StallNotices};
+use crate::tls::credentials::{self, Credentials};
 use crate::{
     Config, Frame, Handler, Hello, LinkId, LinkInfo, Network, PeerAddress, RequestError,
     SendFrameError, StartError, Tls, TrafficClass, TransportLimits,
-    close::{CloseCode, Disconnect},
-    credentials::{self, Credentials},
-    handshake::{self, Established},
-    hello::LinkOptions,
-    link::{Link, Streams},
-    loopback::Loopback,
-    peers::{self, Peers},
-    quic::{self, EndpointRole},
-    stalls::{self, LastTick, StallNotices},
-    thread_links::{self, ThreadEndpoint},
 };
 use futures::FutureExt;
 use futures::future::BoxFuture;

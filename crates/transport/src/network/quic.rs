@@ -1,7 +1,8 @@
 //! Creates QUIC endpoints, and holds their protocol parameters.
 
-use crate::thread_links::KEEP_ALIVE;
-use crate::{Config, Network, StartError, Tls, TrafficClass, restart};
+use crate::link::thread_links::KEEP_ALIVE;
+use crate::network::restart;
+use crate::{Config, Network, StartError, Tls, TrafficClass};
 use quinn::{
     ClientConfig, Endpoint, EndpointConfig, MtuDiscoveryConfig, ServerConfig, TransportConfig,
     VarInt,

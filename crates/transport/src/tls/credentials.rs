@@ -3,9 +3,9 @@
 //! New certificates apply to later handshakes, and established links stay up. Only the removal of a
 //! CA closes links: those whose peer presented a certificate that is no longer accepted.
 
-use crate::close::CloseCode;
 use crate::link::Link;
-use crate::quic::{self, EndpointRole};
+use crate::link::close::CloseCode;
+use crate::network::quic::{self, EndpointRole};
 use crate::transport::TransportState;
 use crate::{Config, StartError, Tls};
 use parking_lot::Mutex;

@@ -1,6 +1,6 @@
 //! The send queue of one stream. Any task may push frames, and only the stream's writer takes them.
 
-use crate::frame::Envelope;
+use crate::link::frame::Envelope;
 use parking_lot::Mutex;
 use std::{
     collections::VecDeque,
@@ -92,7 +92,8 @@ impl SendQueue {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Frame, frame::FrameKind};
+    use crate::Frame;
+    use crate::link::frame::FrameKind;
 
     fn envelope(len: usize) -> Envelope {
         Envelope {

@@ -4,17 +4,22 @@
 //! of them exits, the connection is closed, which stops the others. Pending requests then fail, and
 //! the transport reports the link as down. Closing the connection is the only way a link ends.
 
-use crate::{
-    Frame, Handler, Hello, RequestError, SendFrameError, TrafficClass,
-    close::{CloseCode, Disconnect},
-    config::TransportLimits,
-    frame::{CLASSES, Decoder, Encoder, Envelope, FrameKind},
-    handler::ReplyTo,
-    queue::{PushError, SendQueue},
-    stalls::StallNotices,
-    thread_links::{PacketCounts, ThreadLinks},
-    traffic::{ClassTraffic, Counters},
-};
+pub(crate) mod close;
+pub(crate) mod frame;
+pub(crate) mod loopback;
+pub(crate) mod queue;
+pub(crate) mod thread_links;
+pub(crate) mod traffic;
+
+use crate::config::TransportLimits;
+use crate::handler::ReplyTo;
+use crate::link::close::{CloseCode, Disconnect};
+use crate::link::frame::{CLASSES, Decoder, Encoder, Envelope, FrameKind};
+use crate::link::queue::{PushError, SendQueue};
+use crate::link::thread_links::{PacketCounts, ThreadLinks};
+use crate::link::traffic::{ClassTraffic, Counters};
+use crate::stalls::StallNotices;
+use crate::{Frame, Handler, Hello, RequestError, SendFrameError, TrafficClass};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quinn::{Connection, RecvStream, SendStream};

@@ -15,10 +15,10 @@
 //! An idle thread link sends one keep-alive per [`KEEP_ALIVE`]. Failures are detected only while a
 //! request is waiting.
 
-use crate::close::{CloseCode, Disconnect};
 use crate::handshake::{self, Established};
 use crate::link::Link;
-use crate::quic::{self, EndpointRole};
+use crate::link::close::{CloseCode, Disconnect};
+use crate::network::quic::{self, EndpointRole};
 use crate::transport::TransportState;
 use crate::{Config, Network, ShardThreads, StartError};
 use parking_lot::Mutex;

@@ -2,7 +2,8 @@
 //!
 //! A stream's reader or writer updates its counter once per batch. Any task may read it.
 
-use crate::{TrafficClass, frame::CLASSES};
+use crate::TrafficClass;
+use crate::link::frame::CLASSES;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A count of frames and their size on the wire.

@@ -10,7 +10,8 @@
 //! restart: a peer presents the old process's token to the new one, and would not follow a second
 //! retry.
 
-use crate::{Hello, Tls, quic::EndpointRole};
+use crate::network::quic::EndpointRole;
+use crate::{Hello, Tls};
 use quinn::{
     ConnectionId, ConnectionIdGenerator,
     crypto::{CryptoError, HandshakeTokenKey, HmacKey},

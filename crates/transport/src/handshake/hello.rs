@@ -10,7 +10,7 @@
 //! The version comes first so that incompatible releases can still report the mismatch. Trailing
 //! bytes added by newer releases are ignored.
 
-use crate::claim::MemberClaim;
+use crate::handshake::claim::MemberClaim;
 use crate::{RoundTripMax, ShardThreads};
 use bytes::{Buf, BufMut};
 use quinn::RecvStream;

@@ -3,12 +3,10 @@
 //! One task per traffic class calls the handler in order. The handler is never called from within
 //! the sender's call.
 
-use crate::{
-    Frame, Handler, ReplyTo, RequestError, SendFrameError, TrafficClass,
-    config::TransportLimits,
-    frame::{CLASSES, Envelope, FrameKind},
-    queue::{PushError, SendQueue},
-};
+use crate::config::TransportLimits;
+use crate::link::frame::{CLASSES, Envelope, FrameKind};
+use crate::link::queue::{PushError, SendQueue};
+use crate::{Frame, Handler, ReplyTo, RequestError, SendFrameError, TrafficClass};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
 use tokio::{runtime, sync::oneshot};

@@ -9,7 +9,10 @@
 //! Earlier releases did not check the node name. [`Tls::with_any_name`] disables the check while
 //! certificates that lack the name are being replaced.
 
-use crate::identity::CertificateIdentity;
+pub(crate) mod credentials;
+pub(crate) mod identity;
+
+use crate::tls::identity::CertificateIdentity;
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{
     CipherSuite, RootCertStore,

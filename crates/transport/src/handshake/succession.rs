@@ -6,8 +6,8 @@
 //! the same cluster differ only in the tail: they refuse each other, but neither supersedes.
 
 use crate::Hello;
-use crate::close::{CloseCode, Disconnect};
 use crate::handshake::refuse;
+use crate::link::close::{CloseCode, Disconnect};
 use crate::transport::TransportState;
 use quinn::{Connection, ConnectionError};
 

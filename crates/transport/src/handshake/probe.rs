@@ -5,10 +5,10 @@
 //! and replies with its own hello and one byte for its [`ServiceState`]. The node's state does not
 //! change. A release before feature level 9 refuses the connection, which shows that it is running.
 
-use crate::close::{CloseCode, Disconnect};
+use crate::handshake::hello::LinkOptions;
 use crate::handshake::{self, Purpose};
-use crate::hello::LinkOptions;
-use crate::quic::{self, EndpointRole};
+use crate::link::close::{CloseCode, Disconnect};
+use crate::network::quic::{self, EndpointRole};
 use crate::transport::TransportState;
 use crate::{Config, Hello, Network, SERVER_NAME, StartError};
 use futures::FutureExt;

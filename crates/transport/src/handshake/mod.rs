@@ -8,21 +8,23 @@
 //! A dial-back request ends after the acceptor's validation: the acceptor closes the connection and
 //! dials the requester. A thread link has the same handshake, between the endpoints of two threads.
 
-use crate::{
-    Hello, Network, TrafficClass,
-    claim::{self, MemberClaim},
-    close::{CloseCode, Disconnect},
-    frame::CLASSES,
-    handshake_slots::{HandshakeSlot, HandshakeSlots},
-    hello::{HelloError, LinkOptions},
-    identity::CertificateIdentity,
-    link::Streams,
-    peers, probe,
-    quic::EndpointRole,
-    stalls, succession, thread_links,
-    tls::SERVER_NAME,
-    transport::TransportState,
-};
+pub(crate) mod claim;
+pub(crate) mod hello;
+pub(crate) mod probe;
+pub(crate) mod slots;
+pub(crate) mod succession;
+
+use crate::handshake::claim::MemberClaim;
+use crate::handshake::hello::{HelloError, LinkOptions};
+use crate::handshake::slots::{HandshakeSlot, HandshakeSlots};
+use crate::link::close::{CloseCode, Disconnect};
+use crate::link::frame::CLASSES;
+use crate::link::{Streams, thread_links};
+use crate::network::quic::EndpointRole;
+use crate::tls::SERVER_NAME;
+use crate::tls::identity::CertificateIdentity;
+use crate::transport::TransportState;
+use crate::{Hello, Network, TrafficClass, peers, stalls};
 use quinn::{Connection, Incoming, RecvStream, SendStream};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::timeout;

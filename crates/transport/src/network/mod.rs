@@ -1,6 +1,11 @@
 //! The interface between QUIC and the operating system: sockets, name resolution, timers and tasks.
 //! The simulator replaces only this layer.
 
+pub(crate) mod quic;
+pub(crate) mod restart;
+#[cfg(feature = "turmoil")]
+pub(crate) mod sim;
+
 use futures::future::{BoxFuture, FutureExt};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 use socket2::{Domain, Protocol, Socket, Type};
