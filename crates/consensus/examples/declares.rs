@@ -18,8 +18,8 @@ use warren_model::command::{Binding, DeclareQueue, Destination, QueueLocation};
 use warren_model::{Command, Incarnation, NodeId, SessionId, ShardId};
 use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 use warren_transport::{
-    Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls, TokioNetwork,
-    TrafficClass, Transport,
+    AdmitError, Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls,
+    TokioNetwork, TrafficClass, Transport,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,8 +33,8 @@ impl MetadataHooks for NoHooks {
 struct Forward(Metadata);
 
 impl Handler for Forward {
-    fn admit(&self, peer: &Hello) -> Result<(), String> {
-        self.0.admit(peer)
+    fn admit(&self, peer: &Hello) -> Result<(), AdmitError> {
+        Ok(self.0.admit(peer)?)
     }
 
     fn link_up(&self, peer: &Hello, _: LinkId) {

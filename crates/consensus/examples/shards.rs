@@ -25,8 +25,8 @@ use warren_model::{Incarnation, NodeId, ShardId};
 use warren_storage::{Storage, StorageError};
 use warren_storage_rocksdb::{RocksSettings, RocksStorage};
 use warren_transport::{
-    Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls, TokioNetwork,
-    TrafficClass, Transport,
+    AdmitError, Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls,
+    TokioNetwork, TrafficClass, Transport,
 };
 
 const SHARD: ShardId = ShardId(0);
@@ -37,7 +37,7 @@ const KEPT: u64 = 64;
 struct Forward(Shards);
 
 impl Handler for Forward {
-    fn admit(&self, _: &Hello) -> Result<(), String> {
+    fn admit(&self, _: &Hello) -> Result<(), AdmitError> {
         Ok(())
     }
 

@@ -52,8 +52,8 @@ mod tests;
 pub use health::election_log::ElectionLog;
 pub use health::{DiskState, NodeHealth};
 pub use metadata::{
-    Config, MemberStatus, Metadata, MetadataHooks, OpenError, ProposeError, Proposed, SharedTable,
-    Status,
+    Config, MemberStatus, Metadata, MetadataHooks, OpenError, PeerRefusal, ProposeError, Proposed,
+    SharedTable, Status,
 };
 pub use raft::blocking::BlockingPool;
 pub use raft::snapshot_sender::{IncrementalSnapshot, ShardSnapshot};

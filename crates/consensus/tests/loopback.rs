@@ -15,8 +15,8 @@ use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Command, CommandOutcome, Incarnation, NodeId, SessionId, ShardId};
 use warren_storage::memory::Disk;
 use warren_transport::{
-    Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls, TokioNetwork,
-    TrafficClass, Transport,
+    AdmitError, Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls,
+    TokioNetwork, TrafficClass, Transport,
 };
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,8 +30,8 @@ impl MetadataHooks for NoHooks {
 struct Forward(Metadata);
 
 impl Handler for Forward {
-    fn admit(&self, peer: &Hello) -> Result<(), String> {
-        self.0.admit(peer)
+    fn admit(&self, peer: &Hello) -> Result<(), AdmitError> {
+        Ok(self.0.admit(peer)?)
     }
 
     fn link_up(&self, peer: &Hello, _: LinkId) {

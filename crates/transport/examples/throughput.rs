@@ -15,8 +15,8 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 use warren_transport::{
-    Config, Frame, Handler, Hello, Incarnation, LinkId, NodeId, PeerAddress, ReplyTo, SERVER_NAME,
-    Tls, TokioNetwork, TrafficClass, Transport,
+    AdmitError, Config, Frame, Handler, Hello, Incarnation, LinkId, NodeId, PeerAddress, ReplyTo,
+    SERVER_NAME, Tls, TokioNetwork, TrafficClass, Transport,
 };
 
 #[derive(Default)]
@@ -26,7 +26,7 @@ struct CountingHandler {
 }
 
 impl Handler for CountingHandler {
-    fn admit(&self, _: &Hello) -> Result<(), String> {
+    fn admit(&self, _: &Hello) -> Result<(), AdmitError> {
         Ok(())
     }
 

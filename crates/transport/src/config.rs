@@ -1,6 +1,6 @@
 //! Transport configuration and its validation.
 
-use crate::{Hello, RoundTripMax, ShardThreads, Tls};
+use crate::{ConfigError, Hello, RoundTripMax, ShardThreads, Tls};
 use std::{net::SocketAddr, time::Duration};
 use tokio::runtime::Handle;
 
@@ -75,18 +75,15 @@ impl Config {
         }
     }
 
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> Result<(), ConfigError> {
         if self.heartbeat.is_zero() || self.heartbeat * 2 > self.idle_timeout {
-            return Err(format!(
-                "heartbeat interval {:?} must be greater than zero and at most half the idle timeout {:?}",
-                self.heartbeat, self.idle_timeout
-            ));
+            return Err(ConfigError::Heartbeat {
+                heartbeat: self.heartbeat,
+                idle_timeout: self.idle_timeout,
+            });
         }
         if self.idle_timeout > Duration::from_secs(3_600) {
-            return Err(format!(
-                "idle timeout {:?} must not exceed one hour",
-                self.idle_timeout
-            ));
+            return Err(ConfigError::IdleTimeout(self.idle_timeout));
         }
         self.limits.validate()
     }
@@ -128,24 +125,18 @@ impl Default for TransportLimits {
 }
 
 impl TransportLimits {
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), ConfigError> {
         if self.frame_bytes_max > u32::MAX as usize || self.frame_bytes_max < 1_024 {
-            return Err(format!(
-                "maximum frame size of {} bytes must be between 1 KiB and 4 GiB",
-                self.frame_bytes_max
-            ));
+            return Err(ConfigError::FrameSize(self.frame_bytes_max));
         }
         if !(64 << 10..=128 << 20).contains(&self.stream_window_bytes) {
-            return Err(format!(
-                "stream window of {} bytes must be between 64 KiB and 128 MiB",
-                self.stream_window_bytes
-            ));
+            return Err(ConfigError::StreamWindow(self.stream_window_bytes));
         }
         if self.redial_min.is_zero() || self.redial_min > self.redial_max {
-            return Err(format!(
-                "minimum redial delay {:?} must be greater than zero and at most the maximum {:?}",
-                self.redial_min, self.redial_max
-            ));
+            return Err(ConfigError::RedialDelay {
+                min: self.redial_min,
+                max: self.redial_max,
+            });
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Errors in starting or using a transport.
 
-use std::{io, net::SocketAddr};
+use crate::InvalidHello;
+use std::{io, net::SocketAddr, time::Duration};
 use warren_model::NodeId;
 
 /// An error in starting a transport.
@@ -8,7 +9,7 @@ use warren_model::NodeId;
 pub enum StartError {
     /// This node's name or address is invalid.
     #[error("invalid node name or address: {0}")]
-    Hello(String),
+    Hello(InvalidHello),
     /// The UDP socket could not be bound.
     #[error("failed to listen for other nodes on UDP {address}: {source}")]
     Bind {
@@ -19,7 +20,47 @@ pub enum StartError {
     },
     /// A limit or timeout is out of range.
     #[error("invalid transport configuration: {0}")]
-    Config(String),
+    Config(ConfigError),
+}
+
+/// A limit or timeout that is out of range.
+#[derive(Debug, thiserror::Error)]
+pub enum ConfigError {
+    /// The heartbeat interval does not fit the idle timeout.
+    #[error(
+        "heartbeat interval {heartbeat:?} must be greater than zero and at most half the idle timeout {idle_timeout:?}"
+    )]
+    Heartbeat {
+        /// The heartbeat interval.
+        heartbeat: Duration,
+        /// The idle timeout.
+        idle_timeout: Duration,
+    },
+    /// The idle timeout is too long.
+    #[error("idle timeout {0:?} must not exceed one hour")]
+    IdleTimeout(Duration),
+    /// The maximum frame size is out of range.
+    #[error("maximum frame size of {0} bytes must be between 1 KiB and 4 GiB")]
+    FrameSize(usize),
+    /// The stream window is out of range.
+    #[error("stream window of {0} bytes must be between 64 KiB and 128 MiB")]
+    StreamWindow(u32),
+    /// The redial delays do not form a range.
+    #[error(
+        "minimum redial delay {min:?} must be greater than zero and at most the maximum {max:?}"
+    )]
+    RedialDelay {
+        /// The initial delay.
+        min: Duration,
+        /// The maximum delay.
+        max: Duration,
+    },
+    /// The shard threads need more ports than follow the first.
+    #[error("the thread ports from {0} exceed 65535")]
+    ThreadPorts(u16),
+    /// QUIC has rejected a parameter.
+    #[error(transparent)]
+    Quic(quinn::ConfigError),
 }
 
 /// An error in queueing a frame for a peer.

@@ -9,6 +9,9 @@ use std::{fmt, sync::Arc};
 use tokio::sync::oneshot;
 use warren_model::NodeId;
 
+/// The application's reason for refusing a link.
+pub type AdmitError = Box<dyn std::error::Error + Send + Sync>;
+
 /// Receives link events, messages and requests from a transport.
 ///
 /// Methods are called on the transport's tasks and must return quickly, because a stream is not
@@ -16,7 +19,7 @@ use warren_model::NodeId;
 pub trait Handler: Send + Sync + 'static {
     /// Decides whether to accept a link with `peer`. An error refuses the link, and its text is
     /// sent to the peer. Called on every attempt, including dial-back requests.
-    fn admit(&self, peer: &Hello) -> Result<(), String>;
+    fn admit(&self, peer: &Hello) -> Result<(), AdmitError>;
 
     /// Called when a link comes up, before any of its frames are delivered. Sending to the peer
     /// works from now on.

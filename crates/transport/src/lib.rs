@@ -58,10 +58,10 @@ mod tls;
 mod transport;
 
 pub use config::{Config, PeerAddress, TransportLimits};
-pub use error::{RequestError, SendFrameError, StartError};
-pub use handler::{Handler, ReplyTo};
+pub use error::{ConfigError, RequestError, SendFrameError, StartError};
+pub use handler::{AdmitError, Handler, ReplyTo};
 pub use handshake::claim::MemberClaim;
-pub use handshake::hello::Hello;
+pub use handshake::hello::{Hello, InvalidHello};
 pub use handshake::probe::{ProbeResult, ServiceState, probe_peers};
 pub use handshake::succession::{lineage, shares_lineage, successor_cluster};
 pub use link::frame::{Frame, TrafficClass};

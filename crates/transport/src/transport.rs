@@ -5,6 +5,7 @@
 //! closed and reported to the handler.
 
 use crate::handshake::hello::LinkOptions;
+use crate::handshake::validation::{self, LinkRefusal};
 use crate::handshake::{self, Established};
 use crate::link::close::{CloseCode, Disconnect};
 use crate::link::loopback::Loopback;
@@ -404,29 +405,10 @@ impl TransportState {
     }
 
     /// Checks that `peer` does not conflict with an established link by name, id or incarnation.
-    pub(crate) fn check_conflicts(&self, peer: &Hello) -> Result<(), String> {
-        for link in self.links.read().values().filter(|l| !l.is_closing()) {
-            let up = &link.hello;
-            if up.name == peer.name && up.node != peer.node {
-                return Err(format!(
-                    "two nodes are named {:?} (at {:?} and {:?}); names must be unique in a cluster, so rename one",
-                    up.name, up.address, peer.address
-                ));
-            }
-            if up.node == peer.node && up.name == peer.name && up.incarnation > peer.incarnation {
-                return Err(format!(
-                    "a newer incarnation of node {:?} is already connected ({} is newer than {})",
-                    up.name, up.incarnation.0, peer.incarnation.0
-                ));
-            }
-            if up.node == peer.node && up.name != peer.name {
-                return Err(format!(
-                    "nodes {:?} and {:?} have the same identity {}: one is running on a copy of the other's data directory",
-                    up.name, peer.name, up.node
-                ));
-            }
-        }
-        Ok(())
+    pub(crate) fn check_conflicts(&self, peer: &Hello) -> Result<(), LinkRefusal> {
+        let links = self.links.read();
+        let mut open = links.values().filter(|link| !link.is_closing());
+        open.try_for_each(|link| validation::check_conflict(&link.hello, peer))
     }
 
     /// Installs a link after closing any previous link to the peer. Fails if the transport has shut

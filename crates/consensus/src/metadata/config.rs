@@ -202,6 +202,37 @@ impl From<Malformed> for OpenError {
     }
 }
 
+/// Why the metadata group refuses a link.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum PeerRefusal {
+    /// The peer belongs to another cluster.
+    #[error(
+        "node '{peer}' belongs to cluster {theirs:032x}, but node '{node}' belongs to cluster {ours:032x}; wipe the data directory of the node that should join the other cluster"
+    )]
+    OtherCluster {
+        /// The peer's name.
+        peer: String,
+        /// The peer's cluster.
+        theirs: u128,
+        /// This node's name.
+        node: String,
+        /// This node's cluster.
+        ours: u128,
+    },
+    /// The peer does not support the cluster's feature level.
+    #[error(
+        "node '{peer}' runs a release that supports only feature level {supported}, but the cluster is at level {level}; upgrade it to the cluster's release"
+    )]
+    OldRelease {
+        /// The peer's name.
+        peer: String,
+        /// The highest feature level that the peer supports.
+        supported: FeatureLevel,
+        /// The cluster's feature level.
+        level: FeatureLevel,
+    },
+}
+
 /// Error returned when a proposal is not acknowledged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {

@@ -23,6 +23,7 @@ use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
 use warren_storage::StorageError;
 use warren_transport::{Frame, Hello, ReplyTo, TrafficClass, Transport};
 
+use crate::metadata::PeerRefusal;
 use crate::metadata::Raft;
 use crate::metadata::batcher::{ProposalBatcher, SharedLeaseTable};
 use crate::metadata::config::{Config, ProposeError};
@@ -447,7 +448,7 @@ impl Metadata {
 
     /// Decides whether to accept a link. Refuses a peer that belongs to another cluster or does not
     /// support the cluster's feature level.
-    pub fn admit(&self, peer: &Hello) -> Result<(), String> {
+    pub fn admit(&self, peer: &Hello) -> Result<(), PeerRefusal> {
         self.core.admit(peer)
     }
 

@@ -20,7 +20,7 @@ mod snapshots;
 mod status;
 mod withdrawal;
 
-pub use config::{Config, OpenError, ProposeError};
+pub use config::{Config, OpenError, PeerRefusal, ProposeError};
 pub use handle::Metadata;
 pub(crate) use handle::MetadataCore;
 use handle::{BOOTSTRAP, DUTIES, PRESENCE};

@@ -15,7 +15,7 @@ use warren_model::{Incarnation, NodeId};
 use warren_transport::{Frame, Hello, TrafficClass};
 
 use crate::metadata::lease::table::{AppliedReport, LeaseRefusal};
-use crate::metadata::{BOOTSTRAP, MetadataCore};
+use crate::metadata::{BOOTSTRAP, MetadataCore, PeerRefusal};
 use crate::raft::bulk::unpack_entries;
 use crate::raft::entry::{Malformed, Proposal};
 use crate::raft::log::METADATA;
@@ -26,20 +26,25 @@ use crate::raft::vote_policy::VoteKind;
 use crate::raft::wire::ReplySender;
 
 impl MetadataCore {
-    pub(crate) fn admit(&self, peer: &Hello) -> Result<(), String> {
+    pub(crate) fn admit(&self, peer: &Hello) -> Result<(), PeerRefusal> {
         let (ours, level) = {
             let table = self.machine.table().read();
             (table.cluster().map(|(cluster, _)| cluster), table.level())
         };
         match (ours, peer.cluster) {
-            (Some(ours), Some(theirs)) if ours != theirs => Err(format!(
-                "node '{}' belongs to cluster {theirs:032x}, but node '{}' belongs to cluster {ours:032x}; wipe the data directory of the node that should join the other cluster",
-                peer.name, self.config.name
-            )),
-            (Some(_) | None, Some(_) | None) if peer.level < level => Err(format!(
-                "node '{}' runs a release that supports only feature level {}, but the cluster is at level {level}; upgrade it to the cluster's release",
-                peer.name, peer.level
-            )),
+            (Some(ours), Some(theirs)) if ours != theirs => Err(PeerRefusal::OtherCluster {
+                peer: peer.name.clone(),
+                theirs,
+                node: self.config.name.clone(),
+                ours,
+            }),
+            (Some(_) | None, Some(_) | None) if peer.level < level => {
+                Err(PeerRefusal::OldRelease {
+                    peer: peer.name.clone(),
+                    supported: peer.level,
+                    level,
+                })
+            }
             (Some(_) | None, Some(_) | None) => Ok(()),
         }
     }

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
+use openraft::errors::NodeNotFound;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -175,7 +176,7 @@ impl ShardGroup {
             && pristine
             && applied.is_none()
         {
-            let membership = membership(&members).map_err(malformed)?;
+            let membership = membership(&members).map_err(|e| malformed(e.to_string()))?;
             log.bootstrap(membership)
                 .await
                 .map_err(|e| malformed(e.to_string()))?;
@@ -516,13 +517,13 @@ fn voter_sets(metrics: &Metrics) -> Vec<Vec<NodeId>> {
 }
 
 /// Builds a membership in which all `members` vote.
-fn membership(members: &[NodeId]) -> Result<Membership, String> {
+fn membership(members: &[NodeId]) -> Result<Membership, NodeNotFound<NodeId>> {
     let voters = members.iter().copied().collect();
     let nodes: std::collections::BTreeMap<NodeId, Member> = members
         .iter()
         .map(|node| (*node, Member::default()))
         .collect();
-    Membership::new(vec![voters], nodes).map_err(|error| error.to_string())
+    Membership::new(vec![voters], nodes)
 }
 
 fn network_config(shard: ShardId, config: &ShardsConfig) -> NetworkConfig {

@@ -185,7 +185,7 @@ async fn peer_from_other_cluster_is_refused() {
         version: 1,
         level: warren_model::FeatureLevel::NEWEST,
     };
-    let refusal = world.at("a").admit(&stranger).unwrap_err();
+    let refusal = world.at("a").admit(&stranger).unwrap_err().to_string();
     assert!(refusal.contains("belongs to cluster"), "{refusal}");
     let same_cluster = warren_transport::Hello {
         cluster: world.at("a").status().cluster,

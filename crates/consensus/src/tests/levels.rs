@@ -113,7 +113,7 @@ async fn node_below_cluster_feature_level_is_refused() {
         version: 1,
         level: FeatureLevel::FIRST,
     };
-    let refused = world.at("a").admit(&older).unwrap_err();
+    let refused = world.at("a").admit(&older).unwrap_err().to_string();
     assert!(
         refused.contains("'old'") && refused.contains(&format!("level {}", FeatureLevel::NEWEST)),
         "{refused}"

@@ -23,7 +23,8 @@ use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueId};
 use warren_routing::{NodeRecord, RecordChange, TableEvent};
 use warren_transport::{
-    Frame, Handler, Hello, LinkId, MemberClaim, PeerAddress, ReplyTo, ServiceState, TrafficClass,
+    AdmitError, Frame, Handler, Hello, LinkId, MemberClaim, PeerAddress, ReplyTo, ServiceState,
+    TrafficClass,
 };
 
 /// The time after its start within which a node that reaches its cluster has a current table.
@@ -160,27 +161,23 @@ impl MetadataHooks for NodeCallbacks {
     }
 }
 
+/// Why this node refuses links with all peers.
+#[derive(Debug, thiserror::Error)]
+enum LinkRefusal {
+    #[error("node {0:?} is fenced; its log has the reason")]
+    Fenced(String),
+    #[error("the node is stopping")]
+    Stopping,
+}
+
 impl Handler for NodeCallbacks {
-    fn admit(&self, peer: &Hello) -> Result<(), String> {
-        if let Some(node) = self
-            .0
-            .upgrade()
-            .filter(|node| node.fence_reason().is_some())
-        {
-            return Err(format!(
-                "node {:?} is fenced; its log has the reason",
-                node.name()
-            ));
+    fn admit(&self, peer: &Hello) -> Result<(), AdmitError> {
+        let node = self.0.upgrade().ok_or(LinkRefusal::Stopping)?;
+        if node.fence_reason().is_some() {
+            return Err(LinkRefusal::Fenced(node.name().to_owned()).into());
         }
-        match self
-            .0
-            .upgrade()
-            .as_ref()
-            .and_then(|n| n.cluster.metadata.get().cloned())
-        {
-            Some(metadata) => metadata.admit(peer),
-            None => Err("the node is stopping".into()),
-        }
+        let metadata = node.cluster.metadata.get().ok_or(LinkRefusal::Stopping)?;
+        Ok(metadata.admit(peer)?)
     }
 
     fn superseded(&self, peer: &str) {

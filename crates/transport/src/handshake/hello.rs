@@ -89,20 +89,25 @@ const EXTENSION_LEN_MAX: usize = 256;
 const BODY_LEN_MAX: usize =
     1 + 16 + 8 + 8 + 2 + NAME_LEN_MAX + 2 + ADDRESS_LEN_MAX + 1 + EXTENSION_LEN_MAX;
 
+/// A field of a [`Hello`] that is out of range.
+#[derive(Debug, thiserror::Error)]
+pub enum InvalidHello {
+    /// The name is empty or too long.
+    #[error("node name must be 1 to {NAME_LEN_MAX} bytes long, but has {0}")]
+    NameLength(usize),
+    /// The address is too long.
+    #[error("node address must be at most {ADDRESS_LEN_MAX} bytes long, but has {0}")]
+    AddressLength(usize),
+}
+
 impl Hello {
     /// Checks that the name and address are within their length limits.
-    pub(crate) fn validate(&self) -> Result<(), String> {
+    pub(crate) fn validate(&self) -> Result<(), InvalidHello> {
         if self.name.is_empty() || self.name.len() > NAME_LEN_MAX {
-            return Err(format!(
-                "node name must be 1 to {NAME_LEN_MAX} bytes long, but has {}",
-                self.name.len()
-            ));
+            return Err(InvalidHello::NameLength(self.name.len()));
         }
         if self.address.len() > ADDRESS_LEN_MAX {
-            return Err(format!(
-                "node address must be at most {ADDRESS_LEN_MAX} bytes long, but has {}",
-                self.address.len()
-            ));
+            return Err(InvalidHello::AddressLength(self.address.len()));
         }
         Ok(())
     }

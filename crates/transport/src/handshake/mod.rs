@@ -13,10 +13,12 @@ pub(crate) mod hello;
 pub(crate) mod probe;
 pub(crate) mod slots;
 pub(crate) mod succession;
+pub(crate) mod validation;
 
 use crate::handshake::claim::MemberClaim;
 use crate::handshake::hello::{HelloError, LinkOptions};
 use crate::handshake::slots::{HandshakeSlot, HandshakeSlots};
+use crate::handshake::validation::{validate_peer, verify_peer_name};
 use crate::link::close::{CloseCode, Disconnect};
 use crate::link::frame::CLASSES;
 use crate::link::{Streams, thread_links};
@@ -235,7 +237,8 @@ async fn dialler_handshake(
 }
 
 /// Closes the connection and sends `problem` to the peer as the reason.
-pub(crate) fn refuse(connection: &Connection, problem: String) -> Disconnect {
+pub(crate) fn refuse(connection: &Connection, problem: impl std::fmt::Display) -> Disconnect {
+    let problem = problem.to_string();
     connection.close(CloseCode::Refused.value(), problem.as_bytes());
     Disconnect::Refused(problem)
 }
@@ -372,7 +375,7 @@ async fn acceptor_handshake(
     validate_peer(inner, &own, &hello, &options).map_err(|problem| refuse(connection, problem))?;
     if (requested == Some(Purpose::ThreadLink)) == (role == EndpointRole::Main) {
         let problem = "the ports of shard threads accept thread links, and only those";
-        return Err(refuse(connection, problem.into()));
+        return Err(refuse(connection, problem));
     }
     match (requested, hello.name > own.name) {
         (Some(Purpose::Link), true) | (Some(Purpose::ThreadLink), _) => {}
@@ -384,13 +387,13 @@ async fn acceptor_handshake(
         (Some(Purpose::Link), false) => {
             return Err(refuse(
                 connection,
-                "only the node with the greater name may dial".into(),
+                "only the node with the greater name may dial",
             ));
         }
         (Some(Purpose::DialBack), true) => {
             return Err(refuse(
                 connection,
-                "only the node with the lesser name may request a dial-back".into(),
+                "only the node with the lesser name may request a dial-back",
             ));
         }
         (Some(Purpose::Probe | Purpose::StallNotice) | None, _) => {
@@ -434,61 +437,6 @@ async fn accept_streams(connection: &Connection) -> Result<Streams, Disconnect> 
     streams
         .try_into()
         .map_err(|_| Disconnect::Lost("traffic class streams are missing".into()))
-}
-
-/// Checks that the peer's certificate contains the name in its hello.
-fn verify_peer_name(
-    inner: &TransportState,
-    identity: &CertificateIdentity,
-    peer: &Hello,
-) -> Result<(), String> {
-    if !inner.names_checked || identity.has_name(&peer.name) {
-        return Ok(());
-    }
-    Err(format!(
-        "node {:?} presented a certificate that does not carry this name, but {}; issue each node a certificate with its own name, and set tls.check_names = false until all have one",
-        peer.name,
-        identity.display_names()
-    ))
-}
-
-/// Checks that this node may link with `peer`: names and ids must differ, clusters and timers must
-/// match, and the handler must admit the peer.
-pub(crate) fn validate_peer(
-    inner: &TransportState,
-    own: &Hello,
-    peer: &Hello,
-    options: &LinkOptions,
-) -> Result<(), String> {
-    if peer.name == own.name {
-        return Err(format!(
-            "two nodes are named {:?} (at {:?} and {:?}); names must be unique in a cluster, so rename one",
-            own.name, own.address, peer.address
-        ));
-    }
-    if peer.node == own.node {
-        return Err(format!(
-            "nodes {:?} and {:?} have the same identity {}: one is running on a copy of the other's data directory",
-            own.name, peer.name, own.node
-        ));
-    }
-    if let (Some(ours), Some(theirs)) = (own.cluster, peer.cluster)
-        && ours != theirs
-    {
-        return Err(format!(
-            "node {:?} belongs to cluster {ours:032x}, node {:?} to cluster {theirs:032x}",
-            own.name, peer.name
-        ));
-    }
-    let (ours, theirs) = (inner.options.round_trip_max, options.round_trip_max);
-    if ours != theirs {
-        return Err(format!(
-            "cluster.round_trip_max_ms is {ours} on node {:?} and {theirs} on node {:?}; it must be equal on all nodes, so stop them all before you change it",
-            own.name, peer.name
-        ));
-    }
-    inner.check_conflicts(peer)?;
-    inner.handler.admit(peer)
 }
 
 /// Returns the time allowed for a handshake, from the first packet to the last stream.

@@ -255,6 +255,17 @@ pub(crate) struct Decoder {
     total_max: usize,
 }
 
+/// A violation of the frame format.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum FrameError {
+    #[error("invalid frame length of {total} bytes; expected {FIXED_LEN} to {total_max}")]
+    Length { total: usize, total_max: usize },
+    #[error("unknown frame kind {0}")]
+    Kind(u8),
+    #[error("frame of {total} bytes is too short for a head of {head_len} bytes")]
+    HeadLength { total: usize, head_len: usize },
+}
+
 impl Decoder {
     /// Creates a decoder that rejects frames larger than `frame_bytes_max` on the wire.
     pub(crate) fn new(frame_bytes_max: usize) -> Self {
@@ -275,9 +286,8 @@ impl Decoder {
         self.buffer.extend_from_slice(received);
     }
 
-    /// Returns the next frame if it is complete. An error describes a protocol violation, after
-    /// which the stream is unusable.
-    pub(crate) fn next(&mut self) -> Result<Option<Envelope>, String> {
+    /// Returns the next frame if it is complete. After an error, the stream is unusable.
+    pub(crate) fn next(&mut self) -> Result<Option<Envelope>, FrameError> {
         let Some((total, kind, head_len)) = self.peek()? else {
             return Ok(None);
         };
@@ -296,27 +306,24 @@ impl Decoder {
     }
 
     /// Parses `total`, `kind` and `head_len`, validating each as soon as its bytes are available.
-    fn peek(&self) -> Result<Option<(usize, FrameKind, usize)>, String> {
+    fn peek(&self) -> Result<Option<(usize, FrameKind, usize)>, FrameError> {
         let Some(prefix) = self.buffer.get(..TOTAL_LEN) else {
             return Ok(None);
         };
         let total = u32::from_le_bytes(array(prefix)) as usize;
         if total < FIXED_LEN || total > self.total_max {
-            return Err(format!(
-                "invalid frame length of {total} bytes; expected {FIXED_LEN} to {}",
-                self.total_max
-            ));
+            return Err(FrameError::Length {
+                total,
+                total_max: self.total_max,
+            });
         }
         let Some(prefix) = self.buffer.get(..PREFIX_LEN) else {
             return Ok(None);
         };
-        let kind = FrameKind::from_byte(prefix[4])
-            .ok_or_else(|| format!("unknown frame kind {}", prefix[4]))?;
+        let kind = FrameKind::from_byte(prefix[4]).ok_or(FrameError::Kind(prefix[4]))?;
         let head_len = u32::from_le_bytes(array(&prefix[13..17])) as usize;
         if head_len > total - FIXED_LEN {
-            return Err(format!(
-                "frame of {total} bytes is too short for a head of {head_len} bytes"
-            ));
+            return Err(FrameError::HeadLength { total, head_len });
         }
         Ok(Some((total, kind, head_len)))
     }
@@ -416,7 +423,7 @@ mod tests {
         ] {
             let mut decoder = Decoder::new(1_024);
             decoder.push(&bytes);
-            let error = decoder.next().unwrap_err();
+            let error = decoder.next().unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
         let mut decoder = Decoder::new(768 << 20);

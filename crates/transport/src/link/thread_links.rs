@@ -20,7 +20,7 @@ use crate::link::Link;
 use crate::link::close::{CloseCode, Disconnect};
 use crate::network::quic::{self, EndpointRole};
 use crate::transport::TransportState;
-use crate::{Config, Network, ShardThreads, StartError};
+use crate::{Config, ConfigError, Network, ShardThreads, StartError};
 use parking_lot::Mutex;
 use quinn::Endpoint;
 use std::collections::BTreeMap;
@@ -98,9 +98,8 @@ fn thread_address(
 ) -> Result<SocketAddr, StartError> {
     let port = match first_port {
         0 => 0,
-        first => u16::try_from(usize::from(first) + index).map_err(|_| {
-            StartError::Config(format!("the thread ports from {first} exceed 65535"))
-        })?,
+        first => u16::try_from(usize::from(first) + index)
+            .map_err(|_| StartError::Config(ConfigError::ThreadPorts(first)))?,
     };
     let mut address = main;
     address.set_port(port);

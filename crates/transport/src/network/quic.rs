@@ -2,7 +2,7 @@
 
 use crate::link::thread_links::KEEP_ALIVE;
 use crate::network::restart;
-use crate::{Config, Network, StartError, Tls, TrafficClass};
+use crate::{Config, ConfigError, Network, StartError, Tls, TrafficClass};
 use quinn::{
     ClientConfig, Endpoint, EndpointConfig, MtuDiscoveryConfig, ServerConfig, TransportConfig,
     VarInt,
@@ -96,7 +96,7 @@ fn quic_config(config: &Config, role: EndpointRole) -> Result<Arc<TransportConfi
     let mut quic = TransportConfig::default();
     let idle = idle
         .try_into()
-        .map_err(|_| StartError::Config("the idle timeout is too long".into()))?;
+        .map_err(|_| StartError::Config(ConfigError::IdleTimeout(idle)))?;
     let mut mtu = MtuDiscoveryConfig::default();
     mtu.upper_bound(MTU_MAX)
         .black_hole_cooldown(BLACK_HOLE_COOLDOWN);
@@ -124,6 +124,6 @@ fn endpoint_config(config: &Config, role: EndpointRole) -> Result<EndpointConfig
     quic.cid_generator(move || Box::new(ids.clone()));
     quic.rng_seed(config.rng_seed);
     quic.max_udp_payload_size(MTU_MAX)
-        .map_err(|e| StartError::Config(e.to_string()))?;
+        .map_err(|e| StartError::Config(ConfigError::Quic(e)))?;
     Ok(quic)
 }

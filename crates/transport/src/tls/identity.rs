@@ -6,9 +6,9 @@
 
 use crate::SERVER_NAME;
 use quinn::Connection;
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, InvalidDnsNameError};
 use std::net::IpAddr;
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Error};
 
 /// The subject and names in a certificate that has already been verified.
 #[derive(Clone, Debug)]
@@ -21,16 +21,36 @@ pub(crate) struct CertificateIdentity {
     is_client_only: bool,
 }
 
+/// Why a certificate is not accepted as a node's.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CertificateError {
+    #[error("no certificate was presented")]
+    NotPresented,
+    #[error("no certificate found")]
+    EmptyChain,
+    #[error(transparent)]
+    Syntax(#[from] x509_parser::nom::Err<X509Error>),
+    #[error(transparent)]
+    Extension(#[from] X509Error),
+    #[error(transparent)]
+    ServerName(#[from] InvalidDnsNameError),
+    #[error(transparent)]
+    Verification(#[from] rustls::Error),
+    #[error(
+        "the certificate of {0:?} is not a node certificate: it lacks the DNS name {SERVER_NAME:?}"
+    )]
+    NoServerName(String),
+    #[error("the certificate of {0:?} is not a node certificate: it is for clients only")]
+    ClientOnly(String),
+}
+
 /// The maximum number of names listed in an error message.
 const DISPLAYED_NAMES_MAX: usize = 8;
 
 impl CertificateIdentity {
-    pub(crate) fn from_der(certificate: &[u8]) -> Result<Self, String> {
-        let (_, certificate) =
-            X509Certificate::from_der(certificate).map_err(|error| error.to_string())?;
-        let alternatives = certificate
-            .subject_alternative_name()
-            .map_err(|error| error.to_string())?;
+    pub(crate) fn from_der(certificate: &[u8]) -> Result<Self, CertificateError> {
+        let (_, certificate) = X509Certificate::from_der(certificate)?;
+        let alternatives = certificate.subject_alternative_name()?;
         let all = alternatives.iter().flat_map(|all| &all.value.general_names);
         let names = all.filter_map(|name| {
             if let GeneralName::DNSName(name) = name {
@@ -41,9 +61,7 @@ impl CertificateIdentity {
                 None
             }
         });
-        let uses = certificate
-            .extended_key_usage()
-            .map_err(|error| error.to_string())?;
+        let uses = certificate.extended_key_usage()?;
         Ok(Self {
             subject: certificate.subject().to_string(),
             names: names.collect(),
@@ -53,23 +71,19 @@ impl CertificateIdentity {
 
     /// Returns the identity of the connection's peer. If the certificate is not a node certificate,
     /// the error explains why and is suitable for both sides' logs.
-    pub(crate) fn from_connection(connection: &Connection) -> Result<Self, String> {
+    pub(crate) fn from_connection(connection: &Connection) -> Result<Self, CertificateError> {
         let presented = connection
             .peer_identity()
             .and_then(|presented| presented.downcast::<Vec<CertificateDer<'static>>>().ok());
         let leaf = presented.as_ref().and_then(|chain| chain.first());
-        let identity = Self::from_der(leaf.ok_or("no certificate was presented")?)?;
-        let problem = if !identity.has_name(SERVER_NAME) {
-            format!("it lacks the DNS name {SERVER_NAME:?}")
+        let identity = Self::from_der(leaf.ok_or(CertificateError::NotPresented)?)?;
+        if !identity.has_name(SERVER_NAME) {
+            Err(CertificateError::NoServerName(identity.subject))
         } else if identity.is_client_only {
-            "it is for clients only".to_owned()
+            Err(CertificateError::ClientOnly(identity.subject))
         } else {
-            return Ok(identity);
-        };
-        Err(format!(
-            "the certificate of {:?} is not a node certificate: {problem}",
-            identity.subject
-        ))
+            Ok(identity)
+        }
     }
 
     /// Returns whether the certificate contains `name`, ignoring case and IP address notation.

@@ -12,7 +12,7 @@
 pub(crate) mod credentials;
 pub(crate) mod identity;
 
-use crate::tls::identity::CertificateIdentity;
+use crate::tls::identity::{CertificateError, CertificateIdentity};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use rustls::{
     CipherSuite, RootCertStore,
@@ -170,7 +170,7 @@ impl Tls {
             Err(e) => return Err(key.content_error("the certificate's private key", e)),
         }
         let identity = verify_own_certificate(&chain, &*verify_server, &*verify_client)
-            .map_err(unacceptable)?;
+            .map_err(|e| unacceptable(e.to_string()))?;
         let server = server_config(
             &provider,
             verify_client.clone(),
@@ -252,15 +252,11 @@ fn verify_own_certificate(
     chain: &[CertificateDer<'_>],
     server: &dyn ServerCertVerifier,
     client: &dyn ClientCertVerifier,
-) -> Result<CertificateIdentity, String> {
-    let (own, intermediates) = chain.split_first().ok_or("no certificate found")?;
-    let name = ServerName::try_from(SERVER_NAME).map_err(|e| e.to_string())?;
-    server
-        .verify_server_cert(own, intermediates, &name, &[], UnixTime::now())
-        .map_err(|e| e.to_string())?;
-    client
-        .verify_client_cert(own, intermediates, UnixTime::now())
-        .map_err(|e| e.to_string())?;
+) -> Result<CertificateIdentity, CertificateError> {
+    let (own, intermediates) = chain.split_first().ok_or(CertificateError::EmptyChain)?;
+    let name = ServerName::try_from(SERVER_NAME)?;
+    server.verify_server_cert(own, intermediates, &name, &[], UnixTime::now())?;
+    client.verify_client_cert(own, intermediates, UnixTime::now())?;
     CertificateIdentity::from_der(own)
 }
 

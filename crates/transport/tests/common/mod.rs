@@ -17,8 +17,8 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 use warren_transport::{
-    Config, Frame, Handler, Hello, Incarnation, LinkId, Network, NodeId, PeerAddress, ReplyTo,
-    SERVER_NAME, Tls, TokioNetwork, TrafficClass, Transport,
+    AdmitError, Config, Frame, Handler, Hello, Incarnation, LinkId, Network, NodeId, PeerAddress,
+    ReplyTo, SERVER_NAME, Tls, TokioNetwork, TrafficClass, Transport,
 };
 
 /// A cluster's CA.
@@ -100,14 +100,14 @@ pub struct RecordingHandler {
 }
 
 impl Handler for RecordingHandler {
-    fn admit(&self, peer: &Hello) -> Result<(), String> {
+    fn admit(&self, peer: &Hello) -> Result<(), AdmitError> {
         match self
             .denied
             .lock()
             .iter()
             .find(|(name, _)| *name == peer.name)
         {
-            Some((_, reason)) => Err(reason.clone()),
+            Some((_, reason)) => Err(reason.clone().into()),
             None => Ok(()),
         }
     }

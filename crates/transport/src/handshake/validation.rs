@@ -1,0 +1,141 @@
+//! The checks that a peer's hello must pass before a link opens.
+
+use crate::handshake::hello::LinkOptions;
+use crate::tls::identity::CertificateIdentity;
+use crate::transport::TransportState;
+use crate::{AdmitError, Hello, RoundTripMax};
+use warren_model::NodeId;
+
+/// Why a link is refused. Both nodes log the text. In a pair of values, the peer's is the second.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum LinkRefusal {
+    #[error(
+        "node {name:?} presented a certificate that does not carry this name, but {}; issue each node a certificate with its own name, and set tls.check_names = false until all have one",
+        .identity.display_names()
+    )]
+    NameNotCertified {
+        name: String,
+        identity: CertificateIdentity,
+    },
+    #[error(
+        "two nodes are named {name:?} (at {:?} and {:?}); names must be unique in a cluster, so rename one",
+        .addresses[0], .addresses[1]
+    )]
+    DuplicateName {
+        name: String,
+        addresses: [String; 2],
+    },
+    #[error(
+        "nodes {:?} and {:?} have the same identity {node}: one is running on a copy of the other's data directory",
+        .names[0], .names[1]
+    )]
+    DuplicateId { node: NodeId, names: [String; 2] },
+    #[error(
+        "a newer incarnation of node {name:?} is already connected ({linked} is newer than {refused})"
+    )]
+    StaleIncarnation {
+        name: String,
+        linked: u64,
+        refused: u64,
+    },
+    #[error(
+        "node {:?} belongs to cluster {ours:032x}, node {:?} to cluster {theirs:032x}",
+        .names[0], .names[1]
+    )]
+    OtherCluster {
+        names: [String; 2],
+        ours: u128,
+        theirs: u128,
+    },
+    #[error(
+        "cluster.round_trip_max_ms is {ours} on node {:?} and {theirs} on node {:?}; it must be equal on all nodes, so stop them all before you change it",
+        .names[0], .names[1]
+    )]
+    OtherRoundTripMax {
+        names: [String; 2],
+        ours: RoundTripMax,
+        theirs: RoundTripMax,
+    },
+    #[error(transparent)]
+    NotAdmitted(AdmitError),
+}
+
+/// Checks that the peer's certificate contains the name in its hello.
+pub(super) fn verify_peer_name(
+    inner: &TransportState,
+    identity: &CertificateIdentity,
+    peer: &Hello,
+) -> Result<(), LinkRefusal> {
+    if !inner.names_checked || identity.has_name(&peer.name) {
+        return Ok(());
+    }
+    Err(LinkRefusal::NameNotCertified {
+        name: peer.name.clone(),
+        identity: identity.clone(),
+    })
+}
+
+/// Checks that this node may link with `peer`: names and ids must differ, clusters and timers must
+/// match, and the handler must admit the peer.
+pub(super) fn validate_peer(
+    inner: &TransportState,
+    own: &Hello,
+    peer: &Hello,
+    options: &LinkOptions,
+) -> Result<(), LinkRefusal> {
+    check_distinct(own, peer)?;
+    if let (Some(ours), Some(theirs)) = (own.cluster, peer.cluster)
+        && ours != theirs
+    {
+        return Err(LinkRefusal::OtherCluster {
+            names: names(own, peer),
+            ours,
+            theirs,
+        });
+    }
+    let (ours, theirs) = (inner.options.round_trip_max, options.round_trip_max);
+    if ours != theirs {
+        return Err(LinkRefusal::OtherRoundTripMax {
+            names: names(own, peer),
+            ours,
+            theirs,
+        });
+    }
+    inner.check_conflicts(peer)?;
+    inner.handler.admit(peer).map_err(LinkRefusal::NotAdmitted)
+}
+
+/// Checks that `peer` is either distinct from the `linked` node, or may replace its link.
+pub(crate) fn check_conflict(linked: &Hello, peer: &Hello) -> Result<(), LinkRefusal> {
+    if linked.node != peer.node || linked.name != peer.name {
+        return check_distinct(linked, peer);
+    }
+    if linked.incarnation > peer.incarnation {
+        return Err(LinkRefusal::StaleIncarnation {
+            name: linked.name.clone(),
+            linked: linked.incarnation.0,
+            refused: peer.incarnation.0,
+        });
+    }
+    Ok(())
+}
+
+fn check_distinct(known: &Hello, peer: &Hello) -> Result<(), LinkRefusal> {
+    if known.name == peer.name {
+        return Err(LinkRefusal::DuplicateName {
+            name: known.name.clone(),
+            addresses: [known.address.clone(), peer.address.clone()],
+        });
+    }
+    if known.node == peer.node {
+        return Err(LinkRefusal::DuplicateId {
+            node: known.node,
+            names: names(known, peer),
+        });
+    }
+    Ok(())
+}
+
+fn names(known: &Hello, peer: &Hello) -> [String; 2] {
+    [known.name.clone(), peer.name.clone()]
+}
