@@ -95,9 +95,12 @@ impl ElectionGate {
     }
 
     fn reaches(&self, required: Option<LogId>) -> bool {
+        if mutant!(StandsOnOldMembership) {
+            return true;
+        }
         let bound = self.bounds.enforced_bound(self.group);
         let required = required.max(bound.and_then(|bound| bound.last()));
-        *self.last.lock() >= required || mutant!(StandsOnOldMembership)
+        *self.last.lock() >= required
     }
 
     fn update(&self, change: impl FnOnce(&mut GateState)) {

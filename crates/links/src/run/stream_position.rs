@@ -84,8 +84,11 @@ impl<'a> PositionTracker<'a> {
             return consumer.start(source).await;
         }
         self.identify(source, (vhost, uris), consumer);
-        let known = self.current.map(|position| position.offset);
-        let is_stream = match known.filter(|_| !warren_model::mutant!(LinkOffsetForgotten)) {
+        let mut known = self.current.map(|position| position.offset);
+        if warren_model::mutant!(LinkOffsetForgotten) {
+            known = None;
+        }
+        let is_stream = match known {
             Some(Some(offset)) => return self.resume(source, consumer, offset, length).await,
             // A remote queue may since have been replaced by a stream. Its offsets will show that.
             Some(None) if uri.address.is_some() => {

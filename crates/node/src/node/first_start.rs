@@ -18,7 +18,7 @@ pub(super) fn load_identity(
     random: &mut StdRng,
 ) -> Result<(NodeId, Incarnation), NodeError> {
     let storage = generations.storage();
-    let (state, logged) = (storage.state(), generations.logged_incarnation()?);
+    let (state, mut logged) = (storage.state(), generations.logged_incarnation()?);
     let number = |key: &'static str| -> Result<Option<u64>, NodeError> {
         match state.get(Space::Node, key.as_bytes())? {
             None => Ok(None),
@@ -29,11 +29,14 @@ pub(super) fn load_identity(
                 .map_err(|_| NodeError::Identity { key }),
         }
     };
+    if mutant!(StoredStateTrusted) {
+        logged = None;
+    }
     let id = match number("identity")? {
         Some(id) => NodeId(id),
         // The id is synced before anything is logged. A new one must not inherit the old one's
         // votes.
-        None if logged.is_some() && !mutant!(StoredStateTrusted) => {
+        None if logged.is_some() => {
             return Err(NodeError::Storage(StorageError::Corrupt {
                 detail: "the node's identity is missing, although its Raft logs have entries"
                     .into(),
@@ -54,7 +57,7 @@ pub(super) fn load_identity(
     };
     let stored = Incarnation(number("incarnation")?.unwrap_or(0));
     // Peers would take the proposals and publishes of a reused incarnation for duplicates.
-    let logged = logged.filter(|logged| *logged > stored && !mutant!(StoredStateTrusted));
+    let logged = logged.filter(|logged| *logged > stored);
     if logged.is_some() {
         tracing::warn!(
             "state store is older than the Raft logs; replaying them if they are complete"

@@ -167,7 +167,10 @@ fn is_unplaced(table: &Table) -> bool {
 /// Returns the command that grows a pool with too few shards for the nodes. It waits until all
 /// nodes are up, because a new shard on a node that is down might not elect a leader.
 fn add_shards(table: &Table) -> Option<RingCommand> {
-    let settings = table.ring_settings().filter(|_| !mutant!(GrowthSkipped))?;
+    if mutant!(GrowthSkipped) {
+        return None;
+    }
+    let settings = table.ring_settings()?;
     if table.nodes().any(|node| !node.up) {
         return None;
     }

@@ -27,8 +27,11 @@ pub(crate) struct Fence(OnceLock<String>);
 
 impl Fence {
     pub(crate) fn load(storage: &dyn Storage) -> Result<Self, StorageError> {
-        let stored = storage.state().get(Space::Node, KEY.as_bytes())?;
-        let Some(reason) = stored.filter(|_| !mutant!(FenceForgotten)) else {
+        let mut stored = storage.state().get(Space::Node, KEY.as_bytes())?;
+        if mutant!(FenceForgotten) {
+            stored = None;
+        }
+        let Some(reason) = stored else {
             return Ok(Self(OnceLock::new()));
         };
         let reason = String::from_utf8_lossy(&reason).into_owned();

@@ -28,15 +28,16 @@ type VoterSets = BTreeMap<u16, Vec<Vec<NodeId>>>;
 
 /// Compares the local replicas periodically. Runs until the node stops.
 pub(crate) async fn compare_shards(admin: Arc<Admin>) {
+    if mutant!(ShardChecksumsIgnored) {
+        return;
+    }
     let mut comparer = ShardComparer {
         admin,
         settled: BTreeMap::new(),
         witnesses: Witnesses::default(),
     };
     while !comparer.admin.cluster.local.is_stopping() {
-        if comparer.admin.cluster.level() >= FeatureLevel::STATE_CHECKSUMS
-            && !mutant!(ShardChecksumsIgnored)
-        {
+        if comparer.admin.cluster.level() >= FeatureLevel::STATE_CHECKSUMS {
             comparer.run_round().await;
         }
         tokio::time::sleep(ROUND_INTERVAL).await;

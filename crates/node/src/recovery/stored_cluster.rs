@@ -160,9 +160,11 @@ impl StoredCluster {
                 Ok(None) => {}
                 Ok(Some(replica)) => {
                     holders.extend((!replica.log.is_refilling()).then_some(*id));
-                    let is_newer = |(_, other): &(usize, StoredShard)| {
-                        replica.log.end() > other.log.end() && !mutant!(StaleSurvivorChosen)
-                    };
+                    if mutant!(StaleSurvivorChosen) && newest.is_some() {
+                        continue;
+                    }
+                    let is_newer =
+                        |(_, other): &(usize, StoredShard)| replica.log.end() > other.log.end();
                     if newest.as_ref().is_none_or(is_newer) {
                         newest = Some((source, replica));
                     }

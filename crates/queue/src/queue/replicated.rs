@@ -61,8 +61,11 @@ impl Queue {
         if mutant!(PauseForgotten) {
             queue.paused = false;
         }
-        if let Some(keys) = index.keys_for_leader().filter(|_| !mutant!(KeysForgotten)) {
+        if let Some(keys) = index.keys_for_leader() {
             queue.keyed = Some(Box::new(KeyedState::new(keys)));
+        }
+        if mutant!(KeysForgotten) {
+            queue.keyed = None;
         }
         queue.consumers.active = index.active();
         queue.expiry.message_ttl_end = index.expiring_to();

@@ -99,7 +99,11 @@ impl Route {
             return Ok(());
         }
         let is_publish = matches!(self.scratch.chooser, Chooser::Random(_));
-        if is_publish && history.is_replaying() && !mutant!(PublishDuringReplay) {
+        let mut must_wait = is_publish && history.is_replaying();
+        if mutant!(PublishDuringReplay) {
+            must_wait = false;
+        }
+        if must_wait {
             return Err(RouteError::Replaying);
         }
         // Publishers track their writes to a history, which a cached route would skip.

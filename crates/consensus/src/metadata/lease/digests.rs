@@ -87,8 +87,10 @@ impl MetadataCore {
     }
 
     fn is_comparison_enabled(&self) -> bool {
+        if mutant!(TableDigestsIgnored) {
+            return false;
+        }
         self.machine.table().level() >= FeatureLevel::STATE_CHECKSUMS
-            && !mutant!(TableDigestsIgnored)
     }
 
     async fn wait_in_service(&self) {

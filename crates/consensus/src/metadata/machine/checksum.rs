@@ -122,7 +122,10 @@ impl RecordVerifier {
 }
 
 fn fail_if(is_damaged: bool, detail: &str) -> Result<(), StorageError> {
-    if !is_damaged || mutant!(StoredStateTrusted) {
+    if mutant!(StoredStateTrusted) {
+        return Ok(());
+    }
+    if !is_damaged {
         return Ok(());
     }
     Err(StorageError::Corrupt {

@@ -24,7 +24,10 @@ pub(crate) fn verify_state(
         Ok(stored.and_then(|stored| Some(u64::from_le_bytes(stored[..].try_into().ok()?))))
     };
     // The state of a replica whose removal was interrupted is about to be deleted.
-    if number(CLEARED)?.is_some() || mutant!(StoredStateTrusted) {
+    if number(CLEARED)?.is_some() {
+        return Ok(());
+    }
+    if mutant!(StoredStateTrusted) {
         return Ok(());
     }
     let (base, bounds) = (number(BASE)?.unwrap_or(0), store.bounds(group)?);

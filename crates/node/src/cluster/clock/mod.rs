@@ -94,7 +94,10 @@ impl ClusterClock {
     /// Returns the wall clock's time and the cluster's time.
     fn read(&self) -> (u64, u64) {
         let wall_ms = (self.wall_clock_ms)().min(TIME_MAX_MS);
-        if !self.is_compared || mutant!(WallClockTrusted) {
+        if mutant!(WallClockTrusted) {
+            return (wall_ms, wall_ms);
+        }
+        if !self.is_compared {
             return (wall_ms, wall_ms);
         }
         let monotonic_ms = self.monotonic_ms();

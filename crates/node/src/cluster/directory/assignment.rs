@@ -166,7 +166,10 @@ fn choose_leader(
 ) -> Option<NodeId> {
     let is_up = |node: &NodeId| up(*node);
     let is_eligible = |node: &NodeId| is_up(node) && !is_draining(*node);
-    let pinned = table.pinned_leader(shard).filter(|_| !mutant!(PinsIgnored));
+    let mut pinned = table.pinned_leader(shard);
+    if mutant!(PinsIgnored) {
+        pinned = None;
+    }
     (pinned.map(|node| node.id))
         .or_else(|| table.shard_override(shard))
         .filter(|node| replicas.contains(node) && is_eligible(node))

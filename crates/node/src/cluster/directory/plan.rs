@@ -29,9 +29,12 @@ pub(super) fn ring_of(table: &Table, is_draining: impl Fn(NodeId) -> bool) -> Ri
 pub(super) fn plan_on(table: &Table, ring: &Ring) -> Plan {
     let replicas = |shard| usize::try_from(table.replica_count(shard)).unwrap_or(usize::MAX);
     let all = (0..table.shard_count()).map(ShardId);
+    let unbounded = |shard| ring.first_members(shard, replicas(shard));
+    if mutant!(LoadsUnbounded) {
+        return all.map(unbounded).collect();
+    }
     // During a rolling upgrade, old and new metadata leaders must agree on the placement.
-    if table.ring_settings().is_none() || mutant!(LoadsUnbounded) {
-        let unbounded = |shard| ring.first_members(shard, replicas(shard));
+    if table.ring_settings().is_none() {
         return all.map(unbounded).collect();
     }
     let demand = |shard: &ShardId| ShardDemand {

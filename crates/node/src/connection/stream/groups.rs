@@ -131,8 +131,10 @@ impl StreamHost {
         };
         let role = self.with_table(|table| match table.consumer_group(stream.id, name) {
             Some(group) if group.preferred() == Some(*member) => {
-                let has_turn = group.active == Some(*member) || mutant!(TurnTakenEarly);
-                if has_turn {
+                if mutant!(TurnTakenEarly) {
+                    return GroupRole::Active;
+                }
+                if group.active == Some(*member) {
                     GroupRole::Active
                 } else {
                     GroupRole::Waiting

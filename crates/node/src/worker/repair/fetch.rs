@@ -56,7 +56,10 @@ pub(super) async fn from_peers(
         salvage.lacking.len(),
         BTreeSet::from_iter(salvage.lacking.clone()),
     );
-    for &peer in (members.iter()).filter(|member| **member != me && !mutant!(PeersNotAsked)) {
+    for &peer in members.iter().filter(|member| **member != me) {
+        if mutant!(PeersNotAsked) {
+            break;
+        }
         let fetch = PeerFetch {
             handles,
             status: &status,

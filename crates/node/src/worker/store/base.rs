@@ -40,7 +40,10 @@ impl SnapshotBase {
     /// Returns the position from which the replica needs the live messages of a queue.
     pub(super) fn first_lacking(&self, queue: QueueId) -> u64 {
         let end = self.ends.get(&queue).copied().unwrap_or(0);
-        end.saturating_add(mutant!(SnapshotOmitsMessage).into())
+        if mutant!(SnapshotOmitsMessage) {
+            return end.saturating_add(1);
+        }
+        end
     }
 
     /// Whether the replica may need a message of this chunk.

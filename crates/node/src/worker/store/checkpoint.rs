@@ -125,7 +125,10 @@ pub(crate) fn load_verified(
         shard,
         number: stored.as_ref().map_or(0, |stored| stored.generation),
     };
-    let verified = stored.as_ref().filter(|_| !mutant!(StoredStateTrusted));
+    let mut verified = stored.as_ref();
+    if mutant!(StoredStateTrusted) {
+        verified = None;
+    }
     let short = verified
         .map(|stored| short_chunks(&generation, stored))
         .transpose()?;

@@ -453,6 +453,14 @@ pub(super) struct StoredCheckpoint {
     pub(super) has_checksum: bool,
 }
 
+/// Fails the reading of a checkpoint that lacks records.
+fn reject_incomplete(key: &[u8], problem: &str) -> Result<(), StorageError> {
+    if mutant!(StoredStateTrusted) {
+        return Ok(());
+    }
+    Err(corrupt_record(key, problem))
+}
+
 /// Reads the shard's checkpoint, or returns `None` if there is none.
 pub(super) fn read_checkpoint(
     store: &dyn StateStore,
@@ -460,9 +468,9 @@ pub(super) fn read_checkpoint(
 ) -> Result<Option<StoredCheckpoint>, StorageError> {
     let Some(current) = CurrentGeneration::read(store, shard)? else {
         // Snapshots are staged in later generations, so only a checkpoint writes to the first.
-        if has_generation(store, shard, 0)? && !mutant!(StoredStateTrusted) {
+        if has_generation(store, shard, 0)? {
             let key = CurrentGeneration::key(shard);
-            return Err(corrupt_record(&key, "missing current generation"));
+            reject_incomplete(&key, "missing current generation")?;
         }
         return Ok(None);
     };
@@ -519,9 +527,9 @@ pub(super) fn read_checkpoint(
             Some(_) | None => return Err(corrupt_record(&key, "unknown shard record")),
         }
     }
-    if current.sum.is_some_and(|written| written != sum) && !mutant!(StoredStateTrusted) {
+    if current.sum.is_some_and(|written| written != sum) {
         let problem = "records of the checkpoint are missing or outdated";
-        return Err(corrupt_record(&prefix, problem));
+        reject_incomplete(&prefix, problem)?;
     }
     let (applied, position) =
         position.ok_or_else(|| corrupt_record(&prefix, "missing log position"))?;
