@@ -2,7 +2,7 @@
 //! directory.
 //!
 //! [`ensure`] generates node certificates and [`ensure_clients`] client certificates. Both report
-//! the new files in [`Generated`]. The crate is used by `warrenctl` and the development tools, and
+//! the new files in [`Generated`]. [`EphemeralCa`] issues node certificates without files. The crate
 //! depends on no other workspace crate.
 //!
 //! Valid certificates are never replaced, because a node that was down while the CA changed could
@@ -31,7 +31,10 @@ use time::{Duration, OffsetDateTime};
 
 use crate::existing::{ExistingCertificate, is_same_host};
 
+mod ephemeral;
 mod existing;
+
+pub use ephemeral::{EphemeralCa, IssuedCertificate, KeyUsage};
 
 /// Subject alternative name that every node certificate contains in addition to the node's own
 /// name.

@@ -4,136 +4,28 @@
 //! `cargo run --release --example declares [seconds per measurement]`
 #![allow(clippy::unwrap_used, missing_docs)]
 
-use std::net::UdpSocket;
+#[path = "../tests/common/mod.rs"]
+mod common;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    PKCS_ED25519,
-};
+use common::{Loopback, declare};
 use tokio::time::Instant;
-use warren_consensus::{Config, DataGenerations, Metadata, MetadataHooks};
-use warren_model::command::{Binding, DeclareQueue, Destination, QueueLocation};
-use warren_model::{Command, Incarnation, NodeId, SessionId, ShardId};
+use warren_consensus::Metadata;
+use warren_model::command::{Binding, Destination};
+use warren_model::{Command, SessionId};
 use warren_storage_rocksdb::{RocksSettings, RocksStorage};
-use warren_transport::{
-    AdmitError, Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls,
-    TokioNetwork, TrafficClass, Transport,
-};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-struct NoHooks;
-
-impl MetadataHooks for NoHooks {
-    fn applied(&self, _: u64, _: &[warren_routing::TableEvent]) {}
-}
-
-struct Forward(Metadata);
-
-impl Handler for Forward {
-    fn admit(&self, peer: &Hello) -> Result<(), AdmitError> {
-        Ok(self.0.admit(peer)?)
-    }
-
-    fn link_up(&self, peer: &Hello, _: LinkId) {
-        self.0.on_link_up(peer);
-    }
-
-    fn link_down(&self, peer: &Hello, _: LinkId) {
-        self.0.on_link_down(peer);
-    }
-
-    fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
-        self.0.on_message(from, class, frame);
-    }
-
-    fn request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
-        self.0.on_request(from, class, frame, reply);
-    }
-}
-
-fn tls(ca: &CertifiedIssuer<'static, KeyPair>, name: &str) -> Tls {
-    let mut params = CertificateParams::new(vec![SERVER_NAME.into(), name.into()]).unwrap();
-    params.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
-    let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
-    let certificate = params.signed_by(&key, ca).unwrap().pem();
-    Tls::from_pem(
-        certificate.as_bytes(),
-        key.serialize_pem().as_bytes(),
-        ca.pem().as_bytes(),
-    )
-    .unwrap()
-}
-
-async fn cluster(dir: &std::path::Path) -> (Vec<Metadata>, Vec<Arc<RocksStorage>>) {
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ED25519).unwrap())
-        .unwrap();
-    let names = ["a", "b", "c"];
-    let seeds: Vec<PeerAddress> = names
-        .iter()
-        .map(|name| {
-            let port = UdpSocket::bind("127.0.0.1:0")
-                .unwrap()
-                .local_addr()
-                .unwrap()
-                .port();
-            PeerAddress {
-                name: (*name).into(),
-                address: format!("127.0.0.1:{port}"),
-            }
-        })
-        .collect();
-    let (mut nodes, mut storages) = (Vec::new(), Vec::new());
-    for (at, seed) in seeds.iter().enumerate() {
-        let (id, incarnation) = (NodeId(at as u64 + 1), Incarnation(1));
-        let storage =
-            Arc::new(RocksStorage::open(&dir.join(&seed.name), &RocksSettings::default()).unwrap());
-        let mut config = Config::new(id, incarnation, &seed.name, &seed.address, id.0);
-        config.seeds = seeds.clone();
-        let metadata = Metadata::open(
-            config,
-            DataGenerations::new(storage.clone()),
-            Arc::new(NoHooks),
-        )
-        .await
-        .unwrap();
-        let hello = Hello {
-            cluster: None,
-            node: id,
-            name: seed.name.clone(),
-            incarnation,
-            address: seed.address.clone(),
-            version: 1,
-            level: warren_model::FeatureLevel::NEWEST,
-        };
-        let transport = warren_transport::Config::new(
-            seed.address.parse().unwrap(),
-            hello,
-            tls(&ca, &seed.name),
-            seeds.clone(),
-        );
-        let transport = Transport::start(
-            transport,
-            Arc::new(TokioNetwork::default()),
-            Arc::new(Forward(metadata.clone())),
-        )
-        .await
-        .unwrap();
-        metadata.start(transport);
-        nodes.push(metadata);
-        storages.push(storage);
-    }
-    for node in &nodes {
-        assert!(node.wait_routable(TIMEOUT).await, "{:?}", node.status());
-    }
-    (nodes, storages)
+async fn cluster(dir: &std::path::Path) -> Vec<Metadata> {
+    let loopback = Loopback::new();
+    let nodes = loopback.start_metadata(|id| {
+        let dir = dir.join(id.to_string());
+        Arc::new(RocksStorage::open(&dir, &RocksSettings::default()).unwrap())
+    });
+    nodes.await.into_iter().map(|node| node.metadata).collect()
 }
 
 fn bind(key: String) -> Command {
@@ -207,7 +99,7 @@ async fn main() {
             .map_or(3, |seconds| seconds.parse().unwrap()),
     );
     let dir = tempfile::tempdir().unwrap();
-    let (nodes, _storages) = cluster(dir.path()).await;
+    let nodes = cluster(dir.path()).await;
     let leader = nodes[0].status().leader.unwrap();
     let at_leader = nodes
         .iter()
@@ -217,18 +109,7 @@ async fn main() {
         .iter()
         .find(|node| node.status().node != leader)
         .unwrap();
-    let queue = Command::DeclareQueue(DeclareQueue {
-        vhost: "/".into(),
-        name: "q".into(),
-        durable: true,
-        exclusive: false,
-        auto_delete: false,
-        server_named: false,
-        arguments: Vec::new(),
-        session: SessionId::default(),
-        location: QueueLocation::Shard(ShardId(0)),
-    });
-    at_leader.propose(queue, TIMEOUT).await.unwrap();
+    at_leader.propose(declare("q"), TIMEOUT).await.unwrap();
     one_at_a_time(at_leader, "at the leader", time).await;
     one_at_a_time(elsewhere, "at another node", time).await;
     if std::env::args().nth(2).is_some() {

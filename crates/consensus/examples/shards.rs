@@ -4,57 +4,30 @@
 //! `cargo run --release --example shards [seconds per measurement]`
 #![allow(clippy::unwrap_used, missing_docs)]
 
-use std::net::UdpSocket;
+#[path = "../tests/common/mod.rs"]
+mod common;
+
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use common::{Loopback, NODES};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    PKCS_ED25519,
-};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use warren_consensus::{
     Committed, DataGenerations, Leadership, Replica, ShardSnapshot, Shards, ShardsConfig,
 };
-use warren_model::{Incarnation, NodeId, ShardId};
+use warren_model::ShardId;
 use warren_storage::{Storage, StorageError};
 use warren_storage_rocksdb::{RocksSettings, RocksStorage};
-use warren_transport::{
-    AdmitError, Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls,
-    TokioNetwork, TrafficClass, Transport,
-};
 
 const SHARD: ShardId = ShardId(0);
 const TIMEOUT: Duration = Duration::from_secs(20);
 /// Number of entries kept in the log.
 const KEPT: u64 = 64;
-
-struct Forward(Shards);
-
-impl Handler for Forward {
-    fn admit(&self, _: &Hello) -> Result<(), AdmitError> {
-        Ok(())
-    }
-
-    fn link_up(&self, peer: &Hello, _: LinkId) {
-        self.0.on_link_up(peer.node);
-    }
-
-    fn link_down(&self, _: &Hello, _: LinkId) {}
-
-    fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
-        self.0.on_message(from, class, frame);
-    }
-
-    fn request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
-        self.0.on_request(from, class, frame, reply);
-    }
-}
 
 /// A call that the group made to a replica.
 enum ReplicaEvent {
@@ -103,22 +76,6 @@ impl Replica for ForwardingReplica {
     }
 }
 
-fn tls(ca: &CertifiedIssuer<'static, KeyPair>, name: &str) -> Tls {
-    let mut params = CertificateParams::new(vec![SERVER_NAME.into(), name.into()]).unwrap();
-    params.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
-    let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
-    let certificate = params.signed_by(&key, ca).unwrap().pem();
-    Tls::from_pem(
-        certificate.as_bytes(),
-        key.serialize_pem().as_bytes(),
-        ca.pem().as_bytes(),
-    )
-    .unwrap()
-}
-
 struct Node {
     shards: Shards,
     events: mpsc::UnboundedReceiver<ReplicaEvent>,
@@ -149,28 +106,12 @@ impl Node {
 }
 
 async fn cluster(dir: &Path) -> Vec<Node> {
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ED25519).unwrap())
-        .unwrap();
-    let names = ["a", "b", "c"];
-    let seeds: Vec<PeerAddress> = names
-        .iter()
-        .map(|name| {
-            let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
-            let port = socket.local_addr().unwrap().port();
-            PeerAddress {
-                name: (*name).into(),
-                address: format!("127.0.0.1:{port}"),
-            }
-        })
-        .collect();
-    let members: Vec<NodeId> = (1..=3).map(NodeId).collect();
+    let loopback = Loopback::new();
     let mut nodes = Vec::new();
-    for (at, seed) in seeds.iter().enumerate() {
-        let id = members[at];
-        let storage =
-            Arc::new(RocksStorage::open(&dir.join(&seed.name), &RocksSettings::default()).unwrap());
+    for id in NODES {
+        let storage = Arc::new(
+            RocksStorage::open(&dir.join(id.to_string()), &RocksSettings::default()).unwrap(),
+        );
         let shards = Shards::new(
             ShardsConfig::new(id, id.0),
             DataGenerations::unchecked(storage.clone()),
@@ -178,29 +119,10 @@ async fn cluster(dir: &Path) -> Vec<Node> {
         let (sender, events) = mpsc::unbounded_channel();
         let replica = Arc::new(ForwardingReplica(sender));
         shards
-            .open(SHARD, replica, Some(members.clone()))
+            .open(SHARD, replica, Some(NODES.to_vec()))
             .await
             .unwrap();
-        let hello = Hello {
-            cluster: None,
-            node: id,
-            name: seed.name.clone(),
-            incarnation: Incarnation(1),
-            address: seed.address.clone(),
-            version: 1,
-            level: warren_model::FeatureLevel::NEWEST,
-        };
-        let transport = warren_transport::Config::new(
-            seed.address.parse().unwrap(),
-            hello,
-            tls(&ca, &seed.name),
-            seeds.clone(),
-        );
-        let handler = Arc::new(Forward(shards.clone()));
-        let transport = Transport::start(transport, Arc::new(TokioNetwork::default()), handler)
-            .await
-            .unwrap();
-        shards.start(transport);
+        loopback.start_shards(id, &shards).await;
         nodes.push(Node {
             shards,
             events,

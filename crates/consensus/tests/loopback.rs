@@ -2,157 +2,18 @@
 //! real time.
 #![allow(clippy::unwrap_used, missing_docs)]
 
-use std::net::UdpSocket;
+mod common;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    PKCS_ED25519,
-};
-use warren_consensus::{Config, DataGenerations, Metadata, MetadataHooks};
-use warren_model::command::{DeclareQueue, QueueLocation};
-use warren_model::{Command, CommandOutcome, Incarnation, NodeId, SessionId, ShardId};
+use common::{Loopback, MetadataNode, declare};
+use warren_model::CommandOutcome;
 use warren_storage::memory::Disk;
-use warren_transport::{
-    AdmitError, Frame, Handler, Hello, LinkId, PeerAddress, ReplyTo, SERVER_NAME, Tls,
-    TokioNetwork, TrafficClass, Transport,
-};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-struct NoHooks;
-
-impl MetadataHooks for NoHooks {
-    fn applied(&self, _: u64, _: &[warren_routing::TableEvent]) {}
-}
-
-struct Forward(Metadata);
-
-impl Handler for Forward {
-    fn admit(&self, peer: &Hello) -> Result<(), AdmitError> {
-        Ok(self.0.admit(peer)?)
-    }
-
-    fn link_up(&self, peer: &Hello, _: LinkId) {
-        self.0.on_link_up(peer);
-    }
-
-    fn link_down(&self, peer: &Hello, _: LinkId) {
-        self.0.on_link_down(peer);
-    }
-
-    fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
-        self.0.on_message(from, class, frame);
-    }
-
-    fn request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
-        self.0.on_request(from, class, frame, reply);
-    }
-}
-
-fn tls(ca: &CertifiedIssuer<'static, KeyPair>, name: &str) -> Tls {
-    let mut params = CertificateParams::new(vec![SERVER_NAME.into(), name.into()]).unwrap();
-    params.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
-    let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
-    let certificate = params.signed_by(&key, ca).unwrap().pem();
-    Tls::from_pem(
-        certificate.as_bytes(),
-        key.serialize_pem().as_bytes(),
-        ca.pem().as_bytes(),
-    )
-    .unwrap()
-}
-
-struct Node {
-    metadata: Metadata,
-    transport: Transport,
-}
-
-async fn cluster() -> Vec<Node> {
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ED25519).unwrap())
-        .unwrap();
-    let seeds: Vec<PeerAddress> = ["a", "b", "c"]
-        .iter()
-        .map(|name| {
-            let port = UdpSocket::bind("127.0.0.1:0")
-                .unwrap()
-                .local_addr()
-                .unwrap()
-                .port();
-            PeerAddress {
-                name: (*name).into(),
-                address: format!("127.0.0.1:{port}"),
-            }
-        })
-        .collect();
-    let mut nodes = Vec::new();
-    for (at, seed) in seeds.iter().enumerate() {
-        let (id, incarnation) = (NodeId(at as u64 + 1), Incarnation(1));
-        let mut config = Config::new(id, incarnation, &seed.name, &seed.address, id.0);
-        config.seeds = seeds.clone();
-        let metadata = Metadata::open(
-            config,
-            DataGenerations::new(Arc::new(Disk::new().open())),
-            Arc::new(NoHooks),
-        )
-        .await
-        .unwrap();
-        let hello = Hello {
-            cluster: None,
-            node: id,
-            name: seed.name.clone(),
-            incarnation,
-            address: seed.address.clone(),
-            version: 1,
-            level: warren_model::FeatureLevel::NEWEST,
-        };
-        let transport = warren_transport::Config::new(
-            seed.address.parse().unwrap(),
-            hello,
-            tls(&ca, &seed.name),
-            seeds.clone(),
-        );
-        let handler = Arc::new(Forward(metadata.clone()));
-        let transport = Transport::start(transport, Arc::new(TokioNetwork::default()), handler)
-            .await
-            .unwrap();
-        metadata.start(transport.clone());
-        nodes.push(Node {
-            metadata,
-            transport,
-        });
-    }
-    for node in &nodes {
-        assert!(
-            node.metadata.wait_routable(TIMEOUT).await,
-            "{:?}",
-            node.metadata.status()
-        );
-    }
-    nodes
-}
-
-fn declare(name: &str) -> Command {
-    Command::DeclareQueue(DeclareQueue {
-        vhost: "/".into(),
-        name: name.into(),
-        durable: true,
-        exclusive: false,
-        auto_delete: false,
-        server_named: false,
-        arguments: Vec::new(),
-        session: SessionId::default(),
-        location: QueueLocation::Shard(ShardId(0)),
-    })
-}
-
-async fn declared_everywhere(nodes: &[Node], at: usize, name: &str) {
+async fn declared_everywhere(nodes: &[MetadataNode], at: usize, name: &str) {
     let proposed = nodes[at]
         .metadata
         .propose(declare(name), TIMEOUT)
@@ -180,7 +41,9 @@ async fn declared_everywhere(nodes: &[Node], at: usize, name: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn declares_are_visible_everywhere_and_survive_leader_failure() {
-    let mut nodes = cluster().await;
+    let mut nodes = Loopback::new()
+        .start_metadata(|_| Arc::new(Disk::new().open()))
+        .await;
     for n in 0..60 {
         declared_everywhere(&nodes, n % 3, &format!("q{n}")).await;
     }

@@ -3,42 +3,24 @@
 use crate::config::{Config, ProcessFiles, Settings};
 use crate::node::Node;
 use bytes::BytesMut;
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    PKCS_ED25519,
-};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, timeout};
+use warren_certificates::EphemeralCa;
 use warren_client::{Closed, Decoder, Event, FRAME_MAX, Handshake, Login, Termination, request};
 use warren_model::FeatureLevel;
 use warren_protocol::{BasicGet, BasicPublish, CLASS_BASIC, Method, ShortStr, write_content};
 use warren_storage::memory::Disk;
-use warren_transport::{PeerAddress, SERVER_NAME, Tls, TokioNetwork};
+use warren_transport::{PeerAddress, Tls, TokioNetwork};
 
 pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 fn tls() -> Tls {
-    let key = || KeyPair::generate_for(&PKCS_ED25519).unwrap();
-    let mut authority = CertificateParams::default();
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = CertifiedIssuer::self_signed(authority, key()).unwrap();
-    let names = [SERVER_NAME, "n", "a", "b", "c"].map(str::to_owned);
-    let mut parameters = CertificateParams::new(names).unwrap();
-    parameters.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
-    let own = key();
-    let certificate = parameters.signed_by(&own, &authority).unwrap().pem();
-    let own = own.serialize_pem();
-    Tls::from_pem(
-        certificate.as_bytes(),
-        own.as_bytes(),
-        authority.pem().as_bytes(),
-    )
-    .unwrap()
+    let issued = EphemeralCa::new()
+        .unwrap()
+        .issue_node(&["n", "a", "b", "c"]);
+    issued.unwrap().load(Tls::from_pem).unwrap()
 }
 
 /// Starts a single-node cluster and waits until the node leads its shard and has the user `guest`.

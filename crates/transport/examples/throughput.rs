@@ -5,7 +5,6 @@
 #![allow(clippy::unwrap_used, missing_docs)]
 
 use bytes::Bytes;
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair, PKCS_ED25519};
 use std::{
     sync::{
         Arc,
@@ -14,9 +13,10 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
+use warren_certificates::EphemeralCa;
 use warren_transport::{
     AdmitError, Config, Frame, Handler, Hello, Incarnation, LinkId, NodeId, PeerAddress, ReplyTo,
-    SERVER_NAME, Tls, TokioNetwork, TrafficClass, Transport,
+    Tls, TokioNetwork, TrafficClass, Transport,
 };
 
 #[derive(Default)]
@@ -74,22 +74,9 @@ async fn main() {
 
 /// Starts two linked nodes with ids 1 and 2.
 async fn link() -> (Transport, Transport, Arc<CountingHandler>) {
-    let mut params = CertificateParams::default();
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca = CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ED25519).unwrap())
-        .unwrap();
+    let ca = EphemeralCa::new().unwrap();
     let config = |name: &str, id, peers| {
-        let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
-        let certificate = CertificateParams::new(vec![SERVER_NAME.into(), name.into()])
-            .unwrap()
-            .signed_by(&key, &ca)
-            .unwrap();
-        let tls = Tls::from_pem(
-            certificate.pem().as_bytes(),
-            key.serialize_pem().as_bytes(),
-            ca.pem().as_bytes(),
-        )
-        .unwrap();
+        let tls = ca.issue_node(&[name]).unwrap().load(Tls::from_pem).unwrap();
         let hello = Hello {
             cluster: None,
             node: NodeId(id),

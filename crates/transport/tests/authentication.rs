@@ -6,7 +6,6 @@ mod common;
 
 use common::{Ca, Node, config, until};
 use quinn::{Connecting, Endpoint, crypto::rustls::QuicClientConfig};
-use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rustls::{
     RootCertStore,
     crypto::ring,
@@ -14,12 +13,12 @@ use rustls::{
 };
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::net::UdpSocket;
+use warren_certificates::KeyUsage::{self, ClientAuth, ServerAuth};
 use warren_transport::{SERVER_NAME, Tls};
 
 /// Creates an endpoint that dials like a node, with a certificate for the given names and key
 /// usages.
-fn foreign_endpoint(ca: &Ca, names: &[&str], uses: &[rcgen::ExtendedKeyUsagePurpose]) -> Endpoint {
-    let names = names.iter().map(ToString::to_string).collect();
+fn foreign_endpoint(ca: &Ca, names: &[&str], uses: &[KeyUsage]) -> Endpoint {
     let (certificate, key) = ca.issue_for(names, uses);
     let mut roots = RootCertStore::empty();
     roots
@@ -168,7 +167,7 @@ async fn node_name_may_be_ip_address() {
 async fn nameless_certificate_is_accepted_only_without_name_check() {
     let ca = Ca::new();
     let any_node = || {
-        let (certificate, key) = ca.issue_for(vec![SERVER_NAME.into()], &[ServerAuth, ClientAuth]);
+        let (certificate, key) = ca.issue_for(&[SERVER_NAME], &[ServerAuth, ClientAuth]);
         Tls::from_pem(certificate.as_bytes(), key.as_bytes(), ca.pem().as_bytes()).unwrap()
     };
     let a = Node::start(config(any_node().with_any_name(), "a", 1, vec![])).await;

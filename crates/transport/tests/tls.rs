@@ -5,6 +5,7 @@ mod common;
 
 use common::Ca;
 use std::{fs, path::PathBuf};
+use warren_certificates::KeyUsage;
 use warren_transport::{Tls, TlsError};
 
 struct Files {
@@ -107,11 +108,8 @@ fn load_error_names_file_and_cause() {
 #[test]
 fn certificate_without_server_name_is_refused() {
     let ca = Ca::new();
-    let uses = [
-        rcgen::ExtendedKeyUsagePurpose::ServerAuth,
-        rcgen::ExtendedKeyUsagePurpose::ClientAuth,
-    ];
-    let (certificate, key) = ca.issue_for(vec!["n1".into()], &uses);
+    let uses = [KeyUsage::ServerAuth, KeyUsage::ClientAuth];
+    let (certificate, key) = ca.issue_for(&["n1"], &uses);
     let problem = files(&certificate, &key, &ca.pem()).problem();
     assert!(problem.contains("warren-node"), "{problem}");
     assert!(!problem.contains("BEGIN"), "no key material in errors");

@@ -95,27 +95,6 @@ fn report(section: &TlsSection, node: &Node) {
 }
 
 fn self_signed_tls(name: &str) -> anyhow::Result<Tls> {
-    use rcgen::{
-        BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-        PKCS_ED25519,
-    };
-    let ca_key = KeyPair::generate_for(&PKCS_ED25519)?;
-    let mut authority = CertificateParams::new(Vec::new())?;
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let ca = authority.self_signed(&ca_key)?;
-    let key = KeyPair::generate_for(&PKCS_ED25519)?;
-    let mut own = CertificateParams::new(vec![
-        warren_transport::SERVER_NAME.to_owned(),
-        name.to_owned(),
-    ])?;
-    own.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
-    let certificate = own.signed_by(&key, &Issuer::new(authority, ca_key))?;
-    Ok(Tls::from_pem(
-        certificate.pem().as_bytes(),
-        key.serialize_pem().as_bytes(),
-        ca.pem().as_bytes(),
-    )?)
+    let issued = warren_certificates::EphemeralCa::new()?.issue_node(&[name])?;
+    Ok(issued.load(Tls::from_pem)?)
 }

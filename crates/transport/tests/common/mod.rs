@@ -4,10 +4,6 @@
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    PKCS_ED25519,
-};
 use std::{
     sync::{
         Arc,
@@ -16,22 +12,18 @@ use std::{
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
+use warren_certificates::{EphemeralCa, KeyUsage};
 use warren_transport::{
     AdmitError, Config, Frame, Handler, Hello, Incarnation, LinkId, Network, NodeId, PeerAddress,
-    ReplyTo, SERVER_NAME, Tls, TokioNetwork, TrafficClass, Transport,
+    ReplyTo, Tls, TokioNetwork, TrafficClass, Transport,
 };
 
 /// A cluster's CA.
-pub struct Ca(CertifiedIssuer<'static, KeyPair>);
+pub struct Ca(EphemeralCa);
 
 impl Ca {
     pub fn new() -> Self {
-        let mut params = CertificateParams::default();
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        Self(
-            CertifiedIssuer::self_signed(params, KeyPair::generate_for(&PKCS_ED25519).unwrap())
-                .unwrap(),
-        )
+        Self(EphemeralCa::new().unwrap())
     }
 
     pub fn pem(&self) -> String {
@@ -40,38 +32,22 @@ impl Ca {
 
     /// Issues a node certificate and returns it with its key.
     pub fn issue(&self, name: &str) -> (String, String) {
-        self.issue_for(
-            vec![SERVER_NAME.into(), name.into()],
-            &[
-                ExtendedKeyUsagePurpose::ServerAuth,
-                ExtendedKeyUsagePurpose::ClientAuth,
-            ],
-        )
+        let issued = self.0.issue_node(&[name]).unwrap();
+        (issued.certificate, issued.key)
     }
 
     /// Issues a certificate for the given DNS names and key usages, and returns it with its key.
-    pub fn issue_for(
-        &self,
-        names: Vec<String>,
-        uses: &[ExtendedKeyUsagePurpose],
-    ) -> (String, String) {
-        let mut params = CertificateParams::new(names).unwrap();
-        params.extended_key_usages = uses.to_vec();
-        let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
-        (
-            params.signed_by(&key, &self.0).unwrap().pem(),
-            key.serialize_pem(),
-        )
+    pub fn issue_for(&self, names: &[&str], uses: &[KeyUsage]) -> (String, String) {
+        let issued = self.0.issue(names, uses).unwrap();
+        (issued.certificate, issued.key)
     }
 
     pub fn tls(&self, name: &str) -> Tls {
-        let (certificate, key) = self.issue(name);
-        Tls::from_pem(
-            certificate.as_bytes(),
-            key.as_bytes(),
-            self.pem().as_bytes(),
-        )
-        .unwrap()
+        self.0
+            .issue_node(&[name])
+            .unwrap()
+            .load(Tls::from_pem)
+            .unwrap()
     }
 }
 

@@ -63,6 +63,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "warren-management",
             "warren-storage-rocksdb",
             "warren-auth-backends",
+            "warren-certificates",
         ],
     ),
     // Generates certificate files and needs no other Warren crate.
@@ -87,7 +88,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "warren-simulations",
-        &["warren-node", "warren-management", "warren-client"],
+        &[
+            "warren-node",
+            "warren-management",
+            "warren-client",
+            "warren-certificates",
+        ],
     ),
     // A third-party client, which must not use any Warren crate.
     ("warren-client-lapin", &[]),

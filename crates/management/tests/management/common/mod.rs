@@ -10,40 +10,21 @@ use axum::extract::ConnectInfo;
 use axum::http::{HeaderMap, Method, Request, StatusCode};
 use base64::Engine;
 use http_body_util::BodyExt;
-use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    PKCS_ED25519,
-};
 use serde_json::Value;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tower::ServiceExt;
+use warren_certificates::EphemeralCa;
 use warren_node::{Config, Node, ProcessFiles, Settings};
 use warren_storage::memory::Disk;
-use warren_transport::{PeerAddress, SERVER_NAME, Tls, TokioNetwork};
+use warren_transport::{PeerAddress, Tls, TokioNetwork};
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn tls(name: &str) -> Tls {
-    let key = || KeyPair::generate_for(&PKCS_ED25519).unwrap();
-    let mut authority = CertificateParams::default();
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let authority = CertifiedIssuer::self_signed(authority, key()).unwrap();
-    let mut parameters =
-        CertificateParams::new(vec![SERVER_NAME.to_owned(), name.to_owned()]).unwrap();
-    parameters.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-    ];
-    let own = key();
-    let certificate = parameters.signed_by(&own, &authority).unwrap();
-    Tls::from_pem(
-        certificate.pem().as_bytes(),
-        own.serialize_pem().as_bytes(),
-        authority.pem().as_bytes(),
-    )
-    .unwrap()
+    let issued = EphemeralCa::new().unwrap().issue_node(&[name]);
+    issued.unwrap().load(Tls::from_pem).unwrap()
 }
 
 /// Starts a single node. `peers` names other bootstrap members, which the node waits for before it
