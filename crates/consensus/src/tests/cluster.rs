@@ -12,15 +12,15 @@ use warren_model::{
     Command, CommandOutcome, FeatureLevel, Incarnation, NodeId, SessionId, ShardId,
 };
 use warren_storage::memory::{Completion, Disk};
-use warren_transport::PeerAddress;
+use warren_transport::{Hello, PeerAddress};
 
-use super::net::Net;
+use super::net::{Net, hello};
 use crate::{Config, DataGenerations, Metadata, MetadataHooks, NodeHealth, Proposed};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) struct MetadataCluster {
-    pub(crate) net: Arc<Net>,
+    pub(crate) net: Arc<Net<Metadata>>,
     pub(crate) nodes: BTreeMap<String, Node>,
     pub(crate) adjust: fn(&mut Config),
 }
@@ -65,7 +65,19 @@ pub(crate) fn seeds(names: &[&str]) -> Vec<PeerAddress> {
         .collect()
 }
 
-fn disk() -> Disk {
+pub(crate) fn init_logging() {
+    // Set RUST_LOG=warren_consensus=debug to see the logs. This fails harmlessly if another
+    // test has already installed a subscriber.
+    drop(
+        tracing_subscriber::fmt()
+            .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
+            .with_test_writer()
+            .try_init(),
+    );
+}
+
+/// Returns a disk whose syncs take virtual time.
+pub(crate) fn disk() -> Disk {
     let disk = Disk::new();
     disk.set_sync_delay(Duration::from_micros(200));
     disk.set_completion(Completion::Spawned(Arc::new(|delay, job| {
@@ -83,16 +95,9 @@ impl MetadataCluster {
     }
 
     pub(crate) fn adjusted(adjust: fn(&mut Config)) -> Self {
-        // Set RUST_LOG=warren_consensus=debug to see the logs. This fails harmlessly if another
-        // test has already installed a subscriber.
-        drop(
-            tracing_subscriber::fmt()
-                .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
-                .with_test_writer()
-                .try_init(),
-        );
+        init_logging();
         Self {
-            net: Arc::default(),
+            net: Net::new(),
             nodes: BTreeMap::new(),
             adjust,
         }
@@ -152,17 +157,13 @@ impl MetadataCluster {
         let metadata = Metadata::open(config, generations, node.hooks.clone())
             .await
             .unwrap();
-        self.net.add(
-            node.id,
-            name,
+        let hello = Hello {
             incarnation,
-            node.max_level,
-            &node.seeds,
-            &metadata,
-        );
-        metadata.start_on(self.net.wire(node.id));
+            level: node.max_level,
+            ..hello(node.id, name)
+        };
+        (self.net).add(hello, Some(&node.seeds), &metadata, Metadata::start_on);
         node.running = Some(metadata);
-        self.net.relink();
     }
 
     /// Kills a node's process. Its disk keeps unsynced writes.

@@ -2,12 +2,12 @@
 //! that can be partitioned.
 
 mod bootstrap;
-mod cluster;
+pub(crate) mod cluster;
 mod failover;
 mod integrity;
 mod leases;
 mod levels;
-mod net;
+pub(crate) mod net;
 mod proposals;
 mod restarts;
 mod rollback;

@@ -8,18 +8,19 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 use warren_model::{NodeId, ShardId};
-use warren_storage::memory::{Completion, Disk};
+use warren_storage::memory::Disk;
 use warren_storage::{LogStore, Storage};
 
 use super::list_replica::{ListReplica, ReplicaState};
-use super::net::Net;
+use crate::tests::cluster::{disk, init_logging};
+use crate::tests::net::{Net, hello};
 use crate::{BlockingPool, DataGenerations, ShardOpenError, Shards, ShardsConfig};
 
 pub(super) const TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) const SHARD: ShardId = ShardId(3);
 
 pub(super) struct ShardCluster {
-    pub(super) net: Arc<Net>,
+    pub(super) net: Arc<Net<Shards>>,
     pub(super) nodes: BTreeMap<u64, Node>,
     starts: u64,
     pub(super) seed: u64,
@@ -34,34 +35,15 @@ pub(super) struct Node {
     pub(super) running: Option<(Shards, Arc<ListReplica>)>,
 }
 
-fn disk() -> Disk {
-    let disk = Disk::new();
-    disk.set_sync_delay(Duration::from_micros(200));
-    disk.set_completion(Completion::Spawned(Arc::new(|delay, job| {
-        drop(tokio::spawn(async move {
-            tokio::time::sleep(delay).await;
-            job();
-        }));
-    })));
-    disk
-}
-
 pub(super) fn ids(nodes: &[u64]) -> Vec<NodeId> {
     nodes.iter().copied().map(NodeId).collect()
 }
 
 impl ShardCluster {
     pub(super) fn new() -> Self {
-        // Set RUST_LOG=warren_consensus=debug to see the logs. This fails harmlessly if another
-        // test has already installed a subscriber.
-        drop(
-            tracing_subscriber::fmt()
-                .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
-                .with_test_writer()
-                .try_init(),
-        );
+        init_logging();
         Self {
-            net: Arc::default(),
+            net: Net::new(),
             nodes: BTreeMap::new(),
             starts: 0,
             seed: 1,
@@ -97,7 +79,8 @@ impl ShardCluster {
         config.blocking = BlockingPool::Simulated(Duration::from_millis(1));
         (self.adjust)(&mut config);
         let shards = Shards::new(config, DataGenerations::unchecked(storage));
-        self.net.add(NodeId(node), &shards);
+        let hello = hello(NodeId(node), &node.to_string());
+        self.net.add(hello, None, &shards, Shards::start_on);
         let opened = shards.open(SHARD, replica.clone(), bootstrap_members.map(ids));
         match opened.await {
             Ok(()) | Err(ShardOpenError::DamagedEntry { .. }) => {}

@@ -11,6 +11,5 @@ mod failover;
 mod faults;
 mod idle;
 mod list_replica;
-mod net;
 mod restarts;
 mod stalls;
