@@ -106,8 +106,8 @@ impl Scrub {
     }
 
     async fn verify_chunk(&self, shard: ShardId, chunk: StoredChunk) -> Option<()> {
-        for start in (0..chunk.bytes).step_by(STEP_BYTES as usize) {
-            let (chunk, range) = (chunk.clone(), start..chunk.bytes.min(start + STEP_BYTES));
+        for start in (0..chunk.bytes()).step_by(STEP_BYTES as usize) {
+            let (chunk, range) = (chunk.clone(), start..chunk.bytes().min(start + STEP_BYTES));
             let read = move || match chunk.verify(range.clone()) {
                 Ok(()) => (range.end - range.start, Ok(())),
                 Err(error) => (0, Err(error)),

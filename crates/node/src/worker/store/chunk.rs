@@ -26,6 +26,7 @@ mod list;
 pub(super) use builder::ChunkBuilder;
 pub(super) use list::ListCursors;
 
+use super::chunk_io::KnownFile;
 use bytes::{Buf, BufMut};
 use std::ops::Range;
 use warren_model::QueueId;
@@ -47,6 +48,7 @@ pub(super) struct ChunkSummary {
     pub(super) values: u32,
     pub(super) largest_value: u32,
     pub(super) sections: Vec<Section>,
+    pub(super) known_file: KnownFile,
 }
 
 /// The messages of one queue in a chunk.
@@ -79,6 +81,7 @@ impl ChunkSummary {
             values: bytes.try_get_u32_le().ok()?,
             largest_value: bytes.try_get_u32_le().ok()?,
             sections: Vec::new(),
+            known_file: KnownFile::default(),
         };
         for _ in 0..bytes.try_get_u32_le().ok()? {
             let first_run = summary.runs();

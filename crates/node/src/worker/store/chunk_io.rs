@@ -12,8 +12,28 @@ use crate::config::ShardLogLimits;
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::ops::Range;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use warren_model::ShardId;
 use warren_storage::{ChunkId, DiskSpace, Space, StateStore, StorageError, Write};
+
+/// Whether a read has found a chunk to be a file. Its size does not tell, because the limit for
+/// inline chunks depends on the configuration. This is only a cache, so all values compare equal.
+#[derive(Debug, Default)]
+pub(super) struct KnownFile(AtomicBool);
+
+impl Clone for KnownFile {
+    fn clone(&self) -> Self {
+        Self(self.0.load(Relaxed).into())
+    }
+}
+
+impl PartialEq for KnownFile {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl Eq for KnownFile {}
 
 impl ShardLogLimits {
     /// Returns the disk space to reserve for writing a chunk of `bytes` bytes.
@@ -27,7 +47,7 @@ impl ShardLogLimits {
 }
 
 impl Generation {
-    /// Writes a chunk. It is durable no later than the next write to the state store.
+    /// Writes a chunk. It is durable no later than the state store's next sync.
     pub(super) fn put_chunk(
         &self,
         number: u64,
@@ -43,16 +63,23 @@ impl Generation {
         self.store.write(Space::Queue, writes)
     }
 
-    /// Reads a range of a chunk, or returns `None` if the chunk does not exist.
+    /// Reads a range of a chunk, or returns `None` if the chunk does not exist. Of the reads of a
+    /// file with one `known_file`, only the first queries the state store.
     pub(super) fn read_chunk(
         &self,
         number: u64,
+        known_file: &KnownFile,
         range: Range<u64>,
     ) -> Result<Option<Bytes>, StorageError> {
         let id = self.chunk_id(number);
+        if known_file.0.load(Relaxed) {
+            return self.store.read_chunk(id, range);
+        }
         let [_, value] = inline_chunk_keys(id);
         let Some(contents) = self.store.get(Space::Queue, &value)? else {
-            return self.store.read_chunk(id, range);
+            let contents = self.store.read_chunk(id, range)?;
+            known_file.0.store(contents.is_some(), Relaxed);
+            return Ok(contents);
         };
         let part = contents.get(range.start as usize..range.end as usize);
         let part = part.ok_or_else(|| self.malformed_chunk(number))?;

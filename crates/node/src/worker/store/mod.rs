@@ -47,6 +47,7 @@ pub(crate) use reader::MessageReader;
 
 use bytes::Bytes;
 use catalog::Catalog;
+use chunk::ChunkSummary;
 use index_pages::IndexPages;
 use keyed::StoredRanges;
 use parking_lot::RwLock;
@@ -170,8 +171,13 @@ impl Generation {
 
     /// Reads a range of a chunk that is in the catalog. Every failure names the chunk, so that
     /// whichever operation meets it can have the chunk repaired.
-    fn read_used_chunk(&self, number: u64, range: Range<u64>) -> Result<Bytes, StorageError> {
-        match self.read_chunk(number, range) {
+    fn read_used_chunk(
+        &self,
+        chunk: &ChunkSummary,
+        range: Range<u64>,
+    ) -> Result<Bytes, StorageError> {
+        let number = chunk.number;
+        match self.read_chunk(number, &chunk.known_file, range) {
             Ok(Some(contents)) => Ok(contents),
             Ok(None) => Err(self.unreadable_chunk(number, "it is missing".into())),
             Err(StorageError::Closed) => Err(StorageError::Closed),

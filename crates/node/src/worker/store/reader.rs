@@ -145,7 +145,7 @@ impl MessageReader {
                 break;
             }
         }
-        let bytes = self.generation.read_used_chunk(chunk.number, range)?;
+        let bytes = self.generation.read_used_chunk(chunk, range)?;
         Ok(StoredValues { bytes, sizes })
     }
 
@@ -179,7 +179,7 @@ impl MessageReader {
             };
             let runs = self
                 .generation
-                .read_used_chunk(chunk.number, chunk.runs_of(section))?;
+                .read_used_chunk(chunk, chunk.runs_of(section))?;
             self.runs = Some((key, Run::decode_all(&runs)));
         }
         Ok((self.runs.as_ref()).and_then(|(_, runs)| Run::values_from(runs, position)))
@@ -199,9 +199,9 @@ impl Window {
             let is_sequential = is_ahead && range.start <= end + GAP_BYTES_MAX;
             let ahead = u64::from(is_sequential) * READ_AHEAD_BYTES_MAX.min(4 * (end - self.start));
             let wanted = range.start..chunk.bytes.min(range.end + ahead);
-            let bytes = match generation.read_used_chunk(chunk.number, wanted) {
+            let bytes = match generation.read_used_chunk(chunk, wanted) {
                 // The bad block may lie in the part that was read ahead.
-                Err(_) if ahead > 0 => generation.read_used_chunk(chunk.number, range.clone())?,
+                Err(_) if ahead > 0 => generation.read_used_chunk(chunk, range.clone())?,
                 read => read?,
             };
             (self.chunk, self.start, self.bytes) = (Some(chunk.number), range.start, bytes);

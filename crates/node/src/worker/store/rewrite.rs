@@ -112,7 +112,7 @@ impl LiveChunk {
     }
 
     fn read(&self, generation: &Generation, end: u64) -> Result<Bytes, StorageError> {
-        generation.read_used_chunk(self.summary.number, 0..end)
+        generation.read_used_chunk(&self.summary, 0..end)
     }
 }
 

@@ -1,7 +1,7 @@
 //! Assembles a chunk, and decides the order of its values.
 
 use super::super::ChunkLayout;
-use super::{ChunkSummary, OFFSET_BYTES, Run, Section, list};
+use super::{ChunkSummary, KnownFile, OFFSET_BYTES, Run, Section, list};
 use bytes::{BufMut, Bytes};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -120,6 +120,7 @@ impl ChunkBuilder {
             values: values.len() as u32,
             largest_value: values.iter().map(|value| value.len() as u32).max()?,
             sections,
+            known_file: KnownFile::default(),
         };
         let mut offset = summary.offsets().end;
         summary.bytes = offset + values.iter().map(|value| value.len() as u64).sum::<u64>();

@@ -58,7 +58,11 @@ impl MessageReader {
             let (within, later) = rest.split_at(count.max(1));
             rest = later;
             if let Some((chunk, section)) = chunk.as_deref().zip(section) {
-                let mut read = |range| self.generation.read_chunk(chunk.number, range).ok()?;
+                let mut read = |range| {
+                    self.generation
+                        .read_chunk(chunk.number, &chunk.known_file, range)
+                        .ok()?
+                };
                 let section = (chunk, section);
                 if read_section(section, within, &mut bytes_max, &mut read, each).is_some() {
                     continue;

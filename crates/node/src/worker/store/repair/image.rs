@@ -55,24 +55,25 @@ impl<'a> ChunkImage<'a> {
             runs: None,
         };
         let (store, id) = (&*generation.store, generation.chunk_id(summary.number));
-        let failure = match generation.read_chunk(summary.number, 0..summary.bytes) {
-            Ok(Some(contents)) => return Some(Self { contents, ..image }),
-            Ok(None) => missing(id),
-            Err(StorageError::Closed) => return None,
-            Err(error) => {
-                let [_, inline] = state_keys::inline_chunk_keys(id);
-                let mut failure = Failure::of(&error);
-                if store.get(Space::Queue, &inline) == Ok(None) {
-                    image.read_blocks(store, id);
-                    return Some(image);
+        let failure =
+            match generation.read_chunk(summary.number, &summary.known_file, 0..summary.bytes) {
+                Ok(Some(contents)) => return Some(Self { contents, ..image }),
+                Ok(None) => missing(id),
+                Err(StorageError::Closed) => return None,
+                Err(error) => {
+                    let [_, inline] = state_keys::inline_chunk_keys(id);
+                    let mut failure = Failure::of(&error);
+                    if store.get(Space::Queue, &inline) == Ok(None) {
+                        image.read_blocks(store, id);
+                        return Some(image);
+                    }
+                    // Damage to the state store says nothing about a file that it hides.
+                    if store.read_chunk(id, 0..0) != Ok(None) {
+                        failure.fault = Fault::Inaccessible;
+                    }
+                    failure
                 }
-                // Damage to the state store says nothing about a file that it hides.
-                if store.read_chunk(id, 0..0) != Ok(None) {
-                    failure.fault = Fault::Inaccessible;
-                }
-                failure
-            }
-        };
+            };
         image.holes.push(0..summary.bytes);
         image.failure = Some(failure);
         Some(image)

@@ -22,12 +22,14 @@ pub(super) mod startup;
 
 pub(super) use image::with_directory_copy;
 
+use super::chunk::ChunkSummary;
 use super::{Generation, ShardStore};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 use warren_model::QueueId;
 use warren_storage::{ChunkId, StorageError};
@@ -73,8 +75,7 @@ pub(crate) struct Failure {
 #[derive(Clone)]
 pub(crate) struct StoredChunk {
     generation: Generation,
-    number: u64,
-    pub(crate) bytes: u64,
+    summary: Arc<ChunkSummary>,
 }
 
 impl Fault {
@@ -137,18 +138,21 @@ impl ShardStore {
         let catalog = self.catalog.read();
         let chunks = catalog.summaries().map(|summary| StoredChunk {
             generation: generation.clone(),
-            number: summary.number,
-            bytes: summary.bytes,
+            summary: Arc::clone(summary),
         });
         chunks.collect()
     }
 }
 
 impl StoredChunk {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.summary.bytes
+    }
+
     /// Reads a range of the chunk, which verifies it. Blocks on the disk.
     pub(crate) fn verify(&self, range: Range<u64>) -> Result<(), StorageError> {
         self.generation
-            .read_used_chunk(self.number, range)
+            .read_used_chunk(&self.summary, range)
             .map(drop)
     }
 }

@@ -2,6 +2,7 @@
 //! unreadable joins the list of damaged sources, and the replica opens nevertheless.
 
 use super::super::chunk::ChunkSummary;
+use super::super::chunk_io::KnownFile;
 use super::super::chunk_io::list_chunks;
 use super::super::state_keys::{StoredCheckpoint, inline_chunk_keys, inline_chunks};
 use super::super::{Generation, ShardStore, corrupt_messages};
@@ -84,7 +85,8 @@ impl ShardStore {
 
 /// Reads the summary of a chunk whose size is unknown.
 fn read_summary(generation: &Generation, number: u64) -> Option<ChunkSummary> {
-    let read = |end| generation.read_chunk(number, 0..end).ok()?;
+    let known_file = KnownFile::default();
+    let read = |end| generation.read_chunk(number, &known_file, 0..end).ok()?;
     // Every version has the chunk's size after its first byte.
     let bytes = u32::from_le_bytes(*read(5)?.last_chunk()?);
     ChunkSummary::decode(number, &read(bytes.into())?)

@@ -1,7 +1,9 @@
 //! Tests of both checksums of a shard: that of its stored records, and that of its replicated
 //! state.
 
+use super::super::chunk::ChunkSummary;
 use super::*;
+use std::sync::Arc;
 use warren_queue::shard::ShardState;
 use warren_storage::{StorageError, Write};
 
@@ -83,9 +85,10 @@ fn loss_of_any_record_fails_load_and_deletes_no_chunk() {
         .cloned()
         .unwrap();
     let id = harness.generation().chunk_id(first.number);
-    let contents = harness
-        .generation()
-        .read_chunk(first.number, 0..first.bytes);
+    let contents =
+        harness
+            .generation()
+            .read_chunk(first.number, &Default::default(), 0..first.bytes);
     let [name, value] = state_keys::inline_chunk_keys(id);
     let inline = vec![
         Write::Put(name, Bytes::new()),
@@ -100,12 +103,19 @@ fn loss_of_any_record_fails_load_and_deletes_no_chunk() {
     for (key, value) in records.collect::<Vec<_>>() {
         (store.write(Space::Queue, vec![Write::Delete(key.clone())])).unwrap();
         let loaded = checkpoint::load_verified(&harness.storage, SHARD).map(drop);
-        let is_value_of = |number: &u64| {
-            key == state_keys::inline_chunk_keys(harness.generation().chunk_id(*number))[1]
+        let is_value_of = |chunk: &&Arc<ChunkSummary>| {
+            key == state_keys::inline_chunk_keys(harness.generation().chunk_id(chunk.number))[1]
         };
-        if let Some(number) = (0..harness.replica.store.next_chunk).find(is_value_of) {
+        if let Some(chunk) = harness
+            .replica
+            .store
+            .catalog
+            .read()
+            .summaries()
+            .find(is_value_of)
+        {
             // Loading reads no contents. The first read has the chunk repaired.
-            let read = loaded.and_then(|()| harness.generation().read_used_chunk(number, 0..1));
+            let read = loaded.and_then(|()| harness.generation().read_used_chunk(chunk, 0..1));
             assert!(
                 matches!(read, Err(StorageError::UnreadableChunk { .. })),
                 "{read:?}"
@@ -130,4 +140,23 @@ fn lost_checkpoint_of_purged_log_deletes_no_chunk() {
     let error = checkpoint::load_verified(&harness.storage, SHARD).unwrap_err();
     assert!(error.to_string().contains("older than the log"), "{error}");
     assert!(!store.list_chunks(SHARD.0).unwrap().is_empty());
+}
+
+#[test]
+fn only_the_first_read_of_a_chunk_file_queries_the_state_store() {
+    let mut harness = Harness::new(1, LEVEL, 1);
+    harness.publish(&[QueueId(1)], &[3000]);
+    harness.replica.plan_release(1, LIMITS, LEVEL);
+    harness.settle();
+    harness.check();
+    let store = harness.storage.state();
+    let [id] = store.list_chunks(SHARD.0).unwrap()[..] else {
+        panic!("expected one file")
+    };
+    // A read that still looked for an inline chunk would find this one.
+    let [_, inline] = state_keys::inline_chunk_keys(id);
+    store
+        .write(Space::Queue, vec![Write::Put(inline, "garbage".into())])
+        .unwrap();
+    harness.check();
 }
