@@ -2,6 +2,9 @@
 //! readers get more numerous. A caller keeps a batch that it cannot deliver as [`Evictable`], and
 //! [rewinds](StreamSubscription::rewind) the reader if the node has dropped it.
 //!
+//! While the caller delivers a batch, a reader that is behind can
+//! [read the next one ahead](StreamSubscription::read_ahead). That batch is evictable too.
+//!
 //! A reader that is behind reads from this node's replica if there is one, so a replay causes no
 //! traffic between nodes. At the end of the stream it waits at the leader, which applies entries first.
 

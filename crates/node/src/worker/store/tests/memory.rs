@@ -1,7 +1,10 @@
 //! Tests that the memory of indexes and of moves stays bounded.
 
 use super::super::packer::ChunkPacker;
-use super::{BEFORE_CHUNKS, Harness, LIMITS};
+use super::{BEFORE_CHUNKS, Harness, LIMITS, LogReader};
+use bytes::Bytes;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use warren_model::{FeatureLevel, QueueId};
 
 /// Returns the extents that are in the log.
@@ -58,7 +61,7 @@ fn packer_does_not_keep_sparse_entries_alive() {
     harness.publish(&harness.queues.clone(), &[100; 50]);
     harness.remove_where(|_, position| position != 7);
     let entries = super::super::jobs::extents_by_entry(&harness.replica.state, 1);
-    let payload = bytes::Bytes::copy_from_slice(&harness.history[0]);
+    let payload = Bytes::copy_from_slice(&harness.history[0]);
     let mut packer = ChunkPacker::default();
     packer.add_entry(&payload, &entries[&1]);
     assert!(payload.is_unique());
@@ -78,4 +81,33 @@ fn move_of_underestimated_messages_ends_early_and_continues() {
     let catalog = harness.replica.store.catalog.read();
     let largest = catalog.summaries().map(|chunk| chunk.bytes).max().unwrap();
     assert!(largest < 6 * LIMITS.chunk_bytes(), "{largest}");
+}
+
+#[test]
+fn move_of_sparse_log_holds_one_entry_at_a_time() {
+    let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 1);
+    (0..5).for_each(|_| harness.publish(&[QueueId(1)], &[100; 10]));
+    harness.remove_where(|_, position| position % 10 != 1);
+    harness.replica.plan_release(5, LIMITS, harness.level);
+    let (job, ()) = harness
+        .replica
+        .next_job(LIMITS, harness.level, |_| Some(()))
+        .unwrap();
+    let payloads = harness
+        .history
+        .iter()
+        .map(|entry| Bytes::copy_from_slice(entry));
+    let payloads: Vec<Bytes> = payloads.collect();
+    let last_read = Arc::new(AtomicU64::new(0));
+    let progress = Arc::clone(&last_read);
+    let log: LogReader = Box::new(move |index| {
+        assert!(
+            payloads.iter().all(Bytes::is_unique),
+            "an entry before {index} is still held"
+        );
+        progress.store(index, Relaxed);
+        Ok(Some(payloads[index as usize - 1].clone()))
+    });
+    job.run(&harness.generation(), &log).unwrap();
+    assert_eq!(last_read.load(Relaxed), 5);
 }

@@ -11,7 +11,7 @@ mod transfers;
 
 use super::checkpoint::{self, Checkpoint};
 use super::chunk_io::list_chunks;
-use super::jobs::{StoreJob, records_of, value_of};
+use super::jobs::{JobKind, StoreJob, records_of, value_of};
 use super::snapshot::SnapshotReader;
 use super::{Generation, JobResult, LogReader, log_group, staging, state_keys};
 use crate::config::ShardLogLimits;
@@ -512,6 +512,32 @@ fn scattered_survivors_do_not_pin_chunks_or_log() {
     harness.settle();
     harness.check();
     assert!(list_chunks(&*harness.storage.state(), SHARD).unwrap().len() <= 4);
+}
+
+#[test]
+fn no_merge_is_planned_while_a_rewrite_runs() {
+    let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 1);
+    for entry in 1..=4 {
+        harness.publish(&[QueueId(1)], &[8]);
+        harness.replica.plan_release(entry, LIMITS, harness.level);
+        harness.execute_plan();
+        harness.finish_work();
+    }
+    let rewritten_chunks = |harness: &Harness| match harness.tasks.front() {
+        Some(Task::Job(StoreJob {
+            kind: JobKind::Rewrite(chunks),
+            ..
+        })) => chunks.len(),
+        Some(_) | None => 0,
+    };
+    harness.tick();
+    assert_eq!(rewritten_chunks(&harness), 4);
+    // This tick still sees the chunks that the running job replaces.
+    harness.tick();
+    assert!(harness.run_task());
+    harness.complete_job();
+    assert_eq!(rewritten_chunks(&harness), 0);
+    harness.check();
 }
 
 #[test]
