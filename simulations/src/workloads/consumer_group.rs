@@ -99,8 +99,8 @@ async fn handle_frame(
             connection.send(&stream::answer_update(correlation)).await?;
         }
         Frame::Chunk(bodies) => {
-            for id in bodies.filter_map(|body| body.first_chunk()) {
-                let published = Duration::from_micros(u64::from_be_bytes(*id));
+            for id in bodies.filter_map(stream::id_of) {
+                let published = Duration::from_micros(id);
                 let verdict = (ctx.oracle.state().consumer_groups).delivered(&ctx.host, published);
                 ctx.oracle.report_if_failed(ConsumerGroups::NAME, verdict);
                 ctx.oracle.count_operation();

@@ -1,47 +1,35 @@
 //! Checks that a consumer group has one active member at a time.
-//!
-//! A member on a partitioned node does not learn that it has lost its turn. The check therefore
-//! counts a turn only from its activation to the publish of the newest message that it received.
 
-use std::ops::Range;
+use warren_test_support::ActivePeriods;
 
 use crate::history::Micros;
 
 /// The node and the proven period of each turn.
 #[derive(Debug, Default)]
-pub struct GroupTurns(Vec<(usize, Range<Micros>)>);
+pub struct GroupTurns(ActivePeriods<usize, Micros>);
 
 impl GroupTurns {
     /// Records that the member on `node` was activated, and returns the number of its turn.
     pub fn begin(&mut self, node: usize, at: Micros) -> usize {
-        self.0.push((node, at..at));
-        self.0.len() - 1
+        self.0.begin(node, at)
     }
 
     /// Records that a member received a message during `turn`. Describes the violation, if any.
     pub fn delivered(&mut self, turn: Option<usize>, published: Micros) -> Option<String> {
-        let Some((node, period)) = turn.and_then(|turn| self.0.get_mut(turn)) else {
+        let Some(turn) = turn else {
             return Some("an inactive group member received a message".to_owned());
         };
-        period.end = period.end.max(published);
-        let (node, own) = (*node, period.clone());
-        let overlaps = |other: &Range<Micros>| own.start.max(other.start) < own.end.min(other.end);
-        let (other, _) = self
-            .0
-            .iter()
-            .find(|(other, period)| *other != node && overlaps(period))?;
+        let [own, other] = self.0.extend(turn, published)?;
         Some(format!(
             "the group members on nodes {} and {} were both active",
-            node + 1,
-            other + 1
+            own.member + 1,
+            other.member + 1
         ))
     }
 
     /// Whether a member has received a message that was published after `at`.
     pub fn has_delivered_since(&self, at: Micros) -> bool {
-        self.0
-            .iter()
-            .any(|(_, period)| !period.is_empty() && period.end > at)
+        self.0.has_delivered_since(at)
     }
 }
 
