@@ -96,18 +96,18 @@ groups:
           summary: "{{ $labels.instance }} has repaired damaged messages from other replicas"
           description: "Nothing was lost, but the node's disk may be failing. Check the disk and the kernel log."
 
-      - alert: WarrenLogEntriesSetAside
-        expr: warren_log_entries_set_aside > 0
+      - alert: WarrenLogEntriesQuarantined
+        expr: warren_log_entries_quarantined > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has lost the messages of {{ $value }} log entries that had no other copy"
           description: "Later messages may be delivered again. Read the notes in chunks/set-aside in its data directory, check the disk, then remove that directory."
 
-      - alert: WarrenMessagesSetAside
-        expr: warren_messages_set_aside > 0
+      - alert: WarrenMessagesQuarantined
+        expr: warren_messages_quarantined > 0
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has set aside {{ $value }} messages that had no intact copy"
+          summary: "{{ $labels.instance }} has quarantined {{ $value }} messages that had no intact copy"
           description: "Read the notes in chunks/set-aside in its data directory, check the disk, then remove that directory."
 
       - alert: WarrenLinksMissing

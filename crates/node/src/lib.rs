@@ -122,7 +122,7 @@ pub use stats::latency::Latency;
 pub use stats::meter::{CountAndRate, MessageStats, RateWindow, add_stats};
 pub use stats::publish_totals::PublishTotals;
 pub use stats::queue_rows::QueueStats;
-pub use stats::repairs::{DamagedReplica, RepairReport, SetAsideMessages};
+pub use stats::repairs::{DamagedReplica, QuarantinedMessages, RepairReport};
 pub use stats::unroutable::UnroutableMessages;
 pub use streams::super_streams;
 pub use warren_consensus::{ElectionLog, LogPosition, RollbackStatus, ShardStatus};

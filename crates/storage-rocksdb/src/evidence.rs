@@ -1,4 +1,4 @@
-//! The evidence of messages that were set aside, in `chunks/set-aside`: for each loss, a note
+//! The evidence of messages that were quarantined, in `chunks/set-aside`: for each loss, a note
 //! `NAME.json` and the damaged chunk file as `NAME.bin`.
 //!
 //! The file is a hard link, which needs no free space and no read of the damaged blocks.
@@ -9,6 +9,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 
+/// Existing data directories have this name, so it cannot change.
 const EVIDENCE_DIR: &str = "set-aside";
 const NOTE_EXTENSION: &str = "json";
 

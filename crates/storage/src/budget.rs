@@ -84,7 +84,7 @@ struct Ledger {
     shortfall: Option<DiskSpace>,
 }
 
-/// Disk space that is set aside for one writer until this value is dropped.
+/// Disk space that is reserved for one writer until this value is dropped.
 #[must_use = "dropping a reservation returns its space"]
 pub struct Reservation {
     budget: DiskBudget,

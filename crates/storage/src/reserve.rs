@@ -1,4 +1,4 @@
-//! The policy for the disk reserve: space that an engine sets aside while there is room, and
+//! The policy for the disk reserve: space that an engine allocates while there is room, and
 //! releases when the disk fills up, so that the node can still start, deliver, purge and delete.
 
 /// The reserve is released when free space falls below its size divided by this number.

@@ -83,20 +83,20 @@ def test_damaged_log_alerts_unless_it_is_repaired_promptly(tmp_path: Path) -> No
     series = {
         'warren_log_entries_damaged{job="mq", instance="repaired"}': "0x5 1 0x5",
         'warren_log_entries_damaged{job="mq", instance="waiting"}': "1x11",
-        'warren_log_entries_set_aside{job="mq", instance="alone"}': "1x11",
+        'warren_log_entries_quarantined{job="mq", instance="alone"}': "1x11",
     }
-    check(tmp_path, series, {("WarrenLogDamaged", "waiting"), ("WarrenLogEntriesSetAside", "alone")})
+    check(tmp_path, series, {("WarrenLogDamaged", "waiting"), ("WarrenLogEntriesQuarantined", "alone")})
 
 
-def test_damaged_repaired_and_set_aside_messages_alert(tmp_path: Path) -> None:
+def test_damaged_repaired_and_quarantined_messages_alert(tmp_path: Path) -> None:
     series = {
         'warren_message_sources_damaged{job="mq", instance="brief"}': "0x10 1",
         'warren_message_sources_damaged{job="mq", instance="stuck"}': "1x11",
         'warren_messages_repaired_total{job="mq", instance="fine"}': "0x11",
         'warren_messages_repaired_total{job="mq", instance="healed"}': "0x5 3x5",
-        'warren_messages_set_aside{job="mq", instance="alone"}': "2x11",
+        'warren_messages_quarantined{job="mq", instance="alone"}': "2x11",
     }
-    check(tmp_path, series, {("WarrenMessagesDamaged", "stuck"), ("WarrenMessagesRepaired", "healed"), ("WarrenMessagesSetAside", "alone")})
+    check(tmp_path, series, {("WarrenMessagesDamaged", "stuck"), ("WarrenMessagesRepaired", "healed"), ("WarrenMessagesQuarantined", "alone")})
 
 
 def test_differing_corrupt_and_quarantined_data_alert(tmp_path: Path) -> None:

@@ -75,8 +75,9 @@ def test_single_node_starts_without_entries_that_it_has_yet_to_apply(tmp_path):
         for number in (3, 50, 54):
             damage_entry(cluster, 1, body(number, SMALL))
         cluster.start(1)
-        eventually(lambda: metric(cluster, 1, "log_entries_set_aside") == 3, 30, "the loss is reported")
-        assert "set aside damaged log entries" in findings(cluster, 1)["messages-set-aside"]
+        eventually(lambda: metric(cluster, 1, "log_entries_quarantined") == 3, 30, "the loss is reported")
+        assert metric(cluster, 1, "log_entries_set_aside") == 3, "the deprecated name still works"
+        assert "quarantined damaged log entries" in findings(cluster, 1)["messages-set-aside"]
         notes = [json.loads(path.read_text()) for path in data_dir(cluster, 1).glob("chunks/set-aside/log-*.json")]
         assert sum(len(note["indexes"]) for note in notes) == 3
         eventually(lambda: metric(cluster, 1, "log_entries_damaged") == 0, 60, "the entries are purged")
@@ -128,7 +129,7 @@ def test_history_keeps_its_newest_messages_after_a_lost_entry(tmp_path):
         cluster.kill(1)
         damage_entry(cluster, 1, body(1, SMALL))
         cluster.start(1)
-        eventually(lambda: metric(cluster, 1, "log_entries_set_aside") == 1, 30, "the loss is reported")
+        eventually(lambda: metric(cluster, 1, "log_entries_quarantined") == 1, 30, "the loss is reported")
         with Connection(cluster.amqp(1), timeout=60) as connection:
             channel = connection.channel()
             channel.queue_declare("late", durable=True)
@@ -153,11 +154,11 @@ def test_quiet_sole_replica_checkpoints_so_that_damage_undoes_no_acknowledgement
         damage_entry(cluster, 1, body(3, SMALL))
         cluster.start(1)
         assert [number for number, _ in take_all(cluster, 1, "q")] == list(range(5, 11))
-        assert metric(cluster, 1, "log_entries_set_aside") == 0
+        assert metric(cluster, 1, "log_entries_quarantined") == 0
 
 
 @pytest.mark.timed
-def test_message_in_damaged_entry_that_opening_reads_is_set_aside(tmp_path):
+def test_message_in_damaged_entry_that_opening_reads_is_quarantined(tmp_path):
     """openraft reads some applied entries when it opens a log. If that fails, it takes them all for purged."""
     count = 110
     with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, NO_SCRUB) as cluster:
@@ -271,10 +272,10 @@ def test_unacked_message_in_damaged_entry_does_not_keep_the_log(tmp_path, is_cac
             damage_entry(cluster, 1, body(0, SIZE))
             beyond_limit, count = 24 * MIB // SIZE, 36 * MIB // SIZE
             fill(cluster, "q", numbers=range(110, beyond_limit))
-            eventually(lambda: is_cached or metric(cluster, 1, "messages_set_aside") == 1, 60, "the message is set aside")
+            eventually(lambda: is_cached or metric(cluster, 1, "messages_quarantined") == 1, 60, "the message is quarantined")
             # Messages leave the log at a checkpoint, which needs further entries.
             fill(cluster, "q", numbers=range(beyond_limit, count))
             eventually(lambda: chunk_bytes(cluster) > 12 * MIB and metric(cluster, 1, "message_sources_damaged") == 0, 60, "the messages leave the log")
         assert "stored messages are damaged" in cluster.nodes[0].log
         drain(cluster, 1, "q", range(0 if is_cached else 1, count))
-        eventually(lambda: metric(cluster, 1, "messages_set_aside") == (0 if is_cached else 1), 30, "only a lost message is reported")
+        eventually(lambda: metric(cluster, 1, "messages_quarantined") == (0 if is_cached else 1), 30, "only a lost message is reported")

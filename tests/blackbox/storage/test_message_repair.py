@@ -1,4 +1,4 @@
-"""Damaged chunk files: replicas repair them from each other, and only messages without any intact copy are set aside.
+"""Damaged chunk files: replicas repair them from each other, and only messages without any intact copy are quarantined.
 
 The nodes have small disks, which makes their logs small, so a few megabytes reach the chunk files.
 """
@@ -47,7 +47,7 @@ def test_scrub_repairs_different_damage_on_every_node(tmp_path):
 
 
 @pytest.mark.timed
-def test_only_copy_on_stopped_node_is_awaited_and_message_without_copy_is_set_aside(tmp_path):
+def test_only_copy_on_stopped_node_is_awaited_and_message_without_copy_is_quarantined(tmp_path):
     with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES, NO_SCRUB) as cluster:
         cluster.settle()
         fill(cluster, "q")
@@ -74,14 +74,14 @@ def test_only_copy_on_stopped_node_is_awaited_and_message_without_copy_is_set_as
             eventually(lambda: cluster.nodes[first - 1].log.count("queues are waiting for messages") > 10, 60, "the leader keeps trying")
             assert [metric(cluster, node, "messages_damaged") for node in (first, second)] == [1, 1]
             assert "No intact copy of 1 message is reachable" in findings(cluster, first)["messages-damaged"]
-            assert metric(cluster, first, "messages_set_aside") == 0
+            assert metric(cluster, first, "messages_quarantined") == 0
             cluster.start(stopped)
             receive(number for number in range(FIRST, COUNT) if number != THIRD)
         await_repair(cluster, [path for path, _ in places])
-        assert sum(metric(cluster, node, "messages_set_aside") for node in cluster.all()) == 1
+        assert sum(metric(cluster, node, "messages_quarantined") for node in cluster.all()) == 1
 
 
-def test_single_node_sets_aside_exactly_the_damaged_messages(tmp_path):
+def test_single_node_quarantines_exactly_the_damaged_messages(tmp_path):
     with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, NO_SCRUB) as cluster:
         fill(cluster, "q")
         fill(cluster, "s", "stream", range(COUNT, 2 * COUNT))
@@ -104,10 +104,11 @@ def test_single_node_sets_aside_exactly_the_damaged_messages(tmp_path):
         assert {note["queue"]: note["positions"] for note in notes} == {"q": [[FIRST + 1] * 2], "s": [[SECOND + 1] * 2]}
         is_kept = {path.read_bytes() for path in evidence.glob("*.bin")} == damaged
         assert is_kept
-        assert "set aside damaged messages" in cluster.nodes[0].log
+        assert "quarantined damaged messages" in cluster.nodes[0].log
         cluster.kill(1)
         cluster.start(1)
-        eventually(lambda: metric(cluster, 1, "messages_set_aside") == 2, 30, "the loss is still reported")
+        eventually(lambda: metric(cluster, 1, "messages_quarantined") == 2, 30, "the loss is still reported")
+        assert metric(cluster, 1, "messages_set_aside") == 2, "the deprecated name still works"
         assert "1 from queue 'q'" in findings(cluster, 1)["messages-set-aside"]
 
 
@@ -123,7 +124,7 @@ def test_single_node_waits_for_unreadable_file_and_gives_up_missing_one(tmp_path
         away = unreadable.rename(unreadable.with_name("away"))
         unreadable.mkdir()
         cluster.start(1)
-        eventually(lambda: metric(cluster, 1, "messages_set_aside") == len(lost), 60, "the missing file's messages are set aside")
+        eventually(lambda: metric(cluster, 1, "messages_quarantined") == len(lost), 60, "the missing file's messages are quarantined")
         assert "messages-damaged" in findings(cluster, 1)
         unreadable.rmdir()
         away.rename(unreadable)
@@ -133,21 +134,21 @@ def test_single_node_waits_for_unreadable_file_and_gives_up_missing_one(tmp_path
 
 
 @pytest.mark.timed
-def test_snapshot_for_new_replica_continues_after_damage_is_set_aside(tmp_path):
+def test_snapshot_for_new_replica_continues_after_damage_is_quarantined(tmp_path):
     with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, NO_SCRUB) as cluster:
         fill(cluster, "q")
         flip(*locate(cluster, 1, SECOND))
         for name in ("node2", "node3"):
             cluster.add(name)
         cluster.settle()
-        assert metric(cluster, 1, "messages_set_aside") == 1
+        assert metric(cluster, 1, "messages_quarantined") == 1
         cluster.kill(1)
         eventually(lambda: leader(cluster, "q", 2) != 1, 60, "another replica leads")
         drain(cluster, 2, "q", [number for number in range(COUNT) if number != SECOND])
 
 
 @pytest.mark.timed
-def test_single_node_sets_aside_the_messages_of_a_damaged_log_entry(tmp_path):
+def test_single_node_quarantines_the_messages_of_a_damaged_log_entry(tmp_path):
     # Enough for a checkpoint, so that a start need not apply the entry, but too few to leave the log.
     numbers = range(110)
     with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES, NO_SCRUB) as cluster:
@@ -161,7 +162,7 @@ def test_single_node_sets_aside_the_messages_of_a_damaged_log_entry(tmp_path):
         cluster.start(1)
         drain(cluster, 1, "q", [number for number in numbers if number != FIRST])
         await_repair(cluster, [])
-        eventually(lambda: metric(cluster, 1, "messages_set_aside") == 1, 30, "the loss is reported")
+        eventually(lambda: metric(cluster, 1, "messages_quarantined") == 1, 30, "the loss is reported")
 
 
 @pytest.mark.timed
@@ -190,7 +191,7 @@ def test_replay_of_unreadable_history_stops_publishers_only_once(tmp_path):
         channel.exchange_declare("news", "x-recent-history", durable=True, arguments={"x-recent-history-length": 2 * COUNT})
         publish_confirmed(channel, "news", "", range(COUNT), SIZE)
         channel.queue_declare("late", durable=True)
-        # If all chunks are missing, nothing is set aside.
+        # If all chunks are missing, nothing is quarantined.
         locate(cluster, 1, SECOND)
         for path in list(data_dir(cluster, 1).glob("chunks/*/*.chunk")):
             path.unlink()

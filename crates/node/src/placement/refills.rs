@@ -41,7 +41,7 @@ impl PlacementView {
                 self.discard_tail(shard, &missing, successor).await
             }
             Refill::Replica => self.discard_replica(shard).await,
-            Refill::LostEntries(missing) => self.set_aside_entries(shard, missing).await,
+            Refill::LostEntries(missing) => self.quarantine_entries(shard, missing).await,
         }
     }
 
@@ -99,7 +99,7 @@ impl PlacementView {
         Ok(())
     }
 
-    async fn set_aside_entries(&self, shard: ShardId, missing: MissingEntries) -> io::Result<()> {
+    async fn quarantine_entries(&self, shard: ShardId, missing: MissingEntries) -> io::Result<()> {
         let (cluster, metadata) = (&*self.cluster, self.cluster.metadata());
         if !self.inbox.open_failures.has_damaged_entry(shard)
             || !metadata.may_route()

@@ -7,7 +7,7 @@
 //! | is applied | The log is purged through it, once its live messages are stored elsewhere. |
 //! | is not applied, and an intact peer is at least as up-to-date | The log is truncated before it, and the leader refills it. |
 //! | is not applied, and this node leads or its reads keep failing | The replica stops, so that others take over. |
-//! | is not applied, and no other node has a log of the shard | The entry is set aside, and the rest of the log is replayed without it. |
+//! | is not applied, and no other node has a log of the shard | The entry is quarantined, and the rest of the log is replayed without it. |
 //! | otherwise | Nothing is discarded, and the next round asks again. |
 //!
 //! Below [`FeatureLevel::LOG_REPAIR`], such an entry counts as corruption instead.

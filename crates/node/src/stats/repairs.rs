@@ -25,13 +25,16 @@ pub struct RepairReport {
     pub damaged: Vec<DamagedReplica>,
     /// The messages that peers have supplied since the node started.
     pub fetched_messages: u64,
-    /// The messages that this node has set aside, as long as it has their evidence.
-    pub set_aside_messages: u64,
+    /// The messages that this node has quarantined, as long as it has their evidence.
+    #[serde(rename = "set_aside_messages")]
+    pub quarantined_messages: u64,
     /// The first of the queues that have lost them.
-    pub set_aside: Vec<SetAsideMessages>,
-    /// The unapplied log entries that this node has set aside, as long as it has their evidence. The
+    #[serde(rename = "set_aside")]
+    pub quarantined: Vec<QuarantinedMessages>,
+    /// The unapplied log entries that this node has quarantined, as long as it has their evidence. The
     /// number of their messages is unknown.
-    pub set_aside_log_entries: u64,
+    #[serde(rename = "set_aside_log_entries")]
+    pub quarantined_log_entries: u64,
     /// The bytes that the scrub has read since the node started.
     pub scrubbed_bytes: u64,
     /// The passes that the scrub has completed since the node started.
@@ -55,7 +58,7 @@ pub struct DamagedReplica {
 /// The messages that one queue has lost. Notes on disk have these fields, so their names are fixed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct SetAsideMessages {
+pub struct QuarantinedMessages {
     /// The virtual host.
     pub vhost: String,
     /// The queue's name.
@@ -66,7 +69,7 @@ pub struct SetAsideMessages {
 
 /// The log entries that one shard has lost. Notes on disk have this field, so its name is fixed.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct SetAsideEntries {
+pub(crate) struct QuarantinedEntries {
     pub(crate) log_entries: u64,
 }
 
@@ -98,8 +101,8 @@ impl RepairStats {
 
     pub(crate) fn set_losses(
         &self,
-        losses: impl Iterator<Item = SetAsideMessages>,
-        entries: impl Iterator<Item = SetAsideEntries>,
+        losses: impl Iterator<Item = QuarantinedMessages>,
+        entries: impl Iterator<Item = QuarantinedEntries>,
     ) {
         let mut totals = BTreeMap::<_, u64>::new();
         for loss in losses.filter(|loss| loss.messages > 0) {
@@ -107,16 +110,16 @@ impl RepairStats {
             *total = total.saturating_add(loss.messages);
         }
         let mut report = self.report.lock();
-        report.set_aside_messages = totals.values().copied().fold(0, u64::saturating_add);
+        report.quarantined_messages = totals.values().copied().fold(0, u64::saturating_add);
         let entries = entries.map(|loss| loss.log_entries);
-        report.set_aside_log_entries = entries.fold(0, u64::saturating_add);
+        report.quarantined_log_entries = entries.fold(0, u64::saturating_add);
         let listed = totals.into_iter().take(LISTED_QUEUES_MAX);
-        let loss = |((vhost, queue), messages)| SetAsideMessages {
+        let loss = |((vhost, queue), messages)| QuarantinedMessages {
             vhost,
             queue,
             messages,
         };
-        report.set_aside = listed.map(loss).collect();
+        report.quarantined = listed.map(loss).collect();
     }
 
     pub(crate) fn count_fetched(&self, messages: u64) {

@@ -26,7 +26,7 @@ impl QueueLeader {
         self.queues.get_mut(&queue)?.queue.cached_record(position)
     }
 
-    /// Returns those of a queue's `positions` that [`Self::set_aside`] would remove now.
+    /// Returns those of a queue's `positions` that [`Self::quarantine`] would remove now.
     pub fn removable_among(
         &mut self,
         queue: QueueId,
@@ -49,7 +49,7 @@ impl QueueLeader {
     }
 
     /// Proposes the removal of a queue's lost messages, and returns those that it removes.
-    pub fn set_aside(
+    pub fn quarantine(
         &mut self,
         queue: QueueId,
         positions: &BTreeSet<u64>,
@@ -59,7 +59,7 @@ impl QueueLeader {
         let removable = self.removable_among(queue, positions, held, step);
         if step.state.stream(queue).is_none() {
             let removed = self.with_queue(queue, step, |served, context| {
-                served.queue.set_aside(&removable, held, context)
+                served.queue.quarantine(&removable, held, context)
             });
             return removed.unwrap_or_default();
         }

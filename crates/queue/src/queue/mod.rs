@@ -28,13 +28,13 @@ mod keyed;
 mod lookup;
 mod memory;
 mod order;
+mod quarantine;
 mod read_ahead;
 mod ready;
 mod records;
 mod recount;
 mod replicated;
 mod runs;
-mod set_aside;
 mod settlement;
 mod shared_block;
 #[cfg(test)]
@@ -50,8 +50,8 @@ pub use dead_letter::{DeadLetter, DeadLetterOutcome, PARKED_MAX};
 pub(crate) use lookup::{UNREADABLE_RETRY_MS, WantedRecords};
 pub use memory::{CacheLimit, MemoryUse};
 pub use order::OrderProperties;
+pub use quarantine::HeldMessages;
 pub(crate) use records::{Record, RecordBuffer};
-pub use set_aside::HeldMessages;
 pub(crate) use shared_block::{SharedBlock, SharedBlocks};
 pub(crate) use window::{RecordWindow, WINDOW_OVERHEAD, WindowBuilder};
 

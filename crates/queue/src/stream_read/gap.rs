@@ -1,4 +1,4 @@
-//! Takes a reader past messages that were set aside because no replica had an intact copy.
+//! Takes a reader past messages that were quarantined because no replica had an intact copy.
 //!
 //! A scan counts offsets as it goes, and a lost sub-entry batch took its number of offsets with it.
 //! So a scan ends before a gap, and the next one counts back from the end of the gap's block, whose

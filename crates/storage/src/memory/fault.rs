@@ -103,7 +103,7 @@ impl Disk {
         self.inner.lock().hides_capacity = is_hidden;
     }
 
-    /// Sets aside `bytes` of the capacity as the [disk reserve](crate::reserve).
+    /// Keeps `bytes` of the capacity as the [disk reserve](crate::reserve).
     pub fn set_reserve(&self, bytes: u64) {
         let mut inner = self.inner.lock();
         (inner.reserve_bytes, inner.is_reserve_released) = (bytes, false);

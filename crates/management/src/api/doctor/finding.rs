@@ -35,7 +35,8 @@ pub(super) enum Check {
     ReplicasMissing,
     ReplicaLagging,
     DataQuarantined,
-    MessagesSetAside,
+    #[serde(rename = "messages-set-aside")]
+    MessagesQuarantined,
     DiskSpaceLow,
     FileLimitLow,
     ClockSkew,

@@ -1,9 +1,9 @@
-//! Checks for damaged messages that wait for a repair, and for those that were set aside.
+//! Checks for damaged messages that wait for a repair, and for those that were quarantined.
 
 use super::finding::{Check, Finding, Findings};
 use super::text::count;
 use crate::api::cluster::availability::Availability;
-use warren_node::SetAsideMessages;
+use warren_node::QuarantinedMessages;
 
 /// Maximum queues that a finding names. The notes on the node name all.
 const NAMED_QUEUES_MAX: usize = 3;
@@ -37,40 +37,42 @@ pub(super) fn check(cluster: &Availability, findings: &mut Findings) {
             let finding = Finding::error(Check::MessagesDamaged, summary, remedy);
             findings.add(finding.on_node(name).with_weight(replica.lacking_messages));
         }
-        if report.set_aside_log_entries > 0 {
+        if report.quarantined_log_entries > 0 {
             let summary = format!(
-                "{name} has set aside damaged log entries that had no other copy. Their messages \
+                "{name} has quarantined damaged log entries that had no other copy. Their messages \
                  are lost, and later messages may be delivered again."
             );
             let remedy = format!(
                 "Read the notes in `chunks/set-aside` in the data directory of {name}, check the \
                  disk, then remove that directory. See \"A Raft log is damaged\" in the manual."
             );
-            findings.add(Finding::warning(Check::MessagesSetAside, summary, remedy).on_node(name));
+            findings
+                .add(Finding::warning(Check::MessagesQuarantined, summary, remedy).on_node(name));
         }
-        if report.set_aside_messages > 0 {
-            let describe = |loss: &SetAsideMessages| {
+        if report.quarantined_messages > 0 {
+            let describe = |loss: &QuarantinedMessages| {
                 format!(
                     "{} from queue '{}' in vhost '{}'",
                     loss.messages, loss.queue, loss.vhost
                 )
             };
             let queues: Vec<_> = report
-                .set_aside
+                .quarantined
                 .iter()
                 .take(NAMED_QUEUES_MAX)
                 .map(describe)
                 .collect();
             let queues = findings.for_monitor(format!(", including {}", queues.join(" and ")));
             let summary = format!(
-                "{name} has set aside {} of which no replica had an intact copy{queues}.",
-                count(report.set_aside_messages, "damaged message")
+                "{name} has quarantined {} of which no replica had an intact copy{queues}.",
+                count(report.quarantined_messages, "damaged message")
             );
             let remedy = format!(
                 "Read the notes in `chunks/set-aside` in the data directory of {name}, publish the \
                  messages again if you can, check the disk, then remove that directory."
             );
-            findings.add(Finding::warning(Check::MessagesSetAside, summary, remedy).on_node(name));
+            findings
+                .add(Finding::warning(Check::MessagesQuarantined, summary, remedy).on_node(name));
         }
     }
 }
@@ -91,8 +93,8 @@ mod tests {
                 lacking_messages: 2,
                 cause: "secret".into(),
             }],
-            set_aside_messages: 1,
-            set_aside: vec![SetAsideMessages {
+            quarantined_messages: 1,
+            quarantined: vec![QuarantinedMessages {
                 vhost: "/".into(),
                 queue: "secret".into(),
                 messages: 1,
@@ -105,7 +107,7 @@ mod tests {
             check(&cluster, &mut findings);
             let found = findings.into_sorted().into_iter();
             let found = found.map(|found| (found.check, found.summary.contains("secret")));
-            let expected = [Check::MessagesDamaged, Check::MessagesSetAside];
+            let expected = [Check::MessagesDamaged, Check::MessagesQuarantined];
             assert_eq!(
                 Vec::from_iter(found),
                 expected.map(|check| (check, is_for_monitor))

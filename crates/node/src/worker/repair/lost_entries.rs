@@ -6,8 +6,8 @@
 //!
 //! Invariant: the Raft group is closed throughout, which the placer ensures.
 
-use super::set_aside::runs_of;
-use crate::stats::repairs::SetAsideEntries;
+use super::quarantine::runs_of;
+use crate::stats::repairs::QuarantinedEntries;
 use crate::worker::persistence::generation_of;
 use crate::worker::store::checkpoint::{self, Checkpoint};
 use crate::worker::store::repair::is_entry_lost;
@@ -51,7 +51,7 @@ pub(crate) struct ReplayRequest {
 #[derive(Serialize)]
 struct Note {
     #[serde(flatten)]
-    summary: SetAsideEntries,
+    summary: QuarantinedEntries,
     /// The first and last index of each run of lost entries.
     indexes: Vec<(u64, u64)>,
     shard: u16,
@@ -120,7 +120,7 @@ fn replay(
 
     let log_entries = lost.len() as u64;
     let note = Note {
-        summary: SetAsideEntries { log_entries },
+        summary: QuarantinedEntries { log_entries },
         indexes: runs_of(&lost),
         shard: shard.0,
         cause: missing.cause.to_string(),
@@ -137,7 +137,7 @@ fn replay(
         shard = shard.0,
         log_entries,
         first_index,
-        "set aside damaged log entries of a shard's only replica; their messages are lost, and later ones may be delivered again; the evidence is in chunks/set-aside; check the disk"
+        "quarantined damaged log entries of a shard's only replica; their messages are lost, and later ones may be delivered again; the evidence is in chunks/set-aside; check the disk"
     );
     Ok(())
 }

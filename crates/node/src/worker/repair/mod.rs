@@ -4,19 +4,19 @@
 //! Any failed read reports its source to the shard's worker. The worker then runs one round at a
 //! time for each shard, as [`super::store::repair`] describes. [`fetch`] asks the peers, and
 //! [`serve`] answers them. If every replica has lost a message, the leader
-//! [sets it aside](set_aside). A sole replica does the same with [entries](lost_entries) that it has
+//! [quarantines it](quarantine). A sole replica does the same with [entries](lost_entries) that it has
 //! yet to apply.
 //!
 //! Invariant: a round waits for the disk and the peers in a task of its own, never in the worker.
 
 mod fetch;
 mod lost_entries;
+mod quarantine;
 mod serve;
-mod set_aside;
 mod wire;
 
 pub(crate) use lost_entries::{MissingEntries, ReplayMode, ReplayRequest};
-pub(crate) use set_aside::watch_evidence;
+pub(crate) use quarantine::watch_evidence;
 
 use super::persistence::{generation_of, stored_entries};
 use super::store::repair::replacement::WrittenReplacement;
@@ -26,8 +26,8 @@ use super::store::{Generation, StoreId};
 use super::{QueueGroup, ShardMessage, ShardReplica, Worker, WorkerHandles, WorkerInboxes};
 use bytes::Bytes;
 use fetch::PeerResults;
+use quarantine::LostMessages;
 use serve::MessageRequest;
-use set_aside::LostMessages;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Tests of queues whose messages are repaired or set aside.
+//! Tests of queues whose messages are repaired or quarantined.
 
 use super::harness::{QUEUE, Rig};
 use crate::protocol::{MessageSet, QueueOperation, QueueResponse};
@@ -8,14 +8,14 @@ use warren_model::queue_settings::DeadLetterTarget;
 use warren_model::{FeatureLevel, QueueSettings, Settlement};
 
 impl Rig {
-    /// Sets messages aside, waits for the log, and returns those that the leader has removed.
-    pub(super) fn set_aside(&mut self, positions: &[u64]) -> Vec<u64> {
-        self.set_aside_with(positions, HeldMessages::Keep)
+    /// Quarantines messages, waits for the log, and returns those that the leader has removed.
+    pub(super) fn quarantine(&mut self, positions: &[u64]) -> Vec<u64> {
+        self.quarantine_with(positions, HeldMessages::Keep)
     }
 
-    fn set_aside_with(&mut self, positions: &[u64], held: HeldMessages) -> Vec<u64> {
+    fn quarantine_with(&mut self, positions: &[u64], held: HeldMessages) -> Vec<u64> {
         let positions = positions.iter().copied().collect();
-        let removed = self.act(|leader, step| leader.set_aside(QUEUE, &positions, held, step));
+        let removed = self.act(|leader, step| leader.quarantine(QUEUE, &positions, held, step));
         self.advance(5);
         removed.into_iter().collect()
     }
@@ -55,30 +55,30 @@ fn get_finds_queue_empty_if_repair_takes_long() {
 }
 
 #[test]
-fn ready_message_is_set_aside_and_unacked_one_only_once_requeued() {
+fn ready_message_is_quarantined_and_unacked_one_only_once_requeued() {
     let mut rig = Rig::replicated(QueueSettings::default());
     rig.publish((1..=3).map(plain));
     let got = rig.get().unwrap();
     rig.advance(2000);
     rig.env.is_corrupt = true;
     rig.now.level = FeatureLevel(8);
-    assert!(rig.set_aside(&[1, 2]).is_empty());
+    assert!(rig.quarantine(&[1, 2]).is_empty());
     rig.now.level = FeatureLevel::MESSAGE_REPAIR;
-    assert_eq!(rig.set_aside(&[1, 2, 9]), [2]);
+    assert_eq!(rig.quarantine(&[1, 2, 9]), [2]);
     rig.settle(&got, Settlement::Requeue);
-    assert_eq!(rig.set_aside(&[1, 2]), [1]);
+    assert_eq!(rig.quarantine(&[1, 2]), [1]);
     rig.env.is_corrupt = false;
     rig.fail_over();
     assert_eq!(rig.ready(), [3]);
 }
 
 #[test]
-fn new_leader_sets_nothing_aside_until_consumers_have_reattached() {
+fn new_leader_quarantines_nothing_until_consumers_have_reattached() {
     let mut rig = unreadable(QueueSettings::default(), 1);
     rig.elect();
-    assert!(rig.set_aside(&[1]).is_empty());
+    assert!(rig.quarantine(&[1]).is_empty());
     rig.finish_recovery();
-    assert_eq!(rig.set_aside(&[1]), [1]);
+    assert_eq!(rig.quarantine(&[1]), [1]);
 }
 
 /// Returns a queue whose messages have all been rejected, and cannot be read.
@@ -101,13 +101,13 @@ fn unreadable_dead_letters(count: u64) -> Rig {
 fn lost_dead_letter_does_not_block_the_others() {
     let mut rig = unreadable_dead_letters(4);
     assert_eq!(rig.stats().1.dead_lettering, 4);
-    assert_eq!(rig.set_aside(&[1, 3]), [1, 3]);
+    assert_eq!(rig.quarantine(&[1, 3]), [1, 3]);
     rig.env.is_corrupt = false;
     rig.advance(1000);
     let forwarded = rig.forward(DeadLetterOutcome::Unroutable);
     assert_eq!(Vec::from_iter(forwarded.iter().map(|(n, _)| *n)), [2, 4]);
     rig.advance(2000);
-    assert_eq!(rig.set_aside(&[2]), [2]);
+    assert_eq!(rig.quarantine(&[2]), [2]);
     let (_, gauges) = rig.stats();
     assert_eq!((gauges.dead_lettering, gauges.parked), (0, 1));
 }
@@ -143,7 +143,7 @@ fn browse_waits_at_unreadable_message_instead_of_ending() {
         rig.env.is_corrupt = false;
         match is_repaired {
             true => rig.advance(1000),
-            false => assert_eq!(rig.set_aside(&[1]), [1]),
+            false => assert_eq!(rig.quarantine(&[1]), [1]),
         }
         let [QueueResponse::Browsed { messages, .. }] = &rig.responses[..] else {
             panic!("{:?}", rig.responses)
@@ -153,7 +153,7 @@ fn browse_waits_at_unreadable_message_instead_of_ending() {
 }
 
 #[test]
-fn unsettled_messages_are_set_aside_on_request_and_their_settlements_ignored() {
+fn unsettled_messages_are_quarantined_on_request_and_their_settlements_ignored() {
     let settings = QueueSettings {
         dead_letters: Some(DeadLetterTarget::default()),
         ..QueueSettings::default()
@@ -164,10 +164,10 @@ fn unsettled_messages_are_set_aside_on_request_and_their_settlements_ignored() {
     rig.settle(&rejected, Settlement::Discard);
     let (record, _) = rig.leader.cached_record(QUEUE, 1).unwrap();
     assert_eq!(number_of(&record), 1);
-    assert!(rig.set_aside_with(&[1], HeldMessages::Remove).is_empty());
+    assert!(rig.quarantine_with(&[1], HeldMessages::Remove).is_empty());
     rig.advance(2000);
-    assert!(rig.set_aside(&[1, 2]).is_empty());
-    assert_eq!(rig.set_aside_with(&[1, 2], HeldMessages::Remove), [1, 2]);
+    assert!(rig.quarantine(&[1, 2]).is_empty());
+    assert_eq!(rig.quarantine_with(&[1, 2], HeldMessages::Remove), [1, 2]);
     assert_eq!(rig.state.queue(QUEUE).unwrap().live(), 1);
     rig.settle(&unacked, Settlement::Requeue);
     assert_eq!(rig.forward(DeadLetterOutcome::Unroutable).len(), 1);

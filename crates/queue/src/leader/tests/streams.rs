@@ -390,7 +390,7 @@ fn readers_skip_lost_entries_and_other_offsets_stay() {
         if is_stored {
             rig.move_to_store();
         }
-        assert_eq!(rig.set_aside(lost), lost);
+        assert_eq!(rig.quarantine(lost), lost);
         rig.fail_over();
         assert_eq!(rig.replay(0, None), expected, "{lost:?}");
         for (at, (offset, data)) in expected.iter().enumerate() {

@@ -8,7 +8,7 @@
 //!
 //! Invariants:
 //! - A damaged source is deleted only once each of its live messages has another durable copy here.
-//! - Only a [`Fault`] that has outlasted its confirmation time can cause a message to be set aside.
+//! - Only a [`Fault`] that has outlasted its confirmation time can cause a message to be quarantined.
 //!
 //! Cost: nothing without damage. A shard repairs one source at a time, and keeps patches of a few
 //! chunks at most.

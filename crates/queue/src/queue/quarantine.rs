@@ -25,7 +25,7 @@ impl Queue {
         Some((record.block.slice_ref(record.bytes()), record.arrived_ms))
     }
 
-    /// Returns those of `positions` that [`Self::set_aside`] would remove now.
+    /// Returns those of `positions` that [`Self::quarantine`] would remove now.
     pub(crate) fn blocked_among(
         &mut self,
         positions: &BTreeSet<u64>,
@@ -48,7 +48,7 @@ impl Queue {
     }
 
     /// Removes those of `positions` that wait for their records, and returns them.
-    pub(crate) fn set_aside(
+    pub(crate) fn quarantine(
         &mut self,
         positions: &BTreeSet<u64>,
         held: HeldMessages,

@@ -1,11 +1,11 @@
-//! Sets aside the messages that every replica has lost, so that their queues can continue.
+//! Quarantines the messages that every replica has lost, so that their queues can continue.
 //!
 //! The leader first keeps the evidence: a note for each queue, and the damaged chunk. It then removes
 //! the messages through the log. The notes are the only record of the loss, so the metrics and
 //! `doctor` report it until an operator deletes them.
 
 use super::Step;
-use crate::stats::repairs::SetAsideMessages;
+use crate::stats::repairs::QuarantinedMessages;
 use crate::worker::store::log_group;
 use crate::worker::store::repair::salvage::Salvage;
 use crate::worker::store::repair::{DamagedSource, MessageKey};
@@ -21,7 +21,7 @@ use warren_queue::{HeldMessages, stored};
 const EVIDENCE_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The least time between two listings, so that many losses share one.
 const EVIDENCE_PAUSE: Duration = Duration::from_millis(200);
-/// Unsettled messages in a damaged entry are set aside once the log has this multiple of its limit.
+/// Unsettled messages in a damaged entry are quarantined once the log has this multiple of its limit.
 const LOG_FACTOR_MAX: u64 = 2;
 
 /// The lost positions of each queue.
@@ -31,7 +31,7 @@ pub(crate) type LostMessages = BTreeMap<QueueId, BTreeSet<u64>>;
 #[derive(Serialize)]
 struct Note<'a> {
     #[serde(flatten)]
-    summary: SetAsideMessages,
+    summary: QuarantinedMessages,
     /// The first and last position of each run of lost messages.
     positions: Vec<(u64, u64)>,
     shard: u16,
@@ -59,7 +59,7 @@ impl Worker {
         !values.is_empty()
     }
 
-    /// Starts to set aside those of `lost` that the leader can remove now, if this node leads.
+    /// Starts to quarantine those of `lost` that the leader can remove now, if this node leads.
     pub(super) fn keep_evidence(
         &mut self,
         shard: ShardId,
@@ -124,15 +124,15 @@ impl Worker {
         for (&queue, positions) in lost {
             let mut removed = BTreeSet::new();
             self.with_leader(QueueGroup::Shard(shard), |leader, context| {
-                removed = leader.set_aside(queue, positions, held, context);
+                removed = leader.quarantine(queue, positions, held, context);
             });
             if let Some((first_position, last_position)) = removed.first().zip(removed.last()) {
-                let SetAsideMessages {
+                let QuarantinedMessages {
                     vhost,
                     queue,
                     messages,
                 } = self.describe_loss(queue, &removed);
-                tracing::error!(vhost, queue, messages, first_position, last_position, shard = shard.0, %source, "set aside damaged messages of which no replica has an intact copy; the evidence is in chunks/set-aside; check the disk");
+                tracing::error!(vhost, queue, messages, first_position, last_position, shard = shard.0, %source, "quarantined damaged messages of which no replica has an intact copy; the evidence is in chunks/set-aside; check the disk");
             }
         }
         if let Some(replica) = self.replicas.get_mut(&shard) {
@@ -150,12 +150,12 @@ impl Worker {
         }
     }
 
-    fn describe_loss(&self, queue: QueueId, positions: &BTreeSet<u64>) -> SetAsideMessages {
+    fn describe_loss(&self, queue: QueueId, positions: &BTreeSet<u64>) -> QuarantinedMessages {
         let table = self.handles.cluster.metadata().table().read();
         let view = table.queue_by_id(queue);
         let names = view.map(|view| (view.vhost.to_owned(), view.name.to_owned()));
         let (vhost, queue) = names.unwrap_or_default();
-        SetAsideMessages {
+        QuarantinedMessages {
             vhost,
             queue,
             messages: positions.len() as u64,
@@ -163,7 +163,7 @@ impl Worker {
     }
 }
 
-/// Keeps the node's report of set-aside messages equal to the notes on its disk. A node without any
+/// Keeps the node's report of quarantined messages equal to the notes on its disk. A node without any
 /// lists them once.
 pub(crate) async fn watch_evidence(handles: Arc<WorkerHandles>) {
     let (counters, weak) = (handles.counters.clone(), Arc::downgrade(&handles));
@@ -182,7 +182,7 @@ pub(crate) async fn watch_evidence(handles: Arc<WorkerHandles>) {
                 let entries = notes.iter().flat_map(|note| serde_json::from_slice(note));
                 counters.repairs.set_losses(losses, entries);
             }
-            Some(Err(error)) => tracing::debug!(%error, "failed to list the set-aside messages"),
+            Some(Err(error)) => tracing::debug!(%error, "failed to list the quarantined messages"),
             None => return,
         }
         tokio::time::sleep(EVIDENCE_PAUSE).await;
