@@ -8,8 +8,8 @@
 //!   each [`entry`] of the shard's log. It is independent of queue settings and consumers.
 //! - `queue` holds the leader's state of one queue. It assigns messages to consumers and enforces
 //!   the queue's settings. It works on positions and reads a record only when it needs one.
-//! - [`stream`] adds what a stream needs: offsets, retention and deduplication. [`stream_read`]
-//!   plans and performs its reads on any replica.
+//! - [`stream`] adds a stream's offsets, retention and deduplication. [`stream_read`] plans and
+//!   performs its reads on any replica.
 //! - [`leader`] contains `QueueLeader`, which serves all queues of a shard, or all unreplicated
 //!   queues of one queue worker. It turns messages from sessions ([`protocol`]) into log
 //!   entries, deliveries and responses.

@@ -12,7 +12,7 @@ pub trait MetadataHooks: Send + Sync + 'static {
     /// its proposer down. `sequence` identifies the proposal to [`crate::Metadata::author`].
     fn report_changes(&self, _sequence: u64, _changes: &[warren_routing::RecordChange]) {}
 
-    /// Called when [`Metadata::is_table_confirmed`] has become true.
+    /// Called when [`crate::Metadata::is_table_confirmed`] has become true.
     fn table_confirmed(&self) {}
 
     /// Called after a snapshot has replaced the whole table. This node has not seen the individual

@@ -16,8 +16,8 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use warren_model::ShardId;
 use warren_storage::{ChunkId, DiskSpace, Space, StateStore, StorageError, Write};
 
-/// Whether a read has found a chunk to be a file. Its size does not tell, because the limit for
-/// inline chunks depends on the configuration. This is only a cache, so all values compare equal.
+/// Whether a read has found a chunk to be a file. The size does not determine that, because the
+/// limit for inline chunks is configurable. This is only a cache, so all values compare equal.
 #[derive(Debug, Default)]
 pub(super) struct KnownFile(AtomicBool);
 
