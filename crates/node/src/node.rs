@@ -5,7 +5,7 @@
 //! queue, the worker first commits it to the shard's log. The worker then sends it to the
 //! consumer's session.
 //!
-//! A declare passes from the session through [`crate::connection::client`] to `Metadata::propose`.
+//! A declare passes from the session through [`crate::connection::queues`] to `Metadata::propose`.
 //! The client gets its reply once every node that may route has applied it.
 
 mod first_start;
@@ -150,7 +150,7 @@ impl Node {
         stream: S,
         origin: ConnectionOrigin,
     ) {
-        crate::connection::task::serve(self.connections.clone(), stream, origin).await;
+        crate::connection::amqp091::serve(self.connections.clone(), stream, origin).await;
     }
 
     /// Serves one connection of the stream protocol until it ends.

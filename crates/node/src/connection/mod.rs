@@ -11,18 +11,14 @@
 //! - [`registry`] lists the open connections for the admin API.
 
 mod admission;
-pub(crate) mod client;
-mod client_socket;
+pub(crate) mod amqp091;
+mod driver;
 mod events;
 mod exclusives;
-mod lifecycle;
-pub(crate) mod lingering_close;
-mod memory;
-mod output;
+pub(crate) mod queues;
 pub(crate) mod registry;
 pub(crate) mod sockets;
 pub(crate) mod stream;
-pub(crate) mod task;
 
 use crate::alarms::Alarms;
 use crate::auth::AccessControl;
@@ -46,5 +42,5 @@ pub(crate) struct ConnectionHandles {
     pub(crate) publish: Arc<PublishHandles>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) registry: Arc<Registry>,
-    pub(crate) suspected_peers: client::cleanup::SuspectedPeers,
+    pub(crate) suspected_peers: queues::cleanup::SuspectedPeers,
 }

@@ -18,11 +18,11 @@ mod readers;
 mod status;
 
 use super::ConnectionHandles;
-use super::client_socket::{ClientSocket, READ_MAX, Readiness};
+use super::driver::lifecycle::{CLOSE_TIMEOUT, Lifecycle, LoopEnd, SessionView, Stage};
+use super::driver::lingering_close::lingering_close;
+use super::driver::output::WRITE_HIGH;
+use super::driver::socket::{ClientSocket, READ_MAX, Readiness};
 use super::events::ConnectionReporter;
-use super::lifecycle::{CLOSE_TIMEOUT, Lifecycle, LoopEnd, SessionView, Stage};
-use super::lingering_close::lingering_close;
-use super::output::WRITE_HIGH;
 use super::registry::{ClientProtocol, ConnectionOrigin};
 use crate::cluster::inbox::InboxMessage;
 use crate::stats::meter::Meter;

@@ -13,7 +13,6 @@
 //! - Memory per connection is bounded by its flow control windows, and counts towards the memory
 //!   alarm. A consumer gets an additional window only when its shard's leader changes.
 
-mod inbox;
 #[cfg(test)]
 mod tests;
 
@@ -22,16 +21,16 @@ use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::cluster::wire::ToSession;
 use crate::connection::ConnectionHandles;
-use crate::connection::client::Client;
-use crate::connection::client_socket::{ClientSocket, READ_MAX, Readiness};
-use crate::connection::lifecycle::{CLOSE_TIMEOUT, Lifecycle, LoopEnd, SessionView, Stage};
-use crate::connection::lingering_close::lingering_close;
+use crate::connection::driver::inbox::SessionInbox;
+use crate::connection::driver::lifecycle::{CLOSE_TIMEOUT, Lifecycle, LoopEnd, SessionView, Stage};
+use crate::connection::driver::lingering_close::lingering_close;
+use crate::connection::driver::socket::{ClientSocket, READ_MAX, Readiness};
+use crate::connection::queues::Client;
 use crate::connection::registry::{ClientProtocol, ConnectionInfo, ConnectionOrigin};
 use crate::publish::replies;
 use crate::stats::connection::{ChannelInfo, ConnectionStatus};
 use crate::stats::meter::{self, MessageStats};
 use crate::streams::output::ReaderOutput;
-use inbox::SessionInbox;
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;

@@ -4,12 +4,12 @@
 //!
 //! A protocol's task describes its session with a [`SessionView`] after each iteration.
 
-use super::ConnectionHandles;
 use super::memory::ConnectionMemory;
-use super::registry::{self, ClientProtocol, ConnectionInfo, ConnectionOrigin};
 use crate::auth::audit::{self, Actor};
 use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::inbox::InboxMessage;
+use crate::connection::ConnectionHandles;
+use crate::connection::registry::{self, ClientProtocol, ConnectionInfo, ConnectionOrigin};
 use crate::events::Event;
 use crate::spans;
 use crate::stats::churn::ChurnEvent;
@@ -24,14 +24,14 @@ use warren_session::{CloseCause, CloseInitiator, MessageCounts};
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a closing connection waits for the client's response, or for the client to read the
 /// remaining output.
-pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client's close may wait for its resources to be released. Slightly longer than the
 /// command timeout.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(12);
 
 /// The stages that the connections of all protocols pass through.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Stage {
+pub(crate) enum Stage {
     /// The client has sent nothing that the protocol recognizes.
     Connected,
     /// The server waits for the client's next step of the handshake.
@@ -49,7 +49,7 @@ pub(super) enum Stage {
 
 impl Stage {
     /// Returns the connection's state in the admin API.
-    pub(super) fn state(self, is_blocked: bool) -> &'static str {
+    pub(crate) fn state(self, is_blocked: bool) -> &'static str {
         match self {
             Self::Ending | Self::Closing | Self::Closed => "closing",
             _ if is_blocked => "blocked",
@@ -59,20 +59,20 @@ impl Stage {
 }
 
 /// The facts about a session that all protocols have. Names are empty until they are known.
-pub(super) struct SessionView<'a> {
-    pub(super) stage: Stage,
-    pub(super) user: &'a str,
-    pub(super) vhost: &'a str,
+pub(crate) struct SessionView<'a> {
+    pub(crate) stage: Stage,
+    pub(crate) user: &'a str,
+    pub(crate) vhost: &'a str,
     /// The client's name for its connection, or else its product.
-    pub(super) client: &'a str,
-    pub(super) mechanism: &'a str,
-    pub(super) login_succeeded: Option<bool>,
+    pub(crate) client: &'a str,
+    pub(crate) mechanism: &'a str,
+    pub(crate) login_succeeded: Option<bool>,
     /// The reason why the login was refused.
-    pub(super) refused_login: Option<&'a str>,
+    pub(crate) refused_login: Option<&'a str>,
 }
 
 /// The event that ended a connection's event loop.
-pub(super) enum LoopEnd {
+pub(crate) enum LoopEnd {
     /// The session has closed, and its output is written.
     Finished,
     /// The client closed its socket.
@@ -84,13 +84,13 @@ pub(super) enum LoopEnd {
 }
 
 /// One connection's relation to the rest of the node.
-pub(super) struct Lifecycle {
+pub(crate) struct Lifecycle {
     handles: Arc<ConnectionHandles>,
     protocol: ClientProtocol,
-    pub(super) id: SessionId,
-    pub(super) origin: ConnectionOrigin,
+    pub(crate) id: SessionId,
+    pub(crate) origin: ConnectionOrigin,
     /// The sending end of the inbox.
-    pub(super) sender: mpsc::UnboundedSender<InboxMessage>,
+    pub(crate) sender: mpsc::UnboundedSender<InboxMessage>,
     /// Aborts this connection when notified.
     kill: Arc<Notify>,
     stage: Stage,
@@ -99,7 +99,7 @@ pub(super) struct Lifecycle {
     registered: bool,
     /// Whether the login result has been counted and logged.
     login_reported: bool,
-    pub(super) memory: ConnectionMemory,
+    pub(crate) memory: ConnectionMemory,
     /// The session's message counts as last added to the node's counters.
     reported_counts: MessageCounts,
     /// The span of the whole connection, if traces are exported.
@@ -108,7 +108,7 @@ pub(super) struct Lifecycle {
 
 impl Lifecycle {
     /// Registers the session of a connection that was just accepted, and returns its inbox.
-    pub(super) fn start(
+    pub(crate) fn start(
         handles: Arc<ConnectionHandles>,
         protocol: ClientProtocol,
         origin: ConnectionOrigin,
@@ -133,7 +133,7 @@ impl Lifecycle {
     }
 
     /// Completes when an operator's close has been ignored for too long.
-    pub(super) fn killed(&self) -> impl Future<Output = LoopEnd> + use<> {
+    pub(crate) fn killed(&self) -> impl Future<Output = LoopEnd> + use<> {
         let kill = self.kill.clone();
         async move {
             kill.notified().await;
@@ -142,7 +142,7 @@ impl Lifecycle {
     }
 
     /// Follows the session's stage. Returns true if the connection must now [`Self::open`].
-    pub(super) fn track(&mut self, session: &SessionView<'_>) -> bool {
+    pub(crate) fn track(&mut self, session: &SessionView<'_>) -> bool {
         let previous = std::mem::replace(&mut self.stage, session.stage);
         // The time that the server spends on the login does not count against the client.
         let restarts = previous == Stage::Login || self.stage != Stage::Handshake;
@@ -159,7 +159,7 @@ impl Lifecycle {
     }
 
     /// Returns when [`Self::check_timeout`] is due, unless the connection is running.
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         match self.stage {
             Stage::Connected | Stage::Handshake => Some(self.since + HANDSHAKE_TIMEOUT),
             Stage::Login => Some(Instant::now() + HANDSHAKE_TIMEOUT),
@@ -170,7 +170,7 @@ impl Lifecycle {
     }
 
     /// Returns a reason if the handshake or the close has taken too long.
-    pub(super) fn check_timeout(&self, wants_input: bool) -> Option<String> {
+    pub(crate) fn check_timeout(&self, wants_input: bool) -> Option<String> {
         let is_overdue = self.deadline()? <= Instant::now();
         let reason = match self.stage {
             // A client that fills the read buffer during login is no longer read from, so its
@@ -224,7 +224,7 @@ impl Lifecycle {
 
     /// Lists and logs a connection that has completed its handshake. `negotiated` has the details
     /// that `session` lacks.
-    pub(super) fn open(&mut self, session: &SessionView<'_>, negotiated: ConnectionInfo) {
+    pub(crate) fn open(&mut self, session: &SessionView<'_>, negotiated: ConnectionInfo) {
         self.registered = true;
         let info = ConnectionInfo {
             number: self.id.number,
@@ -251,7 +251,7 @@ impl Lifecycle {
     }
 
     /// Adds the session's new counts to the node's counters. Returns whether there were any.
-    pub(super) fn report_counts(&mut self, counts: MessageCounts, now: Instant) -> bool {
+    pub(crate) fn report_counts(&mut self, counts: MessageCounts, now: Instant) -> bool {
         let before = std::mem::replace(&mut self.reported_counts, counts);
         if counts != before {
             self.handles.counters.count_messages(counts - before, now);
@@ -260,7 +260,7 @@ impl Lifecycle {
     }
 
     /// Removes the connection from the registry, before its session releases its resources.
-    pub(super) fn withdraw(&mut self) {
+    pub(crate) fn withdraw(&mut self) {
         self.memory.report(MemoryUse::default());
         if self.handles.registry.remove(self.id.number) {
             (self.handles.counters.churn).count(ChurnEvent::ConnectionClosed, 1);
@@ -270,7 +270,7 @@ impl Lifecycle {
     /// Unregisters the session, and logs its end. `close` is the first close that either side sent.
     /// Many clients then drop the socket instead of completing the exchange, which must not be
     /// mistaken for their own decision.
-    pub(super) fn finish(self, session: &SessionView<'_>, close: Option<CloseCause>, end: LoopEnd) {
+    pub(crate) fn finish(self, session: &SessionView<'_>, close: Option<CloseCause>, end: LoopEnd) {
         self.handles.messenger.unregister_session(self.id);
         let (success_code, forced_code) = match self.protocol {
             ClientProtocol::Amqp091 => (200, warren_protocol::CONNECTION_FORCED),

@@ -18,7 +18,7 @@ const BUFFER_BYTES_TOLERATED: u64 = 64 << 10;
 const BLOCKED_INPUT_BYTES_MAX: usize = 64 << 10;
 
 /// The memory of one connection.
-pub(super) struct ConnectionMemory {
+pub(crate) struct ConnectionMemory {
     alarms: Arc<Alarms>,
     charge: MemoryCharge,
     /// The time of the next review, and the bytes that had been transferred when it was scheduled.
@@ -26,7 +26,7 @@ pub(super) struct ConnectionMemory {
 }
 
 impl ConnectionMemory {
-    pub(super) fn new(alarms: Arc<Alarms>) -> Self {
+    pub(crate) fn new(alarms: Arc<Alarms>) -> Self {
         Self {
             charge: MemoryCharge::new(alarms.clone()),
             alarms,
@@ -35,18 +35,18 @@ impl ConnectionMemory {
     }
 
     /// Replaces the connection's memory use.
-    pub(super) fn report(&mut self, memory: MemoryUse) {
+    pub(crate) fn report(&mut self, memory: MemoryUse) {
         self.charge.set(memory);
     }
 
     /// Returns when [`Self::should_release`] must next be called.
-    pub(super) fn deadline(&self) -> Option<Instant> {
+    pub(crate) fn deadline(&self) -> Option<Instant> {
         self.review.map(|(at, _)| at)
     }
 
     /// Returns whether the connection must release its buffers, which take `bytes`. `transferred` is
     /// its total traffic.
-    pub(super) fn should_release(&mut self, now: Instant, bytes: u64, transferred: u64) -> bool {
+    pub(crate) fn should_release(&mut self, now: Instant, bytes: u64, transferred: u64) -> bool {
         if let Some((_, before)) = self.review.take_if(|(at, _)| *at <= now)
             && (transferred - before < bytes || self.alarms.is_memory_scarce())
         {
@@ -60,7 +60,7 @@ impl ConnectionMemory {
 
     /// Returns the limit on unprocessed input, which is normally `input_max`. A blocked connection
     /// reads only to notice a disconnect, and nothing but the end of the block frees that input.
-    pub(super) fn input_max(&self, input_max: usize, is_blocked: bool) -> usize {
+    pub(crate) fn input_max(&self, input_max: usize, is_blocked: bool) -> usize {
         if is_blocked && self.alarms.is_memory_scarce() {
             input_max.min(BLOCKED_INPUT_BYTES_MAX)
         } else {

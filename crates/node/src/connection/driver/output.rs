@@ -10,12 +10,12 @@ use tokio::io::AsyncWrite;
 
 /// With this much pending output, the client is considered not to be reading, and its deliveries
 /// wait.
-pub(super) const WRITE_HIGH: usize = 512 * 1024;
+pub(crate) const WRITE_HIGH: usize = 512 * 1024;
 
 /// Tracks how much of a session's output buffer has been written. The session appends to the
 /// buffer, and only this type removes bytes from its front.
 #[derive(Debug, Default)]
-pub(super) struct Output {
+pub(crate) struct Output {
     /// Bytes at the front of the buffer that the stream has accepted.
     written: usize,
     /// Whether the stream may still be buffering accepted bytes.
@@ -28,32 +28,32 @@ pub(super) struct Output {
 
 /// The result of one poll of the stream.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct WriteProgress {
-    pub(super) bytes: u64,
-    pub(super) writes: u64,
+pub(crate) struct WriteProgress {
+    pub(crate) bytes: u64,
+    pub(crate) writes: u64,
     /// Whether this poll wrote the last pending byte.
-    pub(super) drained: bool,
+    pub(crate) drained: bool,
 }
 
 impl Output {
     /// Returns the number of bytes waiting to be written.
-    pub(super) fn pending(&self, out: &[u8]) -> usize {
+    pub(crate) fn pending(&self, out: &[u8]) -> usize {
         out.len() - self.written
     }
 
     /// Returns an upper bound on the pending bytes that are responses to the client's requests.
     /// Deliveries are excluded, because consumer credit already bounds them.
-    pub(super) fn pending_responses(&self, out: &[u8]) -> usize {
+    pub(crate) fn pending_responses(&self, out: &[u8]) -> usize {
         self.pending(out) - self.delivered.saturating_sub(self.accepted)
     }
 
     /// Records that `bytes` bytes of deliveries were appended.
-    pub(super) fn record_deliveries(&mut self, bytes: usize) {
+    pub(crate) fn record_deliveries(&mut self, bytes: usize) {
         self.delivered += bytes;
     }
 
     /// Writes as much as the stream accepts, and flushes it once the buffer is empty.
-    pub(super) fn poll_write<S: AsyncWrite + Unpin>(
+    pub(crate) fn poll_write<S: AsyncWrite + Unpin>(
         &mut self,
         stream: &mut S,
         out: &mut Vec<u8>,

@@ -4,7 +4,7 @@
 use super::*;
 use crate::cluster::directory::leaders::{AnnouncedLeader, ReattachGuard};
 use crate::cluster::wire::{QueueRequest, QueueRequestKind, ToQueueLeader};
-use crate::connection::output::WRITE_HIGH;
+use crate::connection::driver::output::WRITE_HIGH;
 use crate::node::Node;
 use crate::testing::{TestClient, start};
 use crate::worker::WorkerMessage;

@@ -2,7 +2,7 @@
 //! of the connection's task.
 
 use super::output::{Output, WRITE_HIGH};
-use super::registry::Registry;
+use crate::connection::registry::Registry;
 use crate::stats::connection::ConnectionStatus;
 use crate::stats::meter::{Meter, count_and_rate};
 use bytes::{Buf, BytesMut};
@@ -16,14 +16,14 @@ use warren_queue::MemoryUse;
 
 /// The initial read buffer size. It grows while reads fill the buffer.
 const READ_MIN: usize = 8 * 1024;
-pub(super) const READ_MAX: usize = 256 * 1024;
+pub(crate) const READ_MAX: usize = 256 * 1024;
 /// Reading stops while this much of the pending output consists of responses to the client's
 /// requests.
 const WRITE_MAX: usize = 8 * 1024 * 1024;
 
 /// The socket of one connection. The protocol's session owns the output buffer, which the methods
 /// receive as `out`.
-pub(super) struct ClientSocket<S> {
+pub(crate) struct ClientSocket<S> {
     stream: S,
     read: BytesMut,
     read_size: usize,
@@ -43,15 +43,15 @@ pub(super) struct ClientSocket<S> {
 
 /// What a poll of the socket found.
 #[derive(Default)]
-pub(super) struct Readiness {
+pub(crate) struct Readiness {
     /// Bytes have arrived, or the client has closed its side.
-    pub(super) input: bool,
+    pub(crate) input: bool,
     /// The last pending byte of the output was written.
-    pub(super) drained: bool,
+    pub(crate) drained: bool,
     /// That byte had waited for the client, and was counted as its memory.
-    pub(super) caught_up: bool,
+    pub(crate) caught_up: bool,
     /// The deadline has passed.
-    pub(super) timer: bool,
+    pub(crate) timer: bool,
 }
 
 /// Byte and system call counts of a connection.
@@ -77,7 +77,7 @@ impl std::ops::Sub for SocketTraffic {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
-    pub(super) fn new(stream: S) -> Self {
+    pub(crate) fn new(stream: S) -> Self {
         let now = Instant::now();
         Self {
             stream,
@@ -95,19 +95,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
         }
     }
 
-    pub(super) fn into_stream(self) -> S {
+    pub(crate) fn into_stream(self) -> S {
         self.stream
     }
 
     /// Sets the deadline of the following polls.
-    pub(super) fn set_deadline(&mut self, deadline: Instant) {
+    pub(crate) fn set_deadline(&mut self, deadline: Instant) {
         if self.timer.deadline() != deadline {
             self.timer.as_mut().reset(deadline);
         }
     }
 
     /// Writes pending output, reads once if `wants_input`, and checks the deadline.
-    pub(super) fn poll(
+    pub(crate) fn poll(
         &mut self,
         out: &mut Vec<u8>,
         wants_input: bool,
@@ -142,48 +142,48 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
     }
 
     /// Returns the bytes that the session has not processed.
-    pub(super) fn input(&self) -> &[u8] {
+    pub(crate) fn input(&self) -> &[u8] {
         &self.read
     }
 
     /// Discards the first `bytes` of the input.
-    pub(super) fn consume(&mut self, bytes: usize) {
+    pub(crate) fn consume(&mut self, bytes: usize) {
         if self.read.len() >= self.read_size && self.read_size < READ_MAX {
             self.read_size *= 2;
         }
         self.read.advance(bytes);
     }
 
-    pub(super) fn is_at_eof(&self) -> bool {
+    pub(crate) fn is_at_eof(&self) -> bool {
         self.eof
     }
 
     /// Returns whether there is room for more input, and for the responses to it.
-    pub(super) fn has_room(&self, out: &[u8], input_max: usize) -> bool {
+    pub(crate) fn has_room(&self, out: &[u8], input_max: usize) -> bool {
         !self.eof && self.has_room_for_responses(out) && self.read.len() < input_max
     }
 
-    pub(super) fn has_room_for_responses(&self, out: &[u8]) -> bool {
+    pub(crate) fn has_room_for_responses(&self, out: &[u8]) -> bool {
         self.output.pending_responses(out) < WRITE_MAX
     }
 
     /// Returns the number of bytes waiting to be written.
-    pub(super) fn pending(&self, out: &[u8]) -> usize {
+    pub(crate) fn pending(&self, out: &[u8]) -> usize {
         self.output.pending(out)
     }
 
     /// Returns whether the client is keeping up with its output.
-    pub(super) fn client_is_reading(&self, out: &[u8]) -> bool {
+    pub(crate) fn client_is_reading(&self, out: &[u8]) -> bool {
         self.pending(out) < WRITE_HIGH
     }
 
     /// Returns whether the socket refused part of the output at the last poll.
-    pub(super) fn is_full(&self) -> bool {
+    pub(crate) fn is_full(&self) -> bool {
         self.is_full
     }
 
     /// Returns the memory of both buffers. Output is required only while it waits for the client.
-    pub(super) fn memory(&self, out: &Vec<u8>) -> MemoryUse {
+    pub(crate) fn memory(&self, out: &Vec<u8>) -> MemoryUse {
         let is_unread = self.is_full || !self.client_is_reading(out);
         let unread = usize::from(is_unread) * out.len();
         MemoryUse {
@@ -193,12 +193,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
     }
 
     /// Returns the size of both buffers.
-    pub(super) fn buffer_bytes(&self, out: &Vec<u8>) -> u64 {
+    pub(crate) fn buffer_bytes(&self, out: &Vec<u8>) -> u64 {
         (self.read_allocated + out.capacity()) as u64
     }
 
     /// Releases the buffers' capacity, unless they use most of it.
-    pub(super) fn shrink_buffers(&mut self, out: &mut Vec<u8>) {
+    pub(crate) fn shrink_buffers(&mut self, out: &mut Vec<u8>) {
         if 2 * self.read.len() < self.read_allocated {
             self.read = BytesMut::from(&self.read[..]);
             (self.read_size, self.read_allocated) = (READ_MIN, self.read.capacity());
@@ -209,22 +209,22 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
     }
 
     /// Returns the bytes that the socket has accepted.
-    pub(super) fn sent_bytes(&self) -> u64 {
+    pub(crate) fn sent_bytes(&self) -> u64 {
         self.traffic.total.sent
     }
 
     /// Returns the bytes that were received and sent.
-    pub(super) fn transferred_bytes(&self) -> u64 {
+    pub(crate) fn transferred_bytes(&self) -> u64 {
         self.traffic.total.received + self.traffic.total.sent
     }
 
     /// Records that `bytes` bytes of deliveries were appended to the output.
-    pub(super) fn record_deliveries(&mut self, bytes: usize) {
+    pub(crate) fn record_deliveries(&mut self, bytes: usize) {
         self.output.record_deliveries(bytes);
     }
 
     /// Returns when [`Self::check_heartbeats`] is next due.
-    pub(super) fn heartbeat_deadline(&self, heartbeat_s: u16) -> Instant {
+    pub(crate) fn heartbeat_deadline(&self, heartbeat_s: u16) -> Instant {
         if heartbeat_s == 0 {
             return Instant::now() + Duration::from_secs(3600);
         }
@@ -234,7 +234,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
 
     /// Returns whether a heartbeat must be sent, or the reason to give up on a silent client.
     /// Missed heartbeats do not count while the server does not want input.
-    pub(super) fn check_heartbeats(
+    pub(crate) fn check_heartbeats(
         &mut self,
         out: &[u8],
         heartbeat_s: u16,
@@ -260,12 +260,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
     }
 
     /// Takes the samples that are due for rates, and returns how many it took.
-    pub(super) fn tick(&mut self, now: Instant) -> usize {
+    pub(crate) fn tick(&mut self, now: Instant) -> usize {
         self.traffic.tick(now)
     }
 
     /// Adds the bytes that were transferred since the last call to the node's totals.
-    pub(super) fn report_traffic(&mut self, registry: &Registry) {
+    pub(crate) fn report_traffic(&mut self, registry: &Registry) {
         let new = self.traffic.total - self.reported_traffic;
         if new.received + new.sent > 0 {
             registry.count_bytes(new.received, new.sent);
@@ -274,7 +274,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
     }
 
     /// Returns the socket's part of the connection's status, and the period that its rates cover.
-    pub(super) fn status(&mut self, out: &[u8], now: Instant) -> (ConnectionStatus, Duration) {
+    pub(crate) fn status(&mut self, out: &[u8], now: Instant) -> (ConnectionStatus, Duration) {
         let (recent, over) = self.traffic.recent(now);
         let traffic = self.traffic.total;
         let status = ConnectionStatus {

@@ -90,7 +90,7 @@ fn deferred_size(message: &InboxMessage) -> u64 {
 }
 
 /// The receiving end of a session's inbox.
-pub(super) struct SessionInbox {
+pub(crate) struct SessionInbox {
     inbox: mpsc::UnboundedReceiver<InboxMessage>,
     fresh: Vec<InboxMessage>,
     /// Messages deferred because the client is not reading.
@@ -99,7 +99,7 @@ pub(super) struct SessionInbox {
 }
 
 impl SessionInbox {
-    pub(super) fn new(inbox: mpsc::UnboundedReceiver<InboxMessage>) -> Self {
+    pub(crate) fn new(inbox: mpsc::UnboundedReceiver<InboxMessage>) -> Self {
         Self {
             inbox,
             fresh: Vec::new(),
@@ -109,13 +109,13 @@ impl SessionInbox {
     }
 
     /// Returns the memory of the deferred deliveries.
-    pub(super) fn deferred_bytes(&self) -> u64 {
+    pub(crate) fn deferred_bytes(&self) -> u64 {
         self.deferred_bytes
     }
 
     /// Appends the messages that are ready to `taken`, and returns whether there were any.
     /// `is_reading` is whether the client keeps up with its output.
-    pub(super) fn poll_take(
+    pub(crate) fn poll_take(
         &mut self,
         is_reading: bool,
         taken: &mut Vec<InboxMessage>,
