@@ -19,7 +19,7 @@
 //! | `alarms` | memory and disk alarms | [`Alarms`] |
 //! | `publish` | routing, batching and confirms | `Publisher` |
 //! | `streams` | appending to and reading streams | [`streams::Streams`] |
-//! | `connection` | client connections of all protocols | `Client`, `Lifecycle` |
+//! | `connection` | client connections of all protocols | `Protocol`, `QueueClient` |
 //! | `worker` | the tasks that own queues | `Worker` |
 //! | `placement` | moves of replicas and leadership | `Placer`, [`PlacementView`] |
 //! | `links` | the node's side of shovels and federation | `LinkHost` |
@@ -30,7 +30,7 @@
 //! A subsystem holds handles to the earlier subsystems that it uses, never to [`Node`]. To notify a
 //! later one it defines a trait, such as `Loopback` or `LeadershipObserver`.
 //!
-//! The crate may depend on the protocol, model, session, routing, queue, placement, storage,
+//! The crate may depend on the protocol, model, host, session, routing, queue, placement, storage,
 //! transport and consensus crates. The caller supplies the storage engine, the UDP network and each
 //! client's byte stream. Time comes from tokio and randomness from one seed, so that a node can be
 //! simulated.
@@ -77,8 +77,9 @@ pub use admin::stored::StoredMessages;
 pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};
 pub use admin::vhosts::VhostTotals;
 pub use alarms::{Alarms, LowResources};
-pub use auth::login::backends::{LoginError, LoginReport};
+pub use auth::login::backends::{LoginError, LoginReport, RenewalError};
 pub use auth::login::counts::{LoginCount, LoginProtocol};
+pub use auth::login::refusal::UserRefusal;
 pub use auth::principal::Principal;
 pub use auth::recovery::RecoverAdministratorError;
 pub use auth::tickets::{Ticket, TicketError};
@@ -91,7 +92,7 @@ pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION, DEFAULT_CLUSTER_NAME};
 pub use config::{
     Config, LogControl, ProcessFiles, RingConfig, Runtimes, Settings, ShardLogLimits, Stamping,
 };
-pub use connection::registry::{ClientProtocol, ConnectionInfo, ConnectionOrigin, TlsPeer};
+pub use connection::registry::{ConnectionInfo, ConnectionOrigin, TlsPeer};
 pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
 pub use connection::stream::StreamListener;
 pub use events::{Event, Events};
@@ -120,6 +121,7 @@ pub use stats::connection::{
 };
 pub use stats::latency::Latency;
 pub use stats::meter::{CountAndRate, MessageStats, RateWindow, add_stats};
+pub use stats::protocol::ClientProtocol;
 pub use stats::publish_totals::PublishTotals;
 pub use stats::queue_rows::QueueStats;
 pub use stats::repairs::{DamagedReplica, QuarantinedMessages, RepairReport};

@@ -8,7 +8,7 @@ use crate::auth::link_authors::LINK_USER;
 use crate::auth::link_check::LinkCheck;
 use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::connection::ConnectionHandles;
-use crate::connection::amqp091::{LinkSession, serve_as};
+use crate::connection::amqp091::{self, LinkSession};
 use crate::connection::registry::ConnectionOrigin;
 use crate::worker::{WorkerInboxes, WorkerMessage};
 use futures::future::BoxFuture;
@@ -128,7 +128,7 @@ impl Host for LinkHost {
                 principal,
                 target_queue,
             };
-            serve_as(connections, far, origin, Some(link)).await;
+            amqp091::serve(connections, far, origin, Some(link)).await;
         });
         Box::new(near)
     }

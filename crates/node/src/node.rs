@@ -5,7 +5,7 @@
 //! queue, the worker first commits it to the shard's log. The worker then sends it to the
 //! consumer's session.
 //!
-//! A declare passes from the session through [`crate::connection::queues`] to `Metadata::propose`.
+//! A declare passes from the session through [`crate::connection`] to `Metadata::propose`.
 //! The client gets its reply once every node that may route has applied it.
 
 mod first_start;
@@ -122,7 +122,7 @@ pub struct Node {
     pub(crate) workers: WorkerInboxes,
     pub(crate) placement: Arc<PlacementView>,
     pub(crate) admin: Arc<Admin>,
-    connections: Arc<ConnectionHandles>,
+    pub(crate) connections: Arc<ConnectionHandles>,
     /// The action required after a data rollback. It is set at most once per process.
     recovery_action: Arc<OnceLock<RecoveryAction>>,
     fence: Fence,
@@ -150,7 +150,7 @@ impl Node {
         stream: S,
         origin: ConnectionOrigin,
     ) {
-        crate::connection::amqp091::serve(self.connections.clone(), stream, origin).await;
+        crate::connection::amqp091::serve(self.connections.clone(), stream, origin, None).await;
     }
 
     /// Serves one connection of the stream protocol until it ends.

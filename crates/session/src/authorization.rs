@@ -1,14 +1,15 @@
 //! Waiting for an authorization backend in the middle of a connection's work.
 //!
 //! The host's permission checks never block. If it must ask a backend first, it refuses, and
-//! [`Host::has_open_questions`] marks that refusal as provisional. The session then sends
+//! [`Identity::has_open_questions`] marks that refusal as provisional. The session then sends
 //! [`HostRequest::Authorize`] and handles the same method again after the reply. A channel waits as
 //! for any other request, so its frames stay in order while other channels continue.
 
 use crate::channel::Channel;
 use crate::connection::{Phase, Session, SessionCore};
 use crate::requests::{Continuation, PipelineClass};
-use crate::{FrameOutcome, Host, HostReply, HostRequest, ProtocolError};
+use crate::{FrameOutcome, ProtocolError};
+use warren_host::{Host, HostReply, HostRequest, Identity};
 use warren_protocol::ACCESS_REFUSED;
 
 /// A method on channel 0 that waits for the host. No input is consumed meanwhile.
@@ -54,7 +55,7 @@ impl Channel {
         host: &mut impl Host,
     ) -> Result<FrameOutcome, ProtocolError> {
         let is_refused = matches!(result, Err(ProtocolError::Channel(ACCESS_REFUSED, _)));
-        if !is_refused || !host.has_open_questions() {
+        if !is_refused || !host.identity().has_open_questions() {
             return result;
         }
         // The request counts as no-wait, so that connection.close waits for the frames behind it.

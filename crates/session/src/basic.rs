@@ -9,7 +9,8 @@ use crate::connection::SessionCore;
 use crate::consumers::ConsumerEntry;
 use crate::reply_to::{REPLY_TO, is_reply_address};
 use crate::requests::{Continuation, PipelineClass};
-use crate::{FrameOutcome, Host, HostRequest, ProtocolError};
+use crate::{FrameOutcome, ProtocolError};
+use warren_host::{Host, HostRequest, Topology as _};
 use warren_model::{ConsumerOptions, Refusal, Settlement, Subscription};
 use warren_protocol as wire;
 use warren_protocol::{Method, NOT_ALLOWED, NOT_IMPLEMENTED, ShortStr};
@@ -83,9 +84,10 @@ impl Channel {
             let text = format!("only creator channel may consume from queue '{name}'");
             return Err(Refusal::precondition_failed(text).into());
         }
-        host.check_read_permission(&name)?;
-        let queue = host.find_queue(&name)?;
-        host.check_consumer(&name, m.arguments.as_bytes())?;
+        host.topology().check_read_permission(&name)?;
+        let queue = host.topology().find_queue(&name)?;
+        host.topology()
+            .check_consumer(&name, m.arguments.as_bytes())?;
         let by_leave = self.global_prefetch.limit > 0;
         let subscription = Subscription {
             no_ack: m.no_ack,
@@ -162,8 +164,8 @@ impl Channel {
             let text = format!("basic.get not supported by volatile queue '{name}'");
             return Err(Refusal::new(NOT_IMPLEMENTED, text).into());
         }
-        host.check_read_permission(&name)?;
-        let queue = host.find_queue(&name)?;
+        host.topology().check_read_permission(&name)?;
+        let queue = host.topology().find_queue(&name)?;
         let consumer = match self.getters.get(&queue.id.0) {
             Some(&consumer) => consumer,
             None => {

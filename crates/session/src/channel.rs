@@ -25,9 +25,10 @@ use crate::requests::PendingRequest;
 use crate::stats::SampledCounts;
 use crate::transaction::Transaction;
 use crate::unacked::UnackedTags;
-use crate::{FrameOutcome, Host, HostRequest, MessageCounts, ProtocolError};
+use crate::{FrameOutcome, ProtocolError};
 use bytes::BytesMut;
 use std::collections::{BTreeMap, VecDeque};
+use warren_host::{Host, HostRequest, MessageCounts};
 use warren_model::{Refusal, Settlement};
 use warren_protocol::{
     CHANNEL_ERROR, ChannelClose, ChannelFlowOk, FrameKind, Method, NOT_IMPLEMENTED, RawFrame,

@@ -1,41 +1,94 @@
-//! Describes who closed a connection and why, for the host's log.
+//! Ends a channel or the connection after an error, and runs the connection's close handshake.
 
-/// The connection.close that ended a session.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct CloseCause {
-    /// The side that closed first.
-    pub initiator: CloseInitiator,
-    /// The reply code, or 0 if the session ended before it could send one.
-    pub code: u16,
-    /// The reply text.
-    pub text: String,
-}
+use crate::ProtocolError;
+use crate::connection::{Phase, Session};
+use warren_host::{CONNECTION_CHANNEL, CloseCause, Host, HostRequest, QueueSession as _};
+use warren_protocol as wire;
+use warren_protocol::{FrameKind, Method, RawFrame, ShortStr, method_id};
 
-/// The side that began to close a connection.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum CloseInitiator {
-    /// The client.
-    Client,
-    /// The server.
-    Server,
-}
-
-impl CloseCause {
-    /// Describes a close by the server.
-    pub fn by_server(code: u16, text: impl Into<String>) -> Self {
-        Self {
-            initiator: CloseInitiator::Server,
-            code,
-            text: text.into(),
+impl Session {
+    pub(crate) fn handle_error(
+        &mut self,
+        number: u16,
+        error: ProtocolError,
+        method: (u16, u16),
+        host: &mut impl Host,
+    ) {
+        match error {
+            ProtocolError::Channel(code, text) if number != 0 => {
+                if let Some(channel) = self.channels.get_mut(number) {
+                    channel.fail(&mut self.core, code, &text, method, host);
+                }
+            }
+            ProtocolError::Channel(code, text) | ProtocolError::Connection(code, text) => {
+                self.close(code, &text, method, host)
+            }
         }
     }
 
-    /// Describes a close by the client.
-    pub fn by_client(code: u16, text: impl Into<String>) -> Self {
-        Self {
-            initiator: CloseInitiator::Client,
-            code,
-            text: text.into(),
+    /// Closes the connection from the server's side. `text` must begin with the name of the reply
+    /// code.
+    pub fn close(&mut self, code: u16, text: &str, method: (u16, u16), host: &mut impl Host) {
+        if matches!(self.phase, Phase::Ending | Phase::Closing | Phase::Closed) {
+            return;
+        }
+        self.close_cause = Some(CloseCause::by_server(code, text));
+        if self.phase == Phase::Header {
+            // The peer has not sent the AMQP header, so it may not understand connection.close.
+            self.phase = Phase::Closed;
+            return;
+        }
+        self.flush_confirms();
+        self.release_channels(host);
+        let close = wire::ConnectionClose {
+            reply_code: code,
+            reply_text: ShortStr::truncated(text),
+            class_id: method.0,
+            method_id: method.1,
+        };
+        Method::ConnectionClose(close).write(0, &mut self.core.out);
+        self.phase = Phase::Closing;
+    }
+
+    /// Handles the client's connection.close.
+    pub(crate) fn begin_ending(&mut self, close: &wire::ConnectionClose<'_>, host: &mut impl Host) {
+        let text = String::from_utf8_lossy(close.reply_text.as_bytes());
+        self.close_cause = Some(CloseCause::by_client(close.reply_code, text));
+        self.flush_confirms();
+        self.release_channels(host);
+        if self.phase == Phase::Running {
+            // close-ok promises that exclusive queues are deleted and unacked messages are
+            // requeued, so wait for a fence.
+            self.phase = Phase::Ending;
+            let id = self.core.next_request();
+            self.last_fence = Some(id);
+            host.request(CONNECTION_CHANNEL, id, HostRequest::Fence);
+        } else {
+            Method::ConnectionCloseOk.write(0, &mut self.core.out);
+            self.phase = Phase::Closed;
+        }
+    }
+
+    fn release_channels(&mut self, host: &mut impl Host) {
+        for consumer in std::mem::take(&mut self.core.consumers).into_keys() {
+            host.release(consumer);
+        }
+        self.channels.clear();
+        self.core.dirty.clear();
+        (self.core.pending_requests, self.core.backlog) = (0, 0);
+    }
+
+    pub(crate) fn handle_frame_while_closing(&mut self, frame: &RawFrame<'_>) {
+        if frame.channel != 0 || frame.kind != FrameKind::Method {
+            return;
+        }
+        match method_id(frame.payload) {
+            Some((10, 50)) => {
+                Method::ConnectionCloseOk.write(0, &mut self.core.out);
+                self.phase = Phase::Closed;
+            }
+            Some((10, 51)) => self.phase = Phase::Closed,
+            Some(_) | None => {}
         }
     }
 }

@@ -1,7 +1,7 @@
 //! The session's side of its consumers: writes deliveries, handles server-side cancellation, and
 //! enforces the channel-wide prefetch limit.
 //!
-//! The host calls the `Session` methods in this module when a queue leader (the node that serves a
+//! The host calls the [`ConsumerSession`] methods when a queue leader (the node that serves a
 //! queue) sends a message or an event for a consumer. Consumers are identified by a number that is
 //! unique within the session.
 //!
@@ -10,15 +10,18 @@
 //! channel's queues may have different leaders, so each leader must obtain a permit from the
 //! session for every delivery.
 
+use crate::ProtocolError;
 use crate::basic::short;
 use crate::channel::{Channel, ChannelState};
 use crate::connection::{Session, SessionCore};
 use crate::header_fit::fit_properties;
 use crate::requests::Continuation;
 use crate::unacked::{LOST_POSITION, Unacked};
-use crate::{Host, HostReply, ProtocolError, host::GetDelivery};
-use std::collections::VecDeque;
-use warren_model::message::Message;
+use std::collections::{BTreeMap, VecDeque};
+use warren_host::{
+    ConsumerDelivery, ConsumerSession, ConsumerStatus, GetDelivery, Host, HostReply, OldestUnacked,
+    QueueSession as _,
+};
 use warren_model::{Credit, Settlement};
 use warren_protocol::{
     BasicCancel, BasicGetOk, CLASS_BASIC, Method, RESOURCE_ERROR, write_content, write_deliver,
@@ -27,22 +30,6 @@ use warren_protocol::{
 /// Maximum size in bytes of the consumer arguments that are kept for display. It is small because a
 /// connection may have many consumers.
 const SHOWN_ARGUMENTS_MAX: usize = 1024;
-
-/// A message for one of the session's consumers.
-#[derive(Clone, Copy, Debug)]
-pub struct ConsumerDelivery<'a> {
-    /// The consumer's number.
-    pub consumer: u32,
-    /// The message's position in its queue, used to settle it.
-    pub position: u64,
-    /// Whether the message may have been delivered before.
-    pub redelivered: bool,
-    /// The message.
-    pub message: Message<'a>,
-    /// Minimum number of bytes of credit to return at a time. It must be well below the consumer's
-    /// window.
-    pub credit_batch: u32,
-}
 
 #[derive(Debug)]
 pub(crate) struct ConsumerEntry {
@@ -104,6 +91,18 @@ impl ConsumerEntry {
             active: false,
             getter: true,
             ..Self::new(channel, Vec::new(), false, false)
+        }
+    }
+
+    pub(crate) fn status(&self, number: u32) -> ConsumerStatus<'_> {
+        ConsumerStatus {
+            number,
+            channel: self.channel,
+            tag: &self.tag,
+            arguments: &self.arguments,
+            no_ack: self.no_ack,
+            unacked: self.unacked,
+            stalled_since_ms: (self.unacked > 0).then_some(self.progress_ms),
         }
     }
 
@@ -232,11 +231,9 @@ impl SessionCore {
     }
 }
 
-impl Session {
-    /// Writes a delivery to a consumer. Returns false and drops the delivery if the consumer or its
-    /// channel is gone; the queue leader requeues the message when it processes the close.
+impl ConsumerSession for Session {
     #[inline]
-    pub fn deliver(&mut self, d: &ConsumerDelivery<'_>, host: &mut impl Host) -> bool {
+    fn deliver(&mut self, d: &ConsumerDelivery<'_>, host: &mut impl Host) -> bool {
         let core = &mut self.core;
         let Some(entry) = core.consumers.get_mut(&d.consumer) else {
             return false;
@@ -297,9 +294,7 @@ impl Session {
         true
     }
 
-    /// Writes basic.get-ok with the message that a [`crate::HostRequest::Get`] returned, and
-    /// completes that request.
-    pub fn deliver_get(
+    fn deliver_get(
         &mut self,
         channel: u16,
         id: u64,
@@ -352,9 +347,7 @@ impl Session {
         self.reply(channel, id, HostReply::Done, host);
     }
 
-    /// Calls `each` with the consumer, position and delivery time of every unacked message. The
-    /// host reports these to a queue's new leader, which has no record of them.
-    pub fn for_each_unacked(&self, mut each: impl FnMut(u32, u64, u64)) {
+    fn for_each_unacked(&self, mut each: impl FnMut(u32, u64, u64)) {
         for channel in self.channels.iter() {
             let deliveries = channel
                 .unacked
@@ -366,10 +359,7 @@ impl Session {
         }
     }
 
-    /// Marks deliveries that the queue leader no longer attributes to `consumer`, because they went
-    /// to other consumers while the peer link was down. The client may still settle them, which has
-    /// no effect.
-    pub fn mark_deliveries_lost(&mut self, consumer: u32, positions: &[u64]) {
+    fn mark_deliveries_lost(&mut self, consumer: u32, positions: &[u64]) {
         let mut positions = positions.to_vec();
         positions.sort_unstable();
         for channel in self.channels.iter_mut() {
@@ -377,15 +367,9 @@ impl Session {
         }
     }
 
-    /// Handles a consumer that its queue has cancelled for exceeding the acknowledgement timeout.
     /// Sends basic.cancel, or closes the channel if the client does not support cancel
     /// notifications or fetched the messages with basic.get.
-    pub fn handle_consumer_timeout(
-        &mut self,
-        consumer: u32,
-        timeout_ms: u64,
-        host: &mut impl Host,
-    ) {
+    fn handle_consumer_timeout(&mut self, consumer: u32, timeout_ms: u64, host: &mut impl Host) {
         let Some(entry) = self.core.consumers.get(&consumer) else {
             return;
         };
@@ -411,8 +395,7 @@ impl Session {
         }
     }
 
-    /// Handles a queue leader's request for prefetch permits for a consumer.
-    pub fn request_permits(&mut self, consumer: u32, host: &mut impl Host) {
+    fn request_permits(&mut self, consumer: u32, host: &mut impl Host) {
         let Some(entry) = self.core.consumers.get_mut(&consumer) else {
             return;
         };
@@ -428,9 +411,7 @@ impl Session {
         self.core.grant_permits(&mut channel.global_prefetch, host);
     }
 
-    /// Returns unused prefetch permits to the channel. After a leader change, which may have lost
-    /// permits, pass `u32::MAX` to return all of the consumer's permits.
-    pub fn return_permits(&mut self, consumer: u32, unused: u32, host: &mut impl Host) {
+    fn return_permits(&mut self, consumer: u32, unused: u32, host: &mut impl Host) {
         let Some(entry) = self.core.consumers.get_mut(&consumer) else {
             return;
         };
@@ -443,9 +424,8 @@ impl Session {
         self.core.grant_permits(&mut channel.global_prefetch, host);
     }
 
-    /// Cancels a consumer whose queue or queue leader is gone. Sends basic.cancel if the client
-    /// supports cancel notifications.
-    pub fn cancel_consumer(&mut self, consumer: u32, host: &mut impl Host) {
+    /// Sends basic.cancel if the client supports cancel notifications.
+    fn cancel_consumer(&mut self, consumer: u32, host: &mut impl Host) {
         let Some(entry) = self.core.consumers.get_mut(&consumer) else {
             return;
         };
@@ -467,6 +447,66 @@ impl Session {
         } else {
             channel.cancel_by_server(&mut self.core, consumer, host);
         }
+    }
+
+    fn deliver_reply(&mut self, consumer: u32, address: &str, properties: &[u8], body: &[u8]) {
+        let core = &mut self.core;
+        let Some(entry) = core.consumers.get(&consumer) else {
+            return;
+        };
+        let Some(channel) = self.channels.get_mut(entry.channel) else {
+            return;
+        };
+        channel.last_tag += 1;
+        write_deliver(
+            &mut core.out,
+            entry.channel,
+            core.frame_max,
+            &entry.tag,
+            channel.last_tag,
+            false,
+            b"",
+            address.as_bytes(),
+            properties,
+            body,
+        );
+        channel.count(core, |counts| counts.deliver_no_ack += 1);
+    }
+
+    fn supports_cancel_notify(&self) -> bool {
+        self.core.consumer_cancel_notify
+    }
+
+    fn has_consumers(&self) -> bool {
+        !self.core.consumers.is_empty()
+    }
+
+    fn consumers(&self) -> impl Iterator<Item = ConsumerStatus<'_>> {
+        let entries = self.core.consumers.iter();
+        entries
+            .filter(|(_, entry)| entry.active && entry.consume_ok_sent)
+            .map(|(&number, entry)| entry.status(number))
+    }
+
+    fn oldest_unacked(&self) -> BTreeMap<u32, OldestUnacked<'_>> {
+        let mut oldest = BTreeMap::new();
+        for channel in self.channels.iter() {
+            let deliveries = channel.unacked.iter();
+            for delivery in deliveries.filter(|delivery| delivery.position != LOST_POSITION) {
+                let entry = oldest.entry(delivery.consumer).or_insert_with(|| {
+                    let consumer = self.core.consumers.get(&delivery.consumer);
+                    OldestUnacked {
+                        channel: channel.number,
+                        consumer_tag: consumer.map_or(&[], |consumer| &consumer.tag),
+                        delivery_tag: delivery.tag,
+                        since_ms: delivery.since_ms,
+                        unacked: 0,
+                    }
+                });
+                entry.unacked += 1;
+            }
+        }
+        oldest
     }
 }
 

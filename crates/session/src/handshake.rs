@@ -1,13 +1,14 @@
 //! The connection handshake: protocol header, authentication, tuning and connection.open.
 //!
 //! `Session` calls each handler in the phase that expects its method. The handler advances to the
-//! next phase or refuses the connection. This module also closes sessions whose user or virtual
-//! host is deleted.
+//! next phase or refuses the connection.
 
+use crate::ProtocolError;
 use crate::authorization::WaitingMethod;
 use crate::config::ServerIdentity;
-use crate::connection::{Phase, Session, Step};
-use crate::{Host, HostRequest, ProtocolError};
+use crate::connection::{Phase, Session};
+use crate::input::Step;
+use warren_host::{CloseCause, Credentials, Host, HostRequest, Identity as _, LoginError};
 use warren_model::Refusal;
 use warren_protocol as wire;
 use warren_protocol::{
@@ -22,6 +23,17 @@ const HEADER_0_9: [u8; 8] = *b"AMQP\x01\x01\0\x09";
 /// Maximum length of a user name in bytes.
 const USER_BYTES_MAX: usize = 255;
 
+/// Why a login was refused, for the log.
+#[derive(Debug, thiserror::Error)]
+enum LoginRefusal {
+    #[error("malformed response for mechanism {0}")]
+    Malformed(String),
+    #[error("user name is too long ({0} bytes)")]
+    UserTooLong(usize),
+    #[error(transparent)]
+    Host(#[from] LoginError),
+}
+
 impl Session {
     pub(crate) fn protocol_header(&mut self, buf: &[u8], host: &mut impl Host) -> Step {
         let compared = buf.len().min(PROTOCOL_HEADER.len());
@@ -30,7 +42,7 @@ impl Session {
             self.core.out.extend_from_slice(&PROTOCOL_HEADER);
             let received = buf[..compared].escape_ascii();
             let text = format!("expected the AMQP 0-9-1 protocol header, received '{received}'");
-            self.close_cause = Some(crate::CloseCause::by_server(0, text));
+            self.close_cause = Some(CloseCause::by_server(0, text));
             self.phase = Phase::Closed;
             return Step::Consumed(buf.len());
         }
@@ -41,7 +53,7 @@ impl Session {
         // present a certificate only for TLS. Offer it only if it would succeed.
         let certified = self.certificate_user.as_ref();
         let may_be_external =
-            certified.is_some_and(|user| host.authenticate_external(user).is_ok());
+            certified.is_some_and(|user| host.identity().accepts_certificate(user));
         let mut mechanisms = vec!["PLAIN", "AMQPLAIN"];
         mechanisms.extend(self.limits.rabbit_cr_demo.then_some("RABBIT-CR-DEMO"));
         mechanisms.extend(may_be_external.then_some("EXTERNAL"));
@@ -91,7 +103,7 @@ impl Session {
             (b"EXTERNAL", Some(user)) => {
                 self.core.user.clone_from(user);
                 self.phase = Phase::Login;
-                if let Some(result) = host.authenticate_certificate(user) {
+                if let Some(result) = host.identity().authenticate(Credentials::Certificate(user)) {
                     self.complete_login(result, host);
                 }
                 return Ok(());
@@ -118,7 +130,7 @@ impl Session {
 
     fn log_in(&mut self, credentials: Option<(&[u8], &[u8])>, host: &mut impl Host) {
         let Some((user, password)) = credentials else {
-            let reason = format!("malformed response for mechanism {}", self.mechanism);
+            let reason = LoginRefusal::Malformed(self.mechanism.clone());
             return self.apply_login_result(Err(reason), host);
         };
         // Truncate the name so that a client cannot flood the log.
@@ -126,55 +138,31 @@ impl Session {
         self.core.user = String::from_utf8_lossy(shown).into_owned();
         // A client may send its token in both fields. The token then names the user.
         if shown.len() < user.len() && user != password {
-            let reason = format!("user name is too long ({} bytes)", user.len());
+            let reason = LoginRefusal::UserTooLong(user.len());
             return self.apply_login_result(Err(reason), host);
         }
         self.phase = Phase::Login;
-        if let Some(result) = host.authenticate(user, password) {
+        let credentials = Credentials::Password { user, password };
+        if let Some(result) = host.identity().authenticate(credentials) {
             self.complete_login(result, host);
         }
     }
 
-    /// Completes a login that the host checked asynchronously. The error text is for the log. Call
-    /// [`Session::input`] again afterwards.
-    pub fn complete_login(&mut self, result: Result<(), String>, host: &mut impl Host) {
+    /// Completes a login that the host checked asynchronously. Call [`Session::input`] again
+    /// afterwards.
+    pub fn complete_login(&mut self, result: Result<(), LoginError>, host: &mut impl Host) {
         if self.phase == Phase::Login {
-            self.apply_login_result(result, host);
-        }
-    }
-
-    /// Handles the deletion of a user. Closes the connection with 320 if it belongs to that user,
-    /// or refuses the login if it is still being checked.
-    pub fn user_deleted(&mut self, user: &str, host: &mut impl Host) {
-        if self.core.user != user {
-            return;
-        }
-        let reason = format!("user '{user}' is deleted");
-        match self.phase {
-            Phase::Login => self.apply_login_result(Err(reason), host),
-            Phase::TuneOk | Phase::Open | Phase::Running => self.force_close(&reason, host),
-            // No user has logged in yet, or the connection is already closing.
-            Phase::Header | Phase::StartOk | Phase::Ending | Phase::Closing | Phase::Closed => {}
-        }
-    }
-
-    /// Handles the deletion of a virtual host. Closes the connection with 320 if it uses that
-    /// virtual host.
-    pub fn vhost_deleted(&mut self, vhost: &str, host: &mut impl Host) {
-        if self.phase == Phase::Running && self.core.vhost == vhost {
-            self.force_close(&format!("vhost '{vhost}' is deleted"), host);
+            self.apply_login_result(result.map_err(Into::into), host);
         }
     }
 
     /// Sends connection.tune after a successful login. After a failed one, sends connection.close
     /// if the client supports `authentication_failure_close`, and otherwise drops the connection.
-    fn apply_login_result(&mut self, result: Result<(), String>, host: &mut impl Host) {
+    fn apply_login_result(&mut self, result: Result<(), LoginRefusal>, host: &mut impl Host) {
         self.login_succeeded = Some(result.is_ok());
         match result {
             Ok(()) => {
-                if let Some(name) = host.adopt_identity() {
-                    self.core.user = name.to_owned();
-                }
+                self.core.user = host.identity().adopt().to_owned();
                 let tune = wire::ConnectionTune {
                     channel_max: self.limits.channel_max,
                     frame_max: self.limits.frame_max,
@@ -184,7 +172,7 @@ impl Session {
                 self.phase = Phase::TuneOk;
             }
             Err(reason) => {
-                self.refused_login = Some(reason);
+                self.refused_login = Some(reason.to_string());
                 if self.authentication_failure_close {
                     let text = format!(
                         "ACCESS_REFUSED - Login was refused using authentication mechanism {}. For details see the broker logfile.",
@@ -231,8 +219,8 @@ impl Session {
         vhost: &str,
         host: &mut impl Host,
     ) -> Result<(), ProtocolError> {
-        if let Err(refusal) = host.open_vhost(&self.core.user, vhost) {
-            if !host.has_open_questions() {
+        if let Err(refusal) = host.identity().open_vhost(vhost) {
+            if !host.identity().has_open_questions() {
                 return Err(Refusal::new(NOT_ALLOWED, refusal.text).into());
             }
             let id = self.core.next_request();

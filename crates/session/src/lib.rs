@@ -1,16 +1,15 @@
 //! The server side of one AMQP 0-9-1 connection, as a state machine without I/O or a clock.
 //!
 //! A *session* is the state of one client connection and its channels (the term is unrelated to
-//! AMQP 1.0 sessions). The main types are [`Session`] and [`Host`], the trait through which a
-//! session calls the node that runs it. This crate may depend only on `warren-protocol` and
-//! `warren-model`.
+//! AMQP 1.0 sessions). The main type is [`Session`], which calls the node that runs it through
+//! [`warren_host::Host`]. This crate may depend only on `warren-host`, `warren-model` and
+//! `warren-protocol`.
 //!
 //! # Usage
 //!
-//! The host reads from the socket, passes the bytes to [`Session::input`], and writes the contents
-//! of [`Session::out`] back to the socket. It completes each asynchronous [`HostRequest`] with
-//! [`Session::reply`], passes messages for consumers to [`Session::deliver`], and reports publish
-//! outcomes with [`Session::confirm`] followed by [`Session::flush_confirms`].
+//! The host reads from the socket and passes the bytes to [`Session::input`]. It takes the output
+//! through [`warren_host::ProtocolSession`], completes requests and publishes through
+//! [`warren_host::QueueSession`], and delivers messages through [`warren_host::ConsumerSession`].
 //!
 //! # Invariants
 //!
@@ -40,8 +39,9 @@ mod connection;
 mod consumers;
 mod handshake;
 mod header_fit;
-mod host;
+mod input;
 mod publish;
+mod replies;
 mod reply_to;
 mod requests;
 mod secret;
@@ -50,17 +50,15 @@ mod topology;
 mod transaction;
 mod unacked;
 
-pub use close::{CloseCause, CloseInitiator};
 pub use config::{Limits, ServerIdentity};
 pub use connection::{Phase, Session};
-pub use consumers::ConsumerDelivery;
-pub use host::{DeclareCheck, GetDelivery, Host, HostReply, HostRequest, Publish, PublishStatus};
 pub use publish::{check_properties, check_size};
 pub use reply_to::{REPLY_TO, with_reply_address};
-pub use stats::{ChannelStatus, ConsumerStatus, MessageCounts, OldestUnacked};
+pub use stats::ChannelStatus;
 
+use warren_host::NoLease;
 use warren_model::Refusal;
-use warren_protocol::{DecodeError, is_connection_error, reply_name};
+use warren_protocol::{CONNECTION_FORCED, DecodeError, is_connection_error, reply_name};
 
 /// The reason for rejecting a frame: an AMQP reply code and reply text. The connection adds the
 /// class and method id.
@@ -80,6 +78,13 @@ impl From<Refusal> for ProtocolError {
         } else {
             Self::Channel(refusal.code, text)
         }
+    }
+}
+
+impl From<NoLease> for ProtocolError {
+    fn from(_: NoLease) -> Self {
+        let text = "this node has lost contact with the majority of the cluster and its definitions may be stale; connect to another node";
+        Refusal::new(CONNECTION_FORCED, text).into()
     }
 }
 

@@ -8,9 +8,10 @@
 use crate::channel::{Channel, ChannelState, unexpected};
 use crate::connection::SessionCore;
 use crate::reply_to::with_reply_address;
-use crate::{FrameOutcome, Host, ProtocolError, Publish, PublishStatus};
+use crate::{FrameOutcome, ProtocolError};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use warren_host::{Host, Publish, PublishStatus};
 use warren_model::Refusal;
 use warren_protocol::{
     BasicPublish, BasicReturn, CLASS_BASIC, DecodeError, FRAME_OVERHEAD, FrameKind, Method,
@@ -413,25 +414,39 @@ impl Channel {
 /// RabbitMQ's maximum expiration: ten years, in milliseconds.
 const EXPIRATION_MAX: i128 = 315_360_000_000;
 
-/// Validates the `expiration` property, a decimal number of milliseconds. The error text is the
-/// Erlang term that RabbitMQ reports.
-fn check_expiration(text: &str) -> Result<(), String> {
+/// Why an `expiration` property is invalid. The text is the Erlang term that RabbitMQ reports.
+#[derive(Debug, thiserror::Error)]
+enum ExpirationError<'a> {
+    #[error("no_integer")]
+    NoInteger,
+    #[error("{{leftover_string,{0:?}}}")]
+    Leftover(&'a str),
+    #[error("{{value_negative,{0}}}")]
+    Negative(i128),
+    #[error("{{value_negative,{0}}}")]
+    NegativeOverflow(&'a str),
+    #[error("{{value_too_large,{0}}}")]
+    TooLarge(&'a str),
+}
+
+/// Validates the `expiration` property, a decimal number of milliseconds.
+fn check_expiration(text: &str) -> Result<(), ExpirationError<'_>> {
     let unsigned = text.strip_prefix(['-', '+']).unwrap_or(text);
     let digits = unsigned.bytes().take_while(u8::is_ascii_digit).count();
     if digits == 0 {
-        return Err("no_integer".into());
+        return Err(ExpirationError::NoInteger);
     }
     let rest = &unsigned[digits..];
     if !rest.is_empty() {
-        return Err(format!("{{leftover_string,{rest:?}}}"));
+        return Err(ExpirationError::Leftover(rest));
     }
     // The text can have up to 255 digits. A number that overflows `i128` is out of range in any
     // case.
     match text.parse::<i128>() {
-        Ok(time) if time < 0 => Err(format!("{{value_negative,{time}}}")),
+        Ok(time) if time < 0 => Err(ExpirationError::Negative(time)),
         Ok(time) if time <= EXPIRATION_MAX => Ok(()),
-        Ok(_) | Err(_) if text.starts_with('-') => Err(format!("{{value_negative,{text}}}")),
-        Ok(_) | Err(_) => Err(format!("{{value_too_large,{unsigned}}}")),
+        Ok(_) | Err(_) if text.starts_with('-') => Err(ExpirationError::NegativeOverflow(text)),
+        Ok(_) | Err(_) => Err(ExpirationError::TooLarge(unsigned)),
     }
 }
 

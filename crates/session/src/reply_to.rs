@@ -2,18 +2,19 @@
 //!
 //! When a channel consumes from the pseudo-queue [`REPLY_TO`], the host creates an address for it.
 //! In that channel's publishes, a `reply_to` property that names the pseudo-queue is replaced by
-//! the address. The host passes messages for the address to [`Session::deliver_reply`]. The address
-//! exists as long as the consumer does.
+//! the address. The host passes messages for the address to the session's `deliver_reply`. The
+//! address exists as long as the consumer does.
 
 use crate::basic::short;
 use crate::channel::Channel;
-use crate::connection::{Session, SessionCore};
+use crate::connection::SessionCore;
 use crate::consumers::ConsumerEntry;
 use crate::requests::{Continuation, PipelineClass};
-use crate::{FrameOutcome, Host, HostRequest, ProtocolError};
+use crate::{FrameOutcome, ProtocolError};
+use warren_host::{Host, HostRequest};
 use warren_model::Refusal;
 use warren_protocol as wire;
-use warren_protocol::{Properties, property_flags, write_deliver};
+use warren_protocol::{Properties, property_flags};
 
 /// The name of the direct reply-to pseudo-queue. An address consists of this name, a dot, and a
 /// suffix chosen by the host.
@@ -129,32 +130,5 @@ impl Channel {
             request,
             host,
         )
-    }
-}
-
-impl Session {
-    /// Writes a message to a direct reply-to consumer. Drops the message if the consumer is gone.
-    pub fn deliver_reply(&mut self, consumer: u32, address: &str, properties: &[u8], body: &[u8]) {
-        let core = &mut self.core;
-        let Some(entry) = core.consumers.get(&consumer) else {
-            return;
-        };
-        let Some(channel) = self.channels.get_mut(entry.channel) else {
-            return;
-        };
-        channel.last_tag += 1;
-        write_deliver(
-            &mut core.out,
-            entry.channel,
-            core.frame_max,
-            &entry.tag,
-            channel.last_tag,
-            false,
-            b"",
-            address.as_bytes(),
-            properties,
-            body,
-        );
-        channel.count(core, |counts| counts.deliver_no_ack += 1);
     }
 }

@@ -10,7 +10,8 @@ use crate::basic::short;
 use crate::channel::{Channel, ChannelState};
 use crate::connection::SessionCore;
 use crate::publish::BufferedBytes;
-use crate::{DeclareCheck, FrameOutcome, Host, HostReply, HostRequest, ProtocolError};
+use crate::{FrameOutcome, ProtocolError};
+use warren_host::{DeclareCheck, Host, HostReply, HostRequest, Topology as _};
 use warren_model::command::{DeclareExchange, DeclareQueue};
 use warren_model::{Command, CommandOutcome, QueueRef, Refusal};
 use warren_protocol::{
@@ -182,7 +183,7 @@ impl Channel {
                     (&continuation, matches!(request, HostRequest::Propose(_)))
                 {
                     // The node chosen for the queue may have gone down meanwhile, so choose again.
-                    let location = host.choose_queue_location(command);
+                    let location = host.topology().choose_queue_location(command);
                     let command = DeclareQueue {
                         location,
                         ..(**command).clone()
@@ -264,7 +265,7 @@ impl Channel {
                 }),
             ) => {
                 self.last_queue = Some(command.name.clone());
-                if no_wait && !host.may_expire(&command.name) {
+                if no_wait && !host.topology().may_expire(&command.name) {
                     return Ok(None);
                 }
                 return Ok(Some(Box::new((
@@ -276,10 +277,10 @@ impl Channel {
                 ))));
             }
             (Continuation::RecheckQueue(command), HostReply::Done) => {
-                return match host.check_queue(&command) {
+                return match host.topology().check_queue(&command) {
                     DeclareCheck::Refused(refusal) => Err(refusal.into()),
                     DeclareCheck::Equivalent(outcome) => {
-                        host.queue_declared();
+                        host.topology().queue_declared();
                         let (declared, reply) = (
                             Continuation::DeclareQueue(command),
                             HostReply::Outcome(outcome),
@@ -291,7 +292,7 @@ impl Channel {
             }
             (Continuation::RecheckExchange(command), HostReply::Done) => {
                 let ok = Method::ExchangeDeclareOk;
-                match host.check_exchange(&command) {
+                match host.topology().check_exchange(&command) {
                     DeclareCheck::Refused(refusal) => return Err(refusal.into()),
                     DeclareCheck::Equivalent(_) => self.write_reply(core, no_wait, ok)?,
                     DeclareCheck::New => {

@@ -6,10 +6,11 @@
 //! Consumers of queues that the user may no longer read are cancelled, and keep their unacked
 //! messages.
 
+use crate::ProtocolError;
 use crate::authorization::WaitingMethod;
 use crate::connection::Session;
 use crate::requests::{Continuation, PipelineClass};
-use crate::{Host, HostReply, HostRequest, ProtocolError};
+use warren_host::{CONNECTION_CHANNEL, Host, HostReply, HostRequest, Identity as _};
 use warren_protocol::Method;
 
 impl Session {
@@ -19,7 +20,11 @@ impl Session {
         host: &mut impl Host,
     ) -> Result<(), ProtocolError> {
         let id = self.core.next_request();
-        if host.update_secret(id, secret) {
+        let in_use = host.consumed_queues();
+        if host
+            .identity()
+            .update_secret(CONNECTION_CHANNEL, id, secret, in_use)
+        {
             self.waiting = Some((id, WaitingMethod::UpdateSecret));
             return Ok(());
         }
@@ -34,7 +39,7 @@ impl Session {
         if let HostReply::Refused(refusal) = reply {
             return Err(refusal.into());
         }
-        host.adopt_identity();
+        host.identity().adopt();
         let core = &mut self.core;
         for consumer in host.review_access()? {
             let entry = core.consumers.get(&consumer).filter(|e| e.consume_ok_sent);

@@ -10,8 +10,9 @@ use crate::channel::Channel;
 use crate::connection::SessionCore;
 use crate::reply_to::{REPLY_TO, is_reply_address};
 use crate::requests::{Continuation, PipelineClass};
-use crate::{DeclareCheck, FrameOutcome, Host, HostRequest, ProtocolError};
+use crate::{FrameOutcome, ProtocolError};
 use std::borrow::Cow;
+use warren_host::{DeclareCheck, Host, HostRequest, Topology as _};
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::{Command, Refusal};
 use warren_protocol as wire;
@@ -44,9 +45,9 @@ impl Channel {
             if !host.may_look_up()? {
                 return Ok(FrameOutcome::HostBusy);
             }
-            host.find_exchange(&name)?;
+            host.topology().find_exchange(&name)?;
             let ok = Method::ExchangeDeclareOk;
-            if host.is_exchange_known_everywhere(&name) {
+            if host.topology().is_exchange_known_everywhere(&name) {
                 return self.write_reply(core, m.no_wait, ok);
             }
             return self.send_request(
@@ -69,9 +70,9 @@ impl Channel {
             arguments: m.arguments.as_bytes().to_vec(),
         };
         let exchange = || Destination::Exchange(command.name.clone());
-        match host.check_exchange(&command) {
+        match host.topology().check_exchange(&command) {
             DeclareCheck::Equivalent(_) | DeclareCheck::New
-                if m.auto_delete && host.depends_on_other_nodes(&exchange()) =>
+                if m.auto_delete && host.topology().depends_on_other_nodes(&exchange()) =>
             {
                 let request = HostRequest::AwaitCleanup(exchange());
                 self.send_request(
@@ -110,7 +111,7 @@ impl Channel {
         host: &mut impl Host,
     ) -> Result<FrameOutcome, ProtocolError> {
         let name = without_line_breaks(m.exchange.as_str()?);
-        host.check_exchange_deletion(&name)?;
+        host.topology().check_exchange_deletion(&name)?;
         let command = Command::DeleteExchange {
             vhost: core.vhost.clone(),
             name: name.into(),
@@ -140,7 +141,7 @@ impl Channel {
             m.routing_key,
             &m.arguments,
         )?;
-        let check = host.check_bind(&binding);
+        let check = host.topology().check_bind(&binding);
         self.propose_binding(
             core,
             check,
@@ -165,7 +166,7 @@ impl Channel {
             m.routing_key,
             &m.arguments,
         )?;
-        let check = host.check_unbind(&binding);
+        let check = host.topology().check_unbind(&binding);
         self.propose_binding(
             core,
             check,
@@ -191,7 +192,8 @@ impl Channel {
             ShortStr::new(&key).unwrap_or_default(),
             &m.arguments,
         )?;
-        let check = refuse_address(&binding).unwrap_or_else(|| host.check_bind(&binding));
+        let check =
+            refuse_address(&binding).unwrap_or_else(|| host.topology().check_bind(&binding));
         self.propose_binding(
             core,
             check,
@@ -217,7 +219,8 @@ impl Channel {
             ShortStr::new(&key).unwrap_or_default(),
             &m.arguments,
         )?;
-        let check = refuse_address(&binding).unwrap_or_else(|| host.check_unbind(&binding));
+        let check =
+            refuse_address(&binding).unwrap_or_else(|| host.topology().check_unbind(&binding));
         self.propose_binding(
             core,
             check,
@@ -321,13 +324,13 @@ impl Channel {
             }
             // In a passive declare, an empty name does not refer to the last declared queue.
             let name = without_line_breaks(m.queue.as_str()?).into_owned();
-            host.check_any_permission(&name)?;
-            let queue = host.find_queue(&name)?;
+            host.topology().check_any_permission(&name)?;
+            let queue = host.topology().find_queue(&name)?;
             self.last_queue = Some(name.clone());
-            if m.no_wait && !host.may_expire(&name) {
+            if m.no_wait && !host.topology().may_expire(&name) {
                 return Ok(FrameOutcome::Done);
             }
-            let (waiting, request) = if host.is_queue_known_everywhere(&name) {
+            let (waiting, request) = if host.topology().is_queue_known_everywhere(&name) {
                 (Continuation::Counts(name), HostRequest::Count(queue))
             } else {
                 (
@@ -374,14 +377,14 @@ impl Channel {
             arguments: without_unset_type(m.arguments),
             session: core.session,
         };
-        command.location = host.choose_queue_location(&command);
+        command.location = host.topology().choose_queue_location(&command);
         let first = self.pending.is_empty();
         let queue = || Destination::Queue(command.name.clone());
-        match host.check_queue(&command) {
+        match host.topology().check_queue(&command) {
             // Any other redeclare asks the queue's node for the counts, which shows its failure.
             DeclareCheck::Equivalent(_) | DeclareCheck::New
                 if (m.auto_delete || m.exclusive || m.no_wait)
-                    && host.depends_on_other_nodes(&queue()) =>
+                    && host.topology().depends_on_other_nodes(&queue()) =>
             {
                 if !first {
                     return Ok(FrameOutcome::Stall);
@@ -400,7 +403,7 @@ impl Channel {
             DeclareCheck::Refused(refusal)
                 if first
                     && refusal.code == wire::RESOURCE_LOCKED
-                    && host.is_locked_elsewhere(&command.name) =>
+                    && host.topology().is_locked_elsewhere(&command.name) =>
             {
                 let request = HostRequest::AwaitLock(command.name.clone());
                 let waiting = Continuation::RecheckQueue(Box::new(command));
@@ -425,8 +428,8 @@ impl Channel {
                 ..
             }) if first => {
                 self.last_queue = Some(command.name.clone());
-                host.queue_declared();
-                if m.no_wait && !host.may_expire(&command.name) {
+                host.topology().queue_declared();
+                if m.no_wait && !host.topology().may_expire(&command.name) {
                     return Ok(FrameOutcome::Done);
                 }
                 let queue = warren_model::QueueRef {
@@ -468,8 +471,8 @@ impl Channel {
             return Ok(FrameOutcome::HostBusy);
         }
         let name = self.queue_name(m.queue)?;
-        host.check_read_permission(&name)?;
-        let queue = host.find_queue(&name)?;
+        host.topology().check_read_permission(&name)?;
+        let queue = host.topology().find_queue(&name)?;
         self.send_request(
             core,
             PipelineClass::Serial,
@@ -491,8 +494,8 @@ impl Channel {
             return Ok(FrameOutcome::HostBusy);
         }
         let name = without_line_breaks(self.queue_name(m.queue)?).into_owned();
-        host.check_configure_permission(&name)?;
-        match host.find_queue(&name) {
+        host.topology().check_configure_permission(&name)?;
+        match host.topology().find_queue(&name) {
             Ok(queue) => {
                 let request = HostRequest::Delete {
                     queue,
@@ -513,7 +516,7 @@ impl Channel {
             // A missing queue counts as deleted.
             Err(refusal) if refusal.code == wire::NOT_FOUND => {
                 let ok = Method::QueueDeleteOk(wire::QueueDeleteOk { message_count: 0 });
-                if host.is_queue_known_everywhere(&name) {
+                if host.topology().is_queue_known_everywhere(&name) {
                     return self.write_reply(core, m.no_wait, ok);
                 }
                 self.send_request(

@@ -1,7 +1,7 @@
 //! AMQP transactions (the `tx` class): publishes and settlements that are deferred until tx.commit
 //! and discarded by tx.rollback.
 //!
-//! A publish is validated and routed immediately, and the host keeps it ([`Host::stage`]). A
+//! A publish is validated and routed immediately, and the host keeps it ([`warren_host::Publishing::stage`]). A
 //! settlement's delivery tag is validated immediately, and the settlement is staged. On commit, the
 //! host enqueues the publishes, and the settlements are applied only after the queues have
 //! responded. A client that moves messages between queues therefore loses none if its node fails in
@@ -15,8 +15,9 @@ use crate::channel::Channel;
 use crate::connection::SessionCore;
 use crate::publish::{BufferedBytes, CompletePublish, unavailable};
 use crate::requests::{Continuation, PipelineClass};
-use crate::{FrameOutcome, Host, HostRequest, ProtocolError, Publish, PublishStatus};
+use crate::{FrameOutcome, ProtocolError};
 use std::sync::atomic::Ordering;
+use warren_host::{Host, HostRequest, Publish, PublishStatus};
 use warren_model::{Refusal, Settlement};
 use warren_protocol::Method;
 

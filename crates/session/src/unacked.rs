@@ -15,7 +15,7 @@ pub(crate) struct Unacked {
     pub(crate) tag: u64,
     pub(crate) consumer: u32,
     pub(crate) position: u64,
-    /// The delivery time, from [`crate::Host::now_ms`].
+    /// The delivery time, from [`warren_host::Host::now_ms`].
     pub(crate) since_ms: u64,
     settled: bool,
 }

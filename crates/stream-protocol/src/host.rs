@@ -4,6 +4,7 @@
 //! [`Session`](crate::Session) with which the host completes it.
 
 use crate::{Pairs, PublishedEntry, ResponseCode, Start};
+use warren_host::{Identity, NoLease};
 use warren_model::QueueRef;
 
 /// Identifies a stream. A stream that is deleted and created again gets a new key.
@@ -38,15 +39,6 @@ pub enum Resource<'a> {
     Stream(&'a str, Permission),
     /// The exchange of a super stream.
     SuperStream(&'a str, Permission),
-}
-
-/// A failed login.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct LoginRefusal {
-    /// The code for the client.
-    pub code: ResponseCode,
-    /// The reason for the log.
-    pub reason: String,
 }
 
 /// Selects the messages that a subscription receives.
@@ -128,22 +120,15 @@ pub struct StreamStats {
 
 /// The services that a session needs from its node.
 pub trait Host {
+    /// Returns the login services. Asynchronous results are passed to
+    /// [`complete_login`](crate::Session::complete_login).
+    fn identity(&mut self) -> &mut impl Identity;
     /// Returns monotonic time in milliseconds since an arbitrary origin.
     fn now_ms(&self) -> u64;
 
-    /// Checks a password or token, at login or to renew it on an open connection. Completed by
-    /// [`complete_login`](crate::Session::complete_login).
-    fn authenticate(&mut self, user: &[u8], password: &[u8]);
-    /// Returns the user that the client's certificate names, if that user may log in.
-    fn certificate_user(&self) -> Option<String>;
-    /// Logs in the user of the client's certificate. Completed like [`Host::authenticate`].
-    fn authenticate_external(&mut self, user: &str);
-    /// Admits the connection to a virtual host. The error is the reason for the log.
-    fn open_vhost(&mut self, vhost: &str) -> Result<(), String>;
-
     /// Returns whether the node's definitions are current. If not, the session retries later. An
     /// error closes the connection.
-    fn may_look_up(&mut self) -> Result<bool, String>;
+    fn may_look_up(&mut self) -> Result<bool, NoLease>;
     /// Returns whether the user's permissions on these resources are known. If not, the host asks
     /// its authorization backend, and calls [`input`](crate::Session::input) again afterwards.
     fn knows_permissions(&mut self, resources: &[Resource<'_>]) -> bool;

@@ -1,8 +1,8 @@
 //! RabbitMQ's stream protocol: its frames, and the state machine of one connection.
 //!
-//! The node passes the bytes that it reads to [`Session::input`], and writes [`Session::out`] to
-//! the socket. The session calls a [`Host`] for everything outside the connection. Operations that
-//! must wait are completed later, through the session's other methods.
+//! The node passes the bytes that it reads to [`Session::input`], and takes the output through
+//! [`warren_host::ProtocolSession`]. The session calls a [`Host`] for everything outside the
+//! connection. Operations that must wait are completed later, through the session's other methods.
 //!
 //! # Invariants
 //!
@@ -32,10 +32,10 @@ pub use frame::chunk::{ChunkOrigin, DeliveredChunk, StoredEntry, StoredPayload};
 pub use frame::client::{Pairs, Start};
 pub use frame::publish::PublishedEntry;
 pub use host::{
-    Filter, GroupRole, Host, LoginRefusal, Permission, Reply, Request, Resource, StreamKey,
-    StreamStats, SubscriptionKey,
+    Filter, GroupRole, Host, Permission, Reply, Request, Resource, StreamKey, StreamStats,
+    SubscriptionKey,
 };
 pub use session::publishers::Publisher;
 pub use session::subscriptions::Subscription;
-pub use session::{CloseCause, Config, Phase, Session, Stall};
+pub use session::{Config, Phase, Session, Stall};
 pub use sub_batch::{SubBatch, SubBatchError, UNCOMPRESSED_MAX, Unpacked};

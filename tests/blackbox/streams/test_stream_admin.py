@@ -198,3 +198,27 @@ def test_stream_protocol_clients_are_listed_and_reported(tmp_path):
         client.drop()
         seen = [(event.routing_key, event.headers["name"], event.headers["protocol"]) for event in events.deliveries(2)]
         assert seen == [("connection.created", name, "stream"), ("connection.closed", name, "stream")]
+
+
+def test_metrics_count_each_protocol_under_its_own_label(tmp_path):
+    with stream_cluster(tmp_path, 1) as (cluster, connect), Connection(cluster.amqp(1)) as connection:
+        client, channel = connect(1), connection.channel()
+        assert client.create("s") == client.declare_publisher("s") == OK
+        client.publish([b"a", b"b", b"c"])
+        channel.publish("", "s", b"d")
+        assert client.subscribe("s") == client.subscribe("s", credit=0, id=1) == OK
+        client.entries(4)
+        by_protocol = {
+            "messages_received_total": (1, 3),
+            "messages_received_confirm_total": (0, 3),
+            "messages_confirmed_total": (0, 3),
+            "messages_routed_total": (1, 0),
+            "messages_delivered_total": (0, 4),
+            "publishers": (1, 1),
+            "consumers": (0, 2),
+        }
+        # The shipped dashboard uses the counters without a label.
+        expected = {"rabbitmq_channel_messages_published_total": 4, "rabbitmq_channel_messages_delivered_total": 4}
+        for name, values in by_protocol.items():
+            expected |= {f'rabbitmq_global_{name}{{protocol="{label}"}}': value for label, value in zip(("amqp091", "stream"), values, strict=True)}
+        eventually(lambda: {name: sum(samples(cluster, "/metrics", name)) for name in expected} == expected, TIMEOUT_S)

@@ -195,6 +195,15 @@ def test_logins_permissions_and_limits_are_those_of_amqp(nodes, connect, produce
     client.wait_for_end()
 
 
+def test_deleting_the_vhost_ends_its_connections(nodes, connect, names):
+    vhost = names("vhost")
+    nodes.api().put("vhosts", vhost)
+    client, other = connect(2, vhost=vhost), connect(2)
+    nodes.api().delete("vhosts", vhost)
+    client.wait_for_end()
+    assert other.create("s") == OK
+
+
 def test_connection_is_listed_and_can_be_closed(nodes, producer):
     producer.publish([b"m"] * 3)
     assert producer.subscribe("s") == OK

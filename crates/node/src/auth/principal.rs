@@ -94,7 +94,7 @@ impl Principal {
     }
 
     /// Returns a principal without tags or permissions.
-    pub(super) fn without_rights(name: &str) -> Self {
+    pub(crate) fn without_rights(name: &str) -> Self {
         Self {
             name: name.into(),
             backend: "broker",

@@ -8,9 +8,9 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
+use warren_host::{HostReply, LoginError};
 use warren_model::{NodeId, ShardId};
 use warren_queue::stream::StreamBatch;
-use warren_session::HostReply;
 
 /// A message to a session from the rest of the broker.
 #[derive(Debug)]
@@ -26,8 +26,8 @@ pub(crate) enum InboxMessage {
     /// One of the session's subscriptions may have gained or must give up its group's turn.
     ConsumerGroupChanged,
     RetryRequest(u64),
-    /// The result of verifying the client's login.
-    LoginChecked(Result<(), String>),
+    /// The result of verifying the client's login, or a new login on an open connection.
+    LoginChecked(Result<(), LoginError>),
     NodeLost(NodeId),
     MembersChanged,
     /// A shard has a leader that waits for consumers to reattach. The session drops the guard once

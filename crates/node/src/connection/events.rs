@@ -1,61 +1,92 @@
-//! The events that report the start and the end of a connection of any protocol.
+//! Reports the start and the end of a connection and of its objects to the event exchange.
+//!
+//! A connection reports nothing while nothing is bound to the event exchange. When the first binding
+//! appears, it registers the objects that are already open, so that their end is reported too.
 
 use super::ConnectionHandles;
-use super::registry::ConnectionInfo;
-use crate::cluster::Cluster;
+use super::registry::{ConnectionInfo, RegistryEntry};
 use crate::events::{ClientObject, Event, Report};
+use std::sync::Arc;
 use warren_model::SessionId;
 use warren_protocol::{OwnedValue, Table, Value};
 
-/// Reports a connection that has no channels or consumers to report.
-#[derive(Default)]
-pub(super) struct ConnectionReporter {
+/// The state that a connection keeps for its events.
+pub(super) struct ConnectionEvents {
+    handles: Arc<ConnectionHandles>,
+    id: SessionId,
+    /// `None` during the handshake, and for sessions inside the broker, which are not reported.
+    connection: Option<Arc<RegistryEntry>>,
     /// Whether the connection is registered with the event task.
     is_reporting: bool,
 }
 
-impl ConnectionReporter {
+impl ConnectionEvents {
+    pub(super) fn new(handles: Arc<ConnectionHandles>, id: SessionId) -> Self {
+        Self {
+            handles,
+            id,
+            connection: None,
+            is_reporting: false,
+        }
+    }
+
+    /// Makes a connection that has completed its handshake subject to [`Self::follow_bindings`].
+    pub(super) fn enable(&mut self) {
+        let entry = self.handles.registry.get(self.id.number);
+        self.connection = entry.filter(|entry| entry.info.local.is_some());
+    }
+
     /// Starts or stops reporting if the event exchange has gained its first binding or lost its
-    /// last. `is_new` is true if the connection has opened just now.
-    pub(super) fn follow_bindings(
-        &mut self,
-        handles: &ConnectionHandles,
-        id: SessionId,
+    /// last. `is_new` is true if the connection has opened just now. Returns true if reporting has
+    /// started, so that the caller must register the connection's objects.
+    #[inline]
+    pub(super) fn follow_bindings(&mut self, is_new: bool) -> bool {
+        if !self.handles.cluster.events.is_wanted() || self.connection.is_none() {
+            self.end();
+            return false;
+        }
+        let starts = !std::mem::replace(&mut self.is_reporting, true);
+        if starts {
+            self.report_opened(ClientObject::Connection, is_new, |info| {
+                let node = self.handles.cluster.local.config.name.as_str();
+                ["connection.created", "connection.closed"]
+                    .map(|key| describe(key, self.id, info).with("node", node))
+            });
+        }
+        starts
+    }
+
+    /// Registers an object. `events` returns the events for its creation and its end.
+    pub(super) fn report_opened(
+        &self,
+        object: ClientObject,
         is_new: bool,
+        events: impl FnOnce(&ConnectionInfo) -> [Event; 2],
     ) {
-        let events = &handles.cluster.events;
-        if !events.is_wanted() {
-            self.end(handles, id);
-        } else if !self.is_reporting
-            && let Some(entry) = handles.registry.get(id.number)
-        {
-            self.is_reporting = true;
-            let [created, closed] = connection_events(&handles.cluster, id, &entry.info);
-            events.report(Report::Opened {
-                session: id,
-                object: ClientObject::Connection,
+        if let (true, Some(connection)) = (self.is_reporting, &self.connection) {
+            let [created, closed] = events(&connection.info);
+            self.handles.cluster.events.report(Report::Opened {
+                session: self.id,
+                object,
                 created: is_new.then_some(created),
                 closed,
             });
         }
     }
 
-    pub(super) fn end(&mut self, handles: &ConnectionHandles, id: SessionId) {
-        if std::mem::take(&mut self.is_reporting) {
-            handles.cluster.events.report(Report::SessionEnded(id));
+    /// Reports the end of an object, unless it was never registered or has been reported already.
+    pub(super) fn report_closed(&self, object: ClientObject) {
+        if self.is_reporting {
+            (self.handles.cluster.events).report(Report::Closed(self.id, object));
         }
     }
-}
 
-/// Returns the events for a connection's start and for its end.
-pub(super) fn connection_events(
-    cluster: &Cluster,
-    id: SessionId,
-    info: &ConnectionInfo,
-) -> [Event; 2] {
-    let node = cluster.local.config.name.as_str();
-    ["connection.created", "connection.closed"]
-        .map(|key| describe(key, id, info).with("node", node))
+    /// Reports the end of all objects that are still open.
+    pub(super) fn end(&mut self) {
+        if std::mem::take(&mut self.is_reporting) {
+            (self.handles.cluster.events).report(Report::SessionEnded(self.id));
+        }
+    }
 }
 
 fn describe(key: &'static str, id: SessionId, info: &ConnectionInfo) -> Event {

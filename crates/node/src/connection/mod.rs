@@ -1,24 +1,26 @@
 //! Client connections, from the socket to the messages sent to queue leaders. A session is the
 //! state of one connection.
 //!
-//! Each protocol has a state machine in a crate without I/O, a host that serves its requests, and a
-//! task that drives both: [`task`] and [`client`] for AMQP 0-9-1, and [`stream`] for the stream
-//! protocol. The rest is shared:
-//! - [`client_socket`] reads, writes and keeps heartbeats.
-//! - [`lifecycle`] has the timeouts, counters, log and audit records.
-//! - [`memory`] counts buffers, and releases those of idle connections.
-//! - [`admission`] applies the connection limits and the access to virtual hosts.
-//! - [`registry`] lists the open connections for the admin API.
+//! A protocol is a state machine in a crate without I/O, and an adapter that runs it here:
+//! [`amqp091`] or [`stream`]. The other modules import no protocol and no adapter, which the rules
+//! check of `xtask` enforces:
+//! - [`driver`] is the connection's task: socket, inbox, timers, heartbeats and shutdown.
+//! - [`identity`] has the login, its renewal and expiry, and the connection limits.
+//! - [`topology`] checks permissions and declarations.
+//! - [`queues`] has publishes, requests to queues, consumers and their failover.
+//! - [`lease`] and [`events`] follow the node's lease and the event exchange's bindings.
+//! - [`registry`] lists the open connections for the admin API, and [`sockets`] limits their number.
 
-mod admission;
 pub(crate) mod amqp091;
 mod driver;
 mod events;
-mod exclusives;
-pub(crate) mod queues;
+mod identity;
+mod lease;
+mod queues;
 pub(crate) mod registry;
 pub(crate) mod sockets;
 pub(crate) mod stream;
+mod topology;
 
 use crate::alarms::Alarms;
 use crate::auth::AccessControl;
@@ -42,5 +44,5 @@ pub(crate) struct ConnectionHandles {
     pub(crate) publish: Arc<PublishHandles>,
     pub(crate) streams: Arc<Streams>,
     pub(crate) registry: Arc<Registry>,
-    pub(crate) suspected_peers: queues::cleanup::SuspectedPeers,
+    pub(crate) suspected_peers: topology::cleanup::SuspectedPeers,
 }

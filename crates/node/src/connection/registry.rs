@@ -8,6 +8,7 @@
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::ConnectionStatus;
+use crate::stats::protocol::ClientProtocol;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -33,6 +34,13 @@ pub struct ConnectionOrigin {
     pub tls: Option<TlsPeer>,
 }
 
+impl ConnectionOrigin {
+    /// Returns the user that the client's certificate names.
+    pub(super) fn certificate_user(&self) -> Option<String> {
+        self.tls.as_ref()?.user.clone()
+    }
+}
+
 /// The TLS details of a connection.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -49,35 +57,6 @@ pub struct TlsPeer {
     pub validity: Option<String>,
     /// The user that the client may log in as with the EXTERNAL mechanism.
     pub user: Option<String>,
-}
-
-/// The protocol of a client connection.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum ClientProtocol {
-    /// AMQP 0-9-1.
-    #[default]
-    Amqp091,
-    /// RabbitMQ's stream protocol.
-    Stream,
-}
-
-impl ClientProtocol {
-    /// Returns the protocol's name in the HTTP API.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Amqp091 => "AMQP 0-9-1",
-            Self::Stream => "stream",
-        }
-    }
-
-    /// Returns the protocol's name in the audit log.
-    pub(crate) fn audit_name(self) -> &'static str {
-        match self {
-            Self::Amqp091 => "amqp",
-            Self::Stream => "stream",
-        }
-    }
 }
 
 /// A client connection.

@@ -11,6 +11,7 @@ use crate::auth::principal::Principal;
 use crate::cluster::directory::assignment::{RingAssignment, WorkerAddress, slot_of_queue};
 use crate::cluster::inbox::ReplyHeader;
 use crate::publish::replies;
+use crate::stats::protocol::ClientProtocol;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;
@@ -245,10 +246,10 @@ impl Publisher {
     }
 
     /// Adds the publish counts since the last call to the node's counters.
-    pub(crate) fn count_traffic(&mut self, at: Instant) {
+    pub(crate) fn count_traffic(&mut self, protocol: ClientProtocol, at: Instant) {
         self.handles
             .counters
-            .add_publish_totals(std::mem::take(&mut self.traffic.totals));
+            .add_publish_totals(protocol, std::mem::take(&mut self.traffic.totals));
         let counters = &self.handles.counters;
         counters.unroutable.add(&mut self.unroutable, at);
         if !self.traffic.flush(at) {

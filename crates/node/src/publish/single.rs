@@ -8,13 +8,17 @@ use super::{OutgoingMessage, PublishTag, PublishingUser};
 use crate::auth::audit::{self, Actor};
 use crate::auth::principal::Principal;
 use crate::publish::PublishHandles;
+use crate::stats::protocol::ClientProtocol;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
+use warren_host::MessageCounts;
 use warren_model::Refusal;
 use warren_routing::RouteError;
-use warren_session::{Limits, MessageCounts, check_properties, check_size, with_reply_address};
+use warren_session::{Limits, check_properties, check_size, with_reply_address};
 
+/// The protocol in metrics. The message has the format of AMQP 0-9-1.
+const COUNTED_AS: ClientProtocol = ClientProtocol::Amqp091;
 /// Size of a content header frame without its properties: framing, class, weight and body size.
 const HEADER_FRAME_BYTES: usize = warren_protocol::FRAME_OVERHEAD + 12;
 
@@ -83,7 +87,9 @@ pub(crate) async fn publish(
         return_unroutable: (queues == 0).into(),
         ..MessageCounts::default()
     };
-    handles.counters.count_messages(counts, Instant::now());
+    handles
+        .counters
+        .count_messages(COUNTED_AS, counts, Instant::now());
     match outcome {
         Ok(Ok(true)) => Ok(queues > 0),
         Ok(Ok(false)) => Err(PublishError::Nacked),
@@ -152,7 +158,7 @@ fn start_publish(
     let queues = session
         .publisher
         .publish(&publishing_user, message, Some(tag))?;
-    session.publisher.count_traffic(Instant::now());
+    session.publisher.count_traffic(COUNTED_AS, Instant::now());
     // An unroutable message awaits no outcome, but may have a firehose copy to send.
     session.publisher.flush();
     Ok(queues)

@@ -5,6 +5,7 @@ pub(crate) mod connection;
 pub(crate) mod keys;
 pub(crate) mod latency;
 pub(crate) mod meter;
+pub(crate) mod protocol;
 pub(crate) mod publish_totals;
 pub(crate) mod queue_rows;
 pub(crate) mod repairs;
@@ -16,13 +17,14 @@ use keys::KeyCounters;
 use latency::{CommitLatency, Latency};
 use meter::{MessageStats, Meter};
 use parking_lot::Mutex;
+use protocol::ClientProtocol;
 use publish_totals::PublishTotals;
 use repairs::RepairStats;
 use std::sync::Arc;
 use tokio::time::Instant;
 use traffic::ExchangeTraffic;
 use unroutable::UnroutableLog;
-use warren_session::MessageCounts;
+use warren_host::MessageCounts;
 
 /// A node's counters since startup.
 pub struct Counters {
@@ -34,8 +36,17 @@ pub struct Counters {
     /// Publish counts per exchange.
     pub(crate) traffic: ExchangeTraffic,
     pub(crate) unroutable: UnroutableLog,
-    messages: Mutex<Meter<MessageCounts>>,
-    publish_totals: Mutex<PublishTotals>,
+    messages: Mutex<Messages>,
+    publish_totals: Mutex<ByProtocol<PublishTotals>>,
+}
+
+/// One value for each [`ClientProtocol`], indexed by its discriminant.
+type ByProtocol<T> = [T; ClientProtocol::ALL.len()];
+
+/// The message counts of a node's clients.
+struct Messages {
+    all: Meter<MessageCounts>,
+    by_protocol: ByProtocol<MessageCounts>,
 }
 
 impl Counters {
@@ -47,7 +58,10 @@ impl Counters {
             repairs: RepairStats::default(),
             traffic: ExchangeTraffic::default(),
             unroutable: UnroutableLog::default(),
-            messages: Mutex::new(Meter::new(now)),
+            messages: Mutex::new(Messages {
+                all: Meter::new(now),
+                by_protocol: Default::default(),
+            }),
             publish_totals: Mutex::default(),
         }
     }
@@ -58,22 +72,34 @@ impl Counters {
         (self.commits.metadata.read(), self.commits.shards.read())
     }
 
-    /// Returns the totals of all messages published through this node.
-    pub fn publish_totals(&self) -> PublishTotals {
-        *self.publish_totals.lock()
+    /// Returns the totals of the messages that this node has routed for clients of a protocol.
+    pub fn publish_totals(&self, protocol: ClientProtocol) -> PublishTotals {
+        self.publish_totals.lock()[protocol as usize]
     }
 
-    pub(crate) fn add_publish_totals(&self, more: PublishTotals) {
-        *self.publish_totals.lock() += more;
+    pub(crate) fn add_publish_totals(&self, protocol: ClientProtocol, more: PublishTotals) {
+        self.publish_totals.lock()[protocol as usize] += more;
     }
 
+    /// Returns the message counts of this node's clients of a protocol.
+    pub fn message_counts(&self, protocol: ClientProtocol) -> MessageCounts {
+        self.messages.lock().by_protocol[protocol as usize]
+    }
+
+    /// Returns the message counts and rates of all protocols together.
     pub(crate) fn message_stats(&self) -> MessageStats {
-        self.messages.lock().stats(Instant::now())
+        self.messages.lock().all.stats(Instant::now())
     }
 
-    pub(crate) fn count_messages(&self, counts: MessageCounts, at: Instant) {
+    pub(crate) fn count_messages(
+        &self,
+        protocol: ClientProtocol,
+        counts: MessageCounts,
+        at: Instant,
+    ) {
         let mut messages = self.messages.lock();
-        messages.tick(at);
-        messages.total += counts;
+        messages.all.tick(at);
+        messages.all.total += counts;
+        messages.by_protocol[protocol as usize] += counts;
     }
 }

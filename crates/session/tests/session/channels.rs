@@ -1,10 +1,11 @@
 //! Tests for opening and closing channels, and for the frames that a closing channel ignores.
 
 use crate::peer::{Call, M, Peer, close_channel, consume, frame, publish, short};
+use warren_host::{HostReply, HostRequest, ProtocolSession as _, QueueSession as _};
 use warren_model::Refusal;
 use warren_protocol as wire;
 use warren_protocol::Method;
-use warren_session::{HostReply, HostRequest, Phase};
+use warren_session::Phase;
 
 #[test]
 fn frames_after_refused_publish_are_ignored_until_close_completes() {
@@ -278,7 +279,7 @@ fn refusal_with_hard_error_closes_connection() {
         "COMMAND_INVALID - unknown exchange type 'odd'",
         (40, 10),
     );
-    assert_eq!(peer.session.channel_count(), 0);
+    assert_eq!(peer.session.view().channels, 0);
 }
 
 #[test]
@@ -481,9 +482,9 @@ fn exceeding_open_channel_limit_closes_connection() {
     peer.open_channel(2);
     peer.method(2, close_channel(200, "bye", (0, 0)));
     peer.expect(&[M(2, Method::ChannelCloseOk)]);
-    assert_eq!(peer.session.channel_count(), 1);
+    assert_eq!(peer.session.view().channels, 1);
     peer.open_channel(3);
     peer.method(4, Method::ChannelOpen);
     peer.expect_connection_close(530, "NOT_ALLOWED - 2 channels are open", (0, 0));
-    assert_eq!(peer.session.channel_count(), 0);
+    assert_eq!(peer.session.view().channels, 0);
 }

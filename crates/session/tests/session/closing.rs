@@ -5,10 +5,14 @@ use crate::peer::{
     B, Call, H, M, Peer, close_channel, close_connection, consume, frame, message, publish, short,
     start_ok,
 };
+use warren_host::{
+    ConsumerSession as _, GetDelivery, HostReply, HostRequest, LoginError, ProtocolSession as _,
+    QueueSession as _,
+};
 use warren_model::Refusal;
 use warren_protocol as wire;
 use warren_protocol::{Method, PROTOCOL_HEADER};
-use warren_session::{GetDelivery, HostReply, HostRequest, Limits, Phase};
+use warren_session::{Limits, Phase};
 
 const NOT_FOUND: &str = "NOT_FOUND - no exchange 'missing' in vhost '/'";
 
@@ -135,7 +139,7 @@ fn channel_close_ok_waits_for_fence() {
     peer.session.reply(1, id, HostReply::Done, &mut peer.host);
     peer.expect(&[]);
     assert_eq!(
-        (peer.session.channel_count(), peer.session.phase()),
+        (peer.session.view().channels, peer.session.phase()),
         (1, Phase::Running)
     );
     expect_reopens(&mut peer, other);
@@ -158,10 +162,10 @@ fn server_channel_close_waits_for_fence() {
     peer.expect_channel_close(1, 404, NOT_FOUND, (60, 40));
     // The earlier close-ok has not completed the close.
     peer.send(&noise());
-    assert_eq!((peer.calls(), peer.session.channel_count()), (vec![], 1));
+    assert_eq!((peer.calls(), peer.session.view().channels), (vec![], 1));
     peer.expect(&[]);
     peer.method(1, Method::ChannelCloseOk);
-    assert_eq!(peer.session.channel_count(), 0);
+    assert_eq!(peer.session.view().channels, 0);
     expect_reopens(&mut peer, consumer);
 }
 
@@ -406,7 +410,7 @@ fn connection_close_ok_waits_for_fence_and_ignores_other_events() {
         (
             peer.session.phase(),
             peer.unread(),
-            peer.session.channel_count()
+            peer.session.view().channels
         ),
         (Phase::Ending, 0, 0)
     );
@@ -496,26 +500,12 @@ fn server_connection_close_does_not_wait_for_channels() {
 }
 
 #[test]
-fn deleting_user_or_vhost_closes_connection() {
-    for deleted in ["user", "vhost"] {
-        let (mut peer, consumer) = with_consumer();
-        peer.session.user_deleted("another", &mut peer.host);
-        peer.session.vhost_deleted("another", &mut peer.host);
-        assert_eq!(peer.session.phase(), Phase::Running);
-        let text = if deleted == "user" {
-            peer.session.user_deleted("guest", &mut peer.host);
-            "CONNECTION_FORCED - user 'guest' is deleted"
-        } else {
-            peer.session.vhost_deleted("/", &mut peer.host);
-            "CONNECTION_FORCED - vhost '/' is deleted"
-        };
-        peer.expect_connection_close(320, text, (0, 0));
-        assert_eq!(
-            peer.host.calls.last(),
-            Some(&Call::Release(consumer)),
-            "unacked messages are released immediately"
-        );
-    }
+fn forced_close_releases_unacked_messages_immediately() {
+    let (mut peer, consumer) = with_consumer();
+    peer.session
+        .force_close("vhost '/' is deleted", &mut peer.host);
+    peer.expect_connection_close(320, "CONNECTION_FORCED - vhost '/' is deleted", (0, 0));
+    assert_eq!(peer.host.calls.last(), Some(&Call::Release(consumer)));
 }
 
 #[test]
@@ -531,13 +521,15 @@ fn user_deleted_during_handshake_is_refused() {
     let mut peer = start_login(b"\0guest\0secret");
     assert_eq!(peer.session.phase(), Phase::TuneOk);
     peer.session.out().clear();
-    peer.session.user_deleted("guest", &mut peer.host);
+    peer.session
+        .force_close("user 'guest' is deleted", &mut peer.host);
     let text = "CONNECTION_FORCED - user 'guest' is deleted";
     peer.expect_connection_close(320, text, (0, 0));
 
     let mut peer = start_login(b"\0slow\0secret");
     assert_eq!(peer.session.phase(), Phase::Login);
-    peer.session.user_deleted("slow", &mut peer.host);
+    let deleted = LoginError::UserDeleted("slow".into());
+    peer.session.complete_login(Err(deleted), &mut peer.host);
     let text = "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN. For details see the broker logfile.";
     peer.expect_connection_close(403, text, (0, 0));
     // The result of the password check arrives too late.

@@ -2,11 +2,11 @@
 
 use crate::peer::{M, Peer, queue_ref, short};
 use crate::pipeline::{bind, declare, declare_ok};
+use warren_host::{HostReply, HostRequest, ProtocolSession as _};
 use warren_model::Command;
 use warren_model::command::{Binding, DeclareQueue, Destination};
 use warren_protocol as wire;
 use warren_protocol::{Method, QueueBind, QueueDeclare};
-use warren_session::{HostReply, HostRequest};
 
 #[test]
 fn empty_name_refers_to_last_declared_queue() {

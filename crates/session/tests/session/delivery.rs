@@ -1,10 +1,13 @@
 //! Tests for consumers, basic.get and settlement.
 
 use crate::peer::{B, Call, H, M, Peer, consume, message, queue_ref, short};
+use warren_host::{
+    ConsumerDelivery, ConsumerSession as _, GetDelivery, HostReply, HostRequest,
+    ProtocolSession as _,
+};
 use warren_model::{Refusal, Settlement, Subscription};
 use warren_protocol as wire;
 use warren_protocol::{BasicAck, BasicNack, BasicReject, Method};
-use warren_session::{ConsumerDelivery, GetDelivery, HostReply, HostRequest};
 
 const UNKNOWN: &str = "PRECONDITION_FAILED - unknown delivery tag ";
 

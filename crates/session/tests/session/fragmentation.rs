@@ -5,6 +5,7 @@ use crate::peer::{
     Call, Peer, consume, frame, open_vhost, opening, publish, publish_in_pieces, short,
 };
 use std::collections::BTreeSet;
+use warren_host::{ProtocolSession as _, QueueSession as _};
 use warren_protocol as wire;
 use warren_protocol::{BasicPublish, Method};
 use warren_session::Limits;

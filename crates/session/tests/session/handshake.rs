@@ -1,11 +1,13 @@
 //! Tests for the connection handshake and for methods on channel 0.
 
+use crate::host::wrong_password;
 use crate::peer::{
     Beat, Call, M, Peer, close_connection, frame, frames, open_vhost, short, start_ok, tune_ok,
 };
+use warren_host::{HostRequest, ProtocolSession as _, QueueSession as _};
 use warren_protocol as wire;
 use warren_protocol::{Method, PROTOCOL_HEADER};
-use warren_session::{HostRequest, Limits, Phase};
+use warren_session::{Limits, Phase};
 
 const PLAIN: &[u8] = b"\0guest\0secret";
 
@@ -69,7 +71,7 @@ fn handshake_succeeds_with_interleaved_heartbeats() {
         .into(),
     )]);
     assert_eq!(
-        (peer.session.user(), peer.session.client()),
+        (peer.session.view().user, peer.session.view().client),
         ("guest", "test")
     );
     peer.send(&beat);
@@ -80,8 +82,8 @@ fn handshake_succeeds_with_interleaved_heartbeats() {
     assert_eq!(
         (
             peer.session.phase(),
-            peer.session.vhost(),
-            peer.session.heartbeat_s()
+            peer.session.view().vhost,
+            peer.session.view().heartbeat_s
         ),
         (Phase::Running, "/", 2)
     );
@@ -211,7 +213,7 @@ fn refused_login_sends_close_only_with_capability() {
         ));
         let text = "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN. For details see the broker logfile.";
         peer.expect_connection_close(403, text, (0, 0));
-        assert_eq!(peer.session.refused_login(), Some(reason));
+        assert_eq!(peer.session.view().refused_login, Some(reason));
     }
     let mut peer = Peer::accepted(Limits::default());
     peer.send(&PROTOCOL_HEADER);
@@ -459,7 +461,7 @@ fn external_login_requires_certificate_of_known_user() {
         assert_eq!(start.mechanisms, offered, "{user}");
         peer.send(&external_start_ok);
         assert_eq!(
-            (peer.session.phase(), peer.session.user()),
+            (peer.session.phase(), peer.session.view().user),
             (phase, user),
             "the user name is available for the log even if the login is refused"
         );
@@ -484,7 +486,7 @@ fn asynchronous_login_defers_input_until_complete() {
     let mut peer = start_login(&[]);
     peer.session.complete_login(Ok(()), &mut peer.host);
     assert_eq!(
-        (peer.session.phase(), peer.session.user()),
+        (peer.session.phase(), peer.session.view().user),
         (Phase::TuneOk, "slow")
     );
     peer.session.out().clear();
@@ -493,21 +495,21 @@ fn asynchronous_login_defers_input_until_complete() {
     assert_eq!(peer.session.phase(), Phase::Running);
     // A second result is ignored.
     peer.session
-        .complete_login(Err("late".into()), &mut peer.host);
+        .complete_login(Err(wrong_password()), &mut peer.host);
     assert_eq!(peer.session.phase(), Phase::Running);
 
     let mut peer = start_login(&["authentication_failure_close"]);
     peer.session
-        .complete_login(Err("wrong password".into()), &mut peer.host);
+        .complete_login(Err(wrong_password()), &mut peer.host);
     peer.expect_connection_close(
         403,
         "ACCESS_REFUSED - Login was refused using authentication mechanism PLAIN. For details see the broker logfile.",
         (0, 0),
     );
-    assert_eq!(peer.session.refused_login(), Some("wrong password"));
+    assert_eq!(peer.session.view().refused_login, Some("wrong password"));
     let mut peer = start_login(&[]);
     peer.session
-        .complete_login(Err("wrong password".into()), &mut peer.host);
+        .complete_login(Err(wrong_password()), &mut peer.host);
     assert_eq!(peer.session.phase(), Phase::Closed);
     peer.expect(&[]);
 }
@@ -547,7 +549,7 @@ fn challenge_login_requires_setting_and_correct_response() {
         );
         peer.send(&frame(0, wire::ConnectionSecureOk { response }));
         assert_eq!(
-            (is_challenged, peer.session.login_succeeded()),
+            (is_challenged, peer.session.view().login_succeeded),
             (rabbit_cr_demo, Some(succeeds))
         );
     }

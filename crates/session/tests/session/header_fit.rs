@@ -1,9 +1,9 @@
 //! Tests of deliveries whose header frame is larger than `frame_max`.
 
 use crate::peer::{H, Peer, frames, message};
+use warren_host::{ConsumerDelivery, ConsumerSession as _, ProtocolSession as _};
 use warren_model::message::Message;
 use warren_protocol::{OwnedTable, OwnedValue, Properties, Table, Value, header_frame_len};
-use warren_session::ConsumerDelivery;
 
 const FRAME_MAX: usize = 4096;
 

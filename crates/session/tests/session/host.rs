@@ -1,11 +1,14 @@
 //! A fake `Host` that records the session's calls and queues its requests for the test to complete.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use warren_host::{
+    Consuming, Credentials, DeclareCheck, Host, HostRequest, Identity, LoginError, NoLease,
+    Publish, PublishStatus, Publishing, Topology,
+};
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::{
     CommandOutcome, Incarnation, NodeId, QueueId, QueueRef, Refusal, SessionId, Settlement, ShardId,
 };
-use warren_session::{DeclareCheck, Host, HostRequest, Publish, PublishStatus};
 
 /// A recorded call from the session to the host.
 #[derive(Clone, PartialEq, Debug)]
@@ -55,6 +58,8 @@ pub struct FakeHost {
     /// Maximum number of open channels.
     pub channels_max: Option<usize>,
     uniques: u32,
+    /// The user of the latest login.
+    user: String,
     /// Whether there is no memory to buffer partial publishes.
     pub is_full: bool,
     /// Whether all queues have `x-expires`.
@@ -85,6 +90,10 @@ impl FakeHost {
     }
 }
 
+pub fn wrong_password() -> LoginError {
+    LoginError::Credentials("wrong password".into())
+}
+
 pub fn queue_ref(id: u64) -> QueueRef {
     QueueRef {
         id: QueueId(id),
@@ -101,6 +110,14 @@ pub fn session_id() -> SessionId {
 }
 
 impl Host for FakeHost {
+    fn identity(&mut self) -> &mut impl Identity {
+        self
+    }
+
+    fn topology(&mut self) -> &mut impl Topology {
+        self
+    }
+
     fn now_ms(&self) -> u64 {
         0
     }
@@ -114,27 +131,54 @@ impl Host for FakeHost {
         format!("{:022}", self.uniques)
     }
 
-    fn authenticate(&mut self, user: &[u8], password: &[u8]) -> Option<Result<(), String>> {
-        match (user, password) {
-            (b"slow", _) => None,
-            (b"guest", b"secret") => Some(Ok(())),
-            _ => Some(Err("wrong password".into())),
-        }
+    fn may_look_up(&mut self) -> Result<bool, NoLease> {
+        Ok(true)
     }
 
-    fn authenticate_external(&mut self, user: &str) -> Result<(), String> {
-        if user == "CN=known" {
-            Ok(())
-        } else {
-            Err(format!("there is no user '{user}'"))
-        }
+    fn request(&mut self, channel: u16, id: u64, request: HostRequest) {
+        self.calls.push(Call::Request(channel, request.clone()));
+        self.pending.push_back((channel, id, request));
+    }
+}
+
+impl Identity for FakeHost {
+    fn accepts_certificate(&self, user: &str) -> bool {
+        user == "CN=known"
     }
 
-    fn open_vhost(&mut self, user: &str, vhost: &str) -> Result<(), Refusal> {
+    fn authenticate(&mut self, credentials: Credentials<'_>) -> Option<Result<(), LoginError>> {
+        let (user, is_valid) = match credentials {
+            Credentials::Password { user, password } => {
+                (user, (user, password) == (b"guest", b"secret"))
+            }
+            Credentials::Certificate(user) => (user.as_bytes(), self.accepts_certificate(user)),
+        };
+        self.user = String::from_utf8_lossy(user).into_owned();
+        (user != b"slow").then(|| is_valid.then_some(()).ok_or_else(wrong_password))
+    }
+
+    fn reauthenticate(&mut self, _: Credentials<'_>, _: Vec<QueueId>) {
+        unreachable!("AMQP 0-9-1 has one login per connection");
+    }
+
+    fn update_secret(&mut self, _: u16, _: u64, _: &[u8], _: Vec<QueueId>) -> bool {
+        false
+    }
+
+    fn adopt(&mut self) -> &str {
+        &self.user
+    }
+
+    fn has_open_questions(&self) -> bool {
+        false
+    }
+
+    fn open_vhost(&mut self, vhost: &str) -> Result<(), Refusal> {
         match vhost {
             "/" => Ok(()),
             "forbidden" => Err(Refusal::access_refused(format!(
-                "access to vhost 'forbidden' refused for user '{user}'"
+                "access to vhost 'forbidden' refused for user '{}'",
+                self.user
             ))),
             _ => Err(Refusal::not_found(format!("vhost {vhost} not found"))),
         }
@@ -148,11 +192,9 @@ impl Host for FakeHost {
             Some(_) | None => Ok(()),
         }
     }
+}
 
-    fn may_look_up(&mut self) -> Result<bool, Refusal> {
-        Ok(true)
-    }
-
+impl Topology for FakeHost {
     fn check_exchange(&self, command: &DeclareExchange) -> DeclareCheck {
         if command.name.is_empty() {
             return DeclareCheck::Refused(Refusal::access_refused(
@@ -176,6 +218,10 @@ impl Host for FakeHost {
         }
     }
 
+    fn check_exchange_deletion(&self, _: &str) -> Result<(), Refusal> {
+        Ok(())
+    }
+
     fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck {
         if command.name.starts_with("amq.") && !command.server_named {
             return DeclareCheck::Refused(Refusal::access_refused(format!(
@@ -191,10 +237,6 @@ impl Host for FakeHost {
             }),
             None => DeclareCheck::New,
         }
-    }
-
-    fn can_buffer_content(&self) -> bool {
-        !self.is_full
     }
 
     fn check_any_permission(&self, queue: &str) -> Result<(), Refusal> {
@@ -283,6 +325,12 @@ impl Host for FakeHost {
         self.uniques += 1;
         QueueLocation::Shard(ShardId((queue.name.len() + self.uniques as usize) as u16))
     }
+}
+
+impl Publishing for FakeHost {
+    fn can_buffer_content(&self) -> bool {
+        !self.is_full
+    }
 
     fn may_impersonate(&self) -> bool {
         self.impersonates
@@ -316,22 +364,19 @@ impl Host for FakeHost {
     fn roll_back(&mut self, channel: u16) {
         self.calls.push(Call::RollBack(channel));
     }
+}
+
+impl Consuming for FakeHost {
+    fn consumed_queues(&self) -> Vec<QueueId> {
+        Vec::new()
+    }
 
     fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal> {
         Ok(format!("amq.rabbitmq.reply-to.{consumer}"))
     }
 
-    fn check_exchange_deletion(&self, _: &str) -> Result<(), Refusal> {
-        Ok(())
-    }
-
-    fn review_access(&self) -> Result<Vec<u32>, Refusal> {
+    fn review_access(&mut self) -> Result<Vec<u32>, Refusal> {
         Ok(self.revoked.clone())
-    }
-
-    fn request(&mut self, channel: u16, id: u64, request: HostRequest) {
-        self.calls.push(Call::Request(channel, request.clone()));
-        self.pending.push_back((channel, id, request));
     }
 
     fn settle(&mut self, consumer: u32, position: u64, settlement: Settlement) {

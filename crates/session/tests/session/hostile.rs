@@ -5,10 +5,14 @@ use crate::peer::{
     B, H, M, Peer, consume, frame, frames, message, opening, publish, publish_in_pieces, queue_ref,
     short,
 };
+use warren_host::{
+    ConsumerDelivery, ConsumerSession as _, GetDelivery, HostReply, HostRequest,
+    ProtocolSession as _, QueueSession as _,
+};
 use warren_model::{CommandOutcome, Refusal};
 use warren_protocol as wire;
 use warren_protocol::Method;
-use warren_session::{ConsumerDelivery, GetDelivery, HostReply, HostRequest, Limits, Phase};
+use warren_session::{Limits, Phase};
 use warren_test_support::Rng;
 
 fn stream(rng: &mut Rng) -> Vec<Vec<u8>> {
@@ -353,7 +357,7 @@ fn corrupt_streams_never_break_session() {
             Phase::Running => ran_through += 1,
             Phase::Closing | Phase::Closed => {
                 refused += 1;
-                assert_eq!(peer.session.channel_count(), 0, "seed {seed}");
+                assert_eq!(peer.session.view().channels, 0, "seed {seed}");
                 // All consumers have been released, and a new basic.consume does not reach the
                 // host.
                 peer.send(&frame(1, consume("late", false)));

@@ -1,6 +1,10 @@
 //! A test client for one session: sends bytes to it and compares the frames that it writes.
 
 pub use crate::host::*;
+use warren_host::{
+    ConsumerDelivery, ConsumerSession as _, HostReply, HostRequest, ProtocolSession as _,
+    QueueSession as _,
+};
 use warren_model::message::Message;
 use warren_model::{Command, CommandOutcome};
 use warren_protocol as wire;
@@ -8,7 +12,7 @@ use warren_protocol::{
     ChannelClose, ConnectionClose, FrameKind, Method, OwnedTable, OwnedValue, ShortStr,
     parse_content_header, parse_frame, write_frame,
 };
-use warren_session::{ConsumerDelivery, HostReply, HostRequest, Limits, ServerIdentity, Session};
+use warren_session::{Limits, ServerIdentity, Session};
 
 /// A frame written by the session.
 #[derive(Clone, PartialEq, Debug)]

@@ -1,11 +1,12 @@
 //! Tests for pipelined declarations: the order of replies, and which methods must wait.
 
 use crate::peer::{Call, M, Peer, frame, publish, queue_ref, short};
+use warren_host::{HostReply, HostRequest, ProtocolSession as _};
 use warren_model::command::DeclareQueue;
 use warren_model::{Command, CommandOutcome, Refusal};
 use warren_protocol as wire;
 use warren_protocol::{Method, QueueBind, QueueDeclare, QueueDeclareOk};
-use warren_session::{HostReply, HostRequest, Phase};
+use warren_session::Phase;
 
 pub fn declare(name: &str) -> QueueDeclare<'_> {
     QueueDeclare {

@@ -3,9 +3,12 @@
 
 use crate::peer::{Call, M, Peer, consume, message, short};
 use std::collections::{BTreeMap, VecDeque};
+use warren_host::{
+    ConsumerDelivery, ConsumerSession as _, HostReply, HostRequest, ProtocolSession as _,
+    QueueSession as _,
+};
 use warren_protocol as wire;
 use warren_protocol::{BasicAck, BasicQos, Method};
-use warren_session::{ConsumerDelivery, HostReply, HostRequest};
 use warren_test_support::Rng;
 
 fn qos(prefetch_count: u16, global: bool) -> BasicQos {

@@ -2,6 +2,7 @@
 
 use crate::peer::{B, Call, H, M, Peer, frame, frames, publish, publish_in_pieces, short};
 use std::collections::BTreeMap;
+use warren_host::{ProtocolSession as _, QueueSession as _};
 use warren_protocol as wire;
 use warren_protocol::{BasicPublish, Method, Properties};
 use warren_session::Phase;

@@ -2,6 +2,7 @@
 //! consumer.
 
 use crate::peer::*;
+use warren_host::ConsumerSession as _;
 use warren_protocol::{self as wire, Properties};
 use warren_session::REPLY_TO;
 

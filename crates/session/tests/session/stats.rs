@@ -1,8 +1,11 @@
 //! Tests for channel and consumer statistics.
 
 use crate::peer::{Peer, publish};
+use warren_host::{
+    ConsumerSession as _, HostReply, MessageCounts, ProtocolSession as _, QueueSession as _,
+};
 use warren_protocol as wire;
-use warren_session::{ChannelStatus, HostReply, MessageCounts};
+use warren_session::ChannelStatus;
 
 fn channel(peer: &Peer, number: u16) -> ChannelStatus {
     let found = peer.session.channels().find(|c| c.number == number);

@@ -1,9 +1,11 @@
 //! Tests for transactions: when publishes, settlements and returns reach the host and the client.
 
 use crate::peer::*;
+use warren_host::{
+    ConsumerSession as _, HostReply, HostRequest, ProtocolSession as _, QueueSession as _,
+};
 use warren_model::{Refusal, Settlement};
 use warren_protocol::{self as wire, Method};
-use warren_session::{HostReply, HostRequest};
 
 /// Returns a peer whose channel 1 is transactional. Consumer 1 has unacked tags 1 to 4 at positions
 /// 11 to 14.

@@ -6,8 +6,35 @@ use crate::Pairs;
 use crate::frame::client::HandshakeRequest;
 use crate::frame::wire::{FrameWriter, RequestId};
 use crate::frame::{ResponseCode, key};
-use crate::host::{Host, LoginRefusal};
+use crate::host::Host;
+use warren_host::{Credentials, Identity as _, LoginError};
 use warren_protocol::{parse_amqplain, parse_plain};
+
+/// Why a login or a renewal was refused. The text is for the log.
+#[derive(Debug, thiserror::Error)]
+enum LoginRefusal {
+    #[error("the authentication mechanism cannot change")]
+    MechanismChanged,
+    #[error("unknown authentication mechanism")]
+    UnknownMechanism,
+    #[error("malformed SASL response")]
+    Malformed,
+    #[error(transparent)]
+    Host(LoginError),
+}
+
+impl LoginRefusal {
+    /// Returns the code for the client.
+    fn code(&self) -> ResponseCode {
+        match self {
+            Self::MechanismChanged => ResponseCode::MechanismChanged,
+            Self::UnknownMechanism => ResponseCode::MechanismNotSupported,
+            Self::Malformed => ResponseCode::SaslError,
+            Self::Host(LoginError::UserChanged) => ResponseCode::UserChanged,
+            Self::Host(_) => ResponseCode::AuthenticationFailed,
+        }
+    }
+}
 
 impl Session {
     pub(super) fn handshake(
@@ -28,7 +55,7 @@ impl Session {
             }
             (Phase::Authenticating, HandshakeRequest::SaslHandshake) => {
                 let mut mechanisms = vec!["PLAIN", "AMQPLAIN"];
-                mechanisms.extend(host.certificate_user().map(|_| "EXTERNAL"));
+                mechanisms.extend(self.certificate_user(host).map(|_| "EXTERNAL"));
                 self.respond(id, ResponseCode::Ok).strings(&mechanisms);
             }
             (
@@ -40,7 +67,7 @@ impl Session {
             ) => {
                 self.login_request = Some(id);
                 if let Err(refusal) = self.begin_login(mechanism, response, host) {
-                    self.complete_login(Err(refusal), host);
+                    self.refuse_login(id, &refusal, host);
                 }
             }
             (Phase::Opening, HandshakeRequest::Open { vhost }) => self.open(id, vhost, host),
@@ -54,82 +81,73 @@ impl Session {
         response: &[u8],
         host: &mut impl Host,
     ) -> Result<(), LoginRefusal> {
-        let refusal = |code, reason: &str| LoginRefusal {
-            code,
-            reason: reason.to_owned(),
-        };
         let is_renewal = self.phase == Phase::Running;
         if is_renewal && mechanism != self.mechanism {
-            return Err(refusal(
-                ResponseCode::MechanismChanged,
-                "the authentication mechanism cannot change",
-            ));
+            return Err(LoginRefusal::MechanismChanged);
         }
-        let unknown = || {
-            refusal(
-                ResponseCode::MechanismNotSupported,
-                "unknown authentication mechanism",
-            )
+        let certified;
+        let credentials = match mechanism {
+            "PLAIN" => password(parse_plain(response))?,
+            "AMQPLAIN" => password(parse_amqplain(response))?,
+            "EXTERNAL" => {
+                certified = self
+                    .certificate_user(host)
+                    .ok_or(LoginRefusal::UnknownMechanism)?;
+                Credentials::Certificate(&certified)
+            }
+            _ => return Err(LoginRefusal::UnknownMechanism),
         };
-        let malformed = || refusal(ResponseCode::SaslError, "malformed SASL response");
-        let user = match mechanism {
-            "PLAIN" | "AMQPLAIN" => {
-                let parse = if mechanism == "PLAIN" {
-                    parse_plain
-                } else {
-                    parse_amqplain
-                };
-                // A client may send its token in both fields. The token then names the user.
-                let credentials = parse(response)
-                    .filter(|(user, password)| user.len() <= NAME_MAX || user == password);
-                let (user, password) = credentials.ok_or_else(malformed)?;
-                host.authenticate(user, password);
+        if is_renewal {
+            let in_use = self.streams_in_use().map(|(stream, ..)| stream.id);
+            host.identity()
+                .reauthenticate(credentials, in_use.collect());
+            return Ok(());
+        }
+        self.user = match credentials {
+            Credentials::Password { user, .. } => {
                 String::from_utf8_lossy(&user[..user.len().min(NAME_MAX)]).into_owned()
             }
-            "EXTERNAL" => {
-                let user = host.certificate_user().ok_or_else(unknown)?;
-                host.authenticate_external(&user);
-                user
-            }
-            _ => return Err(unknown()),
+            Credentials::Certificate(user) => user.to_owned(),
         };
-        if !is_renewal {
-            (self.phase, self.user, self.mechanism) = (Phase::Login, user, mechanism.to_owned());
+        (self.phase, self.mechanism) = (Phase::Login, mechanism.to_owned());
+        if let Some(result) = host.identity().authenticate(credentials) {
+            self.complete_login(result, host);
         }
         Ok(())
     }
 
-    /// Completes a login or a renewal with the authenticated user's name. A refusal closes the
-    /// connection.
-    pub fn complete_login(&mut self, result: Result<String, LoginRefusal>, host: &mut impl Host) {
+    /// Returns the user that the client's certificate names, if that user may log in.
+    fn certificate_user(&self, host: &mut impl Host) -> Option<String> {
+        let user = self.config.certificate_user.clone();
+        user.filter(|user| host.identity().accepts_certificate(user))
+    }
+
+    /// Completes a login or a renewal. A refusal closes the connection.
+    pub fn complete_login(&mut self, result: Result<(), LoginError>, host: &mut impl Host) {
         let Some(request) = self.login_request.take() else {
             return;
         };
-        let is_renewal = self.phase == Phase::Running;
-        let refusal = match result {
-            Ok(user) if is_renewal && user != self.user => LoginRefusal {
-                code: ResponseCode::UserChanged,
-                reason: "the user cannot change".to_owned(),
-            },
-            Ok(_) if is_renewal => {
-                self.respond(request, ResponseCode::Ok);
-                return self.review_permissions(host);
-            }
-            Ok(user) => {
-                self.respond(request, ResponseCode::Ok);
-                (self.phase, self.user, self.login_result) = (Phase::Tuning, user, Some(Ok(())));
-                FrameWriter::new(&mut self.out, key::TUNE)
-                    .u32(self.config.frame_max)
-                    .u32(self.config.heartbeat_s.into());
-                return;
-            }
-            Err(refusal) => refusal,
-        };
-        self.respond(request, refusal.code);
-        self.login_result
-            .get_or_insert_with(|| Err(refusal.reason.clone()));
+        if let Err(error) = result {
+            return self.refuse_login(request, &LoginRefusal::Host(error), host);
+        }
+        self.user = host.identity().adopt().to_owned();
+        self.respond(request, ResponseCode::Ok);
+        if self.phase == Phase::Running {
+            return self.review_permissions(host);
+        }
+        (self.phase, self.login_succeeded) = (Phase::Tuning, Some(true));
+        FrameWriter::new(&mut self.out, key::TUNE)
+            .u32(self.config.frame_max)
+            .u32(self.config.heartbeat_s.into());
+    }
+
+    fn refuse_login(&mut self, request: RequestId, refusal: &LoginRefusal, host: &mut impl Host) {
+        self.respond(request, refusal.code());
+        if self.login_succeeded.is_none() {
+            (self.login_succeeded, self.refused_login) = (Some(false), Some(refusal.to_string()));
+        }
         self.end_subscriptions(|_| true, host);
-        self.drop_connection(refusal.code as u16, refusal.reason);
+        self.drop_connection(refusal.code() as u16, refusal.to_string());
     }
 
     /// Applies the client's Tune, in which a frame size of 0 means unlimited.
@@ -143,10 +161,10 @@ impl Session {
 
     fn open(&mut self, id: RequestId, vhost: &str, host: &mut impl Host) {
         let vhost = &vhost[..vhost.floor_char_boundary(2 * NAME_MAX)];
-        if let Err(reason) = host.open_vhost(vhost) {
+        if let Err(refusal) = host.identity().open_vhost(vhost) {
             self.respond(id, ResponseCode::VhostRefused)
                 .pairs(&Pairs::new());
-            return self.drop_connection(ResponseCode::VhostRefused as u16, reason);
+            return self.drop_connection(ResponseCode::VhostRefused as u16, refusal.text);
         }
         let address = [
             ("advertised_host", self.config.advertised_host.clone()),
@@ -156,46 +174,17 @@ impl Session {
         (self.phase, self.vhost) = (Phase::Running, vhost.to_owned());
     }
 
-    /// Returns the result of the first login, with the reason for a refusal.
-    #[must_use]
-    pub fn login_result(&self) -> Option<Result<(), &str>> {
-        let result = self.login_result.as_ref()?;
-        Some(result.as_ref().map_err(String::as_str).copied())
-    }
-
-    /// Returns the user's name, or an empty string before the login.
-    #[must_use]
-    pub fn user(&self) -> &str {
-        &self.user
-    }
-
-    /// Returns the virtual host, or an empty string before the connection is open.
-    #[must_use]
-    pub fn vhost(&self) -> &str {
-        &self.vhost
-    }
-
-    /// Returns the SASL mechanism.
-    #[must_use]
-    pub fn mechanism(&self) -> &str {
-        &self.mechanism
-    }
-
     /// Returns the client's peer properties.
     #[must_use]
     pub fn client_properties(&self) -> &Pairs {
         &self.client_properties
     }
+}
 
-    /// Returns the client's `connection_name` property, or else its `product` property.
-    #[must_use]
-    pub fn client(&self) -> &str {
-        &self.client
-    }
-
-    /// Returns the negotiated heartbeat interval in seconds; 0 means disabled.
-    #[must_use]
-    pub fn heartbeat_s(&self) -> u16 {
-        self.heartbeat_s
-    }
+/// Checks the user name and password of a SASL response.
+fn password<'a>(parsed: Option<(&'a [u8], &'a [u8])>) -> Result<Credentials<'a>, LoginRefusal> {
+    // A client may send its token in both fields. The token then names the user.
+    let valid = parsed.filter(|(user, password)| user.len() <= NAME_MAX || user == password);
+    let (user, password) = valid.ok_or(LoginRefusal::Malformed)?;
+    Ok(Credentials::Password { user, password })
 }

@@ -19,6 +19,7 @@ use publishers::Publishers;
 use requests::Requests;
 use std::collections::BTreeMap;
 use subscriptions::Subscription;
+use warren_host::{CloseCause, ProtocolSession, SessionView, Stage};
 
 /// One call of [`Session::input`] stops after it has decompressed or written this many bytes, so
 /// that small frames with large effects cannot occupy the thread or fill the output.
@@ -45,6 +46,8 @@ pub struct Config {
     pub heartbeat_s: u16,
     /// Maximum size of an encoded message in bytes.
     pub message_max: u64,
+    /// The user that the client's verified TLS certificate names.
+    pub certificate_user: Option<String>,
 }
 
 /// The stage of a connection.
@@ -81,17 +84,6 @@ pub enum Stall {
     Yielded,
 }
 
-/// Who closed a connection, and why.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct CloseCause {
-    /// Whether the client closed first.
-    pub by_client: bool,
-    /// The code of the Close frame or of the refusal.
-    pub code: u16,
-    /// The reason.
-    pub reason: String,
-}
-
 /// The state of one connection.
 pub struct Session {
     config: Config,
@@ -109,7 +101,10 @@ pub struct Session {
     vhost: String,
     /// The SaslAuthenticate request that the host is checking.
     login_request: Option<RequestId>,
-    login_result: Option<Result<(), String>>,
+    /// Whether the first login succeeded.
+    login_succeeded: Option<bool>,
+    /// The reason why that login was refused, for the log.
+    refused_login: Option<String>,
     frame_max: u32,
     heartbeat_s: u16,
     deliver_version: u16,
@@ -139,7 +134,8 @@ impl Session {
             user: String::new(),
             vhost: String::new(),
             login_request: None,
-            login_result: None,
+            login_succeeded: None,
+            refused_login: None,
             frame_max: config.frame_max,
             heartbeat_s: 0,
             deliver_version: 1,
@@ -228,7 +224,7 @@ impl Session {
             Ok(true) if command != key::PUBLISH || host.may_publish(is_deduplicated()) => Ok(()),
             Ok(_) => Err(Stall::Blocked),
             Err(reason) => {
-                self.fail(ResponseCode::InternalError, reason, host);
+                self.fail(ResponseCode::InternalError, reason.to_string(), host);
                 Ok(())
             }
         }
@@ -282,11 +278,9 @@ impl Session {
     }
 
     fn begin_ending(&mut self, request: RequestId, code: u16, reason: &str, host: &mut impl Host) {
-        self.close_cause.get_or_insert_with(|| CloseCause {
-            by_client: true,
-            code,
-            reason: reason[..reason.floor_char_boundary(NAME_MAX)].to_owned(),
-        });
+        let reason = &reason[..reason.floor_char_boundary(NAME_MAX)];
+        self.close_cause
+            .get_or_insert_with(|| CloseCause::by_client(code, reason));
         self.end_subscriptions(|_| true, host);
         (self.phase, self.close_request) = (Phase::Ending, Some(request));
     }
@@ -305,6 +299,11 @@ impl Session {
     pub fn abort(&mut self, reason: &str, host: &mut impl Host) {
         self.end_subscriptions(|_| true, host);
         self.drop_connection(0, reason.to_owned());
+    }
+
+    /// Ends all subscriptions after the socket has closed, which makes members leave their groups.
+    pub fn disconnect(&mut self, host: &mut impl Host) {
+        self.end_subscriptions(|_| true, host);
     }
 
     /// Closes the connection because of an error. Before it is open, no Close frame is sent.
@@ -333,11 +332,7 @@ impl Session {
     }
 
     fn drop_connection(&mut self, code: u16, reason: String) {
-        let cause = CloseCause {
-            by_client: false,
-            code,
-            reason,
-        };
+        let cause = CloseCause::by_server(code, reason);
         self.close_cause.get_or_insert(cause);
         (self.phase, self.login_request, self.close_request) = (Phase::Closed, None, None);
     }
@@ -352,11 +347,6 @@ impl Session {
                 .code(ResponseCode::StreamUnavailable)
                 .string(&name);
         }
-    }
-
-    /// Appends a heartbeat to the output.
-    pub fn heartbeat(&mut self) {
-        FrameWriter::new(&mut self.out, key::HEARTBEAT);
     }
 
     fn respond(&mut self, request: RequestId, code: ResponseCode) -> FrameWriter<'_> {
@@ -386,11 +376,6 @@ impl Session {
         }) as usize
     }
 
-    /// Returns the output. The caller removes the bytes that it has written.
-    pub fn out(&mut self) -> &mut Vec<u8> {
-        &mut self.out
-    }
-
     /// Returns the stage of the connection.
     #[must_use]
     pub fn phase(&self) -> Phase {
@@ -402,10 +387,39 @@ impl Session {
     pub fn stall(&self) -> Option<Stall> {
         self.stall
     }
+}
 
-    /// Returns who closed the connection and why.
-    #[must_use]
-    pub fn close_cause(&self) -> Option<&CloseCause> {
-        self.close_cause.as_ref()
+impl ProtocolSession for Session {
+    #[inline]
+    fn out(&mut self) -> &mut Vec<u8> {
+        &mut self.out
+    }
+
+    #[inline]
+    fn view(&self) -> SessionView<'_> {
+        SessionView {
+            stage: match self.phase {
+                Phase::Connected => Stage::Connected,
+                Phase::Authenticating | Phase::Tuning | Phase::Opening => Stage::Handshake,
+                Phase::Login => Stage::Login,
+                Phase::Running => Stage::Running,
+                Phase::Ending => Stage::Ending,
+                Phase::Closing => Stage::Closing,
+                Phase::Closed => Stage::Closed,
+            },
+            user: &self.user,
+            vhost: &self.vhost,
+            client: &self.client,
+            mechanism: &self.mechanism,
+            login_succeeded: self.login_succeeded,
+            refused_login: self.refused_login.as_deref(),
+            heartbeat_s: self.heartbeat_s,
+            channels: 0,
+            close_cause: self.close_cause.as_ref(),
+        }
+    }
+
+    fn heartbeat(&mut self) {
+        FrameWriter::new(&mut self.out, key::HEARTBEAT);
     }
 }

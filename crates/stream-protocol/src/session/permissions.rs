@@ -21,8 +21,9 @@ impl Session {
         !resources.is_empty() && !host.knows_permissions(&resources)
     }
 
-    /// Withdraws each stream that the user may no longer use, as if it had been deleted.
-    pub(super) fn review_permissions(&mut self, host: &mut impl Host) {
+    /// Returns the stream of each publisher and subscription, with its name and the permission that
+    /// it needs.
+    pub(super) fn streams_in_use(&self) -> impl Iterator<Item = (StreamKey, &String, Permission)> {
         let writes = self
             .publishers()
             .map(|(_, publisher)| (publisher.stream, &publisher.stream_name, Permission::Write));
@@ -33,8 +34,13 @@ impl Session {
                 Permission::Read,
             )
         });
-        let forbidden: Vec<StreamKey> = writes
-            .chain(reads)
+        writes.chain(reads)
+    }
+
+    /// Withdraws each stream that the user may no longer use, as if it had been deleted.
+    pub(super) fn review_permissions(&mut self, host: &mut impl Host) {
+        let forbidden: Vec<StreamKey> = self
+            .streams_in_use()
             .filter(|(_, name, permission)| host.find_stream(name, *permission).is_err())
             .map(|(stream, ..)| stream)
             .collect();

@@ -1,5 +1,6 @@
-use crate::peer::{Frame, LOG, Peer, declare_publisher, login};
-use warren_stream_protocol::{LoginRefusal, Phase, Reply, ResponseCode, Stall};
+use crate::peer::{Call, Frame, LOG, Peer, declare_publisher, login};
+use warren_host::{LoginError, ProtocolSession as _};
+use warren_stream_protocol::{Phase, Reply, Stall};
 
 #[test]
 fn pipelined_handshake_waits_for_the_login() {
@@ -20,8 +21,7 @@ fn pipelined_handshake_waits_for_the_login() {
         greeting
     );
     assert_eq!(peer.session.stall(), Some(Stall::Pending));
-    peer.session
-        .complete_login(Ok("guest".into()), &mut peer.host);
+    peer.session.complete_login(Ok(()), &mut peer.host);
     let address = [("advertised_host", "balancer"), ("advertised_port", "5552")];
     let opening = [
         Frame::response(19, 1),
@@ -30,7 +30,7 @@ fn pipelined_handshake_waits_for_the_login() {
     ];
     assert_eq!(peer.send_bytes(&[]), opening);
     assert_eq!(
-        (peer.session.frame_limit(), peer.session.heartbeat_s()),
+        (peer.session.frame_limit(), peer.session.view().heartbeat_s),
         (1 << 20, 5)
     );
 }
@@ -45,10 +45,7 @@ fn refused_login_closes_the_connection() {
         let mut peer = Peer::connect();
         peer.send(&Frame::request(17));
         let mut frames = peer.send(&frame);
-        let refusal = LoginRefusal {
-            code: ResponseCode::AuthenticationFailed,
-            reason: "wrong".into(),
-        };
+        let refusal = LoginError::Credentials("wrong".into());
         peer.session.complete_login(Err(refusal), &mut peer.host);
         frames.extend(peer.frames());
         assert_eq!(
@@ -79,15 +76,15 @@ fn renewal_keeps_the_user_and_withdraws_forbidden_streams() {
     peer.send(&declare_publisher(0, ""));
     peer.host.is_read_only = true;
     peer.send(&login("PLAIN", b"\0\0token"));
-    peer.session
-        .complete_login(Ok("guest".into()), &mut peer.host);
+    assert_eq!(peer.calls(), [Call::Reauthenticate(vec![LOG.id])]);
+    peer.session.complete_login(Ok(()), &mut peer.host);
     assert_eq!(
         peer.frames(),
         [Frame::response(19, 1), Frame::new(16).u16(6).text("log")]
     );
     peer.send(&login("PLAIN", b"\0\0token"));
     peer.session
-        .complete_login(Ok("admin".into()), &mut peer.host);
+        .complete_login(Err(LoginError::UserChanged), &mut peer.host);
     assert_eq!(
         (peer.frames(), peer.session.phase()),
         (vec![Frame::response(19, 21)], Phase::Closed)

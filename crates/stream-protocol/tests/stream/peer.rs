@@ -1,7 +1,8 @@
 //! A scripted client and a recording host.
 
+use warren_host::{Credentials, Identity, LoginError, NoLease, ProtocolSession as _};
 use warren_model::command::QueueLocation;
-use warren_model::{QueueId, ShardId};
+use warren_model::{QueueId, Refusal, ShardId};
 use warren_stream_protocol::{
     Config, Filter, Host, Permission, Phase, PublishedEntry, Request, Resource, ResponseCode,
     Session, Start, StreamKey, SubscriptionKey,
@@ -98,6 +99,7 @@ pub fn subscribe(id: u8, credit: u16, properties: &[(&str, &str)]) -> Frame {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Call {
     Authenticate,
+    Reauthenticate(Vec<QueueId>),
     Request(u64, Request),
     Publish(u64, Vec<u64>),
     Start(SubscriptionKey, Start, Option<Filter>),
@@ -117,28 +119,53 @@ pub struct TestHost {
     pub awaits_backend: bool,
 }
 
+impl Identity for TestHost {
+    fn accepts_certificate(&self, _: &str) -> bool {
+        false
+    }
+
+    fn authenticate(&mut self, _: Credentials<'_>) -> Option<Result<(), LoginError>> {
+        self.calls.push(Call::Authenticate);
+        None
+    }
+
+    fn reauthenticate(&mut self, _: Credentials<'_>, in_use: Vec<QueueId>) {
+        self.calls.push(Call::Reauthenticate(in_use));
+    }
+
+    fn update_secret(&mut self, _: u16, _: u64, _: &[u8], _: Vec<QueueId>) -> bool {
+        unreachable!("the stream protocol renews with a new login");
+    }
+
+    fn adopt(&mut self) -> &str {
+        "guest"
+    }
+
+    fn has_open_questions(&self) -> bool {
+        self.awaits_backend
+    }
+
+    fn open_vhost(&mut self, vhost: &str) -> Result<(), Refusal> {
+        (vhost == "/")
+            .then_some(())
+            .ok_or(Refusal::not_found("no such vhost"))
+    }
+
+    fn open_channel(&mut self, _: usize) -> Result<(), Refusal> {
+        unreachable!("the stream protocol has no channels");
+    }
+}
+
 impl Host for TestHost {
+    fn identity(&mut self) -> &mut impl Identity {
+        self
+    }
+
     fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    fn authenticate(&mut self, _: &[u8], _: &[u8]) {
-        self.calls.push(Call::Authenticate);
-    }
-
-    fn certificate_user(&self) -> Option<String> {
-        None
-    }
-
-    fn authenticate_external(&mut self, _: &str) {
-        self.calls.push(Call::Authenticate);
-    }
-
-    fn open_vhost(&mut self, vhost: &str) -> Result<(), String> {
-        (vhost == "/").then_some(()).ok_or("no such vhost".into())
-    }
-
-    fn may_look_up(&mut self) -> Result<bool, String> {
+    fn may_look_up(&mut self) -> Result<bool, NoLease> {
         Ok(true)
     }
 
@@ -226,6 +253,7 @@ impl Peer {
             frame_max: 1 << 20,
             heartbeat_s: 60,
             message_max: 2000,
+            certificate_user: None,
         };
         Self {
             session: Session::new(config),
@@ -238,8 +266,7 @@ impl Peer {
         let mut peer = Self::connect();
         peer.send(&Frame::request(17).pairs(&[]));
         peer.send(&login("PLAIN", b"\0guest\0guest"));
-        peer.session
-            .complete_login(Ok("guest".into()), &mut peer.host);
+        peer.session.complete_login(Ok(()), &mut peer.host);
         peer.send(&Frame::new(20).u32(FRAME_MAX).u32(0));
         peer.calls();
         peer

@@ -191,7 +191,7 @@ async fn serve_connection(
     let tls = tls.peer(&stream, is_user);
     let user = tls.user.as_deref();
     if let Some(Err(reason)) = user.map(|user| node.access().admit(user, peer.ip())) {
-        tracing::info!(%peer, reason, "client certificate does not map to a user who may log in; not offering EXTERNAL");
+        tracing::info!(%peer, reason = reason.to_string(), "client certificate does not map to a user who may log in; not offering EXTERNAL");
     }
     let tls = Some(tls);
     service

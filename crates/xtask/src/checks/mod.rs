@@ -5,6 +5,7 @@
 //! module schedules them. Each test runner prints its own results, so this module adds only a
 //! heading, the duration of each step, and the tests that it skipped for a missing prerequisite.
 
+mod adapters;
 mod background;
 mod blackbox;
 mod cargo;

@@ -22,9 +22,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-auth", &[]),
     ("warren-auth-backends", &["warren-auth"]),
     ("warren-model", &["warren-protocol"]),
-    ("warren-session", &["warren-model"]),
+    ("warren-host", &["warren-model"]),
+    ("warren-session", &["warren-host"]),
     ("warren-amqp10", &["warren-model"]),
-    ("warren-stream-protocol", &["warren-amqp10"]),
+    ("warren-stream-protocol", &["warren-amqp10", "warren-host"]),
     ("warren-routing", &["warren-model"]),
     ("warren-queue", &["warren-model"]),
     ("warren-links", &["warren-routing", "warren-client"]),
@@ -104,6 +105,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
 const PURE: &[&str] = &[
     "warren-protocol",
     "warren-model",
+    "warren-host",
     "warren-session",
     "warren-amqp10",
     "warren-stream-protocol",
@@ -168,6 +170,7 @@ pub fn check(repository: &Repository) -> Result<()> {
     let mut violations = violations(&dependencies);
     violations.extend(check_clippy_links(repository)?);
     violations.extend(super::layers::violations(&repository.root)?);
+    violations.extend(super::adapters::violations(&repository.root)?);
     if !violations.is_empty() {
         bail!("dependency rules violated:\n  {}", violations.join("\n  "));
     }

@@ -7,6 +7,7 @@
 //! well. [`super::responsiveness`] decides when.
 
 use super::FAILURE_DELAY;
+use super::refusal::UserRefusal;
 use crate::auth::AccessControl;
 use crate::auth::principal::Principal;
 use futures::StreamExt as _;
@@ -38,7 +39,7 @@ impl std::error::Error for LoginError {}
 impl fmt::Display for LoginError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0[..] {
-            [] => f.write_str("no backend in auth.backends accepts this kind of credentials"),
+            [] => UserRefusal::NoBackend.fmt(f),
             [("internal", reason)] => reason.fmt(f),
             all => {
                 let reasons = all.iter().map(|(name, reason)| format!("{name}: {reason}"));
@@ -46,6 +47,17 @@ impl fmt::Display for LoginError {
             }
         }
     }
+}
+
+/// Why a new secret was refused. The text is for the client, and the cause is logged.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum RenewalError {
+    /// The secret does not have the form of a token.
+    #[error("Secret update failed")]
+    NotAToken,
+    /// The token is invalid, or belongs to another user.
+    #[error("New secret was refused by one of the backends")]
+    Refused,
 }
 
 impl LoginReport {
@@ -89,27 +101,29 @@ impl AccessControl {
     /// secret. The secret matters only if the connection logged in with a token.
     ///
     /// # Errors
-    /// The text for the client. The cause is logged.
+    /// See [`RenewalError`].
     pub async fn renew(
         self: &Arc<Self>,
         current: &Principal,
         secret: &[u8],
         peer: IpAddr,
-    ) -> Result<Principal, &'static str> {
-        const REFUSED: &str = "New secret was refused by one of the backends";
+    ) -> Result<Principal, RenewalError> {
         if !self.uses_token(current) {
             return Ok(current.clone());
         }
-        let (text, reason) = match as_token(secret) {
-            None => ("Secret update failed", "it is not a token".to_owned()),
+        let (error, reason) = match as_token(secret) {
+            None => (RenewalError::NotAToken, "it is not a token".to_owned()),
             Some(_) => match self.authenticate(b"", secret, peer).await {
                 Ok(new) if new.name() == current.name() => return Ok(new),
-                Ok(new) => (REFUSED, format!("it belongs to user '{}'", new.name())),
-                Err(error) => (REFUSED, error.to_string()),
+                Ok(new) => (
+                    RenewalError::Refused,
+                    format!("it belongs to user '{}'", new.name()),
+                ),
+                Err(error) => (RenewalError::Refused, error.to_string()),
             },
         };
         tracing::warn!(%peer, user = current.name(), reason, "new secret refused");
-        Err(text)
+        Err(error)
     }
 
     /// Returns whether the principal logged in with a token.
@@ -128,15 +142,14 @@ impl AccessControl {
         token.map_or(Credentials::Password { user, password }, Credentials::Token)
     }
 
-    /// Checks that a client certificate for `user` could log in, without asking any service. The
-    /// error is the reason to log.
-    pub fn admit(&self, user: &str, peer: IpAddr) -> Result<(), String> {
+    /// Checks that a client certificate for `user` could log in, without asking any service.
+    pub fn admit(&self, user: &str, peer: IpAddr) -> Result<(), UserRefusal> {
         let order = self.backends_for(Credentials::Verified(user));
         if order.iter().any(|&index| !self.is_internal(index)) {
             return self.check_source_address(user, peer);
         }
         if order.is_empty() {
-            return Err(LoginError(Vec::new()).to_string());
+            return Err(UserRefusal::NoBackend);
         }
         self.admit_internal(user, peer)
     }
@@ -315,9 +328,10 @@ impl AccessControl {
         credentials: Credentials<'_>,
         peer: IpAddr,
     ) -> Result<(Principal, Vec<String>), BackendError> {
+        let refused = |refusal: UserRefusal| BackendError::Refused(refusal.to_string());
         let Backend::External(external) = backend else {
             let principal = self.try_internal(credentials, peer).await;
-            return Ok((principal.map_err(BackendError::Refused)?, Vec::new()));
+            return Ok((principal.map_err(refused)?, Vec::new()));
         };
         let result = external.log_in(credentials, peer).await;
         if let Err(BackendError::Unavailable(reason)) = &result {
@@ -326,7 +340,7 @@ impl AccessControl {
         }
         let mut identity = result?;
         self.check_source_address(&identity.name, peer)
-            .map_err(BackendError::Refused)?;
+            .map_err(refused)?;
         let notes = std::mem::take(&mut identity.notes);
         let now_ms = self.cluster.clock.now_ms();
         Ok((Principal::external(backend.name(), identity, now_ms), notes))
@@ -336,7 +350,7 @@ impl AccessControl {
         self: &Arc<Self>,
         credentials: Credentials<'_>,
         peer: IpAddr,
-    ) -> Result<Principal, String> {
+    ) -> Result<Principal, UserRefusal> {
         match credentials {
             Credentials::Password { user, password } => {
                 self.verify_password(user, password, peer).await?;
@@ -346,7 +360,7 @@ impl AccessControl {
                 self.admit_internal(user, peer)?;
                 Ok(Principal::internal(user))
             }
-            Credentials::Token(_) => Err("internal users have no tokens".to_owned()),
+            Credentials::Token(_) => Err(UserRefusal::Token),
         }
     }
 

@@ -27,6 +27,7 @@ pub(crate) mod counts;
 pub(crate) mod failed_logins;
 mod guesses;
 pub(crate) mod priority_semaphore;
+pub(crate) mod refusal;
 mod responsiveness;
 
 use crate::auth::AccessControl;
@@ -34,6 +35,7 @@ use crate::auth::login::cache::LoginCache;
 use crate::auth::login::failed_logins::{FailedLogins, LoginSource};
 use crate::auth::login::guesses::{GuessTracker, LoginAttempt};
 use crate::auth::login::priority_semaphore::PrioritySemaphore;
+use crate::auth::login::refusal::UserRefusal;
 use crate::auth::login::responsiveness::Responsiveness;
 use parking_lot::Mutex;
 use std::collections::HashMap;
@@ -70,7 +72,7 @@ pub(crate) struct Logins {
 /// The result of [`crate::AccessControl::begin_login`].
 pub(crate) enum LoginStep {
     /// The login was decided without hashing.
-    Done(Result<(), String>),
+    Done(Result<(), UserRefusal>),
     /// The password must be verified with [`crate::AccessControl::check_login`].
     Check(Box<PendingLogin>),
 }
@@ -94,7 +96,7 @@ enum StoredCredential {
     /// The user's stored hash.
     Hash(PasswordHashing, Vec<u8>),
     /// No password can succeed, for the given reason.
-    Denied(String),
+    Denied(UserRefusal),
 }
 
 impl StoredCredential {
@@ -133,9 +135,9 @@ impl StoredCredential {
     }
 
     /// Returns the reason to log for a failed login.
-    fn refusal(self, user: &str) -> String {
+    fn refusal(self, user: &str) -> UserRefusal {
         match self {
-            Self::Hash(..) => format!("wrong password for user '{user}'"),
+            Self::Hash(..) => UserRefusal::WrongPassword(user.to_owned()),
             Self::Denied(reason) => reason,
         }
     }
@@ -183,13 +185,13 @@ impl Logins {
 }
 
 impl AccessControl {
-    /// Checks an internal user's password. The error is the reason to log.
+    /// Checks an internal user's password.
     async fn verify_password(
         self: &Arc<Self>,
         user: &[u8],
         password: &[u8],
         peer: IpAddr,
-    ) -> Result<(), String> {
+    ) -> Result<(), UserRefusal> {
         match self.begin_login(user, password, peer) {
             LoginStep::Done(verdict) => verdict,
             LoginStep::Check(check) => self.check_login(check).await,
@@ -252,7 +254,7 @@ impl AccessControl {
 
     fn stored_credential(&self, user: &[u8], password: &[u8], peer: IpAddr) -> StoredCredential {
         let Ok(name) = std::str::from_utf8(user) else {
-            return StoredCredential::Denied("the user name is not UTF-8".to_owned());
+            return StoredCredential::Denied(UserRefusal::NameNotUtf8);
         };
         let (hashing, hash) = {
             let table = self.cluster.metadata().table().read();
@@ -260,7 +262,7 @@ impl AccessControl {
                 // Truncate, so that a client cannot flood the log with a long name.
                 let shown = warren_model::redact::user_name(name).chars();
                 let shown: String = shown.take(LOGGED_NAME_MAX).collect();
-                return StoredCredential::Denied(format!("there is no user '{shown}'"));
+                return StoredCredential::Denied(UserRefusal::UnknownUser(shown));
             };
             (record.hashing, record.password_hash.clone())
         };
@@ -268,15 +270,13 @@ impl AccessControl {
             return StoredCredential::Denied(reason);
         }
         if hash.is_empty() || password.is_empty() {
-            return StoredCredential::Denied(format!(
-                "user '{name}' cannot log in without a password"
-            ));
+            return StoredCredential::Denied(UserRefusal::NoPassword(name.to_owned()));
         }
         StoredCredential::Hash(hashing, hash)
     }
 
-    /// Completes a login, waiting for a hashing permit if needed. The error is the reason to log.
-    async fn check_login(self: &Arc<Self>, check: Box<PendingLogin>) -> Result<(), String> {
+    /// Completes a login, waiting for a hashing permit if needed.
+    async fn check_login(self: &Arc<Self>, check: Box<PendingLogin>) -> Result<(), UserRefusal> {
         if let Some(delay) = check.delay {
             tokio::time::sleep(delay).await;
         } else if !self.verify_counted(&check).await {
@@ -332,26 +332,25 @@ impl AccessControl {
     }
 
     /// Refuses the login if the user was changed or deleted during verification.
-    fn check_unchanged(&self, user: &str, hash: &[u8]) -> Result<(), String> {
+    fn check_unchanged(&self, user: &str, hash: &[u8]) -> Result<(), UserRefusal> {
         let table = self.cluster.metadata().table().read();
         let same = table.user(user).is_some_and(|u| u.password_hash == hash);
         if same {
             Ok(())
         } else {
-            Err(format!("user '{user}' was modified during the login"))
+            Err(UserRefusal::Modified(user.to_owned()))
         }
     }
 
-    /// Checks that an internal user exists and may connect from `peer`. The error is the reason to
-    /// log.
-    fn admit_internal(&self, user: &str, peer: IpAddr) -> Result<(), String> {
+    /// Checks that an internal user exists and may connect from `peer`.
+    fn admit_internal(&self, user: &str, peer: IpAddr) -> Result<(), UserRefusal> {
         if self.cluster.metadata().table().read().user(user).is_none() {
-            return Err(format!("there is no user '{user}'"));
+            return Err(UserRefusal::UnknownUser(user.to_owned()));
         }
         self.check_source_address(user, peer)
     }
 
-    fn check_source_address(&self, user: &str, peer: IpAddr) -> Result<(), String> {
+    fn check_source_address(&self, user: &str, peer: IpAddr) -> Result<(), UserRefusal> {
         let only_loopback = self
             .cluster
             .settings()
@@ -359,7 +358,7 @@ impl AccessControl {
             .iter()
             .any(|u| u == user);
         if only_loopback && !peer.to_canonical().is_loopback() {
-            return Err(format!("user '{user}' can only connect via localhost"));
+            return Err(UserRefusal::LoopbackOnly(user.to_owned()));
         }
         Ok(())
     }

@@ -2,14 +2,15 @@
 //! handshake and close, its entry in the registry, its share of the node's counters, and the log
 //! and audit records of its login, its opening, and who closed it and why.
 //!
-//! A protocol's task describes its session with a [`SessionView`] after each iteration.
+//! The driver passes it the session's [`SessionView`] after each iteration.
 
+use super::Profile;
 use super::memory::ConnectionMemory;
 use crate::auth::audit::{self, Actor};
-use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::ConnectionHandles;
-use crate::connection::registry::{self, ClientProtocol, ConnectionInfo, ConnectionOrigin};
+use crate::connection::identity::ClientIdentity;
+use crate::connection::registry::{self, ConnectionInfo, ConnectionOrigin};
 use crate::events::Event;
 use crate::spans;
 use crate::stats::churn::ChurnEvent;
@@ -17,9 +18,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
+use warren_host::{CloseCause, CloseInitiator, MessageCounts, SessionView, Stage};
 use warren_model::{SessionId, redact};
 use warren_queue::MemoryUse;
-use warren_session::{CloseCause, CloseInitiator, MessageCounts};
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a closing connection waits for the client's response, or for the client to read the
@@ -28,48 +29,6 @@ pub(crate) const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a client's close may wait for its resources to be released. Slightly longer than the
 /// command timeout.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(12);
-
-/// The stages that the connections of all protocols pass through.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Stage {
-    /// The client has sent nothing that the protocol recognizes.
-    Connected,
-    /// The server waits for the client's next step of the handshake.
-    Handshake,
-    /// The client waits while the server checks its credentials.
-    Login,
-    Running,
-    /// The client has asked to close, and the server is finishing its work.
-    Ending,
-    /// The server has asked to close, and waits for the response.
-    Closing,
-    /// The socket can be closed once the output is written.
-    Closed,
-}
-
-impl Stage {
-    /// Returns the connection's state in the admin API.
-    pub(crate) fn state(self, is_blocked: bool) -> &'static str {
-        match self {
-            Self::Ending | Self::Closing | Self::Closed => "closing",
-            _ if is_blocked => "blocked",
-            Self::Connected | Self::Handshake | Self::Login | Self::Running => "running",
-        }
-    }
-}
-
-/// The facts about a session that all protocols have. Names are empty until they are known.
-pub(crate) struct SessionView<'a> {
-    pub(crate) stage: Stage,
-    pub(crate) user: &'a str,
-    pub(crate) vhost: &'a str,
-    /// The client's name for its connection, or else its product.
-    pub(crate) client: &'a str,
-    pub(crate) mechanism: &'a str,
-    pub(crate) login_succeeded: Option<bool>,
-    /// The reason why the login was refused.
-    pub(crate) refused_login: Option<&'a str>,
-}
 
 /// The event that ended a connection's event loop.
 pub(crate) enum LoopEnd {
@@ -83,14 +42,29 @@ pub(crate) enum LoopEnd {
     Aborted(String),
 }
 
+/// The reason to give up on a client that does not proceed.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+pub(crate) enum Timeout {
+    #[error("handshake timed out")]
+    Handshake,
+    #[error("the client sent too much data before its login completed")]
+    LoginInput,
+    #[error("missed heartbeats from client, timeout: {0}s")]
+    Heartbeats(u16),
+    #[error("timed out waiting for queues to release the connection")]
+    Cleanup,
+    #[error("timed out waiting for {0}")]
+    CloseResponse(&'static str),
+}
+
 /// One connection's relation to the rest of the node.
 pub(crate) struct Lifecycle {
     handles: Arc<ConnectionHandles>,
-    protocol: ClientProtocol,
-    pub(crate) id: SessionId,
+    profile: &'static Profile,
+    id: SessionId,
     pub(crate) origin: ConnectionOrigin,
     /// The sending end of the inbox.
-    pub(crate) sender: mpsc::UnboundedSender<InboxMessage>,
+    sender: mpsc::UnboundedSender<InboxMessage>,
     /// Aborts this connection when notified.
     kill: Arc<Notify>,
     stage: Stage,
@@ -110,7 +84,7 @@ impl Lifecycle {
     /// Registers the session of a connection that was just accepted, and returns its inbox.
     pub(crate) fn start(
         handles: Arc<ConnectionHandles>,
-        protocol: ClientProtocol,
+        profile: &'static Profile,
         origin: ConnectionOrigin,
     ) -> (Self, mpsc::UnboundedReceiver<InboxMessage>) {
         let (sender, inbox) = mpsc::unbounded_channel();
@@ -118,7 +92,7 @@ impl Lifecycle {
             id: handles.messenger.register_session(sender.clone()),
             memory: ConnectionMemory::new(handles.alarms.clone()),
             handles,
-            protocol,
+            profile,
             origin,
             sender,
             kill: Arc::default(),
@@ -130,6 +104,18 @@ impl Lifecycle {
             span: tracing::Span::none(),
         };
         (lifecycle, inbox)
+    }
+
+    /// Returns the identity with which the connection starts.
+    pub(crate) fn anonymous_identity(&self) -> ClientIdentity {
+        let (handles, inbox) = (self.handles.clone(), self.sender.clone());
+        ClientIdentity::new(
+            handles,
+            self.id,
+            self.profile.protocol,
+            self.origin.peer,
+            inbox,
+        )
     }
 
     /// Completes when an operator's close has been ignored for too long.
@@ -169,45 +155,39 @@ impl Lifecycle {
         }
     }
 
-    /// Returns a reason if the handshake or the close has taken too long.
-    pub(crate) fn check_timeout(&self, wants_input: bool) -> Option<String> {
-        let is_overdue = self.deadline()? <= Instant::now();
-        let reason = match self.stage {
+    /// Fails if the handshake or the close has taken too long.
+    pub(crate) fn check_timeout(&self, wants_input: bool) -> Result<(), Timeout> {
+        let is_overdue = self.deadline().is_some_and(|at| at <= Instant::now());
+        match self.stage {
             // A client that fills the read buffer during login is no longer read from, so its
             // disconnect would go unnoticed.
-            Stage::Login if !wants_input => {
-                "the client sent too much data before its login completed"
+            Stage::Login if !wants_input => Err(Timeout::LoginInput),
+            Stage::Login | Stage::Running => Ok(()),
+            _ if !is_overdue => Ok(()),
+            Stage::Connected | Stage::Handshake => Err(Timeout::Handshake),
+            Stage::Ending => Err(Timeout::Cleanup),
+            Stage::Closing | Stage::Closed => {
+                Err(Timeout::CloseResponse(self.profile.close_response))
             }
-            Stage::Login | Stage::Running => return None,
-            _ if !is_overdue => return None,
-            Stage::Connected | Stage::Handshake => "handshake timed out",
-            Stage::Ending => "timed out waiting for queues to release the connection",
-            Stage::Closing | Stage::Closed => match self.protocol {
-                ClientProtocol::Amqp091 => "timed out waiting for connection.close-ok",
-                ClientProtocol::Stream => "timed out waiting for the response to Close",
-            },
-        };
-        Some(reason.to_owned())
+        }
     }
 
     /// Counts and logs the login result. A refused client is told only that the reason is in the
     /// log.
     fn report_login(&self, session: &SessionView<'_>, succeeded: bool) {
-        let (counted_as, label) = match self.protocol {
-            ClientProtocol::Amqp091 => (LoginProtocol::Amqp, "AMQP"),
-            ClientProtocol::Stream => (LoginProtocol::Stream, "stream"),
-        };
         let (user, reason) = match session.refused_login {
             None => (session.user, String::new()),
             Some(reason) => redact::refused_login(session.user, reason),
         };
         // Sessions opened by the HTTP API reuse a login that it has already counted.
         if let Some(local) = self.origin.local {
-            self.handles.access.count_login(counted_as, succeeded);
+            self.handles
+                .access
+                .count_login(self.profile.login, succeeded);
             self.handles.cluster.events.emit(|| {
                 let origin = &self.origin;
                 let error = (!succeeded).then_some(reason.as_str());
-                Event::login(user, origin.peer, self.protocol.name(), error)
+                Event::login(user, origin.peer, self.profile.protocol.name(), error)
                     .with("connection_name", registry::name(self.id.number, origin))
                     .with("connection_type", "network")
                     .with("auth_mechanism", session.mechanism)
@@ -218,7 +198,7 @@ impl Lifecycle {
         if session.refused_login.is_some() {
             let (actor, reason) = (self.actor(session), reason.as_str());
             audit::login_refused(&actor, reason);
-            tracing::warn!(peer = %self.origin.peer, user = actor.user, client = session.client, reason, "{label} login refused");
+            tracing::warn!(peer = %self.origin.peer, user = actor.user, client = session.client, reason, "{} login refused", self.profile.log_name);
         }
     }
 
@@ -228,7 +208,8 @@ impl Lifecycle {
         self.registered = true;
         let info = ConnectionInfo {
             number: self.id.number,
-            protocol: self.protocol,
+            protocol: self.profile.protocol,
+            heartbeat_s: session.heartbeat_s,
             user: session.user.to_owned(),
             vhost: session.vhost.to_owned(),
             mechanism: session.mechanism.to_owned(),
@@ -254,7 +235,9 @@ impl Lifecycle {
     pub(crate) fn report_counts(&mut self, counts: MessageCounts, now: Instant) -> bool {
         let before = std::mem::replace(&mut self.reported_counts, counts);
         if counts != before {
-            self.handles.counters.count_messages(counts - before, now);
+            self.handles
+                .counters
+                .count_messages(self.profile.protocol, counts - before, now);
         }
         counts != before
     }
@@ -267,25 +250,22 @@ impl Lifecycle {
         }
     }
 
-    /// Unregisters the session, and logs its end. `close` is the first close that either side sent.
-    /// Many clients then drop the socket instead of completing the exchange, which must not be
-    /// mistaken for their own decision.
-    pub(crate) fn finish(self, session: &SessionView<'_>, close: Option<CloseCause>, end: LoopEnd) {
+    /// Unregisters the session, and logs its end. The first close that either side sent is its
+    /// cause. Many clients then drop the socket instead of completing the exchange, which must not
+    /// be mistaken for their own decision.
+    pub(crate) fn finish(self, session: &SessionView<'_>, end: LoopEnd) {
         self.handles.messenger.unregister_session(self.id);
-        let (success_code, forced_code) = match self.protocol {
-            ClientProtocol::Amqp091 => (200, warren_protocol::CONNECTION_FORCED),
-            ClientProtocol::Stream => (warren_stream_protocol::ResponseCode::Ok as u16, 0),
-        };
+        let close = session.close_cause.cloned();
         let is_orderly = close.is_some();
-        let cause = close.unwrap_or_else(|| end.into_cause(self.protocol));
+        let cause = close.unwrap_or_else(|| end.into_cause(self.profile.close_request));
         let (closed_by, is_normal) = match cause.initiator {
             CloseInitiator::Client => (
                 "client",
-                is_orderly && [0, success_code].contains(&cause.code),
+                is_orderly && [0, self.profile.success_code].contains(&cause.code),
             ),
             CloseInitiator::Server => (
                 "broker",
-                cause.code == forced_code && self.handles.cluster.local.is_stopping(),
+                cause.code == self.profile.forced_code && self.handles.cluster.local.is_stopping(),
             ),
         };
         macro_rules! log {
@@ -342,18 +322,14 @@ impl Lifecycle {
         Actor {
             user: self.logged_user(session).to_owned(),
             peer: self.origin.peer.to_string(),
-            via: self.protocol.audit_name(),
+            via: self.profile.protocol.audit_name(),
         }
     }
 }
 
 impl LoopEnd {
     /// Explains the end of a connection on which neither side sent a close.
-    fn into_cause(self, protocol: ClientProtocol) -> CloseCause {
-        let close = match protocol {
-            ClientProtocol::Amqp091 => "connection.close",
-            ClientProtocol::Stream => "a Close frame",
-        };
+    fn into_cause(self, close: &str) -> CloseCause {
         match self {
             Self::Finished => CloseCause::by_server(0, "login refused"),
             Self::Eof => {

@@ -1,8 +1,364 @@
-//! The parts of a connection's task that all protocols share.
+//! The task that serves one client connection of any protocol. It owns the socket and the
+//! session, so it needs no locks.
+//!
+//! Each iteration waits until the [`socket`] is readable or writable, a message is in the
+//! [`inbox`], an operation of the [`Protocol`] completes, or a timer fires. The protocol then does
+//! its work, and the driver updates the node's view of the connection ([`lifecycle`], [`memory`]).
+//! That precedes the write of the output, so a client that has seen its connection open or close
+//! finds the same in the admin API. After the session ends, [`mod@lingering_close`] gives the
+//! client time to read the remaining output.
+//!
+//! Invariants:
+//! - Reading stops while the protocol wants no input, or while the client does not read the
+//!   responses to its requests.
+//! - A client that does not read delays only its own deliveries.
+//! - The connection ends when its credentials expire, or its user or virtual host is deleted.
+//!
+//! The order of the polls and of the steps of an iteration determines the simulator's schedules, so
+//! changing it invalidates the pinned seeds.
 
-pub(crate) mod inbox;
-pub(crate) mod lifecycle;
-pub(crate) mod lingering_close;
+mod inbox;
+mod lifecycle;
+mod lingering_close;
 mod memory;
-pub(crate) mod output;
-pub(crate) mod socket;
+pub(super) mod output;
+mod protocol;
+pub(super) mod socket;
+
+pub(super) use protocol::{Profile, Protocol, Wakeup};
+
+use super::ConnectionHandles;
+use super::identity::{ClientIdentity, Revocation};
+use super::registry::{ConnectionInfo, ConnectionOrigin};
+use crate::cluster::inbox::InboxMessage;
+use crate::cluster::rpc::ConnectionDetail;
+use crate::stats::connection::ConnectionStatus;
+use crate::streams::output::ReaderOutput;
+use inbox::SessionInbox;
+use lifecycle::{CLOSE_TIMEOUT, Lifecycle, LoopEnd, Timeout};
+use lingering_close::lingering_close;
+use socket::{ClientSocket, Readiness};
+use std::future::poll_fn;
+use std::io;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use warren_host::{LoginError, ProtocolSession as _, Stage};
+
+/// Delay before input that the node could not accept is retried.
+pub(super) const BLOCKED_RETRY_DELAY: Duration = Duration::from_millis(10);
+
+/// Serves one accepted connection until it ends. `start` creates the protocol's state.
+pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin, P: Protocol>(
+    handles: Arc<ConnectionHandles>,
+    stream: S,
+    origin: ConnectionOrigin,
+    start: impl FnOnce(ClientIdentity, &ConnectionOrigin) -> P,
+) {
+    // The session is fully released before the lingering close, so a slow client delays nothing
+    // else.
+    let stream = {
+        let mut connection = Connection::new(handles, stream, origin, start);
+        let end = tokio::select! {
+            biased;
+            end = connection.lifecycle.killed() => end,
+            end = connection.run() => end,
+        };
+        connection.finish(end)
+    };
+    if let Some(stream) = stream {
+        lingering_close(stream, CLOSE_TIMEOUT).await;
+    }
+}
+
+struct Connection<S, P> {
+    handles: Arc<ConnectionHandles>,
+    socket: ClientSocket<S>,
+    lifecycle: Lifecycle,
+    protocol: P,
+    inbox: SessionInbox,
+    reader_output: ReaderOutput,
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
+    fn new(
+        handles: Arc<ConnectionHandles>,
+        stream: S,
+        origin: ConnectionOrigin,
+        start: impl FnOnce(ClientIdentity, &ConnectionOrigin) -> P,
+    ) -> Self {
+        let (lifecycle, inbox) = Lifecycle::start(handles.clone(), P::PROFILE, origin);
+        Self {
+            protocol: start(lifecycle.anonymous_identity(), &lifecycle.origin),
+            reader_output: ReaderOutput::new(handles.streams.clone()),
+            handles,
+            socket: ClientSocket::new(stream),
+            lifecycle,
+            inbox: SessionInbox::new(inbox),
+        }
+    }
+
+    /// Runs the event loop and returns the event that ended it.
+    async fn run(&mut self) -> LoopEnd {
+        let mut messages = Vec::new();
+        loop {
+            let ready = match self.wait(&mut messages).await {
+                Ok(ready) => ready,
+                Err(error) => return LoopEnd::Io(error),
+            };
+            let wakeup = Wakeup {
+                now: Instant::now(),
+                has_input: ready.input || !messages.is_empty(),
+                is_timer: ready.timer,
+            };
+            self.iterate(&mut messages, wakeup);
+            if let Some(end) = self.check_end(wakeup) {
+                return end;
+            }
+        }
+    }
+
+    /// Releases the session. Returns the stream if the client may still need to read the final
+    /// output.
+    fn finish(mut self, end: LoopEnd) -> Option<S> {
+        self.report_counters(Instant::now());
+        self.lifecycle.withdraw();
+        self.protocol.disconnect();
+        let is_finished = self.is_finished();
+        self.lifecycle.finish(&self.protocol.session().view(), end);
+        is_finished.then(|| self.socket.into_stream())
+    }
+
+    /// Writes pending output and waits for the next event.
+    async fn wait(&mut self, messages: &mut Vec<InboxMessage>) -> io::Result<Readiness> {
+        let (wants_input, can_continue) = (self.wants_input(), self.can_continue());
+        let is_reading = self.client_is_reading();
+        let is_output_awaited = !is_reading
+            || self.stage() == Stage::Closed
+            || self.protocol.awaits_empty_output(&self.reader_output);
+        let deadline = self.next_deadline();
+        self.socket.set_deadline(deadline);
+        if can_continue {
+            tokio::task::yield_now().await;
+        }
+        poll_fn(|cx| {
+            let out = self.protocol.session().out();
+            let ready = self.socket.poll(out, wants_input, cx)?;
+            let has_messages = self.inbox.poll_take(is_reading, messages, cx);
+            // Neither writing nor deferring a delivery ends the wait.
+            self.reader_output.record_remaining(out.len());
+            if !is_reading || self.socket.is_full() {
+                self.report_memory();
+            }
+            let has_events = self.protocol.poll_operations(cx) || has_messages;
+            let has_room = ready.caught_up || (ready.drained && is_output_awaited);
+            if ready.input || ready.timer || has_events || has_room || can_continue {
+                Poll::Ready(Ok(ready))
+            } else {
+                Poll::Pending
+            }
+        })
+        .await
+    }
+
+    fn iterate(&mut self, messages: &mut Vec<InboxMessage>, wakeup: Wakeup) {
+        let now = wakeup.now;
+        self.protocol.tick(now, self.socket.tick(now));
+        if self.protocol.identity().has_expired(now) {
+            self.revoke(Revocation::Expired);
+        }
+        let is_reading = self.client_is_reading();
+        self.protocol.begin_iteration(now, is_reading);
+        for message in messages.drain(..) {
+            self.handle_message(message);
+        }
+        self.protocol.process(&mut self.socket, wakeup);
+        self.deliver_from_streams(now);
+        self.protocol.end_iteration(wakeup);
+        let (session, identity) = self.protocol.parts();
+        identity.update_usage(&session.view());
+        self.release_idle_buffers(now);
+        self.report_counters(now);
+        self.track_stage();
+    }
+
+    /// Returns the event that ends the connection after this iteration, if there is one.
+    fn check_end(&mut self, wakeup: Wakeup) -> Option<LoopEnd> {
+        if let Some(reason) = (self.reader_output).check_stall(wakeup.now, self.socket.sent_bytes())
+        {
+            return Some(LoopEnd::Aborted(reason));
+        }
+        if wakeup.is_timer
+            && let Err(timeout) = self.check_timeouts()
+        {
+            return Some(LoopEnd::Aborted(timeout.to_string()));
+        }
+        if self.is_finished() {
+            return Some(LoopEnd::Finished);
+        }
+        (self.socket.is_at_eof() && !self.can_continue()).then_some(LoopEnd::Eof)
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the protocol handles all other messages"
+    )]
+    fn handle_message(&mut self, message: InboxMessage) {
+        match message {
+            InboxMessage::Describe(detail, reply) => self.describe(detail, reply),
+            InboxMessage::Close(reason) => self.protocol.close(&reason),
+            InboxMessage::LoginChecked(result) => self.protocol.complete_login(result),
+            message => {
+                let (session, identity) = self.protocol.parts();
+                if let Some(revocation) = identity.revocation(&message, &session.view()) {
+                    self.revoke(revocation);
+                }
+                self.protocol.handle_message(message, &mut self.socket);
+            }
+        }
+    }
+
+    fn revoke(&mut self, revocation: Revocation) {
+        match (revocation, self.stage()) {
+            (Revocation::UserDeleted(user), Stage::Login) => {
+                (self.protocol).complete_login(Err(LoginError::UserDeleted(user)))
+            }
+            (revocation, _) => self.protocol.close(&revocation.to_string()),
+        }
+    }
+
+    /// Sends the connection's status to the admin API.
+    fn describe(&mut self, detail: ConnectionDetail, reply: oneshot::Sender<ConnectionStatus>) {
+        let now = Instant::now();
+        self.protocol.tick(now, self.socket.tick(now));
+        let (mut status, period) = self.socket.status(self.protocol.session().out(), now);
+        let state = match self.stage() {
+            Stage::Ending | Stage::Closing | Stage::Closed => "closing",
+            _ if self.protocol.is_blocked() => "blocked",
+            Stage::Connected | Stage::Handshake | Stage::Login | Stage::Running => "running",
+        };
+        status.state = state.to_owned();
+        status.channel_count = self.protocol.session().view().channels as u64;
+        self.protocol.describe(status, period, detail, reply);
+    }
+
+    fn deliver_from_streams(&mut self, now: Instant) {
+        let before = self.protocol.session().out().len();
+        let is_waiting =
+            (self.protocol).deliver_from_streams(&self.socket, &mut self.reader_output);
+        self.reader_output.set_waiting(is_waiting, now);
+        let after = self.protocol.session().out().len();
+        if after > before {
+            self.reader_output.record_written(after);
+            self.socket.record_deliveries(after - before);
+        }
+    }
+
+    fn release_idle_buffers(&mut self, now: Instant) {
+        let spare_bytes = self.protocol.spare_bytes();
+        let out = self.protocol.session().out();
+        let bytes = self.socket.buffer_bytes(out) + spare_bytes;
+        if (self.lifecycle.memory).should_release(now, bytes, self.socket.transferred_bytes()) {
+            self.socket.shrink_buffers(out);
+            self.protocol.release_spare_memory();
+        }
+    }
+
+    /// Adds the session's new counts to the node's counters.
+    fn report_counters(&mut self, now: Instant) {
+        self.socket.report_traffic(&self.handles.registry);
+        self.report_memory();
+        if self.lifecycle.report_counts(self.protocol.counts(), now) {
+            self.protocol.report_routing(now);
+        }
+    }
+
+    /// Reports the memory that this connection holds, apart from its publisher and stream batches.
+    fn report_memory(&mut self) {
+        let mut memory = self.socket.memory(self.protocol.session().out());
+        memory.required += self.protocol.unfinished_bytes() + self.inbox.deferred_bytes();
+        self.lifecycle.memory.report(memory);
+    }
+
+    fn track_stage(&mut self) {
+        if self.lifecycle.track(&self.protocol.session().view()) {
+            let negotiated = ConnectionInfo {
+                is_external_user: !self.protocol.identity().principal().is_internal(),
+                ..self.protocol.negotiated()
+            };
+            self.lifecycle
+                .open(&self.protocol.session().view(), negotiated);
+            self.protocol.opened();
+        }
+    }
+
+    fn next_deadline(&mut self) -> Instant {
+        let urgent = self.protocol.retry_at();
+        urgent
+            .or_else(|| self.lifecycle.deadline())
+            .unwrap_or_else(|| {
+                let heartbeat_s = self.protocol.session().view().heartbeat_s;
+                let deadlines = [
+                    self.protocol.deadline(),
+                    self.protocol.identity().principal().expires_at(),
+                    self.reader_output.deadline(),
+                    self.lifecycle.memory.deadline(),
+                ];
+                let heartbeat = self.socket.heartbeat_deadline(heartbeat_s);
+                deadlines
+                    .into_iter()
+                    .flatten()
+                    .fold(heartbeat, Instant::min)
+            })
+    }
+
+    /// Sends heartbeats and enforces timeouts.
+    fn check_timeouts(&mut self) -> Result<(), Timeout> {
+        let wants_input = self.wants_input();
+        if self.stage() != Stage::Running {
+            return self.lifecycle.check_timeout(wants_input);
+        }
+        let session = self.protocol.session();
+        let heartbeat_s = session.view().heartbeat_s;
+        if (self.socket).check_heartbeats(session.out(), heartbeat_s, wants_input)? {
+            session.heartbeat();
+        }
+        Ok(())
+    }
+
+    /// Returns whether to read from the socket. While the protocol is blocked, reading continues
+    /// until the buffer is full, so that a disconnect is noticed.
+    fn wants_input(&mut self) -> bool {
+        self.protocol.input_max().is_some_and(|input_max| {
+            let input_max =
+                (self.lifecycle.memory).input_max(input_max, self.protocol.is_blocked());
+            self.socket
+                .has_room(self.protocol.session().out(), input_max)
+        })
+    }
+
+    /// Returns whether the next iteration needs no event.
+    fn can_continue(&mut self) -> bool {
+        self.protocol.has_yielded()
+            && self
+                .socket
+                .has_room_for_responses(self.protocol.session().out())
+    }
+
+    /// Returns whether the client is keeping up with its output.
+    fn client_is_reading(&mut self) -> bool {
+        self.socket.client_is_reading(self.protocol.session().out())
+    }
+
+    /// Returns whether the session is closed and all output has been written.
+    fn is_finished(&mut self) -> bool {
+        self.stage() == Stage::Closed && self.socket.pending(self.protocol.session().out()) == 0
+    }
+
+    fn stage(&mut self) -> Stage {
+        self.protocol.session().view().stage
+    }
+}

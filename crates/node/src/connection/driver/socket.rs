@@ -1,6 +1,7 @@
 //! A client's socket, whatever its protocol: the read buffer, the output, heartbeats, and the timer
 //! of the connection's task.
 
+use super::lifecycle::Timeout;
 use super::output::{Output, WRITE_HIGH};
 use crate::connection::registry::Registry;
 use crate::stats::connection::ConnectionStatus;
@@ -77,35 +78,6 @@ impl std::ops::Sub for SocketTraffic {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
-    pub(crate) fn new(stream: S) -> Self {
-        let now = Instant::now();
-        Self {
-            stream,
-            read: BytesMut::new(),
-            read_size: READ_MIN,
-            read_allocated: 0,
-            is_full: false,
-            output: Output::default(),
-            eof: false,
-            last_read: now,
-            last_write: now,
-            timer: Box::pin(tokio::time::sleep_until(now)),
-            traffic: Meter::new(now),
-            reported_traffic: SocketTraffic::default(),
-        }
-    }
-
-    pub(crate) fn into_stream(self) -> S {
-        self.stream
-    }
-
-    /// Sets the deadline of the following polls.
-    pub(crate) fn set_deadline(&mut self, deadline: Instant) {
-        if self.timer.deadline() != deadline {
-            self.timer.as_mut().reset(deadline);
-        }
-    }
-
     /// Writes pending output, reads once if `wants_input`, and checks the deadline.
     pub(crate) fn poll(
         &mut self,
@@ -139,6 +111,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
         self.traffic.total.reads += u64::from(read > 0);
         self.last_read = Instant::now();
         Poll::Ready(Ok(()))
+    }
+}
+
+impl<S> ClientSocket<S> {
+    pub(crate) fn new(stream: S) -> Self {
+        let now = Instant::now();
+        Self {
+            stream,
+            read: BytesMut::new(),
+            read_size: READ_MIN,
+            read_allocated: 0,
+            is_full: false,
+            output: Output::default(),
+            eof: false,
+            last_read: now,
+            last_write: now,
+            timer: Box::pin(tokio::time::sleep_until(now)),
+            traffic: Meter::new(now),
+            reported_traffic: SocketTraffic::default(),
+        }
+    }
+
+    pub(crate) fn into_stream(self) -> S {
+        self.stream
+    }
+
+    /// Sets the deadline of the following polls.
+    pub(crate) fn set_deadline(&mut self, deadline: Instant) {
+        if self.timer.deadline() != deadline {
+            self.timer.as_mut().reset(deadline);
+        }
     }
 
     /// Returns the bytes that the session has not processed.
@@ -232,23 +235,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
         (self.last_write + interval / 2).min(self.last_read + 2 * interval)
     }
 
-    /// Returns whether a heartbeat must be sent, or the reason to give up on a silent client.
+    /// Returns whether a heartbeat must be sent, or fails if the client has been silent.
     /// Missed heartbeats do not count while the server does not want input.
     pub(crate) fn check_heartbeats(
         &mut self,
         out: &[u8],
         heartbeat_s: u16,
         wants_input: bool,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Timeout> {
         if heartbeat_s == 0 {
             return Ok(false);
         }
         let (now, interval) = (Instant::now(), Duration::from_secs(heartbeat_s.into()));
         if now >= self.last_read + 2 * interval {
             if wants_input {
-                return Err(format!(
-                    "missed heartbeats from client, timeout: {heartbeat_s}s"
-                ));
+                return Err(Timeout::Heartbeats(heartbeat_s));
             }
             self.last_read = now;
         }

@@ -11,7 +11,7 @@
 //! Invariant: the leader's window is never smaller than the session's, which exceeds one batch of
 //! credit. The session therefore always receives enough deliveries to return credit.
 
-use super::Client;
+use super::QueueClient;
 use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::wire::{ControlAction, QueueRequestKind};
 use std::sync::Arc;
@@ -93,7 +93,7 @@ impl Drop for CreditWindow {
     }
 }
 
-impl Client {
+impl QueueClient {
     /// Creates the window of a new consumer or getter.
     pub(super) fn open_window(&self) -> CreditWindow {
         let is_scarce = self.handles.alarms.is_memory_scarce();

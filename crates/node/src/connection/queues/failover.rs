@@ -3,21 +3,22 @@
 //! Requests are resent to the new leader. Consumers of replicated queues are reattached and keep
 //! their unacked messages; other consumers lose theirs.
 
-use super::{ATTACHMENT_SHIFT, Attachment, Client, PendingQueueRequest, ResponseAction, Retries};
+use super::attachment::{ATTACHMENT_SHIFT, Attachment};
+use super::{PendingQueueRequest, QueueClient, ResponseAction, Retries};
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::messaging::RECOVERED_REASON;
 use crate::cluster::wire::{QueueRequestKind, UnackedAge};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
+use warren_host::{CONNECTION_CHANNEL, QueueSession};
 use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_routing::QUORUM;
-use warren_session::Session;
 
-impl Client {
+impl QueueClient {
     /// Handles the loss of a node or of its link. Requests in flight to that node will get no
     /// response.
-    pub(crate) fn node_lost(&mut self, session: &mut Session, node: NodeId) {
+    pub(super) fn node_lost(&mut self, session: &mut impl QueueSession, node: NodeId) {
         self.publisher.node_lost(node);
         for attachment in self.attachments.values_mut() {
             let leader = attachment
@@ -47,7 +48,12 @@ impl Client {
 
     /// Handles a shard leader's announcement, after an election or a reconnect. Resends all work
     /// that has no outcome, and reattaches consumers with their unacked messages.
-    pub(crate) fn leader_announced(&mut self, session: &mut Session, shard: ShardId, term: u64) {
+    pub(super) fn leader_announced(
+        &mut self,
+        session: &mut impl QueueSession,
+        shard: ShardId,
+        term: u64,
+    ) {
         if !self.publisher.leader_announced(shard, term) {
             return;
         }
@@ -91,7 +97,7 @@ impl Client {
     }
 
     /// Closes the connection if it has published to a recovered shard, or consumes from it.
-    pub(crate) fn shard_recovered(&mut self, session: &mut Session, shard: ShardId) {
+    pub(super) fn shard_recovered(&mut self, session: &mut impl QueueSession, shard: ShardId) {
         let mut attachments = self.attachments.values();
         if self.publisher.has_used(shard) || attachments.any(|a| a.shard() == Some(shard)) {
             // A closing connection may still be there when the shard's next leader is announced.
@@ -111,7 +117,7 @@ impl Client {
     /// Cancels a consumer. The new leader is informed only of its unacked messages.
     fn cancel_for_failover(
         &mut self,
-        session: &mut Session,
+        session: &mut impl QueueSession,
         consumer: u32,
         unacked: Vec<UnackedAge>,
     ) {
@@ -147,7 +153,7 @@ impl Client {
 
     /// Sends a consumer's current subscription and unacked messages to the shard leader, even if it
     /// has neither.
-    pub(super) fn force_reattach(&mut self, session: &Session, consumer: u32) {
+    pub(super) fn force_reattach(&mut self, session: &impl QueueSession, consumer: u32) {
         let holds = self
             .unacked_of(session, |c| c == consumer)
             .remove(&consumer);
@@ -173,7 +179,7 @@ impl Client {
             self.pending.remove(&earlier);
         }
         self.start_request(
-            0,
+            CONNECTION_CHANNEL,
             self.last_internal_request,
             queue,
             kind,
@@ -193,7 +199,12 @@ impl Client {
 
     /// Handles a leader's notice that some messages claimed in a reattach request do not belong to
     /// the consumer.
-    pub(super) fn handle_rejected_claims(&self, session: &mut Session, request: u64, lost: &[u64]) {
+    pub(super) fn handle_rejected_claims(
+        &self,
+        session: &mut impl QueueSession,
+        request: u64,
+        lost: &[u64],
+    ) {
         let mut attachments = self.attachments.iter();
         if let Some((consumer, attachment)) =
             attachments.find(|(_, a)| a.reattach_request == request)
@@ -204,7 +215,7 @@ impl Client {
 
     /// Handles a membership change by reattaching or cancelling consumers whose queue's node is
     /// gone.
-    pub(crate) fn members_changed(&mut self, session: &mut Session) {
+    pub(super) fn members_changed(&mut self, session: &mut impl QueueSession) {
         let assignment = self.handles.cluster.current_assignment();
         let is_lost = |a: &Attachment| match a.queue.location {
             QueueLocation::Shard(_) => false,
@@ -219,7 +230,7 @@ impl Client {
     /// Cancels the consumers of classic queues that are unavailable until a node returns, as
     /// RabbitMQ does when a queue's node is down. Consumers of quorum queues wait, also as in
     /// RabbitMQ.
-    pub(crate) fn cancel_unavailable_consumers(&mut self, session: &mut Session) {
+    pub(super) fn cancel_unavailable_consumers(&mut self, session: &mut impl QueueSession) {
         if !session.supports_cancel_notify() {
             return;
         }
@@ -254,7 +265,11 @@ impl Client {
         }
     }
 
-    pub(super) fn detach(&mut self, session: &mut Session, lost: impl Fn(&Attachment) -> bool) {
+    pub(super) fn detach(
+        &mut self,
+        session: &mut impl QueueSession,
+        lost: impl Fn(&Attachment) -> bool,
+    ) {
         let mut consumers: Vec<u32> = self
             .attachments
             .iter()
@@ -287,7 +302,7 @@ impl Client {
                     to: None,
                     sent: false,
                     retries: Retries::default(),
-                    channel: 0,
+                    channel: CONNECTION_CHANNEL,
                     queue,
                     kind,
                     deadline: Instant::now() + COMMAND_TIMEOUT,
@@ -300,7 +315,7 @@ impl Client {
     /// Returns the unacked messages of the consumers selected by `wanted`.
     pub(super) fn unacked_of(
         &self,
-        session: &Session,
+        session: &impl QueueSession,
         wanted: impl Fn(u32) -> bool,
     ) -> BTreeMap<u32, Vec<UnackedAge>> {
         let mut unacked: BTreeMap<u32, Vec<UnackedAge>> = BTreeMap::new();

@@ -4,10 +4,10 @@
 //! Cost: none for a routed message or a delivery. An unroutable message costs one comparison.
 //! Consumers are checked by a timer, four times per `stuck_consumer_after`.
 
-use super::Client;
+use super::QueueClient;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
-use warren_session::{Publish, Session};
+use warren_host::{Publish, QueueSession};
 
 /// Unroutable messages are examined at most this often.
 const UNROUTABLE_SAMPLE_MS: u64 = 100;
@@ -40,16 +40,16 @@ struct WaitingConsumer {
     is_logged: bool,
 }
 
-impl Client {
+impl QueueClient {
     /// Starts logging for a connection that has completed its handshake.
-    pub(crate) fn start_logging(&mut self, session: &Session) {
-        session.client().clone_into(&mut self.log.name);
+    pub(super) fn start_logging(&mut self, session: &impl QueueSession) {
+        session.view().client.clone_into(&mut self.log.name);
         self.schedule_consumer_check();
     }
 
     pub(super) fn log_channel_error(&self, channel: u16, code: u16, reason: &str) {
         tracing::warn!(
-            peer = %self.peer, user = self.user, vhost = self.vhost, client = self.log.name,
+            peer = %self.identity.peer, user = self.identity.user(), vhost = self.identity.vhost(), client = self.log.name,
             session = %self.id, channel, code, reason,
             "channel closed by the broker with an error"
         );
@@ -57,7 +57,7 @@ impl Client {
 
     pub(super) fn log_ack_timeout(&self, consumer: u32, timeout_ms: u64) {
         tracing::warn!(
-            peer = %self.peer, user = self.user, vhost = self.vhost, client = self.log.name,
+            peer = %self.identity.peer, user = self.identity.user(), vhost = self.identity.vhost(), client = self.log.name,
             session = %self.id, queue = self.queue_name_of(consumer), timeout_ms,
             "cancelling consumer: delivery acknowledgement timed out; its messages are requeued; fix the consumer or raise its consumer timeout"
         );
@@ -88,7 +88,7 @@ impl Client {
             "no binding leads to a queue; compare the key with the bindings (`warrenctl routing explain EXCHANGE KEY`)"
         };
         tracing::warn!(
-            peer = %self.peer, user = self.user, vhost = self.vhost, client = self.log.name,
+            peer = %self.identity.peer, user = self.identity.user(), vhost = self.identity.vhost(), client = self.log.name,
             session = %self.id,
             exchange = &*String::from_utf8_lossy(publish.exchange),
             routing_key = &*String::from_utf8_lossy(publish.routing_key),
@@ -96,15 +96,15 @@ impl Client {
         );
     }
 
-    /// Returns when [`Client::log_stuck_consumers`] must be called next.
-    pub(crate) fn consumer_check_deadline(&self, session: &Session) -> Option<Instant> {
+    /// Returns when [`QueueClient::log_stuck_consumers`] must be called next.
+    pub(super) fn consumer_check_deadline(&self, session: &impl QueueSession) -> Option<Instant> {
         self.log
             .next_consumer_check
             .filter(|_| session.has_consumers())
     }
 
     /// Logs each consumer once when it becomes stuck, if a check is due.
-    pub(crate) fn log_stuck_consumers(&mut self, session: &Session) {
+    pub(super) fn log_stuck_consumers(&mut self, session: &impl QueueSession) {
         if self
             .log
             .next_consumer_check
@@ -128,7 +128,7 @@ impl Client {
             if !waiting.is_logged && u128::from(waited_ms) >= stuck_after.as_millis() {
                 waiting.is_logged = true;
                 tracing::warn!(
-                    peer = %self.peer, user = self.user, vhost = self.vhost, client = self.log.name,
+                    peer = %self.identity.peer, user = self.identity.user(), vhost = self.identity.vhost(), client = self.log.name,
                     session = %self.id, channel = oldest.channel,
                     queue = self.queue_name_of(consumer),
                     consumer_tag = &*String::from_utf8_lossy(oldest.consumer_tag),

@@ -1,37 +1,65 @@
-//! Connects an AMQP session to its publisher: passes publishes in and confirms out.
+//! Connects a session to its publisher: passes publishes in and confirms out, and tracks the
+//! publishes that must wait.
 
-use super::Client;
+use super::QueueClient;
 use super::transactions::COMMITS;
-use crate::auth::audit::Actor;
+use crate::connection::driver::BLOCKED_RETRY_DELAY;
 use crate::publish::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
+use std::time::Duration;
 use tokio::time::Instant;
+use warren_host::{NoLease, Publish, PublishStatus, Publishing, QueueSession};
 use warren_routing::RouteError;
-use warren_session::{Publish, PublishStatus, Session};
 
 /// How long a publish waits for an exchange to finish replaying its history.
-const REPLAY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(15);
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(15);
+/// How long a connection may hold more than [`UNFINISHED_BYTES_MAX`] of incomplete publishes while
+/// a resource alarm blocks it.
+const UNFINISHED_TIMEOUT: Duration = Duration::from_secs(15);
+/// Bytes of incomplete publishes that a blocked connection may hold indefinitely.
+const UNFINISHED_BYTES_MAX: u64 = 1 << 20;
+
+const NO_LEASE: &str = "this node has lost contact with the majority of the cluster and cannot route; connect to another node";
 
 /// When a publish is sent to its queues.
 #[derive(Clone, Copy)]
-pub(super) enum PublishTiming {
+enum PublishTiming {
     Now,
     AtCommit,
 }
 
-impl Client {
+impl Publishing for QueueClient {
+    fn can_buffer_content(&self) -> bool {
+        !self.handles.alarms.is_active()
+    }
+
+    fn may_impersonate(&self) -> bool {
+        self.identity
+            .principal()
+            .may_impersonate(&self.handles.cluster.metadata().table().read())
+    }
+
+    #[inline]
+    fn publish(&mut self, publish: &Publish<'_>) -> PublishStatus {
+        self.submit_publish(publish, PublishTiming::Now)
+    }
+
+    fn stage(&mut self, publish: &Publish<'_>) -> PublishStatus {
+        self.submit_publish(publish, PublishTiming::AtCommit)
+    }
+
+    fn roll_back(&mut self, channel: u16) {
+        self.transactions.roll_back(channel);
+    }
+}
+
+impl QueueClient {
     /// Passes a publish to the publisher, unless the node has no lease or an alarm is active.
     #[inline]
-    pub(super) fn submit_publish(
-        &mut self,
-        publish: &Publish<'_>,
-        timing: PublishTiming,
-    ) -> PublishStatus {
-        if !self.routable {
-            let since = *self.unroutable_since.get_or_insert_with(Instant::now);
-            if since.elapsed() < self.handles.cluster.settings().unroutable_wait {
-                return PublishStatus::Busy;
-            }
-            return PublishStatus::Unavailable("this node has lost contact with the majority of the cluster and cannot route; connect to another node".into());
+    fn submit_publish(&mut self, publish: &Publish<'_>, timing: PublishTiming) -> PublishStatus {
+        match self.lease.check() {
+            Ok(true) => {}
+            Ok(false) => return PublishStatus::Busy,
+            Err(NoLease) => return PublishStatus::Unavailable(NO_LEASE.into()),
         }
         if self.handles.alarms.is_active() {
             return PublishStatus::Busy;
@@ -42,13 +70,9 @@ impl Client {
             return PublishStatus::Busy;
         }
         let user = PublishingUser {
-            principal: &self.principal,
-            vhost: &self.vhost,
-            actor: &|| Actor {
-                user: self.user.clone(),
-                peer: self.peer.to_string(),
-                via: "amqp",
-            },
+            principal: self.identity.principal(),
+            vhost: self.identity.vhost(),
+            actor: &|| self.identity.actor(),
         };
         let outgoing = OutgoingMessage {
             exchange: publish.exchange,
@@ -102,23 +126,74 @@ impl Client {
         PublishStatus::Busy
     }
 
-    /// Returns whether a publish has had to wait for a replay since the last call, and must be retried.
-    pub(crate) fn take_replay_wait(&mut self) -> bool {
+    /// Returns whether the publisher's window has room for more input.
+    pub(crate) fn has_room(&self) -> bool {
+        !self.awaits_window && self.publisher.has_room()
+    }
+
+    /// Returns whether input waits for the lease, a replay or the end of an alarm.
+    pub(crate) fn is_blocked(&self) -> bool {
+        self.blocked_since.is_some()
+    }
+
+    /// Returns when a publish that had to wait must be retried.
+    pub(crate) fn retry_at(&self) -> Option<Instant> {
+        if self.is_blocked() || self.awaits_replay {
+            return Some(Instant::now() + BLOCKED_RETRY_DELAY);
+        }
+        (self.awaits_window && self.publisher.has_room_for_items()).then(Instant::now)
+    }
+
+    /// Returns whether a publish has had to wait since the last call, and must be retried.
+    pub(crate) fn take_retry(&mut self) -> bool {
         if !self.awaits_replay {
             self.replay_wait_since = None;
         }
-        std::mem::take(&mut self.awaits_replay)
+        let (replay, window) = (&mut self.awaits_replay, &mut self.awaits_window);
+        std::mem::take(replay) | std::mem::take(window) | self.is_blocked()
     }
 
-    /// Returns whether a publish has waited for the window, and can now be retried.
-    pub(crate) fn has_window_reopened(&self) -> bool {
-        self.awaits_window && self.publisher.has_room_for_items()
+    /// Records whether the session has left input unprocessed. Returns whether that input is
+    /// blocked, because publishes are not accepted.
+    pub(crate) fn record_backlog(&mut self, has_backlog: impl FnOnce() -> bool) -> bool {
+        let can_publish =
+            self.lease.is_held() && !self.awaits_replay && !self.handles.alarms.is_active();
+        let is_blocked = !can_publish && has_backlog();
+        self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or_else(Instant::now));
+        is_blocked
+    }
+
+    /// Nacks publishes that timed out waiting for a leader. Returns a reason if the connection must
+    /// be closed.
+    pub(super) fn expire_publishes(&mut self, session: &impl QueueSession) -> Option<String> {
+        let unknown = self.publisher.expire_batches().err();
+        (unknown.map(|error| error.to_string()))
+            .or_else(|| self.check_unfinished_publishes(session))
+    }
+
+    /// Returns a close reason if the connection has held too many incomplete publishes during an
+    /// alarm. They may be the cause of the memory alarm, and their client may be dead.
+    fn check_unfinished_publishes(&self, session: &impl QueueSession) -> Option<String> {
+        let since = self
+            .blocked_since
+            .filter(|_| self.handles.alarms.is_active())?;
+        let is_overdue = since.elapsed() >= UNFINISHED_TIMEOUT
+            && session.unfinished_bytes() > UNFINISHED_BYTES_MAX;
+        is_overdue.then(|| {
+            format!(
+                "incomplete or uncommitted publishes were blocked for {} s because this node is low on memory or disk space",
+                UNFINISHED_TIMEOUT.as_secs()
+            )
+        })
     }
 
     /// Sends the publishes and settlements batched in this iteration.
-    pub(crate) fn flush(&mut self) {
-        self.transactions
-            .send(&mut self.publisher, &self.vhost, Publisher::has_room);
+    pub(super) fn flush(&mut self) {
+        self.transactions.send(
+            &mut self.publisher,
+            self.identity.vhost(),
+            Publisher::has_room,
+        );
         self.publisher.flush();
     }
 
@@ -126,31 +201,11 @@ impl Client {
     /// closing.
     pub(super) fn finish_commits(&mut self) {
         self.transactions
-            .send(&mut self.publisher, &self.vhost, |_| true);
-    }
-
-    /// Nacks publishes that timed out waiting for a leader. Returns a reason if the connection must
-    /// be closed.
-    pub(crate) fn expire_publishes(&mut self) -> Option<String> {
-        self.publisher
-            .expire_batches()
-            .err()
-            .map(|reason| reason.to_string())
-    }
-
-    /// Returns the earliest deadline of any pending publish or request, or of the credentials.
-    pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let publishes = self.publisher.next_deadline();
-        let deadlines = [
-            publishes,
-            self.request_deadline(),
-            self.principal.expires_at(),
-        ];
-        deadlines.into_iter().flatten().min()
+            .send(&mut self.publisher, self.identity.vhost(), |_| true);
     }
 
     /// Passes new outcomes of publishes, gets and commits to the session.
-    pub(crate) fn dispatch_outcomes(&mut self, session: &mut Session) {
+    pub(super) fn dispatch_outcomes(&mut self, session: &mut impl QueueSession) {
         self.send_held_back();
         for (id, is_settled) in self.publisher.receipts() {
             if let Some(get) = self.pending_gets.remove(&id) {

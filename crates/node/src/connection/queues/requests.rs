@@ -1,26 +1,22 @@
 //! A session's requests to queue leaders: sending them, retrying them after a leader change, timing
 //! them out, and turning responses into replies to the client.
 
+use super::attachment::{ATTACHMENT_SHIFT, Attachment};
 use super::{
-    ATTACHMENT_SHIFT, Attachment, Client, Fence, INTERNAL_REQUEST, PendingGet, PendingQueueRequest,
-    RETRY_DELAY, ResponseAction, Retries,
+    INTERNAL_REQUEST, PendingGet, PendingQueueRequest, QueueClient, RETRY_DELAY, ResponseAction,
+    Retries,
 };
-use crate::auth::proposals::COMMAND_TIMEOUT;
-use crate::auth::proposals::into_refusal_result;
+use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{
     Deliveries, QueueRequest, QueueRequestKind, QueueResponse, SettlementItem, ToQueueLeader,
-    ToSession,
 };
-use std::collections::BTreeMap;
 use tokio::time::Instant;
+use warren_host::{CONNECTION_CHANNEL, Consuming as _, GetDelivery, HostReply, QueueSession};
 use warren_model::command::QueueLocation;
 use warren_model::message::Message;
-use warren_model::{
-    Command, ConsumerOptions, NodeId, QueueId, QueueRef, Refusal, Settlement, ShardId,
-};
-use warren_session::{GetDelivery, Host as _, HostReply, Session};
+use warren_model::{Command, ConsumerOptions, QueueId, QueueRef, Refusal, Settlement, ShardId};
 
 /// The refusal for a queue that exists but is unavailable, in wording that clients recognize from
 /// RabbitMQ.
@@ -31,111 +27,11 @@ const QUEUE_DOWN: &str =
 /// still commit.
 const OUTCOME_UNKNOWN: &str = "timed out waiting for the queue leader; the queue may or may not be purged or deleted; connect to another node to check";
 
-impl Client {
-    /// Sends a fence to every worker that knows this session, and replies once all have processed
-    /// the session's earlier messages. Channel 0 means that the connection is closing.
-    pub(super) fn fence(&mut self, channel: u16, id: u64) {
-        if channel == 0 {
-            self.finish_commits();
-        }
-        self.flush();
-        if channel == 0 && self.has_unfinished_requests() {
-            // Finish the client's requests before acknowledging its close.
-            self.closing_fence = Some(id);
-            return;
-        }
-        let mut pending = BTreeMap::new();
-        for &address in self.publisher.contacted_workers() {
-            if channel == 0 {
-                let _ = self
-                    .handles
-                    .messenger
-                    .send_to_worker(address, ToQueueLeader::SessionGone(self.id));
-            }
-            self.last_internal_request += 1;
-            let message = QueueRequest {
-                session: self.id,
-                id: self.last_internal_request,
-                queue: QueueId::default(),
-                kind: QueueRequestKind::Fence,
-            };
-            if self
-                .handles
-                .messenger
-                .send_to_worker(address, ToQueueLeader::Request(message))
-                .is_ok()
-            {
-                pending.insert(self.last_internal_request, address.node);
-            }
-        }
-        if channel == 0 && self.exclusive {
-            self.exclusive = false;
-            self.last_internal_request += 1;
-            let own = self.last_internal_request;
-            pending.insert(own, self.handles.cluster.id());
-            let (inbox, deleted) = (
-                self.inbox.clone(),
-                self.handles
-                    .clone()
-                    .delete_exclusive(self.id, self.proposals.clone()),
-            );
-            tokio::spawn(async move {
-                // Whatever the result, the client waits no longer than the command timeout.
-                let _ = tokio::time::timeout(COMMAND_TIMEOUT, deleted).await;
-                let _ = inbox.send(InboxMessage::Queue(ToSession::Response {
-                    id: own,
-                    response: QueueResponse::Done,
-                }));
-            });
-        }
-        if pending.is_empty() {
-            let _ = self.inbox.send(InboxMessage::Reply {
-                channel,
-                id,
-                reply: HostReply::Done,
-            });
-        } else {
-            self.fences.push(Fence {
-                pending,
-                channel,
-                id,
-            });
-        }
-    }
-
-    /// Returns whether any request must complete before the connection closes. A client may close
-    /// without waiting for responses, while some requests are held back behind publishes and a new
-    /// leader may reject others for a retry.
-    fn has_unfinished_requests(&self) -> bool {
-        let may_be_retried = |request: &PendingQueueRequest| {
-            request.kind.is_harmful_if_late() && request.kind.consumer().is_none()
-        };
-        !self.held_back.is_empty() || self.pending.values().any(may_be_retried)
-    }
-
-    /// Removes workers that have responded or were lost from all fences, and replies to the fences
-    /// that are complete.
-    pub(super) fn advance_fences(
-        &mut self,
-        session: &mut Session,
-        passed: impl Fn(u64, NodeId) -> bool,
-    ) {
-        for fence in &mut self.fences {
-            fence.pending.retain(|&id, node| !passed(id, *node));
-        }
-        let done: Vec<Fence> = self
-            .fences
-            .extract_if(.., |f| f.pending.is_empty())
-            .collect();
-        for fence in done {
-            session.reply(fence.channel, fence.id, HostReply::Done, self);
-        }
-    }
-
+impl QueueClient {
     /// Handles a queue leader's response.
-    pub(crate) fn handle_response(
+    pub(super) fn handle_response(
         &mut self,
-        session: &mut Session,
+        session: &mut impl QueueSession,
         id: u64,
         response: QueueResponse,
     ) {
@@ -297,7 +193,7 @@ impl Client {
     /// get otherwise.
     pub(super) fn complete_get(
         &mut self,
-        session: &mut Session,
+        session: &mut impl QueueSession,
         get: &PendingGet,
         is_settled: bool,
     ) {
@@ -336,12 +232,12 @@ impl Client {
         messages: u64,
     ) {
         let command = Command::DeleteQueue {
-            vhost: self.vhost.clone(),
+            vhost: self.identity.vhost().to_owned(),
             name,
             only: Some(queue),
             session: self.id,
         };
-        let actor = || self.actor();
+        let actor = || self.identity.actor();
         let proposed = self
             .handles
             .proposer
@@ -423,7 +319,7 @@ impl Client {
             && !self.has_unfinished_requests()
             && let Some(id) = self.closing_fence.take()
         {
-            self.fence(0, id);
+            self.fence(CONNECTION_CHANNEL, id);
         }
     }
 
@@ -561,7 +457,7 @@ impl Client {
     }
 
     /// Refuses requests that have timed out, for example because their leader has lost its quorum.
-    pub(crate) fn refuse_overdue(&mut self, session: &mut Session) {
+    pub(super) fn refuse_overdue(&mut self, session: &mut impl QueueSession) {
         let now = Instant::now();
         let overdue = |a: &PendingQueueRequest| a.can_time_out() && a.deadline <= now;
         let ids: Vec<u64> = self
@@ -578,7 +474,7 @@ impl Client {
         }
     }
 
-    pub(crate) fn retry_request(&mut self, session: &mut Session, id: u64) {
+    pub(super) fn retry_request(&mut self, session: &mut impl QueueSession, id: u64) {
         if self.pending.get(&id).is_none_or(|a| a.to.is_some()) {
             return;
         }

@@ -1,4 +1,4 @@
-//! AMQP 0-9-1 consumers of streams.
+//! Consumers of streams, for the protocols that treat a stream as a queue.
 //!
 //! Each consumer has a task that owns its [`StreamSubscription`] and fetches one batch on demand.
 //! The connection writes that batch as far as the prefetch count and the socket allow, and only
@@ -7,7 +7,7 @@
 //! A batch is [`Evictable`] between iterations. If the node drops it, the consumer fetches its
 //! remaining messages again once it may receive them.
 
-use super::Client;
+use super::QueueClient;
 use crate::alarms::evictable::Evictable;
 use crate::cluster::inbox::{InboxMessage, StreamEvent};
 use crate::cluster::wire::ToSession;
@@ -17,12 +17,12 @@ use crate::streams::output::{Allowance, ReaderOutput};
 use crate::streams::{StreamError, StreamSession, StreamSubscription};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::mpsc;
+use warren_host::{ConsumerDelivery, HostReply, QueueSession};
 use warren_model::message::Message;
 use warren_model::stream::OFFSET;
 use warren_model::{QueueId, QueueRef, Refusal, Subscription};
 use warren_protocol::{Properties, TableBuilder, Value};
 use warren_routing::{STREAM, stream_consumer};
-use warren_session::{ConsumerDelivery, HostReply, Session};
 
 /// A connection's consumers share this many bytes of batches, within the bounds below.
 const BUDGET_BYTES: usize = 4 << 20;
@@ -124,7 +124,7 @@ impl StreamConsumers {
     }
 }
 
-impl Client {
+impl QueueClient {
     pub(super) fn is_stream(&self, queue: QueueRef) -> bool {
         let table = self.handles.cluster.metadata().table().read();
         (table.queue_by_id(queue.id)).is_some_and(|view| view.kind == STREAM)
@@ -144,8 +144,12 @@ impl Client {
             view.ok_or_else(Refusal::queue_deleted)?.name.to_owned()
         };
         let now_ms = self.handles.cluster.clock.now_ms();
-        let (start, filter) =
-            stream_consumer((&self.vhost, &name), subscription, arguments, now_ms)?;
+        let (start, filter) = stream_consumer(
+            (self.identity.vhost(), &name),
+            subscription,
+            arguments,
+            now_ms,
+        )?;
         // Send earlier publishes first, so that the start is resolved after them.
         self.flush();
         let session =
@@ -192,7 +196,7 @@ impl Client {
         Ok(())
     }
 
-    pub(crate) fn handle_stream_event(&mut self, event: StreamEvent) {
+    pub(super) fn handle_stream_event(&mut self, event: StreamEvent) {
         let streams = &mut self.streams;
         match event {
             StreamEvent::Resume => streams.is_resuming = false,
@@ -215,7 +219,7 @@ impl Client {
     /// state of its socket. Returns whether a consumer waits for the node's congestion to end.
     pub(crate) fn deliver_from_streams(
         &mut self,
-        session: &mut Session,
+        session: &mut impl QueueSession,
         output: &mut ReaderOutput,
         is_full: bool,
     ) -> bool {
@@ -239,7 +243,7 @@ impl Client {
     }
 
     /// Lets the ready consumers deliver until the allowance is used up.
-    fn take_turns(&mut self, session: &mut Session, mut allowance: Allowance) {
+    fn take_turns(&mut self, session: &mut impl QueueSession, mut allowance: Allowance) {
         if allowance.bytes == 0 {
             return;
         }
@@ -271,7 +275,7 @@ impl Client {
     /// Delivers from a consumer's batch, and fetches another if it is finished or was evicted.
     fn take_turn(
         &mut self,
-        session: &mut Session,
+        session: &mut impl QueueSession,
         number: u32,
         consumer: &mut StreamConsumer,
         allowance: &mut Allowance,
@@ -303,7 +307,7 @@ impl Client {
 
     fn deliver_to(
         &mut self,
-        session: &mut Session,
+        session: &mut impl QueueSession,
         (number, consumer): (u32, &mut StreamConsumer),
         messages: &mut BatchMessages,
         allowance: &mut Allowance,
@@ -336,7 +340,7 @@ impl Client {
 
     fn write_delivery(
         &mut self,
-        session: &mut Session,
+        session: &mut impl QueueSession,
         consumer: u32,
         offset: u64,
         message: Message<'_>,

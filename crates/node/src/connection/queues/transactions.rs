@@ -5,11 +5,11 @@
 use crate::cluster::inbox::InboxMessage;
 use crate::publish::{PublishTag, Publisher, StagedMessage};
 use std::collections::BTreeMap;
+use warren_host::{CONNECTION_CHANNEL, HostReply};
 use warren_model::{Refusal, mutant};
-use warren_session::HostReply;
 
 /// The tag series for commits, whose sequence is the request id. No channel has this number.
-pub(super) const COMMITS: u16 = 0;
+pub(super) const COMMITS: u16 = CONNECTION_CHANNEL;
 
 #[derive(Default)]
 pub(super) struct Transactions {

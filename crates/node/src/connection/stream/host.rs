@@ -1,5 +1,5 @@
-//! The node's side of a stream protocol session: its login, its permissions, and the operations
-//! that it has started.
+//! The node's side of a stream protocol session: its permissions, and the operations that it
+//! has started.
 //!
 //! An operation that must wait is a future that yields a [`Completion`]. The connection's task
 //! polls these futures itself, so they end with the connection.
@@ -8,33 +8,31 @@ use super::appends::{AppendResult, Appends};
 use super::definitions::Definitions;
 use super::groups::Membership;
 use super::readers::{Delivered, Fetched, Readers};
-use crate::auth::audit::{self, Actor};
-use crate::auth::limits::CountedConnection;
+use crate::auth::audit;
 use crate::auth::permissions::Access;
-use crate::auth::principal::Principal;
 use crate::connection::ConnectionHandles;
-use crate::connection::registry::{ClientProtocol, ConnectionOrigin};
+use crate::connection::identity::ClientIdentity;
+use crate::connection::lease::LeaseWatch;
 use crate::streams::output::Allowance;
 use crate::streams::{StreamAppend, StreamError, StreamSession, super_streams};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use tokio::time::Instant;
+use warren_host::{Identity, NoLease};
 use warren_model::stream::{Amqp10Entry, StreamFilter, StreamStart, SubBatch};
 use warren_model::{Refusal, SessionId};
 use warren_routing::{Publish, Route, STREAM, Table};
 use warren_stream_protocol::{
-    Filter, Host, LoginRefusal, Permission, Phase, PublishedEntry, Reply, Request, Resource,
-    ResponseCode, Session, Start, StreamKey, StreamStats, SubscriptionKey,
+    Filter, Host, Permission, PublishedEntry, Reply, Request, Resource, ResponseCode, Session,
+    Start, StreamKey, StreamStats, SubscriptionKey,
 };
 
 /// The result of an operation.
 pub(super) enum Completion {
-    Login(Result<Principal, String>),
     /// The authorization backend has answered.
     Authorized,
     Appended(u64, AppendResult),
@@ -52,17 +50,10 @@ pub(super) enum Completion {
 pub(super) struct StreamHost {
     pub(super) handles: Arc<ConnectionHandles>,
     pub(super) id: SessionId,
-    peer: SocketAddr,
-    certificate_user: Option<String>,
-    /// The user who has logged in. Until then, it is a user without a name or permissions.
-    pub(super) principal: Principal,
+    pub(super) identity: ClientIdentity,
+    lease: LeaseWatch,
     /// Whether the authorization backend is being asked.
     is_asking: bool,
-    vhost: String,
-    /// This connection's entry in the usage counts, while it is open.
-    usage: Option<CountedConnection>,
-    /// Since when this node has been without its lease.
-    unroutable_since: Option<Instant>,
     /// Opened on first use.
     streams: Option<StreamSession>,
     /// The operations that must finish before the client's Close is answered.
@@ -75,21 +66,13 @@ pub(super) struct StreamHost {
 }
 
 impl StreamHost {
-    pub(super) fn new(
-        handles: Arc<ConnectionHandles>,
-        id: SessionId,
-        origin: &ConnectionOrigin,
-    ) -> Self {
+    pub(super) fn new(identity: ClientIdentity) -> Self {
         Self {
-            handles,
-            id,
-            peer: origin.peer,
-            certificate_user: origin.tls.as_ref().and_then(|tls| tls.user.clone()),
-            principal: Principal::internal(""),
+            handles: identity.handles.clone(),
+            id: identity.id,
+            lease: LeaseWatch::new(identity.handles.cluster.clone()),
+            identity,
             is_asking: false,
-            vhost: String::new(),
-            usage: None,
-            unroutable_since: None,
             streams: None,
             operations: FuturesUnordered::new(),
             appends: Appends::default(),
@@ -100,19 +83,15 @@ impl StreamHost {
         }
     }
 
-    /// Checks the lease and the credentials at the start of an iteration.
+    /// Refreshes the lease and the permissions at the start of an iteration.
     pub(super) fn refresh(&mut self, session: &mut Session, now: Instant) {
-        let is_routable = self.handles.cluster.metadata().may_route();
-        self.unroutable_since = (!is_routable).then(|| self.unroutable_since.unwrap_or(now));
-        if self.principal.expires_at().is_some_and(|at| now >= at) {
-            session.abort("credential expired", self);
-        }
-        self.principal.expire_answers(now);
-        // Its group may soon have another active member.
-        if !self.memberships.is_empty()
-            && let Err(reason) = self.may_look_up()
+        self.lease.refresh();
+        self.identity.expire_answers(now);
+        // A member's group may soon have another active member.
+        if let Err(error) = self.lease.check()
+            && !self.memberships.is_empty()
         {
-            session.abort(&reason, self);
+            session.abort(&error.to_string(), self);
         }
     }
 
@@ -134,7 +113,6 @@ impl StreamHost {
 
     pub(super) fn complete(&mut self, session: &mut Session, completion: Completion) {
         match completion {
-            Completion::Login(result) => self.complete_login(session, result),
             Completion::Authorized => self.is_asking = false,
             Completion::Appended(ticket, result) => {
                 let result = result.map_err(|error| self.code_for(session, &error));
@@ -173,28 +151,6 @@ impl StreamHost {
         }
     }
 
-    fn complete_login(&mut self, session: &mut Session, result: Result<Principal, String>) {
-        let result = result.and_then(|principal| {
-            // An external identity is a different user than the internal one with its name.
-            if session.phase() != Phase::Login
-                && principal.name() == session.user()
-                && principal.is_internal() != self.principal.is_internal()
-            {
-                return Err(
-                    "a renewal cannot switch between an internal and an external user".into(),
-                );
-            }
-            let name = principal.name().to_owned();
-            // The session refuses a renewal for another user.
-            if session.phase() == Phase::Login || name == session.user() {
-                self.principal = principal;
-            }
-            Ok(name)
-        });
-        let code = ResponseCode::AuthenticationFailed;
-        session.complete_login(result.map_err(|reason| LoginRefusal { code, reason }), self);
-    }
-
     /// Returns the code for a failed operation. If the outcome is unknown, the connection ends.
     fn code_for(&mut self, session: &mut Session, error: &StreamError) -> ResponseCode {
         match error {
@@ -211,7 +167,7 @@ impl StreamHost {
     /// Delivers fetched entries until the output has `output_max` bytes. Returns the number of
     /// messages.
     pub(super) fn deliver(&mut self, session: &mut Session, allowance: Allowance) -> Delivered {
-        let has_lease = self.unroutable_since.is_none();
+        let has_lease = self.lease.is_held();
         let may_receive = |key| has_lease || !self.memberships.contains_key(&key);
         self.readers
             .deliver(session, (allowance, &self.handles.alarms), may_receive)
@@ -220,38 +176,6 @@ impl StreamHost {
     /// Returns whether every operation has finished.
     pub(super) fn is_idle(&self) -> bool {
         self.operations.is_empty() && self.appends.is_empty()
-    }
-
-    pub(super) fn release_usage(&mut self) {
-        if let Some(used) = self.usage.take() {
-            self.handles.access.usage.close(used);
-            self.handles.access.usage_changed();
-        }
-    }
-
-    pub(super) fn user_deleted(&mut self, session: &mut Session) {
-        if self.principal.is_internal() {
-            session.abort(&format!("user '{}' is deleted", session.user()), self);
-        }
-    }
-
-    pub(super) fn vhost_deleted(&mut self, session: &mut Session) {
-        session.abort(&format!("vhost '{}' is deleted", session.vhost()), self);
-    }
-
-    /// Handles a routing table snapshot, which reports no events.
-    pub(super) fn table_replaced(&mut self, session: &mut Session) {
-        let (has_user, has_vhost) = self.with_table(|table| {
-            let has_user = table.user(session.user()).is_some();
-            (has_user, table.vhost_exists(session.vhost()))
-        });
-        if !has_user && session.login_result().is_some() {
-            self.user_deleted(session);
-        }
-        if !has_vhost && session.phase() == Phase::Running {
-            self.vhost_deleted(session);
-        }
-        self.update_roles(session);
     }
 
     pub(super) fn start(&self, operation: impl Future<Output = Completion> + Send + 'static) {
@@ -266,48 +190,20 @@ impl StreamHost {
         read(&self.handles.cluster.metadata().table().read())
     }
 
-    fn actor(&self) -> Actor {
-        Actor {
-            user: self.principal.name().to_owned(),
-            peer: self.peer.to_string(),
-            via: ClientProtocol::Stream.audit_name(),
-        }
-    }
-
-    /// Runs a login. For a renewal, it also learns the new permissions on what the connection uses,
-    /// because the session reviews them at once.
-    fn start_login(&self, login: impl Future<Output = Result<Principal, String>> + Send + 'static) {
-        let (cluster, vhost) = (self.handles.cluster.clone(), self.vhost.clone());
-        let (streams, is_renewal) = (self.watched.clone(), self.usage.is_some());
-        let login = async move {
-            let principal = login.await?;
-            let review = || {
-                let table = cluster.metadata().table().read();
-                for stream in streams.iter().filter_map(|key| table.queue_by_id(key.id)) {
-                    principal.allows(&table, &vhost, Access::Read, "queue", stream.name);
-                    principal.allows(&table, &vhost, Access::Write, "queue", stream.name);
-                }
-                principal.check_vhost(&table, &vhost)
-            };
-            if is_renewal {
-                principal
-                    .decide(review)
-                    .await
-                    .map_err(|refusal| refusal.text)?;
-            }
-            Ok(principal)
-        };
-        self.start(login.map(Completion::Login));
-    }
-
     fn check(&self, resource: Resource<'_>) -> Result<(), Refusal> {
         self.with_table(|table| {
             let (kind, name, permission) = match resource {
-                Resource::Vhost(vhost) => return self.principal.check_vhost(table, vhost),
+                Resource::Vhost(vhost) => {
+                    return self.identity.principal().check_vhost(table, vhost);
+                }
                 Resource::Stream(name, permission) => ("queue", name, permission),
                 Resource::SuperStream(name, permission) => ("exchange", name, permission),
             };
-            let may = |access| self.principal.check(table, &self.vhost, access, kind, name);
+            let may = |access| {
+                self.identity
+                    .principal()
+                    .check(table, self.identity.vhost(), access, kind, name)
+            };
             match permission {
                 Permission::Read => may(Access::Read),
                 Permission::Write => may(Access::Write),
@@ -331,70 +227,37 @@ impl StreamHost {
     {
         let changed = change(Definitions {
             proposer: self.handles.proposer.clone(),
-            principal: self.principal.clone(),
-            actor: self.actor(),
-            vhost: self.vhost.clone(),
+            principal: self.identity.principal().clone(),
+            actor: self.identity.actor(),
+            vhost: self.identity.vhost().to_owned(),
         });
         self.start(changed.map(move |result| Completion::Defined(ticket, result)));
     }
 }
 
 impl Host for StreamHost {
+    fn identity(&mut self) -> &mut impl Identity {
+        &mut self.identity
+    }
+
     fn now_ms(&self) -> u64 {
         self.handles.cluster.local.started.elapsed().as_millis() as u64
     }
 
-    fn authenticate(&mut self, user: &[u8], password: &[u8]) {
-        let (access, peer) = (self.handles.access.clone(), self.peer.ip());
-        let (user, password) = (user.to_vec(), password.to_vec());
-        let mut login = Box::pin(async move {
-            let result = access.authenticate(&user, &password, peer).await;
-            result.map_err(|error| error.to_string())
-        });
-        // The first poll counts a guess, even if the client disconnects immediately.
-        match login.as_mut().now_or_never() {
-            Some(result) => self.start_login(std::future::ready(result)),
-            None => self.start_login(login),
-        }
-    }
-
-    fn certificate_user(&self) -> Option<String> {
-        let may_log_in = |user: &String| self.handles.access.admit(user, self.peer.ip()).is_ok();
-        self.certificate_user.clone().filter(may_log_in)
-    }
-
-    fn authenticate_external(&mut self, user: &str) {
-        let (access, peer, user) = (self.handles.access.clone(), self.peer.ip(), user.to_owned());
-        self.start_login(async move {
-            let result = access.authenticate_certificate(&user, peer).await;
-            result.map_err(|error| error.to_string())
-        });
-    }
-
-    fn open_vhost(&mut self, vhost: &str) -> Result<(), String> {
-        let admitted = self.handles.admit(&self.principal, &self.actor(), vhost);
-        self.usage = admitted.map_err(|refusal| refusal.text)?;
-        self.vhost = vhost.to_owned();
-        Ok(())
-    }
-
-    fn may_look_up(&mut self) -> Result<bool, String> {
-        match self.unroutable_since {
-            None => Ok(true),
-            Some(since) if since.elapsed() < self.handles.cluster.settings().unroutable_wait => Ok(false),
-            Some(_) => Err("this node has lost contact with the majority of the cluster; connect to another node".to_owned()),
-        }
+    fn may_look_up(&mut self) -> Result<bool, NoLease> {
+        self.lease.check()
     }
 
     fn knows_permissions(&mut self, resources: &[Resource<'_>]) -> bool {
-        if self.principal.asks_backend() && !self.is_asking {
+        if self.identity.principal().asks_backend() && !self.is_asking {
             resources
                 .iter()
                 .for_each(|resource| drop(self.check(*resource)));
-            self.is_asking = self.principal.has_open_questions();
+            self.is_asking = self.identity.principal().has_open_questions();
             if self.is_asking {
                 self.start(
-                    self.principal
+                    self.identity
+                        .principal()
                         .ask_open_questions()
                         .map(|()| Completion::Authorized),
                 );
@@ -415,10 +278,16 @@ impl Host for StreamHost {
                 Permission::Write => "queue.write",
                 Permission::ReadOrWrite => return Err(ResponseCode::AccessRefused),
             };
-            audit::change_refused(&self.actor(), action, &self.vhost, name, &refusal.text);
+            audit::change_refused(
+                &self.identity.actor(),
+                action,
+                self.identity.vhost(),
+                name,
+                &refusal.text,
+            );
             return Err(ResponseCode::AccessRefused);
         }
-        let found = self.handles.streams.find(&self.vhost, name);
+        let found = self.handles.streams.find(self.identity.vhost(), name);
         found.map_err(|_| ResponseCode::StreamNotFound)
     }
 
@@ -431,7 +300,7 @@ impl Host for StreamHost {
 
     fn partitions(&self, super_stream: &str) -> Result<Vec<String>, ResponseCode> {
         self.with_table(|table| {
-            let partitions = super_streams::partitions(table, &self.vhost, super_stream);
+            let partitions = super_streams::partitions(table, self.identity.vhost(), super_stream);
             let partitions = partitions.ok_or(ResponseCode::StreamNotFound)?;
             Ok(partitions
                 .iter()
@@ -442,7 +311,7 @@ impl Host for StreamHost {
 
     fn route(&self, super_stream: &str, key: &str) -> Result<Vec<String>, ResponseCode> {
         let publish = Publish {
-            vhost: &self.vhost,
+            vhost: self.identity.vhost(),
             exchange: super_stream.as_bytes(),
             routing_keys: &[key.as_bytes()],
             properties: &[],

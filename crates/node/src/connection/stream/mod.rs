@@ -1,8 +1,8 @@
-//! The task that serves one connection of the stream protocol.
+//! The adapter for the stream protocol, which runs a [`Session`] on the [`driver`].
 //!
-//! Each iteration waits for the socket, the inbox, the timer or the completion of an operation. It
-//! passes the input to the session, which calls the [`host`], and then delivers what the
-//! [`readers`] have fetched.
+//! Each iteration passes the completed operations and the input to the session, which calls the
+//! [`host`], and then delivers the entries that the [`readers`] have fetched. Reading stops when the
+//! read buffer is full.
 //!
 //! Invariants:
 //! - Memory is bounded: the session limits unconfirmed bytes and pending requests, the batches of
@@ -18,33 +18,31 @@ mod readers;
 mod status;
 
 use super::ConnectionHandles;
-use super::driver::lifecycle::{CLOSE_TIMEOUT, Lifecycle, LoopEnd, SessionView, Stage};
-use super::driver::lingering_close::lingering_close;
 use super::driver::output::WRITE_HIGH;
-use super::driver::socket::{ClientSocket, READ_MAX, Readiness};
-use super::events::ConnectionReporter;
-use super::registry::{ClientProtocol, ConnectionOrigin};
+use super::driver::socket::{ClientSocket, READ_MAX};
+use super::driver::{self, BLOCKED_RETRY_DELAY, Profile, Protocol, Wakeup};
+use super::events::ConnectionEvents;
+use super::identity::ClientIdentity;
+use super::registry::{ConnectionInfo, ConnectionOrigin};
+use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::inbox::InboxMessage;
+use crate::cluster::rpc::ConnectionDetail;
+use crate::stats::connection::ConnectionStatus;
 use crate::stats::meter::Meter;
+use crate::stats::protocol::ClientProtocol;
 use crate::streams::output::ReaderOutput;
 use host::{Completion, StreamHost};
-use std::future::poll_fn;
-use std::io;
 use std::sync::Arc;
-use std::task::Poll;
+use std::task::Context;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::mpsc;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
-use warren_session::{CloseCause, MessageCounts};
-use warren_stream_protocol::{Config, Host as _, Phase, Session, Stall};
+use warren_host::{LoginError, MessageCounts, ProtocolSession as _};
+use warren_stream_protocol::{Config, Host as _, Phase, ResponseCode, Session, Stall};
 
-/// Delay before a blocked frame is retried.
-const BLOCKED_RETRY_DELAY: Duration = Duration::from_millis(10);
 /// How often a connection with group members checks this node's lease.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum inbox messages per iteration.
-const BATCH_MAX: usize = 64;
 
 /// The settings of one listener for the stream protocol.
 #[derive(Clone, Debug)]
@@ -68,68 +66,19 @@ impl Default for StreamListener {
 }
 
 /// Serves one accepted connection until it ends.
-pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
+pub(crate) fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     handles: Arc<ConnectionHandles>,
     stream: S,
     origin: ConnectionOrigin,
     listener: &StreamListener,
-) {
-    if let Some(stream) = run_session(handles, stream, origin, listener).await {
-        lingering_close(stream, CLOSE_TIMEOUT).await;
-    }
-}
-
-/// Runs the connection's session. Returns the stream if the client may still need to read the final
-/// output.
-async fn run_session<S: AsyncRead + AsyncWrite + Unpin>(
-    handles: Arc<ConnectionHandles>,
-    stream: S,
-    origin: ConnectionOrigin,
-    listener: &StreamListener,
-) -> Option<S> {
-    let session = Session::new(session_config(&handles, &origin, listener));
-    let (lifecycle, inbox) = Lifecycle::start(handles.clone(), ClientProtocol::Stream, origin);
-    let killed = lifecycle.killed();
-    let mut connection = Connection {
-        host: StreamHost::new(handles.clone(), lifecycle.id, &lifecycle.origin),
-        reader_output: ReaderOutput::new(handles.streams.clone()),
-        handles,
-        socket: ClientSocket::new(stream),
-        lifecycle,
-        session,
-        inbox,
+) -> impl Future<Output = ()> {
+    driver::serve(handles, stream, origin, |identity, origin| StreamProtocol {
+        session: Session::new(session_config(&identity.handles, origin, listener)),
+        events: ConnectionEvents::new(identity.handles.clone(), identity.id),
+        host: StreamHost::new(identity),
+        completions: Vec::new(),
         counts: Meter::default(),
-        events: ConnectionReporter::default(),
-    };
-    let end = tokio::select! {
-        biased;
-        end = killed => end,
-        end = connection.run() => end,
-    };
-    (connection.events).end(&connection.handles, connection.lifecycle.id);
-    let is_finished = connection.is_finished();
-    let Connection {
-        socket,
-        mut lifecycle,
-        mut session,
-        mut host,
-        ..
-    } = connection;
-    let close = session.close_cause().map(|cause| match cause.by_client {
-        true => CloseCause::by_client(cause.code, &cause.reason),
-        false => CloseCause::by_server(cause.code, &cause.reason),
-    });
-    lifecycle.withdraw();
-    let stage = view(&session).stage;
-    // This makes the session's members leave their groups.
-    session.abort("", &mut host);
-    host.release_usage();
-    let last_view = SessionView {
-        stage,
-        ..view(&session)
-    };
-    lifecycle.finish(&last_view, close, end);
-    is_finished.then(|| socket.into_stream())
+    })
 }
 
 fn session_config(
@@ -163,242 +112,161 @@ fn session_config(
         frame_max: listener.frame_max,
         heartbeat_s: limits.heartbeat_s,
         message_max: limits.message_max,
+        certificate_user: origin.certificate_user(),
     }
 }
 
-fn view(session: &Session) -> SessionView<'_> {
-    let login = session.login_result();
-    SessionView {
-        stage: match session.phase() {
-            Phase::Connected => Stage::Connected,
-            Phase::Authenticating | Phase::Tuning | Phase::Opening => Stage::Handshake,
-            Phase::Login => Stage::Login,
-            Phase::Running => Stage::Running,
-            Phase::Ending => Stage::Ending,
-            Phase::Closing => Stage::Closing,
-            Phase::Closed => Stage::Closed,
-        },
-        user: session.user(),
-        vhost: session.vhost(),
-        client: session.client(),
-        mechanism: session.mechanism(),
-        login_succeeded: login.map(|result| result.is_ok()),
-        refused_login: login.and_then(Result::err),
-    }
-}
-
-struct Connection<S> {
-    handles: Arc<ConnectionHandles>,
-    socket: ClientSocket<S>,
-    lifecycle: Lifecycle,
+struct StreamProtocol {
     session: Session,
     host: StreamHost,
-    reader_output: ReaderOutput,
-    inbox: mpsc::UnboundedReceiver<InboxMessage>,
+    /// The results of the operations that have finished since the last iteration.
+    completions: Vec<Completion>,
     counts: Meter<MessageCounts>,
-    events: ConnectionReporter,
+    events: ConnectionEvents,
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Runs the event loop and returns the event that ended it.
-    async fn run(&mut self) -> LoopEnd {
-        let (mut messages, mut completions) = (Vec::new(), Vec::new());
-        loop {
-            let ready = match self.wait(&mut messages, &mut completions).await {
-                Ok(ready) => ready,
-                Err(error) => return LoopEnd::Io(error),
-            };
-            let now = Instant::now();
-            self.socket.tick(now);
-            self.counts.tick(now);
-            self.host.refresh(&mut self.session, now);
-            for message in messages.drain(..) {
-                self.handle_message(message);
-            }
-            for completion in completions.drain(..) {
-                self.host.complete(&mut self.session, completion);
-            }
-            if self.socket.has_room_for_responses(self.session.out()) {
-                let used = self.session.input(self.socket.input(), &mut self.host);
-                self.socket.consume(used);
-            }
-            self.deliver(now);
-            if ready.timer {
-                self.session.check_deadlines(&mut self.host);
-            }
-            if self.session.phase() == Phase::Ending && self.host.is_idle() {
-                self.session.finish();
-            }
-            self.release_idle_buffers(now);
-            self.report(now);
-            if let Some(reason) = (self.reader_output).check_stall(now, self.socket.sent_bytes()) {
-                return LoopEnd::Aborted(reason);
-            }
-            if ready.timer
-                && let Some(reason) = self.check_timeouts()
-            {
-                return LoopEnd::Aborted(reason);
-            }
-            if self.is_finished() {
-                return LoopEnd::Finished;
-            }
-            if self.socket.is_at_eof() && !self.can_continue() {
-                return LoopEnd::Eof;
-            }
-        }
+impl Protocol for StreamProtocol {
+    type Session = Session;
+    const PROFILE: &'static Profile = &Profile {
+        protocol: ClientProtocol::Stream,
+        login: LoginProtocol::Stream,
+        log_name: "stream",
+        close_request: "a Close frame",
+        close_response: "the response to Close",
+        success_code: ResponseCode::Ok as u16,
+        forced_code: 0,
+    };
+
+    fn parts(&mut self) -> (&mut Session, &mut ClientIdentity) {
+        (&mut self.session, &mut self.host.identity)
     }
 
-    /// Writes pending output and waits for the next event.
-    async fn wait(
-        &mut self,
-        messages: &mut Vec<InboxMessage>,
-        completions: &mut Vec<Completion>,
-    ) -> io::Result<Readiness> {
-        let (wants_input, can_continue) = (self.wants_input(), self.can_continue());
-        let is_output_awaited = !self.socket.client_is_reading(self.session.out())
-            || self.session.phase() == Phase::Closed
-            || self.reader_output.awaits_empty_output();
-        self.socket.set_deadline(self.next_deadline());
-        if can_continue {
-            tokio::task::yield_now().await;
-        }
-        poll_fn(|cx| {
-            let ready = self.socket.poll(self.session.out(), wants_input, cx)?;
-            // Writing does not end the wait.
-            self.reader_output
-                .record_remaining(self.session.out().len());
-            if self.socket.is_full() {
-                self.report_memory();
-            }
-            let _ = self.inbox.poll_recv_many(cx, messages, BATCH_MAX);
-            self.host.poll_completions(completions, cx);
-            let has_events = !messages.is_empty() || !completions.is_empty();
-            let has_room = ready.caught_up || (ready.drained && is_output_awaited);
-            if ready.input || ready.timer || has_events || has_room || can_continue {
-                Poll::Ready(Ok(ready))
-            } else {
-                Poll::Pending
-            }
-        })
-        .await
+    fn input_max(&self) -> Option<usize> {
+        Some(self.session.frame_limit() + READ_MAX)
     }
 
-    /// Returns whether the session paused its input only to let other tasks run.
-    fn can_continue(&mut self) -> bool {
+    fn is_blocked(&self) -> bool {
+        self.session.stall() == Some(Stall::Blocked)
+    }
+
+    fn has_yielded(&self) -> bool {
         self.session.stall() == Some(Stall::Yielded)
-            && self.socket.has_room_for_responses(self.session.out())
     }
 
-    fn wants_input(&mut self) -> bool {
-        let input_max = self.session.frame_limit() + READ_MAX;
-        let is_blocked = self.session.stall() == Some(Stall::Blocked);
-        let input_max = self.lifecycle.memory.input_max(input_max, is_blocked);
-        self.socket.has_room(self.session.out(), input_max)
+    fn deadline(&self) -> Option<Instant> {
+        let until = |at_ms: u64| Duration::from_millis(at_ms.saturating_sub(self.host.now_ms()));
+        let delays = [
+            self.is_blocked().then_some(BLOCKED_RETRY_DELAY),
+            (!self.host.memberships.is_empty()).then_some(LEASE_CHECK_INTERVAL),
+            self.session.next_deadline_ms().map(until),
+        ];
+        let delay = delays.into_iter().flatten().min()?;
+        Some(Instant::now() + delay)
     }
 
-    fn is_finished(&mut self) -> bool {
-        self.session.phase() == Phase::Closed && self.socket.pending(self.session.out()) == 0
+    fn awaits_empty_output(&self, output: &ReaderOutput) -> bool {
+        output.awaits_empty_output()
     }
 
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "the other messages concern AMQP sessions, or the host's stream session"
-    )]
-    fn handle_message(&mut self, message: InboxMessage) {
-        match message {
-            InboxMessage::Describe(detail, reply) => self.describe(detail, reply),
-            InboxMessage::Close(reason) => self.session.abort(&reason, &mut self.host),
-            InboxMessage::ConsumerGroupChanged => self.host.update_roles(&mut self.session),
-            InboxMessage::UserDeleted(user) if user == self.session.user() => {
-                self.host.user_deleted(&mut self.session)
-            }
-            InboxMessage::VhostDeleted(vhost) if vhost == self.session.vhost() => {
-                self.host.vhost_deleted(&mut self.session)
-            }
-            InboxMessage::TableReplaced => self.host.table_replaced(&mut self.session),
-            _ => {}
+    fn poll_operations(&mut self, cx: &mut Context<'_>) -> bool {
+        self.host.poll_completions(&mut self.completions, cx);
+        !self.completions.is_empty()
+    }
+
+    fn tick(&mut self, now: Instant, _: usize) {
+        self.counts.tick(now);
+    }
+
+    fn begin_iteration(&mut self, now: Instant, _: bool) {
+        self.host.refresh(&mut self.session, now);
+        self.events.follow_bindings(false);
+    }
+
+    fn handle_message<S>(&mut self, message: InboxMessage, _: &mut ClientSocket<S>) {
+        // A snapshot of the routing table reports no events.
+        if let InboxMessage::ConsumerGroupChanged | InboxMessage::TableReplaced = message {
+            self.host.update_roles(&mut self.session);
+        }
+    }
+
+    fn process<S>(&mut self, socket: &mut ClientSocket<S>, _: Wakeup) {
+        for completion in self.completions.drain(..) {
+            self.host.complete(&mut self.session, completion);
+        }
+        if socket.has_room_for_responses(self.session.out()) {
+            let used = self.session.input(socket.input(), &mut self.host);
+            socket.consume(used);
         }
     }
 
     /// Delivers chunks until the client has enough output to read.
-    fn deliver(&mut self, now: Instant) {
-        let before = self.session.out().len();
-        let pending = self.socket.pending(self.session.out());
-        let room = WRITE_HIGH.saturating_sub(pending);
-        let allowance = self.reader_output.allowance(self.socket.is_full(), room);
+    fn deliver_from_streams<S>(
+        &mut self,
+        socket: &ClientSocket<S>,
+        output: &mut ReaderOutput,
+    ) -> bool {
+        let room = WRITE_HIGH.saturating_sub(socket.pending(self.session.out()));
+        let allowance = output.allowance(socket.is_full(), room);
         let delivered = self.host.deliver(&mut self.session, allowance);
-        self.reader_output.set_waiting(delivered.is_waiting, now);
         self.counts.total.deliver_no_ack += delivered.messages;
-        let after = self.session.out().len();
-        if after > before {
-            self.reader_output.record_written(after);
-            self.socket.record_deliveries(after - before);
-        }
+        delivered.is_waiting
     }
 
-    fn release_idle_buffers(&mut self, now: Instant) {
-        let bytes = self.socket.buffer_bytes(self.session.out());
-        if (self.lifecycle.memory).should_release(now, bytes, self.socket.transferred_bytes()) {
-            self.socket.shrink_buffers(self.session.out());
+    fn end_iteration(&mut self, wakeup: Wakeup) {
+        if wakeup.is_timer {
+            self.session.check_deadlines(&mut self.host);
         }
-    }
-
-    /// Updates the node's view of the connection. This precedes the write of the output, so that a
-    /// client that has seen its connection open or close finds the same in the admin API.
-    fn report(&mut self, now: Instant) {
-        let view = view(&self.session);
-        let is_new = self.lifecycle.track(&view);
-        if is_new {
-            let negotiated = self.negotiated();
-            self.lifecycle.open(&view, negotiated);
-        }
-        (self.events).follow_bindings(&self.handles, self.lifecycle.id, is_new);
-        if self.session.phase() != Phase::Running {
-            self.host.release_usage();
+        if self.session.phase() == Phase::Ending && self.host.is_idle() {
+            self.session.finish();
         }
         (self.counts.total.publish, self.counts.total.confirm) = self.session.publish_totals();
-        self.lifecycle.report_counts(self.counts.total, now);
-        self.socket.report_traffic(&self.handles.registry);
-        self.report_memory();
     }
 
-    fn report_memory(&mut self) {
-        let memory = self.socket.memory(self.session.out());
-        self.lifecycle.memory.report(memory);
+    fn complete_login(&mut self, result: Result<(), LoginError>) {
+        self.session.complete_login(result, &mut self.host);
     }
 
-    fn next_deadline(&self) -> Instant {
-        self.lifecycle.deadline().unwrap_or_else(|| {
-            let after = |delay| Instant::now() + delay;
-            let is_blocked = self.session.stall() == Some(Stall::Blocked);
-            let update_ms = self.session.next_deadline_ms();
-            let deadlines = [
-                is_blocked.then(|| after(BLOCKED_RETRY_DELAY)),
-                (!self.host.memberships.is_empty()).then(|| after(LEASE_CHECK_INTERVAL)),
-                update_ms
-                    .map(|at| after(Duration::from_millis(at.saturating_sub(self.host.now_ms())))),
-                self.host.principal.expires_at(),
-                self.reader_output.deadline(),
-                self.lifecycle.memory.deadline(),
-            ];
-            let heartbeat = self.socket.heartbeat_deadline(self.session.heartbeat_s());
-            deadlines
-                .into_iter()
-                .flatten()
-                .fold(heartbeat, Instant::min)
-        })
-    }
-
-    /// Sends heartbeats and enforces timeouts. Returns a reason if the connection must end.
-    fn check_timeouts(&mut self) -> Option<String> {
-        let (wants_input, heartbeat_s) = (self.wants_input(), self.session.heartbeat_s());
-        if self.session.phase() != Phase::Running {
-            return self.lifecycle.check_timeout(wants_input);
+    fn negotiated(&self) -> ConnectionInfo {
+        ConnectionInfo {
+            client_properties: status::field_table(self.session.client_properties()),
+            frame_max: self.session.frame_limit() as u32,
+            ..ConnectionInfo::default()
         }
-        let is_due = (self.socket).check_heartbeats(self.session.out(), heartbeat_s, wants_input);
-        if is_due == Ok(true) {
-            self.session.heartbeat();
+    }
+
+    fn opened(&mut self) {
+        self.events.enable();
+        self.events.follow_bindings(true);
+    }
+
+    fn close(&mut self, reason: &str) {
+        self.session.abort(reason, &mut self.host);
+    }
+
+    fn disconnect(&mut self) {
+        self.events.end();
+        self.session.disconnect(&mut self.host);
+        self.host.identity.release_usage();
+    }
+
+    fn describe(
+        &mut self,
+        mut status: ConnectionStatus,
+        _: Duration,
+        detail: ConnectionDetail,
+        reply: oneshot::Sender<ConnectionStatus>,
+    ) {
+        status.stats = self.counts.stats(Instant::now());
+        status.publisher_count = self.session.publishers().count() as u64;
+        status.consumer_count = self.session.subscriptions().count() as u64;
+        if detail == ConnectionDetail::Consumers {
+            self.describe_clients(status, reply);
+        } else {
+            drop(reply.send(status));
         }
-        is_due.err()
+    }
+
+    fn counts(&self) -> MessageCounts {
+        self.counts.total
     }
 }

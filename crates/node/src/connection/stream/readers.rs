@@ -14,6 +14,7 @@ use futures::{FutureExt as _, StreamExt as _};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use warren_host::ProtocolSession as _;
 use warren_model::stream::{StreamEntry, StreamPayload};
 use warren_stream_protocol::{
     ChunkOrigin, DeliveredChunk, Session, StoredEntry, StoredPayload, SubBatch, SubscriptionKey,

@@ -1,48 +1,26 @@
 //! Describes a stream protocol connection for the admin API.
 
-use super::{Connection, view};
-use crate::cluster::rpc::ConnectionDetail;
-use crate::connection::registry::ConnectionInfo;
+use super::StreamProtocol;
 use crate::stats::connection::{
     ConnectionStatus, ConsumerInfo, StreamConsumerInfo, StreamPublisherInfo,
 };
 use futures::future::join_all;
 use std::time::Duration;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use warren_protocol::{OwnedValue, TableBuilder};
-use warren_stream_protocol::{Pairs, Stall, Subscription};
+use warren_stream_protocol::{Pairs, Subscription};
 
 /// How long a status waits for the ends of the streams. The admin API waits somewhat longer.
 const LAG_TIMEOUT: Duration = Duration::from_millis(300);
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
-    /// Returns the details of the handshake that only this protocol's session knows.
-    pub(super) fn negotiated(&self) -> ConnectionInfo {
-        ConnectionInfo {
-            is_external_user: !self.host.principal.is_internal(),
-            client_properties: field_table(self.session.client_properties()),
-            frame_max: self.session.frame_limit() as u32,
-            heartbeat_s: self.session.heartbeat_s(),
-            ..ConnectionInfo::default()
-        }
-    }
-
-    /// Sends the connection's status, unless the requester has timed out.
-    pub(super) fn describe(
+impl StreamProtocol {
+    /// Adds the publishers and subscriptions to `status`, and sends it.
+    pub(super) fn describe_clients(
         &mut self,
-        detail: ConnectionDetail,
+        mut status: ConnectionStatus,
         reply: oneshot::Sender<ConnectionStatus>,
     ) {
-        let now = Instant::now();
-        let (mut status, _) = self.socket.status(self.session.out(), now);
-        let is_blocked = self.session.stall() == Some(Stall::Blocked);
-        status.state = view(&self.session).stage.state(is_blocked).to_owned();
-        status.stats = self.counts.stats(now);
-        if detail != ConnectionDetail::Consumers {
-            return drop(reply.send(status));
-        }
         let publishers = self
             .session
             .publishers()
@@ -106,7 +84,7 @@ fn stream_consumer_info(subscription: &Subscription, next_offset: u64) -> Stream
 }
 
 /// Converts properties to raw field table entries, without those whose keys a table cannot hold.
-fn field_table(properties: &Pairs) -> Vec<u8> {
+pub(super) fn field_table(properties: &Pairs) -> Vec<u8> {
     let mut table = TableBuilder::new();
     for (key, value) in properties.iter().filter(|(key, _)| key.len() <= 255) {
         table.put(key, &OwnedValue::LongStr(value.clone().into_bytes()));

@@ -9,11 +9,11 @@
 //! Cost: one round trip to those nodes, in parallel. Other declares do not wait. A node that fails
 //! the check is asked again periodically, until it serves or is marked down.
 
-use super::Client;
 use crate::cluster::Cluster;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::AdminRequest;
 use crate::connection::ConnectionHandles;
+use crate::connection::identity::ClientIdentity;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::de::IgnoredAny;
@@ -21,10 +21,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use warren_host::HostReply;
 use warren_model::command::Destination;
 use warren_model::{FeatureLevel, Incarnation, NodeId};
 use warren_routing::Dependencies;
-use warren_session::HostReply;
 
 /// How long after a node is marked down the queues that lost their consumers may be deleted.
 const AUTO_DELETE_DELAY: Duration = Duration::from_secs(1);
@@ -66,15 +66,15 @@ impl SuspectedPeers {
     }
 }
 
-impl Client {
+impl ClientIdentity {
     pub(super) fn dependencies(&self, object: &Destination) -> Dependencies {
-        dependencies(&self.handles.cluster, &self.vhost, object)
+        dependencies(&self.handles.cluster, self.vhost(), object)
     }
 
     /// Replies to the session once no failure that has already happened can delete the object.
-    pub(super) fn await_cleanup(&self, channel: u16, id: u64, object: Destination) {
+    pub(in crate::connection) fn await_cleanup(&self, channel: u16, id: u64, object: Destination) {
         let (handles, inbox) = (self.handles.clone(), self.inbox.clone());
-        let vhost = self.vhost.clone();
+        let vhost = self.vhost().to_owned();
         tokio::spawn(async move {
             wait_for_cleanup(&handles, &vhost, &object).await;
             let reply = HostReply::Done;

@@ -5,31 +5,31 @@
 //! clients treat the resulting 405 as fatal. The refusal is therefore delayed until the owner's
 //! node shows a sign of life or the queue is deleted.
 
-use super::Client;
 use super::cleanup::{mark_down_timeout, wait_for_cleanup};
 use crate::cluster::Cluster;
 use crate::cluster::inbox::InboxMessage;
+use crate::connection::identity::ClientIdentity;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
+use warren_host::HostReply;
 use warren_model::command::Destination;
 use warren_model::{NodeId, QueueId};
-use warren_session::HostReply;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl Client {
+impl ClientIdentity {
     /// Returns the queue's id and its owner's node if it is exclusive to a connection on another
     /// node.
     pub(super) fn remote_lock(&self, name: &str) -> Option<(QueueId, NodeId)> {
         let table = self.handles.cluster.metadata().table().read();
-        let queue = table.queue(&self.vhost, name)?;
+        let queue = table.queue(self.vhost(), name)?;
         let owner = queue.exclusive?.node;
         (owner != self.handles.cluster.id()).then_some((queue.id, owner))
     }
 
     /// Replies to the session once it is known whether the queue stays locked.
-    pub(super) fn await_lock(&self, channel: u16, id: u64, name: &str) {
-        let (vhost, object) = (self.vhost.clone(), Destination::Queue(name.to_owned()));
+    pub(in crate::connection) fn await_lock(&self, channel: u16, id: u64, name: &str) {
+        let (vhost, object) = (self.vhost().to_owned(), Destination::Queue(name.to_owned()));
         let (handles, inbox, lock) = (
             self.handles.clone(),
             self.inbox.clone(),

@@ -1,7 +1,7 @@
 //! Deletes the exclusive queues of ended sessions.
 
-use super::ConnectionHandles;
 use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::connection::ConnectionHandles;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

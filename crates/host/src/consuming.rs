@@ -1,0 +1,147 @@
+//! Consumers and their deliveries, in both directions: a session calls [`Consuming`], and its host
+//! calls [`ConsumerSession`].
+//!
+//! A consumer is identified by a number that is unique within its session. *Credit* is a window in
+//! bytes per consumer. *Prefetch permits* implement a limit that consumers of several queues share.
+
+use crate::Host;
+use std::collections::BTreeMap;
+use warren_model::message::Message;
+use warren_model::{QueueId, Refusal, Settlement};
+
+/// Connects a session's consumers to their queues. [`crate::HostRequest::Consume`] starts one.
+pub trait Consuming {
+    /// Settles the message at `position` that was delivered to `consumer`.
+    fn settle(&mut self, consumer: u32, position: u64, settlement: Settlement);
+    /// Allows the queue leader to send `bytes` more bytes to the consumer.
+    fn credit(&mut self, consumer: u32, bytes: u32);
+    /// Grants the consumer `count` permits under the channel-wide prefetch limit.
+    fn grant(&mut self, consumer: u32, count: u32);
+    /// Sets whether deliveries to the consumer require prefetch permits.
+    fn set_needs_permits(&mut self, consumer: u32, needs_permits: bool);
+    /// Removes a consumer whose channel has closed, and requeues its unacked messages.
+    fn release(&mut self, consumer: u32);
+    /// Discards the state of a cancelled consumer that has no unacked messages. Its number is never
+    /// reused.
+    fn forget(&mut self, consumer: u32);
+    /// Creates a direct reply-to address, which exists until the consumer is cancelled or released.
+    fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal>;
+    /// Returns the queues of all consumers, for [`crate::Identity::update_secret`].
+    fn consumed_queues(&self) -> Vec<QueueId>;
+    /// Applies the permissions of a renewed identity. Returns the consumers whose queues the user
+    /// may no longer read, or 530 if the user has lost access to the virtual host.
+    fn review_access(&mut self) -> Result<Vec<u32>, Refusal>;
+    /// Notifies the host that a queue has accepted a consumer.
+    fn consumer_started(&mut self, _consumer: &ConsumerStatus<'_>) {}
+    /// Notifies the host that the client or the server has cancelled a consumer.
+    fn consumer_cancelled(&mut self, _consumer: u32) {}
+    /// Notifies the host of a message that is written for a consumer or a get.
+    fn delivered(&mut self, _consumer: u32, _channel: u16, _redelivered: bool, _: &Message<'_>) {}
+}
+
+/// A session that has consumers. It keeps their unacked messages, which survive a change of a
+/// queue's leader.
+pub trait ConsumerSession {
+    /// Writes a delivery to a consumer. Returns false and drops the delivery if the consumer or its
+    /// channel is gone; the queue leader requeues the message when it processes the close.
+    fn deliver(&mut self, delivery: &ConsumerDelivery<'_>, host: &mut impl Host) -> bool;
+    /// Writes the message that a [`crate::HostRequest::Get`] returned, and completes that request.
+    fn deliver_get(
+        &mut self,
+        channel: u16,
+        id: u64,
+        delivery: &GetDelivery<'_>,
+        host: &mut impl Host,
+    );
+    /// Writes a message to a direct reply-to consumer. Drops the message if the consumer is gone.
+    fn deliver_reply(&mut self, consumer: u32, address: &str, properties: &[u8], body: &[u8]);
+    /// Calls `each` with the consumer, position and delivery time of every unacked message. The
+    /// host reports these to a queue's new leader, which has no record of them.
+    fn for_each_unacked(&self, each: impl FnMut(u32, u64, u64));
+    /// Marks deliveries that the queue leader no longer attributes to `consumer`, because they went
+    /// to other consumers while the peer link was down. The client may still settle them, which has
+    /// no effect.
+    fn mark_deliveries_lost(&mut self, consumer: u32, positions: &[u64]);
+    /// Handles a consumer that its queue has cancelled for exceeding the acknowledgement timeout.
+    fn handle_consumer_timeout(&mut self, consumer: u32, timeout_ms: u64, host: &mut impl Host);
+    /// Handles a queue leader's request for prefetch permits for a consumer.
+    fn request_permits(&mut self, consumer: u32, host: &mut impl Host);
+    /// Takes back unused prefetch permits. After a leader change, which may have lost permits, pass
+    /// `u32::MAX` to return all of the consumer's permits.
+    fn return_permits(&mut self, consumer: u32, unused: u32, host: &mut impl Host);
+    /// Cancels a consumer whose queue or queue leader is gone.
+    fn cancel_consumer(&mut self, consumer: u32, host: &mut impl Host);
+    /// Returns whether the client learns of a consumer that the server cancels.
+    fn supports_cancel_notify(&self) -> bool;
+    /// Returns whether the session has a consumer, or has used a get on an open channel.
+    fn has_consumers(&self) -> bool;
+    /// Returns the active consumers that the client knows of, in ascending order of number.
+    fn consumers(&self) -> impl Iterator<Item = ConsumerStatus<'_>>;
+    /// Returns the oldest unsettled delivery of each consumer that has one, keyed by the consumer's
+    /// number. Takes time proportional to the number of unsettled deliveries.
+    fn oldest_unacked(&self) -> BTreeMap<u32, OldestUnacked<'_>>;
+}
+
+/// A message for one of the session's consumers.
+#[derive(Clone, Copy, Debug)]
+pub struct ConsumerDelivery<'a> {
+    /// The consumer's number.
+    pub consumer: u32,
+    /// The message's position in its queue, used to settle it.
+    pub position: u64,
+    /// Whether the message may have been delivered before.
+    pub redelivered: bool,
+    /// The message.
+    pub message: Message<'a>,
+    /// Minimum number of bytes of credit to return at a time. It must be well below the consumer's
+    /// window.
+    pub credit_batch: u32,
+}
+
+/// A message returned by a get.
+#[derive(Clone, Copy, Debug)]
+pub struct GetDelivery<'a> {
+    /// The message's position in its queue, used to settle it.
+    pub position: u64,
+    /// Whether the message may have been delivered before.
+    pub redelivered: bool,
+    /// Ready messages that remain.
+    pub remaining: u64,
+    /// The message.
+    pub message: Message<'a>,
+}
+
+/// The session's information about a consumer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ConsumerStatus<'a> {
+    /// The number that identifies the consumer to the host.
+    pub number: u32,
+    /// The channel number.
+    pub channel: u16,
+    /// The consumer tag.
+    pub tag: &'a [u8],
+    /// The consumer's arguments as raw field table entries. Empty if they were too large to keep.
+    pub arguments: &'a [u8],
+    /// Whether the consumer is in no-ack mode.
+    pub no_ack: bool,
+    /// Deliveries that wait for an acknowledgement.
+    pub unacked: u32,
+    /// The time, from [`crate::Host::now_ms`], since which the consumer has had unacked deliveries
+    /// without settling any.
+    pub stalled_since_ms: Option<u64>,
+}
+
+/// The oldest delivery that a consumer has not settled.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OldestUnacked<'a> {
+    /// The channel number.
+    pub channel: u16,
+    /// The consumer tag, which is empty for messages from a get.
+    pub consumer_tag: &'a [u8],
+    /// The delivery tag.
+    pub delivery_tag: u64,
+    /// The delivery time, from [`crate::Host::now_ms`].
+    pub since_ms: u64,
+    /// The number of deliveries that the consumer has not settled.
+    pub unacked: u64,
+}

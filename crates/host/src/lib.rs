@@ -1,0 +1,39 @@
+//! The interface between the session of any client protocol and the node that hosts it.
+//!
+//! A *session* is the state machine of one connection, in its protocol's own crate. It calls its
+//! node through [`Host`], whose services are grouped into [`Identity`], [`Topology`],
+//! [`Publishing`] and [`Consuming`]. These calls never block. An operation that must wait, such as
+//! a Raft proposal or a call to a queue leader, is started as a [`HostRequest`] and completed later
+//! with a [`HostReply`].
+//!
+//! The node calls back through [`ProtocolSession`], which every session implements, and through
+//! [`QueueSession`] and [`ConsumerSession`] if the protocol uses queues. A protocol without queues
+//! needs only [`Identity`] and [`ProtocolSession`].
+//!
+//! A *channel* is a number under which a session groups its publishes, requests and consumers. The
+//! node gives it no meaning, except that [`CONNECTION_CHANNEL`] is reserved.
+//!
+//! The crate does no I/O, and may depend only on `warren-model`. All calls are statically
+//! dispatched.
+
+mod close;
+mod consuming;
+mod counts;
+mod host;
+mod identity;
+mod publishing;
+mod request;
+mod session;
+mod topology;
+
+pub use close::{CloseCause, CloseInitiator};
+pub use consuming::{
+    ConsumerDelivery, ConsumerSession, ConsumerStatus, Consuming, GetDelivery, OldestUnacked,
+};
+pub use counts::MessageCounts;
+pub use host::{Host, NoLease};
+pub use identity::{Credentials, Identity, LoginError};
+pub use publishing::{Publish, PublishStatus, Publishing};
+pub use request::{CONNECTION_CHANNEL, HostReply, HostRequest};
+pub use session::{ProtocolSession, QueueSession, SessionView, Stage};
+pub use topology::{DeclareCheck, Topology};

@@ -1,0 +1,59 @@
+//! Publishes, as a session passes them to its host.
+
+use warren_model::Refusal;
+
+/// Routes a session's publishes.
+pub trait Publishing {
+    /// Returns whether there is memory to buffer publishes that arrive frame by frame. If not,
+    /// their frames stay in the read buffer.
+    fn can_buffer_content(&self) -> bool;
+    /// Returns whether the user may publish messages with another user's name in `user_id`.
+    fn may_impersonate(&self) -> bool;
+    /// Routes a publish and sends it to its queues.
+    fn publish(&mut self, publish: &Publish<'_>) -> PublishStatus;
+    /// Checks and routes a transactional publish, and keeps it until
+    /// [`crate::HostRequest::Commit`].
+    fn stage(&mut self, publish: &Publish<'_>) -> PublishStatus;
+    /// Drops a channel's staged publishes.
+    fn roll_back(&mut self, channel: u16);
+}
+
+/// A publish, borrowed from the read buffer.
+#[derive(Clone, Copy, Debug)]
+pub struct Publish<'a> {
+    /// Channel number.
+    pub channel: u16,
+    /// The sequence number, if the channel is in confirm mode. The host passes it to
+    /// [`crate::QueueSession::confirm`] with each outcome.
+    ///
+    /// It increases by one per publish and is never reused for a channel number within a session,
+    /// so outcomes for a closed channel cannot affect a later channel with that number.
+    pub sequence: Option<u64>,
+    /// Exchange.
+    pub exchange: &'a [u8],
+    /// Routing key.
+    pub routing_key: &'a [u8],
+    /// The property list, starting at the flags word. It is known to be well-formed.
+    pub properties: &'a [u8],
+    /// Body.
+    pub body: &'a [u8],
+}
+
+/// The immediate result of passing a publish to the host.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum PublishStatus {
+    /// The message was routed. If it has a sequence number, the host will report this number of
+    /// outcomes.
+    Routed(u32),
+    /// The message matched no queue.
+    Unroutable,
+    /// The message matched no queue, but an exchange remembers it for later bindings. It is returned if
+    /// mandatory. The number of outcomes is as for [`Self::Routed`].
+    Remembered(u32),
+    /// The publish was refused.
+    Refused(Refusal),
+    /// The host cannot accept the publish now; retry it later.
+    Busy,
+    /// The node may not route at present, and the wait for that to change has timed out.
+    Unavailable(String),
+}

@@ -1,0 +1,108 @@
+//! The operations that a host completes later, and their results.
+
+use warren_model::command::Destination;
+use warren_model::{Command, CommandOutcome, ConsumerOptions, QueueRef, Refusal, Subscription};
+
+/// The channel that stands for the connection itself. It carries no publishes or consumers, so a
+/// protocol whose own numbers start at 0 must shift them.
+pub const CONNECTION_CHANNEL: u16 = 0;
+
+/// An asynchronous operation, which the host completes by calling [`crate::QueueSession::reply`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum HostRequest {
+    /// Proposes a metadata command. Reply: [`HostReply::Outcome`].
+    Propose(Command),
+    /// Fetches a queue's message and consumer counts. Reply: [`HostReply::Counts`].
+    Count(QueueRef),
+    /// Starts a consumer. Reply: [`HostReply::Done`] or a refusal.
+    Consume {
+        /// The consumer's number in this session.
+        consumer: u32,
+        /// The queue.
+        queue: QueueRef,
+        /// The acknowledgement mode, exclusivity and prefetch.
+        subscription: Subscription,
+        /// The options set by the consumer's arguments.
+        terms: ConsumerOptions,
+        /// The consumer's arguments, as raw field table entries.
+        arguments: Vec<u8>,
+        /// The consumer tag, for display.
+        tag: Vec<u8>,
+        /// Whether to cancel the consumer when the queue's leader changes
+        /// (`x-cancel-on-ha-failover`).
+        cancel_on_failover: bool,
+    },
+    /// Cancels a consumer. Reply: [`HostReply::Done`]. If this auto-deletes the queue, the reply
+    /// waits until all nodes have applied the deletion.
+    Cancel {
+        /// The consumer's number.
+        consumer: u32,
+    },
+    /// Fetches one message. The host calls [`crate::ConsumerSession::deliver_get`] with the message, or replies with
+    /// [`HostReply::Empty`].
+    Get {
+        /// The consumer number that tracks the channel's unacked gets from this queue.
+        consumer: u32,
+        /// The queue.
+        queue: QueueRef,
+        /// Whether the message needs no acknowledgement.
+        no_ack: bool,
+    },
+    /// Purges a queue. Reply: [`HostReply::MessageCount`].
+    Purge(QueueRef),
+    /// Waits until all preceding consumer releases have been processed, including their
+    /// consequences. Reply: [`HostReply::Done`].
+    ///
+    /// On [`CONNECTION_CHANNEL`] it means that the client has closed the connection: the host first
+    /// deletes everything that is exclusive to the session.
+    Fence,
+    /// Gets the open questions answered; see [`crate::Identity::has_open_questions`]. Reply:
+    /// [`HostReply::Done`].
+    Authorize,
+    /// Commits a transaction: sends the channel's staged publishes to their queues. Reply: [`HostReply::Done`]
+    /// once all queues have accepted them, or a refusal.
+    Commit,
+    /// Waits until this exclusive queue is deleted or its owner's node is known to be alive. Reply:
+    /// [`HostReply::Done`].
+    AwaitLock(String),
+    /// Waits until the nodes on which this queue or exchange depends are known to be serving, or
+    /// until the objects of those that have failed are deleted. Reply: [`HostReply::Done`].
+    AwaitCleanup(Destination),
+    /// Checks whether a direct reply-to address exists. Reply: [`HostReply::Counts`] or a refusal.
+    FindReplyAddress(String),
+    /// Deletes a queue. Reply: [`HostReply::MessageCount`] with the number of deleted messages, or
+    /// a refusal.
+    Delete {
+        /// The queue.
+        queue: QueueRef,
+        /// The queue's name.
+        name: String,
+        /// Refuse if the queue has consumers.
+        if_unused: bool,
+        /// Refuse if the queue has messages.
+        if_empty: bool,
+    },
+}
+
+/// The result of a [`HostRequest`].
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum HostReply {
+    /// The outcome of a metadata command.
+    Outcome(CommandOutcome),
+    /// Ready messages and consumers.
+    Counts {
+        /// Ready messages.
+        messages: u64,
+        /// Consumers.
+        consumers: u32,
+    },
+    /// The request succeeded.
+    Done,
+    /// The number of messages that were purged or deleted.
+    MessageCount(u64),
+    /// A get found no message. A message that was found is passed to
+    /// [`crate::ConsumerSession::deliver_get`] instead.
+    Empty,
+    /// The request was refused.
+    Refused(Refusal),
+}

@@ -1,0 +1,84 @@
+//! The metrics of this node's memory, disk and file descriptors, with their limits and alarms.
+
+use crate::exposition::Exposition;
+use std::time::{SystemTime, UNIX_EPOCH};
+use warren_node::{Node, NodeInfo};
+
+pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
+    out.gauge(
+        "rabbitmq_process_open_fds",
+        "Open file descriptors",
+        process.fd_used,
+    );
+    out.gauge(
+        "rabbitmq_process_max_fds",
+        "Open file descriptors limit",
+        process.fd_total,
+    );
+    out.gauge(
+        "rabbitmq_process_resident_memory_bytes",
+        "Memory used in bytes",
+        process.memory_used,
+    );
+    let name = "rabbitmq_process_open_tcp_sockets";
+    out.gauge(name, "Open client sockets", process.connections);
+    let name = "rabbitmq_process_max_tcp_sockets";
+    out.gauge(
+        name,
+        "Open sockets limit",
+        process.sockets_max.unwrap_or(process.fd_total),
+    );
+    let name = "rabbitmq_resident_memory_limit_bytes";
+    let help = "Resident memory in bytes at which queued messages reach their limit and publishers are blocked";
+    out.gauge(
+        name,
+        help,
+        crate::api::cluster::nodes::memory_limit(process),
+    );
+    let help = "Process uptime in seconds; RabbitMQ dashboards use this metric to list nodes";
+    out.gauge(
+        "rabbitmq_erlang_uptime_seconds",
+        help,
+        process.uptime_ms / 1000,
+    );
+    if let Some(free) = node.alarms().free_disk_bytes() {
+        let name = "rabbitmq_disk_space_available_bytes";
+        out.gauge(name, "Disk space available in bytes", free);
+    }
+    let name = "rabbitmq_disk_space_available_limit_bytes";
+    let help = "Free disk space below which publishers are blocked";
+    out.gauge(name, help, process.disk_free_limit);
+    let low = node.alarms().low();
+    let name = "rabbitmq_alarms_memory_used_watermark";
+    let help = "1 if this node's memory alarm is active";
+    out.gauge(name, help, u8::from(low.memory));
+    let name = "rabbitmq_alarms_free_disk_space_watermark";
+    let help = "1 if this node's free disk space alarm is active";
+    out.gauge(name, help, u8::from(low.disk));
+    let name = "warren_publishers_blocked";
+    let help = "1 if publishers are blocked by a resource alarm on any node";
+    out.gauge(name, help, u8::from(process.alarm));
+    let name = "warren_queued_bytes";
+    out.gauge(
+        name,
+        "Bytes of messages in this node's queues",
+        process.queued_bytes,
+    );
+    out.gauge(
+        "warren_queued_bytes_limit",
+        "Bytes of messages at which publishers are blocked",
+        process.queued_bytes_limit,
+    );
+    let keys = &node.counters().keys;
+    let help = "Memory of deduplication and last-value keys";
+    out.gauge("warren_key_bytes", help, keys.bytes());
+    let help = "Deduplication and last-value keys that were evicted for lack of memory";
+    out.counter("warren_keys_evicted_total", help, keys.evicted());
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    let started = now.map_or(0.0, |now| now.as_secs_f64()) - process.uptime_ms as f64 / 1e3;
+    out.gauge(
+        "process_start_time_seconds",
+        "Process start time in seconds since the Unix epoch",
+        format_args!("{started:.3}"),
+    );
+}

@@ -1,0 +1,330 @@
+//! A session's consumers: passes deliveries and the leaders' notices to the session, and its
+//! settlements and flow control to the leaders.
+
+use super::QueueClient;
+use super::attachment::ATTACHMENT_SHIFT;
+use crate::auth::permissions::Access;
+use crate::cluster::wire::{
+    ConsumerControl, ControlAction, Deliveries, QueueRequestKind, SettlementItem, ToQueueLeader,
+};
+use crate::events::ClientObject;
+use crate::publish::BatchTarget;
+use crate::publish::replies::{Recipient, ReplyAddress};
+use crate::stats::connection::ConsumerInfo;
+use warren_host::{ConsumerDelivery, ConsumerStatus, Consuming, QueueSession};
+use warren_model::command::QueueLocation;
+use warren_model::message::{Message, preload};
+use warren_model::{ConsumerId, QueueId, Refusal, Settlement};
+
+impl Consuming for QueueClient {
+    #[inline]
+    fn settle(&mut self, consumer: u32, position: u64, mut settlement: Settlement) {
+        if settlement == Settlement::Fail && !self.supports_queue_settings() {
+            settlement = Settlement::Requeue;
+        }
+        let Some(attachment) = self.attachments.get(&consumer) else {
+            return self.streams.settle(consumer);
+        };
+        // Ignore settlements from an earlier attachment: that leader was lost, so the message is no
+        // longer unacked.
+        let target = match attachment.shard() {
+            Some(shard) => Some(BatchTarget::Shard(shard)),
+            None => attachment.address.map(BatchTarget::Worker),
+        };
+        let Some(target) = target.filter(|_| position >> ATTACHMENT_SHIFT == attachment.epoch)
+        else {
+            return;
+        };
+        let queue = attachment.queue.id;
+        let position = position & ((1 << ATTACHMENT_SHIFT) - 1);
+        let settled = SettlementItem {
+            queue,
+            consumer,
+            position,
+            settlement,
+        };
+        self.publisher.settle(target, settled);
+    }
+
+    fn credit(&mut self, consumer: u32, bytes: u32) {
+        match &mut self.withheld {
+            Some(withheld) => {
+                let due = withheld.entry(consumer).or_default();
+                *due = due.saturating_add(bytes);
+            }
+            None => self.return_credit(consumer, bytes),
+        }
+    }
+
+    fn grant(&mut self, consumer: u32, count: u32) {
+        self.flush();
+        self.consumer_call(consumer, ControlAction::GrantPermits(count));
+    }
+
+    fn set_needs_permits(&mut self, consumer: u32, by_leave: bool) {
+        if let Some(attachment) = self.attachments.get_mut(&consumer) {
+            attachment.subscription.needs_permits = by_leave;
+        }
+        self.consumer_call(consumer, ControlAction::SetNeedsPermits(by_leave));
+    }
+
+    fn release(&mut self, consumer: u32) {
+        self.events.report_closed(ClientObject::Consumer(consumer));
+        self.flush();
+        self.consumer_call(consumer, ControlAction::Release);
+        self.streams.remove(consumer, None);
+        self.attachments.remove(&consumer);
+        self.reply_addresses.remove(&consumer);
+    }
+
+    fn forget(&mut self, consumer: u32) {
+        self.attachments.remove(&consumer);
+        // If retried unchanged, the request would claim messages that have since been requeued.
+        for request in self.pending.values_mut() {
+            if let QueueRequestKind::Reattach {
+                consumer: attached,
+                subscription,
+                unacked: holds,
+            } = &mut request.kind
+                && *attached == consumer
+            {
+                *subscription = None;
+                holds.clear();
+            }
+        }
+    }
+
+    fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal> {
+        let recipient = Recipient {
+            vhost: self.identity.vhost().to_owned(),
+            consumer,
+            inbox: self.inbox.clone(),
+            waiting_bytes: self.reply_bytes.clone(),
+        };
+        let address = ReplyAddress::open(&self.handles.publish, recipient)?;
+        let name = address.name.clone();
+        self.reply_addresses.insert(consumer, address);
+        Ok(name)
+    }
+
+    fn consumed_queues(&self) -> Vec<QueueId> {
+        let queues = self.attachments.values().map(|a| a.queue.id);
+        queues
+            .chain(self.streams.streams().map(|(_, id)| id))
+            .collect()
+    }
+
+    fn review_access(&mut self) -> Result<Vec<u32>, Refusal> {
+        self.publisher.forget_routes();
+        let (table, vhost) = (
+            self.handles.cluster.metadata().table().read(),
+            self.identity.vhost(),
+        );
+        if let Err(Refusal { text: reason, .. }) =
+            self.identity.principal().check_vhost(&table, vhost)
+        {
+            return Err(self.identity.audit_refusal(
+                "connection.update-secret",
+                "",
+                Refusal::new(530, reason),
+            ));
+        }
+        let may_read = |name| {
+            self.identity
+                .principal()
+                .allows(&table, vhost, Access::Read, "queue", name)
+        };
+        let barred = self.attachments.iter().filter(|(_, attachment)| {
+            let queue = table.queue_by_id(attachment.queue.id);
+            attachment.is_consuming && queue.is_some_and(|queue| !may_read(queue.name))
+        });
+        let mut consumers: Vec<u32> = barred.map(|(&consumer, _)| consumer).collect();
+        let is_barred = |id| {
+            table
+                .queue_by_id(id)
+                .is_some_and(|stream| !may_read(stream.name))
+        };
+        consumers.extend(
+            self.streams
+                .streams()
+                .filter_map(|(n, id)| is_barred(id).then_some(n)),
+        );
+        consumers.sort_unstable();
+        Ok(consumers)
+    }
+
+    fn consumer_started(&mut self, consumer: &ConsumerStatus<'_>) {
+        self.report_consumer(consumer, true);
+    }
+
+    fn consumer_cancelled(&mut self, consumer: u32) {
+        self.events.report_closed(ClientObject::Consumer(consumer));
+    }
+
+    #[inline]
+    fn delivered(&mut self, consumer: u32, channel: u16, redelivered: bool, message: &Message<'_>) {
+        self.trace_delivery(consumer, channel, redelivered, message);
+    }
+}
+
+impl QueueClient {
+    /// Passes deliveries from a queue leader to the session's consumers.
+    pub(super) fn handle_deliveries(
+        &mut self,
+        session: &mut impl QueueSession,
+        deliveries: &Deliveries,
+    ) {
+        let mut attached: Option<(u32, u64, bool, u32)> = None;
+        let term = deliveries.term;
+        preload(deliveries.items.iter().filter_map(|item| {
+            let block = deliveries.blocks.get(item.block as usize)?;
+            Some((&block[..], item.offset))
+        }));
+        for item in &deliveries.items {
+            if attached.is_none_or(|(consumer, ..)| consumer != item.consumer) {
+                let Some(attachment) = self
+                    .attachments
+                    .get_mut(&item.consumer)
+                    .filter(|a| term >= a.term)
+                else {
+                    attached = None;
+                    continue;
+                };
+                attached = Some((
+                    item.consumer,
+                    attachment.epoch << ATTACHMENT_SHIFT,
+                    attachment.auto_settle,
+                    attachment.window.next_batch(),
+                ));
+            }
+            let Some((_, epoch_bits, auto_settle, credit_batch)) = attached else {
+                continue;
+            };
+            let Some(block) = deliveries.blocks.get(item.block as usize) else {
+                continue;
+            };
+            match Message::read(block, item.offset) {
+                Ok(message) => {
+                    let delivered = ConsumerDelivery {
+                        consumer: item.consumer,
+                        position: item.position | epoch_bits,
+                        redelivered: item.redelivered,
+                        message,
+                        credit_batch,
+                    };
+                    if session.deliver(&delivered, self) && auto_settle {
+                        self.settle(item.consumer, delivered.position, Settlement::AutoAck);
+                    }
+                }
+                Err(error) => {
+                    tracing::error!(%error, session = %self.id, "failed to decode a delivery")
+                }
+            }
+        }
+    }
+
+    /// Lists the session's consumers for the admin API.
+    pub(crate) fn consumers(&self, session: &impl QueueSession) -> Vec<ConsumerInfo> {
+        let now_ms = self.handles.cluster.local.started.elapsed().as_millis() as u64;
+        let consumers = session.consumers();
+        consumers
+            .filter_map(|consumer| {
+                let of_queue =
+                    self.attachments
+                        .get(&consumer.number)
+                        .map(|attachment| ConsumerInfo {
+                            queue: attachment.queue.id.0,
+                            exclusive: attachment.subscription.exclusive,
+                            prefetch: attachment.subscription.prefetch,
+                            active: attachment.address.is_some(),
+                            single_active: attachment.single_active,
+                            timeout_ms: attachment.terms.timeout_ms,
+                            ..ConsumerInfo::default()
+                        });
+                Some(ConsumerInfo {
+                    channel: consumer.channel,
+                    tag: String::from_utf8_lossy(consumer.tag).into_owned(),
+                    acks: !consumer.no_ack,
+                    arguments: consumer.arguments.to_vec(),
+                    unacked: consumer.unacked,
+                    stalled_ms: (consumer.stalled_since_ms)
+                        .map_or(0, |since_ms| now_ms.saturating_sub(since_ms)),
+                    ..of_queue.or_else(|| self.streams.describe(consumer.number))?
+                })
+            })
+            .collect()
+    }
+
+    pub(super) fn set_single_active(&mut self, consumer: u32, active: bool) {
+        if let Some(attachment) = self.attachments.get_mut(&consumer) {
+            attachment.single_active = Some(active);
+        }
+    }
+
+    /// Handles an acknowledgement timeout. The queue has cancelled the consumer and requeued these
+    /// messages; the consumer may still hold others.
+    pub(super) fn handle_ack_timeout(
+        &mut self,
+        session: &mut impl QueueSession,
+        consumer: u32,
+        positions: &[u64],
+        timeout_ms: u64,
+    ) {
+        let Some(attachment) = self.attachments.get_mut(&consumer) else {
+            return;
+        };
+        attachment.is_consuming = false;
+        let queue = attachment.queue;
+        attachment.report_lost(session, consumer, positions);
+        self.log_ack_timeout(consumer, timeout_ms);
+        if matches!(queue.location, QueueLocation::Shard(_)) {
+            // The notice may come from an earlier leader, with the consumer already attached to its
+            // successor.
+            self.force_reattach(session, consumer);
+        }
+        session.handle_consumer_timeout(consumer, timeout_ms, self);
+    }
+
+    pub(super) fn handle_cancelled(&mut self, session: &mut impl QueueSession, consumer: u32) {
+        self.attachments.remove(&consumer);
+        self.streams.remove(consumer, None);
+        session.cancel_consumer(consumer, self);
+    }
+
+    /// Records whether the client is reading. While it is not, its consumers get no credit, so its
+    /// pending deliveries stay within their windows.
+    pub(super) fn set_reading(&mut self, is_reading: bool) {
+        if !is_reading {
+            self.withheld.get_or_insert_default();
+        } else if let Some(due) = self.withheld.take() {
+            for (consumer, bytes) in due {
+                self.return_credit(consumer, bytes);
+            }
+        }
+    }
+
+    pub(super) fn consumer_call(&mut self, consumer: u32, call: ControlAction) {
+        let Some(attachment) = self.attachments.get(&consumer) else {
+            return;
+        };
+        let queue = attachment.queue.id;
+        let address = match attachment.shard() {
+            Some(shard) => self.handles.cluster.worker_for_shard(shard),
+            None => attachment.address,
+        };
+        let Some(address) = address else { return };
+        let call = ConsumerControl {
+            consumer: ConsumerId {
+                session: self.id,
+                number: consumer,
+            },
+            queue,
+            action: call,
+        };
+        // If the leader is lost, the consumer will be reattached.
+        let _ = self
+            .handles
+            .messenger
+            .send_to_worker(address, ToQueueLeader::Consumer(call));
+    }
+}

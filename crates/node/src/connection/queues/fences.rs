@@ -1,0 +1,118 @@
+//! Fences, with which a closing channel or connection waits until the queue leaders have processed
+//! its earlier messages.
+
+use super::{PendingQueueRequest, QueueClient};
+use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::cluster::inbox::InboxMessage;
+use crate::cluster::wire::{
+    QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader, ToSession,
+};
+use std::collections::BTreeMap;
+use warren_host::{CONNECTION_CHANNEL, HostReply, QueueSession};
+use warren_model::{NodeId, QueueId};
+
+/// A request that completes when several workers have responded.
+pub(super) struct Fence {
+    /// The node of each worker that has yet to respond, keyed by request id.
+    pub(super) pending: BTreeMap<u64, NodeId>,
+    channel: u16,
+    id: u64,
+}
+
+impl QueueClient {
+    /// Sends a fence to every worker that knows this session, and replies once all have processed
+    /// the session's earlier messages. On [`CONNECTION_CHANNEL`], the connection is closing.
+    pub(super) fn fence(&mut self, channel: u16, id: u64) {
+        if channel == CONNECTION_CHANNEL {
+            self.finish_commits();
+        }
+        self.flush();
+        if channel == CONNECTION_CHANNEL && self.has_unfinished_requests() {
+            // Finish the client's requests before acknowledging its close.
+            self.closing_fence = Some(id);
+            return;
+        }
+        let mut pending = BTreeMap::new();
+        for &address in self.publisher.contacted_workers() {
+            if channel == CONNECTION_CHANNEL {
+                let _ = self
+                    .handles
+                    .messenger
+                    .send_to_worker(address, ToQueueLeader::SessionGone(self.id));
+            }
+            self.last_internal_request += 1;
+            let message = QueueRequest {
+                session: self.id,
+                id: self.last_internal_request,
+                queue: QueueId::default(),
+                kind: QueueRequestKind::Fence,
+            };
+            if self
+                .handles
+                .messenger
+                .send_to_worker(address, ToQueueLeader::Request(message))
+                .is_ok()
+            {
+                pending.insert(self.last_internal_request, address.node);
+            }
+        }
+        if channel == CONNECTION_CHANNEL && self.exclusive {
+            self.exclusive = false;
+            self.last_internal_request += 1;
+            let own = self.last_internal_request;
+            pending.insert(own, self.handles.cluster.id());
+            let (inbox, deleted) = (
+                self.inbox.clone(),
+                self.handles
+                    .clone()
+                    .delete_exclusive(self.id, self.proposals.clone()),
+            );
+            tokio::spawn(async move {
+                // The client waits no longer than the command timeout, even if the deletion fails.
+                let _ = tokio::time::timeout(COMMAND_TIMEOUT, deleted).await;
+                let _ = inbox.send(InboxMessage::Queue(ToSession::Response {
+                    id: own,
+                    response: QueueResponse::Done,
+                }));
+            });
+        }
+        if pending.is_empty() {
+            self.reply_through_inbox(channel, id, HostReply::Done);
+        } else {
+            self.fences.push(Fence {
+                pending,
+                channel,
+                id,
+            });
+        }
+    }
+
+    /// Returns whether any request must complete before the connection closes. A client may close
+    /// without waiting for responses, while some requests are held back behind publishes and a new
+    /// leader may reject others for a retry.
+    pub(super) fn has_unfinished_requests(&self) -> bool {
+        let may_be_retried = |request: &PendingQueueRequest| {
+            request.kind.is_harmful_if_late() && request.kind.consumer().is_none()
+        };
+        !self.held_back.is_empty() || self.pending.values().any(may_be_retried)
+    }
+
+    /// Removes workers that have responded or were lost from all fences, and replies to the fences
+    /// that are complete.
+    pub(super) fn advance_fences(
+        &mut self,
+        session: &mut impl QueueSession,
+        passed: impl Fn(u64, NodeId) -> bool,
+    ) {
+        for fence in &mut self.fences {
+            fence.pending.retain(|&id, node| !passed(id, *node));
+        }
+        let done: Vec<Fence> = self
+            .fences
+            .extract_if(.., |f| f.pending.is_empty())
+            .collect();
+        for fence in done {
+            session.reply(fence.channel, fence.id, HostReply::Done, self);
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The steps that a protocol's adapter runs in each iteration, and at the start and the end of its
+//! connection.
+
+use super::QueueClient;
+use crate::cluster::inbox::{DirectReply, InboxMessage};
+use crate::cluster::wire::ToSession;
+use crate::connection::driver::socket::ClientSocket;
+use crate::publish::replies;
+use tokio::time::Instant;
+use warren_host::QueueSession;
+
+impl QueueClient {
+    /// Starts the logs and events of a connection that has completed its handshake.
+    pub(crate) fn opened(&mut self, session: &impl QueueSession) {
+        self.start_logging(session);
+        if let Some(entry) = self.handles.registry.get(self.id.number) {
+            self.publisher.firehose.connection = entry.info.name.clone();
+        }
+        self.events.enable();
+        self.follow_event_bindings(session, true);
+    }
+
+    /// Refreshes the cached time, lease and permissions. `is_reading` is whether the client keeps
+    /// up with its output.
+    pub(crate) fn begin_iteration(
+        &mut self,
+        session: &impl QueueSession,
+        now: Instant,
+        is_reading: bool,
+    ) {
+        self.now_ms = self.handles.cluster.local.started.elapsed().as_millis() as u64;
+        self.lease.refresh();
+        if self.identity.expire_answers(now) {
+            self.publisher.forget_routes();
+        }
+        self.follow_event_bindings(session, false);
+        self.set_reading(is_reading);
+    }
+
+    pub(crate) fn handle_message<S>(
+        &mut self,
+        session: &mut impl QueueSession,
+        message: InboxMessage,
+        socket: &mut ClientSocket<S>,
+    ) {
+        match message {
+            InboxMessage::Queue(message) => self.handle_leader_message(session, message, socket),
+            InboxMessage::Reply { channel, id, reply } => session.reply(channel, id, reply, self),
+            InboxMessage::DirectReply(reply) => deliver_reply(session, &reply, socket),
+            InboxMessage::Stream(event) => self.handle_stream_event(*event),
+            InboxMessage::RetryRequest(id) => self.retry_request(session, id),
+            InboxMessage::NodeLost(node) => self.node_lost(session, node),
+            InboxMessage::MembersChanged => self.members_changed(session),
+            InboxMessage::LeaderAnnounced(guard) => {
+                self.leader_announced(session, guard.shard, guard.leader.term)
+            }
+            InboxMessage::ShardRecovered(shard) => self.shard_recovered(session, shard),
+            // Every iteration checks the alarms and the bindings.
+            InboxMessage::Alarm(_) | InboxMessage::EventBindingsChanged => {}
+            // These consumers belong to no consumer group.
+            InboxMessage::ConsumerGroupChanged => {}
+            // The driver handles these.
+            InboxMessage::LoginChecked(_)
+            | InboxMessage::Close(_)
+            | InboxMessage::Describe(..)
+            | InboxMessage::UserDeleted(_)
+            | InboxMessage::VhostDeleted(_)
+            | InboxMessage::TableReplaced => {}
+        }
+    }
+
+    fn handle_leader_message<S>(
+        &mut self,
+        session: &mut impl QueueSession,
+        message: ToSession,
+        socket: &mut ClientSocket<S>,
+    ) {
+        match message {
+            ToSession::Deliveries(deliveries) => {
+                let before = session.out().len();
+                self.handle_deliveries(session, &deliveries);
+                socket.record_deliveries(session.out().len() - before);
+            }
+            ToSession::Published {
+                shard,
+                number,
+                refused,
+            } => self.publisher.handle_outcome(shard, number, &refused),
+            ToSession::Response { id, response } => self.handle_response(session, id, response),
+            ToSession::RequestPermits { consumer } => session.request_permits(consumer, self),
+            ToSession::ReturnPermits { consumer, unused } => {
+                session.return_permits(consumer, unused, self)
+            }
+            ToSession::Cancelled { consumer } => self.handle_cancelled(session, consumer),
+            ToSession::Activity { consumer, active } => self.set_single_active(consumer, active),
+            ToSession::TimedOut {
+                consumer,
+                positions,
+                timeout_ms,
+            } => self.handle_ack_timeout(session, consumer, &positions, timeout_ms),
+        }
+    }
+
+    /// Sends the work that the input has caused, enforces timeouts, and passes new outcomes to the
+    /// session. `is_timer` is whether a deadline has passed.
+    pub(crate) fn advance(&mut self, session: &mut impl QueueSession, is_timer: bool) {
+        self.flush();
+        if is_timer {
+            self.refuse_overdue(session);
+            self.log_stuck_consumers(session);
+        }
+        if let Some(reason) = self.expire_publishes(session) {
+            session.force_close(&reason, self);
+        } else if is_timer {
+            // Batches that timed out no longer prevent a consumer's cancellation.
+            self.cancel_unavailable_consumers(session);
+        }
+        self.dispatch_outcomes(session);
+    }
+
+    /// Returns the earliest deadline of any pending publish, request or check of the consumers.
+    pub(crate) fn next_deadline(&self, session: &impl QueueSession) -> Option<Instant> {
+        let deadlines = [
+            self.publisher.next_deadline(),
+            self.request_deadline(),
+            self.consumer_check_deadline(session),
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Releases the session's resources after the connection has ended.
+    pub(crate) fn disconnect(&mut self) {
+        self.finish_commits();
+        self.flush();
+        self.send_held_back_purges();
+        self.identity.release_usage();
+        self.events.end();
+        self.publisher.notify_session_end();
+        if self.exclusive {
+            self.handles
+                .clone()
+                .delete_exclusive(self.id, self.proposals.clone());
+        }
+    }
+}
+
+fn deliver_reply<S>(
+    session: &mut impl QueueSession,
+    reply: &DirectReply,
+    socket: &mut ClientSocket<S>,
+) {
+    let (before, head) = (session.out().len(), &reply.head);
+    // Other inbox messages flush waiting replies into the output, and unlike deliveries, replies
+    // are not bounded by credit.
+    if (socket.pending(session.out()) as u64) < replies::WAITING_BYTES_MAX {
+        session.deliver_reply(reply.consumer, &head.address, &head.properties, &reply.body);
+    }
+    socket.record_deliveries(session.out().len() - before);
+}

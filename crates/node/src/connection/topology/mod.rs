@@ -1,0 +1,234 @@
+//! The exchanges, queues and bindings of a connection's virtual host, as its user may see and
+//! change them: permission checks, and predictions from the local routing table.
+//!
+//! [`cleanup`] and [`locks`] delay a declare whose result depends on a node that may have failed.
+//! [`exclusives`] deletes a session's exclusive queues.
+
+pub(super) mod cleanup;
+pub(super) mod exclusives;
+mod locks;
+
+use super::identity::ClientIdentity;
+use crate::auth::permissions::Access;
+use crate::stats::churn::ChurnEvent;
+use warren_host::{DeclareCheck, Topology};
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
+use warren_model::{QueueRef, Refusal, ShardId};
+use warren_routing::{
+    CheckResult, Table, binding_record_key, check_not_default, exchange_record_key,
+    queue_record_key,
+};
+
+impl Topology for ClientIdentity {
+    fn check_exchange(&self, command: &DeclareExchange) -> DeclareCheck {
+        if let Err(refusal) = self.may_declare_exchange(command) {
+            return DeclareCheck::Refused(self.audit_refusal(
+                "exchange.declare",
+                &command.name,
+                refusal,
+            ));
+        }
+        let record = || Ok(exchange_record_key(&command.vhost, &command.name));
+        self.check(record, |table| table.check_exchange(command))
+    }
+
+    fn find_exchange(&self, name: &str) -> Result<(), Refusal> {
+        check_not_default(name)?;
+        let table = self.handles.cluster.metadata().table().read();
+        self.principal()
+            .check_any(&table, self.vhost(), "exchange", name)?;
+        table.check_passive_exchange(self.vhost(), name)
+    }
+
+    fn check_exchange_deletion(&self, name: &str) -> Result<(), Refusal> {
+        let table = self.handles.cluster.metadata().table().read();
+        self.principal()
+            .check_exchange_deletion(&table, self.vhost(), name)
+            .map_err(|refusal| self.audit_refusal("exchange.delete", name, refusal))
+    }
+
+    fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck {
+        let may = {
+            let table = self.handles.cluster.metadata().table().read();
+            table.check_server_named(command).and_then(|()| {
+                self.principal()
+                    .check_queue(&table, self.vhost(), command)?;
+                table.check_supported_values(command)
+            })
+        };
+        if let Err(refusal) = may {
+            return DeclareCheck::Refused(self.audit_refusal(
+                "queue.declare",
+                &command.name,
+                refusal,
+            ));
+        }
+        let record = || Ok(queue_record_key(&command.vhost, &command.name));
+        self.check(record, |table| table.check_queue(command))
+    }
+
+    fn queue_declared(&mut self) {
+        self.handles
+            .counters
+            .churn
+            .count(ChurnEvent::QueueDeclared, 1);
+    }
+
+    fn check_any_permission(&self, queue: &str) -> Result<(), Refusal> {
+        let table = self.handles.cluster.metadata().table().read();
+        self.principal()
+            .check_any(&table, self.vhost(), "queue", queue)
+    }
+
+    fn check_read_permission(&self, queue: &str) -> Result<(), Refusal> {
+        self.may(Access::Read, "queue", queue)
+            .map_err(|refusal| self.audit_refusal("queue.read", queue, refusal))
+    }
+
+    fn check_configure_permission(&self, queue: &str) -> Result<(), Refusal> {
+        self.may(Access::Configure, "queue", queue)
+            .map_err(|refusal| self.audit_refusal("queue.delete", queue, refusal))
+    }
+
+    fn check_consumer(&self, queue: &str, arguments: &[u8]) -> Result<(), Refusal> {
+        let is_stream = self.handles.streams.find(self.vhost(), queue).is_ok();
+        warren_routing::check_consumer(self.vhost(), queue, is_stream, arguments)
+    }
+
+    fn find_queue(&self, name: &str) -> Result<QueueRef, Refusal> {
+        let table = self.handles.cluster.metadata().table().read();
+        let view = table.check_passive_queue(self.vhost(), name, self.id)?;
+        Ok(QueueRef {
+            id: view.id,
+            location: view.place,
+        })
+    }
+
+    fn is_locked_elsewhere(&self, queue: &str) -> bool {
+        self.remote_lock(queue).is_some()
+    }
+
+    fn depends_on_other_nodes(&self, object: &Destination) -> bool {
+        !self.dependencies(object).nodes.is_empty()
+    }
+
+    fn may_expire(&self, queue: &str) -> bool {
+        let table = self.handles.cluster.metadata().table().read();
+        let view = table.queue(self.vhost(), queue);
+        view.is_some_and(|view| table.queue_settings(&view).expires_ms.is_some())
+    }
+
+    fn is_exchange_known_everywhere(&self, exchange: &str) -> bool {
+        let record = exchange_record_key(self.vhost(), exchange);
+        self.handles
+            .cluster
+            .metadata()
+            .table()
+            .is_known_everywhere(&record)
+    }
+
+    fn is_queue_known_everywhere(&self, queue: &str) -> bool {
+        let record = queue_record_key(self.vhost(), queue);
+        self.handles
+            .cluster
+            .metadata()
+            .table()
+            .is_known_everywhere(&record)
+    }
+
+    fn check_bind(&self, command: &Binding) -> DeclareCheck {
+        if let Err(refusal) = self.may_bind(command) {
+            return DeclareCheck::Refused(self.audit_refusal(
+                "binding.declare",
+                &command.source,
+                refusal,
+            ));
+        }
+        self.check(
+            || binding_record_key(command),
+            // A repeated bind also waits until the binding has its exchange's history.
+            |table| match table.awaits_replay(command) {
+                true => CheckResult::New,
+                false => table.check_bind(command),
+            },
+        )
+    }
+
+    fn check_unbind(&self, command: &Binding) -> DeclareCheck {
+        if let Err(refusal) = self.may_bind(command) {
+            return DeclareCheck::Refused(self.audit_refusal(
+                "binding.delete",
+                &command.source,
+                refusal,
+            ));
+        }
+        self.check(
+            || binding_record_key(command),
+            |table| table.check_unbind(command),
+        )
+    }
+
+    fn choose_queue_location(&mut self, queue: &DeclareQueue) -> QueueLocation {
+        let own = QueueLocation::Node(self.handles.cluster.id(), self.id.incarnation);
+        let table = self.handles.cluster.metadata().table().read();
+        if queue.exclusive && !table.needs_disk(queue) {
+            return own;
+        }
+        match self.handles.cluster.locate_new_queue(&table, queue) {
+            Some(place) => place,
+            // The routing table refuses a shard location before the cluster is bootstrapped.
+            None if queue.durable => QueueLocation::Shard(ShardId(0)),
+            None => own,
+        }
+    }
+}
+
+impl ClientIdentity {
+    fn may(&self, access: Access, kind: &'static str, name: &str) -> Result<(), Refusal> {
+        self.principal().check(
+            &self.handles.cluster.metadata().table().read(),
+            self.vhost(),
+            access,
+            kind,
+            name,
+        )
+    }
+
+    fn may_declare_exchange(&self, command: &DeclareExchange) -> Result<(), Refusal> {
+        let table = self.handles.cluster.metadata().table().read();
+        self.principal()
+            .check_exchange(&table, self.vhost(), command)
+    }
+
+    fn may_bind(&self, command: &Binding) -> Result<(), Refusal> {
+        let table = self.handles.cluster.metadata().table().read();
+        self.principal()
+            .check_binding(&table, self.vhost(), command)?;
+        (self.handles.access).check_event_source(&table, self.principal(), &command.source)
+    }
+
+    /// Predicts the effect of a command on one record from the local routing table.
+    ///
+    /// The command is reported as a no-op only if this table is current and every routing node has
+    /// applied the record's latest change, because the client will assume that all nodes know it.
+    /// Otherwise the command must go through the log.
+    fn check(
+        &self,
+        record: impl FnOnce() -> Result<Vec<u8>, Refusal>,
+        predict: impl FnOnce(&Table) -> CheckResult,
+    ) -> DeclareCheck {
+        let metadata = self.handles.cluster.metadata();
+        let current = metadata.may_route();
+        let table = metadata.table().read();
+        let is_known_everywhere =
+            || record().is_ok_and(|record| metadata.table().is_known_everywhere(&record));
+        match predict(&table) {
+            _ if !current => DeclareCheck::New,
+            CheckResult::Equivalent(outcome) if is_known_everywhere() => {
+                DeclareCheck::Equivalent(outcome)
+            }
+            CheckResult::Equivalent(_) | CheckResult::New => DeclareCheck::New,
+            CheckResult::Refused(refusal) => DeclareCheck::Refused(refusal),
+        }
+    }
+}
