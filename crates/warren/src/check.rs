@@ -115,7 +115,7 @@ fn check_paths(file: &ConfigFile, config_dir: &Path) -> KeyProblem {
     if let Some(ca) = &file.tracing.otlp_ca
         && let Err(problem) = read_certificates(&config_dir.join(ca))
     {
-        return Some(("tracing.otlp_ca".into(), problem));
+        return Some(("tracing.otlp_ca".into(), problem.to_string()));
     }
     if let Some(dir) = &file.links.certificate_dir
         && !config_dir.join(dir).is_dir()

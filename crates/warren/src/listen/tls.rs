@@ -10,7 +10,7 @@ use crate::file_watch::FileWatch;
 use crate::listen::subject;
 use parking_lot::RwLock;
 use rustls::crypto::{CryptoProvider, ring};
-use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{NoClientAuth, WebPkiClientVerifier};
@@ -39,8 +39,8 @@ pub enum ClientTlsError {
         key: &'static str,
         /// The file.
         path: PathBuf,
-        /// A description of the problem.
-        problem: String,
+        /// The problem with the file.
+        problem: PemFileError,
     },
     /// The certificate and the private key are unusable or do not match.
     #[error("[client_tls] certificate and key: {0}")]
@@ -53,6 +53,21 @@ pub enum ClientTlsError {
         /// A description of the problem.
         problem: String,
     },
+}
+
+/// Why a PEM file cannot be used. The text does not include the file's contents, so it cannot leak
+/// a key.
+#[derive(Debug, thiserror::Error)]
+pub enum PemFileError {
+    /// The certificates are unreadable or malformed.
+    #[error("failed to read PEM certificates: {0}")]
+    Certificates(pem::Error),
+    /// The file has no certificate.
+    #[error("the file contains no PEM certificate")]
+    NoCertificate,
+    /// The private key is unreadable, malformed or absent.
+    #[error("failed to read a PEM private key: {0}")]
+    Key(pem::Error),
 }
 
 /// The reloadable TLS configuration of the client listeners.
@@ -166,8 +181,7 @@ fn read(section: &ClientTlsSection, config_dir: &Path) -> Result<LoadedTls, Clie
     let private = PrivateKeyDer::from_pem_file(&key).map_err(|error| ClientTlsError::File {
         key: "key",
         path: key,
-        // The error does not include the file's contents, so it cannot leak the key.
-        problem: format!("failed to read a PEM private key: {error}"),
+        problem: PemFileError::Key(error),
     })?;
     let own = CertifiedKey::from_der(chain, private, &provider).map_err(ClientTlsError::Pair)?;
     let versions: &[&SupportedProtocolVersion] = match section.min_version {
@@ -197,13 +211,13 @@ fn certificates(
     })
 }
 
-/// Reads all certificates in a PEM file. The error describes the problem.
-pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
+/// Reads all certificates in a PEM file.
+pub fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, PemFileError> {
     let all = CertificateDer::pem_file_iter(path)
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| format!("failed to read PEM certificates: {error}"))?;
+        .map_err(PemFileError::Certificates)?;
     if all.is_empty() {
-        return Err("the file contains no PEM certificate".into());
+        return Err(PemFileError::NoCertificate);
     }
     Ok(all)
 }
