@@ -4,8 +4,8 @@ use crate::config::ConfigFile;
 use crate::data_dir::{copy_marker, failed_start, name_file, permissions, quarantine, space};
 use crate::definitions::StartupDefinitions;
 use crate::discovery;
-use crate::listen::listener::{self, ListenerKind, Service};
 use crate::listen::local;
+use crate::listen::table::Listeners;
 use crate::listen::tls::ClientTls;
 use crate::open_files;
 use crate::peer_tls::PeerTls;
@@ -16,7 +16,7 @@ use crate::watchdog;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinSet;
-use warren_node::{Node, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes, StreamListener};
+use warren_node::{Node, ProcessFiles, RecoveryEvent, RecoveryHost, Runtimes};
 use warren_storage::{Space, Storage as _, StorageError};
 use warren_storage_rocksdb::RocksSettings;
 use warren_transport::TokioNetwork;
@@ -38,20 +38,7 @@ pub(crate) async fn run(
     let _hangup = signal(SignalKind::hangup())?;
     let definitions = StartupDefinitions::read(&file)?;
     let auth = file.auth_settings()?;
-    let amqp = listener::bind_all(&file.amqp.listen)?;
-    let http = listener::bind_all(&file.http.listen)?;
-    let amqps = listener::bind_all(&file.amqp.tls_listen)?;
-    let https = listener::bind_all(&file.http.tls_listen)?;
-    let stream = listener::bind_all(&file.stream.listen)?;
-    let stream_tls = listener::bind_all(&file.stream.tls_listen)?;
-    let stream_addresses = listener::local_addresses(&stream)?.join(",");
-    let amqp_addresses = listener::local_addresses(&amqp)?.join(",");
-    let http_addresses = listener::local_addresses(&http)?.join(",");
-    let tls_addresses = [
-        ("amqp/ssl", listener::local_addresses(&amqps)?),
-        ("https", listener::local_addresses(&https)?),
-        ("stream/ssl", listener::local_addresses(&stream_tls)?),
-    ];
+    let listeners = Listeners::bind(&file)?;
     permissions::restrict(&file.node.data_dir);
     quarantine::finish_interrupted(&file.node.data_dir)?;
     let mut storage_settings = RocksSettings {
@@ -129,56 +116,11 @@ pub(crate) async fn run(
             tracing::warn!(%error, "failed to create the local socket in the data directory; `warren recover-admin` is unavailable on this machine");
         }
     }
-    let amqp_proxies = || file.amqp.trusted_proxies.clone();
-    let http_proxies = || file.http.trusted_proxies.clone();
-    for amqp in amqp {
-        let serve = listener::serve(
-            node.clone(),
-            amqp,
-            Service::Amqp,
-            ListenerKind::Plain,
-            amqp_proxies(),
-        );
-        serving.spawn_on(serve, work);
-    }
-    let serve_stream = |socket, kind, advertised_port| {
-        let service = Service::Stream(Arc::new(StreamListener {
-            advertised_host: file.stream.advertised_host.clone(),
-            advertised_port,
-            frame_max: file.stream.frame_max,
-        }));
-        let proxies = file.stream.trusted_proxies.clone();
-        listener::serve(node.clone(), socket, service, kind, proxies)
-    };
-    for socket in stream {
-        let serve = serve_stream(socket, ListenerKind::Plain, file.stream.advertised_port);
-        serving.spawn_on(serve, work);
-    }
-    for http in http {
-        let serve = listener::serve_http(node.clone(), http, ListenerKind::Plain, http_proxies());
-        api.spawn_on(serve, work);
-    }
+    let addresses = listeners.start(&node, client_tls.as_ref(), work, &mut serving, &mut api);
     peer_tls.report_certificates(&node);
     api.spawn_on(peer_tls.watch(node.clone()), work);
     if let Some(tls) = client_tls {
         tls.report_certificates(&node);
-        for amqps in amqps {
-            let kind = ListenerKind::Tls(tls.clone());
-            serving.spawn_on(
-                listener::serve(node.clone(), amqps, Service::Amqp, kind, amqp_proxies()),
-                work,
-            );
-        }
-        for socket in stream_tls {
-            let kind = ListenerKind::Tls(tls.clone());
-            let serve = serve_stream(socket, kind, file.stream.advertised_tls_port);
-            serving.spawn_on(serve, work);
-        }
-        for https in https {
-            let kind = ListenerKind::Tls(tls.clone());
-            let serve = listener::serve_http(node.clone(), https, kind, http_proxies());
-            api.spawn_on(serve, work);
-        }
         let node = node.clone();
         api.spawn_on(
             async move {
@@ -190,14 +132,7 @@ pub(crate) async fn run(
         );
     }
     serving.spawn_on(log_certificate_expiry(node.clone()), work);
-    let data = files.data_dir.as_deref().unwrap_or_default();
-    let stream = (!stream_addresses.is_empty()).then(|| tracing::field::display(stream_addresses));
-    tracing::info!(amqp = %amqp_addresses, http = %http_addresses, stream, data, "listening");
-    for (protocol, addresses) in tls_addresses {
-        for address in addresses {
-            tracing::info!(protocol, address, "listening with TLS");
-        }
-    }
+    addresses.log(files.data_dir.as_deref().unwrap_or_default());
     let mut result = Ok(());
     let recovery = tokio::select! {
         signal = &mut stop => {

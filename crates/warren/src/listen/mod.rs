@@ -5,4 +5,5 @@ pub(crate) mod local;
 pub(crate) mod path_prefix;
 pub(crate) mod proxy;
 pub(crate) mod subject;
+pub(crate) mod table;
 pub(crate) mod tls;

@@ -1,0 +1,125 @@
+//! The table of the server's TCP listeners, from the configuration to their accept loops.
+
+use crate::config::ConfigFile;
+use crate::listen::listener::{self, ListenerKind, Service};
+use crate::listen::proxy::TrustedProxies;
+use crate::listen::tls::ClientTls;
+use std::sync::Arc;
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tokio::task::JoinSet;
+use warren_node::{Node, StreamListener};
+
+/// The bound listeners. Clients wait in their backlogs until [`Listeners::start`].
+pub(crate) struct Listeners {
+    sockets: Vec<BoundSocket>,
+    addresses: ListenAddresses,
+}
+
+struct BoundSocket {
+    socket: TcpListener,
+    handler: Handler,
+    is_tls: bool,
+    proxies: TrustedProxies,
+}
+
+/// The server of a listener's connections.
+#[derive(Clone)]
+enum Handler {
+    Messaging(Service),
+    Http,
+}
+
+/// The name of each listener, whether it uses TLS, and the addresses that it is bound to.
+pub(crate) struct ListenAddresses(Vec<(&'static str, bool, Vec<String>)>);
+
+impl Listeners {
+    /// Binds all configured addresses. The error names the address.
+    pub(crate) fn bind(file: &ConfigFile) -> anyhow::Result<Self> {
+        let (amqp, http, stream) = (&file.amqp, &file.http, &file.stream);
+        let to_amqp = || (Handler::Messaging(Service::Amqp), &amqp.trusted_proxies);
+        let to_http = || (Handler::Http, &http.trusted_proxies);
+        let to_stream = |advertised_port| {
+            let service = Service::Stream(Arc::new(StreamListener {
+                advertised_host: stream.advertised_host.clone(),
+                advertised_port,
+                frame_max: stream.frame_max,
+            }));
+            (Handler::Messaging(service), &stream.trusted_proxies)
+        };
+        let (to_plain_stream, to_tls_stream) = (
+            to_stream(stream.advertised_port),
+            to_stream(stream.advertised_tls_port),
+        );
+        let (plain, tls) = (false, true);
+        let table = [
+            ("amqp", &amqp.listen, plain, to_amqp()),
+            ("http", &http.listen, plain, to_http()),
+            ("amqp/ssl", &amqp.tls_listen, tls, to_amqp()),
+            ("https", &http.tls_listen, tls, to_http()),
+            ("stream", &stream.listen, plain, to_plain_stream),
+            ("stream/ssl", &stream.tls_listen, tls, to_tls_stream),
+        ];
+        let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
+        for (name, configured, is_tls, (handler, proxies)) in table {
+            let bound = listener::bind_all(configured)?;
+            addresses.push((name, is_tls, listener::local_addresses(&bound)?));
+            sockets.extend(bound.into_iter().map(|socket| BoundSocket {
+                socket,
+                handler: handler.clone(),
+                is_tls,
+                proxies: proxies.clone(),
+            }));
+        }
+        let addresses = ListenAddresses(addresses);
+        Ok(Self { sockets, addresses })
+    }
+
+    /// Spawns the accept loops. Those of the HTTP API join `api`, which outlives `messaging` during
+    /// shutdown.
+    pub(crate) fn start(
+        self,
+        node: &Arc<Node>,
+        tls: Option<&Arc<ClientTls>>,
+        runtime: &Handle,
+        messaging: &mut JoinSet<()>,
+        api: &mut JoinSet<()>,
+    ) -> ListenAddresses {
+        for bound in self.sockets {
+            let kind = match (bound.is_tls, tls) {
+                (false, _) => ListenerKind::Plain,
+                (true, Some(tls)) => ListenerKind::Tls(tls.clone()),
+                // The configuration is invalid without `[client_tls]`.
+                (true, None) => continue,
+            };
+            let (node, socket, proxies) = (node.clone(), bound.socket, bound.proxies);
+            match bound.handler {
+                Handler::Messaging(service) => messaging.spawn_on(
+                    listener::serve(node, socket, service, kind, proxies),
+                    runtime,
+                ),
+                Handler::Http => {
+                    api.spawn_on(listener::serve_http(node, socket, kind, proxies), runtime)
+                }
+            };
+        }
+        self.addresses
+    }
+}
+
+impl ListenAddresses {
+    /// Logs the addresses, together with the data directory.
+    pub(crate) fn log(&self, data: &str) {
+        let [amqp, http, stream] = ["amqp", "http", "stream"].map(|wanted| {
+            let row = self.0.iter().find(|(name, ..)| *name == wanted);
+            row.map_or_else(String::new, |(.., addresses)| addresses.join(","))
+        });
+        let stream = (!stream.is_empty()).then(|| tracing::field::display(stream));
+        tracing::info!(%amqp, %http, stream, data, "listening");
+        for (protocol, _, addresses) in self.0.iter().filter(|(_, is_tls, _)| *is_tls) {
+            for address in addresses {
+                tracing::info!(protocol, address, "listening with TLS");
+            }
+        }
+    }
+}
