@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, ShardId};
+use warren_model::{FeatureLevel, NodeId, ShardId};
 
 /// Number of queues looked up per acquisition of the routing table lock.
 const CHUNK: usize = 512;
@@ -32,12 +32,19 @@ type ByShard = BTreeMap<u16, StoredMessages>;
 impl Admin {
     /// Returns the messages in the most recent replica of each shard, by shard number. A shard is
     /// omitted if no node with a replica responds within `timeout`.
-    pub async fn stored_messages(&self, shards: BTreeSet<u16>, timeout: Duration) -> ByShard {
+    ///
+    /// The nodes in `unresponsive` are not asked, because the caller has already waited for them.
+    pub async fn stored_messages(
+        &self,
+        shards: BTreeSet<u16>,
+        unresponsive: &BTreeSet<NodeId>,
+        timeout: Duration,
+    ) -> ByShard {
         let until = Instant::now() + timeout;
         let is_supported = self.cluster.metadata().table().level() >= FeatureLevel::STORED_COUNTS;
         let request = &AdminRequest::StoredMessages { shards };
         let request = |node| async move {
-            if !is_supported && node != self.cluster.id() {
+            if unresponsive.contains(&node) || !is_supported && node != self.cluster.id() {
                 return None;
             }
             self.cluster

@@ -93,7 +93,9 @@ impl QueueTotals {
             return;
         }
         self.leaderless_shards = leaderless.len();
-        let stored = node.admin().stored_messages(leaderless, PEER_TIMEOUT).await;
+        let stored = (node.admin())
+            .stored_messages(leaderless, &self.unresponsive, PEER_TIMEOUT)
+            .await;
         self.uncounted_shards = self.leaderless_shards.saturating_sub(stored.len());
         let by_vhost = stored.values().flat_map(|shard| &shard.vhosts);
         let visible = by_vhost.filter(|(vhost, _)| vhosts.contains(vhost));
