@@ -40,7 +40,9 @@ mod auth;
 mod error;
 mod exposition;
 mod json;
+mod limits;
 mod metrics;
+mod names;
 mod openapi;
 mod router;
 mod serve;
@@ -53,38 +55,3 @@ pub use api::definitions::startup::{DefinitionsError, DefinitionsFile, import_fi
 pub use api::messages::transfer::export_message;
 pub use router::router;
 pub use serve::{serve, serve_with};
-
-use error::Error;
-use std::sync::Arc;
-use std::time::Duration;
-use warren_node::Node;
-
-/// Maximum number of queues or bindings read under one lock of the routing table. There may be a
-/// million of them, and the lock delays applying log entries, which in turn delays heartbeats.
-const CHUNK_SIZE: usize = 512;
-/// Timeout for requests to other nodes.
-const PEER_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for committing and applying a metadata change.
-const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum length of a name, as in RabbitMQ.
-const NAME_BYTES_MAX: usize = 255;
-
-/// Extractor for the node, which is the state shared by all handlers.
-type NodeState = axum::extract::State<Arc<Node>>;
-
-/// Rejects a name that does not fit in an AMQP short string. `label` names it in the error.
-fn check_name(label: &str, name: &str) -> Result<(), Error> {
-    if name.len() <= NAME_BYTES_MAX {
-        return Ok(());
-    }
-    Err(Error::bad_request(format!(
-        "the {label} is too long: {} bytes, maximum {NAME_BYTES_MAX}",
-        name.len()
-    )))
-}
-
-/// Resolves an exchange name from a path or parameter: `amq.default` denotes the default exchange,
-/// whose name is empty.
-fn exchange_name(name: &str) -> &str {
-    if name == "amq.default" { "" } else { name }
-}

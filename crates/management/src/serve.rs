@@ -8,7 +8,7 @@
 //!
 //! Empty path segments are ignored, as in RabbitMQ, because some of its tools rely on that.
 
-use crate::router;
+use crate::router::router;
 use crate::server::path_prefix::{self, Prefixed};
 use crate::server::slot::ConnectionSlot;
 use axum::Router;

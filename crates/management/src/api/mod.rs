@@ -10,9 +10,9 @@ pub(crate) mod streams;
 pub(crate) mod topology;
 pub(crate) mod users;
 
-use crate::CHANGE_TIMEOUT;
 use crate::auth::access;
 use crate::error::Error;
+use crate::limits::CHANGE_TIMEOUT;
 use axum::http::StatusCode;
 use std::sync::Arc;
 use warren_model::{Command, CommandOutcome};

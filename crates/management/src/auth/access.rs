@@ -11,9 +11,9 @@
 //! `authenticate_request` with the `AccessRule` of the route. Handlers receive the result as the
 //! `Access` and `HttpLogin` request extensions.
 
-use crate::PEER_TIMEOUT;
 use crate::auth::administrators;
 use crate::error::{Error, NotAuthorised};
+use crate::limits::PEER_TIMEOUT;
 use crate::server::slot::ConnectionSlot;
 use axum::extract::{ConnectInfo, Request};
 use axum::http::{HeaderMap, Method, header};

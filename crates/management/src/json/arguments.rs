@@ -9,6 +9,7 @@
 //! replacement characters. A double that JSON cannot represent (infinity or NaN) becomes a string.
 
 use crate::error::Error;
+use crate::names::check_name;
 use serde_json::{Map, Number, Value as Json};
 use warren_protocol::{MAX_NESTING, OwnedTable, OwnedValue, Table, Value};
 
@@ -26,7 +27,7 @@ pub(crate) fn to_table(fields: &Map<String, Json>) -> Result<Vec<u8>, Error> {
 fn owned_table(fields: &Map<String, Json>, depth: usize) -> Result<OwnedTable, Error> {
     let mut table = OwnedTable::new();
     for (key, value) in fields {
-        crate::check_name("argument key", key)?;
+        check_name("argument key", key)?;
         table.put(key, owned_value(value, depth)?);
     }
     Ok(table)

@@ -5,6 +5,7 @@
 
 use crate::error::Error;
 use crate::json::arguments;
+use crate::names::check_name;
 use serde_json::{Map, Value as Json};
 use warren_protocol::{Properties, ShortStr, Table};
 
@@ -62,7 +63,7 @@ fn short_str_field<'a>(
     match non_null_field(fields, name) {
         None => Ok(None),
         Some(Json::String(text)) => {
-            crate::check_name(name, text)?;
+            check_name(name, text)?;
             Ok(Some(ShortStr::truncated(text)))
         }
         Some(other) => Err(Error::bad_request(format!(

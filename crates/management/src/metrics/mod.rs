@@ -23,9 +23,9 @@ mod shovels;
 mod storage;
 mod streams;
 
-use crate::NodeState;
 use crate::error::Error;
 use crate::exposition::Exposition;
+use crate::server::extract::NodeState;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use warren_node::{ClientProtocol, Node};

@@ -1,8 +1,8 @@
 //! The metrics of the queues that this node leads, in total and for each queue.
 
 use super::{Family, streams};
-use crate::CHUNK_SIZE;
 use crate::exposition::Exposition;
+use crate::limits::CHUNK_SIZE;
 use std::collections::BTreeMap;
 use warren_model::QueueId;
 use warren_node::{MessageCounts, Node, QueueStats};

@@ -9,12 +9,13 @@ pub(crate) mod operations;
 mod schemas;
 
 use crate::auth::rights::AccessRule;
+use crate::server::extract::NodeState;
 use axum::Json;
 use operations::{OPERATIONS, Operation, ResponseKind};
 use serde_json::{Map, Value, json};
 
 /// Serves `/api/openapi.json`.
-pub(crate) async fn document(node: crate::NodeState) -> Json<Value> {
+pub(crate) async fn document(node: NodeState) -> Json<Value> {
     let mut document = build_document();
     let prefix = &node.settings().http_path_prefix;
     if !prefix.is_empty() {

@@ -5,11 +5,10 @@
 //! `*_details` object. Lengths come from the node's history where that covers the object, and all
 //! other values from the [`SampleStore`].
 
-use crate::NodeState;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::samples::{Observation, SampleRange, SampleStore, put_samples};
-use crate::server::extract::QueryParams;
+use crate::server::extract::{NodeState, QueryParams};
 use crate::server::listing::Listing;
 use crate::ui::history::HistoryScope;
 use axum::body::Body;

@@ -1,16 +1,21 @@
-//! axum extractors for path parameters, query parameters and JSON bodies. Their rejections use the
-//! API's error format.
+//! axum extractors for the node, path parameters, query parameters and JSON bodies. Their
+//! rejections use the API's error format.
 
 use crate::error::Error;
 use crate::server::bounds::ParsedJsonBudget;
 use axum::body::Bytes;
 use axum::extract::multipart::MultipartError;
-use axum::extract::{FromRequest, FromRequestParts, Multipart, Path, Query, Request};
+use axum::extract::{FromRequest, FromRequestParts, Multipart, Path, Query, Request, State};
 use axum::http::request::Parts;
 use axum::http::{StatusCode, Uri, header};
 use encoding_rs::UTF_8;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
+use std::sync::Arc;
+use warren_node::Node;
+
+/// Extractor for the node, which is the state shared by all handlers.
+pub(crate) type NodeState = State<Arc<Node>>;
 
 /// The percent-decoded path parameters.
 pub(crate) struct PathParams<T>(pub(crate) T);

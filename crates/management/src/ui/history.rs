@@ -1,12 +1,11 @@
 //! `GET /api/history`: message rates and queue lengths of up to 24 hours, restricted to the queues
 //! that the user may see.
 
-use crate::NodeState;
 use crate::api::cluster::nodes;
 use crate::api::topology::queues;
 use crate::auth::access::Access;
 use crate::error::Error;
-use crate::server::extract::QueryParams;
+use crate::server::extract::{NodeState, QueryParams};
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};

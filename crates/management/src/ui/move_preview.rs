@@ -1,10 +1,9 @@
 //! `GET /api/ring/preview/…`: predicts the moves that a drain, a revive or a rebalance would cause.
 //! Nothing is changed.
 
-use crate::NodeState;
 use crate::api::cluster::{membership, nodes, replicas};
 use crate::error::Error;
-use crate::server::extract::PathParams;
+use crate::server::extract::{NodeState, PathParams};
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};

@@ -4,11 +4,10 @@
 //! Names are copied out of the routing table and matched on a blocking thread. A partly typed
 //! pattern may be slow, and must not hold the table lock.
 
-use crate::NodeState;
 use crate::api::topology::policies::{self, PolicyKind, PolicySource};
 use crate::api::topology::queues;
 use crate::error::Error;
-use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use crate::server::listing::run_blocking;
 use axum::Json;
 use axum::extract::State;

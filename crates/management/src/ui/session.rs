@@ -6,9 +6,10 @@
 
 use crate::auth::access::{Access, HttpLogin, bearer_ticket, is_token};
 use crate::error::Error;
-use crate::server::extract::{PathParams, QueryParams};
+use crate::limits::PEER_TIMEOUT;
+use crate::names::check_name;
+use crate::server::extract::{NodeState, PathParams, QueryParams};
 use crate::server::listing::run_blocking;
-use crate::{NodeState, PEER_TIMEOUT, check_name};
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;

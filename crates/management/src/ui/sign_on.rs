@@ -1,9 +1,8 @@
 //! The routes through which the management UI's users log in at an identity provider. They need no
 //! authentication and keep no state, so each request may reach a different node.
 
-use crate::NodeState;
 use crate::error::Error;
-use crate::server::extract::JsonBody;
+use crate::server::extract::{JsonBody, NodeState};
 use axum::Json;
 use axum::extract::State;
 use axum::http::{Uri, header};

@@ -4,9 +4,10 @@
 
 use crate::api::topology::{bindings, queues};
 use crate::json::arguments;
-use crate::server::extract::{PathParams, QueryParams};
+use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
+use crate::names::NAME_BYTES_MAX;
+use crate::server::extract::{NodeState, PathParams, QueryParams};
 use crate::server::listing::run_blocking;
-use crate::{CHUNK_SIZE, NAME_BYTES_MAX, NodeState, PEER_TIMEOUT};
 use axum::Json;
 use axum::extract::State;
 use serde::Serialize;

@@ -3,8 +3,8 @@
 
 use crate::api::cluster::nodes;
 use crate::error::Error;
-use crate::server::extract::PathParams;
-use crate::{NodeState, PEER_TIMEOUT};
+use crate::limits::PEER_TIMEOUT;
+use crate::server::extract::{NodeState, PathParams};
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};

@@ -9,7 +9,7 @@
 //! - A node is up exactly if it responded. This node always does.
 //! - A leader is named only if it is up and its group has a quorum.
 
-use crate::PEER_TIMEOUT;
+use crate::limits::PEER_TIMEOUT;
 use warren_model::NodeId;
 use warren_node::{Node, NodeInfo, NodeResponses, ShardHealth, ShardState, ShardSurvey};
 

@@ -6,7 +6,8 @@
 use crate::api::cluster::status::{hex, reachable_address};
 use crate::auth::access::Access;
 use crate::json::arguments;
-use crate::{NodeState, PEER_TIMEOUT};
+use crate::limits::PEER_TIMEOUT;
+use crate::server::extract::NodeState;
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};

@@ -4,9 +4,8 @@
 //! in addition to its normal log output; otherwise it stays empty. It is limited in both lines and
 //! bytes. Lines are numbered, so a client that follows the log can detect that some were evicted.
 
-use crate::NodeState;
 use crate::error::Error;
-use crate::server::extract::QueryParams;
+use crate::server::extract::{NodeState, QueryParams};
 use axum::Json;
 use axum::extract::State;
 use parking_lot::Mutex;

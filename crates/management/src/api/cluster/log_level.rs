@@ -3,8 +3,8 @@
 use crate::api::cluster::nodes::find_node_id;
 use crate::auth::access::current_actor;
 use crate::error::Error;
-use crate::server::extract::{JsonBody, PathParams};
-use crate::{NodeState, PEER_TIMEOUT};
+use crate::limits::PEER_TIMEOUT;
+use crate::server::extract::{JsonBody, NodeState, PathParams};
 use axum::extract::State;
 use axum::http::StatusCode;
 use serde_json::Value;

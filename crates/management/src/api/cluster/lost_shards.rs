@@ -1,11 +1,10 @@
 //! Handlers that recover or retire a shard that has lost a majority of its replicas. The node checks
 //! that the shard is lost.
 
-use crate::NodeState;
 use crate::api::cluster::ring_settings::find_shard;
 use crate::auth::access;
 use crate::error::Error;
-use crate::server::extract::PathParams;
+use crate::server::extract::{NodeState, PathParams};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;

@@ -4,11 +4,10 @@
 //! Queues that live in a drained node's memory cannot move and are lost when it stops; the
 //! responses count them.
 
-use crate::NodeState;
 use crate::api::cluster::nodes::find_node;
 use crate::auth::access::current_actor;
 use crate::error::Error;
-use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;

@@ -6,9 +6,9 @@
 use crate::api::cluster::overview::listener;
 use crate::error::Error;
 use crate::json::stats;
-use crate::server::extract::{PathParams, QueryParams};
+use crate::limits::PEER_TIMEOUT;
+use crate::server::extract::{NodeState, PathParams, QueryParams};
 use crate::server::listing::Listing;
-use crate::{NodeState, PEER_TIMEOUT};
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};

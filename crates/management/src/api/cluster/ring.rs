@@ -1,10 +1,9 @@
 //! Handlers that show the placement ring, which assigns each shard (a Raft group that stores many
 //! durable queues) its replicas and preferred leader.
 
-use crate::NodeState;
 use crate::api::cluster::availability::Availability;
 use crate::api::cluster::replicas;
-use crate::server::extract::QueryParams;
+use crate::server::extract::{NodeState, QueryParams};
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};

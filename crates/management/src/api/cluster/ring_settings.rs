@@ -2,11 +2,10 @@
 //!
 //! They respond once the change is recorded. `GET /api/ring` shows the moves that follow.
 
-use crate::NodeState;
 use crate::api::cluster::nodes;
 use crate::api::propose_change;
 use crate::error::Error;
-use crate::server::extract::{JsonBody, PathParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams};
 use axum::extract::State;
 use axum::http::StatusCode;
 use serde_json::Value;

@@ -1,7 +1,6 @@
 //! Warren's own status routes: node health, the routing table's digest, routing explanations and
 //! the metadata Raft group.
 
-use crate::NodeState;
 use crate::api::cluster::availability::Availability;
 use crate::api::cluster::membership;
 use crate::api::doctor;
@@ -9,7 +8,8 @@ use crate::api::health::quorum;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::arguments;
-use crate::server::extract::QueryParams;
+use crate::names::{check_name, exchange_name};
+use crate::server::extract::{NodeState, QueryParams};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
@@ -145,16 +145,16 @@ pub(crate) async fn explain(
     let text = |name| parameters.get(name).unwrap_or_default();
     let (vhost, exchange, key) = (
         parameters.get("vhost").unwrap_or("/"),
-        crate::exchange_name(text("exchange")),
+        exchange_name(text("exchange")),
         parameters.get("routing_key").unwrap_or_else(|| text("key")),
     );
-    crate::check_name("routing key", key)?;
+    check_name("routing key", key)?;
     let mut headers = OwnedTable::new();
     for header in parameters.all("header") {
         let (name, value) = header
             .split_once('=')
             .ok_or_else(|| Error::bad_request(format!("header '{header}' is not NAME=VALUE")))?;
-        crate::check_name("header name", name)?;
+        check_name("header name", name)?;
         headers.put(name, arguments::from_text(value));
     }
     let headers = headers.to_bytes();

@@ -1,8 +1,8 @@
 //! Sums the message counts of virtual hosts, and reports what the sums lack during an outage.
 
 use crate::json::stats;
-use crate::server::extract::PathParams;
-use crate::{CHUNK_SIZE, NodeState, PEER_TIMEOUT};
+use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
+use crate::server::extract::{NodeState, PathParams};
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};

@@ -13,12 +13,12 @@ use crate::api::topology::{globals, parameters, policies, vhosts};
 use crate::api::users;
 use crate::api::users::{permissions, topic_permissions};
 use crate::error::Error;
-use crate::server::extract::{PathParams, QueryParams};
+use crate::limits::CHUNK_SIZE;
+use crate::server::extract::{NodeState, PathParams, QueryParams};
 use crate::server::listing::{
     ChunkSender, ClientDisconnected, FieldSink, JsonWriter, RowSource, run_blocking,
     streamed_response,
 };
-use crate::{CHUNK_SIZE, NodeState};
 use axum::extract::State;
 use axum::http::header::CONTENT_DISPOSITION;
 use axum::http::{HeaderMap, HeaderValue};

@@ -2,9 +2,9 @@
 //! changed, which users change, and which parts have no effect.
 
 use super::parse::Definitions;
-use crate::CHUNK_SIZE;
 use crate::api::topology::effects::without_effect;
 use crate::api::topology::vhosts;
+use crate::limits::CHUNK_SIZE;
 use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::Definition;

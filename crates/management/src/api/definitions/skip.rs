@@ -15,10 +15,10 @@
 
 use super::pairs::rows;
 use super::parse::Definitions;
-use crate::CHUNK_SIZE;
 use crate::api::cluster::nodes::EXCHANGE_TYPES;
 use crate::api::topology::queues::{QUEUE_TYPE, remove_unset_type};
 use crate::api::users;
+use crate::limits::CHUNK_SIZE;
 use serde_json::{Map, Value as Json};
 use std::collections::{HashMap, HashSet};
 use warren_model::Definition;

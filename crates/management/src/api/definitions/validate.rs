@@ -6,7 +6,7 @@
 //! because of a concurrent change.
 
 use super::refusals::Refusals;
-use crate::CHUNK_SIZE;
+use crate::limits::CHUNK_SIZE;
 use std::collections::BTreeSet;
 use warren_model::command::{
     DeclareExchange, DeclareQueue, Destination, NodeUp, QueueLocation, VhostLimit,

@@ -2,8 +2,8 @@
 
 use super::finding::{Check, Finding, Findings};
 use super::text::{command, count, duration, quote};
-use crate::CHUNK_SIZE;
 use crate::auth::access::Access;
+use crate::limits::CHUNK_SIZE;
 use std::collections::BTreeSet;
 use warren_model::{NodeId, QueueId};
 use warren_node::{

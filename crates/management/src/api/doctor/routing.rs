@@ -2,8 +2,8 @@
 
 use super::finding::{Check, Finding, Findings};
 use super::text::{command, count, duration, list};
-use crate::CHUNK_SIZE;
 use crate::api::cluster::availability::Availability;
+use crate::limits::CHUNK_SIZE;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_node::{Node, UnroutableMessages};
 use warren_routing::{BindingFilter, BindingScan, Publish, Route, Table};

@@ -1,8 +1,8 @@
 //! The links that should run and have failed, for the health check, the overview and the doctor.
 
 use super::status::observe;
-use crate::NodeState;
 use crate::auth::access::Access;
+use crate::server::extract::NodeState;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;

@@ -2,8 +2,8 @@
 //! because they would compete with those of the cluster that they were exported from.
 
 use super::control;
-use crate::CHANGE_TIMEOUT;
 use crate::error::Error;
+use crate::limits::CHANGE_TIMEOUT;
 use std::collections::BTreeMap;
 use warren_links::Parameter;
 use warren_model::author::Author;

@@ -3,9 +3,9 @@
 
 use crate::auth::access::Access;
 use crate::error::Error;
-use crate::server::extract::{PathParams, QueryParams};
+use crate::limits::PEER_TIMEOUT;
+use crate::server::extract::{NodeState, PathParams, QueryParams};
 use crate::server::listing::{self, Listing};
-use crate::{NodeState, PEER_TIMEOUT};
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};

@@ -11,6 +11,7 @@
 
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
+use crate::names::check_name;
 use bytes::{Bytes, BytesMut};
 use std::sync::Arc;
 use std::time::Duration;
@@ -62,7 +63,7 @@ pub(crate) enum SettleMode {
 
 /// Converts a name from a request path to a short string, failing if it is too long.
 fn to_short_str<'a>(label: &str, name: &'a str) -> Result<ShortStr<'a>, Error> {
-    crate::check_name(label, name)?;
+    check_name(label, name)?;
     Ok(ShortStr::truncated(name))
 }
 

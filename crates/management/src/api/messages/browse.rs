@@ -9,7 +9,6 @@
 //! A request works for at most `WORK_TIME_MAX`. If messages remain, the response has `more` set and
 //! a bookmark in `from`. Passing that bookmark as the `from` query parameter resumes the operation.
 
-use crate::NodeState;
 use crate::api::messages::amqp::FetchedMessage;
 use crate::api::messages::{FETCH_BYTES_MAX, message_json, optional_u64};
 use crate::api::topology::queues;
@@ -17,7 +16,7 @@ use crate::auth::access::HttpLogin;
 use crate::error::Error;
 use crate::json::arguments;
 use crate::server::bounds::ResourceLimits;
-use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use axum::extract::State;
 use axum::http::{Method, StatusCode};
 use axum::routing::MethodRouter;

@@ -17,9 +17,9 @@ use crate::api::topology::queues;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
 use crate::json::properties;
+use crate::names::{check_name, exchange_name};
 use crate::server::bounds::ResourceLimits;
-use crate::server::extract::{JsonBody, PathParams};
-use crate::{NodeState, exchange_name};
+use crate::server::extract::{JsonBody, NodeState, PathParams};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -47,8 +47,8 @@ pub(crate) async fn publish(
     let payload = take_payload(&mut body)?;
     drop(body);
     let exchange = exchange_name(&exchange);
-    crate::check_name("exchange name", exchange)?;
-    crate::check_name("routing key", &key)?;
+    check_name("exchange name", exchange)?;
+    check_name("routing key", &key)?;
     let message = OutgoingMessage {
         exchange: exchange.as_bytes(),
         routing_key: key.as_bytes(),

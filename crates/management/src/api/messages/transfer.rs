@@ -5,12 +5,12 @@
 //! the import prefers.
 
 use super::{optional_u64, parse_properties, publish_error, take_payload};
-use crate::NodeState;
 use crate::api::topology::queues;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
 use crate::json::properties;
-use crate::server::extract::{JsonBody, PathParams};
+use crate::names::NAME_BYTES_MAX;
+use crate::server::extract::{JsonBody, NodeState, PathParams};
 use axum::Extension;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -143,8 +143,8 @@ fn short_string(row: &JsonBody, key: &str) -> Result<Vec<u8>, Error> {
         Some(bytes) => bytes,
         None => row.required_str(key)?.into(),
     };
-    if bytes.len() > crate::NAME_BYTES_MAX {
-        let (len, max) = (bytes.len(), crate::NAME_BYTES_MAX);
+    if bytes.len() > NAME_BYTES_MAX {
+        let (len, max) = (bytes.len(), NAME_BYTES_MAX);
         return Err(Error::bad_request(format!(
             "{key} is too long: {len} bytes, maximum {max}"
         )));

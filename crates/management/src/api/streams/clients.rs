@@ -1,14 +1,13 @@
 //! Handlers that list the connections, publishers and consumers of the stream protocol, in
 //! RabbitMQ's format. Users see the same connections as in `/api/connections`.
 
-use crate::NodeState;
 use crate::api::cluster::connections::{
     ListResponse, NodeConnection, connection_json, find_connection, host_and_port,
     visible_connections,
 };
 use crate::auth::access::Access;
 use crate::error::Error;
-use crate::server::extract::{PathParams, QueryParams};
+use crate::server::extract::{NodeState, PathParams, QueryParams};
 use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::http::HeaderMap;

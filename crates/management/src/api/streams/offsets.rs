@@ -6,8 +6,8 @@
 use super::{NamedStream, Permission, optional_offset};
 use crate::auth::access::Access;
 use crate::error::Error;
-use crate::server::extract::{JsonBody, PathParams, QueryParams};
-use crate::{NodeState, check_name};
+use crate::names::check_name;
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};

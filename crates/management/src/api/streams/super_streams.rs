@@ -2,9 +2,9 @@
 
 use crate::auth::access::{Access, current_actor};
 use crate::error::Error;
-use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::limits::CHUNK_SIZE;
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use crate::server::listing::Listing;
-use crate::{CHUNK_SIZE, NodeState};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};

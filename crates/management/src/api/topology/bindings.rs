@@ -11,11 +11,12 @@ use crate::api::topology::{exchanges, queues};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::{arguments, phash};
-use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::limits::CHUNK_SIZE;
+use crate::names::{check_name, exchange_name};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use crate::server::listing::{
     FieldSink, JsonWriter, Listing, RowSource, Selection, raw_json_response, run_blocking,
 };
-use crate::{CHUNK_SIZE, NodeState, check_name, exchange_name};
 use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderName, StatusCode, header};

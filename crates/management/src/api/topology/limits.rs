@@ -3,11 +3,10 @@
 //!
 //! A negative value is stored and means unlimited.
 
-use crate::NodeState;
 use crate::api::propose_change;
 use crate::auth::access::Access;
 use crate::error::Error;
-use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use crate::server::listing;
 use axum::extract::State;
 use axum::http::StatusCode;

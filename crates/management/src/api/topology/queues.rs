@@ -15,11 +15,12 @@ use crate::auth::access::{Access, HttpLogin};
 use crate::error::Error;
 use crate::json::arguments;
 use crate::json::growth::{self, GrowthTracker, RateScope};
-use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::limits::{CHANGE_TIMEOUT, CHUNK_SIZE, PEER_TIMEOUT};
+use crate::names::check_name;
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use crate::server::listing::{
     FieldSink, JsonWriter, Listing, RowSource, Selection, raw_json_response,
 };
-use crate::{CHANGE_TIMEOUT, CHUNK_SIZE, NodeState, PEER_TIMEOUT, check_name};
 use axum::Extension;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};

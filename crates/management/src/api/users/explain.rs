@@ -1,9 +1,8 @@
 //! `POST /api/auth/explain`: tries a login, and reports what each backend made of it.
 
-use crate::NodeState;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
-use crate::server::extract::JsonBody;
+use crate::server::extract::{JsonBody, NodeState};
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};

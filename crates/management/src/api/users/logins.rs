@@ -6,8 +6,8 @@
 
 use crate::api::cluster::nodes::{find_node_id, unresponsive_node_error};
 use crate::error::Error;
-use crate::server::extract::PathParams;
-use crate::{NodeState, PEER_TIMEOUT};
+use crate::limits::PEER_TIMEOUT;
+use crate::server::extract::{NodeState, PathParams};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;

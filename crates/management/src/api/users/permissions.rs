@@ -1,9 +1,8 @@
 //! Handlers for users' configure, write and read permissions in virtual hosts.
 
-use crate::NodeState;
 use crate::api::{propose_change, put_status};
 use crate::error::Error;
-use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use crate::server::listing;
 use axum::Json;
 use axum::extract::State;

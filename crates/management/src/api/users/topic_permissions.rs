@@ -4,9 +4,9 @@
 use crate::api::users::permissions::check_vhost_and_user_exist;
 use crate::api::{propose_change, put_status};
 use crate::error::Error;
-use crate::server::extract::{JsonBody, PathParams, QueryParams};
+use crate::names::{check_name, exchange_name};
+use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use crate::server::listing;
-use crate::{NodeState, check_name, exchange_name};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;

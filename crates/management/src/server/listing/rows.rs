@@ -9,8 +9,8 @@
 //! runs on a blocking thread.
 
 use super::{Listing, Selection, compare, field_at_path, select_paths};
-use crate::CHUNK_SIZE;
 use crate::error::Error;
+use crate::limits::CHUNK_SIZE;
 use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse, Response};

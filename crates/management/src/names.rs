@@ -1,0 +1,23 @@
+//! The rules for names in paths, parameters and bodies.
+
+use crate::error::Error;
+
+/// Maximum length of a name, as in RabbitMQ.
+pub(crate) const NAME_BYTES_MAX: usize = 255;
+
+/// Rejects a name that does not fit in an AMQP short string. `label` names it in the error.
+pub(crate) fn check_name(label: &str, name: &str) -> Result<(), Error> {
+    if name.len() <= NAME_BYTES_MAX {
+        return Ok(());
+    }
+    Err(Error::bad_request(format!(
+        "the {label} is too long: {} bytes, maximum {NAME_BYTES_MAX}",
+        name.len()
+    )))
+}
+
+/// Resolves an exchange name from a path or parameter: `amq.default` denotes the default exchange,
+/// whose name is empty.
+pub(crate) fn exchange_name(name: &str) -> &str {
+    if name == "amq.default" { "" } else { name }
+}
