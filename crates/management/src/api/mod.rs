@@ -1,11 +1,13 @@
 //! The handlers of the `/api` routes, grouped by topic.
 
+pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod definitions;
 pub(crate) mod doctor;
 pub(crate) mod health;
 pub(crate) mod links;
 pub(crate) mod messages;
+pub(crate) mod routing;
 pub(crate) mod streams;
 pub(crate) mod topology;
 pub(crate) mod users;

@@ -11,13 +11,15 @@ mod cross_site;
 mod links;
 mod samples;
 
+use crate::api::clients::{channels, connections, consumers};
 use crate::api::cluster::{
-    connections, diff, feature_flags, log, log_level, lost_shards, membership, nodes, overview,
-    replicas, ring, ring_settings, status, totals, watermarks,
+    feature_flags, log, log_level, lost_shards, membership, nodes, overview, replicas, ring,
+    ring_settings, status, totals, watermarks,
 };
 use crate::api::definitions::{export, import};
 use crate::api::health::{checks, quorum};
 use crate::api::messages::browse;
+use crate::api::routing::{diff, explain};
 use crate::api::streams::{self, clients, offsets, super_streams};
 use crate::api::topology::{
     bindings, exchanges, globals, limits, parameters, policies, queue_details, queues, vhosts,
@@ -159,7 +161,7 @@ fn with_middleware(
 /// Routes that report on the node and the cluster, and work without an up-to-date routing table.
 fn status_routes() -> Router<Arc<Node>> {
     Router::new()
-        .route("/api/health", get(status::health))
+        .route("/api/health", get(checks::health))
         .route("/api/auth", get(ui::sign_on::settings))
         .route("/api/auth/explain", post(users::explain::explain))
         .route("/api/auth/sso/authorize", post(ui::sign_on::authorize))
@@ -183,7 +185,7 @@ fn status_routes() -> Router<Arc<Node>> {
             "/api/nodes/{node}/memory/relative",
             get(nodes::relative_memory),
         )
-        .route("/api/routing/digest", get(status::digest))
+        .route("/api/routing/digest", get(diff::digest))
         .route("/api/routing/diff", get(diff::diff))
         .route("/api/ring", get(ring::ring))
         .route("/api/ring/plan", get(ring::plan))
@@ -303,7 +305,7 @@ fn client_routes() -> Router<Arc<Node>> {
         )
         .route(
             "/api/connections/{name}/channels",
-            get(connections::channels_of_connection),
+            get(channels::list_by_connection),
         )
         .route(
             "/api/connections/username/{user}",
@@ -317,12 +319,9 @@ fn client_routes() -> Router<Arc<Node>> {
             "/api/vhosts/{vhost}/connections",
             get(connections::list_by_vhost),
         )
-        .route("/api/channels", get(connections::channels))
-        .route("/api/channels/{name}", get(connections::get_channel))
-        .route(
-            "/api/vhosts/{vhost}/channels",
-            get(connections::channels_of_vhost),
-        )
+        .route("/api/channels", get(channels::list))
+        .route("/api/channels/{name}", get(channels::get))
+        .route("/api/vhosts/{vhost}/channels", get(channels::list_by_vhost))
         .route("/api/stream/connections", get(clients::connections))
         .route("/api/stream/connections/{vhost}", get(clients::connections))
         .route(
@@ -345,11 +344,8 @@ fn client_routes() -> Router<Arc<Node>> {
         )
         .route("/api/stream/consumers", get(clients::consumers))
         .route("/api/stream/consumers/{vhost}", get(clients::consumers))
-        .route("/api/consumers", get(connections::consumers))
-        .route(
-            "/api/consumers/{vhost}",
-            get(connections::consumers_of_vhost),
-        )
+        .route("/api/consumers", get(consumers::list))
+        .route("/api/consumers/{vhost}", get(consumers::list_by_vhost))
 }
 
 /// Routes that operate on messages as the calling user, and count towards the session limit.
@@ -470,7 +466,7 @@ fn metadata_routes() -> Router<Arc<Node>> {
         .route("/api/cluster/drain/{node}", post(membership::drain))
         .route("/api/cluster/revive/{node}", post(membership::revive))
         .route("/api/cluster/forget/{node}", post(membership::forget))
-        .route("/api/routing/explain", get(status::explain))
+        .route("/api/routing/explain", get(explain::explain))
         .route(
             "/api/ring/preview/drain/{node}",
             get(ui::move_preview::drain),

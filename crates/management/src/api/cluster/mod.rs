@@ -1,8 +1,6 @@
-//! Handlers for the cluster, its nodes and their client connections.
+//! Handlers for the cluster, its nodes and the placement of its shards.
 
 pub(crate) mod availability;
-pub(crate) mod connections;
-pub(crate) mod diff;
 pub(crate) mod feature_flags;
 pub(crate) mod log;
 pub(crate) mod log_level;

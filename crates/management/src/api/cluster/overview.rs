@@ -1,8 +1,9 @@
 //! Handlers for the cluster overview and the cluster name, in RabbitMQ's format. Fields that have
 //! no equivalent in Warren are omitted.
 
+use crate::api::clients::connections;
+use crate::api::cluster::nodes;
 use crate::api::cluster::totals::QueueTotals;
-use crate::api::cluster::{connections, nodes};
 use crate::api::links::failures;
 use crate::api::propose_change;
 use crate::api::topology::vhosts::DEFAULT_QUEUE_TYPE;

@@ -1,4 +1,4 @@
-//! RabbitMQ's health checks, and a few stub routes that its tools expect.
+//! The readiness check, RabbitMQ's health checks, and a few stub routes that its tools expect.
 //!
 //! A check responds with 200 and `"status": "ok"`, or with 503, `"status": "failed"`, a reason and
 //! details. Checks describe the node that receives the request, except for the cluster-wide checks
@@ -11,7 +11,7 @@ use crate::api::messages::amqp::LocalClient;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::limits::PEER_TIMEOUT;
-use crate::server::extract::{NodeState, PathParams};
+use crate::server::extract::{NodeState, PathParams, QueryParams};
 use axum::Extension;
 use axum::Json;
 use axum::extract::State;
@@ -49,6 +49,21 @@ fn check_response(passed: bool, reason: &str) -> Response {
     } else {
         failed(reason, Value::Null)
     }
+}
+
+/// Reports whether this node is serving clients, for load balancers and readiness checks. Requires
+/// no authentication. With `allow_drained=true`, a drained node passes if it is otherwise healthy.
+pub(crate) async fn health(State(node): NodeState, parameters: QueryParams) -> Response {
+    let reason = if parameters.is_true("allow_drained") {
+        node.unhealthy_reason()
+    } else {
+        node.out_of_service_reason()
+    };
+    let Some(reason) = reason else {
+        return Json(json!({"status": "ok"})).into_response();
+    };
+    let body = json!({"status": "unavailable", "reason": reason});
+    (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
 }
 
 /// Fails if any node in the cluster has a resource alarm.

@@ -1,7 +1,7 @@
 //! Handlers that list the connections, publishers and consumers of the stream protocol, in
 //! RabbitMQ's format. Users see the same connections as in `/api/connections`.
 
-use crate::api::cluster::connections::{
+use crate::api::clients::connections::{
     ListResponse, NodeConnection, connection_json, find_connection, host_and_port,
     visible_connections,
 };

@@ -1,7 +1,7 @@
 //! Handlers for exchanges. Definitions come from the local routing table, and publish counts from
 //! all nodes.
 
-use crate::api::cluster::connections;
+use crate::api::clients::connections;
 use crate::api::topology::{effects, policies};
 use crate::api::{propose_if_permitted, put_status};
 use crate::auth::access::Access;

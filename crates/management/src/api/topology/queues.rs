@@ -7,7 +7,7 @@
 //!
 //! A queue whose leader does not respond is listed with state `down` and without counts.
 
-use crate::api::cluster::connections;
+use crate::api::clients::consumers;
 use crate::api::messages::amqp::LocalClient;
 use crate::api::topology::{effects, queue_details, vhosts};
 use crate::api::{propose_if_permitted, put_status};
@@ -398,7 +398,7 @@ pub(crate) async fn get(
     let counted = QueueRows::without_counts(&node, growth).fetch_counts(&ids, StatsDetail::All);
     let (queues, shards) = tokio::join!(counted, survey_shards(&node, &ids));
     let queues = QueueRows { shards, ..queues };
-    let consumers = connections::consumers_of_queue(&node, id).await;
+    let consumers = consumers::of_queue(&node, id).await;
     let mut text = JsonWriter::default();
     queues.write_rows(&ids, &mut text);
     if text.row_count() == 0 {

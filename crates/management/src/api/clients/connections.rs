@@ -1,4 +1,4 @@
-//! Handlers for the client connections, channels and consumers of the whole cluster.
+//! Handlers for the client connections of the whole cluster.
 //!
 //! Each request queries all running nodes concurrently. Nodes that do not respond in time are
 //! omitted and listed in the `warren-silent-nodes` header. As in RabbitMQ, a user without the
@@ -8,7 +8,7 @@
 use crate::auth::access::{Access, current_actor};
 use crate::error::Error;
 use crate::json::arguments;
-use crate::json::stats::{channel_stats_json, put_counter};
+use crate::json::stats::put_counter;
 use crate::limits::PEER_TIMEOUT;
 use crate::server::extract::{NodeState, PathParams, QueryParams};
 use crate::server::listing::Listing;
@@ -19,10 +19,8 @@ use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use warren_model::{NodeId, QueueId};
-use warren_node::{
-    ChannelInfo, ConnectionDetail, ConnectionInfo, ConnectionStatus, ConsumerInfo, Node,
-};
+use warren_model::NodeId;
+use warren_node::{ConnectionDetail, ConnectionInfo, ConnectionStatus, Node};
 
 /// Response header that lists the nodes that did not respond.
 pub(crate) const UNRESPONSIVE_NODES_HEADER: HeaderName =
@@ -32,7 +30,7 @@ const REASON_HEADER: &str = "x-reason";
 
 /// A connection and the node that serves it.
 pub(crate) struct NodeConnection {
-    node: NodeId,
+    pub(super) node: NodeId,
     pub(crate) node_name: String,
     pub(crate) info: ConnectionInfo,
 }
@@ -233,148 +231,10 @@ async fn close_one(node: &Arc<Node>, conn: &NodeConnection, reason: &str) -> Res
     }
 }
 
-pub(crate) async fn channels(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    parameters: QueryParams,
-) -> ListResponse {
-    list_channels(&node, &access, &parameters, |_| true).await
-}
-
-pub(crate) async fn channels_of_vhost(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    PathParams(vhost): PathParams<String>,
-    parameters: QueryParams,
-) -> ListResponse {
-    list_channels(&node, &access, &parameters, |info| info.vhost == vhost).await
-}
-
-async fn list_channels(
-    node: &Arc<Node>,
-    access: &Access,
-    parameters: &QueryParams,
-    filter: impl Fn(&ConnectionInfo) -> bool,
-) -> ListResponse {
-    let listing = Listing::new(parameters)?;
-    let (all, headers) =
-        visible_connections(node, access, ConnectionDetail::Channels, filter).await;
-    let rows = listing.apply(all.iter().flat_map(channel_rows).collect())?;
-    Ok((headers, Json(rows)))
-}
-
-pub(crate) async fn channels_of_connection(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    PathParams(name): PathParams<String>,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
-    let listing = Listing::new(&parameters)?;
-    let conn = find_connection(&node, &access, ConnectionDetail::Channels, &name).await?;
-    Ok(Json(listing.apply(channel_rows(&conn))?))
-}
-
 /// Decodes a connection or channel name from a path. Some clients encode a space as `+`, as in a
 /// query string; these names never contain a literal `+`.
-fn decode_path_name(name: &str) -> String {
+pub(super) fn decode_path_name(name: &str) -> String {
     name.replace('+', " ")
-}
-
-/// Returns one channel. Its name is the connection's name followed by the channel number in
-/// parentheses.
-pub(crate) async fn get_channel(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    PathParams(name): PathParams<String>,
-) -> Result<Json<Value>, Error> {
-    let name = decode_path_name(&name);
-    let not_found = || Error::not_found(format!("no channel '{name}'"));
-    let (connection, _) = name.rsplit_once(" (").ok_or_else(not_found)?;
-    let of_connection = |info: &ConnectionInfo| info.name == connection;
-    // Run both concurrently, so that an unresponsive node costs only one timeout.
-    let (conn, (mut consumers, _)) = tokio::join!(
-        find_connection(&node, &access, ConnectionDetail::Channels, connection),
-        consumer_rows(&node, &access, of_connection),
-    );
-    let conn = conn.map_err(|error| {
-        if error.is_not_found() {
-            not_found()
-        } else {
-            error
-        }
-    })?;
-    let row = channel_rows(&conn)
-        .into_iter()
-        .find(|row| row["name"] == name.as_str());
-    let mut row = row.ok_or_else(not_found)?;
-    consumers.retain(|consumer| consumer["channel_details"]["name"] == name.as_str());
-    row["consumer_details"] = json!(consumers);
-    // RabbitMQ fills these only in its detailed rates mode.
-    row["publishes"] = json!([]);
-    row["deliveries"] = json!([]);
-    Ok(Json(row))
-}
-
-pub(crate) async fn consumers(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    parameters: QueryParams,
-) -> ListResponse {
-    let listing = Listing::new(&parameters)?;
-    let (rows, headers) = consumer_rows(&node, &access, |_| true).await;
-    Ok((headers, Json(listing.apply(rows)?)))
-}
-
-pub(crate) async fn consumers_of_vhost(
-    State(node): NodeState,
-    Extension(access): Extension<Access>,
-    PathParams(vhost): PathParams<String>,
-    parameters: QueryParams,
-) -> ListResponse {
-    let listing = Listing::new(&parameters)?;
-    let (mut rows, headers) = consumer_rows(&node, &access, |_| true).await;
-    rows.retain(|row| row["queue"]["vhost"] == vhost.as_str());
-    Ok((headers, Json(listing.apply(rows)?)))
-}
-
-/// Returns a queue's consumers, which are visible to any user who can see the queue.
-pub(crate) async fn consumers_of_queue(node: &Arc<Node>, queue: QueueId) -> Vec<Value> {
-    let reports = node
-        .admin()
-        .connections(ConnectionDetail::Consumers, PEER_TIMEOUT)
-        .await;
-    let table = node.metadata().table().read();
-    let mut rows = Vec::new();
-    for (id, infos) in reports.responses {
-        let node_name = table.node(id).map_or(String::new(), |n| n.name.clone());
-        for info in infos {
-            let conn = NodeConnection {
-                node: id,
-                node_name: node_name.clone(),
-                info,
-            };
-            let consumers = conn.info.live.iter().flat_map(|live| &live.consumers);
-            let of_queue = consumers.filter(|c| c.queue == queue.0);
-            rows.extend(of_queue.filter_map(|c| consumer_json(&conn, c, &table)));
-        }
-    }
-    rows
-}
-
-async fn consumer_rows(
-    node: &Arc<Node>,
-    access: &Access,
-    filter: impl Fn(&ConnectionInfo) -> bool,
-) -> (Vec<Value>, HeaderMap) {
-    let (all, headers) =
-        visible_connections(node, access, ConnectionDetail::Consumers, filter).await;
-    let table = node.metadata().table().read();
-    let mut rows = Vec::new();
-    for conn in &all {
-        let consumers = conn.info.live.iter().flat_map(|live| &live.consumers);
-        rows.extend(consumers.filter_map(|c| consumer_json(conn, c, &table)));
-    }
-    (rows, headers)
 }
 
 /// Returns the numbers of connections and channels that the user may see, for the overview.
@@ -444,73 +304,8 @@ fn add_live(fields: &mut Map<String, Value>, live: &ConnectionStatus) {
     fields.insert("send_pend".into(), json!(live.pending));
 }
 
-fn channel_rows(conn: &NodeConnection) -> Vec<Value> {
-    let channels = conn.info.live.iter().flat_map(|live| &live.channels);
-    channels.map(|c| channel_json(conn, c)).collect()
-}
-
-fn channel_name(conn: &NodeConnection, number: u16) -> String {
+pub(super) fn channel_name(conn: &NodeConnection, number: u16) -> String {
     format!("{} ({number})", conn.info.name)
-}
-
-fn channel_json(conn: &NodeConnection, channel: &ChannelInfo) -> Value {
-    let (peer_host, peer_port) = host_and_port(conn.info.peer);
-    json!({
-        "name": channel_name(conn, channel.number),
-        "number": channel.number,
-        "node": conn.node_name,
-        "user": conn.info.user,
-        "user_who_performed_action": conn.info.user,
-        "vhost": conn.info.vhost,
-        "state": if channel.closing { "closing" } else { "running" },
-        "transactional": channel.transactional,
-        "confirm": channel.confirm,
-        "consumer_count": channel.consumers,
-        "messages_unacknowledged": channel.unacked,
-        "messages_unconfirmed": channel.unconfirmed,
-        "messages_uncommitted": channel.uncommitted,
-        "acks_uncommitted": channel.acks_uncommitted,
-        "prefetch_count": channel.prefetch,
-        "global_prefetch_count": channel.global_prefetch,
-        "message_stats": channel_stats_json(&channel.stats),
-        "connection_details": {"name": conn.info.name, "peer_host": peer_host, "peer_port": peer_port},
-    })
-}
-
-/// Returns `None` if the queue has been deleted, since its consumers are about to be cancelled.
-fn consumer_json(
-    conn: &NodeConnection,
-    consumer: &ConsumerInfo,
-    table: &warren_routing::Table,
-) -> Option<Value> {
-    let queue = table.queue_by_id(QueueId(consumer.queue))?;
-    let (peer_host, peer_port) = host_and_port(conn.info.peer);
-    Some(json!({
-        "consumer_tag": consumer.tag,
-        "queue": {"name": queue.name, "vhost": queue.vhost},
-        "ack_required": consumer.acks,
-        "exclusive": consumer.exclusive,
-        "prefetch_count": consumer.prefetch,
-        "arguments": crate::json::arguments::to_json(&consumer.arguments),
-        // 0 means no timeout.
-        "consumer_timeout": consumer.timeout_ms.or_else(|| table.queue_settings(&queue).consumer_timeout_ms).unwrap_or(0),
-        "active": consumer.active && consumer.single_active != Some(false),
-        "activity_status": match (consumer.active, consumer.single_active) {
-            (false, _) => "suspected_down",
-            (true, None) => "up",
-            (true, Some(true)) => "single_active",
-            (true, Some(false)) => "waiting",
-        },
-        "channel_details": {
-            "connection_name": conn.info.name,
-            "name": channel_name(conn, consumer.channel),
-            "node": conn.node_name,
-            "number": consumer.channel,
-            "peer_host": peer_host,
-            "peer_port": peer_port,
-            "user": conn.info.user,
-        },
-    }))
 }
 
 pub(crate) fn host_and_port(address: Option<SocketAddr>) -> (Value, Value) {

@@ -1,9 +1,9 @@
-//! `GET /api/routing/diff`: compares the routing tables of all nodes and lists their differences.
+//! The routing table's digest, and the comparison of all nodes' tables.
 //!
-//! The tables are replicated through Raft and should never differ. This route lets an operator
+//! The tables are replicated through Raft and should never differ. These routes let an operator
 //! verify that.
 
-use crate::api::cluster::status::{hex, reachable_address};
+use crate::api::cluster::status::reachable_address;
 use crate::auth::access::Access;
 use crate::json::arguments;
 use crate::limits::PEER_TIMEOUT;
@@ -11,6 +11,7 @@ use crate::server::extract::NodeState;
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
+use std::fmt::Write;
 use warren_model::NodeId;
 use warren_node::{DiffRecord, Difference};
 use warren_routing::Table;
@@ -24,6 +25,15 @@ const ADMINISTRATOR_ONLY_KINDS: [&str; 6] = [
     "parameter",
     "global_parameter",
 ];
+
+/// Returns the routing table's digest and applied index. Nodes at equal indexes must have equal
+/// digests.
+pub(crate) async fn digest(State(node): NodeState) -> Json<Value> {
+    let table = node.metadata().table().read();
+    Json(
+        json!({"node": node.name(), "applied_index": table.index(), "digest": hex(&table.digest()), "ring_epoch": table.epoch()}),
+    )
+}
 
 /// Compares the routing tables of all nodes. A definition that differs between two nodes is listed
 /// once per version. Its contents are hidden if the user could not see them through other routes.
@@ -108,6 +118,16 @@ fn difference_json(table: &Table, difference: &Difference) -> Value {
         "present_on": names(&difference.present_on),
         "absent_on": names(&difference.absent_on),
     })
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes
+        .iter()
+        .fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
+            // Writing to a string cannot fail.
+            let _ = write!(text, "{byte:02x}");
+            text
+        })
 }
 
 #[cfg(test)]

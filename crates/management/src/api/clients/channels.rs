@@ -1,0 +1,122 @@
+//! Handlers for channels. A user sees the channels of the connections that the user may see.
+
+use super::connections::{
+    ListResponse, NodeConnection, channel_name, decode_path_name, find_connection, host_and_port,
+    visible_connections,
+};
+use super::consumers::consumer_rows;
+use crate::auth::access::Access;
+use crate::error::Error;
+use crate::json::stats::channel_stats_json;
+use crate::server::extract::{NodeState, PathParams, QueryParams};
+use crate::server::listing::Listing;
+use axum::extract::State;
+use axum::{Extension, Json};
+use serde_json::{Value, json};
+use std::sync::Arc;
+use warren_node::{ChannelInfo, ConnectionDetail, ConnectionInfo, Node};
+
+pub(crate) async fn list(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    parameters: QueryParams,
+) -> ListResponse {
+    list_channels(&node, &access, &parameters, |_| true).await
+}
+
+pub(crate) async fn list_by_vhost(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    PathParams(vhost): PathParams<String>,
+    parameters: QueryParams,
+) -> ListResponse {
+    list_channels(&node, &access, &parameters, |info| info.vhost == vhost).await
+}
+
+async fn list_channels(
+    node: &Arc<Node>,
+    access: &Access,
+    parameters: &QueryParams,
+    filter: impl Fn(&ConnectionInfo) -> bool,
+) -> ListResponse {
+    let listing = Listing::new(parameters)?;
+    let (all, headers) =
+        visible_connections(node, access, ConnectionDetail::Channels, filter).await;
+    let rows = listing.apply(all.iter().flat_map(channel_rows).collect())?;
+    Ok((headers, Json(rows)))
+}
+
+pub(crate) async fn list_by_connection(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    PathParams(name): PathParams<String>,
+    parameters: QueryParams,
+) -> Result<Json<Value>, Error> {
+    let listing = Listing::new(&parameters)?;
+    let conn = find_connection(&node, &access, ConnectionDetail::Channels, &name).await?;
+    Ok(Json(listing.apply(channel_rows(&conn))?))
+}
+
+/// Returns one channel. Its name is the connection's name followed by the channel number in
+/// parentheses.
+pub(crate) async fn get(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    PathParams(name): PathParams<String>,
+) -> Result<Json<Value>, Error> {
+    let name = decode_path_name(&name);
+    let not_found = || Error::not_found(format!("no channel '{name}'"));
+    let (connection, _) = name.rsplit_once(" (").ok_or_else(not_found)?;
+    let of_connection = |info: &ConnectionInfo| info.name == connection;
+    // Run both concurrently, so that an unresponsive node costs only one timeout.
+    let (conn, (mut consumers, _)) = tokio::join!(
+        find_connection(&node, &access, ConnectionDetail::Channels, connection),
+        consumer_rows(&node, &access, of_connection),
+    );
+    let conn = conn.map_err(|error| {
+        if error.is_not_found() {
+            not_found()
+        } else {
+            error
+        }
+    })?;
+    let row = channel_rows(&conn)
+        .into_iter()
+        .find(|row| row["name"] == name.as_str());
+    let mut row = row.ok_or_else(not_found)?;
+    consumers.retain(|consumer| consumer["channel_details"]["name"] == name.as_str());
+    row["consumer_details"] = json!(consumers);
+    // RabbitMQ fills these only in its detailed rates mode.
+    row["publishes"] = json!([]);
+    row["deliveries"] = json!([]);
+    Ok(Json(row))
+}
+
+fn channel_rows(conn: &NodeConnection) -> Vec<Value> {
+    let channels = conn.info.live.iter().flat_map(|live| &live.channels);
+    channels.map(|c| channel_json(conn, c)).collect()
+}
+
+fn channel_json(conn: &NodeConnection, channel: &ChannelInfo) -> Value {
+    let (peer_host, peer_port) = host_and_port(conn.info.peer);
+    json!({
+        "name": channel_name(conn, channel.number),
+        "number": channel.number,
+        "node": conn.node_name,
+        "user": conn.info.user,
+        "user_who_performed_action": conn.info.user,
+        "vhost": conn.info.vhost,
+        "state": if channel.closing { "closing" } else { "running" },
+        "transactional": channel.transactional,
+        "confirm": channel.confirm,
+        "consumer_count": channel.consumers,
+        "messages_unacknowledged": channel.unacked,
+        "messages_unconfirmed": channel.unconfirmed,
+        "messages_uncommitted": channel.uncommitted,
+        "acks_uncommitted": channel.acks_uncommitted,
+        "prefetch_count": channel.prefetch,
+        "global_prefetch_count": channel.global_prefetch,
+        "message_stats": channel_stats_json(&channel.stats),
+        "connection_details": {"name": conn.info.name, "peer_host": peer_host, "peer_port": peer_port},
+    })
+}

@@ -1,0 +1,5 @@
+//! Handlers for the connections, channels and consumers of clients.
+
+pub(crate) mod channels;
+pub(crate) mod connections;
+pub(crate) mod consumers;

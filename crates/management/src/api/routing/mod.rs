@@ -1,0 +1,4 @@
+//! Handlers that examine the routing table.
+
+pub(crate) mod diff;
+pub(crate) mod explain;
