@@ -6,7 +6,7 @@
 //! to one message and one `sysexits.h` exit code.
 //!
 //! To add a verb, extend its noun's `Verb` enum and `run` function. A new noun also needs a variant
-//! of `cli::Noun`, an arm in `commands::run_once` and a place in the groups of [`help`].
+//! of `cli::Noun`, an arm in `commands::dispatch` and a place in the groups of [`help`].
 //!
 //! The program keeps no state between runs. Destructive commands prompt for confirmation, except
 //! under their rabbitmqctl names.

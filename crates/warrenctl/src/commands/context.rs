@@ -1,0 +1,214 @@
+//! The `Context` that all commands share: the API client, and printing according to the global
+//! options. Results go to standard output; status messages and prompts go to standard error.
+
+use std::io::{BufRead as _, Write as _};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc;
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+
+use super::{listing, rabbitmqctl};
+use crate::cli::Format;
+use crate::client::{Client, Method, Request};
+use crate::failure::Failure;
+use crate::output::Table;
+use crate::{escape, output};
+
+/// Interval between progress messages.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The API client and output settings that are passed to every command.
+pub struct Context {
+    /// Client for the selected node.
+    pub client: Client,
+    /// The output format.
+    pub format: Format,
+    pub(super) columns: Vec<String>,
+    pub(super) sort: Option<String>,
+    pub(super) quiet: bool,
+    /// Whether lists are printed with a header row.
+    pub(super) headings: bool,
+    pub(super) yes: bool,
+    /// Whether a table that is about to be printed has shortened cells.
+    pub(super) has_shortened_cells: AtomicBool,
+}
+
+impl Context {
+    /// Prints a list response, applying `--sort`. `columns` is the default that `--columns`
+    /// overrides.
+    pub fn print_list(
+        &self,
+        response: &Value,
+        path: &str,
+        columns: &[&str],
+    ) -> Result<(), Failure> {
+        self.print_narrowed_list(response, path, columns, &[])
+    }
+
+    /// Like `print_list`, but the default table omits the columns in `wide_only`.
+    pub fn print_narrowed_list(
+        &self,
+        response: &Value,
+        path: &str,
+        columns: &[&str],
+        wide_only: &[&str],
+    ) -> Result<(), Failure> {
+        let mut rows = listing::rows(response, path)?.to_vec();
+        let mut static_columns = rabbitmqctl::api_fields(path);
+        static_columns.extend(columns);
+        let sort = self.sort.iter().map(|by| output::sort_column(by));
+        for column in self.columns.iter().map(String::as_str).chain(sort) {
+            listing::validate_column(column, &rows, &static_columns)?;
+        }
+        if let Some(sort) = &self.sort {
+            output::sort(&mut rows, sort);
+        }
+        if self.format == Format::Table && self.columns.is_empty() {
+            // Show the column that explains the order of the rows.
+            let sorted_by = self.sort.as_deref().map(output::sort_column);
+            let (mut columns, mut wide_only) = (columns.to_vec(), wide_only.to_vec());
+            wide_only.retain(|column| Some(*column) != sorted_by);
+            columns.extend(sorted_by.filter(|by| !columns.contains(by) && !self.quiet));
+            let table = self.table(&columns, &wide_only, &rows);
+            let lines = table
+                .split_inclusive('\n')
+                .skip(usize::from(!self.headings));
+            output::write(&lines.collect::<String>())?;
+            self.mention_shortened_cells();
+            return Ok(());
+        }
+        let chosen: Vec<&str> = if self.columns.is_empty() {
+            columns.to_vec()
+        } else {
+            self.columns.iter().map(String::as_str).collect()
+        };
+        output::print_list(
+            self.format,
+            &rows,
+            &chosen,
+            !self.columns.is_empty(),
+            self.headings,
+        )
+    }
+
+    /// Formats a table. The default format omits the columns in `wide_only` and shortens long
+    /// cells. With `--quiet` it does neither, because a script may read the fields by position.
+    pub fn table(&self, columns: &[&str], wide_only: &[&str], rows: &[Value]) -> String {
+        if self.format != Format::Table || self.quiet {
+            return Table::from_objects(columns, rows).to_string();
+        }
+        let mut columns = columns.to_vec();
+        columns.retain(|column| !wide_only.contains(column));
+        let mut table = Table::from_objects(&columns, rows);
+        self.has_shortened_cells
+            .fetch_or(table.fit(), Ordering::Relaxed);
+        table.to_string()
+    }
+
+    /// Prints `response` as JSON or CSV, or else the result of `text`, which may call `table`.
+    pub fn print_text(
+        &self,
+        response: &Value,
+        text: impl FnOnce() -> String,
+    ) -> Result<(), Failure> {
+        output::print(self.format, response, text)?;
+        self.mention_shortened_cells();
+        Ok(())
+    }
+
+    fn mention_shortened_cells(&self) {
+        if self.has_shortened_cells.swap(false, Ordering::Relaxed) {
+            self.print_status("some values are shortened; -o wide shows them in full");
+        }
+    }
+
+    /// Prints one object, as an indented tree in the table formats.
+    pub fn print_object(&self, response: &Value) -> Result<(), Failure> {
+        output::print(self.format, response, || output::format_tree(response))
+    }
+
+    /// Sends a change and prints `done`, followed by any arguments that the node reported as having
+    /// no effect.
+    pub fn send_change(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+        done: &str,
+    ) -> Result<(), Failure> {
+        let request = Request {
+            body,
+            ..Request::new(method, path)
+        };
+        self.send_change_request(&request, done)
+    }
+
+    /// Like `send_change`, for a request with a query or headers.
+    pub fn send_change_request(&self, request: &Request<'_>, done: &str) -> Result<(), Failure> {
+        let response = self.client.send_raw(request)?;
+        let without_effect = response.without_effect.clone();
+        self.client.parse_response(response)?;
+        self.print_status(done);
+        if let Some(names) = without_effect {
+            self.print_status(&format!("accepted but has no effect: {names}"));
+        }
+        Ok(())
+    }
+
+    /// Deletes the resource at `path` without prompting.
+    pub fn delete_resource(&self, path: &str, description: &str) -> Result<(), Failure> {
+        self.send_change(
+            Method::Delete,
+            path,
+            None,
+            &format!("{description} removed"),
+        )
+    }
+
+    /// Prints a status message to standard error unless `--quiet` is set.
+    pub fn print_status(&self, message: &str) {
+        if !self.quiet {
+            output::write_status(message);
+        }
+    }
+
+    /// Runs `work` and periodically prints the elapsed time until it finishes.
+    pub fn with_progress<T>(&self, label: &str, work: impl FnOnce() -> T) -> T {
+        if self.quiet {
+            return work();
+        }
+        let (working, ended) = mpsc::channel::<()>();
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                let started = Instant::now();
+                while ended.recv_timeout(PROGRESS_INTERVAL) == Err(mpsc::RecvTimeoutError::Timeout)
+                {
+                    let seconds = started.elapsed().as_secs();
+                    output::write_status(&format!("{label}: {seconds} s elapsed"));
+                }
+            });
+            let result = work();
+            drop(working);
+            result
+        })
+    }
+
+    /// Prompts for confirmation of a destructive action unless `--yes` is set.
+    pub fn confirm(&self, prompt: &str) -> Result<(), Failure> {
+        if self.yes {
+            return Ok(());
+        }
+        let (mut err, prompt) = (std::io::stderr().lock(), escape::for_terminal(prompt));
+        let prompted = write!(err, "{prompt}? [y/N] ").and_then(|()| err.flush());
+        let mut line = String::new();
+        // A failed prompt or end of input counts as "no".
+        let read_result = prompted.and_then(|()| std::io::stdin().lock().read_line(&mut line));
+        if read_result.is_ok() && matches!(line.trim(), "y" | "Y" | "yes") {
+            return Ok(());
+        }
+        Err(Failure::Usage(
+            "not confirmed, no changes made; use --yes to skip the prompt".to_owned(),
+        ))
+    }
+}

@@ -1,0 +1,175 @@
+//! Runs the parsed command, once or repeatedly for `--watch`.
+
+use std::io::IsTerminal as _;
+use std::sync::atomic::AtomicBool;
+
+use super::clients::{channel, connection, consumer};
+use super::cluster::{check, log, new_cluster, node, ring};
+use super::local::{cert, completions, config, manual};
+use super::topology::{binding, exchange, limit, parameter, policy, queue, stream, vhost};
+use super::users::{auth, password, permission, topic_permission, user};
+use super::{
+    Context, cluster, definitions, doctor, links, message, migrate, rabbitmqctl, routing, trace,
+};
+use crate::cli::{Arguments, Noun};
+use crate::client::Client;
+use crate::failure::Failure;
+use crate::{output, profile};
+
+/// Read-only verbs, which `--watch` may repeat.
+const READ_ONLY_VERBS: &[&str] = &[
+    "doctor",
+    "list",
+    "show",
+    "status",
+    "health",
+    "plan",
+    "digest",
+    "diff",
+    "explain",
+    "quorum-status",
+    "lag",
+    "offsets",
+    "publishers",
+    "consumers",
+    "check",
+];
+
+/// Runs the command, repeatedly if `--watch` is set. `verb` is the name of the innermost
+/// subcommand.
+pub fn run(arguments: &Arguments, verb: &str) -> Result<(), Failure> {
+    let Some(interval) = arguments.watch else {
+        return run_once(arguments);
+    };
+    let is_read_only = READ_ONLY_VERBS.contains(&verb)
+        || verb.starts_with("list_")
+        || verb.ends_with("_status")
+        || matches!(verb, "status" | "ping");
+    if !is_read_only {
+        return Err(Failure::Usage(format!(
+            "--watch requires a read-only command, and `{verb}` is not one"
+        )));
+    }
+    let on_terminal = std::io::stdout().is_terminal();
+    let mut succeeded_once = false;
+    loop {
+        if on_terminal {
+            output::clear_screen()?;
+        }
+        match run_once(arguments) {
+            Ok(()) => succeeded_once = true,
+            // Keep watching: the object may be deleted and recreated, and a restarting node has not
+            // loaded its users yet.
+            Err(failure) if succeeded_once && !matches!(failure, Failure::Output(_)) => {
+                output::write_status(&format!("warrenctl: {failure}"));
+            }
+            Err(failure @ (Failure::Unavailable(_) | Failure::Unhealthy(_))) => {
+                output::write_status(&format!("warrenctl: {failure}"));
+            }
+            Err(failure) => return Err(failure),
+        }
+        if output::stdout_closed() {
+            return Ok(());
+        }
+        std::thread::sleep(interval);
+    }
+}
+
+fn run_once(arguments: &Arguments) -> Result<(), Failure> {
+    // These commands run locally and need no client.
+    if let Noun::Password(verb) = &arguments.noun {
+        return password::run(verb);
+    }
+    if let Noun::Completions(options) = &arguments.noun {
+        return completions::run(options);
+    }
+    if let Noun::Config(verb) = &arguments.noun {
+        return config::run(verb);
+    }
+    if let Noun::Manual(options) = &arguments.noun {
+        return manual::run(options);
+    }
+    if let Noun::Cluster(cluster::Verb::New(options)) = &arguments.noun {
+        return new_cluster::run(options, arguments.quiet);
+    }
+    if let Noun::Cert(verb) = &arguments.noun {
+        return cert::run(verb, arguments.quiet);
+    }
+    let context = Context {
+        client: Client::new(
+            &profile::resolve(&arguments.connection)?,
+            arguments.deadline,
+        )?,
+        format: arguments.output,
+        columns: arguments.columns.clone(),
+        sort: arguments.sort.clone(),
+        quiet: arguments.quiet,
+        headings: !arguments.quiet,
+        yes: arguments.yes,
+        has_shortened_cells: AtomicBool::new(false),
+    };
+    let result = match &arguments.noun {
+        Noun::Doctor(options) => doctor::run(&context, options),
+        Noun::Trace(options) => trace::run(&context, options),
+        Noun::Cluster(verb) => cluster::run(&context, verb),
+        Noun::Stream(verb) => stream::run(&context, verb),
+        Noun::SuperStream(verb) => stream::run_super(&context, verb),
+        Noun::Ring(verb) => ring::run(&context, verb),
+        Noun::Routing(verb) => routing::run(&context, verb),
+        Noun::Exchange(verb) => exchange::run(&context, verb),
+        Noun::Queue(verb) => queue::run(&context, verb),
+        Noun::Binding(verb) => binding::run(&context, verb),
+        Noun::Vhost(verb) => vhost::run(&context, verb),
+        Noun::Auth(verb) => auth::run(&context, verb),
+        Noun::User(verb) => user::run(&context, verb),
+        Noun::Permission(verb) => permission::run(&context, verb),
+        Noun::TopicPermission(verb) => topic_permission::run(&context, verb),
+        Noun::Policy(verb) => policy::run(&context, policy::PolicyKind::Policy, verb),
+        Noun::OperatorPolicy(verb) => policy::run(&context, policy::PolicyKind::Operator, verb),
+        Noun::Limit(verb) => limit::run(&context, verb),
+        Noun::Parameter(verb) => parameter::run(&context, verb),
+        Noun::Shovel(verb) => links::shovel::run(&context, verb),
+        Noun::Federation(verb) => links::federation::run(&context, verb),
+        Noun::Connection(verb) => connection::run(&context, verb),
+        Noun::Channel(verb) => channel::run(&context, verb),
+        Noun::Consumer(verb) => consumer::run(&context, verb),
+        Noun::Node(verb) => node::run(&context, verb),
+        Noun::Message(verb) => message::run(&context, verb),
+        Noun::Definitions(verb) => definitions::run(&context, verb),
+        Noun::Migrate(verb) => migrate::run(&context, verb),
+        Noun::Check(options) => check::run(&context, options),
+        Noun::Alias(command) => rabbitmqctl::run(&context, command, &arguments.rabbitmqctl_options),
+        Noun::Log(verb) => log::run(&context, verb),
+        Noun::Password(verb) => password::run(verb),
+        Noun::Cert(verb) => cert::run(verb, arguments.quiet),
+        Noun::Config(verb) => config::run(verb),
+        Noun::Manual(options) => manual::run(options),
+        Noun::Completions(options) => completions::run(options),
+    };
+    result.map_err(
+        |failure| match (failure, new_password_hint(&arguments.noun)) {
+            (Failure::Login { refused, .. }, Some(hint)) if arguments.password_without_user => {
+                Failure::Login { refused, hint }
+            }
+            (failure, _) => failure,
+        },
+    )
+}
+
+/// Returns a login hint for commands that set a user's password, because `--password` is easily
+/// mistaken for the new password.
+fn new_password_hint(noun: &Noun) -> Option<&'static str> {
+    if let Noun::User(user::Verb::Declare(_) | user::Verb::ChangePassword(_)) = noun {
+        return Some(
+            "--password is your own login password; set the user's new password with --new-password or --password-stdin",
+        );
+    }
+    if let Noun::Alias(rabbitmqctl::Command::AddUser(_) | rabbitmqctl::Command::ChangePassword(_)) =
+        noun
+    {
+        return Some(
+            "--password is your own login password; put the user's new password after the user name, or omit it to be prompted",
+        );
+    }
+    None
+}
