@@ -56,7 +56,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "warren-auth",
         ],
     ),
-    ("warren-management", &["warren-node", "warren-client"]),
+    ("warren-api-types", &[]),
+    (
+        "warren-management",
+        &["warren-node", "warren-client", "warren-api-types"],
+    ),
     (
         "warren",
         &[

@@ -1,0 +1,86 @@
+//! The report of an import.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// What an import or its dry run creates and changes. Older releases omit some parts.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ImportReport {
+    /// The objects in the file.
+    #[serde(flatten)]
+    pub listed: ObjectCounts,
+    /// The objects that are new.
+    pub creates: ObjectCounts,
+    /// The existing objects that change.
+    pub changes: ObjectCounts,
+    /// The existing users that change.
+    pub changed_users: Vec<ChangedUser>,
+    /// What is skipped, paused, or stored without effect.
+    pub without_effect: Vec<WithoutEffect>,
+}
+
+/// Numbers of objects by kind.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ObjectCounts {
+    /// Virtual hosts.
+    pub vhosts: u64,
+    /// Users.
+    pub users: u64,
+    /// Permissions.
+    pub permissions: u64,
+    /// Topic permissions.
+    pub topic_permissions: u64,
+    /// Exchanges.
+    pub exchanges: u64,
+    /// Queues.
+    pub queues: u64,
+    /// Bindings.
+    pub bindings: u64,
+    /// Policies.
+    pub policies: u64,
+    /// Parameters, including operator policies.
+    pub parameters: u64,
+    /// Global parameters.
+    pub global_parameters: u64,
+    /// Limits of virtual hosts and users.
+    pub limits: u64,
+}
+
+/// A user whom an import changes.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct ChangedUser {
+    /// The user's name.
+    pub name: String,
+    /// What changes: `password` or `tags`.
+    pub changes: Vec<String>,
+}
+
+/// A part of an import that has no effect.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct WithoutEffect {
+    /// The object concerned.
+    pub object: String,
+    /// The key that has no effect, or what happens to the object.
+    pub what: String,
+}
+
+impl ObjectCounts {
+    /// Returns each count with the name of its kind in the plural.
+    pub fn by_kind(&self) -> [(&'static str, u64); 11] {
+        [
+            ("vhosts", self.vhosts),
+            ("users", self.users),
+            ("permissions", self.permissions),
+            ("topic permissions", self.topic_permissions),
+            ("exchanges", self.exchanges),
+            ("queues", self.queues),
+            ("bindings", self.bindings),
+            ("policies", self.policies),
+            ("parameters", self.parameters),
+            ("global parameters", self.global_parameters),
+            ("limits", self.limits),
+        ]
+    }
+}

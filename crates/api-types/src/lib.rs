@@ -1,0 +1,28 @@
+//! The responses of Warren's own HTTP routes. The server produces them and `warrenctl` reads them.
+//! The OpenAPI document and the management UI's type declarations are generated from them, so a
+//! doc comment on a field is also its public description.
+//!
+//! The routes that Warren shares with RabbitMQ have no types here, except for links. Their lists
+//! are streamed, and their fields depend on the request.
+//!
+//! # Compatibility
+//!
+//! `warrenctl` also reads the responses of older and newer releases.
+//!
+//! - A field that any release omits is an `Option` or has a default. Any other missing field is an
+//!   error.
+//! - Unknown fields are ignored. A set of names that may grow is a `String`, or an enum with a
+//!   variant for unknown names.
+//! - Fields are serialized in the order of their declaration, in which `warrenctl` prints them.
+
+pub mod cluster;
+pub mod definitions;
+pub mod doctor;
+pub mod history;
+pub mod links;
+pub mod login;
+pub mod migration;
+pub mod queues;
+pub mod ring;
+pub mod routing;
+pub mod topology;

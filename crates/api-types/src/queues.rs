@@ -1,0 +1,138 @@
+//! Streams, and the results of operations on a queue's messages.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The result of moving, returning or deleting a queue's messages.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BulkResult {
+    /// The number of messages affected.
+    pub messages: u64,
+    /// Whether the request ran out of time before the end of the queue.
+    pub more: bool,
+    /// The bookmark at which the next request resumes, if `more` is set.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub from: Option<String>,
+    /// The number of dead letters that are returned to each queue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queues: Option<BTreeMap<String, u64>>,
+    /// The number of dead letters that stay because their queue no longer exists.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub missing: Option<BTreeMap<String, u64>>,
+}
+
+/// A stream. Its numbers and lists are absent if its leader did not respond.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Stream {
+    /// The stream's name.
+    pub name: String,
+    /// The virtual host.
+    pub vhost: String,
+    /// The arguments with which it was declared.
+    #[schemars(with = "serde_json::Map<String, Value>")]
+    pub arguments: Value,
+    /// `running` or `down`.
+    pub state: String,
+    /// The node that leads it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub leader: Option<String>,
+    /// The stream's numbers.
+    #[serde(flatten)]
+    pub totals: Option<StreamTotals>,
+    /// The stream's clients, unless it is part of a list.
+    #[serde(flatten)]
+    pub clients: Option<StreamClients>,
+}
+
+/// The size of a stream.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StreamTotals {
+    /// The offset of the oldest message.
+    pub first_offset: u64,
+    /// The offset that the next message will have.
+    pub next_offset: u64,
+    /// The number of messages.
+    pub messages: u64,
+    /// Their total size.
+    pub bytes: u64,
+    /// The number of segments.
+    pub segments: u64,
+    /// The Unix time of the newest message.
+    pub last_timestamp_ms: u64,
+    /// The leader's Raft term.
+    pub epoch: u64,
+    /// The number of consumers.
+    pub consumers: usize,
+    /// The number of messages that the slowest consumer has not read.
+    pub max_offset_lag: u64,
+}
+
+/// The positions of a stream's consumers and publishers.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StreamClients {
+    /// The connected consumers.
+    pub consumer_details: Vec<StreamReader>,
+    /// The offsets that consumers have stored.
+    pub offsets: Vec<StoredOffset>,
+    /// The sequences of the named publishers.
+    pub publishers: Vec<PublisherSequence>,
+}
+
+/// A connected consumer of a stream.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StreamReader {
+    /// The consumer's tag or name.
+    pub consumer_tag: String,
+    /// The name of its connection.
+    pub connection: String,
+    /// The node of its connection.
+    pub node: String,
+    /// The offset that it reads next.
+    pub next_offset: u64,
+    /// The number of messages that it has not read.
+    pub offset_lag: u64,
+}
+
+/// An offset that a consumer has stored.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StoredOffset {
+    /// The name under which it is stored.
+    pub name: String,
+    /// The offset of the last processed message.
+    pub offset: u64,
+    /// The number of later messages.
+    pub offset_lag: u64,
+}
+
+/// The last publishing id of a named publisher.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct PublisherSequence {
+    /// The publisher's name.
+    pub name: String,
+    /// The publishing id.
+    pub sequence: u64,
+}
+
+/// A stream after its truncation.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Truncated {
+    /// The offset of the oldest remaining message.
+    pub first_offset: u64,
+    /// The number of remaining messages.
+    pub messages: u64,
+}
+
+/// A super stream.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SuperStream {
+    /// The virtual host.
+    pub vhost: String,
+    /// The name of its exchange.
+    pub name: String,
+    /// Its streams, in order.
+    pub partitions: Vec<String>,
+    /// The binding key of each partition.
+    pub binding_keys: Vec<String>,
+}
