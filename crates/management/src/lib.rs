@@ -10,13 +10,14 @@
 //!
 //! # Layers
 //!
-//! A module imports only from modules earlier in this list: `error`, `exposition`, `json`,
-//! `server`, `auth`, `openapi`, `api`, `metrics`, `ui`, `router`, `serve`.
+//! A module imports only from modules earlier in this list: `error`, `limits`, `names`,
+//! `exposition`, `json`, `server`, `auth`, `route`, `openapi`, `api`, `metrics`, `ui`, `router`,
+//! `serve`.
 //!
 //! # Invariants
 //!
-//! - Except for the UI's static files, a route is served only if the operations table has an access
-//!   rule for it.
+//! - Except for the UI's static files, every route is declared once, with its access rule, in the
+//!   `routes.rs` beside its handler.
 //! - Definitions are read only from a routing table that includes every change acknowledged so far.
 //!   Otherwise the response is 503.
 //! - The routing table is locked for at most `CHUNK_SIZE` items at a time.
@@ -44,6 +45,7 @@ mod limits;
 mod metrics;
 mod names;
 mod openapi;
+mod route;
 mod router;
 mod serve;
 mod server;

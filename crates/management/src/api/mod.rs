@@ -1,4 +1,4 @@
-//! The handlers of the `/api` routes, grouped by topic.
+//! The `/api` routes and their handlers, grouped by topic.
 
 pub(crate) mod clients;
 pub(crate) mod cluster;
@@ -8,6 +8,7 @@ pub(crate) mod health;
 pub(crate) mod links;
 pub(crate) mod messages;
 pub(crate) mod routing;
+mod schemas;
 pub(crate) mod streams;
 pub(crate) mod topology;
 pub(crate) mod users;
@@ -15,10 +16,29 @@ pub(crate) mod users;
 use crate::auth::access;
 use crate::error::Error;
 use crate::limits::CHANGE_TIMEOUT;
+use crate::route::Route;
 use axum::http::StatusCode;
 use std::sync::Arc;
 use warren_model::{Command, CommandOutcome};
 use warren_node::Node;
+
+/// Returns the routes of all topics.
+pub(crate) fn routes() -> impl Iterator<Item = Route> {
+    let topics = [
+        cluster::routes::routes(),
+        health::routes::routes(),
+        doctor::routes::routes(),
+        routing::routes::routes(),
+        clients::routes::routes(),
+        topology::routes::routes(),
+        messages::routes::routes(),
+        streams::routes::routes(),
+        links::routes::routes(),
+        users::routes::routes(),
+        definitions::routes::routes(),
+    ];
+    topics.into_iter().flatten()
+}
 
 /// Proposes `command` on behalf of the current request's user. A refusal is returned as an error.
 async fn propose_change(node: &Node, command: Command) -> Result<CommandOutcome, Error> {

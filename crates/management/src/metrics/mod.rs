@@ -19,6 +19,7 @@ mod links;
 mod messages;
 mod queues;
 mod resources;
+pub(crate) mod routes;
 mod shovels;
 mod storage;
 mod streams;

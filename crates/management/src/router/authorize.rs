@@ -1,24 +1,22 @@
 //! Middleware that enforces the access rule of each operation.
 //!
-//! The router applies two middleware functions. `authorize_user` looks up the operation's rule,
-//! authenticates the request and checks the user's tags. `authorize_vhost` runs once the routing
-//! table is up to date, and checks the user's permissions in the virtual host named in the path.
+//! The router applies two middleware functions. `authorize_user` authenticates the request and
+//! checks the user's tags. `authorize_vhost` runs once the routing table is up to date, and checks
+//! the user's permissions in the virtual host named in the path.
 //!
 //! An authorization backend is asked only about the virtual hosts that a request needs: the one in
 //! its path, and those about which `ask_backend_on_demand` finds that a handler wanted to know.
-//!
-//! An operation without a rule is refused, so a new route cannot be left open by mistake.
 
 use crate::auth::access::{self, Access};
 use crate::auth::rights::AccessRule;
 use crate::error::Error;
-use crate::openapi::operations;
+use crate::route::Operation;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::rejection::RawPathParamsRejection;
-use axum::extract::{MatchedPath, RawPathParams, Request, State};
+use axum::extract::{RawPathParams, Request, State};
 use axum::middleware::Next;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use std::sync::Arc;
 use warren_node::Node;
 
@@ -34,15 +32,12 @@ fn path_param<'a>(params: &'a RawPathParams, wanted: &str) -> Option<&'a str> {
 /// tags.
 pub(crate) async fn authorize_user(
     State(node): State<Arc<Node>>,
-    path: MatchedPath,
+    Extension(operation): Extension<Arc<Operation>>,
     params: RawParamsResult,
-    mut request: Request,
+    request: Request,
     next: Next,
 ) -> Response {
-    let Some(rule) = operations::find_access_rule(request.method(), path.as_str()) else {
-        return Error::method_not_allowed().into_response();
-    };
-    request.extensions_mut().insert(rule);
+    let rule = operation.access;
     if rule == AccessRule::Public {
         return next.run(request).await;
     }
@@ -58,8 +53,7 @@ pub(crate) async fn authorize_user(
 /// Middleware that checks the user's access to the virtual host in the path, if there is one.
 pub(crate) async fn authorize_vhost(
     State(node): State<Arc<Node>>,
-    path: MatchedPath,
-    Extension(rule): Extension<AccessRule>,
+    Extension(operation): Extension<Arc<Operation>>,
     access: Option<Extension<Access>>,
     params: RawParamsResult,
     request: Request,
@@ -67,13 +61,10 @@ pub(crate) async fn authorize_vhost(
 ) -> Result<Response, Error> {
     let params = params.map_err(|rejection| Error::bad_request(rejection.body_text()))?;
     if let (Some(Extension(access)), Some(vhost)) = (access, path_param(&params, "vhost")) {
-        // RabbitMQ lists no bindings for an object in a missing virtual host. Only administrators
-        // get that response, because other users must not learn which virtual hosts exist.
-        if access.is_administrator()
-            && operations::lists_bindings_of_object(request.method(), path.as_str())
-        {
+        if operation.allows_missing_vhost && access.is_administrator() {
             return Ok(next.run(request).await);
         }
+        let rule = operation.access;
         let check = || rule.check_vhost(&access, &node.metadata().table().read(), vhost);
         let checked = access.principal.decide(check).await;
         access.require_backend()?;

@@ -3,25 +3,21 @@
 //! requested.
 
 use crate::error::Error;
-use crate::openapi::operations;
 use crate::server::extract::QueryParams;
 use crate::server::listing::Listing;
 use axum::body::to_bytes;
-use axum::extract::{MatchedPath, Request};
+use axum::extract::Request;
 use axum::http::{Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
 
 /// Removes the fields that were not requested from a successful response.
 pub(crate) async fn filter_columns(
-    path: MatchedPath,
     parameters: QueryParams,
     request: Request,
     next: Next,
 ) -> Result<Response, Error> {
-    let is_requested = request.method() == Method::GET
-        && parameters.get("columns").is_some()
-        && operations::returns_single_object(path.as_str());
+    let is_requested = request.method() == Method::GET && parameters.get("columns").is_some();
     let response = next.run(request).await;
     if !is_requested || response.status() != StatusCode::OK {
         return Ok(response);

@@ -7,6 +7,8 @@ pub(crate) mod files;
 pub(crate) mod history;
 pub(crate) mod move_preview;
 pub(crate) mod preview;
+pub(crate) mod routes;
+mod schemas;
 pub(crate) mod session;
 pub(crate) mod sign_on;
 pub(crate) mod topology;

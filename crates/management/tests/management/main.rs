@@ -18,7 +18,6 @@ mod limits;
 mod logins;
 mod messages;
 mod metrics;
-mod openapi;
 mod parameters;
 mod policies;
 mod publishing;

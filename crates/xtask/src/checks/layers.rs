@@ -62,6 +62,25 @@ const CRATES: &[LayeredCrate] = &[
             "node",
         ],
     },
+    LayeredCrate {
+        directory: "management",
+        layers: &[
+            "error",
+            "limits",
+            "names",
+            "exposition",
+            "json",
+            "server",
+            "auth",
+            "route",
+            "openapi",
+            "api",
+            "metrics",
+            "ui",
+            "router",
+            "serve",
+        ],
+    },
 ];
 
 /// Returns a message for each violation in the layered crates of the repository at `root`.

@@ -3,3 +3,5 @@
 pub(crate) mod channels;
 pub(crate) mod connections;
 pub(crate) mod consumers;
+pub(super) mod routes;
+pub(super) mod schemas;

@@ -11,6 +11,8 @@ pub(crate) mod overview;
 pub(crate) mod replicas;
 pub(crate) mod ring;
 pub(crate) mod ring_settings;
+pub(super) mod routes;
+mod schemas;
 pub(crate) mod status;
 pub(crate) mod totals;
 pub(crate) mod watermarks;

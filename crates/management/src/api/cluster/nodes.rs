@@ -124,7 +124,7 @@ pub(crate) async fn relative_memory(
 
 /// RabbitMQ's memory categories other than `binary` (messages) and `other_system`. They are
 /// reported as 0 because tools expect all of them.
-const UNUSED_MEMORY_CATEGORIES: [&str; 24] = [
+pub(super) const UNUSED_MEMORY_CATEGORIES: [&str; 24] = [
     "connection_readers",
     "connection_writers",
     "connection_channels",

@@ -13,6 +13,8 @@ mod pairs;
 pub(crate) mod parse;
 mod refusals;
 mod report;
+pub(super) mod routes;
+mod schemas;
 pub(crate) mod skip;
 pub(crate) mod startup;
 pub(crate) mod validate;

@@ -22,6 +22,7 @@ mod partial_failures;
 mod queues;
 mod repairs;
 mod resources;
+pub(super) mod routes;
 mod routing;
 mod shards;
 mod text;

@@ -2,3 +2,5 @@
 
 pub(crate) mod checks;
 pub(crate) mod quorum;
+pub(super) mod routes;
+mod schemas;

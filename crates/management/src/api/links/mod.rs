@@ -5,4 +5,5 @@ pub(crate) mod authorize;
 pub(crate) mod control;
 pub(crate) mod failures;
 pub(crate) mod imports;
+pub(super) mod routes;
 pub(crate) mod status;

@@ -19,7 +19,6 @@ use crate::server::bounds::ResourceLimits;
 use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use axum::extract::State;
 use axum::http::{Method, StatusCode};
-use axum::routing::MethodRouter;
 use axum::{Extension, Json};
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
@@ -55,11 +54,6 @@ impl From<QueueOperationError> for Error {
             | QueueOperationError::TargetRefused => Self::unavailable(error.to_string()),
         }
     }
-}
-
-/// Makes `routes` operate on parked messages instead of ready ones.
-pub(crate) fn for_parked_messages(routes: MethodRouter<Arc<Node>>) -> MethodRouter<Arc<Node>> {
-    routes.layer(Extension(MessageSet::Parked))
 }
 
 /// The state of one request's pass over a queue's messages.

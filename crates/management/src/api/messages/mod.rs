@@ -10,6 +10,8 @@
 
 pub(crate) mod amqp;
 pub(crate) mod browse;
+pub(super) mod routes;
+mod schemas;
 pub(crate) mod transfer;
 
 use crate::api::messages::amqp::{FetchedMessage, LocalClient, SESSION_TIMEOUT, SettleMode};

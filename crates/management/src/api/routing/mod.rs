@@ -2,3 +2,4 @@
 
 pub(crate) mod diff;
 pub(crate) mod explain;
+pub(super) mod routes;

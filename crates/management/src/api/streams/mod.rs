@@ -5,6 +5,8 @@
 
 pub(crate) mod clients;
 pub(crate) mod offsets;
+pub(super) mod routes;
+mod schemas;
 pub(crate) mod super_streams;
 
 use crate::api::topology::queues;

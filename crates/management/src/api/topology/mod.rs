@@ -9,4 +9,6 @@ pub(crate) mod parameters;
 pub(crate) mod policies;
 pub(crate) mod queue_details;
 pub(crate) mod queues;
+pub(super) mod routes;
+pub(super) mod schemas;
 pub(crate) mod vhosts;

@@ -32,13 +32,6 @@ pub(crate) enum PolicyKind {
 }
 
 impl PolicyKind {
-    pub(crate) fn path(self) -> &'static str {
-        match self {
-            Self::Policy => "policies",
-            Self::Operator => "operator-policies",
-        }
-    }
-
     fn is_operator(self) -> bool {
         self == Self::Operator
     }

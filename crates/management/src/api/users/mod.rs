@@ -3,6 +3,8 @@
 pub(crate) mod explain;
 pub(crate) mod logins;
 pub(crate) mod permissions;
+pub(super) mod routes;
+pub(super) mod schemas;
 pub(crate) mod topic_permissions;
 
 use crate::api::topology::limits;

@@ -1,5 +1,4 @@
-//! Replacements for axum's `get`, `put`, `post` and `delete` that erase the handler's type, to
-//! reduce compile time.
+//! Erases the types of handlers, to reduce compile time.
 //!
 //! axum wraps each handler type in a dozen others, and for each of them the compiler proves again
 //! that all of `Node` is `Send` and `Sync`. That took more than half of this crate's compile time.
@@ -34,19 +33,10 @@ impl Handler<ErasedHandler, Arc<Node>> for ErasedHandler {
     }
 }
 
-/// Routes GET and HEAD requests to `handler`.
-pub(crate) fn get<T>(handler: impl Handler<T, Arc<Node>>) -> MethodRouter<Arc<Node>> {
-    on(MethodFilter::GET, ErasedHandler::new(handler))
-}
-
-pub(crate) fn put<T>(handler: impl Handler<T, Arc<Node>>) -> MethodRouter<Arc<Node>> {
-    on(MethodFilter::PUT, ErasedHandler::new(handler))
-}
-
-pub(crate) fn post<T>(handler: impl Handler<T, Arc<Node>>) -> MethodRouter<Arc<Node>> {
-    on(MethodFilter::POST, ErasedHandler::new(handler))
-}
-
-pub(crate) fn delete<T>(handler: impl Handler<T, Arc<Node>>) -> MethodRouter<Arc<Node>> {
-    on(MethodFilter::DELETE, ErasedHandler::new(handler))
+/// Routes the requests with a method in `filter` to `handler`. `GET` includes `HEAD`.
+pub(super) fn erase<T>(
+    filter: MethodFilter,
+    handler: impl Handler<T, Arc<Node>>,
+) -> MethodRouter<Arc<Node>> {
+    on(filter, ErasedHandler::new(handler))
 }

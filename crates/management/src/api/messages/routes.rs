@@ -1,0 +1,82 @@
+//! The routes that operate on messages as the calling user.
+
+use super::{browse, schemas, transfer};
+use crate::auth::rights::AccessRule::{Administrator, Vhost};
+use crate::route::Consistency::Linearizable;
+use crate::route::ResponseKind::{Array, Done, One};
+use crate::route::query::Query;
+use crate::route::schema::{count, range, typed};
+use crate::route::{Budget, Route, delete, get, post, put};
+use warren_api_types::queues::BulkResult;
+use warren_queue::protocol::MessageSet;
+
+const FROM: Query = Query::text(
+    "from",
+    "Bookmark from an earlier response with `more` set; resumes from there",
+);
+const COUNT: Query = Query::new(
+    "count",
+    || range(0, 1000),
+    "Maximum number of messages; default 10",
+);
+const TRUNCATE: Query = Query::new("truncate", count, "Maximum number of bytes of each body");
+
+#[rustfmt::skip]
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        post("/api/exchanges/{vhost}/{exchange}/publish", super::publish, Vhost, Linearizable)
+            .describe("Publish a message (for testing)", One(schemas::routed))
+            .body(schemas::new_message)
+            .budget(Budget::Publish),
+        delete("/api/queues/{vhost}/{queue}/contents", super::purge, Vhost, Linearizable)
+            .describe("Purge a queue's ready, delayed and parked messages", Done)
+            .budget(Budget::Session),
+        post("/api/queues/{vhost}/{queue}/get", super::get, Vhost, Linearizable)
+            .describe("Get messages from a queue (for testing)", Array(schemas::message))
+            .body(schemas::new_get)
+            .budget(Budget::Session),
+        put("/api/queues/{vhost}/{queue}/pause", browse::pause, Vhost, Linearizable)
+            .describe("Pause a queue's deliveries; publishing continues", Done)
+            .budget(Budget::Session),
+        delete("/api/queues/{vhost}/{queue}/pause", browse::pause, Vhost, Linearizable)
+            .describe("Resume a paused queue", Done)
+            .budget(Budget::Session),
+        get("/api/queues/{vhost}/{queue}/messages", browse::browse, Vhost, Linearizable)
+            .describe("Browse the first `count` ready messages without consuming them", Array(schemas::peeked))
+            .query([COUNT, TRUNCATE])
+            .budget(Budget::Session),
+        post("/api/queues/{vhost}/{queue}/move", browse::move_to, Vhost, Linearizable)
+            .describe("Move ready messages to another queue", One(typed::<BulkResult>))
+            .body(schemas::new_move)
+            .query([FROM])
+            .budget(Budget::Session),
+        post("/api/queues/{vhost}/{queue}/import", transfer::import, Administrator, Linearizable)
+            .describe("Append the messages of an offline export to a queue, without routing them", Done)
+            .body(schemas::new_messages)
+            .budget(Budget::Publish),
+        post("/api/queues/{vhost}/{queue}/return", browse::return_dead_letters, Vhost, Linearizable)
+            .describe("Return dead letters to the queues from which they were last dead-lettered", One(typed::<BulkResult>))
+            .body(schemas::new_return)
+            .query([FROM])
+            .budget(Budget::Session),
+        get("/api/queues/{vhost}/{queue}/parked", browse::browse, Vhost, Linearizable)
+            .describe("Browse the first `count` parked messages, with the reason for each", Array(schemas::peeked))
+            .query([COUNT, TRUNCATE])
+            .budget(Budget::Session)
+            .with(MessageSet::Parked),
+        delete("/api/queues/{vhost}/{queue}/parked", browse::unpark, Vhost, Linearizable)
+            .describe("Delete the parked messages", One(typed::<BulkResult>))
+            .query([FROM])
+            .budget(Budget::Session),
+        post("/api/queues/{vhost}/{queue}/parked/return", browse::unpark, Vhost, Linearizable)
+            .describe("Make the parked messages ready again", One(typed::<BulkResult>))
+            .query([FROM])
+            .budget(Budget::Session),
+        post("/api/queues/{vhost}/{queue}/parked/move", browse::move_to, Vhost, Linearizable)
+            .describe("Move parked messages to another queue", One(typed::<BulkResult>))
+            .body(schemas::new_move)
+            .query([FROM])
+            .budget(Budget::Session)
+            .with(MessageSet::Parked),
+    ]
+}
