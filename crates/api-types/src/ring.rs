@@ -83,6 +83,20 @@ pub struct Placement {
     pub queues: Option<u32>,
 }
 
+impl Placement {
+    /// Returns whether a node is assigned a replica.
+    pub fn is_placed_on(&self, node: &str) -> bool {
+        let mut placed = self.replicas.iter().flatten().flatten();
+        placed.any(|name| name == node)
+    }
+
+    /// Returns a node's replica, if it has or should have one.
+    pub fn member(&self, node: &str) -> Option<&ShardMember> {
+        let mut members = self.members.iter().flatten();
+        members.find(|member| member.node == node)
+    }
+}
+
 /// Whether a shard serves its queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]

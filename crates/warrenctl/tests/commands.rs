@@ -8,6 +8,9 @@ use std::net::TcpListener;
 use std::process::{Command, Output};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
+use warren_api_types::cluster::{Cluster, ClusterMember};
+use warren_api_types::ring::Ring;
+use warren_api_types::routing::{Explanation, RoutedQueue};
 
 /// Canned responses, as (path prefix, status, body).
 type CannedResponses = Vec<(&'static str, u16, &'static str)>;
@@ -89,9 +92,41 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8(bytes.to_vec()).unwrap()
 }
 
-const CLUSTER: &str = r#"{"cluster":"warren","leader":2,"term":3,"level":2,"applied_index":17,"lease_held":true,"members":[
-    {"name":"node1","node":1,"address":"127.0.0.1:7671","amqp":"127.0.0.1:5672","http":"{address}","up":true,"voter":true,"level":2,"draining":false,"shards_placed":16,"shards_led":9,"incarnation":1,"last_seen_ms":12},
-    {"name":"node2","node":2,"address":"127.0.0.1:7672","amqp":"127.0.0.1:5673","http":"{address}","up":false,"voter":true,"level":null,"draining":true,"shards_placed":7,"shards_led":0,"incarnation":4,"last_seen_ms":90000}]}"#;
+/// A response with only the fields that every release sends.
+const CLUSTER: &str = r#"{"cluster":"warren","node":"node1","leader":"node2","term":3,"level":2,"applied_index":17,"committed_index":17,"lease_held":true,"members":[
+    {"name":"node1","node":"1","address":"127.0.0.1:7671","amqp":"127.0.0.1:5672","http":"{address}","up":true,"linked":false,"voter":true,"level":2,"incarnation":1,"last_seen_ms":12,
+     "draining":false,"drained":false,"shards_placed":16,"shards_led":9,"shards_held":16,"queues_in_memory":0,"exclusive_queues":0},
+    {"name":"node2","node":"2","address":"127.0.0.1:7672","amqp":"127.0.0.1:5673","http":"{address}","up":false,"linked":false,"voter":true,"level":null,"incarnation":4,"last_seen_ms":90000,
+     "draining":true,"drained":false,"shards_placed":7,"shards_led":0,"shards_held":null,"queues_in_memory":0,"exclusive_queues":0}]}"#;
+
+fn canned(response: impl serde::Serialize) -> &'static str {
+    serde_json::to_string(&response).unwrap().leak()
+}
+
+/// Returns a running member whose HTTP address is that of the mock server.
+fn member(name: &str, address: &str) -> ClusterMember {
+    ClusterMember {
+        name: name.to_owned(),
+        address: Some(address.to_owned()),
+        http: Some("{address}".to_owned()),
+        up: true,
+        ..ClusterMember::default()
+    }
+}
+
+#[test]
+fn missing_field_is_an_error_and_unknown_field_is_printed() {
+    let renamed = CLUSTER.replace("lease_held", "has_lease").leak();
+    let output = MockServer::start([("/api/cluster", 200, &*renamed)]).run(&["cluster", "status"]);
+    let stderr = text(&output.stderr);
+    assert_eq!(output.status.code(), Some(76), "{stderr}");
+    assert!(stderr.contains("missing field `lease_held`"), "{stderr}");
+
+    let newer = CLUSTER.replace(r#""voter""#, r#""rack":7,"voter""#).leak();
+    let server = MockServer::start([("/api/cluster", 200, &*newer)]);
+    let shown = text(&server.run(&["cluster", "status", "-o", "json"]).stdout);
+    assert!(shown.contains(r#""rack": 7"#), "{shown}");
+}
 
 #[test]
 fn cluster_status_shows_leader_and_nodes() {
@@ -138,14 +173,17 @@ fn cluster_status_shows_leader_and_nodes() {
 
 #[test]
 fn join_warns_about_untrusted_ca() {
+    let cluster = Cluster {
+        node: "node1".into(),
+        leader: Some("node1".into()),
+        authorities: Some(vec!["00".into()]),
+        members: vec![member("node1", "127.0.0.1:1")],
+        ..Cluster::default()
+    };
     let server = MockServer::start([
         ("/api/cluster-name", 200, r#"{"name":"c"}"#),
-        (
-            "/api/cluster",
-            200,
-            r#"{"node":"node1","leader":"node1","authorities":["00"],"members":[{"name":"node1","address":"127.0.0.1:1","up":true}]}"#,
-        ),
-        ("/api/ring", 200, r#"{"shards":12}"#),
+        ("/api/cluster", 200, canned(cluster)),
+        ("/api/ring", 200, canned(Ring::default())),
     ]);
     let dir = tempfile::tempdir().unwrap();
     let certificates = dir.path().join("certificates");
@@ -186,11 +224,16 @@ fn list_supports_vhost_filter_and_json() {
 
 #[test]
 fn explain_encodes_query_parameters() {
-    let server = MockServer::start([(
-        "/api/routing/explain",
-        200,
-        r#"{"ring_epoch":4,"queues":[{"name":"q","node":"node1"}]}"#,
-    )]);
+    let queue = RoutedQueue {
+        name: "q".into(),
+        node: Some("node1".into()),
+        left_out: None,
+    };
+    let explanation = Explanation {
+        queues: vec![queue],
+        ..Explanation::default()
+    };
+    let server = MockServer::start([("/api/routing/explain", 200, canned(explanation))]);
     let output = server.run(&[
         "routing",
         "explain",
@@ -233,8 +276,8 @@ fn base64_of(text: &str) -> String {
 
 #[test]
 fn digest_fetches_all_digests_through_one_node() {
-    const EQUAL: &str = r#"{"nodes":[{"node":"a","applied_index":17,"digest":"abc"},{"node":"b","applied_index":17,"digest":"abc"}]}"#;
-    const UNRESPONSIVE: &str = r#"{"nodes":[{"node":"a","applied_index":17,"digest":"abc"},{"node":"b","error":"it is down"}]}"#;
+    const EQUAL: &str = r#"{"more":false,"differences":[],"nodes":[{"node":"a","applied_index":17,"digest":"abc"},{"node":"b","applied_index":17,"digest":"abc"}]}"#;
+    const UNRESPONSIVE: &str = r#"{"more":false,"differences":[],"nodes":[{"node":"a","applied_index":17,"digest":"abc"},{"node":"b","error":"it is down"}]}"#;
     for (response, code, shown) in [
         (EQUAL, 0, "\"equal\": true"),
         (UNRESPONSIVE, 69, "it is down"),
@@ -251,10 +294,13 @@ fn digest_fetches_all_digests_through_one_node() {
 
 #[test]
 fn remote_node_with_loopback_address_is_rejected() {
-    const INDEXES_DIFFER: &str = r#"{"node":"a","members":[
-        {"name":"a","address":"127.0.0.1:1","http":"{address}"},{"name":"b","address":"127.0.0.2:1","http":"{address}"}]}"#;
+    let cluster = Cluster {
+        node: "a".into(),
+        members: vec![member("a", "127.0.0.1:1"), member("b", "127.0.0.2:1")],
+        ..Cluster::default()
+    };
     let server = MockServer::start([
-        ("/api/cluster", 200, INDEXES_DIFFER),
+        ("/api/cluster", 200, canned(cluster)),
         ("/api/health", 200, "{}"),
     ]);
     assert_eq!(server.run(&["ping", "-n", "a"]).status.code(), Some(0));
@@ -264,12 +310,12 @@ fn remote_node_with_loopback_address_is_rejected() {
 
 #[test]
 fn diff_shows_missing_objects_and_retries_on_unequal_indexes() {
-    const DIFFER: &str = r#"{"equal":false,"nodes":[{"node":"node1","applied_index":17,"digest":"abc","error":null},
+    const DIFFER: &str = r#"{"more":false,"equal":false,"nodes":[{"node":"node1","applied_index":17,"digest":"abc","error":null},
         {"node":"node2","applied_index":17,"digest":"abd","error":null}],
         "differences":[{"kind":"binding","object":{"source":"e"},"present_on":["node1"],"absent_on":["node2"]}]}"#;
-    const INDEXES_DIFFER: &str = r#"{"equal":null,"nodes":[{"node":"node1","applied_index":17,"digest":"abc","error":null},
+    const INDEXES_DIFFER: &str = r#"{"more":false,"equal":null,"nodes":[{"node":"node1","applied_index":17,"digest":"abc","error":null},
         {"node":"node2","applied_index":18,"digest":"abd","error":null}],"differences":[]}"#;
-    const UNRESPONSIVE: &str = r#"{"equal":null,"nodes":[{"node":"node1","applied_index":17,"digest":"abc","error":null},
+    const UNRESPONSIVE: &str = r#"{"more":false,"equal":null,"nodes":[{"node":"node1","applied_index":17,"digest":"abc","error":null},
         {"node":"node2","applied_index":null,"digest":null,"error":"it is down"}],"differences":[]}"#;
     for (response, code, shown, expected_requests) in [
         (DIFFER, 70, "node1       node2", 1..=1),

@@ -10,6 +10,7 @@
 
 pub mod remedies;
 mod tls;
+mod typed;
 mod url;
 
 use std::net::SocketAddr;
@@ -17,12 +18,14 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use serde_json::Value;
+use warren_api_types::cluster::{Cluster, ClusterMember};
 
 use crate::failure::Failure;
 use crate::profile::ApiTarget;
 pub use remedies::shell_quote;
 use remedies::{error_reason, grant_command, missing_vhost, permission_set_command};
 use tls::{scheme_mismatch, tls_config};
+pub use typed::Typed;
 use url::{base_url, with_query};
 pub use url::{exchange_segment, segment};
 
@@ -184,17 +187,16 @@ impl Client {
     ///
     /// Another node gets no grace period: it is only queried about itself, so it does not wait for
     /// its peers.
-    pub fn for_member(&self, cluster: &Value, member: &Value) -> Result<Self, Failure> {
-        if member["name"] == cluster["node"] {
+    pub fn for_member(&self, cluster: &Cluster, member: &ClusterMember) -> Result<Self, Failure> {
+        if member.name == cluster.node {
             return Ok(self.clone());
         }
-        let name = member["name"].as_str().unwrap_or_default();
+        let name = &member.name;
         let (http, host) = http_and_host(member).ok_or_else(|| {
             Failure::Unavailable(format!("the HTTP address of node '{name}' is unknown"))
         })?;
         // Nodes on different hosts can share an HTTP address only if it is a loopback address.
-        let others = cluster["members"].as_array().into_iter().flatten();
-        let mut others = others.filter_map(http_and_host);
+        let mut others = cluster.members.iter().filter_map(http_and_host);
         if others.any(|other| other.0 == http && other.1 != host) {
             return Err(Failure::Unavailable(format!(
                 "node '{name}' listens only on the loopback address {http}; run warrenctl on {host}, or change the node's http.listen"
@@ -455,9 +457,9 @@ impl Client {
 ///
 /// Older releases report the listen address. A wildcard such as 0.0.0.0 would connect to the local
 /// machine, so it is replaced by the peer link's host.
-fn http_and_host(member: &Value) -> Option<(String, &str)> {
-    let (host, _) = member["address"].as_str()?.rsplit_once(':')?;
-    let http = member["http"].as_str()?;
+fn http_and_host(member: &ClusterMember) -> Option<(String, &str)> {
+    let (host, _) = member.address.as_deref()?.rsplit_once(':')?;
+    let http = member.http.as_deref()?;
     let http = match http.parse::<SocketAddr>() {
         Ok(any) if any.ip().is_unspecified() => format!("{host}:{}", any.port()),
         Ok(_) | Err(_) => http.to_owned(),

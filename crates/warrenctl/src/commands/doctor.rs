@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use clap::ValueEnum;
-use serde_json::Value;
+use warren_api_types::doctor::{self, Diagnosis, Finding};
 
-use super::{Context, listing};
+use super::Context;
 use crate::cli::Format;
-use crate::client::{Method, Request};
+use crate::client::{Method, Request, Typed};
 use crate::failure::Failure;
 use crate::output;
 
@@ -48,30 +48,35 @@ enum Severity {
 
 /// Runs `warrenctl doctor`.
 pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
-    let mut response = fetch(context, options)?;
-    let mut findings = listing::rows(&response["findings"], PATH)?.to_vec();
-    findings.retain(|finding| {
-        !options
-            .ignore
-            .iter()
-            .any(|check| finding["check"] == **check)
-    });
-    response["findings"] = findings.clone().into();
+    let Typed { body, mut json } = fetch(context, options)?;
+    let Diagnosis {
+        mut findings,
+        partial,
+    } = body;
+    let is_shown = |finding: &Finding| !options.ignore.contains(&finding.check);
+    if let Some(received) = json["findings"].as_array_mut() {
+        let mut shown = findings.iter().map(is_shown);
+        received.retain(|_| shown.next() == Some(true));
+    }
+    findings.retain(is_shown);
     if context.format == Format::Csv || !context.columns.is_empty() {
-        context.print_list(&response["findings"], PATH, &COLUMNS)?;
+        context.print_list(&json["findings"], PATH, &COLUMNS)?;
     } else {
-        output::print(context.format, &response, || match findings.is_empty() {
+        output::print(context.format, &json, || match findings.is_empty() {
             true => "No problems found.\n".to_owned(),
             false => format_findings(&findings),
         })?;
     }
-    if response["partial"] == true {
+    if partial {
         context.print_status(
             "part of the cluster could not be examined, so there may be more problems",
         );
     }
 
-    let errors = findings.iter().filter(|f| f["severity"] == "error").count();
+    let errors = findings
+        .iter()
+        .filter(|finding| finding.severity == doctor::Severity::Error)
+        .count();
     let warnings = findings.len() - errors;
     if errors == 0 && (warnings == 0 || options.fail_on == Severity::Error) {
         return Ok(());
@@ -83,7 +88,7 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     )))
 }
 
-fn fetch(context: &Context, options: &Options) -> Result<Value, Failure> {
+fn fetch(context: &Context, options: &Options) -> Result<Typed<Diagnosis>, Failure> {
     let query: Vec<_> = options
         .vhost
         .iter()
@@ -99,17 +104,17 @@ fn fetch(context: &Context, options: &Options) -> Result<Value, Failure> {
             "the node has no {PATH}; if it runs an older release, use `warrenctl cluster health`"
         )));
     }
-    context.client.parse_response(response)
+    Typed::parse(context.client.parse_response(response)?, PATH)
 }
 
 /// Formats findings as paragraphs, separated by blank lines.
-pub fn format_findings(findings: &[Value]) -> String {
-    let paragraph = |finding: &Value| {
-        let [severity, check, summary, remedy] =
-            ["severity", "check", "summary", "remedy"].map(|field| output::cell(&finding[field]));
+pub fn format_findings(findings: &[Finding]) -> String {
+    let paragraph = |finding: &Finding| {
+        let [check, summary, remedy] =
+            [&finding.check, &finding.summary, &finding.remedy].map(output::cell_of);
         format!(
             "{} {check}\n{}{}",
-            severity.to_uppercase(),
+            output::cell_of(&finding.severity).to_uppercase(),
             output::wrap("  ", &summary),
             output::wrap("  Fix: ", &remedy)
         )

@@ -15,6 +15,13 @@ pub struct ListOptions {
     pub vhost: Option<String>,
 }
 
+impl ListOptions {
+    /// Returns whether the rows of a virtual host are listed.
+    pub fn includes(&self, vhost: &str) -> bool {
+        self.vhost.as_ref().is_none_or(|only| only == vhost)
+    }
+}
+
 /// Prints the result of `GET /api/{kind}[/{vhost}]` with the given columns, of which the default
 /// table omits those in `wide_only`.
 pub fn list(

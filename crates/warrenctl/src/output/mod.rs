@@ -9,7 +9,8 @@ mod table;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
 
 use crate::cli::Format;
 use crate::escape;
@@ -42,6 +43,16 @@ pub fn cell(value: &Value) -> String {
         Value::Object(fields) if fields.is_empty() => "-".to_owned(),
         Value::Array(_) | Value::Object(_) => value.to_string(),
     }
+}
+
+/// Like [`cell`], for a field of a typed response.
+pub fn cell_of(value: &impl Serialize) -> String {
+    cell(&json!(value))
+}
+
+/// Converts typed rows to the objects from which tables are built.
+pub fn to_rows(rows: &[impl Serialize]) -> Vec<Value> {
+    rows.iter().map(|row| json!(row)).collect()
 }
 
 /// Formats a field as a table cell, adding units to a node's uptime and byte counts.
@@ -383,8 +394,6 @@ fn write_unescaped(text: &str) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

@@ -1,8 +1,9 @@
 //! `warrenctl check`: runs one of the node's health checks. A failed check exits with code 69.
 
-use serde_json::Value;
+use serde::de::DeserializeOwned;
+use warren_api_types::doctor::CheckResult;
 
-use crate::client::{Method, Request, segment};
+use crate::client::{ApiResponse, Client, Method, Request, Typed, segment};
 use crate::commands::Context;
 use crate::failure::Failure;
 
@@ -36,16 +37,31 @@ pub fn run(context: &Context, Options { check }: &Options) -> Result<(), Failure
     let parts: Vec<String> = check.iter().map(|part| segment(part)).collect();
     let path = format!("/api/health/checks/{}", parts.join("/"));
     let response = context.client.send_raw(&Request::new(Method::Get, &path))?;
-    let body: Option<Value> = serde_json::from_str(&response.text).ok();
-    let status = body.as_ref().and_then(|body| body.get("status"));
-    if response.status == 503 && status.and_then(Value::as_str) == Some("failed") {
-        let body = body.unwrap_or_default();
-        context.print_object(&body)?;
-        let reason = body["reason"].as_str().unwrap_or("no reason given");
-        return Err(Failure::Unhealthy(format!("health check failed: {reason}")));
+    let failed = failure_of::<()>(&response, &path).filter(|result| result.status == "failed");
+    let Some(failed) = failed else {
+        return context.print_object(&context.client.parse_response(response)?);
+    };
+    context.print_object(&failed.json)?;
+    let reason = failed.reason.as_deref().unwrap_or("no reason given");
+    Err(Failure::Unhealthy(format!("health check failed: {reason}")))
+}
+
+/// Returns the result of a health check, whether it passed or failed.
+pub fn fetch<D: DeserializeOwned>(client: &Client, path: &str) -> Result<CheckResult<D>, Failure> {
+    let response = client.send_raw(&Request::new(Method::Get, path))?;
+    match failure_of(&response, path) {
+        Some(failed) => Ok(failed.body),
+        None => Ok(Typed::parse(client.parse_response(response)?, path)?.body),
     }
-    let body = context.client.parse_response(response)?;
-    context.print_object(&body)
+}
+
+/// Returns the result of a failed check. A node that cannot run the check also responds with 503.
+fn failure_of<D: DeserializeOwned>(
+    response: &ApiResponse,
+    path: &str,
+) -> Option<Typed<CheckResult<D>>> {
+    let json = serde_json::from_str(&response.text).ok();
+    Typed::parse(json.filter(|_| response.status == 503)?, path).ok()
 }
 
 /// All checks, as (name, minimum argument count, maximum argument count, argument usage).

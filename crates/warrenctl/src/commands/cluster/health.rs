@@ -12,12 +12,17 @@
 use std::panic::resume_unwind;
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
+use warren_api_types::cluster::{Cluster, ClusterMember};
+use warren_api_types::doctor::{Alarms, ParkedQueue, ParkedQueues};
+use warren_api_types::ring::{Ring, ShardState};
 
-use crate::client::{Client, Method, Request};
+use super::check;
+use crate::client::Client;
 use crate::commands::{Context, cluster};
 use crate::failure::Failure;
-use crate::output;
+use crate::output::{self, cell_of};
 
 const COLUMNS: [&str; 7] = [
     "name",
@@ -35,14 +40,32 @@ const HANDOVER_GRACE: Duration = Duration::from_millis(300);
 /// Leaderless shards are checked again only if the first round of requests took less than this.
 const RECHECK_BUDGET: Duration = Duration::from_secs(1);
 
+/// One node's row. The optional fields are unknown if the node could not be queried.
+#[derive(Debug, Default, Serialize)]
+struct NodeHealth {
+    name: String,
+    up: bool,
+    voter: bool,
+    draining: bool,
+    serves: Option<bool>,
+    alarms: Option<Vec<String>>,
+    /// The number of the node's peer links, and of the other running nodes.
+    links: Option<String>,
+    links_missing: Option<Vec<String>>,
+    quorum_critical: Option<bool>,
+    problem: Option<String>,
+}
+
 /// Runs `cluster health`.
 pub fn run(context: &Context) -> Result<(), Failure> {
     let started = Instant::now();
     // Send the requests in parallel, because each may wait for a hung node.
     let (response, ring, parked) = std::thread::scope(|scope| {
         let parked = scope.spawn(|| parked_warnings(&context.client));
-        let ring = scope.spawn(|| context.client.get("/api/ring", &[]));
-        let response = context.client.get("/api/cluster", &[("health", "true")]);
+        let ring = scope.spawn(|| cluster::fetch_ring(context));
+        let response = context
+            .client
+            .get_typed::<Cluster>("/api/cluster", &[("health", "true")]);
         let ring = ring.join().unwrap_or_else(|panic| resume_unwind(panic));
         (
             response,
@@ -51,21 +74,20 @@ pub fn run(context: &Context) -> Result<(), Failure> {
         )
     });
     let (response, ring) = (response?, ring?);
-    let members = cluster::members(&response)?;
     // The first node may already have waited for a hung member, so do not wait the full timeout
     // again.
     let spent = started.elapsed();
-    let mut nodes = cluster::query_members(members, |member| {
+    let mut nodes = cluster::query_members(&response.members, |member| {
         member_health(&context.client, &response, member, spent)
     });
     // The API orders members by node id, which is random.
-    nodes.sort_by_key(|node| output::cell(&node["name"]));
+    nodes.sort_by_key(|node| cell_of(&node.name));
     let mut shards = DegradedShards::from_ring(&ring);
     if !shards.without_leader.is_empty() && started.elapsed() < RECHECK_BUDGET {
         std::thread::sleep(HANDOVER_GRACE);
-        shards = DegradedShards::from_ring(&context.client.get("/api/ring", &[])?);
+        shards = DegradedShards::from_ring(&cluster::fetch_ring(context)?);
     }
-    let (reasons, mut warnings) = evaluate_health(&response, &shards, &nodes);
+    let (reasons, mut warnings) = evaluate_health(response.leader.is_some(), &shards, &nodes);
     warnings.extend(parked);
     let shown = json!({"healthy": reasons.is_empty(), "reasons": reasons, "warnings": warnings, "nodes": nodes});
     context.print_text(&shown, || {
@@ -73,7 +95,7 @@ pub fn run(context: &Context) -> Result<(), Failure> {
         if !reasons.is_empty() {
             text.push('\n');
         }
-        text.push_str(&context.table(&COLUMNS, &[], &nodes));
+        text.push_str(&context.table(&COLUMNS, &[], &output::to_rows(&nodes)));
         if !warnings.is_empty() {
             let lines = warnings.iter().map(|line| format!("  {line}\n"));
             text.push_str(&format!("\nwarnings:\n{}", lines.collect::<String>()));
@@ -95,97 +117,82 @@ pub fn run(context: &Context) -> Result<(), Failure> {
 /// Returns a warning for each queue with parked messages. Errors are ignored: an unavailable node
 /// is reported elsewhere, and older releases have no parked messages.
 fn parked_warnings(client: &Client) -> Vec<String> {
-    let check = fetch_check(client, "/api/health/checks/parked-messages").unwrap_or_default();
-    let warning = |queue: &Value| {
-        let [name, vhost, count] =
-            ["name", "vhost", "messages_parked"].map(|field| output::cell(&queue[field]));
+    let check = check::fetch::<ParkedQueues>(client, "/api/health/checks/parked-messages");
+    let warning = |queue: &ParkedQueue| {
+        let (name, vhost, count) = (
+            cell_of(&queue.name),
+            cell_of(&queue.vhost),
+            queue.messages_parked,
+        );
         format!(
             "queue '{name}' in vhost '{vhost}' has parked messages ({count}): see `warrenctl queue parked`"
         )
     };
-    check["queues"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(warning)
-        .collect()
+    let queues = check.iter().flat_map(|check| &check.details.queues);
+    queues.map(warning).collect()
 }
 
 /// Returns the health row of one member. If the member cannot be queried, the error goes in
 /// `problem`.
-fn member_health(client: &Client, cluster: &Value, member: &Value, spent: Duration) -> Value {
-    let up = member["up"] == true;
-    let mut node = json!({
-        "name": member["name"], "up": up, "voter": member["voter"], "draining": member["draining"],
-        "serves": null, "alarms": null, "links": null, "links_missing": null, "quorum_critical": null, "problem": null,
-    });
-    if !up {
-        node["problem"] = json!("node is down");
-        return node;
-    }
-    if let Some(health) = member.get("health") {
-        for field in ["serves", "problem", "alarms", "quorum_critical"] {
-            node[field] = health[field].clone();
-        }
-        let linked = health["linked"].as_array();
-        record_links(&mut node, cluster, |other| {
-            linked.is_some_and(|names| names.contains(&other["name"]))
-        });
-        return node;
-    }
-    match client
-        .for_member(cluster, member)
-        .and_then(|client| query_node_health(&client.with_remaining_timeout(spent), &mut node))
+fn member_health(
+    client: &Client,
+    cluster: &Cluster,
+    member: &ClusterMember,
+    spent: Duration,
+) -> NodeHealth {
+    let mut node = NodeHealth {
+        name: member.name.clone(),
+        up: member.up,
+        voter: member.voter,
+        draining: member.share.draining,
+        ..NodeHealth::default()
+    };
+    if !member.up {
+        node.problem = Some("node is down".to_owned());
+    } else if let Some(health) = &member.health {
+        node.serves = Some(health.serves);
+        node.problem = health.problem.clone();
+        node.alarms = Some(health.alarms.clone());
+        node.quorum_critical = Some(health.quorum_critical);
+        node.record_links(cluster, |other| health.linked.contains(&other.name));
+    } else if let Err(failure) = (client.for_member(cluster, member))
+        .and_then(|client| node.query(&client.with_remaining_timeout(spent)))
     {
-        Ok(()) => {}
-        Err(failure) => node["problem"] = json!(failure.to_string()),
+        node.problem = Some(failure.to_string());
     }
     node
 }
 
-fn query_node_health(client: &Client, node: &mut Value) -> Result<(), Failure> {
-    // This endpoint reports storage failures and any other reason for not serving.
-    let health = fetch_check(client, "/api/health?allow_drained=true")?;
-    node["serves"] = json!(health["status"] == "ok");
-    if health["status"] != "ok" {
-        node["problem"] = health["reason"].clone();
+impl NodeHealth {
+    /// Asks the node itself, because an older release does not collect its members' health.
+    fn query(&mut self, client: &Client) -> Result<(), Failure> {
+        // This endpoint reports storage failures and any other reason for not serving.
+        let health = check::fetch::<()>(client, "/api/health?allow_drained=true")?;
+        (self.serves, self.problem) = (Some(health.is_ok()), health.reason);
+        let alarms = check::fetch::<Alarms>(client, "/api/health/checks/local-alarms")?;
+        let alarms = alarms.details.alarms.into_iter();
+        self.alarms = Some(alarms.map(|alarm| alarm.resource).collect());
+        let critical = check::fetch::<()>(client, "/api/health/checks/node-is-quorum-critical")?;
+        self.quorum_critical = Some(!critical.is_ok());
+        let seen = client.get_typed::<Cluster>("/api/cluster", &[])?;
+        self.record_links(&seen, |other| other.linked);
+        Ok(())
     }
-    let alarms = fetch_check(client, "/api/health/checks/local-alarms")?;
-    let alarms = alarms["alarms"].as_array().into_iter().flatten();
-    node["alarms"] = alarms.map(|alarm| alarm["resource"].clone()).collect();
-    let critical = fetch_check(client, "/api/health/checks/node-is-quorum-critical")?;
-    node["quorum_critical"] = json!(critical["status"] != "ok");
-    let seen = client.get("/api/cluster", &[])?;
-    record_links(node, &seen, |other| other["linked"] == true);
-    Ok(())
-}
 
-/// Records which of the other running members the node has peer links to.
-fn record_links(node: &mut Value, cluster: &Value, is_linked: impl Fn(&Value) -> bool) {
-    let members = cluster["members"].as_array().into_iter().flatten();
-    let others = members.filter(|other| other["name"] != node["name"] && other["up"] == true);
-    let (linked, missing): (Vec<&Value>, Vec<&Value>) = others.partition(|other| is_linked(other));
-    node["links"] = json!(format!("{}/{}", linked.len(), linked.len() + missing.len()));
-    node["links_missing"] = missing.iter().map(|other| other["name"].clone()).collect();
-}
-
-/// Returns the body of a health check, whether it passed or failed.
-fn fetch_check(client: &Client, path: &str) -> Result<Value, Failure> {
-    let response = client.send_raw(&Request::new(Method::Get, path))?;
-    if response.status == 503 {
-        let body = serde_json::from_str::<Value>(&response.text).unwrap_or_default();
-        if body["status"].is_string() {
-            return Ok(body);
-        }
+    /// Records which of the other running members the node has peer links to.
+    fn record_links(&mut self, cluster: &Cluster, is_linked: impl Fn(&ClusterMember) -> bool) {
+        let others = (cluster.members.iter()).filter(|other| other.name != self.name && other.up);
+        let (linked, missing): (Vec<_>, Vec<_>) = others.partition(|other| is_linked(other));
+        self.links = Some(format!("{}/{}", linked.len(), linked.len() + missing.len()));
+        self.links_missing = Some(missing.iter().map(|other| other.name.clone()).collect());
     }
-    client.parse_response(response)
 }
 
 /// Shards that are unavailable or not replicated.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct DegradedShards {
     /// Numbers of the shards that have no running leader or no quorum.
-    without_leader: Vec<u64>,
+    without_leader: Vec<u16>,
     /// Number of shards with a single replica.
     single_replica: usize,
     /// Number of available shards in which a replica is missing or does not work.
@@ -194,25 +201,25 @@ struct DegradedShards {
 
 impl DegradedShards {
     /// Finds the degraded shards in a response from `/api/ring`.
-    fn from_ring(ring: &Value) -> Self {
-        let rows = |key: &str| ring[key].as_array().into_iter().flatten();
-        let is_up = |name: &Value| rows("members").any(|m| m["name"] == *name && m["up"] == true);
+    fn from_ring(ring: &Ring) -> Self {
+        let is_up = |name: &Option<String>| {
+            (ring.members.iter()).any(|member| Some(&member.name) == name.as_ref() && member.up)
+        };
         let mut degraded = Self::default();
-        for placement in rows("placements") {
-            let Some(replicas) = placement["replicas"].as_array() else {
+        for placement in &ring.placements {
+            let Some(replicas) = &placement.replicas else {
                 continue;
             };
             let up = replicas.iter().filter(|name| is_up(name)).count();
             // A release that does not list a shard's members knows only its placement.
-            let is_led = match placement.get("members") {
-                Some(_) => !placement["leader"].is_null(),
-                None => is_up(&placement["leader"]) && up * 2 > replicas.len(),
+            let is_led = match placement.members {
+                Some(_) => placement.leader.is_some(),
+                None => is_up(&placement.leader) && up * 2 > replicas.len(),
             };
             if !is_led {
-                let number = placement["shard"].as_u64();
-                degraded.without_leader.push(number.unwrap_or_default());
+                degraded.without_leader.push(placement.shard);
             }
-            degraded.missing_replicas += usize::from(placement["state"] == "degraded");
+            degraded.missing_replicas += usize::from(placement.state == Some(ShardState::Degraded));
             degraded.single_replica += usize::from(replicas.len() == 1);
         }
         degraded
@@ -221,9 +228,9 @@ impl DegradedShards {
 
 /// Returns the reasons why the cluster is unhealthy, most severe first, and the warnings.
 fn evaluate_health(
-    cluster: &Value,
+    has_leader: bool,
     shards: &DegradedShards,
-    nodes: &[Value],
+    nodes: &[NodeHealth],
 ) -> (Vec<String>, Vec<String>) {
     let (mut reasons, mut warnings) = (Vec::new(), Vec::new());
     match shards.without_leader[..] {
@@ -236,38 +243,38 @@ fn evaluate_health(
             shards.without_leader.len()
         )),
     }
-    if cluster["leader"].is_null() {
+    if !has_leader {
         reasons.push("the metadata group has no leader: nothing can be declared".to_owned());
     }
     for node in nodes {
-        let name = output::cell(&node["name"]);
-        if !node["problem"].is_null() {
-            reasons.push(format!("{name}: {}", output::cell(&node["problem"])));
-        } else if node["serves"] == false {
+        let name = cell_of(&node.name);
+        if let Some(problem) = &node.problem {
+            reasons.push(format!("{name}: {}", cell_of(problem)));
+        } else if node.serves == Some(false) {
             reasons.push(format!("{name} is not serving clients"));
         }
-        for alarm in node["alarms"].as_array().into_iter().flatten() {
+        for alarm in node.alarms.iter().flatten() {
             reasons.push(format!(
                 "{name} is low on {}: publishers are blocked",
-                output::cell(alarm)
+                cell_of(alarm)
             ));
         }
-        for other in node["links_missing"].as_array().into_iter().flatten() {
-            reasons.push(format!("{name} has no link to {}", output::cell(other)));
+        for other in node.links_missing.iter().flatten() {
+            reasons.push(format!("{name} has no link to {}", cell_of(other)));
         }
-        if node["draining"] == true {
+        if node.draining {
             warnings.push(format!("{name} is drained or draining"));
         }
     }
     // A node that is down explains its missing replicas.
-    if shards.missing_replicas > 0 && nodes.iter().all(|node| node["up"] == true) {
+    if shards.missing_replicas > 0 && nodes.iter().all(|node| node.up) {
         let shards = output::count(shards.missing_replicas, "shard");
         warnings.push(format!(
             "replicas are missing in {shards}: see `warrenctl ring show`"
         ));
     }
-    let drained = nodes.iter().filter(|node| node["draining"] == true);
-    let drained: Vec<String> = drained.map(|node| output::cell(&node["name"])).collect();
+    let drained = nodes.iter().filter(|node| node.draining);
+    let drained: Vec<String> = drained.map(|node| cell_of(&node.name)).collect();
     if shards.single_replica > 0 && !drained.is_empty() {
         let are = if drained.len() == 1 { "is" } else { "are" };
         warnings.push(format!(
@@ -277,15 +284,15 @@ fn evaluate_health(
     }
     let critical: Vec<String> = nodes
         .iter()
-        .filter(|node| node["quorum_critical"] == true)
-        .map(|node| output::cell(&node["name"]))
+        .filter(|node| node.quorum_critical == Some(true))
+        .map(|node| cell_of(&node.name))
         .collect();
     if !critical.is_empty() {
         let message = format!(
             "stopping {} would leave the cluster or some of its queues without a majority",
             critical.join(" or ")
         );
-        if nodes.iter().any(|n| n["voter"] == true && n["up"] != true) {
+        if nodes.iter().any(|n| n.voter && !n.up) {
             reasons.push(message);
         } else {
             warnings.push(message);
@@ -296,72 +303,103 @@ fn evaluate_health(
 
 #[cfg(test)]
 mod tests {
+    use warren_api_types::ring::{Placement, RingMember};
+
     use super::*;
 
-    fn node(name: &str) -> Value {
-        json!({"name": name, "up": true, "voter": true, "draining": false, "serves": true, "alarms": [], "links": "1/1",
-            "links_missing": [], "quorum_critical": false, "problem": null})
+    fn node(name: &str) -> NodeHealth {
+        NodeHealth {
+            name: name.to_owned(),
+            up: true,
+            voter: true,
+            serves: Some(true),
+            ..NodeHealth::default()
+        }
     }
 
     #[test]
     fn quorum_critical_is_unhealthy_only_after_node_loss() {
-        let led = json!({"leader": "a"});
         let mut nodes = [node("a"), node("b")];
         let shards = DegradedShards::default();
-        assert_eq!(evaluate_health(&led, &shards, &nodes), (vec![], vec![]));
+        assert_eq!(evaluate_health(true, &shards, &nodes), (vec![], vec![]));
         // A two-node cluster can never tolerate a failure, so this is only a warning.
-        nodes[0]["quorum_critical"] = json!(true);
-        let (reasons, warnings) = evaluate_health(&led, &shards, &nodes);
+        nodes[0].quorum_critical = Some(true);
+        let (reasons, warnings) = evaluate_health(true, &shards, &nodes);
         assert_eq!((reasons.len(), warnings.len()), (0, 1));
-        nodes[1]["up"] = json!(false);
-        nodes[1]["problem"] = json!("node is down");
-        let (reasons, _) = evaluate_health(&led, &shards, &nodes);
+        nodes[1].up = false;
+        nodes[1].problem = Some("node is down".into());
+        let (reasons, _) = evaluate_health(true, &shards, &nodes);
         assert_eq!(reasons.len(), 2, "{reasons:?}");
     }
 
     #[test]
     fn each_node_problem_is_reported() {
-        let led = json!({"leader": "a"});
-        for (field, value, message) in [
+        let problem = Some("storage has failed".to_owned());
+        let one = |name: &str| Some(vec![name.to_owned()]);
+        for (bad, message) in [
             (
-                "problem",
-                json!("storage has failed"),
+                NodeHealth {
+                    problem,
+                    ..node("a")
+                },
                 "a: storage has failed",
             ),
-            ("serves", json!(false), "a is not serving clients"),
             (
-                "alarms",
-                json!(["disk"]),
+                NodeHealth {
+                    serves: Some(false),
+                    ..node("a")
+                },
+                "a is not serving clients",
+            ),
+            (
+                NodeHealth {
+                    alarms: one("disk"),
+                    ..node("a")
+                },
                 "a is low on disk: publishers are blocked",
             ),
-            ("links_missing", json!(["b"]), "a has no link to b"),
+            (
+                NodeHealth {
+                    links_missing: one("b"),
+                    ..node("a")
+                },
+                "a has no link to b",
+            ),
         ] {
-            let mut bad = node("a");
-            bad[field] = value;
             assert_eq!(
-                evaluate_health(&led, &DegradedShards::default(), &[bad]).0,
+                evaluate_health(true, &DegradedShards::default(), &[bad]).0,
                 [message]
             );
         }
-        let none = json!({"leader": null});
-        let (reasons, _) = evaluate_health(&none, &DegradedShards::default(), &[node("a")]);
+        let (reasons, _) = evaluate_health(false, &DegradedShards::default(), &[node("a")]);
         assert!(reasons[0].contains("no leader"), "{reasons:?}");
     }
 
     #[test]
     fn leaderless_shards_are_reported_first() {
-        let placed = |shard: u64, leader: Value, replicas: Value| json!({"shard": shard, "leader": leader, "replicas": replicas});
-        let shards = DegradedShards::from_ring(&json!({
-            "members": [{"name": "a", "up": true}, {"name": "b", "up": true}, {"name": "c", "up": false}],
-            "placements": [
-                placed(0, json!("a"), json!(["a", "b", "c"])),
-                placed(1, json!("c"), json!(["a", "b", "c"])),
-                placed(2, json!(null), json!(["a", "b"])),
-                placed(3, json!("a"), json!(["a", "c"])),
-                placed(4, json!("a"), json!(["a"])),
-                placed(5, json!(null), json!(null)),
+        let member = |name: &str, up| RingMember {
+            name: name.to_owned(),
+            up,
+            ..RingMember::default()
+        };
+        let placed = |shard, leader: Option<&str>, replicas: Option<&[&str]>| Placement {
+            shard,
+            leader: leader.map(str::to_owned),
+            replicas: replicas.map(|all| all.iter().map(|name| Some(name.to_string())).collect()),
+            ..Placement::default()
+        };
+        let shards = DegradedShards::from_ring(&Ring {
+            members: vec![member("a", true), member("b", true), member("c", false)],
+            placements: vec![
+                placed(0, Some("a"), Some(&["a", "b", "c"])),
+                placed(1, Some("c"), Some(&["a", "b", "c"])),
+                placed(2, None, Some(&["a", "b"])),
+                placed(3, Some("a"), Some(&["a", "c"])),
+                placed(4, Some("a"), Some(&["a"])),
+                placed(5, None, None),
             ],
-        }));
+            ..Ring::default()
+        });
         let expected = DegradedShards {
             without_leader: vec![1, 2, 3],
             single_replica: 1,
@@ -369,9 +407,8 @@ mod tests {
         };
         assert_eq!(shards, expected);
         let mut drained = node("b");
-        drained["draining"] = json!(true);
-        let (reasons, warnings) =
-            evaluate_health(&json!({"leader": null}), &shards, &[node("a"), drained]);
+        drained.draining = true;
+        let (reasons, warnings) = evaluate_health(false, &shards, &[node("a"), drained]);
         assert!(
             reasons[0].starts_with("3 shards have no leader: their queues"),
             "{reasons:?}"

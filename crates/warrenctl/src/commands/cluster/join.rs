@@ -9,8 +9,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
-use serde_json::Value;
 use sha2::{Digest as _, Sha256};
+use warren_api_types::cluster::ClusterMember;
 
 use crate::commands::{Context, cluster};
 use crate::failure::Failure;
@@ -43,17 +43,17 @@ pub struct Join {
 
 /// Checks that the node can join, and writes its configuration.
 pub fn join(context: &Context, options: &Join) -> Result<(), Failure> {
-    let response = context.client.get("/api/cluster", &[])?;
-    let members = cluster::members(&response)?;
+    let response = cluster::fetch_cluster(context)?;
+    let members = &response.members;
     let replaces = validate_join(options, members)?;
-    if response.get("leader").is_none_or(Value::is_null) {
+    if response.leader.is_none() {
         return Err(Failure::Unavailable(
             "the cluster has no leader and cannot accept a new node until it has one; see `warrenctl cluster status`".to_owned(),
         ));
     }
     let name = context.client.get("/api/cluster-name", &[])?;
-    let ring = context.client.get("/api/ring", &[])?;
-    let text = render_config(options, members, &name["name"], &ring["shards"]);
+    let name = name["name"].as_str().unwrap_or_default();
+    let text = render_config(options, members, name, cluster::fetch_ring(context)?.shards);
     match &options.out {
         None => output::write(&text)?,
         Some(file) => {
@@ -75,8 +75,8 @@ pub fn join(context: &Context, options: &Join) -> Result<(), Failure> {
             "'{node}' is down; the new node replaces it and needs an empty data directory"
         ));
     }
-    if let Some(ca) = untrusted_ca(options, &response["authorities"]) {
-        let queried_node = response["node"].as_str().unwrap_or_default();
+    if let Some(ca) = untrusted_ca(options, response.authorities.as_deref()) {
+        let queried_node = &response.node;
         context.print_status(&format!(
             "{} is NOT THE CA of '{queried_node}', so the two nodes would reject each other; use that node's CA (tls.ca in its configuration), and sign the certificate of '{node}' with it",
             ca.display()
@@ -101,18 +101,15 @@ fn next_steps(options: &Join, file: &str, nodes: usize) -> String {
 
 /// Returns the path of the new node's CA file if the selected node does not trust that CA.
 /// `trusted` lists fingerprints; older releases do not report them.
-fn untrusted_ca(options: &Join, trusted: &Value) -> Option<PathBuf> {
-    let trusted = trusted.as_array()?;
+fn untrusted_ca(options: &Join, trusted: Option<&[String]>) -> Option<PathBuf> {
+    let trusted = trusted?;
     let config_dir = options.out.as_deref().and_then(Path::parent);
     let file = options.certificates.join("ca.pem");
     let file = config_dir.map_or(file.clone(), |config_dir| config_dir.join(file));
     // A missing file may be copied in later, and the node itself reports an unreadable one.
     let certificates = CertificateDer::pem_file_iter(&file).ok()?;
     let certificates: Vec<_> = certificates.collect::<Result<_, _>>().ok()?;
-    let is_trusted = |certificate| {
-        let digest = fingerprint(certificate);
-        trusted.iter().any(|theirs| *theirs == digest)
-    };
+    let is_trusted = |certificate| trusted.contains(&fingerprint(certificate));
     (!certificates.is_empty() && !certificates.iter().any(is_trusted)).then_some(file)
 }
 
@@ -123,28 +120,30 @@ fn fingerprint(certificate: &CertificateDer<'_>) -> String {
 
 /// Checks that the name and address are available. Returns whether the node replaces a member that
 /// is down.
-fn validate_join(options: &Join, members: &[Value]) -> Result<bool, Failure> {
+fn validate_join(options: &Join, members: &[ClusterMember]) -> Result<bool, Failure> {
     let Join { node, address, .. } = options;
-    let text = |member: &Value, key: &str| member[key].as_str().unwrap_or_default().to_owned();
-    let existing = members.iter().find(|member| text(member, "name") == *node);
-    if existing.is_some_and(|member| member["up"] == true) {
+    let existing = members.iter().find(|member| member.name == *node);
+    if existing.is_some_and(|member| member.up) {
         return Err(Failure::Data(format!(
             "node '{node}' is already running in this cluster; choose another name"
         )));
     }
-    let mut others = members
-        .iter()
-        .filter(|member| text(member, "name") != *node);
-    if let Some(other) = others.find(|member| text(member, "address") == address.to_string()) {
+    let mut others = members.iter().filter(|member| member.name != *node);
+    if let Some(other) = others.find(|member| member.address == Some(address.to_string())) {
         return Err(Failure::Data(format!(
             "{address} is the address of node '{}'; choose another port",
-            text(other, "name")
+            other.name
         )));
     }
     Ok(existing.is_some())
 }
 
-fn render_config(options: &Join, members: &[Value], cluster: &Value, shards: &Value) -> String {
+fn render_config(
+    options: &Join,
+    members: &[ClusterMember],
+    cluster: &str,
+    shards: usize,
+) -> String {
     let quoted = |text: &str| toml::Value::String(text.to_owned()).to_string();
     let path = |path: &std::path::Path| quoted(&path.to_string_lossy());
     let Join {
@@ -162,8 +161,8 @@ fn render_config(options: &Join, members: &[Value], cluster: &Value, shards: &Va
         )
     };
     let running_peers = members.iter().filter_map(|member| {
-        let (name, address) = (member["name"].as_str()?, member["address"].as_str()?);
-        (name != node && member["up"] == true).then(|| peer(name, address))
+        let (name, address) = (&member.name, member.address.as_ref()?);
+        (name != node && member.up).then(|| peer(name, address))
     });
     let peers: String = running_peers
         .chain([peer(node, &address.to_string())])
@@ -178,7 +177,7 @@ fn render_config(options: &Join, members: &[Value], cluster: &Value, shards: &Va
          [tls]\nca = {}\ncertificate = {}\nkey = {}\n",
         quoted(node),
         path(&options.data_dir),
-        quoted(cluster.as_str().unwrap_or_default()),
+        quoted(cluster),
         file("ca.pem"),
         file(&format!("{node}.pem")),
         file(&format!("{node}.key")),
@@ -190,7 +189,6 @@ mod tests {
     #![allow(clippy::unwrap_used)]
 
     use super::*;
-    use serde_json::json;
 
     fn options(node: &str, port: u16) -> Join {
         Join {
@@ -204,11 +202,14 @@ mod tests {
         }
     }
 
-    fn members() -> Vec<Value> {
-        vec![
-            json!({"name": "node1", "address": "127.0.0.1:7671", "up": true}),
-            json!({"name": "node2", "address": "127.0.0.1:7672", "up": false}),
-        ]
+    fn members() -> Vec<ClusterMember> {
+        let member = |number, up| ClusterMember {
+            name: format!("node{number}"),
+            address: Some(format!("127.0.0.1:767{number}")),
+            up,
+            ..ClusterMember::default()
+        };
+        vec![member(1, true), member(2, false)]
     }
 
     #[test]
@@ -232,21 +233,24 @@ mod tests {
             ..options("node4", 7674)
         };
         assert_eq!(
-            untrusted_ca(&options, &json!(["00"])),
+            untrusted_ca(&options, Some(&["00".into()])),
             None,
             "the CA file does not exist yet"
         );
         let certificates = dir.path().join("certs");
         warren_certificates::ensure(&certificates, &["node4".to_owned()], &[]).unwrap();
         let ca = certificates.join("ca.pem");
-        assert_eq!(untrusted_ca(&options, &json!(["00"])), Some(ca.clone()));
         assert_eq!(
-            untrusted_ca(&options, &json!(null)),
+            untrusted_ca(&options, Some(&["00".into()])),
+            Some(ca.clone())
+        );
+        assert_eq!(
+            untrusted_ca(&options, None),
             None,
             "an older release reports no fingerprints"
         );
         let own = fingerprint(&CertificateDer::from_pem_file(&ca).unwrap());
-        assert_eq!(untrusted_ca(&options, &json!(["00", own])), None);
+        assert_eq!(untrusted_ca(&options, Some(&["00".into(), own])), None);
     }
 
     #[test]
@@ -263,7 +267,7 @@ mod tests {
 
     #[test]
     fn config_is_valid_toml_and_lists_running_peers() {
-        let text = render_config(&options("node4", 7674), &members(), &json!("c"), &json!(12));
+        let text = render_config(&options("node4", 7674), &members(), "c", 12);
         let file: toml::Table = text.parse().unwrap();
         assert_eq!(file["node"]["data_dir"].as_str(), Some("data \"4\""));
         assert_eq!(file["cluster"]["shards"].as_integer(), Some(12));

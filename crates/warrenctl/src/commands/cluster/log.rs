@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use serde_json::Value;
+use serde_json::json;
+use warren_api_types::cluster::{Log, LogLine};
 
 use crate::cli::Format;
 use crate::client::Client;
-use crate::commands::{Context, cluster, listing};
+use crate::commands::{Context, cluster};
 use crate::failure::Failure;
 use crate::output;
 
@@ -78,28 +79,25 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
 
 /// Fetches and prints log lines. Returns the line number to request next.
 fn print_lines(context: &Context, client: &Client, query: &[(&str, &str)]) -> Result<u64, Failure> {
-    let response = client.get("/api/log", query)?;
-    let lines = listing::rows(response.get("lines").unwrap_or(&Value::Null), "/api/log")?;
-    let number = |key: &str| response.get(key).and_then(Value::as_u64).unwrap_or(0);
-    if number("lost") > 0 {
+    let log = client.get_typed::<Log>("/api/log", query)?;
+    if log.lost > 0 {
         context.print_status(&format!(
             "{} lines were lost: the node logged them faster than they were read",
-            number("lost")
+            log.lost
         ));
     }
-    let text = |line: &Value| match context.format {
-        Format::Json => format!("{line}\n"),
+    let text = |line: &LogLine| match context.format {
+        Format::Json => format!("{}\n", json!(line)),
         Format::Table | Format::Wide | Format::Csv | Format::Tabs => {
-            let text = line.get("text").and_then(Value::as_str).unwrap_or_default();
             // Log lines may contain client input, so strip control characters that a terminal would
             // interpret.
-            let shown: String = text.chars().filter(|c| !c.is_control()).collect();
+            let shown: String = line.text.chars().filter(|c| !c.is_control()).collect();
             format!("{shown}\n")
         }
     };
-    let all: String = lines.iter().map(text).collect();
+    let all: String = log.lines.iter().map(text).collect();
     if !all.is_empty() {
         output::write(&all)?;
     }
-    Ok(number("next"))
+    Ok(log.next)
 }

@@ -18,12 +18,15 @@ mod status;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use warren_api_types::cluster::{Cluster, ClusterMember, ForgottenNode, Membership, StartedDrain};
+use warren_api_types::ring::{MoveKind, Placement, Ring, ShardState};
 
+use super::Context;
 use super::cluster::join::Join;
-use super::{Context, listing};
 use crate::cli::Format;
-use crate::client::{Client, Method, Request, segment};
+use crate::client::{Client, Method, Request, Typed, segment};
 use crate::failure::Failure;
 use crate::output;
 
@@ -151,100 +154,90 @@ fn drain_node(context: &Context, options: &NodeMoveArgs, force: bool) -> Result<
         "Move all replicas and leaderships off node '{}'",
         options.node
     ))?;
-    let response = post_membership_change(context, "drain", &options.node, force)?;
-    if let Some(warning) = reduced_replicas_warning(&response) {
+    let response = post_membership_change::<StartedDrain>(context, "drain", &options.node, force)?;
+    if let Some(warning) = reduced_replicas_warning(response.copies, response.copies_at_most) {
         context.print_status(&warning);
     }
     if !options.wait {
-        return print_result(context, &response);
+        return print_result(context, &response.json);
     }
     let goal = format!("node '{}' is drained", options.node);
     let timeout = Duration::from_secs(options.timeout);
     poll_until(context, timeout, &goal, || {
-        let entry = fetch_member(context, &options.node)?;
-        let is_zero = |name: &str| entry.get(name).and_then(Value::as_u64) == Some(0);
-        let is_draining = entry.get("draining") == Some(&Value::Bool(true));
-        if entry.get("drained") == Some(&Value::Bool(true)) {
-            return Ok(None);
-        }
-        if !is_draining {
-            return Err(Failure::Data(format!(
-                "node '{}' is no longer draining: it was revived in the meantime",
-                options.node
-            )));
-        }
-        // A node that is down cannot report the replicas left on its disk. It deletes them when it
-        // returns, so the drain is done once no shard relies on them.
-        if entry.get("up") == Some(&Value::Bool(false)) {
-            let node = &options.node;
-            let shards = count_shards_relying_on(&context.client.get("/api/ring", &[])?, node);
-            return Ok((shards > 0).then(|| {
-                let shards = output::count(shards, "shard");
-                format!("draining '{node}': the node is down, and {shards} may still need it")
-            }));
-        }
-        if is_zero("shards_held") && entry.get("voter") == Some(&Value::Bool(true)) {
-            let node = &options.node;
-            return Ok(Some(format!("draining '{node}': the node still votes")));
-        }
-        let count = |name: &str| output::cell(entry.get(name).unwrap_or(&Value::Null));
-        Ok(Some(format!(
-            "draining '{}': the node still holds {} shards and leads {}",
-            options.node,
-            count("shards_held"),
-            count("shards_led")
-        )))
+        drain_progress(context, &options.node)
     })?;
-    print_refreshed_result(context, response, &options.node)
+    print_refreshed_result(context, response.json, &options.node)
+}
+
+/// Returns what keeps a drain from being complete, if anything.
+fn drain_progress(context: &Context, node: &str) -> Result<Option<String>, Failure> {
+    let ClusterMember {
+        up, voter, share, ..
+    } = fetch_member(context, node)?;
+    if share.drained {
+        return Ok(None);
+    }
+    if !share.draining {
+        return Err(Failure::Data(format!(
+            "node '{node}' is no longer draining: it was revived in the meantime"
+        )));
+    }
+    // A node that is down cannot report the replicas left on its disk. It deletes them when it
+    // returns, so the drain is done once no shard relies on them.
+    if !up {
+        let shards = count_shards_relying_on(&fetch_ring(context)?, node);
+        return Ok((shards > 0).then(|| {
+            let shards = output::count(shards, "shard");
+            format!("draining '{node}': the node is down, and {shards} may still need it")
+        }));
+    }
+    if share.shards_held == Some(0) && voter {
+        return Ok(Some(format!("draining '{node}': the node still votes")));
+    }
+    let (held, led) = (output::cell_of(&share.shards_held), share.shards_led);
+    Ok(Some(format!(
+        "draining '{node}': the node still holds {held} shards and leads {led}"
+    )))
 }
 
 /// Counts the shards that have or should have a replica on `node`, and those without a leader, whose
 /// replicas may be anywhere.
-fn count_shards_relying_on(ring: &Value, node: &str) -> usize {
-    let relies = |shard: &&Value| {
-        let rows = |key: &str| shard[key].as_array().into_iter().flatten();
-        shard["leader"].is_null()
-            || rows("replicas").any(|name| name == node)
-            || rows("members").any(|member| member["node"] == node)
+fn count_shards_relying_on(ring: &Ring, node: &str) -> usize {
+    let relies = |shard: &&Placement| {
+        shard.leader.is_none() || shard.is_placed_on(node) || shard.member(node).is_some()
     };
-    let shards = ring["placements"].as_array().into_iter().flatten();
-    shards.filter(|s| s.is_object()).filter(relies).count()
+    ring.placements.iter().filter(relies).count()
 }
 
 /// Revives a drained node, so that it receives its share of replicas and leaderships again.
 pub fn revive(context: &Context, options: &NodeMoveArgs) -> Result<(), Failure> {
-    let response = post_membership_change(context, "revive", &options.node, false)?;
+    let response = post_membership_change::<Membership>(context, "revive", &options.node, false)?;
     if !options.wait {
-        return print_result(context, &response);
+        return print_result(context, &response.json);
     }
     let goal = format!("node '{}' is revived", options.node);
     let timeout = Duration::from_secs(options.timeout);
     poll_until(context, timeout, &goal, || {
         let entry = fetch_member(context, &options.node)?;
-        if entry.get("up") != Some(&Value::Bool(true)) {
+        if !entry.up {
             let node = &options.node;
             return Ok(Some(format!(
                 "node '{node}' is down; replicas will move to it once it is started"
             )));
         }
-        let placed = entry.get("shards_placed").and_then(Value::as_u64);
-        let moves = count_pending_moves(context)?;
-        Ok(match (placed, moves) {
-            (Some(1..), 0) => None,
-            (placed, moves) => Some(format!(
-                "reviving '{}': {} shards are placed on the node, {moves} replicas and leaderships are still moving",
-                options.node,
-                placed.unwrap_or(0)
-            )),
-        })
+        let (placed, moves) = (entry.share.shards_placed, fetch_ring(context)?.moves.len());
+        Ok((placed == 0 || moves > 0).then(|| format!(
+            "reviving '{}': {placed} shards are placed on the node, {moves} replicas and leaderships are still moving",
+            options.node
+        )))
     })?;
-    print_refreshed_result(context, response, &options.node)
+    print_refreshed_result(context, response.json, &options.node)
 }
 
 /// Removes a node from the cluster without prompting.
 pub fn forget(context: &Context, node: &str, force: bool) -> Result<(), Failure> {
-    let response = post_membership_change(context, "forget", node, force)?;
-    context.print_object(&response)
+    let response = post_membership_change::<ForgottenNode>(context, "forget", node, force)?;
+    context.print_object(&response.json)
 }
 
 /// Renames the cluster.
@@ -274,14 +267,11 @@ pub fn await_node(context: &Context, timeout: Duration) -> Result<(), Failure> {
 /// Waits until at least `count` nodes are up, regardless of the remaining nodes.
 pub fn await_online(context: &Context, count: usize, timeout: Duration) -> Result<(), Failure> {
     poll_until(context, timeout, &format!("{count} nodes are up"), || {
-        let response = match context.client.get("/api/cluster", &[]) {
+        let response = match fetch_cluster(context) {
             Err(Failure::Unavailable(reason)) => return Ok(Some(reason)),
             other => other?,
         };
-        let up = members(&response)?
-            .iter()
-            .filter(|m| m["up"] == true)
-            .count();
+        let up = response.members.iter().filter(|member| member.up).count();
         Ok((up < count).then(|| format!("{up} of {count} nodes are up")))
     })
 }
@@ -298,58 +288,46 @@ fn await_ready(context: &Context, options: &AwaitReady) -> Result<(), Failure> {
 }
 
 fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Failure> {
-    let response = context.client.get("/api/cluster", &[])?;
-    if response.get("lease_held") != Some(&Value::Bool(true)) {
+    let cluster = fetch_cluster(context)?;
+    if !cluster.lease_held {
         return Ok(Some(
             "this node cannot route yet: it holds no lease".to_owned(),
         ));
     }
-    let all = members(&response)?;
-    let up = all
-        .iter()
-        .filter(|m| m.get("up") == Some(&Value::Bool(true)));
-    let up = up.count();
-    if up < all.len() || up < nodes {
-        return Ok(Some(format!(
-            "{up} of {} nodes are up",
-            all.len().max(nodes)
-        )));
+    let up = cluster.members.iter().filter(|member| member.up).count();
+    let wanted = cluster.members.len().max(nodes);
+    if up < wanted {
+        return Ok(Some(format!("{up} of {wanted} nodes are up")));
     }
-    let ring = context.client.get("/api/ring", &[])?;
+    let ring = fetch_ring(context)?;
     // The response omits the moves to a node that has stopped responding since the first request.
-    let mut ring_members = ring["members"].as_array().into_iter().flatten();
-    if let Some(down) = ring_members.find(|member| member["up"] == false) {
-        return Ok(Some(format!("{} is down", output::cell(&down["name"]))));
+    if let Some(down) = ring.members.iter().find(|member| !member.up) {
+        return Ok(Some(format!("{} is down", output::cell_of(&down.name))));
     }
-    let leaders = listing::rows(ring.get("owners").unwrap_or(&Value::Null), "/api/ring")?;
-    let led = leaders.iter().filter(|leader| !leader.is_null()).count();
-    if led < leaders.len() {
-        let leaderless = leaders.iter().position(Value::is_null).unwrap_or_default();
-        let all = leaders.len();
+    if let Some(leaderless) = ring.owners.iter().position(Option::is_none) {
+        let (led, all) = (ring.owners.iter().flatten().count(), ring.owners.len());
         return Ok(Some(format!(
             "{led} of {all} shards have a leader; shard {leaderless} has none"
         )));
     }
-    let moves = listing::rows(ring.get("moves").unwrap_or(&Value::Null), "/api/ring")?;
-    let arrives = |row: &&Value| row["what"] == "replica" && !row["to"].is_null();
-    let arriving = moves.iter().filter(arrives).count();
-    if arriving > 0 {
+    let arriving =
+        (ring.moves.iter()).filter(|row| row.what == MoveKind::Replica && row.to.is_some());
+    if let arriving @ 1.. = arriving.count() {
         return Ok(Some(format!("{arriving} replicas are still catching up")));
     }
-    let mut shards = ring["placements"].as_array().into_iter().flatten();
-    let degraded = shards.find(|shard| shard["state"] == "degraded");
-    Ok(degraded.map(|shard| format!("shard {} lacks a working replica", shard["shard"])))
+    let degraded = (ring.placements.iter()).find(|shard| shard.state == Some(ShardState::Degraded));
+    Ok(degraded.map(|shard| format!("shard {} lacks a working replica", shard.shard)))
 }
 
-fn post_membership_change(
+fn post_membership_change<T: DeserializeOwned>(
     context: &Context,
     verb: &str,
     node: &str,
     force: bool,
-) -> Result<Value, Failure> {
+) -> Result<Typed<T>, Failure> {
     let path = format!("/api/cluster/{verb}/{}", segment(node));
     let query = [("force", "true")];
-    context.client.send_request(&Request {
+    context.client.send_typed(&Request {
         query: if force { &query } else { &[] },
         ..Request::new(Method::Post, &path)
     })
@@ -369,7 +347,7 @@ fn print_refreshed_result(
     mut response: Value,
     node: &str,
 ) -> Result<(), Failure> {
-    let entry = fetch_member(context, node)?;
+    let entry = json!(fetch_member(context, node)?);
     for (field, value) in response.as_object_mut().into_iter().flatten() {
         if let Some(now) = entry.get(field) {
             value.clone_from(now);
@@ -379,35 +357,36 @@ fn print_refreshed_result(
 }
 
 /// Returns a warning if durable queues now have fewer replicas than the cluster's size allows.
-fn reduced_replicas_warning(response: &Value) -> Option<String> {
-    let count = |name: &str| response.get(name).and_then(Value::as_u64);
-    let (replicas, max_replicas) = (count("copies")?, count("copies_at_most")?);
+fn reduced_replicas_warning(replicas: usize, max_replicas: usize) -> Option<String> {
     (replicas < max_replicas).then(|| match replicas {
         1 => "durable queues now have 1 replica".to_owned(),
         remaining => format!("durable queues now have {remaining} replicas"),
     })
 }
 
-fn fetch_member(context: &Context, node: &str) -> Result<Value, Failure> {
-    let response = context.client.get("/api/cluster", &[])?;
-    let has_name = |member: &&Value| member.get("name").and_then(Value::as_str) == Some(node);
-    let found = members(&response)?.iter().find(has_name).cloned();
+/// Returns the selected node's view of the cluster.
+pub fn fetch_cluster(context: &Context) -> Result<Cluster, Failure> {
+    Ok(context.client.get_typed("/api/cluster", &[])?.body)
+}
+
+fn fetch_ring(context: &Context) -> Result<Ring, Failure> {
+    Ok(context.client.get_typed("/api/ring", &[])?.body)
+}
+
+fn fetch_member(context: &Context, node: &str) -> Result<ClusterMember, Failure> {
+    let mut members = fetch_cluster(context)?.members.into_iter();
+    let found = members.find(|member| member.name == node);
     found.ok_or_else(|| Failure::Data(format!("node '{node}' has left the cluster")))
 }
 
 /// Returns a client for the named node. A `rabbit@` prefix is accepted for compatibility with
 /// rabbitmqctl.
 pub fn client_for_node(context: &Context, name: &str) -> Result<Client, Failure> {
-    let response = context.client.get("/api/cluster", &[])?;
+    let cluster = fetch_cluster(context)?;
     let bare = name.strip_prefix("rabbit@").unwrap_or(name);
-    let has_name = |member: &&Value| {
-        let member_name = member.get("name").and_then(Value::as_str);
-        member_name == Some(name) || member_name == Some(bare)
-    };
-    let members = members(&response)?;
-    let names = || members.iter().filter_map(|member| member["name"].as_str());
-    match members.iter().find(has_name) {
-        Some(member) => context.client.for_member(&response, member),
+    let names = || cluster.members.iter().map(|member| member.name.as_str());
+    match (cluster.members.iter()).find(|member| member.name == name || member.name == bare) {
+        Some(member) => context.client.for_member(&cluster, member),
         None => Err(Failure::Data(format!(
             "no node '{name}' in the cluster; its members are {}",
             names().collect::<Vec<_>>().join(", ")
@@ -416,7 +395,10 @@ pub fn client_for_node(context: &Context, name: &str) -> Result<Client, Failure>
 }
 
 /// Calls `query` for all members in parallel and returns the results in member order.
-pub fn query_members<T: Send>(members: &[Value], query: impl Fn(&Value) -> T + Sync) -> Vec<T> {
+pub fn query_members<T: Send>(
+    members: &[ClusterMember],
+    query: impl Fn(&ClusterMember) -> T + Sync,
+) -> Vec<T> {
     std::thread::scope(|scope| {
         let query = &query;
         let threads: Vec<_> = members
@@ -429,13 +411,6 @@ pub fn query_members<T: Send>(members: &[Value], query: impl Fn(&Value) -> T + S
         });
         responses.collect()
     })
-}
-
-/// Counts the replicas and leaderships that have not reached their target node yet.
-fn count_pending_moves(context: &Context) -> Result<usize, Failure> {
-    let ring = context.client.get("/api/ring", &[])?;
-    let moves = listing::rows(ring.get("moves").unwrap_or(&Value::Null), "/api/ring")?;
-    Ok(moves.len())
 }
 
 /// Calls `poll` until it returns `None`, then prints `goal`. Until then `poll` returns a progress
@@ -467,25 +442,13 @@ pub fn poll_until(
     }
 }
 
-/// Returns the members in a response from `/api/cluster`.
-pub fn members(response: &Value) -> Result<&[Value], Failure> {
-    listing::rows(
-        response.get("members").unwrap_or(&Value::Null),
-        "/api/cluster (members)",
-    )
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
     fn reduced_replica_count_produces_warning() {
-        let warning = |replicas, max_replicas| {
-            reduced_replicas_warning(&json!({"copies": replicas, "copies_at_most": max_replicas}))
-        };
+        let warning = reduced_replicas_warning;
         assert_eq!(warning(3, 3), None);
         assert!(warning(2, 3).is_some_and(|text| text.contains("have 2 replicas")));
         assert!(warning(1, 2).is_some_and(|text| text.contains("have 1 replica")));

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
+use warren_api_types::ring::{ShardRecovery, ShardState};
 
 use crate::client::{Method, Request};
 use crate::commands::{Context, cluster};
@@ -29,48 +29,48 @@ pub struct Recover {
 pub fn run(context: &Context, options: &Recover) -> Result<(), Failure> {
     let shard = options.shard;
     let path = format!("/api/ring/shards/{shard}/recovery");
-    let plan = context.client.send_request(&Request {
+    let plan = context.client.send_typed::<ShardRecovery>(&Request {
         timeout: Some(PLAN_TIMEOUT),
         ..Request::new(Method::Get, &path)
     })?;
-    context.print_text(&plan, || describe(&plan))?;
+    context.print_text(&plan.json, || describe(&plan))?;
     if options.dry_run {
         return Ok(());
     }
     context.confirm(&format!("Recover shard {shard}"))?;
-    let done = context.client.send(Method::Post, &path, None)?;
-    let survivor = output::cell(&done["survivor"]);
+    let done = context
+        .client
+        .send_typed::<ShardRecovery>(&Request::new(Method::Post, &path))?;
+    let survivor = output::cell_of(&done.survivor);
     context.print_status(&format!("recovering shard {shard} from {survivor}"));
     let goal = format!("shard {shard} has a leader and all its replicas");
     cluster::poll_until(context, Duration::from_secs(options.timeout), &goal, || {
-        let ring = context.client.get("/api/ring", &[])?;
-        let mut shards = ring["placements"].as_array().into_iter().flatten();
+        let ring = cluster::fetch_ring(context)?;
+        let mut shards = ring.placements.iter();
         let state = shards
-            .find(|each| each["shard"] == shard)
-            .and_then(|each| each["state"].as_str());
+            .find(|each| each.shard == shard)
+            .and_then(|each| each.state);
         Ok(match state {
-            Some("running") => None,
-            Some("degraded") => Some(format!("shard {shard} serves its queues; copying replicas")),
+            Some(ShardState::Running) => None,
+            Some(ShardState::Degraded) => {
+                Some(format!("shard {shard} serves its queues; copying replicas"))
+            }
             Some(_) | None => Some(format!("shard {shard} has no leader yet")),
         })
     })
 }
 
 /// Explains a recovery plan.
-fn describe(plan: &Value) -> String {
-    let count = |key: &str| plan[key].as_array().map_or(0, Vec::len);
-    let queues = plan["queues"]
-        .as_u64()
-        .and_then(|queues| usize::try_from(queues).ok());
+fn describe(plan: &ShardRecovery) -> String {
     let summary = format!(
         "Shard {} has lost {}. It continues from the replica on {}, whose log ends at entry {}, and keeps its {}.",
-        output::cell(&plan["shard"]),
-        output::count(count("lost_voters"), "replica"),
-        output::cell(&plan["survivor"]),
-        output::cell(&plan["last_index"]),
-        output::count(queues.unwrap_or_default(), "queue"),
+        plan.shard,
+        output::count(plan.lost_voters.len(), "replica"),
+        output::cell_of(&plan.survivor),
+        plan.last_index,
+        output::count(plan.queues as usize, "queue"),
     );
-    let loss = match plan["complete"] == true {
+    let loss = match plan.complete {
         true => "That replica has every confirmed message.",
         false => {
             "Messages that were confirmed without that replica are lost, and messages that were acknowledged without it are delivered again."

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
+use serde::Serialize;
 use serde_json::{Value, json};
+use warren_api_types::ring::{Move, MoveKind, Placement, Ring, ShardState};
 
 use crate::cli::Format;
 use crate::client::Method;
@@ -168,28 +170,28 @@ fn set(context: &Context, setting: Setting, value: u16) -> Result<(), Failure> {
     )
 }
 
-/// Returns the moves in a response from `/api/ring`, each with an added `when` field that states
-/// its trigger.
-fn planned_moves(response: &Value) -> Result<Vec<Value>, Failure> {
-    let mut all = Vec::new();
-    for (list, when) in [
-        ("moves", "when the node has caught up"),
-        ("given", "with a rebalance"),
-    ] {
-        let rows = listing::rows(response.get(list).unwrap_or(&Value::Null), "/api/ring")?;
-        for row in rows {
-            let mut row = row.clone();
-            let is_replica = row["what"] == "replica";
-            row["when"] = if is_replica { "now" } else { when }.into();
-            all.push(row);
-        }
-    }
-    Ok(all)
+/// A move, and what triggers it.
+#[derive(Serialize)]
+struct PlannedMove<'a> {
+    #[serde(flatten)]
+    step: &'a Move,
+    when: &'static str,
+}
+
+/// Returns the pending moves, followed by those that a rebalance would make.
+fn planned_moves(ring: &Ring) -> Vec<PlannedMove<'_>> {
+    let pending = (ring.moves.iter()).map(|step| (step, "when the node has caught up"));
+    let all = pending.chain(ring.given.iter().map(|step| (step, "with a rebalance")));
+    let planned = all.map(|(step, when)| match step.what {
+        MoveKind::Replica => PlannedMove { step, when: "now" },
+        MoveKind::Leadership => PlannedMove { step, when },
+    });
+    planned.collect()
 }
 
 fn plan(context: &Context) -> Result<(), Failure> {
-    let response = context.client.get("/api/ring", &[])?;
-    let moves = planned_moves(&response)?;
+    let response = cluster::fetch_ring(context)?;
+    let moves = output::to_rows(&planned_moves(&response));
     let obstacles = obstacles(&response);
     context.print_text(&Value::Array(moves.clone()), || {
         let plan = match (moves.is_empty(), obstacles.is_empty()) {
@@ -211,30 +213,27 @@ fn plan(context: &Context) -> Result<(), Failure> {
 
 /// Describes the outages that keep shards from their placement. No move remedies them, so an empty
 /// plan alone would suggest that all is well.
-fn obstacles(ring: &Value) -> Vec<String> {
+fn obstacles(ring: &Ring) -> Vec<String> {
     let mut all = Vec::new();
     if let stuck @ 1.. = count_without_quorum(ring) {
         all.push(format!(
             "{stuck} of {} shards have no quorum: their queues are unavailable, and they cannot move until enough of their nodes return.",
-            output::cell(&ring["shards"])
+            ring.shards
         ));
     }
-    if let lost @ 1.. = rows(&ring["placements"])
-        .filter(|shard| shard["lost"] == true)
-        .count()
-    {
+    if let lost @ 1.. = ring.placements.iter().filter(|shard| shard.lost).count() {
         all.push(format!(
             "The replicas that are missing in {lost} of them are lost for good; see `warrenctl doctor`."
         ));
     }
-    let mut down: Vec<&Value> = down_members(ring).collect();
-    down.sort_by_key(|name| name.as_str());
+    let mut down: Vec<&str> = down_members(ring).collect();
+    down.sort_unstable();
     for name in down {
-        let has_replica = |shard: &&Value| rows(&shard["replicas"]).any(|replica| replica == name);
-        if let replicas @ 1.. = rows(&ring["placements"]).filter(has_replica).count() {
+        let has_replica = |shard: &&Placement| shard.is_placed_on(name);
+        if let replicas @ 1.. = ring.placements.iter().filter(has_replica).count() {
             all.push(format!(
                 "{} is down, with replicas of {}. They stay there unless a spare node can take them after `cluster.restore_replicas_after_s`. Start the node, or see `warrenctl doctor`.",
-                output::cell(name),
+                output::cell_of(&name),
                 output::count(replicas, "shard")
             ));
         }
@@ -242,19 +241,17 @@ fn obstacles(ring: &Value) -> Vec<String> {
     all
 }
 
-fn count_without_quorum(ring: &Value) -> usize {
-    let shards = rows(&ring["placements"]);
-    shards.filter(|shard| shard["state"] == "no-quorum").count()
+fn count_without_quorum(ring: &Ring) -> usize {
+    let shards = ring.placements.iter();
+    shards
+        .filter(|shard| shard.state == Some(ShardState::NoQuorum))
+        .count()
 }
 
 /// Returns the names of the members that are down.
-fn down_members(ring: &Value) -> impl Iterator<Item = &Value> {
-    let down = rows(&ring["members"]).filter(|member| member["up"] == false);
-    down.map(|member| &member["name"])
-}
-
-fn rows(value: &Value) -> impl Iterator<Item = &Value> {
-    value.as_array().into_iter().flatten()
+fn down_members(ring: &Ring) -> impl Iterator<Item = &str> {
+    let down = ring.members.iter().filter(|member| !member.up);
+    down.map(|member| member.name.as_str())
 }
 
 fn rebalance(context: &Context, options: &Rebalance) -> Result<(), Failure> {
@@ -266,59 +263,64 @@ fn rebalance(context: &Context, options: &Rebalance) -> Result<(), Failure> {
     context.client.send(Method::Post, path, None)?;
     let goal = "every shard has its preferred leader";
     cluster::poll_until(context, Duration::from_secs(options.timeout), goal, || {
-        let response = context.client.get("/api/ring", &[])?;
+        let response = cluster::fetch_ring(context)?;
         if let stuck @ 1.. = count_without_quorum(&response) {
             return Ok(Some(format!("{stuck} shards have no quorum")));
         }
-        let moves = planned_moves(&response)?;
-        let left = moves.iter().filter(|row| row["what"] == "leadership");
+        let moves = planned_moves(&response);
+        let left = moves
+            .iter()
+            .filter(|row| row.step.what == MoveKind::Leadership);
         let left = left.count();
         Ok((left > 0).then(|| format!("{left} leaderships are still moving")))
     })
 }
 
 fn show(context: &Context) -> Result<(), Failure> {
-    let response = context.client.get("/api/ring", &[("queues", "true")])?;
-    let mut members = listing::rows(&response["members"], "/api/ring (members)")?.to_vec();
+    let ring = (context.client).get_typed::<Ring>("/api/ring", &[("queues", "true")])?;
+    let mut members = output::to_rows(&ring.members);
     output::sort(&mut members, "name");
-    let replica = |shard: &Value, name: &Value| {
-        let member = rows(&shard["members"]).find(|member| member["node"] == *name);
-        let state = match down_members(&response).any(|down| down == name) {
-            true => Some("down"),
-            false => member.and_then(|member| member["state"].as_str()),
-        };
-        let name = name.as_str().unwrap_or("?");
-        match state.filter(|state| *state != "current") {
-            Some(state) => format!("{name}({state})"),
-            None => name.to_owned(),
-        }
-    };
-    let shards = rows(&response["placements"]).filter(|shard| shard.is_object());
-    let shards = shards.map(|shard| {
-        let replicas: Vec<String> = rows(&shard["replicas"])
-            .map(|name| replica(shard, name))
-            .collect();
-        let mut row = shard.clone();
-        row["replicas"] = json!((!replicas.is_empty()).then(|| replicas.join(",")));
-        row
-    });
+    let shards = ring.placements.iter().map(|shard| shard_row(&ring, shard));
     let mut shards: Vec<Value> = shards.collect();
     if let Some(sort) = &context.sort {
         listing::validate_column(output::sort_column(sort), &shards, &SHARD_COLUMNS)?;
         output::sort(&mut shards, sort);
     }
     let mut wide_only = vec!["preferred_leader"];
-    if shards.iter().all(|shard| shard["pinned_to"].is_null()) {
+    if ring
+        .placements
+        .iter()
+        .all(|shard| shard.pinned_to.is_none())
+    {
         wide_only.push("pinned_to");
     }
-    context.print_text(&response, || {
+    context.print_text(&ring.json, || {
         format!(
             "ring epoch {}, {} shards, {} replicas by default\n\n{}\n{}",
-            output::cell(&response["epoch"]),
-            output::cell(&response["shards"]),
-            output::cell(&response["default_replicas"]),
+            ring.epoch,
+            ring.shards,
+            output::cell_of(&ring.default_replicas),
             context.table(&MEMBER_COLUMNS, &MEMBER_WIDE_ONLY, &members),
             context.table(&SHARD_COLUMNS, &wide_only, &shards)
         )
     })
+}
+
+/// Returns a shard's table row, which lists each replica with its state unless that is `current`.
+fn shard_row(ring: &Ring, shard: &Placement) -> Value {
+    let label = |name: &Option<String>| {
+        let name = name.as_deref().unwrap_or("?");
+        let state = match down_members(ring).any(|down| down == name) {
+            true => Some("down"),
+            false => shard.member(name).map(|member| member.state.as_str()),
+        };
+        match state.filter(|state| *state != "current") {
+            Some(state) => format!("{name}({state})"),
+            None => name.to_owned(),
+        }
+    };
+    let replicas: Vec<String> = shard.replicas.iter().flatten().map(label).collect();
+    let mut row = json!(shard);
+    row["replicas"] = json!((!replicas.is_empty()).then(|| replicas.join(",")));
+    row
 }

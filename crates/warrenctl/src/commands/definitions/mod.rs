@@ -13,10 +13,11 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use serde_json::Value;
+use warren_api_types::definitions::{ImportReport, ObjectCounts};
 
 use super::Context;
 use super::users::user::Force;
-use crate::client::{Method, Request, segment};
+use crate::client::{Method, Request, Typed, segment};
 use crate::failure::Failure;
 use crate::output;
 use crate::text;
@@ -214,13 +215,14 @@ pub fn import(
                 })
             })
             .map_err(rewrite_ignore_hint)
+            .and_then(parse_report)
     };
     if dry_run {
         let report = post("checking", "dry_run")?;
-        return output::print(context.format, &report, || format_dry_run(&report));
+        return output::print(context.format, &report.json, || format_dry_run(&report));
     }
     if !context.yes
-        && let Some(changes) = change_summary(&post("checking", "dry_run")?)
+        && let Some(changes) = change_summary(&post("checking", "dry_run")?.body)
     {
         context.confirm(&format!(
             "Change existing definitions: {changes} (see --dry-run for the full plan)"
@@ -236,6 +238,15 @@ pub fn import(
         context.print_status(&format!("accepted but has no effect:\n{ineffective}"));
     }
     Ok(())
+}
+
+/// Parses the response to an import. RabbitMQ sends no report, which counts as an empty one.
+pub(super) fn parse_report(json: Value) -> Result<Typed<ImportReport>, Failure> {
+    if json.is_null() {
+        let body = ImportReport::default();
+        return Ok(Typed { body, json });
+    }
+    Typed::parse(json, CLUSTER_DEFINITIONS_PATH)
 }
 
 /// Returns whether the definitions were exported from a single virtual host. Queues, exchanges and
@@ -257,7 +268,7 @@ pub(super) fn rewrite_ignore_hint(failure: Failure) -> Failure {
 }
 
 /// Formats the result of a dry run.
-fn format_dry_run(report: &Value) -> String {
+fn format_dry_run(report: &ImportReport) -> String {
     let ineffective = format_without_effect(report);
     let rest = if ineffective.is_empty() {
         "all definitions are supported\n".to_owned()
@@ -268,8 +279,8 @@ fn format_dry_run(report: &Value) -> String {
 }
 
 /// Summarizes how many objects an import creates and changes.
-pub(super) fn import_summary(report: &Value) -> String {
-    let new = match format_counts(report, "creates", "") {
+pub(super) fn import_summary(report: &ImportReport) -> String {
+    let new = match format_counts(&report.creates, "") {
         Some(new) => format!("new {new}"),
         None => "nothing new".to_owned(),
     };
@@ -281,12 +292,13 @@ pub(super) fn import_summary(report: &Value) -> String {
 
 /// Summarizes the changes to existing objects, if any. Users are listed by name, because a wrong
 /// change locks them out.
-pub(super) fn change_summary(report: &Value) -> Option<String> {
-    let users = report.get("changed_users").and_then(Value::as_array);
-    let named = users.into_iter().flatten().map(|user| {
-        let parts = user["changes"].as_array().into_iter().flatten();
-        let parts: Vec<&str> = parts.filter_map(Value::as_str).collect();
-        format!("{}: {}", output::cell(&user["name"]), parts.join(", "))
+pub(super) fn change_summary(report: &ImportReport) -> Option<String> {
+    let named = (report.changed_users.iter()).map(|user| {
+        format!(
+            "{}: {}",
+            output::cell_of(&user.name),
+            user.changes.join(", ")
+        )
     });
     let mut named: Vec<String> = named.collect();
     if named.len() > LISTED_USERS_MAX {
@@ -295,34 +307,26 @@ pub(super) fn change_summary(report: &Value) -> Option<String> {
             "and {more} more, listed by --dry-run --output json"
         ));
     }
-    format_counts(report, "changes", &named.join("; "))
+    format_counts(&report.changes, &named.join("; "))
 }
 
-/// Formats the nonzero counts per kind under `key` in the report. `users` is appended to the user
-/// count.
-fn format_counts(report: &Value, key: &str, users: &str) -> Option<String> {
-    let fields = report
-        .get(key)
-        .and_then(Value::as_object)
-        .into_iter()
-        .flatten();
-    let nonzero = fields.filter(|(_, count)| count.as_u64() != Some(0));
+/// Formats the nonzero counts. `users` is appended to the user count.
+fn format_counts(counts: &ObjectCounts, users: &str) -> Option<String> {
+    let nonzero = counts.by_kind().into_iter().filter(|(_, count)| *count > 0);
     let texts: Vec<String> = nonzero
-        .map(|(kind, count)| match kind.as_str() {
+        .map(|(kind, count)| match kind {
             "users" if !users.is_empty() => format!("{count} users ({users})"),
-            kind => format!("{count} {}", kind.replace('_', " ")),
+            kind => format!("{count} {kind}"),
         })
         .collect();
     (!texts.is_empty()).then(|| texts.join(", "))
 }
 
 /// Lists the imported settings that have no effect in Warren, one line per object.
-pub(super) fn format_without_effect(report: &Value) -> String {
-    let rows = report.get("without_effect").and_then(Value::as_array);
-    let text = |row: &Value, key: &str| output::cell(row.get(key).unwrap_or(&Value::Null));
+pub(super) fn format_without_effect(report: &ImportReport) -> String {
     let mut lines: Vec<(String, String)> = Vec::new();
-    for row in rows.into_iter().flatten() {
-        let (object, setting) = (text(row, "object"), text(row, "what"));
+    for row in &report.without_effect {
+        let (object, setting) = (output::cell_of(&row.object), output::cell_of(&row.what));
         match lines.last_mut() {
             Some((last, parts)) if *last == object => *parts += &format!(", {setting}"),
             Some(_) | None => lines.push((object, setting)),
@@ -345,13 +349,16 @@ mod tests {
     #[test]
     fn change_summary_lists_changed_users() {
         let user = |name: &str| json!({"name": name, "changes": ["password", "tags"]});
-        let report = |users: Vec<Value>| json!({"changes": {"users": users.len(), "queues": 0}, "changed_users": users});
+        let report = |users: Vec<Value>| {
+            let changes = json!({"users": users.len(), "queues": 0});
+            parse_report(json!({"changes": changes, "changed_users": users})).unwrap()
+        };
         assert_eq!(change_summary(&report(vec![])), None);
         let two = change_summary(&report(vec![user("a"), user("b")])).unwrap();
         assert_eq!(two, "2 users (a: password, tags; b: password, tags)");
         let many = report((0..25).map(|n| user(&n.to_string())).collect());
         assert!(change_summary(&many).unwrap().contains("and 5 more"));
-        let older = json!({"changes": {"users": 1}});
+        let older = parse_report(json!({"changes": {"users": 1}})).unwrap();
         assert_eq!(
             change_summary(&older).unwrap(),
             "1 users",

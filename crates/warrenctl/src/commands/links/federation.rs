@@ -1,11 +1,12 @@
 //! `warrenctl federation`: shows federation links, and pauses and resumes their upstreams.
 
-use super::{Named, fetch};
+use super::{Named, fetch_where};
 use crate::client::{Method, segment};
 use crate::commands::Context;
 use crate::commands::listing::ListOptions;
 use crate::failure::Failure;
 use clap::Subcommand;
+use warren_api_types::links::{FederationLink, Upstream};
 
 const LINKS_PATH: &str = "/api/federation-links";
 const COLUMNS: [&str; 13] = [
@@ -73,12 +74,8 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::List(options) => list(context, options),
         Verb::Upstreams(options) => {
             let path = "/api/federation-upstreams";
-            let rows = fetch(context, path, options.vhost.as_deref())?;
-            context.print_list(
-                &rows.into(),
-                path,
-                &["vhost", "name", "state", "uris", "error"],
-            )
+            let rows = fetch_where(context, path, |row: &Upstream| options.includes(&row.vhost))?;
+            context.print_list(&rows, path, &["vhost", "name", "state", "uris", "error"])
         }
         Verb::Pause(upstream) => act(upstream, "pause"),
         Verb::Resume(upstream) => act(upstream, "resume"),
@@ -88,19 +85,19 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
 
 /// Lists federation links.
 pub fn list(context: &Context, List { options, only_down }: &List) -> Result<(), Failure> {
-    let mut rows = fetch(context, LINKS_PATH, options.vhost.as_deref())?;
-    rows.retain(|row| !only_down || row["status"] != "running");
-    context.print_narrowed_list(&rows.into(), LINKS_PATH, &COLUMNS, &WIDE_ONLY)
+    let rows = fetch_where(context, LINKS_PATH, |link: &FederationLink| {
+        options.includes(&link.status.vhost) && !(*only_down && link.state == "running")
+    })?;
+    context.print_narrowed_list(&rows, LINKS_PATH, &COLUMNS, &WIDE_ONLY)
 }
 
 /// Restarts a federation link.
 pub fn restart(context: &Context, LinkId { id }: &LinkId) -> Result<(), Failure> {
-    let rows = fetch(context, LINKS_PATH, None)?;
-    let vhost = rows
-        .iter()
-        .find(|row| row["id"] == *id)
-        .and_then(|row| row["vhost"].as_str());
-    let vhost = vhost.ok_or_else(|| {
+    let links = context
+        .client
+        .get_typed::<Vec<FederationLink>>(LINKS_PATH, &[])?;
+    let link = links.iter().find(|link| link.id == *id);
+    let link = link.ok_or_else(|| {
         Failure::Data(format!(
             "no federation link '{id}'; `warrenctl federation list` shows the ids"
         ))
@@ -108,7 +105,7 @@ pub fn restart(context: &Context, LinkId { id }: &LinkId) -> Result<(), Failure>
     // The API finds the link's node by itself.
     let path = format!(
         "{LINKS_PATH}/vhost/{}/{}/any/restart",
-        segment(vhost),
+        segment(&link.status.vhost),
         segment(id)
     );
     context.send_change(

@@ -4,8 +4,9 @@ pub mod federation;
 pub mod shovel;
 
 use super::{Context, listing};
-use crate::client::segment;
+use crate::client::{Typed, segment};
 use crate::failure::Failure;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// Arguments that identify a shovel or an upstream.
@@ -32,9 +33,14 @@ impl Named {
     }
 }
 
-/// Returns the rows at `path`, of one virtual host or of all.
-fn fetch(context: &Context, path: &str, vhost: Option<&str>) -> Result<Vec<Value>, Failure> {
-    let mut rows = listing::rows(&context.client.get(path, &[])?, path)?.to_vec();
-    rows.retain(|row| vhost.is_none_or(|vhost| row["vhost"] == vhost));
-    Ok(rows)
+/// Returns the rows of the list at `path` that `is_wanted` selects, as they were received.
+fn fetch_where<T: DeserializeOwned>(
+    context: &Context,
+    path: &str,
+    is_wanted: impl Fn(&T) -> bool,
+) -> Result<Value, Failure> {
+    let Typed { body, json } = context.client.get_typed::<Vec<T>>(path, &[])?;
+    let rows = listing::rows(&json, path)?.iter().zip(&body);
+    let wanted = rows.filter(|(_, row)| is_wanted(row));
+    Ok(wanted.map(|(received, _)| received.clone()).collect())
 }

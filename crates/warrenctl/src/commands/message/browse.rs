@@ -6,6 +6,7 @@
 //! `send_with_cursor` repeats the request until it completes.
 
 use serde_json::{Value, json};
+use warren_api_types::queues::BulkResult;
 
 use crate::client::{Method, Request};
 use crate::commands::listing::VhostResource;
@@ -198,13 +199,14 @@ fn send_bulk_request(
     method: Method,
     path: &str,
     body: Option<Value>,
-) -> Result<Value, Failure> {
+) -> Result<BulkResult, Failure> {
     send_with_cursor(body, |query, body| {
-        context.client.send_request(&Request {
+        let request = Request {
             query,
             body,
             ..Request::new(method, path)
-        })
+        };
+        Ok(context.client.send_typed(&request)?.body)
     })
 }
 
@@ -212,21 +214,22 @@ fn send_bulk_request(
 /// responses.
 fn send_with_cursor(
     mut body: Option<Value>,
-    mut send: impl FnMut(&[(&str, &str)], Option<&Value>) -> Result<Value, Failure>,
-) -> Result<Value, Failure> {
-    let number = |value: &Value| value.as_u64().unwrap_or(0);
+    mut send: impl FnMut(&[(&str, &str)], Option<&Value>) -> Result<BulkResult, Failure>,
+) -> Result<BulkResult, Failure> {
     let limit = body.as_ref().and_then(|body| body["count"].as_u64());
     let mut sum = send(&[], body.as_ref())?;
-    while let Some(from) = sum["from"].as_str() {
-        let done = number(&sum["messages"]);
+    while let Some(from) = &sum.from {
         if let (Some(body), Some(limit)) = (&mut body, limit) {
-            body["count"] = limit.saturating_sub(done).into();
+            body["count"] = limit.saturating_sub(sum.messages).into();
         }
         let mut next = send(&[("from", from)], body.as_ref())?;
-        next["messages"] = (done + number(&next["messages"])).into();
-        for field in ["queues", "missing"] {
-            for (name, count) in sum[field].as_object().into_iter().flatten() {
-                next[field][name] = (number(count) + number(&next[field][name])).into();
+        next.messages += sum.messages;
+        for (total, earlier) in [
+            (&mut next.queues, sum.queues),
+            (&mut next.missing, sum.missing),
+        ] {
+            for (name, count) in earlier.into_iter().flatten() {
+                *total.get_or_insert_default().entry(name).or_default() += count;
             }
         }
         sum = next;
@@ -234,20 +237,16 @@ fn send_with_cursor(
     Ok(sum)
 }
 
-fn print_counts(context: &Context, response: &Value, done: &str) -> Result<(), Failure> {
-    output::print(context.format, response, || {
-        let noun = if response["messages"] == 1 {
-            "message"
-        } else {
-            "messages"
-        };
-        let mut text = format!("{} {noun} {done}\n", response["messages"]);
-        for (field, label) in [
-            ("queues", "to queue"),
-            ("missing", "not returned: missing queue"),
+fn print_counts(context: &Context, result: &BulkResult, done: &str) -> Result<(), Failure> {
+    output::print(context.format, &json!(result), || {
+        let messages = output::count(result.messages as usize, "message");
+        let mut text = format!("{messages} {done}\n");
+        for (counts, label) in [
+            (&result.queues, "to queue"),
+            (&result.missing, "not returned: missing queue"),
         ] {
-            for (name, count) in response[field].as_object().into_iter().flatten() {
-                text += &format!("  {count} {label} '{}'\n", output::cell(&json!(name)));
+            for (name, count) in counts.iter().flatten() {
+                text += &format!("  {count} {label} '{}'\n", output::cell_of(name));
             }
         }
         text
@@ -257,6 +256,7 @@ fn print_counts(context: &Context, response: &Value, done: &str) -> Result<(), F
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::Typed;
 
     #[test]
     fn bulk_request_resumes_from_cursor() {
@@ -267,14 +267,14 @@ mod tests {
         let mut requests = Vec::new();
         let sum = send_with_cursor(Some(json!({"count": 10})), |query, body| {
             requests.push(json!([query, body]));
-            Ok(responses.pop().unwrap_or_default())
+            Ok(Typed::parse(responses.pop().unwrap_or_default(), "")?.body)
         });
         assert_eq!(
             json!(requests),
             json!([[[], {"count": 10}], [[["from", "here"]], {"count": 7}]])
         );
         assert_eq!(
-            sum.unwrap_or_default(),
+            json!(sum.unwrap_or_default()),
             json!({"messages": 7, "more": false, "queues": {"a": 3, "b": 1, "c": 3}})
         );
     }

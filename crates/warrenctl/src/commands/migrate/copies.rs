@@ -37,7 +37,7 @@ impl Copies {
         links: &Links,
     ) -> Result<Self, Failure> {
         let read = |path: &str, query: &[(&str, &str)]| {
-            let mut rows = list(client, path, query)?;
+            let mut rows = list::<Value>(client, path, query)?;
             rows.retain(|row| only.is_none_or(|vhost| row["vhost"] == vhost));
             Ok::<_, Failure>(rows)
         };

@@ -2,15 +2,19 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::Value;
+use warren_api_types::definitions::ImportReport;
+use warren_api_types::migration::MigrationPreview;
 
 use super::copies::{COMPONENT, Copies, name_of};
 use super::links::is_own;
 use super::source::{AmqpAddress, Source};
 use super::topology::{Object, QueueKind, Topology};
 use super::{import, items, notes, text};
-use crate::client::{Client, shell_quote};
-use crate::commands::definitions::{format_without_effect, import_summary, rewrite_ignore_hint};
+use crate::client::{Client, Typed, shell_quote};
+use crate::commands::definitions::{
+    format_without_effect, import_summary, parse_report, rewrite_ignore_hint,
+};
 use crate::failure::Failure;
 use crate::output;
 
@@ -50,10 +54,10 @@ impl<'a> DefinitionsCopy<'a> {
     }
 
     /// Validates the definitions, and returns the report of a dry run.
-    pub(super) fn preview(&self, client: &Client) -> Result<Value, Failure> {
+    pub(super) fn preview(&self, client: &Client) -> Result<Typed<ImportReport>, Failure> {
         let mut query = vec![("dry_run", "true")];
         query.extend(self.ignore.map(|kinds| ("ignore", kinds)));
-        import(client, &self.definitions, &query).map_err(rewrite_ignore_hint)
+        parse_report(import(client, &self.definitions, &query).map_err(rewrite_ignore_hint)?)
     }
 
     /// Imports the definitions. The records of the queues are part of the same change, so that no
@@ -81,7 +85,7 @@ impl<'a> DefinitionsCopy<'a> {
         source: &Source<'_>,
         address: &AmqpAddress,
         preview: &Value,
-    ) -> Result<Value, Failure> {
+    ) -> Result<MigrationPreview, Failure> {
         let message_max = client.get("/api/overview", &[])?["message_bytes_max"].as_u64();
         let mut notes = notes::collect(source, &self.topology, &self.definitions, message_max)?;
         notes.extend(self.kept_user.iter().map(|user| {
@@ -92,31 +96,30 @@ impl<'a> DefinitionsCopy<'a> {
         let messages = linked
             .clone()
             .filter_map(|queue| queue["messages"].as_u64());
-        Ok(json!({
-            "source": source.description(),
-            "amqp": address.redacted(),
-            "queues": linked.count(),
-            "messages": messages.sum::<u64>(),
-            "definitions": preview,
-            "notes": notes,
-        }))
+        Ok(MigrationPreview {
+            source: source.description(),
+            amqp: address.redacted(),
+            messages: messages.sum(),
+            queues: linked.count(),
+            definitions: preview.clone(),
+            notes,
+        })
     }
 }
 
-/// Formats the result of [`DefinitionsCopy::report`].
-pub(super) fn format_report(report: &Value) -> String {
-    let count = |key: &str, noun| output::count(report[key].as_u64().unwrap_or(0) as usize, noun);
+/// Formats the result of [`DefinitionsCopy::report`], and the import's report that it contains.
+pub(super) fn format_report(report: &MigrationPreview, import: &ImportReport) -> String {
     let mut lines = format!(
         "Source:       {}\nDefinitions:  {}\nLinks:        {} with {}, through {}\n",
-        text(report, "source"),
-        import_summary(&report["definitions"]),
-        count("queues", "queue"),
-        count("messages", "message"),
-        text(report, "amqp"),
+        report.source,
+        import_summary(import),
+        output::count(report.queues, "queue"),
+        output::count(report.messages as usize, "message"),
+        report.amqp,
     );
-    let skipped = format_without_effect(&report["definitions"]);
-    let notes = items(report, "notes").filter_map(Value::as_str);
-    let notes: String = notes.map(|note| output::wrap("  - ", note)).collect();
+    let skipped = format_without_effect(import);
+    let notes = report.notes.iter().map(|note| output::wrap("  - ", note));
+    let notes: String = notes.collect();
     for (heading, section) in [
         ("Skipped, paused or without effect", skipped),
         ("Needs your attention", notes),

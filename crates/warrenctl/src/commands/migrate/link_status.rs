@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde_json::Value;
+use warren_api_types::links::{self, FederationLink, Shovel};
 
 use super::copies::QueueName;
 use super::links::{NAME, is_own, shovel_name};
-use super::{list, text};
+use super::list;
 use crate::client::Client;
 use crate::failure::Failure;
 
@@ -24,14 +24,14 @@ pub(super) struct LinkStatus {
 }
 
 impl LinkStatus {
-    fn new(row: &Value, state_key: &str, error_key: &str) -> Self {
+    fn new(state: String, error: Option<String>, status: links::LinkStatus) -> Self {
         Self {
-            state: row[state_key].as_str().map(str::to_owned),
-            error: row[error_key].as_str().map(str::to_owned),
-            is_halted: row["halted"] == true,
-            blocked_status: text(row, "blocked_status").to_owned(),
-            pending: row["pending"].as_u64().unwrap_or(0),
-            forwarded: row["forwarded"].as_u64().unwrap_or(0),
+            state: Some(state),
+            error,
+            is_halted: status.halted == Some(true),
+            blocked_status: status.blocked_status,
+            pending: status.pending,
+            forwarded: status.forwarded,
         }
     }
 
@@ -52,15 +52,16 @@ pub(super) struct LinkStatuses {
 
 impl LinkStatuses {
     pub(super) fn read(client: &Client) -> Result<Self, Failure> {
-        let key = |row: &Value, queue| (text(row, "vhost").to_owned(), text(row, queue).to_owned());
-        let shovels = list(client, "/api/shovels", &[])?;
-        let shovels = (shovels.iter())
-            .filter(|row| is_own(text(row, "name")))
-            .map(|row| (key(row, "name"), LinkStatus::new(row, "state", "reason")));
-        let federation = list(client, "/api/federation-links", &[])?;
-        let federation = (federation.iter())
-            .filter(|row| row["upstream"] == NAME)
-            .map(|row| (key(row, "queue"), LinkStatus::new(row, "status", "error")));
+        let shovels = list::<Shovel>(client, "/api/shovels", &[])?.into_iter();
+        let shovels = shovels.filter(|row| is_own(&row.name)).map(|row| {
+            let key = (row.status.vhost.clone(), row.name);
+            (key, LinkStatus::new(row.state, row.reason, row.status))
+        });
+        let federation = list::<FederationLink>(client, "/api/federation-links", &[])?.into_iter();
+        let federation = federation.filter(|row| row.upstream == NAME).map(|row| {
+            let key = (row.status.vhost.clone(), row.queue.unwrap_or_default());
+            (key, LinkStatus::new(row.state, row.error, row.status))
+        });
         Ok(Self {
             shovels: shovels.collect(),
             federation: federation.collect(),

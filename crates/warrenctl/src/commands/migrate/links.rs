@@ -58,7 +58,7 @@ pub(super) struct Links {
 impl Links {
     pub(super) fn read(client: &Client, only: Option<&str>) -> Result<Self, Failure> {
         let read = |path| {
-            let mut rows = list(client, path, &[])?;
+            let mut rows = list::<Value>(client, path, &[])?;
             rows.retain(|row| only.is_none_or(|vhost| row["vhost"] == vhost));
             Ok::<_, Failure>(rows)
         };

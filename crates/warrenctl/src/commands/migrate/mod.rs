@@ -21,7 +21,9 @@ mod topology;
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use warren_api_types::cluster::Cluster;
 
 use super::Context;
 use super::definitions::{change_summary, import_summary};
@@ -40,7 +42,7 @@ use topology::{Object, QueueKind};
 const LIST_TIMEOUT: Duration = Duration::from_secs(130);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The feature level at which all nodes understand the links and the records.
-const FEATURE_LEVEL: u64 = 9;
+const FEATURE_LEVEL: u8 = 9;
 
 /// Subcommands of `warrenctl migrate`.
 #[derive(Debug, Subcommand)]
@@ -158,8 +160,10 @@ fn start(context: &Context, options: &Start) -> Result<(), Failure> {
     let address = source.amqp_address(&options.amqp)?;
     let copy = DefinitionsCopy::read(client, &source, options.ignore.as_deref())?;
     let preview = context.with_progress("checking the definitions", || copy.preview(client))?;
-    let report = copy.report(client, &source, &address, &preview)?;
-    context.print_text(&report, || definitions::format_report(&report))?;
+    let report = copy.report(client, &source, &address, &preview.json)?;
+    context.print_text(&json!(report), || {
+        definitions::format_report(&report, &preview)
+    })?;
     if options.dry_run {
         context.print_status("dry run: nothing was changed");
         return Ok(());
@@ -245,8 +249,8 @@ fn link(
 }
 
 fn check_feature_level(client: &Client) -> Result<(), Failure> {
-    let level = client.get("/api/cluster", &[])?["level"].as_u64();
-    match level.is_some_and(|level| level >= FEATURE_LEVEL) {
+    let level = client.get_typed::<Cluster>("/api/cluster", &[])?.level;
+    match level >= FEATURE_LEVEL {
         true => Ok(()),
         false => Err(Failure::Unavailable(
             "links that keep each message's route need a newer release on all nodes; complete the upgrade first".into(),
@@ -372,13 +376,17 @@ fn delete(client: &Client, path: &str, query: &[(&str, &str)]) -> Result<(), Fai
 }
 
 /// Fetches a list from this cluster.
-fn list(client: &Client, path: &str, query: &[(&str, &str)]) -> Result<Vec<Value>, Failure> {
-    let response = client.send_request(&Request {
+fn list<T: DeserializeOwned>(
+    client: &Client,
+    path: &str,
+    query: &[(&str, &str)],
+) -> Result<Vec<T>, Failure> {
+    let response = client.send_typed(&Request {
         query,
         timeout: Some(LIST_TIMEOUT),
         ..Request::new(Method::Get, path)
     })?;
-    super::listing::rows(&response, path).map(<[Value]>::to_vec)
+    Ok(response.body)
 }
 
 /// Posts definitions to this cluster.

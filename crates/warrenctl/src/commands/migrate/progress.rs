@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use warren_api_types::migration::{
+    ExclusiveQueue, MigratedQueue, MigrationStatus, OrphanedCopy, SourceClient,
+};
 
 use super::copies::{Copies, QueueName, name_of};
 use super::link_status::{LinkStatus, LinkStatuses};
@@ -10,7 +13,7 @@ use super::links::{LinkKind, Links, NAME, is_own};
 use super::source::Source;
 use super::steps::{Obstacle, Remainder};
 use super::topology::{Object, QueueKind, Topology};
-use super::{items, list, setting, text};
+use super::{list, setting, text};
 use crate::client::Client;
 use crate::commands::Context;
 use crate::failure::Failure;
@@ -51,7 +54,7 @@ pub(super) struct Progress {
     /// The source's queues and streams in order of their names, apart from the exclusive ones.
     pub(super) queues: Vec<QueueProgress>,
     /// An exclusive queue ends with its connection, which counts as a client.
-    exclusive_queues: Vec<Value>,
+    exclusive_queues: Vec<ExclusiveQueue>,
     pub(super) orphans: Vec<Orphan>,
     obstacles: Vec<Obstacle>,
     /// The number of the source's connections by user and host, apart from links.
@@ -75,9 +78,11 @@ impl Progress {
             .queues
             .iter()
             .filter(|row| row["exclusive"] == true);
-        let exclusive = exclusive.map(
-            |row| json!({"vhost": row["vhost"], "queue": row["name"], "remaining": remaining(row)}),
-        );
+        let exclusive = exclusive.map(|row| ExclusiveQueue {
+            vhost: text(row, "vhost").to_owned(),
+            queue: text(row, "name").to_owned(),
+            remaining: remaining(row),
+        });
         Ok(Self {
             queues: read_queues(client, source, &topology, &copies)?,
             exclusive_queues: exclusive.collect(),
@@ -112,56 +117,69 @@ impl Progress {
     }
 
     pub(super) fn print(&self, context: &Context, skipped: &[String]) -> Result<(), Failure> {
-        let queues: Vec<Value> = self.queues.iter().map(QueueProgress::to_json).collect();
-        let clients = self.clients.iter().map(|((user, host), connections)| {
-            json!({"user": user, "host": host, "connections": connections})
-        });
-        let orphans = (self.orphans.iter())
-            .map(|orphan| json!({"vhost": orphan.vhost, "queue": orphan.name, "messages": orphan.messages}));
-        let step = self.next_step(skipped);
-        let status = json!({
-            "queues": queues, "exclusive_queues": self.exclusive_queues, "orphans": orphans.collect::<Value>(),
-            "clients": clients.collect::<Value>(), "complete": step.is_none(), "next_step": step,
-        });
-        context.print_text(&status, || {
-            let columns = [
-                "vhost",
-                "queue",
-                "kind",
-                "remaining",
-                "old_consumers",
-                "messages",
-                "consumers",
-                "link",
-                "state",
-            ];
-            let mut text = context.table(&columns, &[], &queues);
-            for (heading, key, columns) in [
-                (
-                    "Exclusive queues of RabbitMQ",
-                    "exclusive_queues",
-                    ["vhost", "queue", "remaining"],
-                ),
-                (
-                    "Unused copies of queues that RabbitMQ no longer has",
-                    "orphans",
-                    ["vhost", "queue", "messages"],
-                ),
-                (
-                    "Clients of RabbitMQ",
-                    "clients",
-                    ["user", "host", "connections"],
-                ),
-            ] {
-                let rows: Vec<Value> = items(&status, key).cloned().collect();
-                if !rows.is_empty() {
-                    text += &format!("\n{heading}:\n{}", context.table(&columns, &[], &rows));
-                }
-            }
-            let done = "RabbitMQ is empty and unused; run `warrenctl migrate finish`";
-            text + "\n" + &output::wrap("Next: ", step.as_deref().unwrap_or(done))
-        })
+        let status = self.status(skipped);
+        context.print_text(&json!(status), || format_status(context, &status))
     }
+
+    fn status(&self, skipped: &[String]) -> MigrationStatus {
+        let clients = (self.clients.iter()).map(|((user, host), connections)| SourceClient {
+            user: user.clone(),
+            host: host.clone(),
+            connections: *connections,
+        });
+        let orphans = self.orphans.iter().map(|orphan| OrphanedCopy {
+            vhost: orphan.vhost.clone(),
+            queue: orphan.name.clone(),
+            messages: orphan.messages,
+        });
+        let next_step = self.next_step(skipped);
+        MigrationStatus {
+            queues: self.queues.iter().map(QueueProgress::describe).collect(),
+            exclusive_queues: self.exclusive_queues.clone(),
+            orphans: orphans.collect(),
+            clients: clients.collect(),
+            complete: next_step.is_none(),
+            next_step,
+        }
+    }
+}
+
+fn format_status(context: &Context, status: &MigrationStatus) -> String {
+    let columns = [
+        "vhost",
+        "queue",
+        "kind",
+        "remaining",
+        "old_consumers",
+        "messages",
+        "consumers",
+        "link",
+        "state",
+    ];
+    let mut text = context.table(&columns, &[], &output::to_rows(&status.queues));
+    for (heading, rows, columns) in [
+        (
+            "Exclusive queues of RabbitMQ",
+            output::to_rows(&status.exclusive_queues),
+            ["vhost", "queue", "remaining"],
+        ),
+        (
+            "Unused copies of queues that RabbitMQ no longer has",
+            output::to_rows(&status.orphans),
+            ["vhost", "queue", "messages"],
+        ),
+        (
+            "Clients of RabbitMQ",
+            output::to_rows(&status.clients),
+            ["user", "host", "connections"],
+        ),
+    ] {
+        if !rows.is_empty() {
+            text += &format!("\n{heading}:\n{}", context.table(&columns, &[], &rows));
+        }
+    }
+    let done = "RabbitMQ is empty and unused; run `warrenctl migrate finish`";
+    text + "\n" + &output::wrap("Next: ", status.next_step.as_deref().unwrap_or(done))
 }
 
 fn read_queues(
@@ -312,7 +330,7 @@ impl QueueProgress {
         }
     }
 
-    fn to_json(&self) -> Value {
+    fn describe(&self) -> MigratedQueue {
         let link = self.link.map(|link| match link {
             LinkKind::Federation => "federation",
             LinkKind::Shovel => "shovel",
@@ -322,11 +340,18 @@ impl QueueProgress {
             QueueKind::Temporary => "temporary",
             QueueKind::Stream => "stream",
         };
-        json!({
-            "vhost": self.vhost, "queue": self.name, "kind": kind, "remaining": self.remaining,
-            "old_consumers": self.old_consumers, "messages": self.messages, "consumers": self.consumers,
-            "link": link, "state": self.status.state, "error": self.status.error,
-        })
+        MigratedQueue {
+            vhost: self.vhost.clone(),
+            queue: self.name.clone(),
+            kind: kind.to_owned(),
+            remaining: self.remaining,
+            old_consumers: self.old_consumers,
+            messages: self.messages,
+            consumers: self.consumers,
+            link: link.map(str::to_owned),
+            state: self.status.state.clone(),
+            error: self.status.error.clone(),
+        }
     }
 }
 

@@ -3,10 +3,11 @@
 use std::path::PathBuf;
 
 use serde_json::Value;
+use warren_api_types::cluster::Cluster;
 
 use super::links::NAME;
 use super::{LIST_TIMEOUT, items, text};
-use crate::client::{Client, Method, Request, segment};
+use crate::client::{Client, Method, Request, Typed, segment};
 use crate::commands::Context;
 use crate::failure::Failure;
 use crate::profile::ApiTarget;
@@ -186,10 +187,10 @@ impl<'a> Source<'a> {
         if self.overview["product_name"] != "Warren" {
             return Ok(false);
         }
-        let (ours, theirs) = (own.get("/api/cluster", &[])?, self.get("/api/cluster")?);
-        let is_ours =
-            |member: &Value| items(&ours, "members").any(|own| own["node"] == member["node"]);
-        Ok(items(&theirs, "members").any(is_ours))
+        let ours = own.get_typed::<Cluster>("/api/cluster", &[])?;
+        let theirs = Typed::<Cluster>::parse(self.get("/api/cluster")?, "/api/cluster")?;
+        let is_ours = |id: &String| ours.members.iter().any(|own| own.node == *id);
+        Ok(theirs.members.iter().any(|member| is_ours(&member.node)))
     }
 
     fn login_failure(&self) -> Failure {

@@ -8,11 +8,11 @@
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use warren_api_types::routing::{Diff, Difference, NodeDigest};
 
-use super::super::listing;
 use super::digest::{self, DigestVerdict, compare_digests, verdict_to_result};
 use super::{Context, RETRY_DELAY};
-use crate::client::{Method, Request};
+use crate::client::{Method, Request, Typed};
 use crate::failure::Failure;
 use crate::output;
 
@@ -36,25 +36,30 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     context.client.get(digest::PATH, &[])?;
     let deadline = Instant::now() + Duration::from_secs(options.wait);
     let (shown, verdict) = loop {
-        let response = restrict_to_nodes(fetch_diff(context)?, &options.nodes)?;
-        let verdict = diff_verdict(&response)?;
+        let mut response = fetch_diff(context)?;
+        if !options.nodes.is_empty() {
+            response.body = restrict_to_nodes(response.body, &options.nodes)?;
+            response.json = json!(response.body);
+        }
+        let verdict = diff_verdict(&response);
         if verdict != DigestVerdict::IndexesDiffer || Instant::now() >= deadline {
             break (response, verdict);
         }
         std::thread::sleep(RETRY_DELAY);
     };
-    let (nodes, differences) = (rows(&shown, "nodes")?, rows(&shown, "differences")?);
     let format = |columns: &[&str], rows: &[Value]| context.table(columns, &[], rows);
-    context.print_text(&shown, || table(format, nodes, differences))?;
-    if shown["more"] == true {
+    context.print_text(&shown.json, || {
+        table(format, &shown.nodes, &shown.differences)
+    })?;
+    if shown.more {
         context.print_status("more differences exist than are shown");
     }
     verdict_to_result(verdict, options.wait)
 }
 
 /// Requests the comparison of all routing tables from the selected node.
-pub(super) fn fetch_diff(context: &Context) -> Result<Value, Failure> {
-    context.client.send_request(&Request {
+pub(super) fn fetch_diff(context: &Context) -> Result<Typed<Diff>, Failure> {
+    context.client.send_typed(&Request {
         timeout: Some(DIFF_TIMEOUT),
         ..Request::new(Method::Get, PATH)
     })
@@ -62,84 +67,58 @@ pub(super) fn fetch_diff(context: &Context) -> Result<Value, Failure> {
 
 fn table(
     format: impl Fn(&[&str], &[Value]) -> String,
-    nodes: &[Value],
-    differences: &[Value],
+    nodes: &[NodeDigest],
+    differences: &[Difference],
 ) -> String {
-    let mut nodes = nodes.to_vec();
+    let mut nodes = output::to_rows(nodes);
     output::sort(&mut nodes, "node");
     let nodes = format(&["node", "applied_index", "digest", "error"], &nodes);
     if differences.is_empty() {
         return format!("{nodes}\nno differences found\n");
     }
     let columns = ["kind", "object", "present_on", "absent_on"];
-    let joined = |names: &Value| {
-        let names = names.as_array().into_iter().flatten();
-        let names: Vec<String> = names.map(output::cell).collect();
-        Value::from(names.join(" "))
-    };
+    let joined = |names: &[String]| Vec::from_iter(names.iter().map(output::cell_of)).join(" ");
     let differences: Vec<Value> = differences
         .iter()
         .map(|row| {
-            let (on, off) = (joined(&row["present_on"]), joined(&row["absent_on"]));
-            json!({"kind": row["kind"], "object": row["object"], "present_on": on, "absent_on": off})
+            let (on, off) = (joined(&row.present_on), joined(&row.absent_on));
+            json!({"kind": row.kind, "object": row.object, "present_on": on, "absent_on": off})
         })
         .collect();
     format!("{nodes}\n{}", format(&columns, &differences))
 }
 
-pub(super) fn rows<'a>(response: &'a Value, key: &str) -> Result<&'a [Value], Failure> {
-    listing::rows(response.get(key).unwrap_or(&Value::Null), PATH)
-}
-
-fn diff_verdict(response: &Value) -> Result<DigestVerdict, Failure> {
-    let verdict = compare_digests(rows(response, "nodes")?);
+fn diff_verdict(diff: &Diff) -> DigestVerdict {
+    let verdict = compare_digests(&diff.nodes);
     // The node compared the objects themselves, so a difference counts even if the digests match.
-    if verdict == DigestVerdict::Equal && !rows(response, "differences")?.is_empty() {
+    if verdict == DigestVerdict::Equal && !diff.differences.is_empty() {
         let message = "nodes at the same applied index differ as shown";
-        return Ok(DigestVerdict::Differ(message.to_owned()));
+        return DigestVerdict::Differ(message.to_owned());
     }
-    Ok(verdict)
+    verdict
 }
 
 /// Restricts a cluster-wide comparison to the differences between the named nodes.
-fn restrict_to_nodes(mut response: Value, names: &[String]) -> Result<Value, Failure> {
-    if names.is_empty() {
-        return Ok(response);
-    }
-    let members: Vec<String> = rows(&response, "nodes")?
-        .iter()
-        .map(|row| output::cell(&row["node"]))
-        .collect();
+fn restrict_to_nodes(mut diff: Diff, names: &[String]) -> Result<Diff, Failure> {
+    let members = Vec::from_iter(diff.nodes.iter().map(|row| output::cell_of(&row.node)));
     if let Some(unknown) = names.iter().find(|name| !members.contains(name)) {
         return Err(Failure::Data(format!(
             "no node '{unknown}' in the cluster; its members are {}",
             members.join(", ")
         )));
     }
-    let wanted = |name: &Value| name.as_str().is_some_and(|n| names.iter().any(|w| w == n));
-    let retain = |list: &mut Value| {
-        if let Some(list) = list.as_array_mut() {
-            list.retain(&wanted);
-        }
+    diff.nodes.retain(|row| names.contains(&row.node));
+    diff.differences.retain_mut(|row| {
+        row.present_on.retain(|name| names.contains(name));
+        row.absent_on.retain(|name| names.contains(name));
+        !row.present_on.is_empty() && !row.absent_on.is_empty()
+    });
+    diff.equal = match diff_verdict(&diff) {
+        DigestVerdict::Equal => Some(true),
+        DigestVerdict::Differ(_) => Some(false),
+        DigestVerdict::Unreachable(_) | DigestVerdict::IndexesDiffer => None,
     };
-    if let Some(nodes) = response["nodes"].as_array_mut() {
-        nodes.retain(|row| wanted(&row["node"]));
-    }
-    if let Some(differences) = response["differences"].as_array_mut() {
-        for row in differences.iter_mut() {
-            retain(&mut row["present_on"]);
-            retain(&mut row["absent_on"]);
-        }
-        let is_non_empty = |list: &Value| list.as_array().is_some_and(|list| !list.is_empty());
-        differences
-            .retain(|row| is_non_empty(&row["present_on"]) && is_non_empty(&row["absent_on"]));
-    }
-    response["equal"] = match diff_verdict(&response)? {
-        DigestVerdict::Equal => json!(true),
-        DigestVerdict::Differ(_) => json!(false),
-        DigestVerdict::Unreachable(_) | DigestVerdict::IndexesDiffer => Value::Null,
-    };
-    Ok(response)
+    Ok(diff)
 }
 
 #[cfg(test)]
@@ -148,11 +127,12 @@ mod tests {
 
     use super::*;
 
-    fn response() -> Value {
+    fn response() -> Diff {
         let node = |name: &str, digest: &str| json!({"node": name, "applied_index": 7, "digest": digest, "error": null});
-        json!({"equal": false, "nodes": [node("a", "x"), node("b", "x"), node("c", "y")], "differences": [
+        let json = json!({"equal": false, "more": false, "nodes": [node("a", "x"), node("b", "x"), node("c", "y")], "differences": [
             {"kind": "queue", "object": {"vhost": "/", "name": "q"}, "present_on": ["a", "b"], "absent_on": ["c"]},
-        ]})
+        ]});
+        serde_json::from_value(json).unwrap()
     }
 
     #[test]
@@ -162,13 +142,10 @@ mod tests {
             restrict_to_nodes(response(), &names)
         };
         let same = restrict(&["a", "b"]).unwrap();
-        assert_eq!(
-            (&same["equal"], &same["differences"]),
-            (&json!(true), &json!([]))
-        );
+        assert_eq!((same.equal, same.differences), (Some(true), vec![]));
         let other = restrict(&["b", "c"]).unwrap();
-        assert_eq!(other["equal"], json!(false));
-        assert_eq!(other["differences"][0]["present_on"], json!(["b"]));
+        assert_eq!(other.equal, Some(false));
+        assert_eq!(other.differences[0].present_on, ["b"]);
         let unknown = restrict(&["d"]).unwrap_err();
         assert!(
             unknown.to_string().contains("its members are a, b, c"),
@@ -180,13 +157,13 @@ mod tests {
     fn difference_at_same_index_is_reported_despite_equal_digests() {
         assert!(matches!(
             diff_verdict(&response()),
-            Ok(DigestVerdict::Differ(_))
+            DigestVerdict::Differ(_)
         ));
         let mut odd = response();
-        odd["nodes"][2]["digest"] = json!("x");
-        assert!(matches!(diff_verdict(&odd), Ok(DigestVerdict::Differ(_))));
-        odd["nodes"][2]["applied_index"] = json!(8);
-        assert_eq!(diff_verdict(&odd), Ok(DigestVerdict::IndexesDiffer));
+        odd.nodes[2].digest = Some("x".into());
+        assert!(matches!(diff_verdict(&odd), DigestVerdict::Differ(_)));
+        odd.nodes[2].applied_index = Some(8);
+        assert_eq!(diff_verdict(&odd), DigestVerdict::IndexesDiffer);
     }
 
     #[test]
@@ -194,8 +171,8 @@ mod tests {
         let response = response();
         let shown = table(
             |columns, rows| output::Table::from_objects(columns, rows).to_string(),
-            rows(&response, "nodes").unwrap(),
-            rows(&response, "differences").unwrap(),
+            &response.nodes,
+            &response.differences,
         );
         let words: Vec<&str> = shown
             .lines()

@@ -8,7 +8,8 @@
 
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::json;
+use warren_api_types::routing::NodeDigest;
 
 use super::{Context, RETRY_DELAY, diff};
 use crate::failure::Failure;
@@ -44,8 +45,8 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     context.client.get(PATH, &[])?;
     let deadline = Instant::now() + Duration::from_secs(options.wait);
     let (rows, verdict) = loop {
-        let mut rows = diff::rows(&diff::fetch_diff(context)?, "nodes")?.to_vec();
-        output::sort(&mut rows, "node");
+        let mut rows = diff::fetch_diff(context)?.body.nodes;
+        rows.sort_by(|a, b| a.node.cmp(&b.node));
         let verdict = compare_digests(&rows);
         if verdict != DigestVerdict::IndexesDiffer || Instant::now() >= deadline {
             break (rows, verdict);
@@ -62,33 +63,33 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
             "digest",
             "error",
         ];
-        context.table(&columns, &["http"], &rows)
+        context.table(&columns, &["http"], &output::to_rows(&rows))
     })?;
     verdict_to_result(verdict, options.wait)
 }
 
-/// Compares the nodes' digests. Each row has `node`, `applied_index` and `digest`.
-pub fn compare_digests(rows: &[Value]) -> DigestVerdict {
+/// Compares the nodes' digests.
+pub fn compare_digests(rows: &[NodeDigest]) -> DigestVerdict {
     for (position, row) in rows.iter().enumerate() {
         let conflicting = rows.iter().skip(position + 1).find(|other| {
-            !row["digest"].is_null()
-                && !other["digest"].is_null()
-                && other["applied_index"] == row["applied_index"]
-                && other["digest"] != row["digest"]
+            row.digest.is_some()
+                && other.digest.is_some()
+                && other.applied_index == row.applied_index
+                && other.digest != row.digest
         });
         if let Some(conflicting) = conflicting {
             return DigestVerdict::Differ(format!(
                 "{} and {} have different routing tables at applied index {}",
-                output::cell(&row["node"]),
-                output::cell(&conflicting["node"]),
-                output::cell(&row["applied_index"])
+                output::cell_of(&row.node),
+                output::cell_of(&conflicting.node),
+                output::cell_of(&row.applied_index)
             ));
         }
     }
     let unresponsive: Vec<String> = rows
         .iter()
-        .filter(|row| row["digest"].is_null())
-        .map(|row| output::cell(&row["node"]))
+        .filter(|row| row.digest.is_none())
+        .map(|row| output::cell_of(&row.node))
         .collect();
     match rows {
         _ if !unresponsive.is_empty() => DigestVerdict::Unreachable(unresponsive.join(", ")),
@@ -96,7 +97,7 @@ pub fn compare_digests(rows: &[Value]) -> DigestVerdict {
         [first, rest @ ..]
             if rest
                 .iter()
-                .all(|row| row["applied_index"] == first["applied_index"]) =>
+                .all(|row| row.applied_index == first.applied_index) =>
         {
             DigestVerdict::Equal
         }
@@ -124,8 +125,13 @@ pub fn verdict_to_result(verdict: DigestVerdict, waited_seconds: u64) -> Result<
 mod tests {
     use super::*;
 
-    fn row(node: &str, index: u64, digest: Option<&str>) -> Value {
-        json!({"node": node, "applied_index": digest.map(|_| index), "digest": digest})
+    fn row(node: &str, index: u64, digest: Option<&str>) -> NodeDigest {
+        NodeDigest {
+            node: node.to_owned(),
+            applied_index: digest.map(|_| index),
+            digest: digest.map(str::to_owned),
+            ..NodeDigest::default()
+        }
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! `warrenctl routing explain`: shows how the node would route a message, without publishing it.
 
+use warren_api_types::routing::Explanation;
+
 use super::{Context, route_tree};
 use crate::cli::Format;
 use crate::failure::Failure;
@@ -45,10 +47,12 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
             .iter()
             .map(|header| ("header", header.as_str())),
     );
-    let response = context.client.get("/api/routing/explain", &query)?;
+    let response = context
+        .client
+        .get_typed::<Explanation>("/api/routing/explain", &query)?;
     let is_wide = context.format == Format::Wide;
-    context.print_text(&response, || route_tree::format(&response, is_wide))?;
-    match response["error"].as_str().and_then(|e| e.split_once(" - ")) {
+    context.print_text(&response.json, || route_tree::format(&response, is_wide))?;
+    match response.error.as_deref().and_then(|e| e.split_once(" - ")) {
         Some(("NOT_FOUND", detail)) => Err(Failure::Data(format!(
             "{detail}; see `warrenctl exchange list --vhost {}`",
             options.vhost

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use warren_api_types::routing::{BindingMatch, DestinationType, Explanation, RoutedQueue, Step};
 
-use crate::output::{self, cell};
+use crate::output::{self, cell, cell_of};
 
 /// Unless the output is wide, each exchange shows this many matching and this many other bindings.
 const BINDINGS_MAX: usize = 10;
@@ -13,23 +13,23 @@ const BINDINGS_MAX: usize = 10;
 const DEPTH_MAX: usize = 32;
 
 /// Formats the explanation. `is_wide` shows all bindings, however many there are.
-pub fn format(response: &Value, is_wide: bool) -> String {
-    let steps = items(&response["steps"]);
+pub fn format(response: &Explanation, is_wide: bool) -> String {
+    let steps = &response.steps;
     let mut tree = RouteTree {
-        unvisited: steps.iter().map(|s| (text(&s["exchange"]), s)).collect(),
-        queues: (items(&response["queues"]).iter())
-            .map(|queue| (text(&queue["name"]), queue))
+        unvisited: steps.iter().map(|s| (&*s.exchange, s)).collect(),
+        queues: (response.queues.iter())
+            .map(|queue| (&*queue.name, queue))
             .collect(),
         bindings_max: if is_wide { usize::MAX } else { BINDINGS_MAX },
         out: String::new(),
     };
     if let Some(first) = steps.first() {
-        tree.unvisited.remove(text(&first["exchange"]));
+        tree.unvisited.remove(&*first.exchange);
         tree.out = format!(
             "routing key {} → {} in vhost {}\n",
-            quoted(&response["routing_key"]),
+            quoted(&response.routing_key),
             exchange_label(first),
-            quoted(&response["vhost"])
+            quoted(&response.vhost)
         );
         tree.write_branches(first, "", 0);
         tree.out.push('\n');
@@ -39,17 +39,17 @@ pub fn format(response: &Value, is_wide: bool) -> String {
 
 struct RouteTree<'a> {
     /// The steps not yet written, by exchange name. Like routing, the tree visits each once.
-    unvisited: BTreeMap<&'a str, &'a Value>,
-    queues: BTreeMap<&'a str, &'a Value>,
+    unvisited: BTreeMap<&'a str, &'a Step>,
+    queues: BTreeMap<&'a str, &'a RoutedQueue>,
     bindings_max: usize,
     out: String,
 }
 
 /// One line below an exchange, and the step of the exchange that it leads to.
-type Branch<'a> = (String, Option<&'a Value>);
+type Branch<'a> = (String, Option<&'a Step>);
 
 impl<'a> RouteTree<'a> {
-    fn write_branches(&mut self, step: &'a Value, indent: &str, depth: usize) {
+    fn write_branches(&mut self, step: &'a Step, indent: &str, depth: usize) {
         let branches = match depth {
             DEPTH_MAX => vec![("… continued in -o json".to_owned(), None)],
             _ => self.branches(step),
@@ -67,13 +67,13 @@ impl<'a> RouteTree<'a> {
     }
 
     /// Returns the matching bindings, then the others, then the alternate exchange.
-    fn branches(&mut self, step: &'a Value) -> Vec<Branch<'a>> {
+    fn branches(&mut self, step: &'a Step) -> Vec<Branch<'a>> {
         let mut branches = Vec::new();
         for (is_matched, verb) in [(true, "match"), (false, "do not match")] {
-            let bindings = items(&step["bindings"]).iter();
-            let mut bindings = bindings.filter(|binding| binding["matched"] == is_matched);
+            let bindings = step.bindings.iter();
+            let mut bindings = bindings.filter(|binding| binding.matched == is_matched);
             for binding in bindings.by_ref().take(self.bindings_max) {
-                branches.push(self.binding_branch(binding, is_matched));
+                branches.push(self.binding_branch(binding));
             }
             if let more @ 1.. = bindings.count() {
                 branches.push((
@@ -83,23 +83,21 @@ impl<'a> RouteTree<'a> {
             }
         }
         if branches.is_empty() {
-            let reason = match text(&step["exchange"]) {
+            let reason = match step.exchange.as_str() {
                 "" => "no queue has this name",
                 _ => "no bindings",
             };
             branches.push((format!("✗ {reason}"), None));
         }
-        if step["remembers"] == true {
+        if step.remembers {
             branches.push(("✓ remembered for later bindings".to_owned(), None));
         }
-        if let Some(alternate) = step["alternate"].as_str() {
-            let outcome = cell(&step["alternate_outcome"]);
+        if let Some(alternate) = step.alternate.as_deref() {
+            let outcome = cell_of(&step.alternate_outcome);
             let is_used = outcome.starts_with("used");
             let next = is_used.then(|| self.unvisited.remove(alternate)).flatten();
-            let label = next.map_or_else(
-                || format!("exchange {}", quoted(&step["alternate"])),
-                exchange_label,
-            );
+            let label =
+                next.map_or_else(|| format!("exchange {}", quoted(alternate)), exchange_label);
             branches.push((
                 format!("{} alternate {label}: {outcome}", mark(is_used)),
                 next,
@@ -108,60 +106,50 @@ impl<'a> RouteTree<'a> {
         branches
     }
 
-    fn binding_branch(&mut self, binding: &'a Value, is_matched: bool) -> Branch<'a> {
-        let (kind, name) = (cell(&binding["destination_type"]), &binding["destination"]);
-        let (mut target, mut next) = (format!("{kind} {}", quoted(name)), None);
-        if is_matched && kind == "exchange" {
-            next = self.unvisited.remove(text(name));
+    fn binding_branch(&mut self, binding: &'a BindingMatch) -> Branch<'a> {
+        let (kind, name) = (binding.destination_type, binding.destination.as_str());
+        let (mut target, mut next) = (format!("{} {}", cell_of(&kind), quoted(name)), None);
+        if binding.matched && kind == DestinationType::Exchange {
+            next = self.unvisited.remove(name);
             target = next.map_or_else(|| format!("{target} (shown elsewhere)"), exchange_label);
-        } else if let Some(queue) = self.queues.get(text(name)).filter(|_| is_matched) {
-            target += &match (&queue["node"], queue["left_out"] == true) {
+        } else if let Some(queue) = self.queues.get(name).filter(|_| binding.matched) {
+            target += &match (&queue.node, queue.left_out == Some(true)) {
                 (_, true) => " (skipped: no write permission)".to_owned(),
-                (Value::Null, false) => " (no leader)".to_owned(),
-                (node, false) => format!(" on {}", cell(node)),
+                (None, false) => " (no leader)".to_owned(),
+                (Some(node), false) => format!(" on {}", cell_of(node)),
             };
         }
-        let mut condition = quoted(&binding["routing_key"]);
-        if binding["arguments"]
-            .as_object()
-            .is_some_and(|all| !all.is_empty())
-        {
-            condition = format!("{condition} {}", cell(&binding["arguments"]));
+        let mut condition = quoted(&binding.routing_key);
+        if (binding.arguments.as_object()).is_some_and(|all| !all.is_empty()) {
+            condition = format!("{condition} {}", cell(&binding.arguments));
         }
-        let why = cell(&binding["why"]);
-        (
-            format!("{} {condition} → {target}: {why}", mark(is_matched)),
-            next,
-        )
+        let (mark, why) = (mark(binding.matched), cell_of(&binding.why));
+        (format!("{mark} {condition} → {target}: {why}"), next)
     }
 }
 
-fn result(response: &Value) -> String {
-    if !response["error"].is_null() {
-        return format!("Refused: {}", cell(&response["error"]));
+fn result(response: &Explanation) -> String {
+    if let Some(error) = &response.error {
+        return format!("Refused: {}", cell_of(error));
     }
-    if !response["unroutable"].is_null() {
-        return format!("Unroutable: {}.", cell(&response["unroutable"]));
+    if let Some(reason) = &response.unroutable {
+        return format!("Unroutable: {}.", cell_of(reason));
     }
-    let queues = items(&response["queues"]).iter();
-    let reached = queues.filter(|queue| queue["left_out"] != true).count();
-    let reached = output::count(reached, "queue");
-    match items(&response["steps"])
-        .iter()
-        .any(|step| step["random"] == true)
-    {
+    let reached = (response.queues.iter()).filter(|queue| queue.left_out != Some(true));
+    let reached = output::count(reached.count(), "queue");
+    match response.steps.iter().any(|step| step.random) {
         true => format!("Can reach {reached}, depending on a random choice."),
         false => format!("Routed to {reached}."),
     }
 }
 
-fn exchange_label(step: &Value) -> String {
-    match text(&step["exchange"]) {
+fn exchange_label(step: &Step) -> String {
+    match step.exchange.as_str() {
         "" => "the default exchange".to_owned(),
         _ => format!(
             "exchange {} ({})",
-            quoted(&step["exchange"]),
-            cell(&step["type"])
+            quoted(&step.exchange),
+            cell_of(&step.kind)
         ),
     }
 }
@@ -170,24 +158,18 @@ fn mark(is_taken: bool) -> char {
     if is_taken { '✓' } else { '✗' }
 }
 
-fn quoted(name: &Value) -> String {
-    match text(name) {
+fn quoted(name: &str) -> String {
+    match name {
         "" => "''".to_owned(),
-        _ => format!("'{}'", cell(name)),
+        _ => format!("'{}'", cell_of(&name)),
     }
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
-}
-
-fn items(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    #![allow(clippy::unwrap_used)]
+
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -196,19 +178,30 @@ mod tests {
             "destination_type": kind, "destination": destination})
     }
 
+    fn explanation(mut steps: Value, queues: Value) -> Explanation {
+        for step in steps.as_array_mut().unwrap() {
+            step["via"] = json!("publish");
+        }
+        Explanation {
+            vhost: "/".to_owned(),
+            routing_key: "a.b".to_owned(),
+            queues: serde_json::from_value(queues).unwrap(),
+            steps: serde_json::from_value(steps).unwrap(),
+            ..Explanation::default()
+        }
+    }
+
     #[test]
     fn tree_follows_bindings_and_alternates_and_stops_at_cycles() {
-        let response = json!({
-            "vhost": "/", "routing_key": "a.b", "queues": [{"name": "lost", "node": "n1"}],
-            "steps": [
-                {"exchange": "x", "type": "topic",
-                    "bindings": [binding(false, "c.*", "queue", "q\n"), binding(true, "#", "exchange", "y")]},
-                {"exchange": "y", "type": "direct", "bindings": [],
-                    "alternate": "z", "alternate_outcome": "used: no binding matched"},
-                {"exchange": "z", "type": "fanout",
-                    "bindings": [binding(true, "", "queue", "lost"), binding(true, "", "exchange", "x")]},
-            ],
-        });
+        let steps = json!([
+            {"exchange": "x", "type": "topic",
+                "bindings": [binding(false, "c.*", "queue", "q\n"), binding(true, "#", "exchange", "y")]},
+            {"exchange": "y", "type": "direct", "bindings": [],
+                "alternate": "z", "alternate_outcome": "used: no binding matched"},
+            {"exchange": "z", "type": "fanout",
+                "bindings": [binding(true, "", "queue", "lost"), binding(true, "", "exchange", "x")]},
+        ]);
+        let response = explanation(steps, json!([{"name": "lost", "node": "n1"}]));
         let expected = "\
 routing key 'a.b' → exchange 'x' (topic) in vhost '/'
 ├─ ✓ '#' → exchange 'y' (direct): why
@@ -227,8 +220,8 @@ Routed to 1 queue.
     fn many_bindings_are_counted_unless_output_is_wide() {
         let mut bindings = vec![binding(false, "k", "queue", "other"); 500];
         bindings.push(binding(true, "k", "queue", "last"));
-        let response =
-            json!({"steps": [{"exchange": "x", "type": "direct", "bindings": bindings}]});
+        let steps = json!([{"exchange": "x", "type": "direct", "bindings": bindings}]);
+        let response = explanation(steps, json!([]));
         let short = format(&response, false);
         assert!(short.contains("queue 'last'") && short.contains("490 more that do not match"));
         assert_eq!(short.lines().count(), 15, "{short}");

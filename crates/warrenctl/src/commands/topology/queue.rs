@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
+use warren_api_types::ring::QuorumStatus;
 
 use crate::client::{Method, Request};
 use crate::commands::listing;
@@ -170,25 +171,24 @@ fn quorum_path(queue: &VhostResource, endpoint: &str) -> String {
 /// cannot be queried.
 pub fn quorum_status(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
     let path = quorum_path(queue, "status");
-    let mut response = context.client.get(&path, &[])?;
-    let leader = response.get("leader").and_then(Value::as_str);
-    if let Some(leader) = leader.filter(|leader| response["asked"] != **leader)
+    let mut response = context.client.get_typed::<QuorumStatus>(&path, &[])?;
+    if let Some(leader) =
+        (response.replicas.leader.as_ref()).filter(|leader| response.asked != **leader)
         && let Ok(client) = cluster::client_for_node(context, leader)
-        && let Ok(from_leader) = client.get(&path, &[])
+        && let Ok(from_leader) = client.get_typed(&path, &[])
     {
         response = from_leader;
     }
-    let replicas = listing::rows(response.get("replicas").unwrap_or(&Value::Null), &path)?;
-    output::print(context.format, &response, || {
-        let field = |name: &str| output::cell(response.get(name).unwrap_or(&Value::Null));
+    let shard = &response.replicas;
+    output::print(context.format, &response.json, || {
         format!(
             "shard {}, leader {}, preferred leader {}, term {}, commit index {}\n\n{}",
-            field("shard"),
-            field("leader"),
-            field("preferred_leader"),
-            field("term"),
-            field("commit_index"),
-            output::Table::from_objects(&REPLICA_COLUMNS, replicas)
+            response.shard,
+            output::cell_of(&shard.leader),
+            output::cell_of(&shard.preferred_leader),
+            output::cell_of(&shard.term),
+            output::cell_of(&shard.commit_index),
+            output::Table::from_objects(&REPLICA_COLUMNS, &output::to_rows(&shard.replicas))
         )
     })
 }
@@ -198,6 +198,11 @@ fn transfer_leader(context: &Context, options: &TransferLeader) -> Result<(), Fa
     let path = quorum_path(queue, "leader");
     let body = json!({"node": node});
     let goal = format!("node '{node}' leads queue '{}'", queue.name);
+    let status = || {
+        context
+            .client
+            .get_typed::<QuorumStatus>(&quorum_path(queue, "status"), &[])
+    };
     match context.client.send(Method::Put, &path, Some(&body)) {
         Ok(_) => {
             context.print_status(&goal);
@@ -205,18 +210,16 @@ fn transfer_leader(context: &Context, options: &TransferLeader) -> Result<(), Fa
         }
         // The transfer may have been accepted and still be in progress.
         Err(Failure::Unavailable(reason)) if options.wait => {
-            let status = context.client.get(&quorum_path(queue, "status"), &[])?;
-            if status["preferred_leader"] != node.as_str() {
+            if status()?.replicas.preferred_leader.as_ref() != Some(node) {
                 return Err(Failure::Unavailable(reason));
             }
         }
         Err(failure) => return Err(failure),
     }
     cluster::poll_until(context, Duration::from_secs(options.timeout), &goal, || {
-        let response = context.client.get(&quorum_path(queue, "status"), &[])?;
-        let leader = response.get("leader").unwrap_or(&Value::Null);
-        Ok((leader != node.as_str())
-            .then(|| format!("{} is still the leader", output::cell(leader))))
+        let leader = status()?.body.replicas.leader;
+        Ok((leader.as_ref() != Some(node))
+            .then(|| format!("{} is still the leader", output::cell_of(&leader))))
     })
 }
 

@@ -3,8 +3,9 @@
 
 use clap::Subcommand;
 use serde_json::{Value, json};
+use warren_api_types::queues::{Stream, StreamClients, Truncated};
 
-use crate::client::{Method, segment};
+use crate::client::{Method, Request, segment};
 use crate::commands::listing::{self, ListOptions, VhostResource};
 use crate::commands::{Context, arguments};
 use crate::failure::Failure;
@@ -161,8 +162,12 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Show(stream) => {
             context.print_object(&context.client.get(&stream.path("streams"), &[])?)
         }
-        Verb::Lag(stream) => print_part(context, stream, "consumer_details", &CONSUMER_COLUMNS),
-        Verb::Offsets(stream) => print_part(context, stream, "offsets", &OFFSET_COLUMNS),
+        Verb::Lag(stream) => print_clients(context, stream, &CONSUMER_COLUMNS, |all| {
+            json!(all.consumer_details)
+        }),
+        Verb::Offsets(stream) => {
+            print_clients(context, stream, &OFFSET_COLUMNS, |all| json!(all.offsets))
+        }
         Verb::Publishers(options) => listing::list(
             context,
             "stream/publishers",
@@ -191,19 +196,19 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
 }
 
 /// Prints one of the lists in a stream's details.
-fn print_part(
+fn print_clients(
     context: &Context,
     stream: &VhostResource,
-    field: &str,
     columns: &[&str],
+    select: impl Fn(&StreamClients) -> Value,
 ) -> Result<(), Failure> {
     let path = stream.path("streams");
-    let response = context.client.get(&path, &[])?;
-    let rows = response.get(field).ok_or_else(|| {
+    let response = context.client.get_typed::<Stream>(&path, &[])?;
+    let clients = response.clients.as_ref().ok_or_else(|| {
         let name = &stream.name;
         Failure::Unavailable(format!("the leader of stream '{name}' did not respond"))
     })?;
-    context.print_list(rows, &path, columns)
+    context.print_list(&select(clients), &path, columns)
 }
 
 fn truncate(
@@ -223,8 +228,11 @@ fn truncate(
     ))?;
     let path = format!("{}/truncate", stream.path("streams"));
     let body = json!({"before": before, "all": all});
-    let left = context.client.send(Method::Post, &path, Some(&body))?;
-    let (first, messages) = (&left["first_offset"], &left["messages"]);
+    let left = context.client.send_typed::<Truncated>(&Request {
+        body: Some(&body),
+        ..Request::new(Method::Post, &path)
+    })?;
+    let (first, messages) = (left.first_offset, left.messages);
     context.print_status(&format!(
         "stream '{name}' truncated; first offset: {first}, messages left: {messages}"
     ));

@@ -2,10 +2,11 @@
 //! backend refuses it.
 
 use clap::Subcommand;
-use serde_json::{Value, json};
+use serde_json::json;
+use warren_api_types::login::LoginReport;
 
 use super::password;
-use crate::client::Method;
+use crate::client::{Method, Request};
 use crate::commands::Context;
 use crate::failure::Failure;
 use crate::text;
@@ -49,58 +50,45 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             json!({"token": token.trim()})
         }
     };
-    let response = context
-        .client
-        .send(Method::Post, "/api/auth/explain", Some(&body))?;
-    context.print_text(&response, || format(&response))?;
-    match response["backends"].as_array() {
-        _ if response["accepted"] == true => Ok(()),
-        Some(backends) if backends.is_empty() => Err(Failure::Data(
+    let report = context.client.send_typed::<LoginReport>(&Request {
+        body: Some(&body),
+        ..Request::new(Method::Post, "/api/auth/explain")
+    })?;
+    context.print_text(&report.json, || format(&report))?;
+    match (report.accepted, report.backends.is_empty()) {
+        (true, _) => Ok(()),
+        (false, true) => Err(Failure::Data(
             "no backend in auth.backends checks this kind of credentials".to_owned(),
         )),
-        Some(_) | None => Err(Failure::Data("the login is refused".to_owned())),
+        (false, false) => Err(Failure::Data("the login is refused".to_owned())),
     }
 }
 
-fn format(response: &Value) -> String {
-    let text = |value: &Value| {
-        value
-            .as_str()
-            .unwrap_or_default()
-            .replace(char::is_control, " ")
-    };
-    let texts =
-        |list: &Value| -> Vec<_> { list.as_array().into_iter().flatten().map(text).collect() };
-    let indented = |list: &Value| texts(list).into_iter().map(|item| format!("  {item}"));
+fn format(report: &LoginReport) -> String {
+    let indented = |item: &String| format!("  {item}");
     let mut lines = Vec::new();
-    for backend in response["backends"].as_array().into_iter().flatten() {
-        lines.push(format!(
-            "{}: {}",
-            text(&backend["backend"]),
-            text(&backend["result"])
-        ));
-        lines.extend(indented(&backend["details"]));
+    for backend in &report.backends {
+        lines.push(format!("{}: {}", backend.backend, backend.result));
+        lines.extend(backend.details.iter().map(indented));
     }
-    if let Some(user) = response.get("user") {
-        lines.push(format!("user: {}", text(&user["name"])));
-        lines.extend(
-            user["expires_in_s"]
-                .as_u64()
-                .map(|s| format!("expires: in {s} s")),
-        );
-        for (label, field) in [("tags", "tags"), ("virtual hosts", "vhosts")] {
-            let items = texts(&user[field]).join(", ");
+    if let Some(user) = &report.user {
+        lines.push(format!("user: {}", user.name));
+        lines.extend(user.expires_in_s.map(|s| format!("expires: in {s} s")));
+        for (label, items) in [("tags", &user.tags), ("virtual hosts", &user.vhosts)] {
+            let items = items.join(", ");
             lines.push(format!(
                 "{label}: {}",
                 if items.is_empty() { "none" } else { &items }
             ));
         }
-        let has_none = texts(&user["permissions"]).is_empty();
-        lines.push(format!(
-            "permissions:{}",
-            if has_none { " none" } else { "" }
-        ));
-        lines.extend(indented(&user["permissions"]));
+        let none = if user.permissions.is_empty() {
+            " none"
+        } else {
+            ""
+        };
+        lines.push(format!("permissions:{none}"));
+        lines.extend(user.permissions.iter().map(indented));
     }
-    lines.iter().map(|line| format!("{line}\n")).collect()
+    let printable = |line: &String| line.replace(char::is_control, " ") + "\n";
+    lines.iter().map(printable).collect()
 }
