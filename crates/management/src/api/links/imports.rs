@@ -7,6 +7,7 @@ use crate::limits::CHANGE_TIMEOUT;
 use std::collections::BTreeMap;
 use warren_links::Parameter;
 use warren_model::author::Author;
+use warren_model::command::ParameterKey;
 use warren_model::link::{LinkAction, is_startable};
 use warren_model::{Command, Definition};
 use warren_node::Node;
@@ -25,34 +26,25 @@ impl ImportedLinks {
     /// Examines the definitions of a request. With `should_start`, it also starts the unchanged
     /// links that have never run, so that repeating an interrupted import completes it.
     pub(crate) fn of_request(node: &Node, definitions: &[Definition], should_start: bool) -> Self {
-        Self::new(node, definitions, Some(should_start), should_start)
+        let policy = StartPolicy {
+            should_start: Some(should_start),
+            includes_unstarted: should_start,
+        };
+        Self::new(node, definitions, policy)
     }
 
     /// Examines the definitions that are imported at startup.
     pub(crate) fn of_startup(node: &Node, definitions: &[Definition]) -> Self {
-        Self::new(
-            node,
-            definitions,
-            node.settings().links.start_imported,
-            false,
-        )
+        let policy = StartPolicy {
+            should_start: node.settings().links.start_imported,
+            includes_unstarted: false,
+        };
+        Self::new(node, definitions, policy)
     }
 
-    /// Examines definitions that have not been applied yet. Those that already exist with the same
-    /// value keep their state, unless `includes_unstarted` is set and they have none. If
-    /// `should_start` is `None`, only those without a remote end start.
-    fn new(
-        node: &Node,
-        definitions: &[Definition],
-        should_start: Option<bool>,
-        includes_unstarted: bool,
-    ) -> Self {
-        let (mut links, mut authors) = (Self::default(), BTreeMap::new());
-        for definition in definitions {
-            if let Definition::Author(imported) = definition {
-                authors.insert(&imported.key, imported.author.clone());
-            }
-        }
+    /// Examines definitions that have not been applied yet.
+    fn new(node: &Node, definitions: &[Definition], policy: StartPolicy) -> Self {
+        let (mut links, authors) = (Self::default(), imported_authors(definitions));
         for definition in definitions {
             let Definition::Parameter {
                 parameter: key,
@@ -61,45 +53,20 @@ impl ImportedLinks {
             else {
                 continue;
             };
-            let json = serde_json::from_str(value).unwrap_or_default();
-            let Some(parsed) = Parameter::parse(&key.component, &json) else {
-                continue;
-            };
-            let should_start =
-                should_start.unwrap_or(parsed.as_ref().is_ok_and(Parameter::is_local));
-            let table = node.metadata().table().read();
-            let is_unchanged = table.parameter(key) == Some(value.as_str());
-            let keeps_state =
-                is_unchanged && (!includes_unstarted || table.link_state(key).is_some());
-            let recorded = table.parameter_author(key).filter(|_| is_unchanged);
-            let author = authors.get(key).or(recorded).cloned();
-            drop(table);
-            let newer_option = control::unsupported_option(node, &json);
-            let note = match parsed.and_then(|parsed| parsed.check_allowed(&node.settings().links))
-            {
-                Err(error) => format!("cannot run: {error}"),
-                Ok(()) if keeps_state || !is_startable(&key.component) => continue,
-                Ok(()) if should_start && newer_option.is_none() => {
-                    links.starts.push(control::start(
-                        node,
-                        author.unwrap_or(Author::Administrator),
-                        key.clone(),
-                        LinkAction::Start {
-                            value: value.clone(),
-                        },
-                    ));
-                    continue;
+            match policy.decide(node, key, value) {
+                Decision::Leave => {}
+                Decision::Note(note) => links.notes.push((definition.to_string(), note)),
+                Decision::Start { recorded_author } => {
+                    let author = authors.get(key).copied().cloned().or(recorded_author);
+                    let author = author.unwrap_or(Author::Administrator);
+                    let action = LinkAction::Start {
+                        value: value.clone(),
+                    };
+                    links
+                        .starts
+                        .push(control::start(node, author, key.clone(), action));
                 }
-                Ok(()) => match newer_option {
-                    Some(option) => {
-                        format!(
-                            "paused: {option} requires a newer release on all nodes; resume it after the upgrade"
-                        )
-                    }
-                    None => "paused until it is resumed".to_owned(),
-                },
-            };
-            links.notes.push((definition.to_string(), note));
+            }
         }
         links
     }
@@ -114,5 +81,73 @@ impl ImportedLinks {
                 "the definitions were imported, but some shovels or upstreams are still paused: {error}; repeat the import, or resume them"
             ))
         })
+    }
+}
+
+/// Returns the authors that the definitions name, by parameter.
+fn imported_authors(definitions: &[Definition]) -> BTreeMap<&ParameterKey, &Author> {
+    let mut authors = BTreeMap::new();
+    for definition in definitions {
+        if let Definition::Author(imported) = definition {
+            authors.insert(&imported.key, &imported.author);
+        }
+    }
+    authors
+}
+
+/// Selects the imported links that start.
+#[derive(Clone, Copy)]
+struct StartPolicy {
+    /// Whether new and changed links start. If `None`, only those without a remote end do.
+    should_start: Option<bool>,
+    /// Whether that includes the unchanged links that have never run.
+    includes_unstarted: bool,
+}
+
+/// What an import does about one parameter.
+enum Decision {
+    /// The parameter defines no link that can be started, or the link keeps its state.
+    Leave,
+    /// The link starts. If it is unchanged, it may already have an author.
+    Start { recorded_author: Option<Author> },
+    /// The link will not run, for this reason.
+    Note(String),
+}
+
+impl StartPolicy {
+    fn decide(self, node: &Node, key: &ParameterKey, value: &str) -> Decision {
+        let json = serde_json::from_str(value).unwrap_or_default();
+        let Some(parsed) = Parameter::parse(&key.component, &json) else {
+            return Decision::Leave;
+        };
+        let allowed = |parsed: Parameter| {
+            parsed
+                .check_allowed(&node.settings().links)
+                .map(|()| parsed)
+        };
+        let parameter = match parsed.and_then(allowed) {
+            Ok(parameter) => parameter,
+            Err(error) => return Decision::Note(format!("cannot run: {error}")),
+        };
+        let table = node.metadata().table().read();
+        let is_unchanged = table.parameter(key) == Some(value);
+        let keeps_state =
+            is_unchanged && (!self.includes_unstarted || table.link_state(key).is_some());
+        let recorded_author = table
+            .parameter_author(key)
+            .filter(|_| is_unchanged)
+            .cloned();
+        drop(table);
+        if keeps_state || !is_startable(&key.component) {
+            Decision::Leave
+        } else if let Some(option) = control::unsupported_option(node, &json) {
+            Decision::Note(format!(
+                "paused: {option} requires a newer release on all nodes; resume it after the upgrade"
+            ))
+        } else if self.should_start.unwrap_or(parameter.is_local()) {
+            Decision::Start { recorded_author }
+        } else {
+            Decision::Note("paused until it is resumed".to_owned())
+        }
     }
 }
