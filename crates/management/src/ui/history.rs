@@ -8,8 +8,9 @@ use crate::error::Error;
 use crate::server::extract::{NodeState, QueryParams};
 use axum::extract::State;
 use axum::{Extension, Json};
-use serde_json::{Map, Value, json};
+use std::collections::BTreeMap;
 use std::time::Duration;
+use warren_api_types::history::{BusyQueue, History, Load, Metrics, Sample};
 use warren_model::{NodeId, QueueId};
 use warren_node::{HistorySample, QueueMetrics};
 use warren_routing::Table;
@@ -88,7 +89,7 @@ pub(crate) async fn get(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<History>, Error> {
     let scope = HistoryScope::from_query(&node.metadata().table().read(), &access, &parameters)?;
     let seconds = parameters.get("seconds").unwrap_or(DEFAULT_SPAN_SECONDS);
     let span = seconds.parse().ok().filter(|seconds| *seconds > 0);
@@ -104,54 +105,77 @@ pub(crate) async fn get(
             true => scope.known_figures(sample)?,
             false => scope.figures(sample)?,
         };
-        Some(json!({
-            // An age, unlike a timestamp, does not depend on the browser's clock.
-            "age_ms": sample.at.elapsed().as_millis() as u64,
-            "publish": figures.publish,
-            "deliver": figures.deliver,
-            "ready": figures.ready,
-            "unacked": figures.unacked,
-            "partial": scope.is_partial(sample),
-        }))
+        Some(Sample {
+            age_ms: sample.at.elapsed().as_millis() as u64,
+            publish: figures.publish.into(),
+            deliver: figures.deliver.into(),
+            ready: figures.ready,
+            unacked: figures.unacked,
+            partial: scope.is_partial(sample),
+        })
     });
-    let mut response = json!({
-        "step_ms": series.step.as_millis() as u64,
-        "samples": samples.collect::<Vec<_>>(),
-        "busiest": [],
-        "loads": {},
-    });
+    let mut response = History {
+        step_ms: series.step.as_millis() as u64,
+        samples: samples.collect(),
+        busiest: Vec::new(),
+        loads: BTreeMap::new(),
+        latest: None,
+    };
     if let Some(last) = node.admin().history().last() {
         let table = node.metadata().table().read();
         let vhost_filter = parameters.get("vhost");
         let is_visible = |vhost: &str| {
             access.can_access_vhost(&table, vhost) && vhost_filter.is_none_or(|o| o == vhost)
         };
-        response["latest"] = json!(scope.known_figures(last));
-        response["busiest"] = busiest(&table, last, is_visible);
+        response.latest = Some(scope.known_figures(last).map(metrics));
+        response.busiest = busiest(&table, last, is_visible);
         if access.is_monitor() {
-            response["loads"] = loads(&table, last).into();
+            response.loads = loads(&table, last);
         }
     }
     Ok(Json(response))
 }
 
-fn busiest(table: &Table, sample: &HistorySample, is_visible: impl Fn(&str) -> bool) -> Value {
+fn busiest(
+    table: &Table,
+    sample: &HistorySample,
+    is_visible: impl Fn(&str) -> bool,
+) -> Vec<BusyQueue> {
     let mut all: Vec<_> = sample.queues.busiest.iter().collect();
     all.sort_by(|a, b| b.1.weight().total_cmp(&a.1.weight()));
     let rows = all.into_iter().filter_map(|(id, figures)| {
         let queue = table
             .queue_by_id(QueueId(*id))
             .filter(|q| is_visible(q.vhost))?;
-        let mut row = json!(figures);
-        row["vhost"] = queue.vhost.into();
-        row["name"] = queue.name.into();
-        Some(row)
+        Some(BusyQueue {
+            metrics: metrics(*figures),
+            vhost: queue.vhost.to_owned(),
+            name: queue.name.to_owned(),
+        })
     });
     rows.take(BUSIEST_QUEUES_MAX).collect()
 }
 
-fn loads(table: &Table, sample: &HistorySample) -> Map<String, Value> {
-    let loads = sample.loads.iter();
-    let named = loads.filter_map(|(id, load)| Some((table.node(*id)?.name.clone(), json!(load))));
+fn metrics(figures: QueueMetrics) -> Metrics {
+    Metrics {
+        publish: figures.publish.into(),
+        deliver: figures.deliver.into(),
+        ready: figures.ready,
+        unacked: figures.unacked,
+        consumers: figures.consumers,
+    }
+}
+
+fn loads(table: &Table, sample: &HistorySample) -> BTreeMap<String, Load> {
+    let named = sample.loads.iter().filter_map(|(id, load)| {
+        let round_trips = load.round_trips_ms.iter();
+        let load = Load {
+            processors_used: load.cpu_usage.into(),
+            round_trips_ms: round_trips
+                .map(|(peer, ms)| (peer.clone(), f64::from(*ms)))
+                .collect(),
+        };
+        Some((table.node(*id)?.name.clone(), load))
+    });
     named.collect()
 }

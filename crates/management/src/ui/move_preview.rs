@@ -6,16 +6,16 @@ use crate::error::Error;
 use crate::server::extract::{NodeState, PathParams};
 use axum::Json;
 use axum::extract::State;
-use serde_json::{Value, json};
+use warren_api_types::ring::{DrainPreview, Move, MoveKind, MovePreview, ShareChange};
 use warren_model::{NodeId, ShardId};
 use warren_node::{Node, PlannedShard, plan_drain};
 use warren_routing::Table;
 
-/// Previews a drain. `refusal` is the reason why the drain would fail even if forced.
+/// Previews a drain.
 pub(crate) async fn drain(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<DrainPreview>, Error> {
     membership::wait_for_failure_detection(&node).await;
     let table = node.metadata().table().read();
     let member = nodes::find_node(&table, &name)?;
@@ -29,24 +29,25 @@ pub(crate) async fn drain(
         None => plan_drain(&table, member.id, true),
     };
     let (exclusive, non_durable) = table.count_node_local_queues(member.id);
-    let mut response = preview_json(&table, &before, &after);
-    response["refusal"] = json!(refusal.map(|refusal| refusal.text));
-    response["needs_force"] = json!(membership::drain_needs_force(&table, member.id));
-    response["queues_in_memory"] = json!(exclusive + non_durable);
-    Ok(Json(response))
+    Ok(Json(DrainPreview {
+        preview: preview(&table, &before, &after),
+        refusal: refusal.map(|refusal| refusal.text),
+        needs_force: membership::drain_needs_force(&table, member.id),
+        queues_in_memory: exclusive + non_durable,
+    }))
 }
 
 pub(crate) async fn revive(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<MovePreview>, Error> {
     let table = node.metadata().table().read();
     let after = plan_drain(&table, nodes::find_node(&table, &name)?.id, false);
     let before = current_placement(&node, &table);
-    Ok(Json(preview_json(&table, &before, &after)))
+    Ok(Json(preview(&table, &before, &after)))
 }
 
-pub(crate) async fn rebalance(State(node): NodeState) -> Json<Value> {
+pub(crate) async fn rebalance(State(node): NodeState) -> Json<MovePreview> {
     let moves = replicas::rebalance_moves(&node).await;
     let table = node.metadata().table().read();
     let before = current_placement(&node, &table);
@@ -56,7 +57,7 @@ pub(crate) async fn rebalance(State(node): NodeState) -> Json<Value> {
             planned.leader = Some(to);
         }
     }
-    Json(preview_json(&table, &before, &after))
+    Json(preview(&table, &before, &after))
 }
 
 /// Returns the placement that the cluster is converging to, so that moves which are already in
@@ -75,21 +76,29 @@ fn current_placement(node: &Node, table: &Table) -> Vec<PlannedShard> {
 }
 
 /// Lists the moves in the format of `GET /api/ring`, and each node's share before and after them.
-fn preview_json(table: &Table, before: &[PlannedShard], after: &[PlannedShard]) -> Value {
-    let name = |id: Option<NodeId>| id.and_then(|id| table.node(id)).map(|node| &node.name);
+fn preview(table: &Table, before: &[PlannedShard], after: &[PlannedShard]) -> MovePreview {
+    let name = |id: Option<NodeId>| {
+        id.and_then(|id| table.node(id))
+            .map(|node| node.name.clone())
+    };
     let mut moves = Vec::new();
-    for (shard, (old, new)) in before.iter().zip(after).enumerate() {
-        let mut add = |what: &str, from, to| {
-            moves.push(json!({"shard": shard, "what": what, "from": name(from), "to": name(to)}));
+    for ((old, new), shard) in before.iter().zip(after).zip(0..) {
+        let mut add = |what, from, to| {
+            moves.push(Move {
+                shard,
+                what,
+                from: name(from),
+                to: name(to),
+            });
         };
         if old.leader != new.leader {
-            add("leadership", old.leader, new.leader);
+            add(MoveKind::Leadership, old.leader, new.leader);
         }
         for added in new.replicas.iter().filter(|id| !old.replicas.contains(id)) {
-            add("replica", None, Some(*added));
+            add(MoveKind::Replica, None, Some(*added));
         }
         for removed in old.replicas.iter().filter(|id| !new.replicas.contains(id)) {
-            add("replica", Some(*removed), None);
+            add(MoveKind::Replica, Some(*removed), None);
         }
     }
     let mut members: Vec<_> = table.nodes().collect();
@@ -98,15 +107,16 @@ fn preview_json(table: &Table, before: &[PlannedShard], after: &[PlannedShard]) 
         let count = |is_counted: &dyn Fn(&&PlannedShard) -> bool| {
             [before, after].map(|shards| shards.iter().filter(is_counted).count())
         };
-        json!({
-            "name": member.name,
-            "leaders": count(&|shard| shard.leader == Some(member.id)),
-            "replicas": count(&|shard| shard.replicas.contains(&member.id)),
-        })
+        ShareChange {
+            name: member.name.clone(),
+            leaders: count(&|shard| shard.leader == Some(member.id)),
+            replicas: count(&|shard| shard.replicas.contains(&member.id)),
+        }
     });
-    json!({
-        "moves": moves,
-        "nodes": shares.collect::<Vec<_>>(),
-        "fewest_replicas": after.iter().map(|shard| shard.replicas.len()).filter(|count| *count > 0).min(),
-    })
+    let replica_counts = after.iter().map(|shard| shard.replicas.len());
+    MovePreview {
+        moves,
+        nodes: shares.collect(),
+        fewest_replicas: replica_counts.filter(|count| *count > 0).min(),
+    }
 }

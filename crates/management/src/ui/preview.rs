@@ -11,9 +11,10 @@ use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use crate::server::listing::run_blocking;
 use axum::Json;
 use axum::extract::State;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, json};
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
+use warren_api_types::topology::{PolicyMatch, PolicyPreview};
 use warren_model::command::{ApplyTo, Policy};
 use warren_routing::Pattern;
 
@@ -30,7 +31,7 @@ pub(crate) async fn get(
     State(node): NodeState,
     PathParams(vhost): PathParams<String>,
     parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<PolicyPreview>, Error> {
     let candidate = policy_from_query(&vhost, &parameters)?;
     let (mut objects, mut higher_ranked): (Vec<PolicyTarget>, Vec<Policy>) = {
         let table = node.metadata().table().read();
@@ -91,7 +92,7 @@ fn matcher(policy: &Policy) -> impl Fn(&PolicyTarget) -> bool {
     }
 }
 
-fn search(candidate: &Policy, higher_ranked: &[Policy], objects: &[PolicyTarget]) -> Value {
+fn search(candidate: &Policy, higher_ranked: &[Policy], objects: &[PolicyTarget]) -> PolicyPreview {
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let matches = matcher(candidate);
     let higher_ranked: Vec<_> = higher_ranked
@@ -108,10 +109,17 @@ fn search(candidate: &Policy, higher_ranked: &[Policy], objects: &[PolicyTarget]
         matched += 1;
         outranked += usize::from(winner.is_some());
         if listed.len() < LISTED_MATCHES_MAX {
-            let winner = winner.map(|(name, _)| name);
-            listed.push(json!({"name": object.0, "kind": object.1, "outranked_by": winner}));
+            listed.push(PolicyMatch {
+                name: object.0.clone(),
+                kind: object.1.to_owned(),
+                outranked_by: winner.map(|(name, _)| (*name).clone()),
+            });
         }
     }
-    let complete = visited == objects.len();
-    json!({"matched": matched, "outranked": outranked, "complete": complete, "items": listed})
+    PolicyPreview {
+        matched,
+        outranked,
+        complete: visited == objects.len(),
+        items: listed,
+    }
 }

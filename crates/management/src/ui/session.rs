@@ -15,8 +15,8 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
-use serde_json::{Value, json};
 use std::time::Duration;
+use warren_api_types::login::{AllowedNames, Session, SessionVhost, Token};
 use warren_auth::Access as Permission;
 use warren_node::Principal;
 use warren_routing::{Pattern, Table};
@@ -66,7 +66,10 @@ pub(crate) async fn create(
             Duration::from_secs(seconds),
         )
         .map_err(|error| Error::unavailable(format!("failed to generate a token: {error}")))?;
-    let body = json!({"token": ticket.encode(), "seconds": seconds});
+    let body = Token {
+        token: ticket.encode(),
+        seconds,
+    };
     Ok(([(header::CACHE_CONTROL, "no-store")], Json(body)))
 }
 
@@ -85,20 +88,24 @@ pub(crate) async fn revoke(
 pub(crate) async fn get(
     State(node): NodeState,
     Extension(access): Extension<Access>,
-) -> Json<Value> {
+) -> Json<Session> {
     let cluster_name = node.cluster_name();
     let table = node.metadata().table().read();
     let vhosts = access.listed_vhosts(&table, None).into_iter().map(|vhost| {
         let declares = may_declare(&access.principal, &table, &vhost);
-        json!({"name": vhost, "declares": declares})
+        SessionVhost {
+            name: vhost,
+            declares,
+        }
     });
-    Json(json!({
-        "name": access.name,
-        "tags": access.tags,
-        "node": node.name(),
-        "cluster_name": cluster_name,
-        "vhosts": vhosts.collect::<Vec<_>>(),
-    }))
+    let vhosts = vhosts.collect();
+    Json(Session {
+        name: access.name,
+        tags: access.tags,
+        node: node.name().to_owned(),
+        cluster_name,
+        vhosts,
+    })
 }
 
 /// Returns whether the user may be able to configure anything in the virtual host.
@@ -118,7 +125,7 @@ pub(crate) async fn permissions(
     Extension(access): Extension<Access>,
     PathParams(vhost): PathParams<String>,
     parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<AllowedNames>, Error> {
     let names: Vec<String> = parameters.all("name").map(str::to_owned).collect();
     if names.len() > NAMES_MAX {
         let reason = format!("too many names: the maximum is {NAMES_MAX}");
@@ -132,11 +139,15 @@ pub(crate) async fn permissions(
             let scopes = access.principal.scopes();
             let is_allowed =
                 |name: &&String| scopes.is_none_or(|s| s.allows(&vhost, permission, name));
-            let permitted: Vec<_> = names.iter().filter(is_allowed).collect();
-            (Permission::name(permission), json!(permitted))
+            names.iter().filter(is_allowed).cloned().collect()
         };
         let all = [Permission::Configure, Permission::Write, Permission::Read];
-        return Ok(Json(all.map(allowed).into_iter().collect()));
+        let [configure, write, read] = all.map(allowed);
+        return Ok(Json(AllowedNames {
+            configure,
+            write,
+            read,
+        }));
     }
     let patterns = {
         let table = node.metadata().table().read();
@@ -151,7 +162,9 @@ pub(crate) async fn permissions(
         names.iter().filter(is_allowed).cloned().collect::<Vec<_>>()
     };
     let [configure, write, read] = run_blocking(|| patterns.unwrap_or_default().map(allowed)).await;
-    Ok(Json(
-        json!({"configure": configure, "write": write, "read": read}),
-    ))
+    Ok(Json(AllowedNames {
+        configure,
+        write,
+        read,
+    }))
 }

@@ -7,7 +7,9 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::{Uri, header};
 use axum::response::{IntoResponse, Redirect};
+use serde::Serialize;
 use serde_json::{Value, json};
+use warren_api_types::login::{SignOn, SignOnTokens};
 use warren_auth::BackendError;
 use warren_auth::sign_on::{Grant, SingleSignOn};
 use warren_node::Node;
@@ -36,9 +38,11 @@ pub(crate) async fn authorize(
 ) -> Result<impl IntoResponse, Error> {
     let request = sign_on(&node)?.begin(body.required_str("ui_url")?).await;
     let request = request.map_err(to_error)?;
-    Ok(uncached(
-        json!({"url": request.url, "state": request.state, "verifier": request.verifier}),
-    ))
+    Ok(uncached(SignOn {
+        url: request.url,
+        state: request.state,
+        verifier: request.verifier,
+    }))
 }
 
 /// `POST /api/auth/sso/token`: exchanges an authorization code or a refresh token for tokens.
@@ -56,12 +60,12 @@ pub(crate) async fn token(
     };
     let tokens = sign_on.redeem(body.required_str("ui_url")?, grant).await;
     let tokens = tokens.map_err(to_error)?;
-    Ok(uncached(json!({
-        "access_token": tokens.access_token,
-        "refresh_token": tokens.refresh_token,
-        "expires_in": tokens.expires_in_s,
-        "logout_url": tokens.logout_url,
-    })))
+    Ok(uncached(SignOnTokens {
+        access_token: tokens.access_token,
+        refresh_token: tokens.refresh_token,
+        expires_in: tokens.expires_in_s,
+        logout_url: tokens.logout_url,
+    }))
 }
 
 /// Passes the provider's response on to the UI. The relative address keeps a proxy's path prefix.
@@ -74,7 +78,7 @@ fn sign_on(node: &Node) -> Result<&dyn SingleSignOn, Error> {
     sign_on.ok_or_else(|| Error::not_found("single sign-on is not configured"))
 }
 
-fn uncached(body: Value) -> impl IntoResponse {
+fn uncached(body: impl Serialize) -> impl IntoResponse {
     ([(header::CACHE_CONTROL, "no-store")], Json(body))
 }
 

@@ -10,10 +10,11 @@ use crate::server::extract::{NodeState, PathParams, QueryParams};
 use crate::server::listing::run_blocking;
 use axum::Json;
 use axum::extract::State;
-use serde::Serialize;
-use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use warren_api_types::topology::{
+    DeadLetterSource, Topology, TopologyDestination, TopologyExchange,
+};
 use warren_model::QueueId;
 use warren_model::queue_settings::DeadLetterTarget;
 use warren_node::{MessageStats, Node, QueueCounts};
@@ -27,58 +28,11 @@ const KEYS_MAX: usize = 3;
 /// Maximum number of queues that are returned only because they have a dead-letter exchange.
 const STANDALONE_QUEUES_MAX: usize = 12;
 
-#[derive(Serialize)]
-struct TopologyExchange {
-    name: String,
-    #[serde(rename = "type")]
-    kind: &'static str,
-    #[serde(skip)]
-    routes_by_headers: bool,
-    alternate: Option<String>,
-    /// Messages per second that reach the exchange from any source.
-    rate: f64,
-    /// Number of destinations that match the filter. `destinations` holds the first of them.
-    #[serde(rename = "end_count")]
-    destination_count: usize,
-    #[serde(rename = "ends")]
-    destinations: Vec<TopologyDestination>,
-}
-
-/// A destination queue or exchange, summarizing all bindings to it from one exchange.
-#[derive(Serialize)]
-struct TopologyDestination {
-    name: String,
-    is_exchange: bool,
-    bindings: usize,
-    keys: Vec<String>,
-    /// Messages per second that reach the queue from any source.
-    rate: f64,
-    messages: u64,
-}
-
-/// A queue that has a dead-letter exchange.
-#[derive(Serialize)]
-struct DeadLetterSource {
-    queue: String,
-    exchange: String,
-    /// The key that replaces a dead letter's own.
-    routing_key: Option<String>,
-    /// Whether the exchange is the default one and `routing_key` names an existing queue.
-    is_direct_to_queue: bool,
-    /// Whether the queue is not among the returned binding destinations.
-    standalone: bool,
-    /// Dead letters per second.
-    rate: f64,
-    /// Messages per second that reach the queue.
-    queue_rate: f64,
-    messages: u64,
-}
-
 pub(crate) async fn get(
     State(node): NodeState,
     PathParams(vhost): PathParams<String>,
     parameters: QueryParams,
-) -> Json<Value> {
+) -> Json<Topology> {
     let (mut bindings, dead_letter_targets, counts, (published, _)) = tokio::join!(
         bindings::collect_bindings(&node, &vhost, BindingFilter::All),
         collect_dead_letter_targets(&node, &vhost),
@@ -90,8 +44,8 @@ pub(crate) async fn get(
         let is_match =
             |text: &str| search_term.is_empty() || text.to_lowercase().contains(&search_term);
         let total = bindings.len();
-        let mut exchanges = collect_exchanges(&node, &vhost);
-        clear_ignored_keys(&mut bindings, &exchanges);
+        let (mut exchanges, by_headers) = collect_exchanges(&node, &vhost);
+        clear_ignored_keys(&mut bindings, &by_headers);
         bindings.retain(|b| {
             is_match(&b.source) || is_match(&b.destination) || is_match(&binding_label(b))
         });
@@ -126,13 +80,13 @@ pub(crate) async fn get(
         let bound = dead_letters.partition_point(|source| !source.standalone);
         let dead_letter_count = dead_letters.len();
         dead_letters.truncate(bound + STANDALONE_QUEUES_MAX);
-        json!({
-            "binding_count": total,
-            "exchange_count": exchange_count,
-            "exchanges": exchanges,
-            "dead_letter_count": dead_letter_count,
-            "dead_letters": dead_letters,
-        })
+        Topology {
+            binding_count: total,
+            exchange_count,
+            exchanges,
+            dead_letter_count,
+            dead_letters,
+        }
     };
     Json(run_blocking(draw).await)
 }
@@ -217,24 +171,27 @@ fn binding_label(binding: &BindingCopy) -> String {
     text[..text.floor_char_boundary(NAME_BYTES_MAX)].to_owned()
 }
 
-/// Returns all exchanges except the default one, with rates and destinations left empty.
-fn collect_exchanges(node: &Node, vhost: &str) -> Vec<TopologyExchange> {
-    let mut all: Vec<TopologyExchange> = Vec::new();
+/// Returns all exchanges except the default one, with rates and destinations left empty, and the
+/// names of those that route by headers.
+fn collect_exchanges(node: &Node, vhost: &str) -> (Vec<TopologyExchange>, BTreeSet<String>) {
+    let (mut all, mut by_headers) = (Vec::<TopologyExchange>::new(), BTreeSet::new());
     loop {
         let table = node.metadata().table().read();
         let before = all.len();
         let remaining = table.exchanges_after(vhost, all.last().map_or("", |last| &last.name));
-        all.extend(remaining.take(CHUNK_SIZE).map(|exchange| TopologyExchange {
-            name: exchange.name.to_owned(),
-            kind: exchange.kind,
-            routes_by_headers: routes_by_headers(&exchange),
-            alternate: alternate_exchange(&table, &exchange),
-            rate: 0.0,
-            destination_count: 0,
-            destinations: Vec::new(),
-        }));
+        for exchange in remaining.take(CHUNK_SIZE) {
+            by_headers.extend(routes_by_headers(&exchange).then(|| exchange.name.to_owned()));
+            all.push(TopologyExchange {
+                name: exchange.name.to_owned(),
+                kind: exchange.kind.to_owned(),
+                alternate: alternate_exchange(&table, &exchange),
+                rate: 0.0,
+                destination_count: 0,
+                destinations: Vec::new(),
+            });
+        }
         if all.len() < before + CHUNK_SIZE {
-            return all;
+            return (all, by_headers);
         }
     }
 }
@@ -248,11 +205,7 @@ fn routes_by_headers(exchange: &ExchangeView<'_>) -> bool {
 
 /// Clears the routing keys of bindings from headers exchanges, which ignore them, so that the
 /// diagram does not show them.
-fn clear_ignored_keys(bindings: &mut [BindingCopy], exchanges: &[TopologyExchange]) {
-    let by_headers = exchanges
-        .iter()
-        .filter(|exchange| exchange.routes_by_headers);
-    let by_headers: BTreeSet<&str> = by_headers.map(|exchange| &*exchange.name).collect();
+fn clear_ignored_keys(bindings: &mut [BindingCopy], by_headers: &BTreeSet<String>) {
     for binding in bindings
         .iter_mut()
         .filter(|b| by_headers.contains(&*b.source))

@@ -7,14 +7,14 @@ use crate::limits::PEER_TIMEOUT;
 use crate::server::extract::{NodeState, PathParams};
 use axum::Json;
 use axum::extract::State;
-use serde_json::{Value, json};
+use warren_api_types::ring::{NodeEvent, WhatIf};
 use warren_model::{NodeId, ShardId};
 use warren_node::preferred_leader_among;
 
 pub(crate) async fn get(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<WhatIf>, Error> {
     let reports = node.admin().processes(PEER_TIMEOUT).await;
     let members = node.metadata().status().members;
     let voters: Vec<NodeId> = members.iter().filter(|m| m.voter).map(|m| m.node).collect();
@@ -30,19 +30,22 @@ pub(crate) async fn get(
             table
                 .placement(shard)
                 .filter(|placed| has_majority(&placed.replicas))?;
-            Some(
-                &table
-                    .node(preferred_leader_among(&table, shard, would_be_up)?)?
-                    .name,
-            )
+            let leader = preferred_leader_among(&table, shard, would_be_up)?;
+            Some(table.node(leader)?.name.clone())
         });
     let (exclusive, non_durable) = table.count_node_local_queues(toggled);
-    Ok(Json(json!({
-        "node": name,
-        "event": if is_up(toggled) { "loss" } else { "return" },
-        "leaders": leaders.collect::<Vec<_>>(),
-        "cluster_has_majority": has_majority(&voters),
-        "queues_lost": if is_up(toggled) { exclusive + non_durable } else { 0 },
-        "connections_lost": reports.get(toggled).map_or(0, |process| process.connections),
-    })))
+    let (event, queues_lost) = match is_up(toggled) {
+        true => (NodeEvent::Loss, exclusive + non_durable),
+        false => (NodeEvent::Return, 0),
+    };
+    Ok(Json(WhatIf {
+        node: name,
+        event,
+        leaders: leaders.collect(),
+        cluster_has_majority: has_majority(&voters),
+        queues_lost,
+        connections_lost: reports
+            .get(toggled)
+            .map_or(0, |process| process.connections),
+    }))
 }

@@ -9,9 +9,9 @@ use crate::server::extract::{NodeState, QueryParams};
 use axum::Json;
 use axum::extract::State;
 use parking_lot::Mutex;
-use serde_json::{Value, json};
 use std::collections::VecDeque;
 use std::io;
+use warren_api_types::cluster::{Log, LogLine};
 
 /// Maximum number of buffered lines.
 const LINES_MAX: usize = 5_000;
@@ -98,12 +98,11 @@ fn parse_number_param<T: std::str::FromStr>(
 }
 
 /// `GET /api/log?since=NUMBER&limit=LINES`: returns lines starting at `since`, or the most recent
-/// ones. In the response, `next` is the `since` value for the following request, and `lost` counts
-/// requested lines that were already evicted.
+/// ones.
 pub(crate) async fn tail(
     State(node): NodeState,
     parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<Log>, Error> {
     let since: Option<u64> = parse_number_param(&parameters, "since")?;
     let limit = parse_number_param(&parameters, "limit")?
         .unwrap_or(100)
@@ -114,14 +113,17 @@ pub(crate) async fn tail(
         || since.unwrap_or(lines.next).min(lines.next),
         |(number, _)| number + 1,
     );
-    let rows: Vec<Value> = found
-        .iter()
-        .map(|(number, text)| json!({"number": number, "text": text}))
-        .collect();
+    let line = |(number, text): (u64, &str)| LogLine {
+        number,
+        text: text.to_owned(),
+    };
     let lost = since.map_or(0, |since| lines.first().saturating_sub(since.max(1)));
-    Ok(Json(
-        json!({"node": node.name(), "lines": rows, "next": next, "lost": lost}),
-    ))
+    Ok(Json(Log {
+        node: node.name().to_owned(),
+        lines: found.into_iter().map(line).collect(),
+        next,
+        lost,
+    }))
 }
 
 #[cfg(test)]

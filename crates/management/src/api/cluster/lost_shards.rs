@@ -8,7 +8,7 @@ use crate::server::extract::{NodeState, PathParams};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use serde_json::{Value, json};
+use warren_api_types::ring::ShardRecovery;
 use warren_model::NodeId;
 use warren_node::{LostShardError, Node, RecoveryPlan};
 
@@ -29,19 +29,19 @@ impl From<LostShardError> for Error {
 pub(crate) async fn plan_recovery(
     State(node): NodeState,
     PathParams(shard): PathParams<String>,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<ShardRecovery>, Error> {
     let plan = node.plan_shard_recovery(find_shard(&node, &shard)?).await?;
-    Ok(plan_json(&node, &plan))
+    Ok(describe(&node, &plan))
 }
 
 /// Restarts a lost shard from its most up-to-date replica. Responds once that is recorded.
 pub(crate) async fn recover(
     State(node): NodeState,
     PathParams(shard): PathParams<String>,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<ShardRecovery>, Error> {
     let (actor, shard) = (access::current_actor(), find_shard(&node, &shard)?);
     let plan = node.recover_shard(&actor, shard).await?;
-    Ok(plan_json(&node, &plan))
+    Ok(describe(&node, &plan))
 }
 
 /// Replaces a lost shard by a new one, and deletes its queues.
@@ -54,16 +54,16 @@ pub(crate) async fn retire(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn plan_json(node: &Node, plan: &RecoveryPlan) -> Json<Value> {
+fn describe(node: &Node, plan: &RecoveryPlan) -> Json<ShardRecovery> {
     let table = node.metadata().table().read();
     let name = |id: &NodeId| table.name_or_id(*id);
-    Json(json!({
-        "shard": plan.shard.0,
-        "survivor": name(&plan.survivor),
-        "last_index": plan.log_end.index,
-        "complete": plan.is_complete,
-        "queues": table.queues_in(plan.shard),
-        "lost_voters": plan.lost_voters.iter().map(name).collect::<Vec<_>>(),
-        "superseded": plan.superseded.iter().map(name).collect::<Vec<_>>(),
-    }))
+    Json(ShardRecovery {
+        shard: plan.shard.0,
+        survivor: name(&plan.survivor),
+        last_index: plan.log_end.index,
+        complete: plan.is_complete,
+        queues: table.queues_in(plan.shard),
+        lost_voters: plan.lost_voters.iter().map(name).collect(),
+        superseded: plan.superseded.iter().map(name).collect(),
+    })
 }

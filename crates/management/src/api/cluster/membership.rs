@@ -11,9 +11,9 @@ use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
+use warren_api_types::cluster::{ForgottenNode, Membership, NodeShare, StartedDrain};
 use warren_model::NodeId;
 use warren_node::{MembershipError, Node, ReplicaCounts, takeover_nodes};
 use warren_routing::Table;
@@ -36,61 +36,19 @@ impl From<MembershipError> for Error {
     }
 }
 
-/// The shards and queues assigned to a node, which show the progress of a drain.
-pub(crate) struct NodeShare {
-    /// Number of shards that are assigned a replica on the node.
-    placed: usize,
-    /// Number of shards that the node leads.
-    led: usize,
-    /// Number of replicas that the node reports having, or `None` if it did not report.
-    replicas: Option<u64>,
-    exclusive_queues: usize,
-    memory_queues: usize,
-}
-
-impl NodeShare {
-    fn for_node(node: &Node, table: &Table, id: NodeId, replicas: Option<u64>) -> Self {
-        let ownership = node.queue_leaders(table);
-        let led = ownership
-            .shard_leaders()
-            .filter(|leader| *leader == Some(id));
-        let (exclusive_queues, memory_queues) = table.count_node_local_queues(id);
-        Self {
-            placed: table.placed_on(id).count(),
-            led: led.count(),
-            replicas,
-            exclusive_queues,
-            memory_queues,
-        }
-    }
-
-    /// Returns the JSON fields that describe this share in a member's entry.
-    fn to_json(&self, draining: bool, drained: bool) -> Value {
-        json!({
-            "draining": draining,
-            "drained": drained,
-            "shards_placed": self.placed,
-            "shards_led": self.led,
-            "shards_held": self.replicas,
-            "queues_in_memory": self.memory_queues,
-            "exclusive_queues": self.exclusive_queues,
-        })
-    }
-}
-
-/// Adds a node's share to its JSON entry. `replicas` is the replica count that the node reported.
-pub(crate) fn add_share_fields(
-    entry: &mut Value,
-    node: &Node,
-    table: &Table,
-    id: NodeId,
-    replicas: Option<u64>,
-) {
-    let drained = node.admin().has_drained(table, id, replicas);
-    let share = NodeShare::for_node(node, table, id, replicas);
-    let share = share.to_json(table.is_draining(id), drained);
-    if let (Some(entry), Value::Object(fields)) = (entry.as_object_mut(), share) {
-        entry.extend(fields);
+/// Returns the shards and queues on a node. `replicas` is the replica count that the node reported.
+pub(super) fn share_of(node: &Node, table: &Table, id: NodeId, replicas: Option<u64>) -> NodeShare {
+    let directory = node.queue_leaders(table);
+    let led = (directory.shard_leaders()).filter(|leader| *leader == Some(id));
+    let (exclusive_queues, queues_in_memory) = table.count_node_local_queues(id);
+    NodeShare {
+        draining: table.is_draining(id),
+        drained: node.admin().has_drained(table, id, replicas),
+        shards_placed: table.placed_on(id).count(),
+        shards_led: led.count(),
+        shards_held: replicas,
+        queues_in_memory,
+        exclusive_queues,
     }
 }
 
@@ -105,7 +63,7 @@ pub(crate) async fn drain(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
     parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<StartedDrain>, Error> {
     drain_node(&node, &name, parameters.is_true("force")).await
 }
 
@@ -113,7 +71,7 @@ pub(crate) async fn drain(
 pub(crate) async fn revive(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<Membership>, Error> {
     node.admin().revive_node(&current_actor(), &name).await?;
     describe_member(&node, &name).map(Json)
 }
@@ -167,36 +125,37 @@ pub(crate) async fn wait_for_failure_detection_of(
     node.admin().wait_for_failure_detection(filter).await
 }
 
-async fn drain_node(node: &Node, name: &str, force: bool) -> Result<Json<Value>, Error> {
+async fn drain_node(node: &Node, name: &str, force: bool) -> Result<Json<StartedDrain>, Error> {
     let actor = current_actor();
     let replica_counts = node.admin().drain_node(&actor, name, force).await?;
-    let mut response = describe_member(node, name)?;
+    let member = describe_member(node, name)?;
     let table = node.metadata().table().read();
-    let id = find_node(&table, name)?.id;
-    response["takes_over"] = json!(takeover_nodes(&table, id));
-    response["copies"] = json!(replica_counts.after);
-    response["copies_before"] = json!(replica_counts.before);
-    response["copies_at_most"] = json!(replica_counts.at_most);
-    response["kept"] = json!("durable queues and their messages, which move to the other nodes");
-    response["lost_when_it_stops"] = json!(describe_lost_queues(&NodeShare::for_node(
-        node, &table, id, None
-    )));
-    Ok(Json(response))
+    Ok(Json(StartedDrain {
+        takes_over: takeover_nodes(&table, find_node(&table, name)?.id),
+        copies: replica_counts.after,
+        copies_before: replica_counts.before,
+        copies_at_most: replica_counts.at_most,
+        kept: "durable queues and their messages, which move to the other nodes".to_owned(),
+        lost_when_it_stops: describe_lost_queues(&member.share),
+        member,
+    }))
 }
 
-fn describe_member(node: &Node, name: &str) -> Result<Value, Error> {
+fn describe_member(node: &Node, name: &str) -> Result<Membership, Error> {
     let table = node.metadata().table().read();
     let id = find_node(&table, name)?.id;
-    let mut response = json!({"name": name, "node": id.to_string()});
-    add_share_fields(&mut response, node, &table, id, None);
-    Ok(response)
+    Ok(Membership {
+        name: name.to_owned(),
+        node: id.to_string(),
+        share: share_of(node, &table, id, None),
+    })
 }
 
 /// Describes the queues that are lost when the node stops.
 fn describe_lost_queues(share: &NodeShare) -> String {
     format!(
         "{} non-durable and {} exclusive queues and their messages, which are held in its memory; new non-durable queues are placed on other nodes, and exclusive queues on their connection's node",
-        share.memory_queues, share.exclusive_queues
+        share.queues_in_memory, share.exclusive_queues
     )
 }
 
@@ -205,13 +164,13 @@ pub(crate) async fn forget(
     State(node): NodeState,
     PathParams(name): PathParams<String>,
     parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<ForgottenNode>, Error> {
     let (actor, force) = (current_actor(), parameters.is_true("force"));
     let forgotten = node.admin().forget_node(&actor, &name, force).await?;
-    Ok(Json(json!({
-        "name": name,
-        "node": forgotten.node.to_string(),
-        "forgotten": true,
-        "shards_without_majority": forgotten.shards_without_quorum,
-    })))
+    Ok(Json(ForgottenNode {
+        name,
+        node: forgotten.node.to_string(),
+        forgotten: true,
+        shards_without_majority: forgotten.shards_without_quorum,
+    }))
 }

@@ -90,7 +90,7 @@ pub(crate) async fn overview(
         let (listeners, contexts) = addresses(&table, &reports);
         overview["message_stats"] = stats::channel_stats_json(&stats);
         overview["failed_link_count"] = failed_links.len().into();
-        overview["failed_links"] = failures::list(&failed_links);
+        overview["failed_links"] = json!(failures::list(&failed_links));
         overview["listeners"] = listeners.into();
         overview["contexts"] = contexts.into();
     }

@@ -13,9 +13,9 @@ use crate::server::extract::{JsonBody, NodeState, PathParams};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
-use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_api_types::ring::{QuorumStatus, Replica, Replicas};
 use warren_model::command::QueueLocation;
 use warren_model::{Command, CommandOutcome, NodeId, ShardId};
 use warren_node::{Node, ShardHealth};
@@ -42,7 +42,7 @@ fn shard_of(table: &Table, vhost: &str, name: &str) -> Result<ShardId, Error> {
 pub(crate) async fn status(
     State(node): NodeState,
     PathParams((vhost, name)): PathParams<(String, String)>,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<QuorumStatus>, Error> {
     let shard = shard_of(&node.metadata().table().read(), &vhost, &name)?;
     let placement = node.placement();
     let (lags, health) = tokio::join!(
@@ -50,29 +50,27 @@ pub(crate) async fn status(
         placement.survey_shard(shard)
     );
     let table = node.metadata().table().read();
-    let mut response =
-        json!({"vhost": vhost, "name": name, "shard": shard.0, "asked": node.name()});
-    response["lags"] = json!(lags.unwrap_or_default());
-    if let (Some(response), Value::Object(fields)) = (
-        response.as_object_mut(),
-        shard_status_json(&node, &table, shard, health.as_ref()),
-    ) {
-        response.extend(fields);
-    }
-    Ok(Json(response))
+    Ok(Json(QuorumStatus {
+        vhost,
+        name,
+        shard: shard.0,
+        asked: node.name().to_owned(),
+        lags: lags.unwrap_or_default(),
+        replicas: replicas_of(&node, &table, shard, health.as_ref()),
+    }))
 }
 
-fn shard_status_json(
+fn replicas_of(
     node: &Node,
     table: &Table,
     shard: ShardId,
     health: Option<&ShardHealth>,
-) -> Value {
+) -> Replicas {
     let ownership = node.queue_leaders(table);
     let number = usize::from(shard.0);
     let leader = health.and_then(|health| health.leader);
     let preferred = ownership.preferred().nth(number).flatten();
-    let name_of = |id: NodeId| table.node(id).map(|member| member.name.as_str());
+    let name_of = |id: NodeId| table.node(id).map(|member| member.name.clone());
     let local_status = node.shard_status(shard);
     let matched = |id: NodeId| {
         let replicas = local_status.iter().flat_map(|status| &status.replicas);
@@ -87,22 +85,22 @@ fn shard_status_json(
             Some(state) if state.has_responded() => state.name(),
             Some(_) | None => "down",
         };
-        json!({
-            "node": name_of(*id),
-            "state": state,
-            "draining": table.is_draining(*id),
-            "last_index": matched(*id),
-        })
+        Replica {
+            node: name_of(*id),
+            state: state.to_owned(),
+            draining: table.is_draining(*id),
+            last_index: matched(*id),
+        }
     });
-    json!({
-        "leader": leader.and_then(name_of),
-        "preferred_leader": preferred.and_then(name_of),
-        "pinned_to": table.pinned_leader(shard).map(|node| &node.name),
-        "replicas": replicas.collect::<Vec<_>>(),
-        "term": local_status.as_ref().map(|local_status| local_status.term),
-        "commit_index": local_status.as_ref().and_then(|local_status| local_status.committed),
-        "changing": local_status.as_ref().map(|local_status| local_status.changing),
-    })
+    Replicas {
+        leader: leader.and_then(name_of),
+        preferred_leader: preferred.and_then(name_of),
+        pinned_to: table.pinned_leader(shard).map(|node| node.name.clone()),
+        replicas: replicas.collect(),
+        term: local_status.as_ref().map(|status| status.term),
+        commit_index: local_status.as_ref().and_then(|status| status.committed),
+        changing: local_status.as_ref().map(|status| status.changing),
+    }
 }
 
 /// Transfers leadership of a queue's shard to one of its replicas. Responds once that replica
@@ -111,7 +109,7 @@ pub(crate) async fn transfer_leader(
     State(node): NodeState,
     PathParams((vhost, name)): PathParams<(String, String)>,
     body: JsonBody,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<Replicas>, Error> {
     let deadline = Instant::now() + TRANSFER_TIMEOUT;
     let to = body.required_str("node")?;
     // A node that has just failed is still listed as up, and must not be chosen as leader.
@@ -160,12 +158,7 @@ pub(crate) async fn transfer_leader(
         .map_err(|cause| Error::unavailable(format!("node '{to}' {cause}")))?;
     let health = node.placement().survey_shard(shard).await;
     let table = node.metadata().table().read();
-    Ok(Json(shard_status_json(
-        &node,
-        &table,
-        shard,
-        health.as_ref(),
-    )))
+    Ok(Json(replicas_of(&node, &table, shard, health.as_ref())))
 }
 
 /// Waits until a shard has replicas. A new shard accepts queues a moment before that.
@@ -182,14 +175,28 @@ async fn wait_for_placement(node: &Node, shard: ShardId, deadline: Instant) -> R
     Ok(())
 }
 
-/// Waits until node `to` leads the shard. The error describes the outcome and is meant to follow
-/// the node's name.
+/// Why a node has not become a shard's leader. The text follows the node's name.
+#[derive(Debug, thiserror::Error)]
+enum TransferError {
+    #[error("went down before it became the queue leader")]
+    Down,
+    #[error(
+        "is no longer the preferred leader of the queue: a later change superseded this transfer"
+    )]
+    Superseded,
+    #[error(
+        "is not the queue leader yet; it takes over once it has caught up, so check the queue's status"
+    )]
+    TimedOut,
+}
+
+/// Waits until node `to` leads the shard.
 async fn wait_for_leadership(
     node: &Node,
     shard: ShardId,
     to: NodeId,
     deadline: Instant,
-) -> Result<(), &'static str> {
+) -> Result<(), TransferError> {
     loop {
         {
             let table = node.metadata().table().read();
@@ -199,18 +206,14 @@ async fn wait_for_leadership(
                 return Ok(());
             }
             if !table.node(to).is_some_and(|member| member.up) {
-                return Err("went down before it became the queue leader");
+                return Err(TransferError::Down);
             }
             if ownership.preferred().nth(number) != Some(Some(to)) {
-                return Err(
-                    "is no longer the preferred leader of the queue: a later change superseded this transfer",
-                );
+                return Err(TransferError::Superseded);
             }
         }
         if Instant::now() >= deadline {
-            return Err(
-                "is not the queue leader yet; it takes over once it has caught up, so check the queue's status",
-            );
+            return Err(TransferError::TimedOut);
         }
         tokio::time::sleep(membership::POLL_INTERVAL).await;
     }

@@ -6,67 +6,71 @@ use crate::api::cluster::replicas;
 use crate::server::extract::{NodeState, QueryParams};
 use axum::Json;
 use axum::extract::State;
-use serde_json::{Value, json};
+use warren_api_types::ring::{
+    self, Move, MoveKind, Placement, Plan, Ring, RingMember, ShardMember,
+};
 use warren_model::{NodeId, ShardId};
 use warren_node::{LeaderDirectory, ShardHealth, ShardState};
 use warren_routing::Table;
 
 /// Returns the ring's members and each shard's state, replicas and leader. Each shard's number of
 /// queues is added on request.
-pub(crate) async fn ring(State(node): NodeState, parameters: QueryParams) -> Json<Value> {
+pub(crate) async fn ring(State(node): NodeState, parameters: QueryParams) -> Json<Ring> {
     let cluster = Availability::observe(&node).await;
-    let name = |id: NodeId| cluster.name(id);
     let table = node.metadata().table().read();
     let directory = node.queue_leaders(&table);
     let preferred = preferred_leaders(&cluster, &directory);
-    let shards = cluster
-        .shards
-        .iter()
-        .zip(&preferred)
-        .map(|(shard, preferred)| {
-            let mut row = shard_json(&cluster, &table, shard, *preferred);
-            if parameters.is_true("queues") {
-                row["queues"] = json!(table.queues_in(shard.id));
-            }
-            row
-        });
-    let leaders = cluster.shards.iter().map(|s| s.leader.and_then(name));
+    let with_queues = parameters.is_true("queues");
+    let shards = cluster.shards.iter().zip(&preferred);
+    let placements: Vec<Placement> = shards
+        .map(|(shard, preferred)| placement(&cluster, &table, shard, *preferred, with_queues))
+        .collect();
     let members = table.nodes().map(|member| {
         let profile = table.node_profile(member.id).cloned().unwrap_or_default();
-        json!({
-            "node": member.id.to_string(),
-            "name": member.name,
-            "address": member.address,
-            "up": cluster.is_up(member.id),
-            "incarnation": member.incarnation.0,
-            "zone": profile.zone,
-            "weight": profile.weight,
-            "shards_owned": cluster.shards_led(member.id),
-            "shards_placed": table.placed_on(member.id).count(),
-        })
+        RingMember {
+            node: member.id.to_string(),
+            name: member.name.clone(),
+            address: member.address.clone(),
+            up: cluster.is_up(member.id),
+            incarnation: member.incarnation.0,
+            zone: profile.zone,
+            weight: Some(profile.weight),
+            shards_owned: cluster.shards_led(member.id),
+            shards_placed: Some(table.placed_on(member.id).count()),
+        }
     });
     let overrides = replicas::leadership_overrides(&table)
         .filter(|(.., to)| cluster.is_up(*to))
-        .map(|(shard, from, to)| move_json(&cluster, shard, "leadership", Some(from), Some(to)));
-    Json(json!({
-        "epoch": directory.epoch(),
-        "shards": cluster.shards.len(),
-        "default_replicas": table.default_replicas(),
-        "shards_per_node": table.ring_settings().map_or(0, |settings| settings.shards_per_node),
-        "members": members.collect::<Vec<_>>(),
-        "owners": leaders.collect::<Vec<_>>(),
-        "placements": shards.collect::<Vec<_>>(),
-        "moves": pending_moves(&cluster, &preferred),
-        "given": overrides.collect::<Vec<_>>(),
-    }))
+        .map(|(shard, from, to)| {
+            named_move(&cluster, shard, MoveKind::Leadership, Some(from), Some(to))
+        });
+    Json(Ring {
+        epoch: directory.epoch(),
+        shards: cluster.shards.len(),
+        default_replicas: Some(table.default_replicas()),
+        shards_per_node: table
+            .ring_settings()
+            .map_or(0, |settings| settings.shards_per_node),
+        members: members.collect(),
+        owners: placements
+            .iter()
+            .map(|shard| shard.leader.clone())
+            .collect(),
+        placements,
+        moves: pending_moves(&cluster, &preferred),
+        given: overrides.collect(),
+    })
 }
 
 /// Returns the pending replica and leadership moves.
-pub(crate) async fn plan(State(node): NodeState) -> Json<Value> {
+pub(crate) async fn plan(State(node): NodeState) -> Json<Plan> {
     let cluster = Availability::observe(&node).await;
     let directory = node.queue_leaders(&node.metadata().table().read());
     let moves = pending_moves(&cluster, &preferred_leaders(&cluster, &directory));
-    Json(json!({"epoch": directory.epoch(), "moves": moves}))
+    Json(Plan {
+        epoch: directory.epoch(),
+        moves,
+    })
 }
 
 /// Returns the node that should lead each of the cluster's shards, if it is up.
@@ -79,32 +83,38 @@ fn preferred_leaders(cluster: &Availability, directory: &LeaderDirectory) -> Vec
         .collect()
 }
 
-fn shard_json(
+fn placement(
     cluster: &Availability,
     table: &Table,
     shard: &ShardHealth,
     preferred: Option<NodeId>,
-) -> Value {
-    let name = |id: NodeId| cluster.name(id);
+    with_queues: bool,
+) -> Placement {
+    let name = |id: NodeId| cluster.name(id).map(str::to_owned);
     let placed: Vec<_> = shard.placed.iter().map(|id| name(*id)).collect();
-    let members = shard.replicas.iter().map(|replica| {
-        json!({
-            "node": cluster.name_or_id(replica.node),
-            "voter": replica.is_voter,
-            "state": replica.state.name(),
-        })
+    let members = shard.replicas.iter().map(|replica| ShardMember {
+        node: cluster.name_or_id(replica.node),
+        voter: replica.is_voter,
+        state: replica.state.name().to_owned(),
     });
-    json!({
-        "shard": shard.id.0,
-        "state": shard.state.name(),
-        "lost": shard.loss.is_ok(),
-        "leader": shard.leader.and_then(name),
-        "preferred_leader": preferred.and_then(name),
-        "replicas": (!placed.is_empty()).then_some(placed),
-        "members": members.collect::<Vec<_>>(),
-        "pinned_to": table.pinned_leader(shard.id).map(|node| &node.name),
-        "lag": lag(cluster, shard),
-    })
+    Placement {
+        shard: shard.id.0,
+        state: Some(match shard.state {
+            ShardState::Running => ring::ShardState::Running,
+            ShardState::Degraded => ring::ShardState::Degraded,
+            ShardState::Unreachable => ring::ShardState::Unreachable,
+            ShardState::NoLeader => ring::ShardState::NoLeader,
+            ShardState::NoQuorum => ring::ShardState::NoQuorum,
+        }),
+        lost: shard.loss.is_ok(),
+        leader: shard.leader.and_then(name),
+        preferred_leader: preferred.and_then(name),
+        replicas: (!placed.is_empty()).then_some(placed),
+        members: Some(members.collect()),
+        pinned_to: table.pinned_leader(shard.id).map(|node| node.name.clone()),
+        lag: lag(cluster, shard),
+        queues: with_queues.then(|| table.queues_in(shard.id)),
+    }
 }
 
 /// Returns the number of log entries that the slowest running replica lacks, or `None` if no leader
@@ -119,7 +129,7 @@ fn lag(cluster: &Availability, shard: &ShardHealth) -> Option<u64> {
 /// Lists the replica moves in progress, as reported by the shard leaders, and the leaderships that
 /// will move to their preferred node once it has caught up. Nothing moves to a node that is down,
 /// and no leadership moves in a shard without a quorum.
-fn pending_moves(cluster: &Availability, preferred: &[Option<NodeId>]) -> Vec<Value> {
+fn pending_moves(cluster: &Availability, preferred: &[Option<NodeId>]) -> Vec<Move> {
     let reports = cluster.reports.responses.iter();
     let replicas = reports.flat_map(|(_, report)| &report.replica_moves);
     let replicas = replicas.filter_map(|replica| {
@@ -130,23 +140,28 @@ fn pending_moves(cluster: &Availability, preferred: &[Option<NodeId>]) -> Vec<Va
             false => (Some(node), None),
         };
         let shard = ShardId(replica.shard);
-        Some(move_json(cluster, shard, "replica", from, to))
+        Some(named_move(cluster, shard, MoveKind::Replica, from, to))
     });
     let shards = cluster.shards.iter().zip(preferred);
     let leaderships = shards
         .filter(|(shard, _)| !matches!(shard.state, ShardState::NoQuorum | ShardState::Unreachable))
         .filter(|(shard, preferred)| preferred.is_some() && shard.leader != **preferred)
-        .map(|(shard, to)| move_json(cluster, shard.id, "leadership", shard.leader, *to));
+        .map(|(shard, to)| named_move(cluster, shard.id, MoveKind::Leadership, shard.leader, *to));
     replicas.chain(leaderships).collect()
 }
 
-fn move_json(
+fn named_move(
     cluster: &Availability,
     shard: ShardId,
-    kind: &str,
+    what: MoveKind,
     from: Option<NodeId>,
     to: Option<NodeId>,
-) -> Value {
+) -> Move {
     let name = |id: NodeId| cluster.name_or_id(id);
-    json!({"shard": shard.0, "what": kind, "from": from.map(name), "to": to.map(name)})
+    Move {
+        shard: shard.0,
+        what,
+        from: from.map(name),
+        to: to.map(name),
+    }
 }

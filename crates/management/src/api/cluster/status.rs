@@ -4,19 +4,15 @@ use crate::api::cluster::availability::Availability;
 use crate::api::cluster::membership;
 use crate::api::doctor;
 use crate::api::health::quorum;
-use crate::error::Error;
 use crate::server::extract::{NodeState, QueryParams};
 use axum::Json;
 use axum::extract::State;
-use serde_json::{Value, json};
 use std::net::SocketAddr;
-use warren_node::NodeInfo;
+use warren_api_types::cluster::{Cluster, ClusterMember, MemberHealth};
+use warren_node::{Node, NodeInfo};
 
 /// Returns this node's view of the metadata group, with a verdict on the cluster's availability.
-pub(crate) async fn cluster(
-    State(node): NodeState,
-    parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
+pub(crate) async fn cluster(State(node): NodeState, parameters: QueryParams) -> Json<Cluster> {
     let with_health = parameters.is_true("health");
     let cluster = match with_health {
         true => Availability::observe_after_elections(&node).await,
@@ -29,65 +25,69 @@ pub(crate) async fn cluster(
     let members = status.members.iter().map(|member| {
         let record = table.node(member.node);
         let process = cluster.reports.get(member.node);
-        let mut entry = json!({
-            "name": member.name,
-            "node": member.node.to_string(),
-            "address": record.map(|record| &record.address),
-            "amqp": record.map(|record| reachable_address(&record.amqp, &record.address)),
-            "http": record.map(|record| reachable_address(&record.http, &record.address)),
-            "up": process.is_some(),
-            "serves_clients": process.is_some_and(|process| process.is_serving),
-            "absent": table.is_absent(member.node),
-            "linked": member.linked,
-            "voter": member.voter,
-            "level": member.max_level.map(|level| level.0),
-            "incarnation": record.map(|record| record.incarnation.0),
-            "last_seen_ms": member.last_seen.map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
+        let health = process.zip(critical.as_ref()).map(|(process, critical)| {
+            let responder = (member.node == node.id()).then_some(&*node);
+            member_health(process, critical.contains(&member.node), responder)
         });
-        if let Some((process, critical)) = process.zip(critical.as_ref()) {
-            entry["health"] = member_health_json(process, critical.contains(&member.node));
-            if member.node == node.id() && !process.is_serving && process.storage_failure.is_none() {
-                entry["health"]["problem"] = json!(node.not_serving_reason());
-            }
-        }
         let replicas = process.and_then(|process| process.replicas);
-        membership::add_share_fields(&mut entry, &node, &table, member.node, replicas);
-        entry["shards_led"] = json!(cluster.shards_led(member.node));
-        entry
+        let mut share = membership::share_of(&node, &table, member.node, replicas);
+        share.shards_led = cluster.shards_led(member.node);
+        ClusterMember {
+            name: member.name.clone(),
+            node: member.node.to_string(),
+            address: record.map(|record| record.address.clone()),
+            amqp: record.map(|record| reachable_address(&record.amqp, &record.address)),
+            http: record.map(|record| reachable_address(&record.http, &record.address)),
+            up: process.is_some(),
+            serves_clients: Some(process.is_some_and(|process| process.is_serving)),
+            absent: table.is_absent(member.node),
+            linked: member.linked,
+            voter: member.voter,
+            level: member.max_level.map(|level| level.0),
+            incarnation: record.map(|record| record.incarnation.0),
+            last_seen_ms: member
+                .last_seen
+                .map(|ago| u64::try_from(ago.as_millis()).unwrap_or(u64::MAX)),
+            health,
+            share,
+        }
     });
     let leader = cluster
         .leader
         .and_then(|leader| status.members.iter().find(|member| member.node == leader));
-    Ok(Json(json!({
-        "cluster": status.cluster.map(|cluster| format!("{cluster:032x}")),
-        "node": status.name,
-        "verdict": verdict,
-        "leader": leader.map(|leader| &leader.name),
-        "term": status.term,
-        "applied_index": status.applied_index,
-        "committed_index": status.committed_index,
-        "level": status.level.0,
-        "lease_held": status.has_lease,
-        "authorities": node.peer_tls().authorities(),
-        "members": members.collect::<Vec<_>>(),
-    })))
+    Json(Cluster {
+        cluster: status.cluster.map(|cluster| format!("{cluster:032x}")),
+        node: status.name.clone(),
+        verdict: Some(verdict),
+        leader: leader.map(|leader| leader.name.clone()),
+        term: status.term,
+        applied_index: status.applied_index,
+        committed_index: status.committed_index,
+        level: status.level.0,
+        lease_held: status.has_lease,
+        authorities: Some(node.peer_tls().authorities().to_vec()),
+        members: members.collect(),
+    })
 }
 
-/// Formats a member's self-reported health, for clients that can reach only this node.
-fn member_health_json(process: &NodeInfo, is_critical: bool) -> Value {
+/// Returns a member's self-reported health, for clients that can reach only this node. `responder`
+/// is set if the member is this node, which also knows why it does not serve clients.
+fn member_health(process: &NodeInfo, is_critical: bool, responder: Option<&Node>) -> MemberHealth {
     let alarms = [(process.alarm, "memory"), (process.low_on_disk, "disk")];
-    let alarms = alarms
-        .iter()
-        .filter(|(low, _)| *low)
-        .map(|(_, resource)| resource);
+    let alarms = alarms.into_iter().filter(|(low, _)| *low);
     let problem = (process.storage_failure.as_ref()).or(process.replica_failure.as_ref());
-    json!({
-        "serves": process.is_serving && problem.is_none(),
-        "problem": problem,
-        "alarms": alarms.collect::<Vec<_>>(),
-        "linked": process.links.iter().map(|link| &link.peer).collect::<Vec<_>>(),
-        "quorum_critical": is_critical,
-    })
+    MemberHealth {
+        serves: process.is_serving && problem.is_none(),
+        problem: match responder {
+            Some(node) if !process.is_serving && process.storage_failure.is_none() => {
+                node.not_serving_reason().into()
+            }
+            Some(_) | None => problem.cloned(),
+        },
+        alarms: alarms.map(|(_, resource)| resource.to_owned()).collect(),
+        linked: process.links.iter().map(|link| link.peer.clone()).collect(),
+        quorum_critical: is_critical,
+    }
 }
 
 /// Returns the address at which other hosts can reach a member's listener. A wildcard address is

@@ -7,6 +7,7 @@ use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
+use warren_api_types::cluster::{Coverage, UnavailableShards};
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, ShardId};
 use warren_node::{MessageStats, Node, QueueCounts, add_stats};
@@ -105,13 +106,18 @@ impl QueueTotals {
     /// Adds the fields that describe what the totals lack.
     pub(crate) fn add_coverage(&self, response: &mut Value, table: &Table) {
         let unresponsive = self.unresponsive.iter().filter_map(|id| table.node(*id));
-        response["silent_nodes"] = unresponsive.map(|member| json!(member.name)).collect();
-        response["partial"] = json!(!self.unresponsive.is_empty() || self.leaderless_shards > 0);
-        response["unavailable"] = json!({
-            "shards": self.leaderless_shards,
-            "messages": self.stored_messages,
-            "uncounted_shards": self.uncounted_shards,
-        });
+        let coverage = Coverage {
+            silent_nodes: unresponsive.map(|member| member.name.clone()).collect(),
+            partial: !self.unresponsive.is_empty() || self.leaderless_shards > 0,
+            unavailable: UnavailableShards {
+                shards: self.leaderless_shards,
+                messages: self.stored_messages,
+                uncounted_shards: self.uncounted_shards,
+            },
+        };
+        if let (Value::Object(response), Value::Object(fields)) = (response, json!(coverage)) {
+            response.extend(fields);
+        }
     }
 }
 

@@ -5,27 +5,12 @@ use super::parse::Definitions;
 use crate::api::topology::effects::without_effect;
 use crate::api::topology::vhosts;
 use crate::limits::CHUNK_SIZE;
-use serde_json::{Map, Value, json};
 use std::collections::{BTreeMap, BTreeSet};
+use warren_api_types::definitions::{ChangedUser, ImportReport, ObjectCounts, WithoutEffect};
 use warren_model::Definition;
 use warren_model::command::User;
 use warren_node::Node;
 use warren_routing::ImportEffect;
-
-/// The kinds of objects, in report order.
-const KINDS: [&str; 11] = [
-    "vhosts",
-    "users",
-    "permissions",
-    "topic_permissions",
-    "exchanges",
-    "queues",
-    "bindings",
-    "policies",
-    "parameters",
-    "global_parameters",
-    "limits",
-];
 
 fn kind(definition: &Definition) -> &'static str {
     match definition {
@@ -56,12 +41,15 @@ fn only_clears_limit(definition: &Definition) -> bool {
 }
 
 /// Builds the report. Must be called before the import is applied.
-pub(super) async fn build_report(node: &Node, definitions: &Definitions) -> Value {
+pub(super) async fn build_report(node: &Node, definitions: &Definitions) -> ImportReport {
     let mut counts: BTreeMap<&str, [u64; 3]> = BTreeMap::new();
     let mut changed_vhosts = BTreeSet::new();
-    let entry = |object: &str, note: &str| json!({"object": object, "what": note});
+    let entry = |object: &str, note: &str| WithoutEffect {
+        object: object.to_owned(),
+        what: note.to_owned(),
+    };
     let dropped = definitions.dropped.iter();
-    let mut ineffective: Vec<Value> = dropped.map(|(object, note)| entry(object, note)).collect();
+    let mut ineffective: Vec<_> = dropped.map(|(object, note)| entry(object, note)).collect();
     let with_password = definitions.users_with_password();
     let mut users = Vec::new();
     for (number, chunk) in definitions.all.chunks(CHUNK_SIZE).enumerate() {
@@ -79,7 +67,10 @@ pub(super) async fn build_report(node: &Node, definitions: &Definitions) -> Valu
                     effect = if parts.is_empty() {
                         ImportEffect::Unchanged
                     } else {
-                        users.push(json!({"name": user.name, "changes": parts}));
+                        users.push(ChangedUser {
+                            name: user.name.clone(),
+                            changes: parts,
+                        });
                         ImportEffect::Update
                     };
                 }
@@ -104,18 +95,28 @@ pub(super) async fn build_report(node: &Node, definitions: &Definitions) -> Valu
         tokio::task::yield_now().await;
     }
     let counts_by_kind = |column: usize| {
-        let count = |kind: &&str| counts.get(*kind).map_or(0, |counts| counts[column]);
-        let fields = KINDS
-            .iter()
-            .map(|kind| (kind.to_string(), count(kind).into()));
-        fields.collect::<Map<_, _>>()
+        let count = |kind: &str| counts.get(kind).map_or(0, |counts| counts[column]);
+        ObjectCounts {
+            vhosts: count("vhosts"),
+            users: count("users"),
+            permissions: count("permissions"),
+            topic_permissions: count("topic_permissions"),
+            exchanges: count("exchanges"),
+            queues: count("queues"),
+            bindings: count("bindings"),
+            policies: count("policies"),
+            parameters: count("parameters"),
+            global_parameters: count("global_parameters"),
+            limits: count("limits"),
+        }
     };
-    let mut report = counts_by_kind(0);
-    report.insert("creates".into(), counts_by_kind(1).into());
-    report.insert("changes".into(), counts_by_kind(2).into());
-    report.insert("changed_users".into(), users.into());
-    report.insert("without_effect".into(), ineffective.into());
-    report.into()
+    ImportReport {
+        listed: counts_by_kind(0),
+        creates: counts_by_kind(1),
+        changes: counts_by_kind(2),
+        changed_users: users,
+        without_effect: ineffective,
+    }
 }
 
 /// Returns the virtual host whose metadata a definition sets. Such a definition counts as part of
@@ -134,9 +135,13 @@ fn vhost_of_metadata(definition: &Definition) -> Option<&str> {
 
 /// Returns the fields of a user that change. A plaintext password always counts as a change,
 /// because it is not checked against the stored hash.
-fn changed_user_fields(before: &User, after: &User, new_password: bool) -> Vec<&'static str> {
+fn changed_user_fields(before: &User, after: &User, new_password: bool) -> Vec<String> {
     let new_password = new_password || before.password_hash != after.password_hash;
     let password = new_password.then_some("password");
     let tags = (before.tags != after.tags).then_some("tags");
-    password.into_iter().chain(tags).collect()
+    password
+        .into_iter()
+        .chain(tags)
+        .map(str::to_owned)
+        .collect()
 }

@@ -60,6 +60,10 @@ mod tests {
             panic!("expected one finding");
         };
         let expected = "The clock of node2 is 2 hours behind the cluster's time";
-        assert!(only.summary.starts_with(expected), "{}", only.summary);
+        assert!(
+            only.report.summary.starts_with(expected),
+            "{}",
+            only.report.summary
+        );
     }
 }

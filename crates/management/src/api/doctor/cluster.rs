@@ -241,7 +241,7 @@ pub(super) mod tests {
 
     fn summaries(findings: Findings) -> Vec<String> {
         let all = findings.into_sorted().into_iter();
-        all.map(|finding| finding.summary).collect()
+        all.map(|finding| finding.report.summary).collect()
     }
 
     #[test]

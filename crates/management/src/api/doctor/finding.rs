@@ -1,7 +1,9 @@
 //! The checks, their findings, and the bounded collection that the checks report to.
 
 use serde::Serialize;
+use serde_json::json;
 use std::collections::BTreeMap;
+use warren_api_types::doctor::{self, Severity};
 
 /// Maximum number of findings listed for one check. One more finding counts the rest.
 const LISTED_PER_CHECK_MAX: usize = 20;
@@ -53,78 +55,60 @@ pub(super) enum Check {
     DefaultCredentials,
 }
 
-/// How urgent a finding is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Severity {
-    /// A node or a service has failed, or is open to anyone.
-    Error,
-    /// The cluster is serving, but messages are at risk or a failure is approaching.
-    Warning,
-}
-
 /// One problem, its remedy, and the objects that it concerns.
-#[derive(Debug, Serialize)]
+#[derive(Debug)]
 pub(super) struct Finding {
     pub(super) check: Check,
-    pub(super) severity: Severity,
-    pub(super) summary: String,
-    pub(super) remedy: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    vhost: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    queue: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    exchange: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    shovel: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    node: Option<String>,
+    pub(super) report: doctor::Finding,
     /// Ranks the findings of one check, such as by the number of messages affected.
-    #[serde(skip)]
     weight: u64,
 }
 
 impl Finding {
     pub(super) fn error(check: Check, summary: String, remedy: impl Into<String>) -> Self {
-        Self {
-            check,
-            severity: Severity::Error,
+        Self::new(check, Severity::Error, summary, remedy.into())
+    }
+
+    pub(super) fn warning(check: Check, summary: String, remedy: impl Into<String>) -> Self {
+        Self::new(check, Severity::Warning, summary, remedy.into())
+    }
+
+    fn new(check: Check, severity: Severity, summary: String, remedy: String) -> Self {
+        let report = doctor::Finding {
+            check: json!(check).as_str().unwrap_or_default().to_owned(),
+            severity,
             summary,
-            remedy: remedy.into(),
+            remedy,
             vhost: None,
             queue: None,
             exchange: None,
             shovel: None,
             node: None,
+        };
+        Self {
+            check,
+            report,
             weight: 0,
         }
     }
 
-    pub(super) fn warning(check: Check, summary: String, remedy: impl Into<String>) -> Self {
-        Self {
-            severity: Severity::Warning,
-            ..Self::error(check, summary, remedy)
-        }
-    }
-
     pub(super) fn on_node(mut self, name: &str) -> Self {
-        self.node = Some(name.to_owned());
+        self.report.node = Some(name.to_owned());
         self
     }
 
     pub(super) fn on_queue(mut self, vhost: &str, name: &str) -> Self {
-        (self.vhost, self.queue) = (Some(vhost.to_owned()), Some(name.to_owned()));
+        (self.report.vhost, self.report.queue) = (Some(vhost.to_owned()), Some(name.to_owned()));
         self
     }
 
     pub(super) fn on_exchange(mut self, vhost: &str, name: &str) -> Self {
-        (self.vhost, self.exchange) = (Some(vhost.to_owned()), Some(name.to_owned()));
+        (self.report.vhost, self.report.exchange) = (Some(vhost.to_owned()), Some(name.to_owned()));
         self
     }
 
     pub(super) fn on_shovel(mut self, vhost: &str, name: &str) -> Self {
-        (self.vhost, self.shovel) = (Some(vhost.to_owned()), Some(name.to_owned()));
+        (self.report.vhost, self.report.shovel) = (Some(vhost.to_owned()), Some(name.to_owned()));
         self
     }
 
@@ -173,18 +157,15 @@ impl Findings {
     pub(super) fn into_sorted(self) -> Vec<Finding> {
         let mut all = Vec::new();
         for (check, (listed, omitted)) in self.by_check {
-            let severity = listed.last().map(|finding| finding.severity);
+            let severity = listed.last().map(|finding| finding.report.severity);
             all.extend(listed);
             if let Some(severity) = severity.filter(|_| omitted > 0) {
                 let summary = format!("Findings of this kind that are not listed: {omitted}.");
                 let remedy = "Resolve the listed ones, then check again.";
-                all.push(Finding {
-                    severity,
-                    ..Finding::error(check, summary, remedy)
-                });
+                all.push(Finding::new(check, severity, summary, remedy.to_owned()));
             }
         }
-        all.sort_by_key(|finding| finding.severity);
+        all.sort_by_key(|finding| finding.report.severity);
         all
     }
 }
@@ -202,7 +183,7 @@ mod tests {
         }
         findings.add(Finding::error(Check::DefaultCredentials, "e".into(), ""));
         let all = findings.into_sorted();
-        let summaries: Vec<&str> = all.iter().map(|finding| &*finding.summary).collect();
+        let summaries: Vec<&str> = all.iter().map(|finding| &*finding.report.summary).collect();
         assert_eq!(summaries.len(), LISTED_PER_CHECK_MAX + 2);
         assert_eq!(summaries[..3], ["e", "999", "998"]);
         assert!(summaries[summaries.len() - 1].ends_with("not listed: 980."));

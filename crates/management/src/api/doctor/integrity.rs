@@ -98,7 +98,8 @@ mod tests {
         let mut findings = Findings::new(false);
         check(&cluster, &mut findings);
         let all = findings.into_sorted().into_iter();
-        all.map(|found| (found.check, found.summary)).collect()
+        all.map(|found| (found.check, found.report.summary))
+            .collect()
     }
 
     #[test]
@@ -154,7 +155,9 @@ mod tests {
         check(&running(vec![node]), &mut findings);
         let found = findings.into_sorted().into_iter();
         assert_eq!(
-            found.filter(|found| found.remedy.contains(NO_PEER)).count(),
+            found
+                .filter(|found| found.report.remedy.contains(NO_PEER))
+                .count(),
             2
         );
     }

@@ -36,12 +36,12 @@ use crate::server::extract::{NodeState, QueryParams};
 use axum::extract::State;
 use axum::{Extension, Json};
 use credentials::DefaultPasswordCache;
-use finding::{Check, Findings, Severity};
-use serde_json::{Value, json};
+use finding::{Check, Findings};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::sync::Semaphore;
+use warren_api_types::doctor::{Diagnosis, Severity, Verdict};
 use warren_node::{ConnectionDetail, Node};
 
 /// Maximum number of requests that examine the cluster at the same time. Others wait.
@@ -69,7 +69,7 @@ pub(crate) async fn get(
     Extension(doctor): Extension<Arc<Doctor>>,
     Extension(access): Extension<Access>,
     parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<Diagnosis>, Error> {
     let vhosts: BTreeSet<String> = {
         let (table, named) = (node.metadata().table().read(), parameters.get("vhost"));
         if let Some(vhost) = named {
@@ -111,13 +111,14 @@ pub(crate) async fn get(
         || !counts.unresponsive.is_empty()
         || !connections.unresponsive.is_empty()
         || !node.metadata().may_route();
-    let findings = findings.into_sorted();
-    Ok(Json(json!({"findings": findings, "partial": partial})))
+    let sorted = findings.into_sorted().into_iter();
+    let findings = sorted.map(|finding| finding.report).collect();
+    Ok(Json(Diagnosis { findings, partial }))
 }
 
 /// Summarizes what is unavailable, with the errors that explain it. Only for users with the
 /// monitoring tag.
-pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Value {
+pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Verdict {
     let mut findings = Findings::new(true);
     cluster::check(node, cluster, &mut findings);
     partial_failures::check(cluster, &mut findings);
@@ -125,7 +126,7 @@ pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Value {
     repairs::check(cluster, &mut findings);
     resources::check(cluster, SystemTime::now(), &mut findings);
     let mut errors = findings.into_sorted();
-    errors.retain(|finding| finding.severity == Severity::Error);
+    errors.retain(|finding| finding.report.severity == Severity::Error);
     let has = |check| errors.iter().any(|finding| finding.check == check);
     let shards = cluster.shards.len();
     let leaderless = cluster.shards.iter().filter(|shard| shard.leader.is_none());
@@ -151,5 +152,9 @@ pub(crate) fn verdict(node: &Node, cluster: &Availability) -> Value {
         let summary = "All nodes are up, and all queues are available.";
         ("available", summary.to_owned())
     };
-    json!({"state": state, "summary": summary, "findings": errors})
+    Verdict {
+        state: state.to_owned(),
+        summary,
+        findings: errors.into_iter().map(|finding| finding.report).collect(),
+    }
 }

@@ -118,7 +118,7 @@ mod tests {
             &mut findings,
         );
         let all = findings.into_sorted().into_iter();
-        all.map(|finding| finding.summary).collect()
+        all.map(|finding| finding.report.summary).collect()
     }
 
     #[test]

@@ -106,7 +106,7 @@ mod tests {
             let mut findings = Findings::new(is_for_monitor);
             check(&cluster, &mut findings);
             let found = findings.into_sorted().into_iter();
-            let found = found.map(|found| (found.check, found.summary.contains("secret")));
+            let found = found.map(|found| (found.check, found.report.summary.contains("secret")));
             let expected = [Check::MessagesDamaged, Check::MessagesQuarantined];
             assert_eq!(
                 Vec::from_iter(found),

@@ -175,12 +175,17 @@ mod tests {
         let full = |report: &mut NodeInfo| {
             (report.low_on_disk, report.disk_free, report.fd_total) = (true, Some(GIB), 1024);
         };
-        assert!(examine(true, full)[0].summary.contains("1.0 GiB is free"));
+        assert!(
+            examine(true, full)[0]
+                .report
+                .summary
+                .contains("1.0 GiB is free")
+        );
         let [only] = &examine(false, full)[..] else {
             panic!("only the alarm is visible");
         };
         assert_eq!(
-            only.summary,
+            only.report.summary,
             "node1 has a disk alarm. Publishers are blocked on all nodes."
         );
     }

@@ -17,9 +17,11 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
+use warren_api_types::doctor::{Alarm, Alarms, CheckResult};
 use warren_node::{Node, NodeInfo, SocketKind};
 use warren_routing::NodeRecord;
 
@@ -28,27 +30,45 @@ const DAY: u64 = 24 * 60 * 60;
 const ALIVENESS_QUEUE: &str = "aliveness-test";
 
 pub(crate) fn ok() -> Response {
-    Json(json!({"status": "ok"})).into_response()
+    passed(())
+}
+
+/// Builds the response of a passed check. The fields of `details` are added next to `status`.
+fn passed(details: impl Serialize) -> Response {
+    respond(StatusCode::OK, "ok", None, details)
 }
 
 /// Builds the response of a failed check. The fields of `details` are added next to `status` and
 /// `reason`.
-pub(crate) fn failed(reason: &str, details: Value) -> Response {
-    let mut body = Map::new();
-    body.insert("status".into(), json!("failed"));
-    body.insert("reason".into(), json!(reason));
-    if let Value::Object(details) = details {
-        body.extend(details);
-    }
-    (StatusCode::SERVICE_UNAVAILABLE, Json(Value::Object(body))).into_response()
+pub(crate) fn failed(reason: &str, details: impl Serialize) -> Response {
+    respond(
+        StatusCode::SERVICE_UNAVAILABLE,
+        "failed",
+        Some(reason),
+        details,
+    )
 }
 
-fn check_response(passed: bool, reason: &str) -> Response {
-    if passed {
-        ok()
-    } else {
-        failed(reason, Value::Null)
-    }
+fn respond(
+    code: StatusCode,
+    status: &str,
+    reason: Option<&str>,
+    details: impl Serialize,
+) -> Response {
+    let (status, reason) = (status.to_owned(), reason.map(str::to_owned));
+    (
+        code,
+        Json(CheckResult {
+            status,
+            reason,
+            details,
+        }),
+    )
+        .into_response()
+}
+
+fn check_response(has_passed: bool, reason: &str) -> Response {
+    if has_passed { ok() } else { failed(reason, ()) }
 }
 
 /// Reports whether this node is serving clients, for load balancers and readiness checks. Requires
@@ -59,51 +79,53 @@ pub(crate) async fn health(State(node): NodeState, parameters: QueryParams) -> R
     } else {
         node.out_of_service_reason()
     };
-    let Some(reason) = reason else {
-        return Json(json!({"status": "ok"})).into_response();
-    };
-    let body = json!({"status": "unavailable", "reason": reason});
-    (StatusCode::SERVICE_UNAVAILABLE, Json(body)).into_response()
+    reason.map_or_else(ok, |reason| {
+        respond(
+            StatusCode::SERVICE_UNAVAILABLE,
+            "unavailable",
+            Some(&reason),
+            (),
+        )
+    })
 }
 
 /// Fails if any node in the cluster has a resource alarm.
 pub(crate) async fn alarms(State(node): NodeState) -> Response {
     let reports = node.admin().processes(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
-    let mut alarms: Vec<Value> = Vec::new();
+    let mut alarms = Vec::new();
     for (id, process) in &reports.responses {
         let Some(member) = table.node(*id) else {
             continue;
         };
-        alarms.extend(alarms_json(
-            &member.name,
-            process.alarm,
-            process.low_on_disk,
-        ));
+        alarms.extend(alarms_of(&member.name, process.alarm, process.low_on_disk));
     }
     if alarms.is_empty() {
         return ok();
     }
     let reason = "There are alarms in effect in the cluster";
-    failed(reason, json!({"alarms": alarms}))
+    failed(reason, Alarms { alarms })
 }
 
 /// Fails if this node has a resource alarm.
 pub(crate) async fn local_alarms(State(node): NodeState) -> Response {
     let low = node.alarms().low();
-    let alarms = alarms_json(node.name(), low.memory, low.disk);
+    let alarms = alarms_of(node.name(), low.memory, low.disk);
     if alarms.is_empty() {
         return ok();
     }
     let reason = "There are alarms in effect on the node";
-    failed(reason, json!({"alarms": alarms}))
+    failed(reason, Alarms { alarms })
 }
 
-fn alarms_json(node: &str, memory: bool, disk: bool) -> Vec<Value> {
+fn alarms_of(node: &str, memory: bool, disk: bool) -> Vec<Alarm> {
     [(memory, "memory"), (disk, "disk")]
         .into_iter()
         .filter(|(low, _)| *low)
-        .map(|(_, resource)| json!({"node": node, "resource": resource}))
+        .map(|(_, resource)| Alarm {
+            node: node.to_owned(),
+            resource: resource.to_owned(),
+        })
         .collect()
 }
 
@@ -175,7 +197,7 @@ pub(crate) async fn port_listener(
         .map_err(|_| Error::bad_request(format!("Invalid port '{port}'")))?;
     let ports: Vec<u16> = own_listeners(&node).into_iter().map(|(_, p)| p).collect();
     Ok(if ports.contains(&wanted) {
-        Json(json!({"status": "ok", "port": wanted})).into_response()
+        passed(json!({"port": wanted}))
     } else {
         let details = json!({"missing": wanted, "ports": ports});
         failed("No active listener", details)
@@ -191,8 +213,7 @@ pub(crate) async fn protocol_listener(
     let is_missing = |name: &&str| !protocols.contains(&canonical_protocol(name));
     let missing: Vec<&str> = requested.split(',').filter(is_missing).collect();
     if missing.is_empty() {
-        let passed = json!({"status": "ok", "protocol": requested, "protocols": protocols});
-        return Json(passed).into_response();
+        return passed(json!({"protocol": requested, "protocols": protocols}));
     }
     // Older clients pass a single protocol and expect a string rather than an array.
     let missing = if requested.contains(',') {
@@ -269,13 +290,13 @@ pub(crate) async fn health_of_node(
 
 fn node_health_response(process: Option<&NodeInfo>) -> Response {
     match process {
-        None => failed("the node is not responding", Value::Null),
+        None => failed("the node is not responding", ()),
         Some(process) if process.alarm || process.low_on_disk => {
-            failed("resource alarm(s) in effect", Value::Null)
+            failed("resource alarm(s) in effect", ())
         }
         Some(process) => {
             match (process.storage_failure.as_ref()).or(process.replica_failure.as_ref()) {
-                Some(failure) => failed(failure, Value::Null),
+                Some(failure) => failed(failure, ()),
                 None => check_response(process.is_serving, "the node is not serving clients"),
             }
         }
@@ -296,7 +317,7 @@ pub(crate) async fn below_connection_limit(State(node): NodeState) -> Response {
 /// Fails unless this node is serving clients, runs all its replicas and is not drained.
 pub(crate) async fn ready(State(node): NodeState) -> Response {
     node.out_of_service_reason()
-        .map_or_else(ok, |reason| failed(&reason, Value::Null))
+        .map_or_else(ok, |reason| failed(&reason, ()))
 }
 
 /// Fails unless this node belongs to a cluster.

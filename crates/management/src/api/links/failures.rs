@@ -1,13 +1,14 @@
 //! The links that should run and have failed, for the health check, the overview and the doctor.
 
 use super::status::observe;
+use crate::api::health::checks;
 use crate::auth::access::Access;
 use crate::server::extract::NodeState;
-use axum::Json;
 use axum::extract::State;
-use axum::http::StatusCode;
-use serde_json::{Value, json};
+use axum::response::Response;
+use serde_json::json;
 use std::fmt;
+use warren_api_types::links;
 use warren_links::{LinkId, LinkKind, Status};
 use warren_node::Node;
 
@@ -25,19 +26,19 @@ pub(crate) struct FailedLink {
 }
 
 impl FailedLink {
-    fn json(&self) -> Value {
-        let LinkId {
-            vhost, kind, name, ..
-        } = &self.id;
-        let mut row = json!({
-            "vhost": vhost, "type": kind.name(), "name": name, "node": self.node,
-            "failed_end": self.end, "reason": self.reason, "halted": self.status.is_halted,
-        });
-        if *kind != LinkKind::Shovel {
-            row["id"] = json!(format!("{:08x}", self.id.short()));
-            row["upstream"] = json!(self.id.upstream);
+    fn describe(&self) -> links::FailedLink {
+        let is_federation = self.id.kind != LinkKind::Shovel;
+        links::FailedLink {
+            vhost: self.id.vhost.clone(),
+            kind: self.id.kind.name().to_owned(),
+            name: self.id.name.clone(),
+            node: self.node.clone(),
+            failed_end: self.end.to_owned(),
+            reason: self.reason.clone(),
+            halted: self.status.is_halted,
+            id: is_federation.then(|| format!("{:08x}", self.id.short())),
+            upstream: is_federation.then(|| self.id.upstream.clone()),
         }
-        row
     }
 }
 
@@ -87,22 +88,21 @@ pub(crate) async fn find_for(node: &Node, access: &Access) -> Vec<FailedLink> {
 }
 
 /// Lists the first of the failed links.
-pub(crate) fn list(failed: &[FailedLink]) -> Value {
+pub(crate) fn list(failed: &[FailedLink]) -> Vec<links::FailedLink> {
     failed
         .iter()
         .take(LISTED_MAX)
-        .map(FailedLink::json)
+        .map(FailedLink::describe)
         .collect()
 }
 
 /// The health check that fails while a link that should run has failed.
-pub(crate) async fn check(State(node): NodeState) -> (StatusCode, Json<Value>) {
+pub(crate) async fn check(State(node): NodeState) -> Response {
     let failed = find(&node).await;
     let Some(first) = failed.first() else {
-        return (StatusCode::OK, Json(json!({"status": "ok"})));
+        return checks::ok();
     };
     let (count, end, reason) = (failed.len(), first.end, &first.reason);
     let reason = format!("failed links: {count}; the first is {first}: {end}: {reason}");
-    let body = json!({"status": "failed", "reason": reason, "links": list(&failed)});
-    (StatusCode::SERVICE_UNAVAILABLE, Json(body))
+    checks::failed(&reason, json!({"links": list(&failed)}))
 }

@@ -9,11 +9,14 @@ use crate::server::listing::{self, Listing};
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
+use warren_api_types::links::{FederationLink, LinkStatus, Remaining, Shovel, Upstream};
 use warren_links::{
     Definition, DefinitionError, LinkId, LinkKind, Parameter, Phase, Runner, Status, Uri, plan,
 };
+use warren_model::command::ParameterKey;
 use warren_model::link::UPSTREAM;
 use warren_node::Node;
+use warren_routing::Table;
 
 /// Which links a route lists.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -57,98 +60,94 @@ impl Observed {
     }
 
     fn json(&self) -> Value {
-        let Status {
-            since,
-            forwarded,
-            pending,
-            is_blocked,
-            is_refused,
-            ..
-        } = self.status;
-        let mut row = match self.id.kind {
-            LinkKind::Shovel => self.shovel_json(),
-            LinkKind::Exchange | LinkKind::Queue => self.federation_json(),
-        };
-        row["vhost"] = json!(self.id.vhost);
-        row["node"] = json!(self.node.as_deref().unwrap_or_default());
-        row["timestamp"] = json!(if since == 0 {
-            String::new()
-        } else {
-            timestamp(since)
-        });
-        row["forwarded"] = json!(forwarded);
-        row["pending"] = json!(pending);
-        row["dropped"] = json!(self.status.dropped);
-        row["blocked_status"] = json!(match (is_blocked, is_refused) {
+        match self.id.kind {
+            LinkKind::Shovel => json!(self.as_shovel()),
+            LinkKind::Exchange | LinkKind::Queue => json!(self.as_federation_link()),
+        }
+    }
+
+    fn link_status(&self) -> LinkStatus {
+        let (status, failed_end) = (&self.status, self.failure().map(|(end, _)| end));
+        let blocked_status = match (status.is_blocked, status.is_refused) {
             (true, _) => "blocked",
             (false, true) => "flow",
             (false, false) => "running",
-        });
-        if let Some((end, reason)) = self.failure() {
-            row["failed_end"] = json!(end);
-            row["halted"] = json!(self.status.is_halted);
-            row[if self.id.kind == LinkKind::Shovel {
-                "reason"
-            } else {
-                "error"
-            }] = json!(reason);
+        };
+        LinkStatus {
+            vhost: self.id.vhost.clone(),
+            node: self.node.clone().unwrap_or_default(),
+            timestamp: match status.since {
+                0 => String::new(),
+                since => timestamp(since),
+            },
+            forwarded: status.forwarded,
+            pending: status.pending,
+            dropped: status.dropped,
+            blocked_status: blocked_status.to_owned(),
+            failed_end: failed_end.map(str::to_owned),
+            halted: failed_end.map(|_| status.is_halted),
         }
-        row
     }
 
-    fn shovel_json(&self) -> Value {
-        let mut row = json!({"name": self.id.name, "type": "dynamic", "state": self.state()});
+    fn as_shovel(&self) -> Shovel {
+        let row = Shovel {
+            name: self.id.name.clone(),
+            kind: "dynamic".to_owned(),
+            state: self.state().to_owned(),
+            status: self.link_status(),
+            reason: self.failure().map(|(_, reason)| reason),
+            ..Shovel::default()
+        };
         let Ok(Definition::Shovel(shovel)) = &self.definition else {
             return row;
         };
-        let uris = (self.status).uris(&shovel.source_uris, &shovel.destination_uris);
-        for (end, uri) in ["src", "dest"].into_iter().zip(uris) {
-            row[format!("{end}_uri")] = json!(uri.to_string());
-            row[format!("{end}_protocol")] = json!("amqp091");
+        let (status, endpoints) = (&self.status, shovel.endpoints());
+        let [source, destination] = status.uris(&shovel.source_uris, &shovel.destination_uris);
+        let endpoint = |wanted: &str| {
+            let found = endpoints.iter().find(|(key, _)| *key == wanted);
+            found.map(|(_, name)| (*name).to_owned())
+        };
+        let unlimited = (!shovel.has_limit()).then_some(Remaining::Unlimited);
+        let unconsumed = (status.remaining).map(|left| left.saturating_sub(status.pending));
+        Shovel {
+            src_uri: Some(source.to_string()),
+            src_protocol: Some("amqp091".to_owned()),
+            dest_uri: Some(destination.to_string()),
+            dest_protocol: Some("amqp091".to_owned()),
+            src_queue: endpoint("src-queue"),
+            src_exchange: endpoint("src-exchange"),
+            src_exchange_key: endpoint("src-exchange-key"),
+            dest_queue: endpoint("dest-queue"),
+            dest_exchange: endpoint("dest-exchange"),
+            dest_exchange_key: endpoint("dest-exchange-key"),
+            unroutable: Some(status.unroutable),
+            remaining: unconsumed.map(Remaining::Count).or(unlimited),
+            remaining_unacked: status.remaining.map(Remaining::Count).or(unlimited),
+            ..row
         }
-        for (key, value) in shovel.endpoints() {
-            row[key.replace('-', "_")] = json!(value);
-        }
-        row["unroutable"] = json!(self.status.unroutable);
-        let unconsumed = self
-            .status
-            .remaining
-            .map(|left| left.saturating_sub(self.status.pending));
-        for (key, count) in [
-            ("remaining", unconsumed),
-            ("remaining_unacked", self.status.remaining),
-        ] {
-            match count {
-                Some(count) => row[key] = json!(count),
-                None if shovel.has_limit() => {}
-                None => row[key] = json!("unlimited"),
-            }
-        }
-        row
     }
 
-    fn federation_json(&self) -> Value {
-        let LinkId {
-            kind,
-            name,
-            upstream,
-            upstream_name,
-            ..
-        } = &self.id;
-        let mut row = json!({
-            "id": format!("{:08x}", self.id.short()),
-            "type": kind.name(),
-            "upstream": upstream,
-            "status": self.state(),
-            "uri": "",
-        });
-        row[kind.name()] = json!(name);
-        row[format!("upstream_{}", kind.name())] = json!(upstream_name);
+    fn as_federation_link(&self) -> FederationLink {
+        let id = &self.id;
+        let if_kind = |kind, name: &String| (id.kind == kind).then(|| name.clone());
+        let mut row = FederationLink {
+            id: format!("{:08x}", id.short()),
+            kind: id.kind.name().to_owned(),
+            upstream: id.upstream.clone(),
+            state: self.state().to_owned(),
+            exchange: if_kind(LinkKind::Exchange, &id.name),
+            upstream_exchange: if_kind(LinkKind::Exchange, &id.upstream_name),
+            queue: if_kind(LinkKind::Queue, &id.name),
+            upstream_queue: if_kind(LinkKind::Queue, &id.upstream_name),
+            status: self.link_status(),
+            error: self.failure().map(|(_, reason)| reason),
+            ..FederationLink::default()
+        };
         if let Ok(Definition::Federated(link)) = &self.definition {
             let uris = &link.upstream.uris;
-            row["uri"] = json!(self.status.uris(uris, uris)[0].to_string());
-            row["policy"] = json!(link.policy);
-            row["consumer_tag"] = json!(link.upstream.consumer_tag(upstream));
+            row.uri = self.status.uris(uris, uris)[0].to_string();
+            row.policy = Some(link.policy.clone());
+            row.consumer_tag = Some(link.upstream.consumer_tag(&id.upstream));
         }
         row
     }
@@ -260,21 +259,30 @@ pub(crate) async fn list_upstreams(
         let all = vhosts.iter().flat_map(|vhost| table.parameters(vhost));
         let rows = all
             .filter(|(key, _)| key.component == UPSTREAM)
-            .map(|(key, value)| {
-                let mut row = json!({"vhost": key.vhost, "name": key.name, "uris": []});
-                let is_started = table.link_state(key).is_some_and(|state| !state.paused);
-                row["state"] = json!(if is_started { "active" } else { "paused" });
-                match Parameter::parse(UPSTREAM, &serde_json::from_str(value).unwrap_or_default()) {
-                    Some(Ok(Parameter::Upstream(upstream))) => {
-                        row["uris"] = upstream.uris.iter().map(Uri::to_string).collect();
-                    }
-                    Some(Err(error)) => {
-                        (row["state"], row["error"]) = (json!("error"), json!(error.to_string()))
-                    }
-                    Some(Ok(_)) | None => {}
-                }
-                row
-            });
+            .map(|(key, value)| json!(describe_upstream(table, key, value)));
         Ok(rows.collect())
     })
+}
+
+fn describe_upstream(table: &Table, key: &ParameterKey, value: &str) -> Upstream {
+    let parsed = Parameter::parse(UPSTREAM, &serde_json::from_str(value).unwrap_or_default());
+    let (uris, error) = match parsed {
+        Some(Ok(Parameter::Upstream(upstream))) => {
+            (upstream.uris.iter().map(Uri::to_string).collect(), None)
+        }
+        Some(Err(error)) => (Vec::new(), Some(error.to_string())),
+        Some(Ok(_)) | None => (Vec::new(), None),
+    };
+    let state = match table.link_state(key) {
+        _ if error.is_some() => "error",
+        Some(state) if !state.paused => "active",
+        Some(_) | None => "paused",
+    };
+    Upstream {
+        vhost: key.vhost.clone(),
+        name: key.name.clone(),
+        uris,
+        state: state.to_owned(),
+        error,
+    }
 }

@@ -21,11 +21,12 @@ use axum::extract::State;
 use axum::http::{Method, StatusCode};
 use axum::{Extension, Json};
 use bytes::Bytes;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_api_types::queues::BulkResult;
 use warren_model::QueueRef;
 use warren_model::message::Message;
 use warren_model::metadata::RecordFlags;
@@ -169,12 +170,13 @@ impl QueueScan {
         }))
     }
 
-    fn finish(self) -> Json<Value> {
-        let mut response = json!({"messages": self.messages, "more": self.resume_from.is_some()});
-        if let Some(from) = &self.resume_from {
-            response["from"] = json!(from);
-        }
-        Json(response)
+    fn finish(self) -> Json<BulkResult> {
+        Json(BulkResult {
+            messages: self.messages,
+            more: self.resume_from.is_some(),
+            from: self.resume_from.clone(),
+            ..BulkResult::default()
+        })
     }
 }
 
@@ -271,7 +273,7 @@ pub(crate) async fn unpark(
     Extension(login): Extension<HttpLogin>,
     PathParams(names): PathParams<(String, String)>,
     parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<BulkResult>, Error> {
     let message_set = Some(Extension(MessageSet::Parked));
     let mut scan = QueueScan::start(node, login, names, message_set, &parameters).await?;
     let is_delete = method == Method::DELETE;
@@ -299,7 +301,7 @@ pub(crate) async fn move_to(
     PathParams(names): PathParams<(String, String)>,
     parameters: QueryParams,
     body: JsonBody,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<BulkResult>, Error> {
     let mut scan = QueueScan::start(node, login, names, message_set, &parameters).await?;
     let (name, limit) = (body.required_str("queue")?, optional_u64(&body, "count")?);
     let target = scan
@@ -409,7 +411,7 @@ pub(crate) async fn return_dead_letters(
     PathParams(names): PathParams<(String, String)>,
     parameters: QueryParams,
     body: JsonBody,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<BulkResult>, Error> {
     let mut scan = QueueScan::start(node, login, names, None, &parameters).await?;
     let (filter, is_dry_run) = (DeadLetterFilter::parse(&body)?, body.flag("dry_run")?);
     scan.action = (!is_dry_run).then_some("message.return");
@@ -446,13 +448,14 @@ pub(crate) async fn return_dead_letters(
         }
     }
     let mut response = scan.finish();
-    for (field, exists) in [("queues", true), ("missing", false)] {
-        let source_queues = source_queues
-            .iter()
-            .filter(|(_, (source_queue, _))| source_queue.is_some() == exists);
-        response[field] = source_queues
-            .map(|(name, (_, count))| (name.clone(), *count))
-            .collect();
-    }
+    let counts = |exists: bool| {
+        let selected = (source_queues.iter()).filter(|(_, (queue, _))| queue.is_some() == exists);
+        Some(
+            selected
+                .map(|(name, (_, count))| (name.clone(), *count))
+                .collect(),
+        )
+    };
+    (response.queues, response.missing) = (counts(true), counts(false));
     Ok(response)
 }

@@ -12,6 +12,7 @@ use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 use std::fmt::Write;
+use warren_api_types::routing::{self, Diff, Digest, NodeDigest};
 use warren_model::NodeId;
 use warren_node::{DiffRecord, Difference};
 use warren_routing::Table;
@@ -28,11 +29,14 @@ const ADMINISTRATOR_ONLY_KINDS: [&str; 6] = [
 
 /// Returns the routing table's digest and applied index. Nodes at equal indexes must have equal
 /// digests.
-pub(crate) async fn digest(State(node): NodeState) -> Json<Value> {
+pub(crate) async fn digest(State(node): NodeState) -> Json<Digest> {
     let table = node.metadata().table().read();
-    Json(
-        json!({"node": node.name(), "applied_index": table.index(), "digest": hex(&table.digest()), "ring_epoch": table.epoch()}),
-    )
+    Json(Digest {
+        node: node.name().to_owned(),
+        applied_index: table.index(),
+        digest: hex(&table.digest()),
+        ring_epoch: table.epoch(),
+    })
 }
 
 /// Compares the routing tables of all nodes. A definition that differs between two nodes is listed
@@ -40,35 +44,34 @@ pub(crate) async fn digest(State(node): NodeState) -> Json<Value> {
 pub(crate) async fn diff(
     State(node): NodeState,
     Extension(access): Extension<Access>,
-) -> Json<Value> {
+) -> Json<Diff> {
     let diff = node.admin().table_diff(PEER_TIMEOUT).await;
     let table = node.metadata().table().read();
     let mut summaries: Vec<_> = diff.nodes.iter().collect();
     summaries.sort_by_key(|(id, _)| node_name(&table, **id));
-    let nodes = summaries.into_iter().map(|(id, summary)| {
-        let error = summary.is_none().then(|| unresponsive_reason(&table, *id));
-        json!({
-            "node": node_name(&table, *id),
-            "http": table.node(*id).map(|member| reachable_address(&member.http, &member.address)),
-            "ring_epoch": summary.as_ref().and_then(|summary| summary.ring_epoch),
-            "applied_index": summary.as_ref().map(|summary| summary.index),
-            "digest": summary.as_ref().map(|summary| hex(&summary.digest)),
-            "error": error,
-        })
+    let nodes = summaries.into_iter().map(|(id, summary)| NodeDigest {
+        node: node_name(&table, *id),
+        http: table
+            .node(*id)
+            .map(|member| reachable_address(&member.http, &member.address)),
+        ring_epoch: summary.as_ref().and_then(|summary| summary.ring_epoch),
+        applied_index: summary.as_ref().map(|summary| summary.index),
+        digest: summary.as_ref().map(|summary| hex(&summary.digest)),
+        error: summary.is_none().then(|| unresponsive_reason(&table, *id)),
     });
     let differences = diff.differences.iter().map(|difference| {
-        let mut row = difference_json(&table, difference);
+        let mut row = describe(&table, difference);
         if !may_see(&access, &table, &difference.record) {
-            row["object"] = Value::Null;
+            row.object = Value::Null;
         }
         row
     });
-    Json(json!({
-        "nodes": nodes.collect::<Vec<_>>(),
-        "equal": diff.equal,
-        "differences": differences.collect::<Vec<_>>(),
-        "more": diff.more,
-    }))
+    Json(Diff {
+        nodes: nodes.collect(),
+        equal: diff.equal,
+        differences: differences.collect(),
+        more: diff.more,
+    })
 }
 
 /// Returns whether the user could see this definition through other routes.
@@ -96,7 +99,7 @@ fn unresponsive_reason(table: &Table, id: NodeId) -> String {
     }
 }
 
-fn difference_json(table: &Table, difference: &Difference) -> Value {
+fn describe(table: &Table, difference: &Difference) -> routing::Difference {
     let names = |ids: &[NodeId]| {
         let mut names: Vec<_> = ids.iter().map(|id| node_name(table, *id)).collect();
         names.sort_unstable();
@@ -112,12 +115,12 @@ fn difference_json(table: &Table, difference: &Difference) -> Value {
         };
         object[field] = arguments::to_json(encoded);
     }
-    json!({
-        "kind": record.kind,
-        "object": object,
-        "present_on": names(&difference.present_on),
-        "absent_on": names(&difference.absent_on),
-    })
+    routing::Difference {
+        kind: record.kind.clone(),
+        object,
+        present_on: names(&difference.present_on),
+        absent_on: names(&difference.absent_on),
+    }
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -150,7 +153,7 @@ mod tests {
         };
         let id = |number: u64| NodeId(number).to_string();
         assert_eq!(
-            difference_json(&Table::new(), &difference),
+            json!(describe(&Table::new(), &difference)),
             json!({"kind": "queue", "object": {"name": "q", "arguments": {}}, "present_on": [id(1)], "absent_on": [id(2), id(3)]})
         );
     }

@@ -7,7 +7,9 @@ use crate::names::{check_name, exchange_name};
 use crate::server::extract::{NodeState, QueryParams};
 use axum::extract::State;
 use axum::{Extension, Json};
-use serde_json::{Value, json};
+use warren_api_types::routing::{
+    self, BindingMatch, DestinationType, Explanation, RoutedQueue, Step,
+};
 use warren_model::Refusal;
 use warren_model::command::Destination;
 use warren_node::Principal;
@@ -19,7 +21,7 @@ pub(crate) async fn explain(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     parameters: QueryParams,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<Explanation>, Error> {
     let text = |name| parameters.get(name).unwrap_or_default();
     let (vhost, exchange, key) = (
         parameters.get("vhost").unwrap_or("/"),
@@ -27,25 +29,7 @@ pub(crate) async fn explain(
         parameters.get("routing_key").unwrap_or_else(|| text("key")),
     );
     check_name("routing key", key)?;
-    let mut headers = OwnedTable::new();
-    for header in parameters.all("header") {
-        let (name, value) = header
-            .split_once('=')
-            .ok_or_else(|| Error::bad_request(format!("header '{header}' is not NAME=VALUE")))?;
-        check_name("header name", name)?;
-        headers.put(name, arguments::from_text(value));
-    }
-    let headers = headers.to_bytes();
-    let mut properties = Vec::new();
-    if let Ok(headers) = FieldTable::parse(&headers)
-        && !headers.is_empty()
-    {
-        Properties {
-            headers: Some(headers),
-            ..Properties::default()
-        }
-        .encode(&mut properties);
-    }
+    let (headers, properties) = encode_headers(&parameters)?;
     let keys = [key.as_bytes()];
     let user = parameters.get("user");
     if let Some(user) = user {
@@ -75,13 +59,13 @@ pub(crate) async fn explain(
         let owner = ownership
             .leader_of(target.place)
             .and_then(|owner| table.node(owner));
-        let mut row = json!({"name": name, "node": owner.map(|owner| &owner.name)});
-        if let Some(user) = user {
-            row["left_out"] = json!(node.access().skips_queue(&table, user, vhost, name));
+        RoutedQueue {
+            name: name.to_string(),
+            node: owner.map(|owner| owner.name.clone()),
+            left_out: user.map(|user| node.access().skips_queue(&table, user, vhost, name)),
         }
-        row
     });
-    let queues: Vec<Value> = queues.collect();
+    let queues = queues.collect();
     let unroutable = explanation
         .queues
         .is_empty()
@@ -92,21 +76,45 @@ pub(crate) async fn explain(
     let unroutable = unroutable.filter(|_| error.is_none());
     let (applied_index, ring_epoch) = (table.index(), ownership.epoch());
     drop(table);
-    Ok(Json(json!({
-        "node": node.name(),
-        "applied_index": applied_index,
-        "ring_epoch": ring_epoch,
-        "user": user.map(Principal::name),
-        "queue_write_checks": node.settings().queue_write_checks,
-        "vhost": vhost,
-        "exchange": exchange,
-        "routing_key": key,
-        "headers": arguments::to_json(&headers),
-        "error": error,
-        "unroutable": unroutable,
-        "queues": queues,
-        "steps": explanation.steps.iter().map(step_json).collect::<Vec<_>>(),
-    })))
+    Ok(Json(Explanation {
+        node: node.name().to_owned(),
+        applied_index,
+        ring_epoch,
+        user: user.map(|user| user.name().to_owned()),
+        queue_write_checks: node.settings().queue_write_checks,
+        vhost: vhost.to_owned(),
+        exchange: exchange.to_owned(),
+        routing_key: key.to_owned(),
+        headers: arguments::to_json(&headers),
+        error,
+        unroutable,
+        queues,
+        steps: explanation.steps.into_iter().map(describe_step).collect(),
+    }))
+}
+
+/// Encodes the `header` parameters as a field table, and as the properties of a message.
+fn encode_headers(parameters: &QueryParams) -> Result<(Vec<u8>, Vec<u8>), Error> {
+    let mut headers = OwnedTable::new();
+    for header in parameters.all("header") {
+        let (name, value) = header
+            .split_once('=')
+            .ok_or_else(|| Error::bad_request(format!("header '{header}' is not NAME=VALUE")))?;
+        check_name("header name", name)?;
+        headers.put(name, arguments::from_text(value));
+    }
+    let headers = headers.to_bytes();
+    let mut properties = Vec::new();
+    if let Ok(headers) = FieldTable::parse(&headers)
+        && !headers.is_empty()
+    {
+        Properties {
+            headers: Some(headers),
+            ..Properties::default()
+        }
+        .encode(&mut properties);
+    }
+    Ok((headers, properties))
 }
 
 /// Explains why a permitted message reaches no queue, with one reason for each exchange at which no
@@ -126,35 +134,34 @@ fn format_refusal(refusal: &Refusal) -> String {
     format!("{} - {}", reply_name(refusal.code), refusal.text)
 }
 
-fn step_json(step: &RouteStep) -> Value {
-    let via = match &step.via {
-        ReachedVia::Publish => json!("publish"),
-        ReachedVia::Binding { from } => json!({"binding_from": from}),
-        ReachedVia::Alternate { of } => json!({"alternate_of": of}),
-    };
-    json!({
-        "exchange": step.exchange,
-        "type": step.kind,
-        "random": step.is_random,
-        "remembers": step.remembers,
-        "via": via,
-        "bindings": step.bindings.iter().map(binding_json).collect::<Vec<_>>(),
-        "alternate": step.alternate,
-        "alternate_outcome": step.alternate_outcome,
-    })
+fn describe_step(step: RouteStep) -> Step {
+    Step {
+        exchange: step.exchange,
+        kind: step.kind.to_owned(),
+        random: step.is_random,
+        remembers: step.remembers,
+        via: match step.via {
+            ReachedVia::Publish => routing::ReachedVia::Publish,
+            ReachedVia::Binding { from } => routing::ReachedVia::BindingFrom(from),
+            ReachedVia::Alternate { of } => routing::ReachedVia::AlternateOf(of),
+        },
+        bindings: step.bindings.into_iter().map(describe_binding).collect(),
+        alternate: step.alternate,
+        alternate_outcome: step.alternate_outcome.map(str::to_owned),
+    }
 }
 
-fn binding_json(binding: &BindingExplanation) -> Value {
-    let (kind, name) = match &binding.destination {
-        Destination::Queue(name) => ("queue", name),
-        Destination::Exchange(name) => ("exchange", name),
+fn describe_binding(binding: BindingExplanation) -> BindingMatch {
+    let (destination_type, destination) = match binding.destination {
+        Destination::Queue(name) => (DestinationType::Queue, name),
+        Destination::Exchange(name) => (DestinationType::Exchange, name),
     };
-    json!({
-        "matched": binding.matched,
-        "why": binding.why,
-        "destination_type": kind,
-        "destination": name,
-        "routing_key": String::from_utf8_lossy(&binding.key),
-        "arguments": arguments::to_json(&binding.arguments),
-    })
+    BindingMatch {
+        matched: binding.matched,
+        why: binding.why,
+        destination_type,
+        destination,
+        routing_key: String::from_utf8_lossy(&binding.key).into_owned(),
+        arguments: arguments::to_json(&binding.arguments),
+    }
 }

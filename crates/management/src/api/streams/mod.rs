@@ -21,6 +21,7 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use tokio::time::{Instant, timeout, timeout_at};
+use warren_api_types::queues::{Stream, StreamClients, StreamReader, StreamTotals, Truncated};
 use warren_model::QueueRef;
 use warren_node::streams::{ReaderStats, StreamError, StreamStats};
 use warren_node::{Node, audit, browse};
@@ -70,7 +71,7 @@ async fn list_streams(
         let table = node.metadata().table().read();
         rows.extend(chunk.iter().zip(all).filter_map(|(stream, stats)| {
             let stats = stats.ok().and_then(Result::ok);
-            summary_json(node, &table, *stream, stats.as_ref())
+            summarize(node, &table, *stream, stats.as_ref()).map(|row| json!(row))
         }));
     }
     listing.apply(rows).map(Json)
@@ -80,7 +81,7 @@ async fn list_streams(
 pub(crate) async fn get(
     State(node): NodeState,
     PathParams((vhost, name)): PathParams<(String, String)>,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<Stream>, Error> {
     let stream = NamedStream::find(&node, &vhost, &name)?;
     let session = node.streams().session();
     // Request the offsets first, so that none is newer than the end that it is compared with.
@@ -88,14 +89,15 @@ pub(crate) async fn get(
     let both = timeout(PEER_TIMEOUT, futures::future::try_join(tracking, stats)).await;
     let both = both.ok().and_then(Result::ok);
     let table = node.metadata().table().read();
-    let row = summary_json(&node, &table, stream.id, both.as_ref().map(|both| &both.1));
+    let row = summarize(&node, &table, stream.id, both.as_ref().map(|both| &both.1));
     let mut row = row.ok_or_else(|| stream.error(StreamError::NotFound))?;
-    if let Some((tracking, stats)) = &both {
-        let readers = stats.readers.iter();
-        row["consumer_details"] = readers.map(|r| reader_json(&table, stats, r)).collect();
-        row["offsets"] = offsets::offsets_json(tracking, stats);
-        row["publishers"] = offsets::publishers_json(tracking);
-    }
+    row.clients = both.map(|(tracking, stats)| StreamClients {
+        consumer_details: (stats.readers.iter())
+            .map(|reader| describe_reader(&table, &stats, reader))
+            .collect(),
+        offsets: offsets::stored_offsets(&tracking, &stats),
+        publishers: offsets::sequences(&tracking),
+    });
     Ok(Json(row))
 }
 
@@ -106,7 +108,7 @@ pub(crate) async fn truncate(
     Extension(access): Extension<Access>,
     PathParams((vhost, name)): PathParams<(String, String)>,
     body: JsonBody,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<Truncated>, Error> {
     let stream =
         NamedStream::find_permitted(&node, &access, &vhost, &name, Permission::Configure).await?;
     let before = match (optional_offset(&body, "before")?, body.flag("all")?) {
@@ -126,9 +128,10 @@ pub(crate) async fn truncate(
     let stats = truncated.await.map_err(|error| stream.error(error))?;
     let first = stats.first_offset;
     stream.audit("stream.truncate", &format!("first_offset={first}"));
-    Ok(Json(
-        json!({"first_offset": first, "messages": stats.next_offset - first}),
-    ))
+    Ok(Json(Truncated {
+        first_offset: first,
+        messages: stats.next_offset - first,
+    }))
 }
 
 /// The permission on a stream that a change requires.
@@ -189,48 +192,47 @@ fn optional_offset(body: &JsonBody, key: &str) -> Result<Option<u64>, Error> {
 }
 
 /// Returns `None` if the stream has been deleted.
-fn summary_json(
+fn summarize(
     node: &Node,
     table: &Table,
     stream: QueueRef,
     stats: Option<&StreamStats>,
-) -> Option<Value> {
+) -> Option<Stream> {
     let view = table.queue_by_id(stream.id)?;
-    let mut row = json!({
-        "name": view.name,
-        "vhost": view.vhost,
-        "arguments": arguments::to_json(view.arguments),
-        "state": if stats.is_some() { "running" } else { "down" },
-    });
-    let Some(stats) = stats else { return Some(row) };
-    let leader = node.queue_leaders(table).leader_of(stream.location);
-    if let Some(leader) = leader.and_then(|id| table.node(id)) {
-        row["leader"] = leader.name.as_str().into();
-    }
-    let lags = stats.readers.iter().map(|r| stats.lag(r.next_offset));
-    for (field, number) in [
-        ("first_offset", stats.first_offset),
-        ("next_offset", stats.next_offset),
-        ("messages", stats.next_offset - stats.first_offset),
-        ("bytes", stats.bytes),
-        ("segments", stats.segments),
-        ("last_timestamp_ms", stats.last_timestamp_ms),
-        ("epoch", stats.term),
-        ("consumers", stats.readers.len() as u64),
-        ("max_offset_lag", lags.max().unwrap_or(0)),
-    ] {
-        row[field] = number.into();
-    }
-    Some(row)
+    let leader = stats.and_then(|_| node.queue_leaders(table).leader_of(stream.location));
+    Some(Stream {
+        name: view.name.to_owned(),
+        vhost: view.vhost.to_owned(),
+        arguments: arguments::to_json(view.arguments),
+        state: if stats.is_some() { "running" } else { "down" }.to_owned(),
+        leader: leader.and_then(|id| Some(table.node(id)?.name.clone())),
+        totals: stats.map(totals),
+        clients: None,
+    })
 }
 
-fn reader_json(table: &Table, stats: &StreamStats, reader: &ReaderStats) -> Value {
+fn totals(stats: &StreamStats) -> StreamTotals {
+    let lags = stats.readers.iter().map(|r| stats.lag(r.next_offset));
+    StreamTotals {
+        first_offset: stats.first_offset,
+        next_offset: stats.next_offset,
+        messages: stats.next_offset - stats.first_offset,
+        bytes: stats.bytes,
+        segments: stats.segments,
+        last_timestamp_ms: stats.last_timestamp_ms,
+        epoch: stats.term,
+        consumers: stats.readers.len(),
+        max_offset_lag: lags.max().unwrap_or(0),
+    }
+}
+
+fn describe_reader(table: &Table, stats: &StreamStats, reader: &ReaderStats) -> StreamReader {
     let node = table.node(reader.id.session.node);
-    json!({
-        "consumer_tag": reader.label.consumer,
-        "connection": reader.label.connection,
-        "node": node.map_or("", |node| &node.name),
-        "next_offset": reader.next_offset,
-        "offset_lag": stats.lag(reader.next_offset),
-    })
+    StreamReader {
+        consumer_tag: reader.label.consumer.clone(),
+        connection: reader.label.connection.clone(),
+        node: node.map(|node| node.name.clone()).unwrap_or_default(),
+        next_offset: reader.next_offset,
+        offset_lag: stats.lag(reader.next_offset),
+    }
 }

@@ -12,6 +12,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
+use warren_api_types::queues::{PublisherSequence, StoredOffset};
 use warren_node::streams::{StreamStats, StreamTracking};
 
 /// Returns the stored offsets and the publishers' sequences in RabbitMQ's format.
@@ -73,15 +74,19 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-pub(super) fn offsets_json(tracking: &StreamTracking, stats: &StreamStats) -> Value {
-    let row = |(name, offset): &(Vec<u8>, u64)| {
-        let lag = stats.lag(offset.saturating_add(1));
-        json!({"name": String::from_utf8_lossy(name), "offset": offset, "offset_lag": lag})
+pub(super) fn stored_offsets(tracking: &StreamTracking, stats: &StreamStats) -> Vec<StoredOffset> {
+    let row = |(name, offset): &(Vec<u8>, u64)| StoredOffset {
+        name: String::from_utf8_lossy(name).into_owned(),
+        offset: *offset,
+        offset_lag: stats.lag(offset.saturating_add(1)),
     };
     tracking.offsets.iter().map(row).collect()
 }
 
-pub(super) fn publishers_json(tracking: &StreamTracking) -> Value {
-    let row = |(name, sequence): &(Vec<u8>, u64)| json!({"name": String::from_utf8_lossy(name), "sequence": sequence});
+pub(super) fn sequences(tracking: &StreamTracking) -> Vec<PublisherSequence> {
+    let row = |(name, sequence): &(Vec<u8>, u64)| PublisherSequence {
+        name: String::from_utf8_lossy(name).into_owned(),
+        sequence: *sequence,
+    };
     tracking.publishers.iter().map(row).collect()
 }

@@ -9,6 +9,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
+use warren_api_types::queues;
 use warren_model::command::Destination;
 use warren_node::Node;
 use warren_node::super_streams::{self, PARTITIONS_MAX, SuperStream, SuperStreamError};
@@ -67,8 +68,13 @@ fn row(table: &Table, vhost: &str, name: &str) -> Option<Value> {
         let binding = bindings.find(|binding| binding.source == name)?;
         Some(String::from_utf8_lossy(binding.key).into_owned())
     };
-    let keys: Vec<String> = partitions.iter().filter_map(key_of).collect();
-    Some(json!({"vhost": vhost, "name": name, "partitions": partitions, "binding_keys": keys}))
+    let binding_keys = partitions.iter().filter_map(key_of).collect();
+    Some(json!(queues::SuperStream {
+        vhost: vhost.to_owned(),
+        name: name.to_owned(),
+        partitions,
+        binding_keys
+    }))
 }
 
 /// Returns `None` for an ordinary exchange, so that a mistaken delete cannot remove its streams.

@@ -15,6 +15,7 @@ use axum::Extension;
 use axum::extract::State;
 use axum::response::Response;
 use serde_json::{Value, json};
+use warren_api_types::doctor::{ParkedQueue, ParkedQueues};
 use warren_model::command::QueueLocation;
 use warren_node::QueueStats;
 use warren_protocol::TableBuilder;
@@ -180,15 +181,19 @@ pub(crate) async fn check_parked(
         let queue = table
             .queue_by_id(*id)
             .filter(|queue| access.can_access_vhost(&table, queue.vhost))?;
-        Some(json!({"vhost": queue.vhost, "name": queue.name, "messages_parked": parked}))
+        Some(ParkedQueue {
+            vhost: queue.vhost.to_owned(),
+            name: queue.name.to_owned(),
+            messages_parked: parked,
+        })
     });
-    let queues: Vec<Value> = parked.take(LISTED_QUEUES_MAX).collect();
+    let queues: Vec<_> = parked.take(LISTED_QUEUES_MAX).collect();
     if queues.is_empty() {
         return checks::ok();
     }
     checks::failed(
         "There are queues with parked messages",
-        json!({"queues": queues}),
+        ParkedQueues { queues },
     )
 }
 

@@ -5,8 +5,8 @@ use crate::error::Error;
 use crate::server::extract::{JsonBody, NodeState};
 use axum::extract::State;
 use axum::{Extension, Json};
-use serde_json::{Value, json};
 use tokio::time::Instant;
+use warren_api_types::login::{BackendResult, LoginReport, UserRights};
 use warren_auth::{BackendError, Credentials};
 use warren_node::{Node, Principal};
 
@@ -15,7 +15,7 @@ pub(crate) async fn explain(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
     body: JsonBody,
-) -> Result<Json<Value>, Error> {
+) -> Result<Json<LoginReport>, Error> {
     let [token, user, password] = ["token", "user", "password"].map(|key| body.optional_str(key));
     let credentials = match (token?, user?, password?) {
         (Some(token), None, None) => Credentials::Token(token),
@@ -33,26 +33,33 @@ pub(crate) async fn explain(
         .access()
         .explain_login(credentials, login.peer.ip())
         .await;
-    let refusals = report.refusals.iter().map(|(backend, error)| match error {
-        BackendError::Refused(why) | BackendError::Rejected(why) => {
-            json!({"backend": backend, "result": "refused", "details": [why]})
-        }
-        BackendError::Unavailable(why) => {
-            json!({"backend": backend, "result": "unavailable", "details": [why]})
-        }
-    });
-    let mut backends: Vec<_> = refusals.collect();
-    let mut response = json!({"accepted": report.principal.is_some()});
+    let outcome = |backend: &str, result: &str, details| BackendResult {
+        backend: backend.to_owned(),
+        result: result.to_owned(),
+        details,
+    };
+    let refusals = report
+        .refusals
+        .into_iter()
+        .map(|(backend, error)| match error {
+            BackendError::Refused(why) | BackendError::Rejected(why) => {
+                outcome(backend, "refused", vec![why])
+            }
+            BackendError::Unavailable(why) => outcome(backend, "unavailable", vec![why]),
+        });
+    let (mut backends, mut user) = (Vec::from_iter(refusals), None);
     if let Some(principal) = &report.principal {
-        let backend = principal.backend();
-        backends.push(json!({"backend": backend, "result": "accepted", "details": report.notes}));
-        response["user"] = principal.decide(|| describe(&node, principal)).await;
+        backends.push(outcome(principal.backend(), "accepted", report.notes));
+        user = Some(principal.decide(|| describe(&node, principal)).await);
     }
-    response["backends"] = backends.into();
-    Ok(Json(response))
+    Ok(Json(LoginReport {
+        accepted: user.is_some(),
+        user,
+        backends,
+    }))
 }
 
-fn describe(node: &Node, user: &Principal) -> Value {
+fn describe(node: &Node, user: &Principal) -> UserRights {
     let table = node.metadata().table().read();
     let vhosts: Vec<_> = table
         .vhosts()
@@ -75,11 +82,11 @@ fn describe(node: &Node, user: &Principal) -> Value {
         vec!["the HTTP service decides on each queue and exchange".to_owned()]
     };
     let remaining = |at: Instant| at.saturating_duration_since(Instant::now()).as_secs();
-    json!({
-        "name": user.name(),
-        "tags": user.tags(&table),
-        "vhosts": vhosts,
-        "permissions": permissions,
-        "expires_in_s": user.expires_at().map(remaining),
-    })
+    UserRights {
+        name: user.name().to_owned(),
+        tags: user.tags(&table).to_vec(),
+        vhosts: vhosts.into_iter().map(str::to_owned).collect(),
+        permissions,
+        expires_in_s: user.expires_at().map(remaining),
+    }
 }
