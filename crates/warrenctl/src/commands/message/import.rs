@@ -95,14 +95,23 @@ fn import_lines(
     send(context, batch, imported)
 }
 
+/// Why a line is not an exported message.
+#[derive(Debug, thiserror::Error)]
+enum LineError {
+    #[error(transparent)]
+    NotJson(#[from] serde_json::Error),
+    #[error("it has no {0}")]
+    MissingField(&'static str),
+}
+
 /// Returns the API path of a line's queue, and its message.
-fn parse_line(line: &str) -> Result<(String, Value), String> {
-    let row: Value = serde_json::from_str(line).map_err(|error| error.to_string())?;
-    let name = |key: &str| {
+fn parse_line(line: &str) -> Result<(String, Value), LineError> {
+    let row: Value = serde_json::from_str(line)?;
+    let name = |key| {
         row[key]
             .as_str()
             .map(segment)
-            .ok_or(format!("it has no {key}"))
+            .ok_or(LineError::MissingField(key))
     };
     Ok((
         format!("/api/queues/{}/{}", name("vhost")?, name("queue")?),

@@ -87,26 +87,34 @@ pub fn check_ports(context: &Context) -> Result<(), Failure> {
     )))
 }
 
+/// Why a listener cannot be reached.
+#[derive(Debug, thiserror::Error)]
+enum ProbeError {
+    #[error("the listener has no port")]
+    NoPort,
+    #[error("the host name did not resolve")]
+    Unresolved,
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
+
 /// Connects to a listener at its bound address, or at `host` if it is bound to a wildcard address.
-fn probe_listener(host: &str, listener: &Value) -> Result<SocketAddr, String> {
+fn probe_listener(host: &str, listener: &Value) -> Result<SocketAddr, ProbeError> {
     let port = listener["port"]
         .as_u64()
         .and_then(|port| port.try_into().ok());
-    let port: u16 = port.ok_or("the listener has no port")?;
+    let port: u16 = port.ok_or(ProbeError::NoPort)?;
     let bound_ip = listener["ip_address"].as_str();
     let bound_ip = bound_ip.and_then(|address| address.parse::<IpAddr>().ok());
     let address = match bound_ip.filter(|address| !address.is_unspecified()) {
         Some(address) => SocketAddr::new(address, port),
         None => (host, port)
-            .to_socket_addrs()
-            .map_err(|error| error.to_string())?
+            .to_socket_addrs()?
             .next()
-            .ok_or("the host name did not resolve")?,
+            .ok_or(ProbeError::Unresolved)?,
     };
-    let connected = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT);
-    connected
-        .map(|_| address)
-        .map_err(|error| error.to_string())
+    TcpStream::connect_timeout(&address, CONNECT_TIMEOUT)?;
+    Ok(address)
 }
 
 #[cfg(test)]
@@ -130,10 +138,11 @@ mod tests {
                 "127.0.0.1",
                 &json!({"ip_address": ip, "port": address.port()}),
             )
+            .ok()
         };
-        assert_eq!(probe("127.0.0.1"), Ok(address));
-        assert_eq!(probe("0.0.0.0"), Ok(address));
+        assert_eq!(probe("127.0.0.1"), Some(address));
+        assert_eq!(probe("0.0.0.0"), Some(address));
         drop(open);
-        assert!(probe("127.0.0.1").is_err());
+        assert!(probe("127.0.0.1").is_none());
     }
 }
