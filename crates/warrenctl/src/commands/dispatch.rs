@@ -6,6 +6,7 @@ use std::sync::atomic::AtomicBool;
 use super::clients::{channel, connection, consumer};
 use super::cluster::{check, log, new_cluster, node, ring};
 use super::local::{cert, completions, config, manual};
+use super::read_only::is_read_only;
 use super::topology::{binding, exchange, limit, parameter, policy, queue, stream, vhost};
 use super::users::{auth, password, permission, topic_permission, user};
 use super::{
@@ -16,36 +17,13 @@ use crate::client::Client;
 use crate::failure::Failure;
 use crate::{output, profile};
 
-/// Read-only verbs, which `--watch` may repeat.
-const READ_ONLY_VERBS: &[&str] = &[
-    "doctor",
-    "list",
-    "show",
-    "status",
-    "health",
-    "plan",
-    "digest",
-    "diff",
-    "explain",
-    "quorum-status",
-    "lag",
-    "offsets",
-    "publishers",
-    "consumers",
-    "check",
-];
-
 /// Runs the command, repeatedly if `--watch` is set. `verb` is the name of the innermost
 /// subcommand.
 pub fn run(arguments: &Arguments, verb: &str) -> Result<(), Failure> {
     let Some(interval) = arguments.watch else {
         return run_once(arguments);
     };
-    let is_read_only = READ_ONLY_VERBS.contains(&verb)
-        || verb.starts_with("list_")
-        || verb.ends_with("_status")
-        || matches!(verb, "status" | "ping");
-    if !is_read_only {
+    if !is_read_only(&arguments.noun) {
         return Err(Failure::Usage(format!(
             "--watch requires a read-only command, and `{verb}` is not one"
         )));

@@ -14,6 +14,7 @@ pub mod local;
 pub mod message;
 pub mod migrate;
 pub mod rabbitmqctl;
+mod read_only;
 pub mod routing;
 pub mod topology;
 pub mod trace;

@@ -18,6 +18,13 @@ pub struct Options {
     node: Option<String>,
 }
 
+impl Options {
+    /// Returns whether the command changes the level instead of showing it.
+    pub fn sets_level(&self) -> bool {
+        self.level.is_some()
+    }
+}
+
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Level {
     Error,

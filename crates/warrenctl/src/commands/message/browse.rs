@@ -56,6 +56,13 @@ pub struct Parked {
     delete: bool,
 }
 
+impl Parked {
+    /// Returns whether the command changes the parked messages instead of showing them.
+    pub fn has_action(&self) -> bool {
+        self.back || self.move_to.is_some() || self.delete
+    }
+}
+
 /// Arguments of `message move`.
 #[derive(Debug, clap::Args)]
 pub struct Move {
