@@ -1,4 +1,5 @@
-// Response types of the HTTP API, limited to the fields that the management UI reads.
+// Response types of the HTTP API. Those of RabbitMQ's routes come first, and are limited to the
+// fields that the management UI reads.
 
 export type Fields = Record<string, unknown>;
 export type Named = { vhost: string; name: string };
@@ -14,26 +15,12 @@ export type Page<T> = {
   /** Set by the UI from a response header: the nodes whose rows or counts are missing. */
   silentNodes?: string | null;
 };
-export type Session = {
-  name: string;
-  tags: string[];
-  node: string;
-  cluster_name: string;
-  vhosts: { name: string; declares: boolean }[];
-};
-export type AllowedNames = Record<"configure" | "write" | "read", string[]>;
 
 export type Totals = {
   messages?: number;
   messages_ready?: number;
   messages_unacknowledged?: number;
   message_stats?: Stats;
-};
-/** What cluster-wide totals lack during an outage. */
-export type Coverage = {
-  partial: boolean;
-  silent_nodes: string[];
-  unavailable: { shards: number; messages: number; uncounted_shards: number };
 };
 export type Sums = Coverage & { message_stats: Stats; queue_totals: Totals };
 export type Overview = Sums & {
@@ -42,17 +29,10 @@ export type Overview = Sums & {
   listeners?: Listener[];
 };
 export type Listener = { node: string; protocol: string; port: number };
-export type Metrics = Record<"publish" | "deliver" | "ready" | "unacked", number>;
-export type Sample = Metrics & { age_ms: number; partial: boolean };
-export type Load = { processors_used: number; round_trips_ms: Record<string, number> };
-export type History = {
+export type MetricKey = keyof Metrics & keyof Sample;
+export type ChartHistory = History & {
   /** Set by the UI, not the API: the span that was requested. */
   span: { seconds: number; label: string; axis: string[] };
-  step_ms: number;
-  samples: Sample[];
-  latest?: Metrics | null;
-  busiest: (Named & Metrics & { consumers: number })[];
-  loads: Record<string, Load | undefined>;
 };
 /** A cluster node. Only the first three fields are present if the node is not running. */
 export type Member = {
@@ -80,57 +60,6 @@ export type Member = {
   config_files: string[];
   log_files: string[];
   db_dir?: string;
-};
-
-export type Finding = {
-  check: string;
-  severity: "error" | "warning";
-  summary: string;
-  remedy: string;
-  vhost?: string;
-  queue?: string;
-  exchange?: string;
-  shovel?: string;
-  node?: string;
-};
-export type Diagnosis = { findings: Finding[]; partial: boolean };
-
-export type Placement = {
-  shard: number;
-  state?: string;
-  leader: string | null;
-  replicas: string[] | null;
-  pinned_to?: string | null;
-  lag?: number | null;
-  queues?: number;
-};
-export type Move = { shard: number; what: string; from: string | null; to: string | null };
-export type Ring = {
-  members: { name: string; up: boolean; zone?: string | null; weight?: number }[];
-  placements: Placement[];
-  moves: Move[];
-};
-/** Each node's counts are given before and after the moves. */
-export type MovePreview = {
-  moves: Move[];
-  nodes: { name: string; leaders: number[]; replicas: number[] }[];
-  fewest_replicas: number | null;
-  refusal?: string | null;
-  needs_force?: boolean;
-  queues_in_memory?: number;
-};
-export type WhatIf = {
-  node: string;
-  event: "loss" | "return";
-  leaders: (string | null)[];
-  cluster_has_majority: boolean;
-  queues_lost: number;
-  connections_lost: number;
-};
-export type Replicas = {
-  shard: number;
-  replicas: { node: string; state: string }[];
-  lags: Record<string, number | undefined>;
 };
 
 export type QueueOrExchange = Named & {
@@ -169,24 +98,8 @@ export type Queue = QueueOrExchange &
     rules?: QueueSetting[];
     consumer_details?: Consumer[];
   };
-export type StoredOffset = { name: string; offset: number; offset_lag: number };
-/** Only `vhost`, `name` and `state` are set while the stream is down. */
-export type Stream = Named & {
-  state: string;
-  first_offset: number;
-  next_offset: number;
-  messages: number;
-  bytes: number;
-  segments: number;
-  last_timestamp_ms: number;
-  consumer_details: {
-    consumer_tag: string;
-    connection: string;
-    next_offset: number;
-    offset_lag: number;
-  }[];
-  offsets: StoredOffset[];
-};
+/** A stream whose `state` is `running` has all its fields. */
+export type RunningStream = Required<Stream>;
 export type Message = {
   exchange: string;
   routing_key: string;
@@ -198,7 +111,6 @@ export type Message = {
   age_ms: number;
   reason?: string;
 };
-export type BulkResult = { messages: number; more: boolean };
 export type ReturnResult = BulkResult & Record<"queues" | "missing", Record<string, number>>;
 export type Binding = {
   vhost: string;
@@ -267,56 +179,54 @@ export type Policy = Named & {
   priority: number;
   definition: Fields;
 };
-export type Preview = {
-  matched: number;
-  outranked: number;
-  complete: boolean;
-  items: { name: string; kind: string; outranked_by: string | null }[];
+export type Limits = { vhost?: string; user?: string; value: Record<string, number> };
+
+/** A destination that only a trace shows has no rate or length. */
+export type Destination = Omit<TopologyDestination, "rate" | "messages"> &
+  Partial<TopologyDestination>;
+export type Trace = Pick<Explanation, "error" | "unroutable" | "queues" | "steps"> & {
+  /** Set by the UI, not the API: why the trace request failed. */
+  failure?: string;
 };
-type LinkStatus = { vhost: string; node: string; forwarded: number; failed_end?: string };
-export type Shovel = LinkStatus & { name: string; state: string; reason?: string } & {
-  [key in `${"src" | "dest"}_${"uri" | "queue" | "exchange"}`]?: string;
+
+// Everything below is generated by crates/api-types/tests/typescript.rs.
+export type AllowedNames = {
+  configure: string[];
+  write: string[];
+  read: string[];
 };
-export type FederationLink = LinkStatus & {
-  id: string;
-  type: string;
-  upstream: string;
-  status: string;
-  exchange?: string;
-  queue?: string;
-  error?: string;
+export type BindingMatch = {
+  matched: boolean;
+  why: string;
+  destination_type: DestinationType;
+  destination: string;
+  routing_key: string;
+  arguments: Record<string, unknown>;
 };
-export type Upstream = {
+export type BulkResult = {
+  messages: number;
+  more: boolean;
+  from?: string;
+  queues?: Record<string, number>;
+  missing?: Record<string, number>;
+};
+export type BusyQueue = {
+  publish: number;
+  deliver: number;
+  ready: number;
+  unacked: number;
+  consumers: number;
   vhost: string;
   name: string;
-  state: string;
-  uris: string[];
-  error?: string;
 };
-export type Limits = { vhost?: string; user?: string; value: Record<string, number> };
-export type ImportReport = Fields & {
-  creates: Record<string, number>;
-  changes: Record<string, number>;
-  changed_users: { name: string; changes: string[] }[];
-  without_effect: { object: string; what: string }[];
-};
-export type Log = { node: string; lines: { text: string }[]; next: number; lost: number };
-
-export type Destination = {
+export type ChangedUser = {
   name: string;
-  is_exchange: boolean;
-  bindings: number;
-  keys: string[];
-  rate?: number;
-  messages?: number;
+  changes: string[];
 };
-export type Source = {
-  name: string;
-  type: string;
-  alternate: string | null;
-  rate: number;
-  end_count: number;
-  ends: Destination[];
+export type Coverage = {
+  silent_nodes: string[];
+  partial: boolean;
+  unavailable: UnavailableShards;
 };
 export type DeadLetterSource = {
   queue: string;
@@ -328,38 +238,359 @@ export type DeadLetterSource = {
   queue_rate: number;
   messages: number;
 };
-export type Topology = {
-  binding_count: number;
-  exchange_count: number;
-  exchanges: Source[];
-  dead_letter_count: number;
-  dead_letters: DeadLetterSource[];
+export type DestinationType = "queue" | "exchange";
+export type Diagnosis = {
+  findings: Finding[];
+  partial: boolean;
 };
-export type BindingMatch = {
-  matched: boolean;
-  why: string;
-  destination: string;
-  destination_type: string;
+export type DrainPreview = {
+  moves: Move[];
+  nodes: ShareChange[];
+  fewest_replicas: number | null;
+  refusal: string | null;
+  needs_force: boolean;
+  queues_in_memory: number;
+};
+export type Explanation = {
+  node: string;
+  applied_index: number;
+  ring_epoch: number;
+  user: string | null;
+  queue_write_checks: boolean;
+  vhost: string;
+  exchange: string;
   routing_key: string;
-  arguments: Fields;
+  headers: Record<string, unknown>;
+  error: string | null;
+  unroutable: string | null;
+  queues: RoutedQueue[];
+  steps: Step[];
+};
+export type FederationLink = {
+  id: string;
+  type: string;
+  upstream: string;
+  status: string;
+  uri: string;
+  exchange?: string;
+  upstream_exchange?: string;
+  queue?: string;
+  upstream_queue?: string;
+  policy?: string;
+  consumer_tag?: string;
+  vhost: string;
+  node: string;
+  timestamp: string;
+  forwarded: number;
+  pending: number;
+  dropped: number;
+  blocked_status: string;
+  failed_end?: string;
+  halted?: boolean;
+  error?: string;
+};
+export type Finding = {
+  check: string;
+  severity: Severity;
+  summary: string;
+  remedy: string;
+  vhost?: string;
+  queue?: string;
+  exchange?: string;
+  shovel?: string;
+  node?: string;
+};
+export type History = {
+  step_ms: number;
+  samples: Sample[];
+  busiest: BusyQueue[];
+  loads: Record<string, Load>;
+  latest?: Metrics;
+};
+export type ImportReport = {
+  vhosts: number;
+  users: number;
+  permissions: number;
+  topic_permissions: number;
+  exchanges: number;
+  queues: number;
+  bindings: number;
+  policies: number;
+  parameters: number;
+  global_parameters: number;
+  limits: number;
+  creates: ObjectCounts;
+  changes: ObjectCounts;
+  changed_users: ChangedUser[];
+  without_effect: WithoutEffect[];
+};
+export type Load = {
+  processors_used: number;
+  round_trips_ms: Record<string, number>;
+};
+export type Log = {
+  node: string;
+  lines: LogLine[];
+  next: number;
+  lost: number;
+};
+export type LogLine = {
+  number: number;
+  text: string;
+};
+export type Metrics = {
+  publish: number;
+  deliver: number;
+  ready: number;
+  unacked: number;
+  consumers: number;
+};
+export type Move = {
+  shard: number;
+  what: MoveKind;
+  from: string | null;
+  to: string | null;
+};
+export type MoveKind = "replica" | "leadership";
+export type MovePreview = {
+  moves: Move[];
+  nodes: ShareChange[];
+  fewest_replicas: number | null;
+};
+export type NodeEvent = "loss" | "return";
+export type ObjectCounts = {
+  vhosts: number;
+  users: number;
+  permissions: number;
+  topic_permissions: number;
+  exchanges: number;
+  queues: number;
+  bindings: number;
+  policies: number;
+  parameters: number;
+  global_parameters: number;
+  limits: number;
+};
+export type Placement = {
+  shard: number;
+  state?: ShardState;
+  lost: boolean;
+  leader: string | null;
+  preferred_leader: string | null;
+  replicas: (string | null)[] | null;
+  members?: ShardMember[];
+  pinned_to: string | null;
+  lag: number | null;
+  queues?: number;
+};
+export type PolicyMatch = {
+  name: string;
+  kind: string;
+  outranked_by: string | null;
+};
+export type PolicyPreview = {
+  matched: number;
+  outranked: number;
+  complete: boolean;
+  items: PolicyMatch[];
+};
+export type PublisherSequence = {
+  name: string;
+  sequence: number;
+};
+export type QuorumStatus = {
+  vhost: string;
+  name: string;
+  shard: number;
+  asked: string;
+  lags: Record<string, number>;
+  leader: string | null;
+  preferred_leader: string | null;
+  pinned_to: string | null;
+  replicas: Replica[];
+  term: number | null;
+  commit_index: number | null;
+  changing: boolean | null;
+};
+export type ReachedVia = "publish" | { binding_from: string } | { alternate_of: string };
+export type Remaining = "unlimited" | number;
+export type Replica = {
+  node: string | null;
+  state: string;
+  draining: boolean;
+  last_index: number | null;
+};
+export type Ring = {
+  epoch: number;
+  shards: number;
+  default_replicas?: number;
+  shards_per_node: number;
+  members: RingMember[];
+  owners: (string | null)[];
+  placements: Placement[];
+  moves: Move[];
+  given: Move[];
+};
+export type RingMember = {
+  node: string;
+  name: string;
+  address: string;
+  up: boolean;
+  incarnation: number;
+  zone: string | null;
+  weight?: number;
+  shards_owned: number;
+  shards_placed?: number;
+};
+export type RoutedQueue = {
+  name: string;
+  node: string | null;
+  left_out?: boolean;
+};
+export type Sample = {
+  age_ms: number;
+  publish: number;
+  deliver: number;
+  ready: number;
+  unacked: number;
+  partial: boolean;
+};
+export type Session = {
+  name: string;
+  tags: string[];
+  node: string;
+  cluster_name: string;
+  vhosts: SessionVhost[];
+};
+export type SessionVhost = {
+  name: string;
+  declares: boolean;
+};
+export type Severity = "error" | "warning";
+export type ShardMember = {
+  node: string;
+  voter: boolean;
+  state: string;
+};
+export type ShardState = "running" | "degraded" | "unreachable" | "no-leader" | "no-quorum";
+export type ShareChange = {
+  name: string;
+  leaders: number[];
+  replicas: number[];
+};
+export type Shovel = {
+  name: string;
+  type: string;
+  state: string;
+  src_uri?: string;
+  src_protocol?: string;
+  dest_uri?: string;
+  dest_protocol?: string;
+  src_queue?: string;
+  src_exchange?: string;
+  src_exchange_key?: string;
+  dest_queue?: string;
+  dest_exchange?: string;
+  dest_exchange_key?: string;
+  unroutable?: number;
+  remaining?: Remaining;
+  remaining_unacked?: Remaining;
+  vhost: string;
+  node: string;
+  timestamp: string;
+  forwarded: number;
+  pending: number;
+  dropped: number;
+  blocked_status: string;
+  failed_end?: string;
+  halted?: boolean;
+  reason?: string;
 };
 export type Step = {
   exchange: string;
   type: string;
-  via: string | { alternate_of?: string };
+  random: boolean;
+  remembers: boolean;
+  via: ReachedVia;
   bindings: BindingMatch[];
   alternate: string | null;
   alternate_outcome: string | null;
-  /** Whether the message takes one of the matching bindings, chosen at random. */
-  random?: boolean;
-  /** Whether the exchange keeps the message for later bindings. */
-  remembers?: boolean;
 };
-export type Explanation = {
-  /** Set by the UI, not the API: why the trace request failed. */
-  failure?: string;
-  error: string | null;
-  unroutable: string | null;
-  queues: { name: string }[];
-  steps: Step[];
+export type StoredOffset = {
+  name: string;
+  offset: number;
+  offset_lag: number;
+};
+export type Stream = {
+  name: string;
+  vhost: string;
+  arguments: Record<string, unknown>;
+  state: string;
+  leader?: string;
+  first_offset?: number;
+  next_offset?: number;
+  messages?: number;
+  bytes?: number;
+  segments?: number;
+  last_timestamp_ms?: number;
+  epoch?: number;
+  consumers?: number;
+  max_offset_lag?: number;
+  consumer_details?: StreamReader[];
+  offsets?: StoredOffset[];
+  publishers?: PublisherSequence[];
+};
+export type StreamReader = {
+  consumer_tag: string;
+  connection: string;
+  node: string;
+  next_offset: number;
+  offset_lag: number;
+};
+export type Topology = {
+  binding_count: number;
+  exchange_count: number;
+  exchanges: TopologyExchange[];
+  dead_letter_count: number;
+  dead_letters: DeadLetterSource[];
+};
+export type TopologyDestination = {
+  name: string;
+  is_exchange: boolean;
+  bindings: number;
+  keys: string[];
+  rate: number;
+  messages: number;
+};
+export type TopologyExchange = {
+  name: string;
+  type: string;
+  alternate: string | null;
+  rate: number;
+  end_count: number;
+  ends: TopologyDestination[];
+};
+export type UnavailableShards = {
+  shards: number;
+  messages: number;
+  uncounted_shards: number;
+};
+export type Upstream = {
+  vhost: string;
+  name: string;
+  uris: string[];
+  state: string;
+  error?: string;
+};
+export type WhatIf = {
+  node: string;
+  event: NodeEvent;
+  leaders: (string | null)[];
+  cluster_has_majority: boolean;
+  queues_lost: number;
+  connections_lost: number;
+};
+export type WithoutEffect = {
+  object: string;
+  what: string;
 };

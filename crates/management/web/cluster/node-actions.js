@@ -1,7 +1,7 @@
 // Buttons that drain or resume a node and rebalance leaders. Each first shows the moves that it
 // would cause.
 
-/** @import { Member, MovePreview } from "../api.js" */
+/** @import { DrainPreview, Member, MovePreview } from "../api.js" */
 import { get, path, post, search, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
@@ -23,7 +23,7 @@ export const rebalanceButton = () => has("administrator") && actionButton("Rebal
 
 /** @param {string} name */
 async function drain(name) {
-  /** @type {MovePreview} */
+  /** @type {DrainPreview} */
   const preview = await get(path`ring/preview/drain/${name}`);
   const { refusal, needs_force: force, queues_in_memory: inMemory } = preview;
   const body = [

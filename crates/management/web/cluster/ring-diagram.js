@@ -15,7 +15,7 @@ const ROOMY_MAX = 32;
  * @property {Map<number, string | null>} markers Shards to mark with a dot, each mapped to the node
  * whose colour the dot has.
  * @property {boolean} dimUnmarked
- * @property {(node: string) => boolean} isUp
+ * @property {(node: string | null) => boolean} isUp
  * @property {(node: string | null) => string} tone
  * @property {string[]} caption The number in the centre and its label.
  */

@@ -15,6 +15,7 @@ const PAGE_SIZE = 32;
  * @param {Pick<View<unknown>, "query" | "setQuery">} view @param {Ring} ring @param {string} [node]
  */
 export function shardsCard(view, ring, node) {
+  /** @type {Set<string | null>} */
   const up = new Set(ring.members.filter(({ up }) => up).map(({ name }) => name));
   const moving = new Set(ring.moves.map(({ shard }) => shard));
   const conditions = ["unavailable", "degraded", "moving", "running"];
@@ -25,8 +26,8 @@ export function shardsCard(view, ring, node) {
   const rows = effectivePlacements(ring)
     .filter(({ replicas }) => !node || replicas?.includes(node))
     .sort((a, b) => rank(a) - rank(b));
-  const replica = (/** @type {string} */ name) =>
-    up.has(name) ? badge(name) : badge(`${name} (down)`, "bad");
+  const replica = (/** @type {string | null} */ name) =>
+    name && up.has(name) ? badge(name) : badge(`${name} (down)`, "bad");
   const pin = (/** @type {Placement} */ { pinned_to }) =>
     !!pinned_to && badge(`pinned to ${pinned_to}`);
   /** @type {Listing<Placement>} */

@@ -1,6 +1,6 @@
 // Loads the history for charts over the time span that the user has selected.
 
-/** @import { History } from "../api.js" */
+/** @import { ChartHistory } from "../api.js" */
 /** @import { Query } from "./api.js" */
 import { get } from "./api.js";
 
@@ -20,7 +20,7 @@ export const chartSpan = {
   set: (/** @type {string} */ seconds) => sessionStorage.setItem("warren.span", seconds),
 };
 
-/** @param {Query} subject @returns {Promise<History>} */
+/** @param {Query} subject @returns {Promise<ChartHistory>} */
 export async function loadHistory(subject) {
   const span = chartSpan.get();
   return { ...(await get("history", { ...subject, seconds: span.seconds, partial: true })), span };

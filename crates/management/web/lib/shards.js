@@ -20,7 +20,7 @@ export function effectivePlacements({ members, placements }) {
 /** @param {Ring["members"]} members */
 const namesUp = (members) => new Set(members.filter(({ up }) => up).map(({ name }) => name));
 
-/** @param {Set<string>} up @param {string[]} group */
+/** @param {Set<string | null>} up @param {(string | null)[]} group */
 const isMajority = (up, group) => group.filter((node) => up.has(node)).length * 2 > group.length;
 
 /**

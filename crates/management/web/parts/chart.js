@@ -1,14 +1,14 @@
 // Line chart of a history. The pointer or the arrow keys select a single sample. Partial samples
 // are drawn dashed.
 
-/** @import { History, Metrics, Sample } from "../api.js" */
+/** @import { ChartHistory, MetricKey, Sample } from "../api.js" */
 import { fill, h, svg, update } from "../lib/dom.js";
 import { compact, number } from "../lib/format.js";
 
 /** Samples more steps apart than this are not joined, because there is no data between them. */
 const GAP_STEPS = 1.6;
 
-/** @typedef {{history: History, series: {key: keyof Metrics, label: string}[]}} Plot */
+/** @typedef {{history: ChartHistory, series: {key: MetricKey, label: string}[]}} Plot */
 
 /** @param {Plot} plot */
 export function chart(plot) {
@@ -145,7 +145,7 @@ function runs(samples, stepMs) {
 }
 
 /**
- * @param {Sample[]} run @param {keyof Metrics} key @param {number} top
+ * @param {Sample[]} run @param {MetricKey} key @param {number} top
  * @param {(sample: Sample) => string} x
  */
 function line(run, key, top, x) {

@@ -1,6 +1,6 @@
 // The cards that the queue view shows for a stream: its offsets, consumer lag and stored offsets.
 
-/** @import { AllowedNames, StoredOffset, Stream } from "../api.js" */
+/** @import { AllowedNames, StoredOffset, RunningStream } from "../api.js" */
 import { parseExactly, path, post, put } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, number, pluralize } from "../lib/format.js";
@@ -11,7 +11,7 @@ import { button, card, empty, facts } from "./widgets.js";
 
 const OFFSET_FIELD = { inputmode: "numeric", pattern: "0|[1-9][0-9]*" };
 
-/** @param {Stream} stream @param {AllowedNames} allowed */
+/** @param {RunningStream} stream @param {AllowedNames} allowed */
 export function streamCards(stream, allowed) {
   if (stream.state !== "running") return card("Stream", empty("The leader is not responding."));
   const truncates = allowed.configure.includes(stream.name);
@@ -29,7 +29,7 @@ export function streamCards(stream, allowed) {
   ];
 }
 
-/** @param {Stream} stream */
+/** @param {RunningStream} stream */
 function lagCard({ consumer_details }) {
   const slowestFirst = [...consumer_details].sort((a, b) => b.offset_lag - a.offset_lag);
   const body = table(slowestFirst, "No consumers.", [
@@ -41,7 +41,7 @@ function lagCard({ consumer_details }) {
   return card("Consumer lag", body);
 }
 
-/** @param {Stream} stream @param {boolean} mayChange */
+/** @param {RunningStream} stream @param {boolean} mayChange */
 function offsetsCard(stream, mayChange) {
   const actions = (/** @type {StoredOffset} */ { name }) =>
     h(
@@ -64,10 +64,10 @@ function offsetsCard(stream, mayChange) {
   return card("Stored offsets", body, mayChange && button("Set offset", () => setOffset(stream)));
 }
 
-/** @param {Stream} stream @param {string} name */
+/** @param {RunningStream} stream @param {string} name */
 const offsetPath = (stream, name) => path`streams/${stream.vhost}/${stream.name}/offsets/${name}`;
 
-/** @param {Stream} stream @param {string} [name] */
+/** @param {RunningStream} stream @param {string} [name] */
 function setOffset(stream, name) {
   openDialog({
     title: `Store an offset in stream “${stream.name}”`,
@@ -81,7 +81,7 @@ function setOffset(stream, name) {
   });
 }
 
-/** @param {Stream} stream */
+/** @param {RunningStream} stream */
 function truncate(stream) {
   openDialog({
     title: `Truncate stream “${stream.name}” in ${stream.vhost}?`,

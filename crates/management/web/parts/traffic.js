@@ -1,17 +1,17 @@
 // Message rates and queue lengths of the cluster, a node, a virtual host or a queue: current values
 // and charts.
 
-/** @import { Coverage, Metrics, History, Totals } from "../api.js" */
+/** @import { Coverage, MetricKey, ChartHistory, Totals } from "../api.js" */
 import { h, withValue } from "../lib/dom.js";
 import { number, pluralize, rate } from "../lib/format.js";
 import { chartSpan, SPANS } from "../lib/history.js";
 import { chart } from "./chart.js";
 import { badge, card } from "./widgets.js";
 
-/** @typedef {{key: keyof Metrics, label: string, now: number | undefined}} Metric */
+/** @typedef {{key: MetricKey, label: string, now: number | undefined}} Metric */
 
 /**
- * @param {{refresh(): unknown}} view @param {Totals} totals @param {History} history
+ * @param {{refresh(): unknown}} view @param {Totals} totals @param {ChartHistory} history
  * @param {Coverage} [coverage] What the totals lack.
  */
 export function traffic(view, totals, history, coverage) {

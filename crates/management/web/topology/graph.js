@@ -1,7 +1,7 @@
 // Builds the boxes and edges of the topology graph. Collapses large exchanges to a readable size
 // and highlights the route of a traced message.
 
-/** @import { DeadLetterSource, Destination, Explanation, Source, Step, Topology, BindingMatch } from "../api.js" */
+/** @import { DeadLetterSource, Destination, Trace, TopologyExchange, Step, Topology, BindingMatch } from "../api.js" */
 import { exchangeName, number, pluralize } from "../lib/format.js";
 
 /** Maximum destinations shown for a collapsed and for an expanded exchange. */
@@ -37,13 +37,15 @@ export class Graph {
   bindings = 0;
 
   /**
-   * @param {Topology} topology @param {Explanation | undefined} trace @param {Set<string>} unfolded
+   * @param {Topology} topology @param {Trace | undefined} trace @param {Set<string>} unfolded
    * @param {string[]} missing Alternate and dead-letter exchanges that do not exist.
    */
   constructor(topology, trace, unfolded, missing) {
     const steps = new Map(trace?.steps.slice(0, UNFOLDED).map((step) => [step.exchange, step]));
     const sources = new Map(topology.exchanges.map((source) => [source.name, source]));
-    const diverting = trace?.steps.map(({ via }) => typeof via !== "string" && via.alternate_of);
+    const diverting = trace?.steps.map(
+      ({ via }) => typeof via !== "string" && "alternate_of" in via && via.alternate_of,
+    );
     // The traced route comes first, and is drawn even if the filter would exclude it.
     for (const name of new Set([...steps.keys(), ...sources.keys()])) {
       const [source, step] = [sources.get(name), steps.get(name)];
@@ -91,7 +93,7 @@ export class Graph {
 
   /**
    * @param {Box} from
-   * @param {Source | undefined} source
+   * @param {TopologyExchange | undefined} source
    * @param {Step | undefined} step
    * @param {boolean} isUnfolded
    */
@@ -100,6 +102,7 @@ export class Graph {
       step?.bindings ?? [],
       (b) => `${b.destination_type} ${b.destination}`,
     );
+    /** @type {Map<string, Destination>} */
     const ends = new Map(source?.ends.map((end) => [`${kindOf(end)} ${end.name}`, end]));
     const isHighlighted = (/** @type {string} */ id) =>
       !!results.get(id)?.some(({ matched }) => matched);

@@ -1,6 +1,6 @@
 // Exports definitions to a file, and imports them after a dry run.
 
-/** @import { ImportReport } from "../api.js" */
+/** @import { ImportReport, ObjectCounts } from "../api.js" */
 import { post, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { reason } from "../lib/format.js";
@@ -127,11 +127,12 @@ export class DefinitionsView extends View {
 
 /** @param {ImportReport} report */
 function reportTables(report) {
-  const kinds = Object.keys(report.creates).filter((kind) => report[kind] || report.changes[kind]);
+  const all = /** @type {(keyof ObjectCounts)[]} */ (Object.keys(report.creates));
+  const kinds = all.filter((kind) => report[kind] || report.changes[kind]);
   return [
     table(kinds, "The file contains no definitions.", [
       { title: "Type", cell: (kind) => kind.replace("_", " ") },
-      { title: "In the file", count: (kind) => Number(report[kind]) },
+      { title: "In the file", count: (kind) => report[kind] },
       { title: "New", count: (kind) => report.creates[kind] },
       { title: "Changed", count: (kind) => report.changes[kind] },
     ]),

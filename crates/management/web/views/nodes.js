@@ -3,7 +3,7 @@
 import { drainOrResumeButton, rebalanceButton } from "../cluster/node-actions.js";
 import { condition, gauge, resources } from "../cluster/nodes.js";
 import { movesTable, shardsCard } from "../cluster/shards.js";
-/** @import { History, Member, Overview, Ring } from "../api.js" */
+/** @import { ChartHistory, Member, Overview, Ring } from "../api.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, duration, number, pluralize } from "../lib/format.js";
@@ -62,7 +62,7 @@ export class NodesView extends View {
   }
 }
 
-/** @extends {View<[Member, Ring, History, Overview]>} */
+/** @extends {View<[Member, Ring, ChartHistory, Overview]>} */
 export class NodeView extends View {
   #findings = new Findings(this);
 
@@ -77,7 +77,7 @@ export class NodeView extends View {
     ]);
   }
 
-  /** @param {[Member, Ring, History, Overview]} data */
+  /** @param {[Member, Ring, ChartHistory, Overview]} data */
   render([node, ring, history, { listeners = [] }]) {
     const moves = ring.moves.filter(({ from, to }) => from === node.name || to === node.name);
     const totals = {

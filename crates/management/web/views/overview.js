@@ -1,6 +1,6 @@
 // The overview: problems, message rates, nodes and the busiest queues.
 
-/** @import { History, Member, Overview, Ring, Sums } from "../api.js" */
+/** @import { ChartHistory, Member, Overview, Ring, Sums } from "../api.js" */
 /** @import { Problem } from "../parts/banners.js" */
 import { condition, resources } from "../cluster/nodes.js";
 import { get, path } from "../lib/api.js";
@@ -19,7 +19,7 @@ import { badge, card, empty, heading, link, notice, state } from "../parts/widge
  * @typedef {object} Data
  * @property {Overview} overview
  * @property {Sums | undefined} totals Those of the selected virtual host.
- * @property {History} history
+ * @property {ChartHistory} history
  * @property {Member[]} nodes Empty without the monitoring tag.
  * @property {Ring | undefined} ring
  */
@@ -102,7 +102,7 @@ function nodeCard(node, { overview: { listeners = [] }, history, ring }) {
   return card(node.name, body, state(condition(node, ring)), details);
 }
 
-/** @param {History} history */
+/** @param {ChartHistory} history */
 function busiest(history) {
   return table(history.busiest, "No queue had messages or traffic in the last sample.", [
     { title: "Queue", cell: (q) => link("queues", q.vhost, q.name) },

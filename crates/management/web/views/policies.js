@@ -1,6 +1,6 @@
 // Policies and operator policies. The edit dialog previews the objects that a pattern matches.
 
-/** @import { Page, Policy, Preview } from "../api.js" */
+/** @import { Page, Policy, PolicyPreview } from "../api.js" */
 import { get, path, put } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { number, pluralize } from "../lib/format.js";
@@ -141,7 +141,7 @@ function edit({ route, noun, keys }, policy) {
   });
 }
 
-/** @param {Preview} preview */
+/** @param {PolicyPreview} preview */
 function matches({ matched, outranked, complete, items }) {
   const named = items.map(({ name, kind, outranked_by: winner }) => {
     const label = kind === "exchange" ? `exchange ${name}` : name;

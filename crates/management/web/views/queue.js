@@ -1,6 +1,6 @@
 // The queue detail view: message rates, settings, replicas, messages, consumers and bindings.
 
-/** @import { Binding, History, Page, AllowedNames, Queue, Replicas, Stream } from "../api.js" */
+/** @import { Binding, ChartHistory, Page, AllowedNames, Queue, QuorumStatus, RunningStream } from "../api.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, duration, number, rate } from "../lib/format.js";
@@ -37,11 +37,11 @@ import {
 /**
  * @typedef {object} Data
  * @property {Queue} queue
- * @property {History} history
+ * @property {ChartHistory} history
  * @property {Page<Binding>} bindings
  * @property {AllowedNames} allowed
- * @property {Replicas | undefined} replicas
- * @property {Stream | undefined} stream
+ * @property {QuorumStatus | undefined} replicas
+ * @property {RunningStream | undefined} stream
  * @property {string[]} missing Its dead-letter exchange, if that does not exist.
  */
 
@@ -163,7 +163,7 @@ function details(queue, missing) {
   });
 }
 
-/** @param {Queue} queue @param {Replicas} [status] */
+/** @param {Queue} queue @param {QuorumStatus} [status] */
 function replicasCard(queue, status) {
   if (!status)
     return card(
@@ -173,7 +173,7 @@ function replicasCard(queue, status) {
   const body = table(status.replicas, "No replicas have been placed yet.", [
     { title: "Node", cell: (replica) => replica.node },
     { title: "Role", cell: (replica) => state(replica.state) },
-    { title: "Entries behind", count: (replica) => status.lags[replica.node] },
+    { title: "Entries behind", count: (replica) => status.lags[replica.node ?? ""] },
   ]);
   return card("Replicas", body, h("span", "muted", `shard ${status.shard}`));
 }

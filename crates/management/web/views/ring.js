@@ -111,6 +111,7 @@ export class RingView extends View {
 
 /** @param {Placement[]} now @param {WhatIf} whatIf @returns {Move[]} */
 function movesOf(now, { leaders }) {
+  /** @type {Move[]} */
   const all = now.map(({ shard, leader }) => ({
     shard,
     what: "leadership",

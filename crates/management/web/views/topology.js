@@ -1,6 +1,6 @@
 // The topology graph of a virtual host, with a trace of how a message would be routed.
 
-/** @import { Explanation, Topology } from "../api.js" */
+/** @import { Trace, Topology } from "../api.js" */
 import { get, path } from "../lib/api.js";
 import { h, withValue } from "../lib/dom.js";
 import { exchangeName, number, plain, pluralize, reason } from "../lib/format.js";
@@ -20,7 +20,7 @@ const BINDING_ROWS_MAX = 15;
  * @typedef {object} Data
  * @property {string} vhost
  * @property {Topology} topology
- * @property {Explanation | undefined} trace
+ * @property {Trace | undefined} trace
  * @property {string[]} missing
  */
 
@@ -52,7 +52,7 @@ export class TopologyView extends View {
     return { vhost, topology, trace, missing: await missingExchanges(vhost, unlisted(topology)) };
   }
 
-  /** @param {string} vhost @returns {Promise<Explanation | undefined>} */
+  /** @param {string} vhost @returns {Promise<Trace | undefined>} */
   async #trace(vhost) {
     const exchange = this.query.get("exchange");
     if (!exchange) return undefined;
@@ -193,7 +193,7 @@ function traceable([name, value]) {
   return `${name}=${text}`;
 }
 
-/** @param {Explanation} trace */
+/** @param {Trace} trace */
 function outcome({ failure, error, unroutable, queues, steps }) {
   if (failure) return notice("warn", "Failed to trace the message", failure);
   if (error) return notice("bad", "The message would be refused", error);
@@ -214,7 +214,7 @@ function outcome({ failure, error, unroutable, queues, steps }) {
   );
 }
 
-/** @param {string} vhost @param {Explanation} trace @param {string} part */
+/** @param {string} vhost @param {Trace} trace @param {string} part */
 function bindingResults(vhost, { steps }, part) {
   const fits = (/** @type {string} */ text) => text.toLowerCase().includes(part.toLowerCase());
   const all = steps.flatMap(({ exchange, type, bindings }) =>
