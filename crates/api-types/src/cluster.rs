@@ -11,7 +11,7 @@ pub struct Cluster {
     pub cluster: Option<String>,
     /// The node that responded.
     pub node: String,
-    /// What is unavailable, and why. Older releases omit it.
+    /// The cluster's availability. Older releases omit it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
     /// The metadata leader, if it is up and has a quorum.
@@ -132,9 +132,9 @@ pub struct StartedDrain {
     pub copies_before: usize,
     /// The number of replicas that the cluster's size allows.
     pub copies_at_most: usize,
-    /// A description of what survives when the node stops.
+    /// A description of the queues that survive when the node stops.
     pub kept: String,
-    /// A description of what does not.
+    /// A description of the queues that are lost then.
     pub lost_when_it_stops: String,
 }
 
@@ -151,7 +151,7 @@ pub struct ForgottenNode {
     pub shards_without_majority: usize,
 }
 
-/// What cluster-wide totals lack during an outage.
+/// The gaps in cluster-wide totals during an outage.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Coverage {
     /// The nodes that did not respond.

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What an import or its dry run creates and changes. Older releases omit some parts.
+/// The effects of an import or its dry run. Older releases omit some parts.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ImportReport {
@@ -16,7 +16,7 @@ pub struct ImportReport {
     pub changes: ObjectCounts,
     /// The existing users that change.
     pub changed_users: Vec<ChangedUser>,
-    /// What is skipped, paused, or stored without effect.
+    /// The parts that are skipped, paused, or stored without effect.
     pub without_effect: Vec<WithoutEffect>,
 }
 
@@ -53,7 +53,7 @@ pub struct ObjectCounts {
 pub struct ChangedUser {
     /// The user's name.
     pub name: String,
-    /// What changes: `password` or `tags`.
+    /// The fields that change: `password` or `tags`.
     pub changes: Vec<String>,
 }
 
@@ -62,7 +62,7 @@ pub struct ChangedUser {
 pub struct WithoutEffect {
     /// The object concerned.
     pub object: String,
-    /// The key that has no effect, or what happens to the object.
+    /// The key that has no effect, or a note on the object.
     pub what: String,
 }
 

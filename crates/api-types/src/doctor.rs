@@ -19,9 +19,9 @@ pub struct Finding {
     pub check: String,
     /// How urgent the problem is.
     pub severity: Severity,
-    /// What is wrong.
+    /// A description of the problem.
     pub summary: String,
-    /// What to do about it.
+    /// The steps that resolve it.
     pub remedy: String,
     /// The virtual host of the queue, exchange or shovel.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -52,7 +52,7 @@ pub enum Severity {
     Warning,
 }
 
-/// A summary of what is unavailable.
+/// A summary of the cluster's availability.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Verdict {
     /// `available`, `degraded`, `blocked` or `unavailable`.

@@ -3,7 +3,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What each backend made of a login, from `POST /api/auth/explain`.
+/// Each backend's result for a login, from `POST /api/auth/explain`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LoginReport {
     /// Whether a backend accepted the login.

@@ -18,7 +18,7 @@ pub struct MigrationStatus {
     pub clients: Vec<SourceClient>,
     /// Whether the migration can be finished.
     pub complete: bool,
-    /// What the operator should do next.
+    /// The operator's next step.
     pub next_step: Option<String>,
 }
 
@@ -93,6 +93,6 @@ pub struct MigrationPreview {
     pub messages: u64,
     /// The cluster's report on a dry run of the import, as it was received.
     pub definitions: Value,
-    /// What needs the operator's attention.
+    /// The points that need the operator's attention.
     pub notes: Vec<String>,
 }

@@ -124,7 +124,7 @@ pub struct ShardMember {
     pub node: String,
     /// Whether the replica votes.
     pub voter: bool,
-    /// `current`, or what keeps the replica from being current, such as `catching-up` or `down`.
+    /// `current`, or another state such as `catching-up` or `down`.
     pub state: String,
 }
 
@@ -133,7 +133,7 @@ pub struct ShardMember {
 pub struct Move {
     /// The shard's number.
     pub shard: u16,
-    /// What moves.
+    /// The kind of move.
     pub what: MoveKind,
     /// The node that gives it up.
     pub from: Option<String>,
@@ -141,7 +141,7 @@ pub struct Move {
     pub to: Option<String>,
 }
 
-/// What a move transfers.
+/// The kind of a move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum MoveKind {
@@ -201,7 +201,7 @@ pub struct ShareChange {
 pub struct WhatIf {
     /// The node's name.
     pub node: String,
-    /// What is assumed to happen.
+    /// The assumed event.
     pub event: NodeEvent,
     /// The leader of each shard.
     pub leaders: Vec<Option<String>>,
@@ -223,7 +223,7 @@ pub enum NodeEvent {
     Return,
 }
 
-/// How a lost shard is recovered, and what that may lose.
+/// The plan for recovering a lost shard, with its possible losses.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ShardRecovery {
     /// The shard's number.
@@ -285,7 +285,7 @@ pub struct Replicas {
 pub struct Replica {
     /// The node that has the replica.
     pub node: Option<String>,
-    /// `leader`, `follower`, `down`, or what else keeps the replica from working.
+    /// `leader`, `follower`, `down`, or the state of a replica that does not work.
     pub state: String,
     /// Whether the node is being drained.
     pub draining: bool,

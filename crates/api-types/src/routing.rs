@@ -158,7 +158,7 @@ pub struct BindingMatch {
     pub arguments: Value,
 }
 
-/// What a binding leads to.
+/// The kind of a binding's destination.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum DestinationType {

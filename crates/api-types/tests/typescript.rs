@@ -1,5 +1,5 @@
-//! Generates the part of the management UI's `api.d.ts` that declares this crate's types, and checks
-//! that the file is current. Set `WARREN_UPDATE_TYPES=1` to rewrite it.
+//! Generates the part of the management UI's `api.d.ts` that declares this crate's types, and
+//! checks that the file is current. Set `WARREN_UPDATE_TYPES=1` to rewrite it.
 #![allow(clippy::unwrap_used)]
 
 use schemars::generate::SchemaSettings;

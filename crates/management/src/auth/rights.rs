@@ -1,5 +1,5 @@
-//! Authorization, following RabbitMQ 4.3. Every route declares an `AccessRule`, and
-//! the router's middleware enforces it.
+//! Authorization, following RabbitMQ 4.3. Every route declares an `AccessRule`, and the
+//! router's middleware enforces it.
 //!
 //! Handlers check only the things that the path does not determine: which user owns a connection,
 //! and which virtual hosts a cluster-wide listing covers.

@@ -45,7 +45,7 @@ pub(crate) struct Operation {
     pub(crate) response: ResponseKind,
 }
 
-/// What a route requires of the node's routing table.
+/// The consistency that a route requires of the node's routing table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Consistency {
     /// The table must include every change that any node has acknowledged.
@@ -177,8 +177,8 @@ impl Route {
 }
 
 impl Operation {
-    /// Returns whether the `columns` parameter applies to the response as a whole. Lists apply it to
-    /// each row themselves, and an export is too large to be parsed again.
+    /// Returns whether the `columns` parameter applies to the response as a whole. Lists apply it
+    /// to each row themselves, and an export is too large to be parsed again.
     pub(crate) fn selects_columns(&self) -> bool {
         self.method == Method::GET
             && matches!(self.response, ResponseKind::One(_))

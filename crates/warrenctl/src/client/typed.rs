@@ -8,8 +8,8 @@ use serde_json::Value;
 use super::{Client, Method, Request};
 use crate::failure::Failure;
 
-/// A response as its type, and as it was received. `--output json` prints the latter, which also has
-/// the fields that only a newer release knows.
+/// A response as its type, and as it was received. `--output json` prints the latter, which also
+/// has the fields that only a newer release knows.
 #[derive(Debug)]
 pub struct Typed<T> {
     /// The parsed response.

@@ -9,8 +9,8 @@ use super::users::{auth, permission, topic_permission, user};
 use super::{cluster, message, migrate, rabbitmqctl, routing};
 use crate::cli::Noun;
 
-/// Returns whether a command only reports on the cluster. One that writes a file or contacts no node
-/// does not count.
+/// Returns whether a command only reports on the cluster. One that writes a file or contacts no
+/// node does not count.
 pub(super) fn is_read_only(noun: &Noun) -> bool {
     match noun {
         Noun::Doctor(_) | Noun::Check(_) => true,

@@ -104,7 +104,7 @@ struct StartPolicy {
     includes_unstarted: bool,
 }
 
-/// What an import does about one parameter.
+/// The effect of an import on one parameter's link.
 enum Decision {
     /// The parameter defines no link that can be started, or the link keeps its state.
     Leave,

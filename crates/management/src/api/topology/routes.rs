@@ -1,5 +1,5 @@
-//! The routes for virtual hosts and their contents. A user with access to a virtual host may see its
-//! exchanges, queues and bindings; changing them also requires the AMQP permissions.
+//! The routes for virtual hosts and their contents. A user with access to a virtual host may see
+//! its exchanges, queues and bindings; changing them also requires the AMQP permissions.
 
 use super::policies::PolicyKind;
 use super::{

@@ -169,7 +169,7 @@ fn drain_node(context: &Context, options: &NodeMoveArgs, force: bool) -> Result<
     print_refreshed_result(context, response.json, &options.node)
 }
 
-/// Returns what keeps a drain from being complete, if anything.
+/// Returns a progress message, or `None` once the drain is complete.
 fn drain_progress(context: &Context, node: &str) -> Result<Option<String>, Failure> {
     let ClusterMember {
         up, voter, share, ..
@@ -200,8 +200,8 @@ fn drain_progress(context: &Context, node: &str) -> Result<Option<String>, Failu
     )))
 }
 
-/// Counts the shards that have or should have a replica on `node`, and those without a leader, whose
-/// replicas may be anywhere.
+/// Counts the shards that have or should have a replica on `node`, and those without a leader,
+/// whose replicas may be anywhere.
 fn count_shards_relying_on(ring: &Ring, node: &str) -> usize {
     let relies = |shard: &&Placement| {
         shard.leader.is_none() || shard.is_placed_on(node) || shard.member(node).is_some()

@@ -170,7 +170,7 @@ fn set(context: &Context, setting: Setting, value: u16) -> Result<(), Failure> {
     )
 }
 
-/// A move, and what triggers it.
+/// A move and its trigger.
 #[derive(Serialize)]
 struct PlannedMove<'a> {
     #[serde(flatten)]
