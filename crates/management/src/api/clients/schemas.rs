@@ -3,6 +3,7 @@
 use crate::api::schemas::{counters, message_stats, queue_name};
 use crate::route::schema::{Schema, any, array, boolean, integer, object, table, text};
 
+#[rustfmt::skip]
 pub(crate) fn connection() -> Schema {
     client()
         .field("type protocol state auth_mechanism", text())
@@ -11,29 +12,21 @@ pub(crate) fn connection() -> Schema {
         .flatten(peer())
         .field("host", text().nullable())
         .field("port", integer().nullable())
-        .field(
-            "channel_max frame_max timeout connected_at channels",
-            integer(),
-        )
+        .field("channel_max frame_max timeout connected_at channels", integer())
         .field("ssl", boolean())
         .field("ssl_protocol ssl_cipher", text())
-        .field(
-            "peer_cert_subject peer_cert_issuer peer_cert_validity",
-            text().nullable(),
-        )
+        .field("peer_cert_subject peer_cert_issuer peer_cert_validity", text().nullable())
         .flatten(counters("recv_oct send_oct"))
         .field("recv_cnt send_cnt send_pend", integer())
         .named("Connection")
 }
 
+#[rustfmt::skip]
 pub(crate) fn channel() -> Schema {
     client()
         .field("state", text())
         .field("transactional confirm", boolean())
-        .field(
-            "number consumer_count prefetch_count global_prefetch_count",
-            integer(),
-        )
+        .field("number consumer_count prefetch_count global_prefetch_count", integer())
         .field("messages_unacknowledged messages_unconfirmed", integer())
         .field("messages_uncommitted acks_uncommitted", integer())
         .field("message_stats", message_stats())

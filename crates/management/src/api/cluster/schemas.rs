@@ -11,6 +11,7 @@ use warren_api_types::links::FailedLink;
 const CHURN: &str = "connection_created connection_closed channel_created channel_closed \
                      queue_declared queue_created queue_deleted";
 
+#[rustfmt::skip]
 pub(crate) fn overview() -> Schema {
     let listener = object()
         .field("node protocol ip_address", text())
@@ -19,37 +20,19 @@ pub(crate) fn overview() -> Schema {
     let retention = object().field("global basic detailed", array(integer()));
     let objects = object().field("connections channels exchanges queues consumers", integer());
     object()
-        .field(
-            "product_name product_version management_version rabbitmq_version",
-            text(),
-        )
+        .field("product_name product_version management_version rabbitmq_version", text())
         .field("cluster_name node rates_mode default_queue_type", text())
-        .field(
-            "disable_stats enable_queue_totals is_op_policy_updating_enabled",
-            boolean(),
-        )
+        .field("disable_stats enable_queue_totals is_op_policy_updating_enabled", boolean())
         .field("sample_retention_policies", retention)
         .field("statistics_db_event_queue", integer())
-        .explained(
-            "message_bytes_max",
-            integer(),
-            "The size of the largest message",
-        )
+        .explained("message_bytes_max", integer(), "The size of the largest message")
         .field("cluster_tags node_tags", table())
         .field("exchange_types", capabilities())
         .field("churn_rates", counters(CHURN))
         .field("object_totals", objects)
         .flatten(totals())
-        .explained(
-            "failed_link_count",
-            integer(),
-            "The number of shovels and federation links that have failed",
-        )
-        .explained(
-            "failed_links",
-            array(typed::<FailedLink>()),
-            "The first of them",
-        )
+        .explained("failed_link_count", integer(), "The number of shovels and federation links that have failed")
+        .explained("failed_links", array(typed::<FailedLink>()), "The first of them")
         .field("listeners", array(listener))
         .field("contexts", array(context().field("node", text())))
         .named("Overview")
@@ -64,27 +47,19 @@ pub(crate) fn totals() -> Schema {
         .named("Totals")
 }
 
+#[rustfmt::skip]
 pub(crate) fn node() -> Schema {
     let application = object().field("name description version", text());
     let certificate = object()
         .field("use subject file", text())
         .field("not_after", integer());
     object()
-        .field(
-            "name type os_pid rates_mode mem_calculation_strategy db_dir",
-            text(),
-        )
+        .field("name type os_pid rates_mode mem_calculation_strategy db_dir", text())
         .field("running being_drained mem_alarm disk_free_alarm", boolean())
-        .field(
-            "uptime processors run_queue proc_used proc_total",
-            integer(),
-        )
+        .field("uptime processors run_queue proc_used proc_total", integer())
         .field("mem_used mem_limit disk_free disk_free_limit", integer())
         .field("fd_used fd_total sockets_used sockets_total", integer())
-        .field(
-            "config_files log_files partitions enabled_plugins",
-            array(text()),
-        )
+        .field("config_files log_files partitions enabled_plugins", array(text()))
         .field("exchange_types auth_mechanisms", capabilities())
         .field("applications", array(application))
         .field("contexts", array(context()))
@@ -92,38 +67,14 @@ pub(crate) fn node() -> Schema {
         .field("message_stats", message_stats())
         .flatten(counters(CHURN))
         .flatten(memory())
-        .explained(
-            "node_id",
-            text(),
-            "The id, which changes when the node is replaced",
-        )
-        .explained(
-            "incarnation",
-            integer(),
-            "A number that changes when the node restarts",
-        )
-        .explained(
-            "queued_bytes",
-            integer(),
-            "The memory that queued messages occupy",
-        )
-        .explained(
-            "queued_bytes_limit",
-            integer(),
-            "The value at which publishers are blocked",
-        )
+        .explained("node_id", text(), "The id, which changes when the node is replaced")
+        .explained("incarnation", integer(), "A number that changes when the node restarts")
+        .explained("queued_bytes", integer(), "The memory that queued messages occupy")
+        .explained("queued_bytes_limit", integer(), "The value at which publishers are blocked")
         .explained("connections", integer(), "The number of client connections")
-        .explained(
-            "serves_clients",
-            boolean(),
-            "Whether the node accepts clients",
-        )
+        .explained("serves_clients", boolean(), "Whether the node accepts clients")
         .explained("log_level", text().nullable(), "The current log level")
-        .explained(
-            "certificates",
-            array(certificate),
-            "The certificates in use",
-        )
+        .explained("certificates", array(certificate), "The certificates in use")
         .named("Node")
 }
 

@@ -5,6 +5,7 @@ use crate::api::topology::schemas as topology;
 use crate::api::users::schemas as users;
 use crate::route::schema::{Schema, array, boolean, choice, either, object, table, text};
 
+#[rustfmt::skip]
 pub(crate) fn exported_definitions() -> Schema {
     let declared = || {
         with_arguments()
@@ -19,19 +20,13 @@ pub(crate) fn exported_definitions() -> Schema {
         text(),
     );
     object()
-        .field(
-            "rabbit_version rabbitmq_version product_name product_version",
-            text(),
-        )
+        .field("rabbit_version rabbitmq_version product_name product_version", text())
         .field("users", array(users::user()))
         .field("vhosts", array(topology::vhost_definition()))
         .field("permissions", array(users::permission()))
         .field("topic_permissions", array(users::topic_permission()))
         .field("global_parameters", array(topology::global_parameter()))
-        .field(
-            "parameters",
-            array(with_author().flatten(topology::parameter())),
-        )
+        .field("parameters", array(with_author().flatten(topology::parameter())))
         .field("policies", array(with_author().flatten(topology::policy())))
         .field("exchanges", array(exchange))
         .field("queues", array(declared()))

@@ -42,16 +42,9 @@ pub(crate) fn leaderless_queues() -> Schema {
     object().field("queues", array(queue))
 }
 
+#[rustfmt::skip]
 pub(crate) fn quorum_loss() -> Schema {
     leaderless_queues()
-        .explained(
-            "shards",
-            integer(),
-            "The number of shards that would lose their quorum",
-        )
-        .explained(
-            "voters_up",
-            array(text()),
-            "The running voters of the metadata group",
-        )
+        .explained("shards", integer(), "The number of shards that would lose their quorum")
+        .explained("voters_up", array(text()), "The running voters of the metadata group")
 }

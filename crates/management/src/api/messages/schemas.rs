@@ -12,24 +12,19 @@ pub(crate) fn message() -> Schema {
         .named("Message")
 }
 
+#[rustfmt::skip]
 pub(crate) fn peeked() -> Schema {
     content()
-        .explained(
-            "age_ms",
-            integer(),
-            "The time since the message entered the queue",
-        )
+        .explained("age_ms", integer(), "The time since the message entered the queue")
         .explained("reason", text(), "Why a parked message was dead-lettered")
         .required(&format!("{CONTENT} age_ms"))
         .named("Peeked")
 }
 
+#[rustfmt::skip]
 fn content() -> Schema {
     let properties = object()
-        .field(
-            "content_type content_encoding correlation_id reply_to expiration",
-            text(),
-        )
+        .field("content_type content_encoding correlation_id reply_to expiration", text())
         .field("message_id type user_id app_id cluster_id", text())
         .field("delivery_mode priority timestamp", integer())
         .field("headers", table())

@@ -11,12 +11,10 @@ pub(crate) fn stream_publisher() -> Schema {
         .named("StreamPublisher")
 }
 
+#[rustfmt::skip]
 pub(crate) fn stream_consumer() -> Schema {
     client()
-        .field(
-            "subscription_id credits consumed offset offset_lag",
-            integer(),
-        )
+        .field("subscription_id credits consumed offset offset_lag", integer())
         .field("active", boolean())
         .field("activity_status", text())
         .field("properties", map(text()))

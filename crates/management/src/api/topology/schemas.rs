@@ -57,12 +57,10 @@ fn declared() -> Schema {
         .field("message_stats", message_stats())
 }
 
+#[rustfmt::skip]
 pub(crate) fn binding() -> Schema {
     object()
-        .field(
-            "source vhost destination destination_type routing_key properties_key",
-            text(),
-        )
+        .field("source vhost destination destination_type routing_key properties_key", text())
         .field("arguments", table())
         .named("Binding")
 }
