@@ -1,5 +1,6 @@
 //! Data types shared by Warren's state machines and wire formats: ids, commands, queue settings and
-//! message records. The crate has no behaviour beyond encoding, simple accessors and [`redact`].
+//! message records. The crate has no behaviour beyond encoding, simple accessors, [`redact`]
+//! and [`units`].
 //!
 //! A session (one client connection) turns a client's request into a [`Command`]. The metadata Raft
 //! group orders the commands, and every node applies them to its routing table and gets the same
@@ -31,6 +32,7 @@ pub mod queue_settings;
 pub mod redact;
 pub mod ring;
 pub mod stream;
+pub mod units;
 
 pub use command::Command;
 pub use consumer::{ConsumerId, ConsumerOptions, Credit, QueueRef, Settlement, Subscription};

@@ -22,7 +22,6 @@ use command::*;
 pub use options::command_names;
 pub use options::{Options, add_common_options, parse_common_options};
 pub use spellings::normalize_command_line;
-pub use watermarks::parse_bytes;
 
 use super::clients::connection;
 use super::cluster::check;

@@ -1,6 +1,7 @@
 //! Sets a node's memory and disk alarm thresholds, using rabbitmqctl's syntax and size units.
 
 use serde_json::{Value, json};
+use warren_model::units::Quantity;
 
 use crate::client::{Method, segment};
 use crate::commands::Context;
@@ -45,42 +46,7 @@ fn parse_memory_factor(text: &str, max: f64) -> Option<Value> {
 }
 
 fn parse_size(text: &str) -> Option<Value> {
-    parse_bytes(text).map(|bytes| json!({"bytes": bytes}))
-}
-
-/// Parses a size with RabbitMQ's units: `kB` is 1000 bytes; `k`, `Ki` and `kiB` are 1024.
-pub fn parse_bytes(text: &str) -> Option<u64> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = text[digits.len()..].to_ascii_lowercase();
-    let factor = match unit.split_at_checked(1) {
-        None => 1,
-        Some((prefix, rest)) => {
-            let base: u64 = match rest {
-                "b" => 1000,
-                "" | "i" | "ib" => 1024,
-                _ => return None,
-            };
-            base.pow("kmgtp".find(prefix)? as u32 + 1)
-        }
-    };
-    digits.parse::<u64>().ok()?.checked_mul(factor)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sizes_use_rabbitmq_units() {
-        let read = |text| parse_size(text).and_then(|amount| amount["bytes"].as_u64());
-        let good = ["7", "2kB", "2k", "1MiB", "3GB", "1Gi"].map(read);
-        assert_eq!(
-            good,
-            [7, 2000, 2048, 1 << 20, 3_000_000_000, 1 << 30].map(Some)
-        );
-        assert_eq!(
-            ["", "GB", "-1", "1x", "1MBit", "99999PB", "1ü"].map(read),
-            [None; 7]
-        );
-    }
+    Quantity::new(text)
+        .bytes()
+        .map(|bytes| json!({"bytes": bytes}))
 }

@@ -6,8 +6,8 @@ use toml::{Table, Value};
 
 use super::parse::{Setting, Settings};
 use super::reasons;
-use crate::commands::rabbitmqctl::parse_bytes;
 use crate::failure::Failure;
+use warren_model::units::Quantity;
 
 /// Settings whose text is copied, each with Warren's key. Of several for one key, the first counts.
 const TEXTS: [(&str, &str); 8] = [
@@ -181,7 +181,9 @@ impl Conversion {
         const MEMORY: &str = "limits.memory_watermark";
         const ALWAYS_BLOCKED: &str = "limits.memory_watermark must be above 0; to block publishers, run `warrenctl set_vm_memory_high_watermark 0`";
         let bytes = |setting: &Setting| {
-            parse_bytes(&setting.value).ok_or_else(|| setting.invalid("a size such as 2GB"))
+            Quantity::new(&setting.value)
+                .bytes()
+                .ok_or_else(|| setting.invalid("a size such as 2GB"))
         };
         if let Some(setting) = self.settings.take("vm_memory_high_watermark.absolute") {
             match bytes(&setting)? {
