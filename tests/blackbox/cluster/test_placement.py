@@ -119,12 +119,16 @@ def test_replica_counts_by_default_argument_and_policy(tmp_path):
 
 
 def test_leader_transfer_waits_for_the_first_placement(tmp_path):
-    # A new cluster is healthy a moment before it has placed its shards.
-    with Cluster(tmp_path, 3, shards=2) as cluster:
+    # A new cluster is healthy a moment before it has placed its shards. A `with` block would wait for that.
+    cluster = Cluster(tmp_path, 3, shards=2)
+    try:
+        cluster.up()
         api = cluster.api(1)
         api.put("queues", "/", "q", body={"durable": True})
         status, response = api.request("PUT", "queues", "quorum", "/", "q", "leader", body={"node": "node2"}, timeout=TIMEOUT_S)
         assert (status, response.get("leader")) == (200, "node2"), response
+    finally:
+        cluster.down()
 
 
 @pytest.mark.parametrize("disk", ["lost", "returns"])
