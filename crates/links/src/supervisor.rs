@@ -115,17 +115,8 @@ impl Supervisor {
     /// Plans, unless the lease is lost first. A long plan must not delay the abort of the tasks.
     async fn plan_while_leased(&self, last_leased: &mut Instant) -> Option<Plan> {
         let limit = self.host.settings().max_per_vhost;
-        let lease_lost = async {
-            while self.host.has_lease() {
-                *last_leased = Instant::now();
-                sleep(TICK).await;
-            }
-        };
-        tokio::select! {
-            biased;
-            plan = Plan::new(|| self.host.table(), None, limit) => Some(plan),
-            () = lease_lost => None,
-        }
+        let plan = Plan::new(|| self.host.table(), None, limit);
+        while_leased(|| self.host.has_lease(), last_leased, plan).await
     }
 
     fn has_other_nodes(&self) -> bool {
@@ -265,5 +256,43 @@ impl Supervisor {
     /// Returns this node's counters for one kind of link.
     pub fn totals(&self, kind: LinkKind) -> Totals {
         self.totals.lock().get(&kind).copied().unwrap_or_default()
+    }
+}
+
+/// Runs `work`, or abandons it and returns `None` once the lease is lost.
+async fn while_leased<T>(
+    has_lease: impl Fn() -> bool,
+    last_leased: &mut Instant,
+    work: impl Future<Output = T>,
+) -> Option<T> {
+    let lease_lost = async {
+        while has_lease() {
+            *last_leased = Instant::now();
+            sleep(TICK).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        // First, because a timer does not fire after `work` has used up the task's budget.
+        () = lease_lost => None,
+        output = work => Some(output),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn lost_lease_interrupts_work_that_uses_the_whole_budget() {
+        let (checks, start) = (AtomicUsize::new(0), Instant::now());
+        let has_lease = || checks.fetch_add(1, Ordering::Relaxed) == 0;
+        let work = async {
+            while start.elapsed() < Duration::from_secs(20) {
+                tokio::task::consume_budget().await;
+            }
+        };
+        let mut last_leased = start;
+        assert_eq!(while_leased(has_lease, &mut last_leased, work).await, None);
     }
 }
