@@ -37,6 +37,9 @@ pub enum LimitError {
     /// A list of URIs is too long.
     #[error("only an administrator can start a link with a list of more than {URIS_MAX} URIs")]
     TooManyUris,
+    /// A URI asks for a shared connection, whose buffer is outside the limits on held messages.
+    #[error("only an administrator can start a link whose URI has shared_connection")]
+    SharedConnection,
     /// The virtual host would have more definitions of federation than this limit.
     #[error(
         "the virtual host would have more than {0} upstreams, upstream sets and federation policies of users who are not administrators; delete some, or raise links.max_per_vhost"
@@ -136,11 +139,15 @@ fn check_size(component: &str, value: &str) -> Result<(), LimitError> {
     }
     let json = serde_json::from_str(value).unwrap_or_default();
     let parameter = Parameter::parse(component, &json).and_then(Result::ok);
-    let mut lists = parameter.iter().flat_map(Parameter::uri_lists);
-    match lists.any(|(_, uris)| uris.iter().count() > URIS_MAX) {
-        true => Err(LimitError::TooManyUris),
-        false => Ok(()),
+    for (_, uris) in parameter.iter().flat_map(Parameter::uri_lists) {
+        if uris.iter().count() > URIS_MAX {
+            return Err(LimitError::TooManyUris);
+        }
+        if uris.shares_connections() {
+            return Err(LimitError::SharedConnection);
+        }
     }
+    Ok(())
 }
 
 /// Counts the limited links without building them. The count is not exact above `limit`.

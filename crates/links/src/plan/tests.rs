@@ -241,6 +241,10 @@ async fn large_upstream_is_refused_unless_an_administrator_sets_it() {
         (json!(vec!["amqp://"; 16]), Ok(())),
         (json!(vec!["amqp://"; 17]), Err(LimitError::TooManyUris)),
         (
+            json!("amqp://u:p@h?shared_connection=a"),
+            Err(LimitError::SharedConnection),
+        ),
+        (
             json!(format!("amqp://u:{}@h", "p".repeat(8192))),
             Err(LimitError::TooLarge),
         ),
