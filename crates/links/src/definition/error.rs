@@ -38,7 +38,7 @@ pub(crate) enum Problem {
     #[error("src-queue or src-exchange is required")]
     NoSource,
     #[error(
-        "the virtual host has more than {0} links of users who are not administrators, so this one does not run, and further ones neither run nor are listed; narrow the policies, or raise links.max_per_vhost"
+        "the virtual host has more than {0} links of users who are not administrators, so this one does not run, and further ones neither run nor are listed; a link counts several times if its exchange has many bindings; narrow the policies, remove bindings, or raise links.max_per_vhost"
     )]
     OverLimit(usize),
     #[error("is required")]

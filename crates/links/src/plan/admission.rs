@@ -28,7 +28,7 @@ const PATTERN_BYTES_MAX: usize = 64 << 10;
 pub enum LimitError {
     /// The virtual host would have more links than this limit.
     #[error(
-        "the virtual host would have more than {0} shovels and federation links of users who are not administrators; narrow the policies, or raise links.max_per_vhost"
+        "the virtual host would have more than {0} shovels and federation links of users who are not administrators; a link counts several times if its exchange has many bindings; narrow the policies, remove bindings, or raise links.max_per_vhost"
     )]
     TooManyLinks(usize),
     /// The value is too large.
