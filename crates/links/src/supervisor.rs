@@ -13,7 +13,7 @@
 use crate::definition::DefinitionError;
 use crate::host::Host;
 use crate::plan::{Definition, Link, LinkId, LinkKind, Plan};
-use crate::run::{DRAIN_TIMEOUT, Stop, TURNS, Task};
+use crate::run::{DRAIN_TIMEOUT, Stop, Task};
 use crate::status::{Report, Status, Totals};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
-use tokio::sync::{Notify, Semaphore, watch};
+use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -48,8 +48,6 @@ pub struct Supervisor {
     running: Mutex<BTreeMap<LinkId, Running>>,
     totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
     held_bytes: Arc<AtomicUsize>,
-    /// The turns of each virtual host that has limited links.
-    turns: Mutex<BTreeMap<String, Arc<Semaphore>>>,
     wake: Notify,
     is_stopping: AtomicBool,
 }
@@ -62,7 +60,6 @@ impl Supervisor {
             running: Mutex::default(),
             totals: Arc::default(),
             held_bytes: Arc::default(),
-            turns: Mutex::default(),
             wake: Notify::new(),
             is_stopping: AtomicBool::new(false),
         }
@@ -128,7 +125,6 @@ impl Supervisor {
         let runs_here = |link: &Link| link.runner.node(&*self.host) == Some(self.host.node());
         let mut running = self.running.lock();
         running.retain(|_, link| !link.handle.is_finished());
-        (self.turns.lock()).retain(|_, turns| Arc::strong_count(turns) > 1);
         for (
             id,
             Running {
@@ -175,7 +171,6 @@ impl Supervisor {
             stop: watch::Sender::new(None),
             totals: self.totals.clone(),
             held_bytes: self.held_bytes.clone(),
-            turns: (link.authority.is_limited).then(|| self.turns_of(&id.vhost)),
         });
         let handle = match link.definition.clone() {
             Ok(definition) => tokio::spawn(task.clone().run_while_permitted(definition)),
@@ -186,12 +181,6 @@ impl Supervisor {
             definition: link.definition.clone(),
             task,
         }
-    }
-
-    fn turns_of(&self, vhost: &str) -> Arc<Semaphore> {
-        let mut turns = self.turns.lock();
-        let of_vhost = turns.entry(vhost.to_owned());
-        (of_vhost.or_insert_with(|| Semaphore::new(TURNS).into())).clone()
     }
 
     fn abort_all(&self) {

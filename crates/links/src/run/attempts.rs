@@ -312,7 +312,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
 }
 
 fn new_pump(task: &Task, transfer: &impl Transfer) -> Pump {
-    let held_bytes = HeldBytes::new(task.held_bytes.clone(), task.turns.clone());
+    let held_bytes = HeldBytes::new(task.held_bytes.clone());
     Pump::new(
         transfer.options().ack_mode,
         transfer.target().unroutable(),

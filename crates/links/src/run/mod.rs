@@ -18,7 +18,6 @@ mod stream_position;
 mod subscription;
 mod upstream_queues;
 
-pub(crate) use held_bytes::TURNS;
 pub(crate) use pump::DRAIN_TIMEOUT;
 
 use crate::authority::Authority;
@@ -38,7 +37,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 use subscription::Subscription;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use warren_client::{Delivery, Message};
 use warren_model::link::{LinkAction, LinkChange, ProgressChange};
 use warren_model::{FeatureLevel, Refusal};
@@ -64,8 +63,6 @@ pub(crate) struct Task {
     pub(crate) totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
     /// The size of the messages that all of the node's links hold.
     pub(crate) held_bytes: Arc<AtomicUsize>,
-    /// For a limited link, the turns at large messages that it shares with its virtual host.
-    pub(crate) turns: Option<Arc<Semaphore>>,
 }
 
 /// A URI with the virtual host to open.

@@ -163,7 +163,6 @@ impl Pump {
             self.acknowledge();
         }
         self.settled.clear();
-        self.held_bytes.end_arrival();
         (self.subscription.consumer, self.source_counts) = (None, None);
         let mut source = self.source.take()?;
         if is_channel_open && self.subscription.retention == Retention::Requeued {
@@ -286,9 +285,10 @@ impl Pump {
         while let Some(event) = self.next_source_event()? {
             match event {
                 Event::Delivered(delivery) => {
-                    let held = self.receive(delivery, &mut convert);
-                    self.held_bytes.end_arrival();
-                    held?;
+                    if self.admit(delivery.tag)? {
+                        let (tag, offset) = (delivery.tag, self.offset_of(&delivery));
+                        self.hold(tag, offset, convert(delivery))?;
+                    }
                 }
                 Event::Oversized { tag, size, limit } => {
                     if self.admit(tag)? {
@@ -311,18 +311,6 @@ impl Pump {
         }
         self.publish();
         Ok(())
-    }
-
-    fn receive(
-        &mut self,
-        delivery: Delivery,
-        convert: impl FnOnce(Delivery) -> Result<Option<Message>, Failure>,
-    ) -> Result<(), Failure> {
-        if !self.admit(delivery.tag)? {
-            return Ok(());
-        }
-        let (tag, offset) = (delivery.tag, self.offset_of(&delivery));
-        self.hold(tag, offset, convert(delivery))
     }
 
     fn next_source_event(&mut self) -> Result<Option<Event>, Failure> {
@@ -378,10 +366,8 @@ impl Pump {
                 | Event::GetOk(_) => {}
             }
         }
-        let mut needs_confirms = self.ack_mode == AckMode::OnConfirm;
-        if warren_model::mutant!(LinkAcksEarly) {
-            needs_confirms = false;
-        }
+        let needs_confirms =
+            self.ack_mode == AckMode::OnConfirm && !warren_model::mutant!(LinkAcksEarly);
         let is_written = |destination: &Connection| destination.output_len() == 0;
         if !needs_confirms && self.destination.as_ref().is_some_and(is_written) {
             self.confirm(self.last_sequence, true, true);
@@ -532,8 +518,7 @@ impl Pump {
                 is_ready |= destination.poll_io(cx, true)?.is_ready();
             }
             if let Some(source) = &mut self.source {
-                let has_room = source.output_len() < LINK_BYTES_MAX
-                    && self.held_bytes.poll_room(cx, source.incomplete_size());
+                let has_room = self.held_bytes.has_room() && source.output_len() < LINK_BYTES_MAX;
                 is_ready |= source.poll_io(cx, has_room)?.is_ready();
             }
             if self

@@ -77,11 +77,7 @@ impl Rig {
         let [(from, source), (to, destination)] =
             [End::Source, End::Destination].map(Broker::connect);
         let node_bytes = Arc::new(AtomicUsize::new(0));
-        let mut pump = Pump::new(
-            ack_mode,
-            unroutable,
-            HeldBytes::new(node_bytes.clone(), None),
-        );
+        let mut pump = Pump::new(ack_mode, unroutable, HeldBytes::new(node_bytes.clone()));
         pump.attach_source(from, subscription);
         pump.destination = Some(to);
         pump.request_consume("q", "tag", &[]);
