@@ -141,7 +141,10 @@ impl Lifecycle {
             self.login_reported = true;
             self.report_login(session, succeeded);
         }
-        !self.registered && self.stage == Stage::Running
+        // A client that does not wait for responses can open and close within one iteration. Only
+        // its virtual host then shows that it was admitted.
+        let has_opened = self.stage == Stage::Running || !session.vhost.is_empty();
+        !self.registered && has_opened
     }
 
     /// Returns when [`Self::check_timeout`] is due, unless the connection is running.
