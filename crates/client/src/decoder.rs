@@ -71,6 +71,19 @@ impl Decoder {
         self.message_max
     }
 
+    /// Returns the announced size of the delivery whose body is being buffered, or 0.
+    pub fn incomplete_delivery_size(&self) -> u64 {
+        match &self.partial {
+            Some(Partial {
+                event: Event::Delivered(_),
+                missing: Some(missing),
+                body,
+                ..
+            }) => missing + body.len() as u64,
+            Some(_) | None => 0,
+        }
+    }
+
     /// Treats every further body as oversized, including the one that is being buffered.
     pub fn skip_bodies(&mut self) {
         self.message_max = 0;
@@ -266,12 +279,14 @@ mod tests {
     }
 
     #[test]
-    fn incomplete_delivery_can_be_skipped() {
+    fn incomplete_delivery_reports_its_size_and_can_be_skipped() {
         let (mut decoder, bytes) = (Decoder::bounded(10_000), delivery(&[0; 9000]));
         // The last frame has the remainder of two full ones.
         let (first, last) = bytes.split_at(bytes.len() - (9000 - 2 * 4088) - FRAME_OVERHEAD);
         assert_eq!(decode(&mut decoder, first), Ok(Vec::new()));
+        assert_eq!(decoder.incomplete_delivery_size(), 9000);
         decoder.skip_bodies();
+        assert_eq!(decoder.incomplete_delivery_size(), 0);
         let (tag, size, limit) = (9, 9000, 0);
         let skipped = Event::Oversized { tag, size, limit };
         assert_eq!(decode(&mut decoder, last), Ok(vec![skipped]));

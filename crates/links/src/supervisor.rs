@@ -13,7 +13,7 @@
 use crate::definition::DefinitionError;
 use crate::host::Host;
 use crate::plan::{Definition, Link, LinkId, LinkKind, Plan};
-use crate::run::{DRAIN_TIMEOUT, Stop, Task};
+use crate::run::{Allowance, DRAIN_TIMEOUT, Stop, Task};
 use crate::status::{Report, Status, Totals};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -48,6 +48,8 @@ pub struct Supervisor {
     running: Mutex<BTreeMap<LinkId, Running>>,
     totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
     held_bytes: Arc<AtomicUsize>,
+    /// The allowance of each virtual host that has limited links.
+    allowances: Mutex<BTreeMap<String, Allowance>>,
     wake: Notify,
     is_stopping: AtomicBool,
 }
@@ -60,6 +62,7 @@ impl Supervisor {
             running: Mutex::default(),
             totals: Arc::default(),
             held_bytes: Arc::default(),
+            allowances: Mutex::default(),
             wake: Notify::new(),
             is_stopping: AtomicBool::new(false),
         }
@@ -125,6 +128,7 @@ impl Supervisor {
         let runs_here = |link: &Link| link.runner.node(&*self.host) == Some(self.host.node());
         let mut running = self.running.lock();
         running.retain(|_, link| !link.handle.is_finished());
+        (self.allowances.lock()).retain(|_, allowance| allowance.is_shared());
         for (
             id,
             Running {
@@ -171,6 +175,7 @@ impl Supervisor {
             stop: watch::Sender::new(None),
             totals: self.totals.clone(),
             held_bytes: self.held_bytes.clone(),
+            allowance: (link.authority.is_limited).then(|| self.allowance_of(&id.vhost)),
         });
         let handle = match link.definition.clone() {
             Ok(definition) => tokio::spawn(task.clone().run_while_permitted(definition)),
@@ -181,6 +186,11 @@ impl Supervisor {
             definition: link.definition.clone(),
             task,
         }
+    }
+
+    fn allowance_of(&self, vhost: &str) -> Allowance {
+        let mut allowances = self.allowances.lock();
+        allowances.entry(vhost.to_owned()).or_default().clone()
     }
 
     fn abort_all(&self) {

@@ -127,6 +127,11 @@ impl Connection {
         self.output.len()
     }
 
+    /// Returns the announced size of the delivery that is being received, or 0.
+    pub(crate) fn incomplete_size(&self) -> usize {
+        usize::try_from(self.decoder.incomplete_delivery_size()).unwrap_or(usize::MAX)
+    }
+
     /// Keeps no more bodies in memory, because the connection is about to be closed.
     pub(crate) fn skip_bodies(&mut self) {
         self.decoder.skip_bodies();

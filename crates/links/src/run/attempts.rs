@@ -19,7 +19,7 @@ use super::{Flow, Task, Transfer, subscription};
 use crate::client::Connection;
 use crate::definition::AckMode;
 use crate::definition::uri::Uri;
-use crate::status::{End, Failure};
+use crate::status::{End, Failure, Phase};
 use std::convert::Infallible;
 use std::future::pending;
 use std::pin::{Pin, pin};
@@ -225,7 +225,11 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             (None, Some(_)) if self.pump.pending() == 0 => return Err(Interrupt::Reconnect),
             (None, Some(_)) | (_, None) => return Ok(()),
         }
-        if !self.pump.is_recovering {
+        if let Some(failure) = self.pump.lack_of_memory() {
+            if self.task.status.lock().phase == Phase::Running {
+                self.task.fail(failure);
+            }
+        } else if !self.pump.is_recovering {
             self.task.set_running();
         }
         match self.transfer.flow() {
@@ -312,7 +316,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
 }
 
 fn new_pump(task: &Task, transfer: &impl Transfer) -> Pump {
-    let held_bytes = HeldBytes::new(task.held_bytes.clone());
+    let held_bytes = HeldBytes::new(task.held_bytes.clone(), task.allowance.clone());
     Pump::new(
         transfer.options().ack_mode,
         transfer.target().unroutable(),

@@ -18,6 +18,7 @@ mod stream_position;
 mod subscription;
 mod upstream_queues;
 
+pub(crate) use held_bytes::Allowance;
 pub(crate) use pump::DRAIN_TIMEOUT;
 
 use crate::authority::Authority;
@@ -63,6 +64,8 @@ pub(crate) struct Task {
     pub(crate) totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
     /// The size of the messages that all of the node's links hold.
     pub(crate) held_bytes: Arc<AtomicUsize>,
+    /// For a limited link, the memory for large messages that it shares with its virtual host.
+    pub(crate) allowance: Option<Allowance>,
 }
 
 /// A URI with the virtual host to open.

@@ -12,7 +12,7 @@
 //! - The source is not read while the held messages exceed the limits of [`HeldBytes`].
 //! - A source is attached only while no message is held, so all delivery tags are of one channel.
 
-use super::held_bytes::{HeldBytes, LINK_BYTES_MAX};
+use super::held_bytes::{ALLOWANCE_BYTES, HeldBytes, LINK_BYTES_MAX, Room};
 use super::subscription::{Consumer, Retention, Subscription, stream_offset};
 use crate::client::{Connection, short};
 use crate::definition::AckMode;
@@ -163,6 +163,7 @@ impl Pump {
             self.acknowledge();
         }
         self.settled.clear();
+        self.held_bytes.end_arrival();
         (self.subscription.consumer, self.source_counts) = (None, None);
         let mut source = self.source.take()?;
         if is_channel_open && self.subscription.retention == Retention::Requeued {
@@ -285,10 +286,9 @@ impl Pump {
         while let Some(event) = self.next_source_event()? {
             match event {
                 Event::Delivered(delivery) => {
-                    if self.admit(delivery.tag)? {
-                        let (tag, offset) = (delivery.tag, self.offset_of(&delivery));
-                        self.hold(tag, offset, convert(delivery))?;
-                    }
+                    let held = self.receive(delivery, &mut convert);
+                    self.held_bytes.end_arrival();
+                    held?;
                 }
                 Event::Oversized { tag, size, limit } => {
                     if self.admit(tag)? {
@@ -310,7 +310,50 @@ impl Pump {
             }
         }
         self.publish();
+        self.give_up_waiting_for_memory()
+    }
+
+    /// Returns the failure of a link that has waited too long for the memory to read a message.
+    pub(super) fn lack_of_memory(&self) -> Option<Failure> {
+        let source = (self.source.as_ref()).filter(|_| self.held_bytes.is_overdue())?;
+        Some(source.failure(format_args!(
+            "no memory for a message of {} bytes; stalled links hold the {} MiB that the links of this virtual host's policymakers may use for large messages",
+            source.incomplete_size(),
+            ALLOWANCE_BYTES >> 20
+        )))
+    }
+
+    /// Leaves a message for which there is no memory in its source. If the source would not keep
+    /// it, the link goes on waiting.
+    fn give_up_waiting_for_memory(&mut self) -> Result<(), Failure> {
+        if self.subscription.retention != Retention::Lost
+            && let Some(failure) = self.lack_of_memory()
+            && let Some(source) = &mut self.source
+        {
+            source.skip_bodies();
+            self.held_bytes.end_arrival();
+            return Err(self.leave_message(failure));
+        }
         Ok(())
+    }
+
+    /// Accepts no later message, so that no acknowledgement can include the current one. Returns
+    /// the failure with which the link halts.
+    fn leave_message(&mut self, failure: Failure) -> Failure {
+        (self.subscription.quota, self.has_left_message) = (Some(0), true);
+        End::Source.permanent_failure(failure.reason)
+    }
+
+    fn receive(
+        &mut self,
+        delivery: Delivery,
+        convert: impl FnOnce(Delivery) -> Result<Option<Message>, Failure>,
+    ) -> Result<(), Failure> {
+        if !self.admit(delivery.tag)? {
+            return Ok(());
+        }
+        let (tag, offset) = (delivery.tag, self.offset_of(&delivery));
+        self.hold(tag, offset, convert(delivery))
     }
 
     fn next_source_event(&mut self) -> Result<Option<Event>, Failure> {
@@ -448,11 +491,7 @@ impl Pump {
                 self.counts.moved += 1;
                 self.drop_reason = Some(failure.reason);
             }
-            Err(failure) => {
-                // No later message is accepted, so no acknowledgement can include this one.
-                (self.subscription.quota, self.has_left_message) = (Some(0), true);
-                return Err(End::Source.permanent_failure(failure.reason));
-            }
+            Err(failure) => return Err(self.leave_message(failure)),
         }
         self.last_offset = offset;
         Ok(())
@@ -518,7 +557,9 @@ impl Pump {
                 is_ready |= destination.poll_io(cx, true)?.is_ready();
             }
             if let Some(source) = &mut self.source {
-                let has_room = self.held_bytes.has_room() && source.output_len() < LINK_BYTES_MAX;
+                let room = self.held_bytes.poll_room(cx, source.incomplete_size());
+                let has_room = room == Room::Available && source.output_len() < LINK_BYTES_MAX;
+                is_ready |= room == Room::TimedOut;
                 is_ready |= source.poll_io(cx, has_room)?.is_ready();
             }
             if self

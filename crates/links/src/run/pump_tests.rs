@@ -1,13 +1,18 @@
-use super::held_bytes::{HeldBytes, NODE_BYTES_MAX};
+use super::held_bytes::{
+    ALLOWANCE_BYTES, ALLOWANCE_TIMEOUT, Allowance, HeldBytes, NODE_BYTES_MAX, Room,
+};
 use super::pump::{Pump, Unroutable};
 use super::subscription::{self, Retention, Subscription, TEST_CONSUMER};
 use crate::client::Connection;
 use crate::definition::AckMode;
 use crate::status::{End, Failure};
 use futures::FutureExt;
+use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::Poll;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use tokio::time::{Instant, timeout};
 use warren_client::{CHANNEL, Delivery, Message};
 use warren_protocol::{
     BasicAck, BasicDeliver, BasicNack, BasicReturn, CLASS_BASIC, ChannelClose, FrameKind, Method,
@@ -27,7 +32,7 @@ impl Broker {
         let (method, mut out) = (method.into(), Vec::new());
         method.write(CHANNEL, &mut out);
         if method.has_content() {
-            write_content(&mut out, CHANNEL, 1 << 20, CLASS_BASIC, &[0, 0], body);
+            write_content(&mut out, CHANNEL, 1 << 17, CLASS_BASIC, &[0, 0], body);
         }
         self.0.write_all(&out).await.unwrap();
     }
@@ -62,6 +67,7 @@ struct Rig {
     source: Broker,
     destination: Broker,
     node_bytes: Arc<AtomicUsize>,
+    allowance: Allowance,
 }
 
 fn unchanged(delivery: Delivery) -> Result<Option<Message>, Failure> {
@@ -76,8 +82,12 @@ impl Rig {
     fn subscribed(ack_mode: AckMode, unroutable: Unroutable, subscription: Subscription) -> Self {
         let [(from, source), (to, destination)] =
             [End::Source, End::Destination].map(Broker::connect);
-        let node_bytes = Arc::new(AtomicUsize::new(0));
-        let mut pump = Pump::new(ack_mode, unroutable, HeldBytes::new(node_bytes.clone()));
+        let (node_bytes, allowance) = (Arc::new(AtomicUsize::new(0)), Allowance::default());
+        let mut pump = Pump::new(
+            ack_mode,
+            unroutable,
+            HeldBytes::new(node_bytes.clone(), Some(allowance.clone())),
+        );
         pump.attach_source(from, subscription);
         pump.destination = Some(to);
         pump.request_consume("q", "tag", &[]);
@@ -86,7 +96,32 @@ impl Rig {
             source,
             destination,
             node_bytes,
+            allowance,
         }
+    }
+
+    /// Fills the node, and returns another link that holds the whole allowance.
+    async fn exhaust_memory(&self) -> HeldBytes {
+        self.node_bytes.fetch_add(NODE_BYTES_MAX, Ordering::Relaxed);
+        let mut other = HeldBytes::new(self.node_bytes.clone(), Some(self.allowance.clone()));
+        let room = poll_fn(|cx| Poll::Ready(other.poll_room(cx, ALLOWANCE_BYTES as usize)));
+        assert_eq!(room.await, Room::Available);
+        other
+    }
+
+    /// Delivers a small message, a large one and another small one, and lets the link wait for the
+    /// allowance until that is overdue.
+    async fn wait_for_large_message(&mut self) -> Result<(), Failure> {
+        self.deliver(1..=1, 0).await;
+        self.deliver(2..=2, 500_000).await;
+        self.deliver(3..=3, 0).await;
+        self.settle().await.unwrap();
+        assert_eq!(self.destination.received(), ["m1"]);
+        assert_eq!(self.pump.lack_of_memory(), None);
+        let start = Instant::now();
+        let woken = timeout(2 * ALLOWANCE_TIMEOUT, self.pump.wait()).await;
+        assert_eq!((woken, start.elapsed()), (Ok(Ok(())), ALLOWANCE_TIMEOUT));
+        self.settle().await
     }
 
     async fn deliver(&mut self, tags: std::ops::RangeInclusive<u64>, padding: usize) {
@@ -287,6 +322,41 @@ async fn oversized_message_ends_forwarding_behind_its_predecessors() {
     let closed = rig.pump.detach_source(true).unwrap().close();
     assert!(closed.now_or_never().is_none());
     assert_eq!(rig.source.received(), ["ack ..=1", "cancel", "nack"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_without_memory_for_a_message_halts_behind_its_predecessors() {
+    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
+    let _other = rig.exhaust_memory().await;
+    let failure = rig.wait_for_large_message().await.unwrap_err();
+    assert!(failure.is_permanent);
+    assert!(failure.reason.contains("500002 bytes"), "{failure}");
+    rig.confirm(1, false).await;
+    rig.settle().await.unwrap();
+    assert!(rig.destination.received().is_empty());
+    let closed = rig.pump.detach_source(true).unwrap().close();
+    assert!(closed.now_or_never().is_none());
+    assert_eq!(rig.source.received(), ["ack ..=1", "cancel", "nack"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_whose_source_keeps_nothing_reports_its_wait_for_memory() {
+    let exclusive = Subscription {
+        retention: Retention::Lost,
+        ..Subscription::default()
+    };
+    let mut rig = Rig::subscribed(AckMode::OnConfirm, Unroutable::Fail, exclusive);
+    let other = rig.exhaust_memory().await;
+    rig.wait_for_large_message().await.unwrap();
+    assert!(rig.pump.lack_of_memory().is_some());
+    drop(other);
+    rig.settle().await.unwrap();
+    assert_eq!(rig.pump.lack_of_memory(), None);
+    assert_eq!(rig.destination.received().concat().len(), 500_002);
+    rig.confirm(2, true).await;
+    rig.settle().await.unwrap();
+    assert_eq!(rig.pump.counts.dropped, 0);
+    assert_eq!(rig.destination.received(), ["m3"]);
 }
 
 #[tokio::test]
