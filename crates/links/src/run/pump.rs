@@ -409,8 +409,10 @@ impl Pump {
                 | Event::GetOk(_) => {}
             }
         }
-        let needs_confirms =
-            self.ack_mode == AckMode::OnConfirm && !warren_model::mutant!(LinkAcksEarly);
+        let mut needs_confirms = self.ack_mode == AckMode::OnConfirm;
+        if warren_model::mutant!(LinkAcksEarly) {
+            needs_confirms = false;
+        }
         let is_written = |destination: &Connection| destination.output_len() == 0;
         if !needs_confirms && self.destination.as_ref().is_some_and(is_written) {
             self.confirm(self.last_sequence, true, true);
