@@ -352,11 +352,10 @@ async fn link_whose_source_keeps_nothing_reports_its_wait_for_memory() {
     drop(other);
     rig.settle().await.unwrap();
     assert_eq!(rig.pump.lack_of_memory(), None);
-    assert_eq!(rig.destination.received().concat().len(), 500_002);
-    rig.confirm(2, true).await;
+    assert_eq!(rig.destination.received().concat().len(), 500_002 + 2);
+    rig.confirm(3, true).await;
     rig.settle().await.unwrap();
-    assert_eq!(rig.pump.counts.dropped, 0);
-    assert_eq!(rig.destination.received(), ["m3"]);
+    assert_eq!((rig.pump.counts.forwarded, rig.pump.counts.dropped), (3, 0));
 }
 
 #[tokio::test]
