@@ -566,6 +566,11 @@ impl Cluster {
             scrub_interval: options
                 .scrub_interval()
                 .or(Settings::default().scrub_interval),
+            links: warren_links::Settings {
+                max_per_vhost: crate::workloads::shovel::LIMITED_LINKS_MAX,
+                dialer: Some(Arc::new(crate::dialer::SimulatedDialer)),
+                ..warren_links::Settings::default()
+            },
             wall_clock_ms: crate::wall_clock::of_node(number),
             ..Settings::default()
         };

@@ -21,6 +21,7 @@
 pub mod certificates;
 pub mod client;
 mod cluster;
+mod dialer;
 mod drain;
 pub mod faults;
 pub mod invariants;

@@ -5,13 +5,13 @@
 
 use crate::client::ClientError;
 use crate::cluster::{Cluster, NodeCommand};
-use crate::workloads::shovel::ShovelScenario;
+use crate::workloads::shovel::{AuthorState, LIMITED_LINKS_MAX, ShovelScenario};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use warren_links::LinkId;
 use warren_model::author::{Author, Authored, AuthoredChange};
-use warren_model::command::{ApplyTo, Policy};
+use warren_model::command::{ApplyTo, PasswordHashing, Permission, Policy, User};
 use warren_model::link::{LinkAction, LinkChange};
 use warren_model::{Command, FeatureLevel};
 use warren_node::browse::{self, Bookmark, QueueBrowser};
@@ -34,6 +34,8 @@ pub(crate) enum OperatorAction {
     SetTtl(i32),
     /// Starts a shovel from the queue, with the queue's name.
     StartShovel(ShovelScenario),
+    /// Changes the situation of the policymaker who has the queue's name.
+    SetAuthorState(AuthorState),
 }
 
 /// An action for a node to perform, with a channel that reports its success.
@@ -80,6 +82,7 @@ impl OperatorRequest {
             OperatorAction::Pause => browse::pause(node.admin(), queue, true).await.ok(),
             OperatorAction::Resume => browse::pause(node.admin(), queue, false).await.ok(),
             OperatorAction::StartShovel(scenario) => self.start_shovel(node, scenario).await,
+            OperatorAction::SetAuthorState(state) => self.set_author_state(node, state).await,
             OperatorAction::Unpark => {
                 let mut walk =
                     QueueBrowser::new(node.admin(), queue, MessageSet::Parked, Bookmark::START);
@@ -97,33 +100,88 @@ impl OperatorRequest {
                     priority: 0,
                     definition: OwnedTable::new().put("message-ttl", ttl_ms).to_bytes(),
                 });
-                let proposed = node.metadata().propose(command, ACTION_TIMEOUT).await;
-                proposed.ok().map(drop)
+                propose(node, command).await
             }
         }
     }
 
     async fn start_shovel(&self, node: &Node, scenario: ShovelScenario) -> Option<()> {
-        let value = scenario.definition(&self.queue);
-        let parameter = LinkId::shovel("/", &self.queue).parameter();
-        let put = Command::PutParameter {
-            parameter: parameter.clone(),
-            value: value.clone(),
-        };
-        node.metadata().propose(put, ACTION_TIMEOUT).await.ok()?;
-        let action = LinkAction::Resume { value };
-        let change = AuthoredChange::Link(LinkChange { parameter, action });
-        let start = if node.metadata().table().level() >= FeatureLevel::LINK_AUTHORS {
-            // Unlike `Author::Administrator`, a named author is checked while the shovel runs.
-            let author = Author::Internal("guest".into());
-            Command::Authored(Box::new(Authored { author, change }))
+        let hosts: Vec<_> = (node.metadata().table().read().nodes())
+            .map(|member| member.name.clone())
+            .collect();
+        let value = scenario.definition(&self.queue, &hosts);
+        let author = if scenario == ShovelScenario::Policymaker {
+            let user = User {
+                name: self.queue.clone(),
+                password_hash: Vec::new(),
+                hashing: PasswordHashing::SaltedSha256,
+                tags: vec!["policymaker".into()],
+            };
+            propose(node, Command::PutUser(user)).await?;
+            self.set_author_state(node, AuthorState::Permitted).await?;
+            Author::Internal(self.queue.clone())
+        } else if scenario == ShovelScenario::SharedConnection {
+            let twin = format!("{}.twin", self.queue);
+            define_shovel(node, &twin, &value, Author::Administrator).await?;
+            Author::Administrator
         } else {
-            Command::from(change)
+            // Unlike `Author::Administrator`, a named author is checked while the shovel runs.
+            Author::Internal("guest".into())
         };
-        node.metadata()
-            .propose(start, ACTION_TIMEOUT)
-            .await
-            .ok()
-            .map(drop)
+        define_shovel(node, &self.queue, &value, author).await
     }
+
+    async fn set_author_state(&self, node: &Node, state: AuthorState) -> Option<()> {
+        let names = match state {
+            AuthorState::Permitted | AuthorState::OverLimit => ".*",
+            AuthorState::WithoutPermissions => "^$",
+        };
+        let permission = Permission {
+            user: self.queue.clone(),
+            vhost: "/".into(),
+            configure: names.into(),
+            write: names.into(),
+            read: names.into(),
+        };
+        propose(node, Command::SetPermission(permission)).await?;
+        for number in 0..LIMITED_LINKS_MAX {
+            // Shovels get their places in the order of their names, even if they are invalid.
+            let name = format!("{number}.{}", self.queue);
+            let parameter = LinkId::shovel("/", &name).parameter();
+            if state == AuthorState::OverLimit {
+                define_shovel(node, &name, "{}", Author::Internal(self.queue.clone())).await?;
+            } else if node
+                .metadata()
+                .table()
+                .read()
+                .parameter(&parameter)
+                .is_some()
+            {
+                propose(node, Command::DeleteParameter(parameter)).await?;
+            }
+        }
+        Some(())
+    }
+}
+
+async fn define_shovel(node: &Node, name: &str, value: &str, author: Author) -> Option<()> {
+    let (parameter, value) = (LinkId::shovel("/", name).parameter(), value.to_owned());
+    let put = Command::PutParameter {
+        parameter: parameter.clone(),
+        value: value.clone(),
+    };
+    propose(node, put).await?;
+    let action = LinkAction::Resume { value };
+    let change = AuthoredChange::Link(LinkChange { parameter, action });
+    let start = if node.metadata().table().level() >= FeatureLevel::LINK_AUTHORS {
+        Command::Authored(Box::new(Authored { author, change }))
+    } else {
+        Command::from(change)
+    };
+    propose(node, start).await
+}
+
+async fn propose(node: &Node, command: Command) -> Option<()> {
+    let proposed = node.metadata().propose(command, ACTION_TIMEOUT).await;
+    proposed.ok().map(drop)
 }

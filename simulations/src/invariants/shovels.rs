@@ -3,7 +3,7 @@
 
 use crate::options::node_name;
 use std::sync::Arc;
-use warren_links::LinkId;
+use warren_links::{LinkId, Phase, Status};
 use warren_node::Node;
 
 /// The stateless checks for this invariant.
@@ -25,7 +25,7 @@ impl Shovels {
             runners.extend(
                 reports
                     .iter()
-                    .filter(|report| report.id == *id)
+                    .filter(|report| report.id == *id && !is_over_limit(&report.status))
                     .map(|_| *number),
             );
             let table = node.metadata().table().read();
@@ -53,4 +53,9 @@ impl Shovels {
             _ => Ok(runners.pop()),
         }
     }
+}
+
+/// Returns whether a node only reports that the link exceeds its virtual host's limit.
+fn is_over_limit(status: &Status) -> bool {
+    matches!(&status.phase, Phase::Failed(failure) if failure.reason.contains("links.max_per_vhost"))
 }

@@ -147,6 +147,15 @@ impl Options {
     /// Returns the scenario of a client's shovel.
     pub(crate) fn shovel_scenario(&self, client: usize) -> ShovelScenario {
         match self.seed {
+            seed if VARIED_SHOVEL_SEEDS.contains(&seed)
+                || EXPLORED_SHOVEL_SEEDS.contains(&seed) =>
+            {
+                match seed % 3 {
+                    0 => ShovelScenario::SharedConnection,
+                    1 => ShovelScenario::Policymaker,
+                    _ => ShovelScenario::FailingDestination,
+                }
+            }
             seed if KEPT_ROUTE_SEEDS.contains(&seed) && client == 1 => ShovelScenario::KeptRoute,
             seed if FULL_DESTINATION_SEEDS.contains(&seed) => ShovelScenario::FullDestination,
             seed if FAILING_DESTINATION_SEEDS.contains(&seed) && client == 1 => {

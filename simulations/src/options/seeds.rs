@@ -44,6 +44,9 @@ pub(super) const CONSUMER_GROUP_SEEDS: Range<u64> = 17_500_000..18_000_000;
 pub(super) const SLOW_NETWORK_SEEDS: u64 = 18_000_000;
 /// The seeds of the family in which the nodes that run shovels fail.
 pub(super) const SHOVEL_SEEDS: Range<u64> = 16_000_000..17_000_000;
+/// Seeds of that family in which shovels share network connections, or a policymaker's shovel stops
+/// at times.
+pub(super) const VARIED_SHOVEL_SEEDS: Range<u64> = 16_100_000..16_250_000;
 /// Seeds of that family in which destinations fail, and sources are streams or have delivery limits.
 pub(super) const FAILING_DESTINATION_SEEDS: Range<u64> = 16_250_000..16_500_000;
 /// Seeds of that family in which a shovel's destination is full and refuses messages.
@@ -58,6 +61,9 @@ pub const EXPLORATION_SEEDS: Range<u64> = 20_000_000..21_000_000;
 
 /// Seeds of the main family in which the destinations of shovels fail.
 pub(super) const EXPLORED_FAILURE_SEEDS: Range<u64> = 20_100_000..21_000_000;
+
+/// Those of them in which a shovel may instead share connections or belong to a policymaker.
+pub(super) const EXPLORED_SHOVEL_SEEDS: Range<u64> = 20_200_000..21_000_000;
 
 /// The scripted families from which fresh seeds come, in turn. The main family rarely reaches their
 /// scenarios. The remaining families are kept for their pinned seeds.

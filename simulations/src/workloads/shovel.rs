@@ -19,6 +19,8 @@ const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Low enough for an outage's retries to exceed it, and above the number of lost leases in a run.
 const DELIVERY_LIMIT: i64 = 10;
+/// The value of `links.max_per_vhost`. No run has more clients with a shovel.
+pub(crate) const LIMITED_LINKS_MAX: usize = 4;
 
 /// The difficulties that a shovel meets, besides the faults of nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -33,16 +35,32 @@ pub(crate) enum ShovelScenario {
     FailingDestination,
     /// The source is a stream, in which a successor must continue.
     StreamSource,
+    /// Two shovels compete for the source, over shared network connections to any node.
+    SharedConnection,
+    /// The author is a policymaker, who at times lacks permissions or has too many links.
+    Policymaker,
 }
 
 impl ShovelScenario {
-    /// Returns the definition of the shovel from `source`.
-    pub(crate) fn definition(self, source: &str) -> String {
+    /// Returns the definition of the shovel from `source`. `hosts` are the cluster's nodes.
+    pub(crate) fn definition(self, source: &str, hosts: &[String]) -> String {
         let (key, delay) = match self {
-            Self::Plain | Self::FullDestination | Self::KeptRoute | Self::StreamSource => {
-                ("dest-queue", "1")
-            }
+            Self::Plain
+            | Self::FullDestination
+            | Self::KeptRoute
+            | Self::StreamSource
+            | Self::Policymaker => ("dest-queue", "1"),
+            Self::SharedConnection => ("dest-queue", "0.1"),
             Self::FailingDestination => ("dest-exchange", "0.1"),
+        };
+        let uris = if self == Self::SharedConnection {
+            // The operator may remove all of today's nodes.
+            let hosts = hosts.iter().map(String::as_str).chain(["127.0.0.1"]);
+            let query = "shared_connection=all&heartbeat=1&connection_timeout=500";
+            let uris = hosts.map(|host| format!(r#""amqp://guest:guest@{host}?{query}""#));
+            format!("[{}]", uris.collect::<Vec<_>>().join(", "))
+        } else {
+            r#""amqp://""#.to_owned()
         };
         let destination = destination_of(source);
         let route = if self == Self::KeptRoute {
@@ -51,9 +69,18 @@ impl ShovelScenario {
             ""
         };
         format!(
-            r#"{{"src-uri": "amqp://", "src-queue": "{source}", "dest-uri": "amqp://", "{key}": "{destination}", "reconnect-delay": {delay}{route}}}"#
+            r#"{{"src-uri": {uris}, "src-queue": "{source}", "dest-uri": {uris}, "{key}": "{destination}", "reconnect-delay": {delay}{route}}}"#
         )
     }
+}
+
+/// The situation of the author in [`ShovelScenario::Policymaker`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum AuthorState {
+    Permitted,
+    WithoutPermissions,
+    /// Other shovels take all places of the virtual host.
+    OverLimit,
 }
 
 /// The state of the exchange in [`ShovelScenario::FailingDestination`].
@@ -98,10 +125,19 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
     futures::future::join(watch, work).await;
     let (count, mut missing) = (confirmed.len(), confirmed);
     let mut deadline = oracle.now() + ARRIVAL_TIMEOUT;
-    let (is_failing, mut next_repair) = (
-        ctx.shovel_scenario == ShovelScenario::FailingDestination,
-        oracle.now(),
-    );
+    let is_failing = [
+        ShovelScenario::FailingDestination,
+        ShovelScenario::Policymaker,
+    ]
+    .contains(&ctx.shovel_scenario);
+    let mut next_repair = oracle.now();
+    // A policymaker's other shovels would keep those of all clients stopped.
+    while ctx.shovel_scenario == ShovelScenario::Policymaker
+        && repair(ctx, &source).await.is_err()
+        && oracle.now() < deadline
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     while let Some(first) = missing.first().copied() {
         if oracle.now() > deadline {
             let missing = missing.len();
@@ -138,7 +174,7 @@ async fn start(
     let (scenario, destination) = (ctx.shovel_scenario, destination_of(source));
     let (mut of_source, mut of_destination) = (OwnedTable::new(), OwnedTable::new());
     match scenario {
-        ShovelScenario::Plain => {}
+        ShovelScenario::Plain | ShovelScenario::SharedConnection | ShovelScenario::Policymaker => {}
         ShovelScenario::FullDestination | ShovelScenario::KeptRoute => {
             of_destination.put("x-max-length", 150_i64);
             of_destination.put("x-overflow", "reject-publish");
@@ -191,6 +227,10 @@ async fn set_exchange(
 
 async fn repair(ctx: &mut WorkloadContext, source: &str) -> Result<(), ClientError> {
     let node = ctx.any_node();
+    if ctx.shovel_scenario == ShovelScenario::Policymaker {
+        let action = OperatorAction::SetAuthorState(AuthorState::Permitted);
+        return operate(&ctx.cluster, node, source, action).await;
+    }
     let mut client = ctx.connect_to(node).await?;
     set_exchange(&mut client, source, ExchangeState::Working).await?;
     client.close().await
@@ -219,6 +259,19 @@ async fn publish(
                 format_args!("makes the destination of '{source}' {state:?}"),
             );
             set_exchange(client, source, state).await?;
+            next_change = ctx.oracle.now() + Duration::from_millis(ctx.rng.random_range(200..4000));
+        }
+        if ctx.shovel_scenario == ShovelScenario::Policymaker && ctx.oracle.now() >= next_change {
+            let state = *ctx.pick(&[
+                AuthorState::Permitted,
+                AuthorState::Permitted,
+                AuthorState::WithoutPermissions,
+                AuthorState::OverLimit,
+            ]);
+            let text = format_args!("makes the author of '{source}' {state:?}");
+            ctx.oracle.record(&ctx.host, text);
+            let action = OperatorAction::SetAuthorState(state);
+            operate(&ctx.cluster, client.node(), source, action).await?;
             next_change = ctx.oracle.now() + Duration::from_millis(ctx.rng.random_range(200..4000));
         }
         if client.unconfirmed() < 20 {
