@@ -15,6 +15,7 @@
 //!   a closed channel is never attributed to a new channel that reuses its number. Clients see
 //!   delivery tags that start at 1.
 
+use crate::shrink::shrink_if_sparse;
 use std::collections::VecDeque;
 use warren_protocol::{BasicAck, BasicNack, Method};
 
@@ -129,6 +130,7 @@ impl Confirms {
             self.base += 1;
         }
         run.ack(channel, out);
+        shrink_if_sparse(&mut self.open);
         for sequence in newly_decided {
             if let Some(state) = self.state(sequence)
                 && let ConfirmState::Decided(ok) = *state
@@ -200,6 +202,15 @@ mod tests {
             rest = &rest[frame.payload.len() + 8..];
         }
         seen
+    }
+
+    #[test]
+    fn flush_releases_the_capacity_of_a_burst() {
+        let mut confirms = Confirms::new(0);
+        (0..10_000).for_each(|_| confirms.push(0));
+        assert_eq!(flushed(&mut confirms), [(true, 10_000, true)]);
+        let bytes = confirms.open.capacity() * size_of::<ConfirmState>();
+        assert!(bytes <= crate::shrink::BYTES_KEPT, "{bytes}");
     }
 
     #[test]

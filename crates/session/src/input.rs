@@ -278,9 +278,13 @@ impl Session {
             }
         }
         // If the channel no longer exists, its backlog was consumed completely or the connection
-        // has ended.
+        // has ended. An empty backlog is dropped, to free its buffer.
         if let Some(channel) = self.channels.get_mut(number) {
-            channel.backlog = backlog;
+            channel.backlog = if backlog.is_empty() {
+                Default::default()
+            } else {
+                backlog
+            };
         }
     }
 

@@ -45,6 +45,7 @@ mod replies;
 mod reply_to;
 mod requests;
 mod secret;
+mod shrink;
 mod stats;
 mod topology;
 mod transaction;

@@ -10,6 +10,7 @@ use crate::basic::short;
 use crate::channel::{Channel, ChannelState};
 use crate::connection::SessionCore;
 use crate::publish::BufferedBytes;
+use crate::shrink::shrink_if_sparse;
 use crate::{FrameOutcome, ProtocolError};
 use warren_host::{DeclareCheck, Host, HostReply, HostRequest, Topology as _};
 use warren_model::command::{DeclareExchange, DeclareQueue};
@@ -167,6 +168,7 @@ impl Channel {
                 break;
             };
             core.pending_requests -= 1;
+            shrink_if_sparse(&mut self.pending);
             if let Some(request) = self
                 .complete_request(core, continuation, no_wait, reply, host)
                 .map_err(|fault| (fault, method))?

@@ -6,6 +6,7 @@
 //! Invariant: tags increase. An entry settled out of order remains as a tombstone until it reaches
 //! the front, or until most entries are tombstones and the list is compacted.
 
+use crate::shrink::shrink_if_sparse;
 use std::collections::VecDeque;
 use warren_model::Settlement;
 
@@ -166,6 +167,7 @@ impl UnackedTags {
             self.list.retain(|u| !u.settled);
             self.settled = 0;
         }
+        shrink_if_sparse(&mut self.list);
     }
 }
 
@@ -191,6 +193,7 @@ mod tests {
         u.take_through(Some(2), |u| rest.push(u.tag));
         assert_eq!(rest, [1, 2]);
         assert!(u.is_empty());
+        assert!(u.list.capacity() * size_of::<Unacked>() <= crate::shrink::BYTES_KEPT);
     }
 
     #[test]

@@ -5,7 +5,8 @@
 //! link is up. A node that has withdrawn because its disk hangs reports no alarm: it receives no
 //! more messages, and could not clear the alarm until the disk returns.
 //!
-//! Owners of memory count it through a [`charge`], or leave it to the node as [`evictable`].
+//! Owners of memory count it through a [`charge`], or leave it to the node as [`evictable`]. They
+//! release [`spare`] memory themselves.
 //!
 //! Cost: checking for an alarm is one atomic load.
 
@@ -13,6 +14,7 @@ pub(crate) mod charge;
 pub(crate) mod disk;
 pub(crate) mod evictable;
 mod exhaustion;
+pub(crate) mod spare;
 mod stream_space;
 pub(crate) mod watermarks;
 

@@ -3,6 +3,11 @@
 //! Cached routes include the results of permission checks. This is safe because permissions are
 //! stored in the routing table, so changing them changes its version.
 //!
+//! The cache grows only as far as its routes are used again, so a publisher whose keys are unique
+//! keeps a small one. A full cache keeps its routes instead of replacing them, because a publisher
+//! that cycles through many keys would otherwise never get a hit. It starts afresh after many
+//! misses, in case the keys have changed.
+//!
 //! Cost: a publish with the same exchange and keys as the previous one takes three comparisons, and
 //! any other hit takes a hash and a comparison. Hits do not allocate.
 
@@ -12,8 +17,15 @@ use smallvec::SmallVec;
 use std::hash::BuildHasher;
 use warren_model::QueueId;
 
+/// The number of routes that are cached before any is used again.
+const ROUTES_MIN: usize = 128;
+/// The number of routes that may be cached for each one that was used again.
+const ROUTES_PER_REUSED: usize = 4;
 /// Maximum number of cached routes. A miss is cheap: the routing table takes about a microsecond.
 const ROUTES_MAX: usize = 16 * 1024;
+/// The cache is cleared when it has had no room for this many routes since it last grew. This lets a
+/// cycle of [`ROUTES_MAX`] keys return to its start.
+const REJECTED_MAX: usize = ROUTES_MAX;
 /// Maximum number of destination queues and onward exchanges over all cached routes, which is about
 /// a megabyte.
 const HOPS_MAX: usize = 64 * 1024;
@@ -52,6 +64,7 @@ struct CacheEntry {
     denied: u32,
     exchange_index: u32,
     onward: Box<[OnwardCount]>,
+    is_reused: bool,
 }
 
 /// The destinations of a publish.
@@ -108,6 +121,10 @@ pub(super) struct RouteCache {
     hops: usize,
     /// Total size of the keys of all cached routes.
     key_bytes: usize,
+    /// The number of cached routes that have had a hit.
+    reused: usize,
+    /// The number of routes that found no room since the cache last grew.
+    rejected: usize,
 }
 
 impl RouteCache {
@@ -129,25 +146,33 @@ impl RouteCache {
             self.clear(version);
             return None;
         }
-        if let Some(last) = self.routes.get(self.last)
-            && last.matches(route_key)
-        {
-            return Some(self.routes[self.last].route());
+        if !(self.routes.get(self.last)).is_some_and(|last| last.matches(route_key)) {
+            let hash = self.hasher.hash_one(route_key);
+            let routes = &self.routes;
+            let same = |&i: &u32| routes[i as usize].matches(route_key);
+            self.last = *self.index.find(hash, same)? as usize;
         }
-        let hash = self.hasher.hash_one(route_key);
-        let routes = &self.routes;
-        let same = |&i: &u32| routes[i as usize].matches(route_key);
-        self.last = *self.index.find(hash, same)? as usize;
-        Some(self.routes[self.last].route())
+        let entry = &mut self.routes[self.last];
+        if !entry.is_reused {
+            entry.is_reused = true;
+            self.reused += 1;
+        }
+        Some(entry.route())
     }
 
+    /// Caches a route that [`Self::find`] has missed, if there is room.
     pub(super) fn insert(&mut self, version: u64, route_key: RouteKey<'_>, route: CachedRoute<'_>) {
         if route_key.cc_keys.len() > CC_KEYS_BYTES_MAX {
             return;
         }
-        if self.version != version || self.routes.len() >= ROUTES_MAX || self.hops >= HOPS_MAX {
+        if self.version != version || self.rejected >= REJECTED_MAX {
             self.clear(version);
         }
+        if !self.has_room() {
+            self.rejected += 1;
+            return;
+        }
+        self.rejected = 0;
         self.hops += route.hops.len() + route.onward.len();
         self.key_bytes += route_key.exchange.len() + route_key.key.len() + route_key.cc_keys.len();
         let hash = self.hasher.hash_one(route_key);
@@ -160,11 +185,17 @@ impl RouteCache {
             denied: route.denied,
             exchange_index: route.exchange_index,
             onward: route.onward.into(),
+            is_reused: false,
         });
         let (routes, hasher) = (&self.routes, &self.hasher);
         self.index.insert_unique(hash, self.last as u32, |&i| {
             hasher.hash_one(routes[i as usize].route_key())
         });
+    }
+
+    fn has_room(&self) -> bool {
+        let routes_max = (self.reused * ROUTES_PER_REUSED).clamp(ROUTES_MIN, ROUTES_MAX);
+        self.routes.len() < routes_max && self.hops < HOPS_MAX
     }
 
     fn clear(&mut self, version: u64) {
@@ -174,6 +205,8 @@ impl RouteCache {
         self.last = 0;
         self.hops = 0;
         self.key_bytes = 0;
+        self.reused = 0;
+        self.rejected = 0;
     }
 }
 
@@ -211,6 +244,7 @@ mod tests {
             let key = n.to_le_bytes();
             assert_eq!(cache.find(1, key_of(&key, b"")), None);
             cache.insert(1, key_of(&key, b""), cached(&[hop(n)], n as u32 % 3));
+            assert!(cache.find(1, key_of(&key, b"")).is_some());
         }
         for n in (0..1000u64).rev() {
             let found = cache.find(1, key_of(&n.to_le_bytes(), b""));
@@ -226,6 +260,45 @@ mod tests {
         assert_eq!(cache.find(2, key_of(&five, b"")), None);
     }
 
+    /// Publishes with each key, and returns the number of misses.
+    fn misses(cache: &mut RouteCache, keys: impl IntoIterator<Item = u64>) -> usize {
+        let is_miss = |n: &u64| {
+            let key = format!("order.{n:036}");
+            let key = key_of(key.as_bytes(), b"");
+            let is_miss = cache.find(1, key).is_none();
+            if is_miss {
+                cache.insert(1, key, cached(&[], 0));
+            }
+            is_miss
+        };
+        keys.into_iter().filter(is_miss).count()
+    }
+
+    #[test]
+    fn unique_keys_keep_the_cache_small_despite_a_frequent_key() {
+        let mut cache = RouteCache::default();
+        let missed = misses(&mut cache, (1..=40_000).flat_map(|n| [0, n]));
+        assert!(missed < 40_010, "{missed}");
+        assert!(cache.bytes() < 24 << 10, "{}", cache.bytes());
+    }
+
+    #[test]
+    fn cycle_of_many_keys_is_cached_after_a_few_rounds() {
+        for keys in [200, 10_000, ROUTES_MAX as u64] {
+            let mut cache = RouteCache::default();
+            misses(&mut cache, (0..5).flat_map(|_| 0..keys));
+            assert_eq!(misses(&mut cache, 0..keys), 0, "{keys} keys");
+        }
+    }
+
+    #[test]
+    fn full_cache_adopts_new_keys() {
+        let mut cache = RouteCache::default();
+        misses(&mut cache, 0..1000);
+        let missed = misses(&mut cache, std::iter::repeat_n(5000, 3 * REJECTED_MAX));
+        assert!(missed <= REJECTED_MAX, "{missed}");
+    }
+
     #[test]
     fn total_cached_hops_are_bounded() {
         let mut cache = RouteCache::default();
@@ -238,7 +311,8 @@ mod tests {
         for n in 0..1000u64 {
             let key = n.to_le_bytes();
             cache.insert(1, key_of(&key, b""), cached(&[hop; 1000], 0));
-            assert!(cache.find(1, key_of(&key, b"")).is_some());
+            let is_cached = cache.find(1, key_of(&key, b"")).is_some();
+            assert_eq!(is_cached, n as usize * 1000 < HOPS_MAX);
         }
         let kept: usize = cache.routes.iter().map(|route| route.hops.len()).sum();
         assert!(kept <= HOPS_MAX + 1000, "{kept}");

@@ -7,6 +7,7 @@
 use super::Publisher;
 use super::batches::OutgoingBatch;
 use warren_queue::MemoryUse;
+use warren_routing::RouteTarget;
 
 /// The maximum number of bytes without an outcome.
 const BYTES_MAX: usize = 1 << 20;
@@ -33,7 +34,8 @@ impl Publisher {
     /// Returns the memory that only speeds up later publishes.
     pub(crate) fn spare_bytes(&self) -> usize {
         let batches: usize = self.outgoing.iter().map(OutgoingBatch::spare_bytes).sum();
-        batches + self.cache.bytes() + spare_bytes(&self.outcomes)
+        let route = self.route.queues.capacity() * size_of::<RouteTarget>();
+        batches + self.cache.bytes() + spare_bytes(&self.outcomes) + route
     }
 
     /// Releases the memory of [`Self::spare_bytes`].
@@ -43,6 +45,7 @@ impl Publisher {
             batch.items.shrink_to_fit();
         }
         self.outcomes.shrink_to_fit();
+        self.route.queues = Vec::new();
         self.forget_routes();
         self.report_memory();
     }

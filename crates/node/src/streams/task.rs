@@ -5,6 +5,7 @@
 //! has no timer.
 
 use super::{StreamAppend, StreamError, StreamProgress, StreamSession, Streams};
+use crate::alarms::spare::{SpareReview, SpareUse};
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::RECOVERED_REASON;
@@ -78,6 +79,8 @@ struct SessionTask {
     /// Keyed by the publish sequence number of their first entry.
     appends: BTreeMap<u64, PendingAppend>,
     next_sequence: u64,
+    appended_bytes: u64,
+    spare_review: SpareReview,
     requests: BTreeMap<u64, PendingRequest>,
     last_request: u64,
     /// The requests that no leader has, by the location of their stream.
@@ -101,6 +104,8 @@ pub(super) fn spawn(streams: Arc<Streams>, owner: Option<SessionId>) -> StreamSe
         owner,
         appends: BTreeMap::new(),
         next_sequence: 0,
+        appended_bytes: 0,
+        spare_review: SpareReview::default(),
         requests: BTreeMap::new(),
         last_request: UNAWAITED,
         unsent: BTreeMap::new(),
@@ -132,6 +137,7 @@ impl SessionTask {
                 .next_deadline()
                 .into_iter()
                 .chain(self.tick_at)
+                .chain(self.spare_review.deadline())
                 .min();
             let timer = async {
                 match wake {
@@ -167,6 +173,18 @@ impl SessionTask {
             if let Err(error) = expired {
                 return tracing::debug!(%error, "stream session ended");
             }
+            self.release_idle_buffers();
+        }
+    }
+
+    fn release_idle_buffers(&mut self) {
+        let spare = SpareUse {
+            bytes: self.publisher.spare_bytes() as u64,
+            transferred: self.appended_bytes,
+        };
+        let is_scarce = self.streams.handles.alarms.is_memory_scarce();
+        if (self.spare_review).should_release(Instant::now(), spare, is_scarce) {
+            self.publisher.release_spare_memory();
         }
     }
 
@@ -178,6 +196,7 @@ impl SessionTask {
             Command::Append(stream, entries, reply) => {
                 let first = self.next_sequence;
                 self.next_sequence += entries.len() as u64;
+                self.appended_bytes += entries.bytes() as u64;
                 (self.publisher).append_records(stream, entries.records(), entries.bytes(), first);
                 let append = PendingAppend {
                     remaining: entries.len(),

@@ -184,7 +184,9 @@ async fn serve_connection(
     let ListenerKind::Tls(tls) = kind else {
         return service.serve(node, stream, origin).await;
     };
-    let Some(stream) = accept_tls(&tls, stream, peer).await else {
+    // A TLS stream is large. Unboxed, the handshake and each nested future would hold a copy of it
+    // in the task of every connection, with or without TLS.
+    let Some(stream) = Box::pin(accept_tls(&tls, stream, peer)).await.map(Box::new) else {
         return;
     };
     let is_user = |name: &str| node.access().admit(name, peer.ip()).is_ok();
@@ -252,5 +254,19 @@ fn tls_remedy(error: &std::io::Error) -> Option<&'static str> {
         Some("this node's certificate has expired; renew client_tls.certificate")
     } else {
         None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connection_task_is_small() {
+        fn result_size<A, B, C, D, E, F, G, R>(_: impl Fn(A, B, C, D, E, F, G) -> R) -> usize {
+            size_of::<R>()
+        }
+        let bytes = result_size(serve_connection);
+        assert!(bytes <= 8 << 10, "{bytes}");
     }
 }

@@ -30,6 +30,7 @@ pub(super) use protocol::{Profile, Protocol, Wakeup};
 use super::ConnectionHandles;
 use super::identity::{ClientIdentity, Revocation};
 use super::registry::{ConnectionInfo, ConnectionOrigin};
+use crate::alarms::spare::SpareUse;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::ConnectionStatus;
@@ -258,12 +259,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     }
 
     fn release_idle_buffers(&mut self, now: Instant) {
-        let spare_bytes = self.protocol.spare_bytes();
-        let out = self.protocol.session().out();
-        let bytes = self.socket.buffer_bytes(out) + spare_bytes;
-        if (self.lifecycle.memory).should_release(now, bytes, self.socket.transferred_bytes()) {
-            self.socket.shrink_buffers(out);
-            self.protocol.release_spare_memory();
+        let spare = self.spare_use();
+        if !self.lifecycle.memory.should_release(now, spare) {
+            return;
+        }
+        self.socket.shrink_buffers(self.protocol.session().out());
+        self.protocol.release_spare_memory();
+        // If the socket accepts the new output at once, no iteration follows to release its buffer.
+        if !self.socket.is_full() && !self.protocol.session().out().is_empty() {
+            let spare = self.spare_use();
+            self.lifecycle.memory.review_later(now, spare);
+        }
+    }
+
+    fn spare_use(&mut self) -> SpareUse {
+        let buffer_bytes = self.socket.buffer_bytes(self.protocol.session().out());
+        SpareUse {
+            bytes: buffer_bytes + self.protocol.spare_bytes(),
+            transferred: self.socket.transferred_bytes(),
         }
     }
 

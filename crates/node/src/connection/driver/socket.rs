@@ -195,9 +195,9 @@ impl<S> ClientSocket<S> {
         }
     }
 
-    /// Returns the size of both buffers.
+    /// Returns the size of both buffers, including the growth for the next read.
     pub(crate) fn buffer_bytes(&self, out: &Vec<u8>) -> u64 {
-        (self.read_allocated + out.capacity()) as u64
+        (self.read_allocated.max(self.read_size) + out.capacity()) as u64
     }
 
     /// Releases the buffers' capacity, unless they use most of it.
