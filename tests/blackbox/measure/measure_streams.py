@@ -1,7 +1,7 @@
 """Measures the cost of a long stream, and of many idle ones. It prints figures, and is not a test.
 
-    target/venv/bin/python tests/blackbox/measure_streams.py                  # needs 11 GB of disk
-    target/venv/bin/python tests/blackbox/measure_streams.py --gigabytes 1 --idle-streams 0
+    target/venv/bin/python tests/blackbox/measure/measure_streams.py                  # needs 11 GB of disk
+    target/venv/bin/python tests/blackbox/measure/measure_streams.py --gigabytes 1 --idle-streams 0
 
 The long stream has 1 KiB messages and is on one node. The idle streams are on three nodes.
 """
@@ -18,7 +18,7 @@ import tempfile
 import time
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent / "support"))
+sys.path[:0] = [str(Path(__file__).parents[1] / "support"), str(Path(__file__).parents[1])]
 
 from launcher import Cluster  # noqa: E402
 from measure_queues import forget_files, processor_time  # noqa: E402

@@ -2,8 +2,8 @@
 
 Run it on an idle machine, after a release build:
 
-    target/venv/bin/python tests/blackbox/measure_large.py          # 16, 32, 64 and 128 MiB
-    target/venv/bin/python tests/blackbox/measure_large.py 24 48    # other sizes
+    target/venv/bin/python tests/blackbox/measure/measure_large.py          # 16, 32, 64 and 128 MiB
+    target/venv/bin/python tests/blackbox/measure/measure_large.py 24 48    # other sizes
 
 For each size, three new nodes take large messages one after the other, while another client with
 a heartbeat of a second publishes small ones to the same queue's shard and to others. Then the large
@@ -23,7 +23,7 @@ from urllib.request import urlopen
 
 import pika
 
-sys.path.insert(0, str(Path(__file__).parent / "support"))
+sys.path[:0] = [str(Path(__file__).parents[1] / "support"), str(Path(__file__).parents[1])]
 
 from amqp import Closed, Connection, Deadline  # noqa: E402
 from launcher import Cluster  # noqa: E402

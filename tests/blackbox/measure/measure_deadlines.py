@@ -2,7 +2,7 @@
 
 Run it on an idle machine, after a release build:
 
-    target/venv/bin/python tests/blackbox/measure_deadlines.py [PART…]
+    target/venv/bin/python tests/blackbox/measure/measure_deadlines.py [PART…]
 
 It has three parts, and runs all unless some are named:
 
@@ -23,7 +23,7 @@ import time
 from pathlib import Path
 from typing import Callable, Iterator
 
-sys.path.insert(0, str(Path(__file__).parent / "support"))
+sys.path[:0] = [str(Path(__file__).parents[1] / "support"), str(Path(__file__).parents[1])]
 
 from amqp import Connection, V  # noqa: E402
 from launcher import Cluster  # noqa: E402
