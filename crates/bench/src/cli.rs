@@ -4,9 +4,9 @@
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::client::target::Target;
-use crate::workloads::Workload;
 use crate::workloads::queue_features::QueueFeature;
 use crate::workloads::stream::StreamPhase;
+use crate::workloads::{Workload, catalog};
 
 /// Benchmark an AMQP 0-9-1 broker and verify its deliveries. Only loopback addresses are accepted.
 #[derive(Debug, Parser)]
@@ -42,6 +42,8 @@ pub enum Command {
     Calls(CallsOptions),
     /// Measure publishing to a stream over the stream protocol, or replaying it.
     Stream(StreamOptions),
+    /// Measure the CPU use of a broker without clients.
+    Idle(IdleOptions),
     /// Run named workloads against two brokers alternately and print the ratios.
     Compare(CompareOptions),
 }
@@ -92,6 +94,9 @@ pub struct LoadOptions {
     /// Value of x-queue-type, such as classic or quorum.
     #[arg(long, value_name = "TYPE")]
     pub queue_type: Option<String>,
+    /// Value of x-queue-leader-locator, such as client-local or balanced.
+    #[arg(long, value_name = "LOCATOR")]
+    pub leader_locator: Option<String>,
     /// Enable publisher confirms with at most WINDOW unconfirmed messages per producer; 0 disables
     /// them.
     #[arg(long, value_name = "WINDOW", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=100_000))]
@@ -131,6 +136,23 @@ pub struct LoadOptions {
     /// Maximum time to wait for confirms and deliveries after publishing ends.
     #[arg(long, value_name = "SECONDS", default_value_t = 30, value_parser = clap::value_parser!(u32).range(1..=600))]
     pub drain: u32,
+    /// Also measure the CPU use of these processes; a comma-separated list.
+    #[arg(long, value_name = "PID", value_delimiter = ',')]
+    pub pids: Vec<u32>,
+}
+
+/// Arguments of `warren-bench idle`.
+#[derive(Debug, Clone, Args)]
+pub struct IdleOptions {
+    /// The broker's processes; a comma-separated list.
+    #[arg(long, value_name = "PID", value_delimiter = ',', required = true)]
+    pub pids: Vec<u32>,
+    /// Duration of the measurement.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    pub seconds: u32,
+    /// Time to wait before the measurement.
+    #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=600))]
+    pub warmup: u32,
 }
 
 /// Arguments of `warren-bench declare`.
@@ -157,6 +179,9 @@ pub struct DeclareOptions {
     /// Number of queues that the bindings are spread over.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub queues: u32,
+    /// Value of x-queue-type, such as classic or quorum.
+    #[arg(long, value_name = "TYPE")]
+    pub queue_type: Option<String>,
     /// Use non-durable queues and a non-durable exchange.
     #[arg(long)]
     pub transient: bool,
@@ -224,7 +249,7 @@ pub struct StreamOptions {
 
 /// Arguments of `warren-bench compare`.
 #[derive(Debug, Clone, Args)]
-#[command(after_help = crate::workloads::HELP)]
+#[command(after_help = catalog::help())]
 pub struct CompareOptions {
     /// Baseline broker: one URL or a comma-separated list.
     #[arg(long, value_name = "URL", value_delimiter = ',', required = true)]
@@ -232,10 +257,39 @@ pub struct CompareOptions {
     /// Broker to compare with the baseline.
     #[arg(long, value_name = "URL", value_delimiter = ',', required = true)]
     pub other: Vec<Target>,
+    /// Name of the baseline broker in the output; its address by default.
+    #[arg(long, value_name = "NAME")]
+    pub base_name: Option<String>,
+    /// Name of the other broker in the output; its address by default.
+    #[arg(long, value_name = "NAME")]
+    pub other_name: Option<String>,
+    /// Processes of the baseline broker, to measure their CPU use; a comma-separated list.
+    #[arg(
+        long,
+        value_name = "PID",
+        value_delimiter = ',',
+        requires = "other_pids"
+    )]
+    pub base_pids: Vec<u32>,
+    /// Processes of the other broker.
+    #[arg(
+        long,
+        value_name = "PID",
+        value_delimiter = ',',
+        requires = "base_pids"
+    )]
+    pub other_pids: Vec<u32>,
     /// Workloads to run; defaults to all but those of streams.
-    #[arg(value_enum, value_name = "NAME")]
+    #[arg(value_parser = catalog::find, value_name = "NAME")]
     pub names: Vec<Workload>,
-    /// Measured seconds per run; for declarations, the maximum duration.
+    /// Run the workloads of the manual's comparison with RabbitMQ.
+    #[arg(long, conflicts_with = "names")]
+    pub manual: bool,
+    /// Print the names of the selected workloads without running them.
+    #[arg(long)]
+    pub list: bool,
+    /// Measured seconds per run; for declarations, the maximum duration. An idle broker is
+    /// measured four times as long.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
     /// Warm-up seconds before each load measurement.

@@ -28,7 +28,10 @@ const SETUP_TIMEOUT: Duration = Duration::from_secs(300);
 /// Fails if the broker rejects a command or times out.
 pub fn declare(connection: &mut Connection, plan: &Plan, options: &LoadOptions) -> Result<()> {
     let durable = !options.transient;
-    let arguments = queue_arguments(options.queue_type.as_deref());
+    let arguments = queue_arguments(
+        options.queue_type.as_deref(),
+        options.leader_locator.as_deref(),
+    );
     pipeline_all(
         connection,
         plan.queues.len(),
@@ -153,15 +156,17 @@ fn exchange_declare(name: &str, kind: ExchangeType, durable: bool) -> Result<Exc
 }
 
 /// Returns the queue arguments as encoded table entries.
-pub fn queue_arguments(queue_type: Option<&str>) -> Vec<u8> {
-    let mut table = OwnedTable::new();
-    if let Some(name) = queue_type {
-        table.put(
-            "x-queue-type",
-            OwnedValue::LongStr(name.as_bytes().to_vec()),
-        );
+pub fn queue_arguments(queue_type: Option<&str>, leader_locator: Option<&str>) -> Vec<u8> {
+    let mut arguments = OwnedTable::new();
+    for (name, value) in [
+        ("x-queue-type", queue_type),
+        ("x-queue-leader-locator", leader_locator),
+    ] {
+        if let Some(value) = value {
+            arguments.put(name, value);
+        }
     }
-    entries(&table)
+    entries(&arguments)
 }
 
 /// Appends a `queue.declare` frame to `out`.

@@ -1,6 +1,7 @@
 //! Formats the results of a load test as a summary line and a line of JSON, and derives the exit
 //! code.
 
+pub mod cpu;
 pub mod histogram;
 pub mod meter;
 
@@ -31,6 +32,8 @@ pub struct LoadReport {
     pub from: MeterSample,
     /// Sample at the end of the measured interval.
     pub to: MeterSample,
+    /// The cores that the processes of `--pids` kept busy during that interval.
+    pub cpu_cores: Option<f64>,
     /// Totals of the whole run.
     pub outcome: RunTotals,
 }
@@ -114,6 +117,9 @@ impl LoadReport {
                 format_latency(&self.outcome.confirm_latency)
             );
         }
+        if let Some(cores) = self.cpu_cores {
+            line += &format!(", {cores:.2} cores");
+        }
         let Some(verdict) = self.outcome.verdict else {
             return line + &format!("; {} sent, nothing consumed", self.outcome.sent);
         };
@@ -174,6 +180,7 @@ impl LoadReport {
             "received_per_second": rounded(self.received_per_second()),
             "latency_us": percentiles(&outcome.latency),
             "confirm_latency_us": percentiles(&outcome.confirm_latency),
+            "cpu_cores": self.cpu_cores,
             "sent": outcome.sent,
             "confirmed": outcome.confirmed,
             "refused": outcome.refused,

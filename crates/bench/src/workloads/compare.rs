@@ -1,114 +1,196 @@
 //! `warren-bench compare`: runs the same workloads alternately against two brokers and prints the
-//! ratio of their median rates.
+//! ratios of their medians. Progress goes to standard error.
 
-use anyhow::Result;
-use clap::ValueEnum as _;
-use serde_json::json;
+use anyhow::{Result, bail};
+use serde_json::{Value, json};
 
 use crate::cli::CompareOptions;
 use crate::client::target::Target;
 use crate::report::print_line;
-use crate::workloads::{Workload, WorkloadSettings};
+use crate::workloads::{
+    Broker, Figure, Nodes, Workload, WorkloadResult, WorkloadSettings, catalog,
+};
 use crate::{EXIT_FAILED, EXIT_LOST};
 
-/// The rates of one workload, in round order.
-#[derive(Debug, Default)]
-struct Rates {
-    base: Vec<f64>,
-    other: Vec<f64>,
+/// One figure of a workload.
+#[derive(Debug)]
+struct Row {
+    workload: Workload,
+    figure: Figure,
+    /// The values of the successful runs on the base and on the other broker.
+    values: [Vec<f64>; 2],
 }
 
-/// Runs the comparison and returns the exit code.
+/// Runs the comparison and returns the exit code. A failed run is reported and left out of the
+/// medians, and the rest still run.
 ///
 /// # Errors
-/// Never fails: a failed workload is reported on standard error, and the rest still run.
+/// Fails if a named workload cannot run with these options.
 pub fn run(options: &CompareOptions) -> Result<u8> {
-    // Streams need a listener that a broker may not have.
-    let mut defaults = Workload::value_variants().to_vec();
-    defaults.retain(|workload| !workload.command().starts_with("stream "));
-    let names = if options.names.is_empty() {
-        &defaults
-    } else {
-        &options.names
+    let workloads = select(options)?;
+    if options.list {
+        (workloads.iter()).for_each(|workload| print_line(workload.name));
+        return Ok(0);
+    }
+    let base = (options.base_name.clone()).unwrap_or_else(|| brokers_label(&options.base));
+    let other = (options.other_name.clone()).unwrap_or_else(|| brokers_label(&options.other));
+    let brokers = [
+        (&base, &options.base, &options.base_pids),
+        (&other, &options.other, &options.other_pids),
+    ]
+    .map(|(name, urls, pids)| Broker { name, urls, pids });
+    let (mut code, mut rows) = (0, Vec::new());
+    for (index, &workload) in workloads.iter().enumerate() {
+        let progress = format!("[{}/{}] {}", index + 1, workloads.len(), workload.name);
+        rows.extend(alternate(workload, brokers, options, &progress, &mut code));
+    }
+    print_line(&line(["workload", "figure", &base, &other, "ratio"]));
+    for row in &rows {
+        let [base, other] = row.medians().map(format_number);
+        let ratio = format_number(row.ratio());
+        print_line(&line([
+            row.workload.name,
+            row.figure.label(),
+            &base,
+            &other,
+            &ratio,
+        ]));
+    }
+    let rows: Vec<Value> = rows.iter().map(Row::json).collect();
+    let result = json!({ "command": "compare", "base": base, "other": other, "rounds": options.rounds, "rows": rows });
+    print_line(&result.to_string());
+    Ok(code)
+}
+
+/// Returns the named workloads, or else those of the defaults that can run with these options.
+fn select(options: &CompareOptions) -> Result<Vec<Workload>> {
+    let obstacle = |workload: &Workload| {
+        if workload.nodes == Nodes::Several && options.base.len().min(options.other.len()) < 2 {
+            Some("several nodes of each broker")
+        } else if workload.figures == [Figure::Cpu] && options.base_pids.is_empty() {
+            Some("--base-pids and --other-pids")
+        } else {
+            None
+        }
     };
+    for workload in &options.names {
+        if let Some(missing) = obstacle(workload) {
+            bail!("the workload {} needs {missing}", workload.name);
+        }
+    }
+    let mut workloads = if options.manual {
+        catalog::MANUAL.to_vec()
+    } else if options.names.is_empty() {
+        // Streams need a listener that a broker may not have.
+        let is_amqp = |workload: &Workload| !workload.command.starts_with("stream ");
+        catalog::all().filter(is_amqp).collect()
+    } else {
+        options.names.clone()
+    };
+    workloads.retain(|workload| obstacle(workload).is_none());
+    Ok(workloads)
+}
+
+/// Runs all rounds of a workload. Failures are recorded in the exit `code`, where message loss takes
+/// precedence.
+fn alternate(
+    workload: Workload,
+    brokers: [Broker<'_>; 2],
+    options: &CompareOptions,
+    progress: &str,
+    code: &mut u8,
+) -> Vec<Row> {
     let settings = WorkloadSettings {
         seconds: options.seconds,
         warmup: options.warmup,
         durable_queues: options.durable_queues,
     };
-    let (base_name, other_name) = (brokers_label(&options.base), brokers_label(&options.other));
-    print_line(&row("per second", &base_name, &other_name, "ratio"));
-    let mut code = 0;
-    let mut results = serde_json::Map::new();
-    for &workload in names {
-        let mut rates = Rates::default();
-        for _ in 0..options.rounds {
-            rates
-                .base
-                .extend(measure(workload, &options.base, &settings, &mut code));
-            rates
-                .other
-                .extend(measure(workload, &options.other, &settings, &mut code));
+    let mut rows: Vec<Row> = (workload.figures.iter())
+        .filter(|figure| **figure != Figure::Cpu || !options.base_pids.is_empty())
+        .map(|&figure| Row {
+            workload,
+            figure,
+            values: Default::default(),
+        })
+        .collect();
+    for round in 1..=options.rounds {
+        for (side, broker) in brokers.into_iter().enumerate() {
+            eprint!(
+                "{progress}, round {round}/{}, {}: ",
+                options.rounds, broker.name
+            );
+            match record(workload.run(broker, &settings), side, &mut rows) {
+                Ok(summary) => eprintln!("{summary}"),
+                Err((failure, reason)) => {
+                    eprintln!("failed: {reason}");
+                    *code = if *code == EXIT_LOST {
+                        EXIT_LOST
+                    } else {
+                        failure
+                    };
+                }
+            }
         }
-        let (base, other) = (median(&mut rates.base), median(&mut rates.other));
-        let ratio = base
-            .zip(other)
-            .filter(|(base, _)| *base > 0.0)
-            .map(|(base, other)| other / base);
-        print_line(&row(
-            &workload.name(),
-            &format_number(base, 0),
-            &format_number(other, 0),
-            &format_number(ratio, 2),
-        ));
-        let rounded = |value: Option<f64>| value.map(f64::round);
-        results.insert(
-            workload.name(),
-            json!({ "base": rounded(base), "other": rounded(other), "ratio": ratio }),
-        );
     }
-    let (base, other, rounds) = (base_name, other_name, options.rounds);
-    print_line(&json!({ "command": "compare", "base": base, "other": other, "rounds": rounds, "workloads": results }).to_string());
-    Ok(code)
+    rows
 }
 
-/// Runs a workload once and returns its rate. Errors are printed and recorded in the exit `code`,
-/// where message loss takes precedence over other failures.
-fn measure(
-    workload: Workload,
-    brokers: &[Target],
-    settings: &WorkloadSettings,
-    code: &mut u8,
-) -> Option<f64> {
-    let label = format!("{} on {}", workload.name(), brokers_label(brokers));
-    let measured = match workload.run(brokers, settings) {
-        Ok(measured) => measured,
-        Err(error) => {
-            eprintln!("warren-bench: {label}: {error:#}");
-            *code = if *code == EXIT_LOST {
-                EXIT_LOST
-            } else {
-                EXIT_FAILED
-            };
-            return None;
-        }
-    };
-    for error in &measured.errors {
-        eprintln!("warren-bench: {label}: {error}");
-        *code = if *code == EXIT_LOST {
-            EXIT_LOST
-        } else {
-            EXIT_FAILED
+/// Adds the values of a successful run to `rows`, and returns their summary. Returns an exit code and
+/// the reason for a failed run.
+fn record(
+    result: Result<WorkloadResult>,
+    side: usize,
+    rows: &mut [Row],
+) -> Result<String, (u8, String)> {
+    let result = result.map_err(|error| (EXIT_FAILED, format!("{error:#}")))?;
+    if result.lost_confirmed > 0 {
+        return Err((
+            EXIT_LOST,
+            format!("{} confirmed messages lost", result.lost_confirmed),
+        ));
+    }
+    if !result.errors.is_empty() {
+        return Err((EXIT_FAILED, result.errors.join("; ")));
+    }
+    let mut summary = Vec::new();
+    for row in rows {
+        let label = row.figure.label();
+        let Some(&(_, value)) = (result.values.iter()).find(|(figure, _)| *figure == row.figure)
+        else {
+            let reason = format!("no {label}: the broker refused messages or delivered none");
+            return Err((EXIT_FAILED, reason));
         };
+        row.values[side].push(value);
+        summary.push(format!("{} {label}", format_number(Some(value))));
     }
-    if measured.lost_confirmed > 0 {
-        eprintln!(
-            "warren-bench: {label}: {} confirmed messages lost",
-            measured.lost_confirmed
-        );
-        *code = EXIT_LOST;
+    Ok(summary.join("; "))
+}
+
+impl Row {
+    fn medians(&self) -> [Option<f64>; 2] {
+        self.values.clone().map(|mut values| median(&mut values))
     }
-    Some(measured.per_second)
+
+    /// Returns the other broker's median as a multiple of the base's.
+    fn ratio(&self) -> Option<f64> {
+        let [base, other] = self.medians();
+        Some(other? / base.filter(|base| *base > 0.0)?)
+    }
+
+    fn json(&self) -> Value {
+        let [base, other] = self.medians();
+        json!({
+            "workload": self.workload.name,
+            "title": self.workload.title,
+            "figure": self.figure.label(),
+            "less_is_better": self.figure.is_cost(),
+            "base": base,
+            "other": other,
+            "ratio": self.ratio(),
+            "base_runs": self.values[0],
+            "other_runs": self.values[1],
+        })
+    }
 }
 
 fn brokers_label(brokers: &[Target]) -> String {
@@ -119,12 +201,17 @@ fn brokers_label(brokers: &[Target]) -> String {
     }
 }
 
-fn row(name: &str, base: &str, other: &str, ratio: &str) -> String {
-    format!("{name:<28}{base:>18}{other:>18}{ratio:>10}")
+fn line([name, figure, base, other, ratio]: [&str; 5]) -> String {
+    format!("{name:<28}{figure:<20}{base:>18}{other:>18}{ratio:>10}")
 }
 
-fn format_number(value: Option<f64>, digits: usize) -> String {
-    value.map_or_else(|| "failed".to_owned(), |value| format!("{value:.digits$}"))
+fn format_number(value: Option<f64>) -> String {
+    match value {
+        None => "failed".to_owned(),
+        Some(value) if value >= 100.0 => format!("{value:.0}"),
+        Some(value) if value >= 1.0 => format!("{value:.2}"),
+        Some(value) => format!("{value:.3}"),
+    }
 }
 
 /// Returns the median. For an even count, this is the mean of the two middle values.
@@ -143,6 +230,56 @@ fn median(values: &mut [f64]) -> Option<f64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn selected(arguments: &str) -> Result<Vec<&'static str>> {
+        use clap::Parser as _;
+        let line = format!("warren-bench compare {arguments}");
+        let cli = crate::cli::Cli::try_parse_from(line.split(' '))?;
+        let crate::cli::Command::Compare(options) = cli.command else {
+            panic!("expected the compare command")
+        };
+        Ok(select(&options)?.iter().map(|one| one.name).collect())
+    }
+
+    #[test]
+    fn workloads_that_cannot_run_are_skipped_unless_named() {
+        let single = "--base 127.0.0.1:1 --other 127.0.0.1:2";
+        let names = selected(&format!("{single} --manual")).unwrap();
+        assert!(names.contains(&"stream-replay-1k"));
+        for name in ["idle", "replicated-1k-remote"] {
+            assert!(!names.contains(&name));
+            assert!(selected(&format!("{single} {name}")).is_err());
+        }
+        let clusters = "--base 127.0.0.1:1,127.0.0.1:2 --other 127.0.0.1:3,127.0.0.1:4";
+        let names = selected(&format!("{clusters} --base-pids 1 --other-pids 2 --manual"));
+        assert_eq!(names.unwrap().len(), catalog::MANUAL.len());
+    }
+
+    #[test]
+    fn failed_run_is_left_out_of_the_medians() {
+        let (workload, figure) = (catalog::find("replicated-1k").unwrap(), Figure::Confirms);
+        let mut rows = [Row {
+            workload,
+            figure,
+            values: Default::default(),
+        }];
+        let mut run = |side, value, lost_confirmed| {
+            let values = vec![(figure, value)];
+            let result = WorkloadResult {
+                values,
+                lost_confirmed,
+                errors: Vec::new(),
+            };
+            record(Ok(result), side, &mut rows)
+                .err()
+                .map(|(code, _)| code)
+        };
+        assert_eq!(
+            [run(0, 10.0, 0), run(1, 30.0, 0), run(1, 900.0, 1)],
+            [None, None, Some(EXIT_LOST)]
+        );
+        assert_eq!(rows[0].ratio(), Some(3.0));
+    }
 
     #[test]
     fn median_handles_empty_odd_and_even_counts() {

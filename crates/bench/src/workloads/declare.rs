@@ -155,7 +155,7 @@ fn measure_queues(
 ) -> Result<(usize, Duration)> {
     let names = declared.add_queues(options.count);
     let names = &declared.queues[names];
-    let arguments = queue_arguments(None);
+    let arguments = queue_arguments(options.queue_type.as_deref(), None);
     timed_pipeline(
         options,
         connection,
@@ -188,7 +188,7 @@ fn measure_bindings(
             !options.transient,
         )?;
         targets.queues = declared.add_queues(options.queues);
-        let arguments = queue_arguments(None);
+        let arguments = queue_arguments(options.queue_type.as_deref(), None);
         let names = &declared.queues[targets.queues.clone()];
         pipeline(
             connection,

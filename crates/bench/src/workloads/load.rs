@@ -17,6 +17,7 @@ use crate::client::consumer::{AckSettings, Consumer, ConsumerResult};
 use crate::client::producer::{Producer, ProducerResult, ProducerSettings};
 use crate::client::publish_ring::{MessageShape, PublishRing};
 use crate::client::topology;
+use crate::report::cpu::CpuMeter;
 use crate::report::histogram::Histogram;
 use crate::report::meter::{Meter, MeterSample, sum};
 use crate::report::{LoadReport, RunTotals};
@@ -183,11 +184,13 @@ fn drive(
         from = meter.sample();
     }
     meter.set_recording(true);
+    let cpu = (!options.pids.is_empty()).then(|| CpuMeter::start(&options.pids));
     let drained_early = !wait(
         warmup + measured - meter.elapsed().min(warmup + measured),
         &all_sent,
     );
     let mut to = meter.sample();
+    let cpu_cores = cpu.map(|cpu| cpu?.cores()).transpose();
     meter.stop_publishing();
     let produced = publishing
         .into_iter()
@@ -215,6 +218,7 @@ fn drive(
         routes: plan.routes.len(),
         from,
         to,
+        cpu_cores: cpu_cores?,
         outcome,
     })
 }

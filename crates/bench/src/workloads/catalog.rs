@@ -1,0 +1,140 @@
+//! The named workloads of `warren-bench compare`.
+
+use super::Figure::{
+    Confirms, Cpu, Declarations, Deliveries, LatencyMedian, LatencyP99, Messages, RoundTrips,
+};
+use super::Nodes::{All, First, Several};
+use super::{Figure, Nodes, Workload};
+
+/// Completes a load on quorum queues, with confirms and acknowledgements.
+macro_rules! replicated {
+    ($locator:literal, $options:literal) => {
+        concat!(
+            "load --queue-type quorum --confirm 1000 --leader-locator ",
+            $locator,
+            " ",
+            $options
+        )
+    };
+}
+
+const LATENCY: &[Figure] = &[LatencyMedian, LatencyP99, Cpu];
+
+/// The workloads of the manual's comparison with RabbitMQ. The idle broker is measured first,
+/// before other workloads leave it anything to clean up.
+#[rustfmt::skip]
+pub const MANUAL: &[Workload] = &[
+    workload("idle", "No clients", All, &[Cpu], "idle"),
+    workload("transient-1k-local", "Non-durable queue, 1 KiB", First, &[Deliveries], "load --transient --prefetch 0 --size 1024"),
+    workload("replicated-16", "Quorum queue, 16 B", First, &[Confirms], replicated!("client-local", "--multi-ack")),
+    workload("replicated-1k", "Quorum queue, 1 KiB", First, &[Confirms], replicated!("client-local", "--multi-ack --size 1024")),
+    workload("replicated-1k-remote", "Quorum queue, clients on other nodes, 1 KiB", Several, &[Confirms], replicated!("client-local", "--multi-ack --size 1024")),
+    workload("replicated-1k-spread", "Six quorum queues, clients on all nodes, 1 KiB", Several, &[Confirms], replicated!("balanced", "--multi-ack --size 1024 --queues 6 --producers 6 --consumers 6")),
+    workload("replicated-fanout-10", "Fanout to ten quorum queues, 1 KiB", First, &[Deliveries], replicated!("balanced", "--multi-ack --size 1024 --exchange-type fanout --queues 10 --consumers 10")),
+    workload("replicated-topic-10k", "Topic, 10,000 bindings to ten quorum queues, 1 KiB", First, &[Confirms], replicated!("balanced", "--multi-ack --size 1024 --exchange-type topic --bindings 10000 --queues 10 --consumers 10")),
+    workload("latency-200", "Quorum queue at 200 messages/s", First, LATENCY, replicated!("client-local", "--size 1024 --rate 200")),
+    workload("latency-2000", "Quorum queue at 2,000 messages/s", First, LATENCY, replicated!("client-local", "--size 1024 --rate 2000")),
+    workload("declare-quorum-queues", "Quorum queues, one at a time", First, &[Declarations], "declare queues --queue-type quorum --count 300"),
+    workload("declare-bindings", "Bindings, one at a time", First, &[Declarations], "declare bindings --count 20000"),
+    workload("stream-publish-100", "Stream publishing, 100 B", First, &[Confirms], "stream publish"),
+    workload("stream-publish-1k", "Stream publishing, 1 KiB", First, &[Confirms], "stream publish --size 1024"),
+    workload("stream-replay-100", "Stream replay, 100 B", First, &[Deliveries], "stream replay"),
+    workload("stream-replay-1k", "Stream replay, 1 KiB", First, &[Deliveries], "stream replay --size 1024"),
+    workload("stream-replay-amqp-100", "Stream replay over AMQP, 100 B", First, &[Deliveries], "stream replay-amqp"),
+];
+
+/// The other workloads.
+#[rustfmt::skip]
+pub const OTHERS: &[Workload] = &[
+    workload("transient-16", "Non-durable queue, 16 B", All, &[Deliveries], "load --transient --prefetch 0"),
+    workload("transient-16-8q", "Eight non-durable queues, 16 B", All, &[Deliveries], "load --transient --prefetch 0 --queues 8 --producers 2 --consumers 2"),
+    workload("transient-1k", "Non-durable queue, clients on any node, 1 KiB", All, &[Deliveries], "load --transient --prefetch 0 --size 1024"),
+    workload("confirmed-16", "Durable queue, 16 B", All, &[Deliveries], "load --confirm 2000 --prefetch 2000 --multi-ack"),
+    workload("confirmed-1k", "Durable queue, 1 KiB", All, &[Deliveries], "load --confirm 2000 --prefetch 2000 --multi-ack --size 1024"),
+    workload("topic-10", "Topic, ten bindings to non-durable queues", All, &[Deliveries], "load --transient --prefetch 0 --exchange-type topic --queues 10 --bindings 10"),
+    workload("topic-10k-bindings", "Topic, 10,000 bindings to non-durable queues", All, &[Deliveries], "load --transient --prefetch 0 --exchange-type topic --queues 10 --bindings 10000"),
+    workload("fanout-10", "Fanout to ten non-durable queues", All, &[Deliveries], "load --transient --prefetch 0 --exchange-type fanout --queues 10"),
+    workload("declare-bindings-pipelined", "Bindings, pipelined", First, &[Declarations], "declare bindings-pipelined --count 20000"),
+    workload("declare-queues", "Durable queues, one at a time", First, &[Declarations], "declare queues --count 5000"),
+    workload("rules-none", "Quorum queue without settings", First, &[Messages], "rules none"),
+    workload("rules-idle", "Limits that never trigger", First, &[Messages], "rules idle"),
+    workload("dead-by-reject", "Dead-lettering of rejected messages", First, &[Messages], "rules reject"),
+    workload("dead-by-ttl", "Dead-lettering of expired messages", First, &[Messages], "rules ttl"),
+    workload("dead-by-length", "Dead-lettering on overflow", First, &[Messages], "rules length"),
+    workload("priorities", "Five priorities", First, &[Messages], "rules priorities"),
+    workload("calls-1", "Direct reply-to, one caller", All, &[RoundTrips], "calls"),
+    workload("calls-100", "Direct reply-to, 100 callers", All, &[RoundTrips], "calls --callers 100"),
+    workload("stream-replay-amqp-1k", "Stream replay over AMQP, 1 KiB", First, &[Deliveries], "stream replay-amqp --size 1024"),
+];
+
+const fn workload(
+    name: &'static str,
+    title: &'static str,
+    nodes: Nodes,
+    figures: &'static [Figure],
+    command: &'static str,
+) -> Workload {
+    Workload {
+        name,
+        title,
+        nodes,
+        figures,
+        command,
+    }
+}
+
+/// Returns every workload.
+pub fn all() -> impl Iterator<Item = Workload> {
+    MANUAL.iter().chain(OTHERS).copied()
+}
+
+/// Returns the workload with this name.
+///
+/// # Errors
+/// The error lists the valid names.
+pub fn find(name: &str) -> Result<Workload, String> {
+    all().find(|workload| workload.name == name).ok_or_else(|| {
+        let names: Vec<_> = all().map(|workload| workload.name).collect();
+        format!("no such workload; choose from {}", names.join(", "))
+    })
+}
+
+/// Returns each workload's command line, for `--help`.
+pub fn help() -> String {
+    let lines = |workloads: &[Workload]| -> String {
+        let line = |workload: &Workload| format!("  {:<28}{}\n", workload.name, workload.command);
+        workloads.iter().map(line).collect()
+    };
+    format!(
+        "Each workload is a command of this program. The manual's comparison has these:\n{}\nOthers:\n{}\n\
+         Example: warren-bench compare --base 127.0.0.1:5672 --other 127.0.0.1:5673 transient-16 confirmed-1k",
+        lines(MANUAL),
+        lines(OTHERS)
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::Command;
+
+    #[test]
+    fn every_workload_has_a_unique_name_and_a_command_that_measures_its_figures() {
+        for workload in all() {
+            assert_eq!(find(workload.name), Ok(workload));
+            match workload.parse().unwrap() {
+                Command::Load(load) => {
+                    assert!(load.confirm > 0 || !workload.figures.contains(&Confirms));
+                }
+                Command::Compare(_) => panic!("{workload:?}"),
+                Command::Idle(_) => assert_eq!(workload.figures, [Cpu]),
+                Command::Declare(_)
+                | Command::Rules(_)
+                | Command::Calls(_)
+                | Command::Stream(_) => {
+                    assert!(matches!(workload.figures, [rate] if !rate.is_cost()));
+                }
+            }
+        }
+    }
+}
