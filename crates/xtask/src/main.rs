@@ -3,6 +3,7 @@
 //! - `cluster` builds Warren, runs the three-node cluster from `cluster-config/` on this machine,
 //!   and smoke-tests it.
 //! - `test` runs every check.
+//! - `bench` compares Warren with RabbitMQ.
 //! - `package` builds the distribution packages.
 //! - `simulate` runs the deterministic simulator.
 //! - `screenshot` regenerates the README's screenshot.
@@ -13,6 +14,7 @@
 //! Within the workspace, this crate may depend only on the AMQP client and certificate crates and
 //! on their dependencies. It uses the server only as a child process.
 
+mod bench;
 mod checks;
 mod cluster;
 mod package;
@@ -40,6 +42,8 @@ enum Task {
     Cluster(cluster::Arguments),
     /// Run all checks, or only the named steps.
     Test(checks::Arguments),
+    /// Compare Warren with RabbitMQ on this machine, and write a table and a chart.
+    Bench(bench::Arguments),
     /// Build a Debian package, and an archive of the same files for other systems.
     Package(package::Arguments),
     /// Run the deterministic simulator with these arguments.
@@ -59,6 +63,7 @@ fn main() -> ExitCode {
     let result = match arguments.task {
         Task::Cluster(arguments) => cluster::run(&arguments),
         Task::Test(arguments) => checks::run(&arguments),
+        Task::Bench(arguments) => bench::run(&arguments),
         Task::Package(arguments) => package::run(&arguments),
         Task::Simulate(arguments) => simulate::run(&arguments),
         Task::Screenshot => checks::screenshot(),

@@ -133,6 +133,17 @@ impl Repository {
         Ok(target.join("release"))
     }
 
+    /// Builds an optimized `warren-bench` beside the shipped programs, and returns its path.
+    pub fn build_load_generator(&self) -> Result<PathBuf> {
+        toolchain::ensure()?;
+        let target = self.target().join("shipped");
+        run::execute(
+            self.shipped_build_command(&target)
+                .arg("--package=warren-bench"),
+        )?;
+        Ok(target.join("release/warren-bench"))
+    }
+
     fn shipped_build_command(&self, target: &Path) -> Command {
         let mut cargo = self.cargo(&["build", "--release", "--locked", "--target-dir"]);
         cargo.arg(target);

@@ -22,7 +22,7 @@ const UNPACKED: [&str; 3] = ["rabbitmq-server", "prometheus", "haproxy"];
 /// would start it.
 const OPENLDAP: [&str; 3] = ["slapd", "libltdl7", "libwrap0"];
 /// RabbitMQ versions that the migration tests migrate from.
-const RABBITMQ_VERSIONS: [&str; 2] = ["3.10.8", "4.2.5"];
+const RABBITMQ_VERSIONS: [&str; 2] = ["3.10.8", crate::bench::rabbitmq::VERSION];
 
 /// A group of black-box tests. Only `Standard` belongs to the standard tier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

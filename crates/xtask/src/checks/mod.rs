@@ -7,6 +7,7 @@
 
 mod adapters;
 mod background;
+mod bench;
 mod blackbox;
 mod cargo;
 mod cluster;

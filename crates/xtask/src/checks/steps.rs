@@ -7,7 +7,7 @@ use clap::ValueEnum;
 
 use super::blackbox::{self, Suite};
 use super::{
-    Arguments, TimeBudget, cargo, cluster, crash, docs, install, python, released, rules,
+    Arguments, TimeBudget, bench, cargo, cluster, crash, docs, install, python, released, rules,
     simulations, web, workflows,
 };
 use crate::repository::Repository;
@@ -72,6 +72,8 @@ pub enum Step {
     Tools,
     /// The differential test against RabbitMQ, and migration from and to it.
     Rabbitmq,
+    /// A short run of `cargo xtask bench`.
+    Bench,
     /// Every view and action of the management UI, in Chromium.
     Browser,
     /// Logins through OpenLDAP, and single sign-on at an OpenID Connect provider in Chromium.
@@ -131,7 +133,7 @@ const MOSTLY_IDLE: [Step; 4] = [Step::Blackbox, Step::Cluster, Step::CrashShort,
 
 /// The steps that the full tier adds. They run one at a time, because even idle-priority work
 /// triples the latencies that some of them check.
-pub const FULL_ONLY: [Step; 23] = [
+pub const FULL_ONLY: [Step; 24] = [
     Step::Deny,
     Step::Workflows,
     Step::Doc,
@@ -141,6 +143,7 @@ pub const FULL_ONLY: [Step; 23] = [
     Step::Frameworks,
     Step::Tools,
     Step::Rabbitmq,
+    Step::Bench,
     Step::Browser,
     Step::Providers,
     Step::Packages,
@@ -194,6 +197,7 @@ impl Step {
             Self::Frameworks => suite(Suite::Frameworks),
             Self::Tools => suite(Suite::Tools),
             Self::Rabbitmq => suite(Suite::Rabbitmq),
+            Self::Bench => bench::check(repository),
             Self::Browser => suite(Suite::Browser),
             Self::Providers => suite(Suite::Providers),
             Self::Packages => suite(Suite::Packages),

@@ -177,7 +177,8 @@ fn read_cluster_size(data: &Path) -> Option<usize> {
 }
 
 impl Node {
-    fn load(number: usize, config: &Path, data: &Path) -> Result<Self> {
+    /// Reads a node's configuration file. `data` is the cluster's data directory.
+    pub fn load(number: usize, config: &Path, data: &Path) -> Result<Self> {
         let shown = config.display();
         let text = fs::read_to_string(config).with_context(|| format!("failed to read {shown}"))?;
         let table: toml::Table = text

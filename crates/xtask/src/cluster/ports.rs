@@ -27,6 +27,21 @@ pub fn ensure_free(nodes: &[&Node]) -> Result<()> {
     }
 }
 
+/// Fails if one of these TCP ports on loopback cannot be used.
+pub fn ensure_tcp_free(ports: &[u16]) -> Result<()> {
+    for &port in ports {
+        if let Err(error) = TcpListener::bind(("127.0.0.1", port)) {
+            let remedy = owning_process(port, "tcp").map(|holder| format!("; stop {holder}"));
+            let text = format!(
+                "failed to bind 127.0.0.1:{port}: {error}{}",
+                remedy.unwrap_or_default()
+            );
+            return Err(ExitError::error(EX_UNAVAILABLE, text));
+        }
+    }
+    Ok(())
+}
+
 fn check_free(nodes: &[&Node]) -> Result<()> {
     for node in nodes {
         let tcp = |address: SocketAddr| TcpListener::bind(address).map(drop);

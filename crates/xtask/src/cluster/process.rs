@@ -219,8 +219,13 @@ pub fn start(repository: &Repository, node: &Node) -> Result<NodeProcess> {
 
 /// Returns the last lines of a node's log, indented.
 pub fn log_tail(node: &Node) -> String {
+    file_tail(&node.log_file())
+}
+
+/// Returns the last lines of a file, indented.
+pub fn file_tail(path: &Path) -> String {
     const LINES: usize = 20;
-    let text = fs::read(node.log_file())
+    let text = fs::read(path)
         .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
         .unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();

@@ -1,0 +1,140 @@
+//! The results of a comparison, and their table in Markdown.
+
+use serde_json::Value;
+
+/// The results of `warren-bench compare`, whose base is RabbitMQ.
+#[derive(Debug)]
+pub struct Report {
+    /// RabbitMQ's name and version.
+    pub rabbitmq: String,
+    /// A description of the run and the machine.
+    pub conditions: String,
+    pub rows: Vec<Row>,
+}
+
+/// One figure of a workload. A broker whose runs all failed has no value.
+#[derive(Debug)]
+pub struct Row {
+    pub title: String,
+    /// The figure's name and unit.
+    pub figure: String,
+    pub less_is_better: bool,
+    pub warren: Option<f64>,
+    pub rabbitmq: Option<f64>,
+}
+
+impl Report {
+    /// Parses the line of JSON that `warren-bench compare` prints.
+    pub fn parse(json: &str, conditions: String) -> Option<Self> {
+        let results: Value = serde_json::from_str(json).ok()?;
+        let row = |row: &Value| {
+            Some(Row {
+                title: row["title"].as_str()?.to_owned(),
+                figure: row["figure"].as_str()?.to_owned(),
+                less_is_better: row["less_is_better"].as_bool()?,
+                warren: row["other"].as_f64(),
+                rabbitmq: row["base"].as_f64(),
+            })
+        };
+        Some(Self {
+            rabbitmq: results["base"].as_str()?.to_owned(),
+            conditions,
+            rows: (results["rows"].as_array()?.iter().map(row)).collect::<Option<_>>()?,
+        })
+    }
+
+    /// Returns the table for the manual.
+    pub fn markdown(&self) -> String {
+        let mut text = format!(
+            "| Workload | Figure | Warren | {} | Advantage |\n|---|---|---|---|---|\n",
+            self.rabbitmq
+        );
+        for row in &self.rows {
+            let ([warren, rabbitmq], advantage) = (row.values(), row.advantage_text());
+            text += &format!(
+                "| {} | {} | {warren} | {rabbitmq} | {advantage} |\n",
+                row.title, row.figure
+            );
+        }
+        text + "\nThe figures are medians. An advantage above 1 means that Warren is ahead: it is Warren's rate\n\
+                divided by RabbitMQ's, or RabbitMQ's latency or CPU use divided by Warren's.\n"
+            + &self.conditions
+            + "\n"
+    }
+}
+
+impl Row {
+    /// Returns how many times better Warren's value is, if both values are positive.
+    pub fn advantage(&self) -> Option<f64> {
+        let positive = |value: Option<f64>| value.filter(|value| *value > 0.0);
+        let ratio = positive(self.warren)? / positive(self.rabbitmq)?;
+        Some(if self.less_is_better {
+            ratio.recip()
+        } else {
+            ratio
+        })
+    }
+
+    /// Formats [`Self::advantage`].
+    pub fn advantage_text(&self) -> String {
+        (self.advantage()).map_or("n/a".to_owned(), |times| {
+            format!("{}×", significant(times, 2))
+        })
+    }
+
+    /// Formats Warren's value and RabbitMQ's.
+    pub fn values(&self) -> [String; 2] {
+        [self.warren, self.rabbitmq]
+            .map(|value| value.map_or("failed".to_owned(), |value| significant(value, 3)))
+    }
+}
+
+/// Formats a value with this many significant digits, and commas between thousands.
+fn significant(value: f64, digits: i32) -> String {
+    if value <= 0.0 {
+        return "0".to_owned();
+    }
+    let last_place = |value: f64| value.log10().floor() as i32 + 1 - digits;
+    let step = 10f64.powi(last_place(value));
+    let rounded = (value / step).round() * step;
+    let decimals = usize::try_from(-last_place(rounded)).unwrap_or(0);
+    let mut text = format!("{rounded:.decimals$}");
+    let mut end = text.find('.').unwrap_or(text.len());
+    while end > 3 {
+        end -= 3;
+        text.insert(end, ',');
+    }
+    text
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Returns a report in which Warren is ahead, behind, and without a result.
+    pub fn sample() -> Report {
+        let json = r#"{"base": "RabbitMQ 4", "rows": [
+            {"title": "A <b>", "figure": "confirms/s", "less_is_better": false, "base": 8951.2, "other": 105432.0},
+            {"title": "Idle", "figure": "CPU, cores", "less_is_better": true, "base": 0.025, "other": 0.1},
+            {"title": "Broken", "figure": "calls/s", "less_is_better": false, "base": 10, "other": null}]}"#;
+        Report::parse(json, "Two cores.".to_owned()).expect("the sample should parse")
+    }
+
+    #[test]
+    fn table_keeps_rows_where_warren_is_behind_or_failed() {
+        let table = sample().markdown();
+        let rows: Vec<&str> = table.lines().skip(2).take(3).collect();
+        let expected = [
+            "| A <b> | confirms/s | 105,000 | 8,950 | 12× |",
+            "| Idle | CPU, cores | 0.100 | 0.0250 | 0.25× |",
+            "| Broken | calls/s | failed | 10.0 | n/a |",
+        ];
+        assert_eq!(rows, expected);
+    }
+
+    #[test]
+    fn rounding_may_add_a_digit() {
+        assert_eq!(significant(9.96, 2), "10");
+        assert_eq!(significant(999_600.0, 3), "1,000,000");
+    }
+}

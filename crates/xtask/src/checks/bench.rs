@@ -1,0 +1,35 @@
+//! The bench step: a short run of `cargo xtask bench`, whose figures do not matter.
+
+use anyhow::{Result, ensure};
+
+use super::skips;
+use crate::bench::OUTPUT_FILES;
+use crate::bench::rabbitmq::Installation;
+use crate::repository::Repository;
+use crate::run;
+
+/// These workloads measure CPU use, latency and a rate, and use both protocols.
+const WORKLOADS: [&str; 3] = ["latency-200", "replicated-1k-remote", "stream-replay-100"];
+
+/// Checks that both clusters start, that the workloads succeed, and that the results are written.
+pub fn check(repository: &Repository) -> Result<()> {
+    if Installation::find_or_install(repository)?.is_none() {
+        return skips::record(
+            repository,
+            "RabbitMQ is not installed, and micromamba is missing",
+        );
+    }
+    repository.build()?;
+    let generator = repository.build_test_binary("warren-bench")?;
+    let output = tempfile::tempdir()?;
+    let mut bench = repository.command(repository.binaries.join("xtask"));
+    bench.args(["bench", "--seconds=1", "--warmup=0", "--rounds=1"]);
+    bench.arg("--binaries").arg(&repository.binaries);
+    bench.arg("--warren-bench").arg(generator);
+    run::execute(bench.arg("--output").arg(output.path()).args(WORKLOADS))?;
+    for name in OUTPUT_FILES {
+        let text = std::fs::read_to_string(output.path().join(name))?;
+        ensure!(text.contains("Stream replay"), "{name} lacks a workload");
+    }
+    Ok(())
+}
