@@ -30,7 +30,7 @@ pub struct Workload {
     pub title: &'static str,
     /// The nodes that its clients connect to.
     pub nodes: Nodes,
-    /// What it measures.
+    /// The quantities that it measures.
     pub figures: &'static [Figure],
     /// Its command line, without broker and timing options.
     pub command: &'static str,
