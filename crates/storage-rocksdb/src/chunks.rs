@@ -7,10 +7,10 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, IoSlice, Write as _};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use rustix::buffer::spare_capacity;
 use warren_storage::{CHUNK_BLOCK_BYTES, ChunkId, ChunkStore, StorageError, StorageLocation};
 
 use crate::engine::SharedEngine;
@@ -168,8 +168,7 @@ fn read(path: &Path, id: ChunkId, range: Range<u64>) -> io::Result<Bytes> {
     let end = range.end.div_ceil(per_block).saturating_mul(block_bytes);
     let start = first.saturating_mul(block_bytes);
     let stored = end.min(metadata.len()).checked_sub(start);
-    let mut buffer = vec![0; stored.ok_or_else(too_short)? as usize];
-    file.read_exact_at(&mut buffer, start)?;
+    let mut buffer = read_exact_at(&file, start, stored.ok_or_else(too_short)? as usize)?;
     let mut filled = 0;
     for (number, at) in (first..).zip((0..buffer.len()).step_by(BLOCK_BYTES)) {
         let block = &buffer[at..buffer.len().min(at + BLOCK_BYTES)];
@@ -188,6 +187,22 @@ fn read(path: &Path, id: ChunkId, range: Range<u64>) -> io::Result<Bytes> {
         return Err(too_short());
     }
     Ok(Bytes::from(buffer).slice(from as usize..until as usize))
+}
+
+/// Reads `len` bytes into a new buffer, which is not zeroed first.
+fn read_exact_at(file: &File, start: u64, len: usize) -> io::Result<Vec<u8>> {
+    let mut buffer = Vec::with_capacity(len);
+    while buffer.len() < len {
+        let offset = start + buffer.len() as u64;
+        match rustix::io::pread(file, spare_capacity(&mut buffer), offset) {
+            Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    // The capacity may exceed the requested length.
+    buffer.truncate(len);
+    Ok(buffer)
 }
 
 /// Makes the next read of a file come from the device, in case only the cached copy is corrupt.

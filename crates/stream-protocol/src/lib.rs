@@ -21,15 +21,17 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod chunks;
 mod frame;
 mod host;
 mod lz4;
 mod session;
 mod sub_batch;
 
+pub use chunks::{Chunk, ChunkBuilder, ChunkLimits, Chunks};
 pub use frame::ResponseCode;
-pub use frame::chunk::{ChunkOrigin, DeliveredChunk, StoredEntry, StoredPayload};
 pub use frame::client::{Pairs, Start};
+pub use frame::deliver::ChunkOrigin;
 pub use frame::publish::PublishedEntry;
 pub use host::{
     Filter, GroupRole, Host, Permission, Reply, Request, Resource, StreamKey, StreamStats,

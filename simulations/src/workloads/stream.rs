@@ -8,15 +8,20 @@ use crate::node_task::run_on;
 use std::ops::Range;
 use std::sync::Arc;
 use warren_model::QueueRef;
-use warren_model::stream::{Amqp10Entry, StreamPayload, StreamStart};
+use warren_model::stream::{Amqp10Entry, StreamStart};
 use warren_node::Node;
-use warren_node::streams::{StreamAppend, StreamSession};
+use warren_node::streams::{ChunkLimits, StreamAppend, StreamSession, into_chunks};
 use warren_protocol::OwnedTable;
 
 /// The name of the publisher and of the stored offset.
 const REFERENCE: &[u8] = b"client";
 /// How far before the end a reader usually starts, at most.
 const READ_BACK_MAX: u64 = 40;
+/// Cuts chunks into single entries.
+const ONE_ENTRY: ChunkLimits = ChunkLimits {
+    bytes_max: 0,
+    ..ChunkLimits::NONE
+};
 
 pub(super) async fn run(ctx: &mut WorkloadContext) {
     let name: Arc<str> = format!("s.{}", ctx.host).into();
@@ -151,6 +156,13 @@ async fn read(
     let (session, stream) = opened?;
     let subscribed = session.subscribe(stream, StreamStart::Offset(offsets.start), None);
     let mut reader = subscribed.await.ok()?;
+    // Two readers of chunks follow each other, so that the node shares its results.
+    let mut ahead = None;
+    if offsets.end.is_multiple_of(2) {
+        reader.read_chunks();
+        let subscribed = session.subscribe(stream, StreamStart::Offset(offsets.start), None);
+        ahead.insert(subscribed.await.ok()?).read_chunks();
+    }
     let (stats, sequence, stored) = futures::try_join!(
         session.stats(stream),
         session.publisher_sequence(stream, REFERENCE),
@@ -159,12 +171,15 @@ async fn read(
     .ok()?;
     let mut entries = Vec::new();
     while reader.next_offset() < offsets.end {
-        let batch = reader.next(64 << 10).await.ok()?;
-        entries.extend(
-            batch
-                .entries()
-                .map(|entry| (entry.offset, number_of(&entry.payload))),
-        );
+        if let Some(ahead) = &mut ahead
+            && ahead.next_offset() <= reader.next_offset()
+        {
+            ahead.next(64 << 10).await.ok()?;
+        }
+        let mut chunks = into_chunks(reader.next(64 << 10).await.ok()?);
+        while let Some(chunk) = chunks.take(ONE_ENTRY) {
+            entries.push((chunk.first_offset, number_of(chunk.data)));
+        }
     }
     Some(StreamReading {
         from: offsets.start,
@@ -181,12 +196,11 @@ fn contents(number: u64) -> Vec<u8> {
         .repeat(20 + (number * 37 % 150) as usize)
 }
 
-fn number_of(payload: &StreamPayload<'_>) -> Option<u64> {
-    let StreamPayload::Amqp10(entry) = payload else {
-        return None;
-    };
-    let number = u64::from_be_bytes(*entry.data.first_chunk()?);
-    (entry.data == contents(number)).then_some(number)
+/// Returns the number of an entry as a chunk holds it, if it is intact.
+fn number_of(entry: &[u8]) -> Option<u64> {
+    let data = entry.get(4..)?;
+    let number = u64::from_be_bytes(*data.first_chunk()?);
+    (data == contents(number)).then_some(number)
 }
 
 /// Picks a node that is running, if there is one, because a task for any other only times out.

@@ -123,6 +123,19 @@ def test_credit_counts_chunks_and_filters_are_exact(connect, producer):
     assert offsets(consumer.chunk()) == [5]
 
 
+def test_sub_batches_share_a_chunk_except_for_the_javascript_client(connect, producer):
+    batch = sub_batch(0, 10, 50, 10 * sized(b"m"))
+    producer.wait_for_confirms(producer.send_entries([batch] * 100))
+    for node in (1, 2, 3):
+        for platform, credit in [("Java", 10), ("javascript", 100)]:
+            consumer, chunks = connect(node, properties={"platform": platform}), []
+            assert consumer.subscribe("s") == OK
+            while sum(map(len, chunks)) < 100:
+                chunks.append(consumer.chunk())
+            assert [(entry.offset, entry.data) for chunk in chunks for entry in chunk] == [(offset, batch) for offset in range(0, 1000, 10)]
+            assert len(chunks) <= credit and (platform == "Java" or len(chunks) == 100)
+
+
 def test_messages_are_converted_in_both_directions(nodes, connect, producer):
     packed = sized(data_section(b"one")) + sized(data_section(b"two"))
     batch = sub_batch(1, 2, len(packed), gzip.compress(packed))

@@ -96,6 +96,7 @@ class StreamClient:
         heartbeat_s: int = 0,
         tls: ssl.SSLContext | None = None,
         mechanism: str = "PLAIN",
+        properties: dict[str, str] | None = None,
     ) -> None:
         self.socket = socket.create_connection(address, TIMEOUT_S)
         if tls:
@@ -104,7 +105,7 @@ class StreamClient:
         self.frames: dict[int, deque[Fields]] = defaultdict(deque)
         self.correlations, self.publishing_ids = itertools.count(1), itertools.count(1)
         try:
-            self.server = self._require(PEER_PROPERTIES, pairs({"connection_name": "test"})).pairs()
+            self.server = self._require(PEER_PROPERTIES, pairs({"connection_name": "test", **(properties or {})})).pairs()
             self.mechanisms = self._require(SASL_HANDSHAKE, b"").texts()
             self.authenticate(user, password, mechanism)
             self.send(TUNE, self.wait(TUNE).take(4) + struct.pack(">I", heartbeat_s))
@@ -191,12 +192,22 @@ class StreamClient:
 
     def chunk(self) -> list[Entry]:
         frame = self.wait(DELIVER)
-        _, magic, _, count, _, _, _, offset, crc, size, _, _ = struct.unpack(">BBBHIqQQIIII", frame.take(49))
+        _, magic, _, count, records, _, _, offset, crc, size, _, _ = struct.unpack(">BBBHIqQQIIII", frame.take(49))
         data = Fields(frame.take(size))
         assert (magic, crc) == (0x50, zlib.crc32(data.data))
-        if data.data[0] & 0x80:
-            return [Entry(offset, data.data)]
-        return [Entry(offset + index, data.take(data.number(4))) for index in range(count)]
+        entries, end = [], offset + records
+        for _ in range(count):
+            start = data.position
+            if data.data[start] & 0x80:
+                _, messages, _, length = struct.unpack(">BHII", data.take(11))
+                data.take(length)
+                entries.append(Entry(offset, data.data[start : data.position]))
+            else:
+                messages = 1
+                entries.append(Entry(offset, data.take(data.number(4))))
+            offset += messages
+        assert (offset, data.position) == (end, size)
+        return entries
 
     def entries(self, count: int) -> list[Entry]:
         entries: list[Entry] = []

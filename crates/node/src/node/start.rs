@@ -362,6 +362,7 @@ impl Node {
             alarms: self.alarms.clone(),
             proposer: self.proposer.clone(),
             publish: self.publish.clone(),
+            stream_chunks: self.streams().chunks.clone(),
             storage: self.storage.clone(),
             shards: self.shards.clone(),
             workers: self.workers.clone(),

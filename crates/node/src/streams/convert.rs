@@ -142,7 +142,7 @@ impl BatchMessages {
             }
             self.window = None;
         }
-        self.batch.skip(1);
+        self.batch.pop();
     }
 }
 

@@ -6,6 +6,7 @@
 //!
 //! Nothing here checks permissions, alarms or the routing lease. That is up to the caller.
 
+pub(crate) mod chunks;
 pub(crate) mod convert;
 pub(crate) mod output;
 mod session;
@@ -15,17 +16,18 @@ mod task;
 #[cfg(test)]
 mod tests;
 
+pub use chunks::into_chunks;
 pub use session::{StreamAppend, StreamSession};
 pub use subscription::{StreamProgress, StreamSubscription};
 pub use warren_queue::stream::{
     NAMES_MAX, ReaderLabel, ReaderStats, StreamBatch, StreamStats, StreamTracking,
 };
+pub use warren_stream_protocol::{ChunkLimits, Chunks};
 
 use crate::publish::PublishHandles;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use tokio::sync::watch;
 use warren_model::{QueueId, QueueRef, SessionId};
 use warren_routing::STREAM;
@@ -52,17 +54,16 @@ pub struct Streams {
     handles: Arc<PublishHandles>,
     /// Dropping a sender notifies those who wait for that stream's deletion.
     watched: Mutex<BTreeMap<QueueId, watch::Sender<()>>>,
-    /// The number of subscriptions on this node.
-    readers: AtomicU64,
+    pub(crate) chunks: Arc<chunks::SharedChunks>,
     output: output::OutputTotals,
 }
 
 impl Streams {
     pub(crate) fn new(handles: Arc<PublishHandles>) -> Self {
         Self {
+            chunks: Arc::new(chunks::SharedChunks::new(handles.alarms.clone())),
             handles,
             watched: Mutex::default(),
-            readers: AtomicU64::new(0),
             output: output::OutputTotals::default(),
         }
     }

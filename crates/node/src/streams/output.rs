@@ -43,7 +43,17 @@ impl Allowance {
     /// Returns whether an entry or message of this size may be written.
     #[inline]
     pub(crate) fn admits(self, bytes: usize) -> bool {
-        !self.is_congested || bytes <= LARGE_BYTES
+        bytes <= self.entry_bytes_max()
+    }
+
+    /// Returns the size of the largest entry or message that may be written.
+    #[inline]
+    pub(crate) fn entry_bytes_max(self) -> usize {
+        if self.is_congested {
+            LARGE_BYTES
+        } else {
+            usize::MAX
+        }
     }
 }
 

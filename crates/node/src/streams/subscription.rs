@@ -23,9 +23,6 @@ use warren_queue::stream::{
     ReadRequest, ReaderLabel, ReaderProgress, StreamCursor, StreamRequest, StreamResponse,
 };
 
-/// The least that a reader's share of the node's memory allows it to request.
-const BATCH_BYTES_MIN: u64 = 16 << 10;
-
 type ReadResult = Result<StreamResponse, StreamError>;
 /// Yields `None` if the result was evicted.
 type PendingRead = BoxFuture<'static, Option<ReadResult>>;
@@ -41,6 +38,7 @@ pub struct StreamSubscription {
     /// The cursor from which the last batch was read.
     batch_cursor: Option<StreamCursor>,
     filter: Option<StreamFilter>,
+    reads_chunks: bool,
     progress: StreamProgress,
     /// The read in flight. The mutex only makes the subscription `Sync`.
     read: Mutex<Option<PendingRead>>,
@@ -108,7 +106,7 @@ impl StreamSubscription {
             progress.clone(),
         ));
         let attached = session.request(stream, progress.attach_request());
-        session.streams.readers.fetch_add(1, Ordering::Relaxed);
+        (session.streams.chunks.readers).fetch_add(1, Ordering::Relaxed);
         // Build the value first, so that a failure or a cancellation detaches the reader.
         let subscription = Self {
             deletion: session.streams.watch(stream.id),
@@ -119,6 +117,7 @@ impl StreamSubscription {
             cursor: None,
             batch_cursor: None,
             filter,
+            reads_chunks: false,
             progress,
             read: Mutex::new(None),
         };
@@ -137,6 +136,14 @@ impl StreamSubscription {
     pub fn set_label(&self, label: ReaderLabel) {
         if self.progress.label.set(label).is_ok() {
             self.progress.delivered(0, 0);
+        }
+    }
+
+    /// Makes the reader prefer chunks of the stream protocol, which it shares with the node's other
+    /// readers. The caller must pass each later batch to [`into_chunks`](super::into_chunks).
+    pub fn read_chunks(&mut self) {
+        if !std::mem::replace(&mut self.reads_chunks, true) {
+            self.session.streams.chunks.add_reader(self.stream.id);
         }
     }
 
@@ -212,16 +219,18 @@ impl StreamSubscription {
     }
 
     fn start_read(&self, bytes_max: usize) -> impl Future<Output = ReadResult> + Send + use<> {
-        let streams = &self.session.streams;
-        // Each reader may hold two batches.
-        let batches = 2 * streams.readers.load(Ordering::Relaxed).max(1);
-        let share = BATCH_BYTES_MIN.max(streams.handles.alarms.idle_bytes_max() / batches);
+        let mut bytes_max = (self.session.streams.chunks.batch_bytes_max()).min(bytes_max as u64);
+        if self.reads_chunks {
+            // Only reads of the same size are shared, and the limits change with every new reader.
+            bytes_max = 1 << bytes_max.max(1).ilog2();
+        }
         let request = StreamRequest::Read(ReadRequest {
             reader: self.progress.reader,
             offset: self.offset,
             cursor: self.cursor,
-            bytes_max: u32::try_from(share.min(bytes_max as u64)).unwrap_or(u32::MAX),
+            bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
             filter: self.filter.clone(),
+            is_encoded: self.reads_chunks,
         });
         let target = if self.is_behind() {
             Target::LocalReplica
@@ -242,7 +251,11 @@ impl StreamSubscription {
 
 impl Drop for StreamSubscription {
     fn drop(&mut self) {
-        (self.session.streams.readers).fetch_sub(1, Ordering::Relaxed);
+        let chunks = &self.session.streams.chunks;
+        chunks.readers.fetch_sub(1, Ordering::Relaxed);
+        if self.reads_chunks {
+            chunks.remove_reader(self.stream.id);
+        }
         let reader = self.progress.reader;
         drop((self.session).request(self.stream, StreamRequest::Detach { reader }));
     }

@@ -4,9 +4,10 @@ use super::convert::{BatchMessages, Converter};
 use super::*;
 use crate::node::Node;
 use crate::testing::{TEST_TIMEOUT, start};
+use bytes::Bytes;
 use tokio::time::timeout;
 use warren_model::command::{DeclareQueue, QueueLocation};
-use warren_model::stream::{Amqp10Entry, StreamStart, SubBatch};
+use warren_model::stream::{Amqp10Entry, StreamFilter, StreamStart, SubBatch};
 use warren_model::{Command, ShardId};
 use warren_protocol::{TableBuilder, Value};
 
@@ -126,4 +127,99 @@ async fn rewound_reader_converts_each_message_once_through_bounded_windows() {
     }
     let unpacked = converter.take_unpacked_bytes();
     assert!(unpacked < 4 * 5000 * 109, "{unpacked}");
+}
+
+const MESSAGE_BYTES: usize = 10_000;
+
+/// Appends messages that consist of their numbers, and have the number's parity as their filter value.
+async fn append_numbered(session: &StreamSession, stream: QueueRef, numbers: std::ops::Range<u64>) {
+    for first in numbers.clone().step_by(30) {
+        let mut entries = StreamAppend::default();
+        for number in first..numbers.end.min(first + 30) {
+            entries.push(&Amqp10Entry {
+                data: &number.to_be_bytes().repeat(MESSAGE_BYTES / 8),
+                filter_value: Some(&[number as u8 % 2]),
+                ..Amqp10Entry::default()
+            });
+        }
+        assert_eq!(session.append(stream, entries).await, Ok(Vec::new()));
+    }
+}
+
+async fn chunk_reader(
+    session: &StreamSession,
+    stream: QueueRef,
+    offset: u64,
+    filter: Option<StreamFilter>,
+) -> StreamSubscription {
+    let subscribed = session.subscribe(stream, StreamStart::Offset(offset), filter);
+    let mut reader = subscribed.await.unwrap();
+    reader.read_chunks();
+    reader
+}
+
+/// Reads up to `end`. Returns the offsets of the messages, and the buffers that held them.
+async fn replay(reader: &mut StreamSubscription, end: u64) -> (Vec<u64>, Vec<Bytes>) {
+    let (mut offsets, mut buffers) = (Vec::new(), Vec::new());
+    while reader.next_offset() < end {
+        let batch = reader.next(1 << 20).await.unwrap();
+        buffers.push(batch.encoded().unwrap().clone());
+        let mut chunks = into_chunks(batch);
+        while let Some(chunk) = chunks.take(ChunkLimits::NONE) {
+            for (offset, entry) in (chunk.first_offset..).zip(chunk.data.chunks(4 + MESSAGE_BYTES))
+            {
+                assert_eq!(entry[4..], offset.to_be_bytes().repeat(MESSAGE_BYTES / 8));
+                offsets.push(offset);
+            }
+        }
+    }
+    (offsets, buffers)
+}
+
+#[tokio::test]
+async fn readers_share_chunks_from_the_next_block_on_and_release_them() {
+    let node = start().await;
+    let (stream, session) = (declare_stream(&node).await, node.streams().session());
+    append_numbered(&session, stream, 0..500).await;
+    let mut first = chunk_reader(&session, stream, 0, None).await;
+    let (_, alone) = replay(&mut first, 1).await;
+    assert!(alone[0].is_unique(), "nothing is kept for a single reader");
+
+    let mut second = chunk_reader(&session, stream, 7, None).await;
+    let (_, buffers) = replay(&mut first, 500).await;
+    let (offsets, reused) = replay(&mut second, 500).await;
+    assert_eq!(offsets, Vec::from_iter(7..500));
+    let addresses = |buffers: &[Bytes]| Vec::from_iter(buffers.iter().map(|bytes| bytes.as_ptr()));
+    assert!(buffers.len() > 2);
+    assert_eq!(addresses(&reused[1..]), addresses(&buffers));
+
+    append_numbered(&session, stream, 500..510).await;
+    let newest = [
+        replay(&mut first, 510).await.1,
+        replay(&mut second, 510).await.1,
+    ];
+    assert_eq!(addresses(&newest[0]), addresses(&newest[1]));
+    drop((second, reused));
+    assert!(buffers.iter().all(Bytes::is_unique));
+}
+
+#[tokio::test]
+async fn shared_chunks_bypass_neither_a_filter_nor_a_truncation() {
+    let node = start().await;
+    let (stream, session) = (declare_stream(&node).await, node.streams().session());
+    append_numbered(&session, stream, 0..30).await;
+    let odd = StreamFilter {
+        values: vec![vec![1]],
+        match_unfiltered: false,
+    };
+    let mut early = chunk_reader(&session, stream, 0, Some(odd.clone())).await;
+    let mut filtered = chunk_reader(&session, stream, 0, Some(odd)).await;
+    let mut complete = chunk_reader(&session, stream, 0, None).await;
+    let mut late = chunk_reader(&session, stream, 0, None).await;
+    let odd_offsets = Vec::from_iter((1..30).step_by(2));
+    assert_eq!(replay(&mut early, 30).await.0, odd_offsets);
+    assert_eq!(replay(&mut complete, 30).await.0, Vec::from_iter(0..30));
+    assert_eq!(replay(&mut filtered, 30).await.0, odd_offsets);
+    session.truncate(stream, 10).await.unwrap();
+    assert_eq!(replay(&mut late, 30).await.0, Vec::from_iter(10..30));
 }

@@ -8,6 +8,7 @@ use crate::cluster::directory::leaders::AnnouncedLeader;
 use crate::cluster::messaging::{Messenger, Unreachable};
 use crate::publish::PublishHandles;
 use crate::stats::Counters;
+use crate::streams::chunks::SharedChunks;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use warren_consensus::Shards;
@@ -28,6 +29,7 @@ pub(crate) struct WorkerHandles {
     pub(crate) alarms: Arc<Alarms>,
     pub(crate) proposer: Proposer,
     pub(crate) publish: Arc<PublishHandles>,
+    pub(crate) stream_chunks: Arc<SharedChunks>,
     pub(crate) storage: Arc<dyn Storage>,
     pub(crate) shards: Arc<Shards>,
     pub(crate) workers: WorkerInboxes,

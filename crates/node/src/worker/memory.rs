@@ -20,6 +20,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// An iteration holds its responses until it ends, and one entry is copied for every reader that waits
 /// for it. Beyond this size, a blocking thread builds the batches and sends them one at a time.
 const INLINE_READ_BYTES_MAX: usize = 8 << 20;
+/// How many times an encoded batch counts. Converting messages takes longer than copying them.
+const ENCODED_READ_WEIGHT: usize = 8;
 
 /// A worker's memory state.
 #[derive(Debug, Default)]
@@ -42,7 +44,8 @@ impl WorkerMemory {
         if let QueueResponse::Stream(response) = response
             && let StreamResponse::Batch(batch) = &**response
         {
-            self.inline_read_bytes += batch.bytes();
+            let weight = batch.encoded().map_or(1, |_| ENCODED_READ_WEIGHT);
+            self.inline_read_bytes += weight * batch.bytes();
         }
     }
 }

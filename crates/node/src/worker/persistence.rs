@@ -10,6 +10,7 @@ use super::store::repair::DamagedSource;
 use super::store::{ChunkLayout, Generation, JobResult, LogReader, StoreId, log_group};
 use super::{QueueGroup, ShardMessage, ShardReplica, Worker};
 use crate::alarms::disk;
+use crate::streams::chunks::ReplicaVersion;
 use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -34,7 +35,8 @@ type SerialQueue = Arc<Mutex<Option<VecDeque<Box<dyn FnOnce() + Send>>>>>;
 #[derive(Default)]
 pub(super) struct Persistence {
     queues: BTreeMap<ShardId, SerialQueue>,
-    stream_reads: BTreeMap<ShardId, SerialQueue>,
+    stream_reads: BTreeMap<(ShardId, u64), SerialQueue>,
+    pub(super) replica_version: ReplicaVersion,
     /// The shards that the next tick checks.
     unchecked: BTreeSet<ShardId>,
     /// The time of the next tick, measured from the node's start.
@@ -50,13 +52,15 @@ impl Worker {
         self.run_serially(queue, task);
     }
 
-    /// Runs `task` on a blocking thread, after the shard's earlier reads of streams. However many
-    /// readers there are, they occupy one thread per shard and do not wait for writes.
-    pub(super) fn run_stream_read(&mut self, shard: ShardId, task: impl FnOnce() + Send + 'static) {
-        let queue = self
-            .persistence
-            .stream_reads
-            .entry(shard)
+    /// Runs `task` on a blocking thread, after the earlier tasks of the shard's read queue with this
+    /// `number`. However many readers there are, they occupy one thread per queue and do not wait for writes.
+    pub(super) fn run_stream_read(
+        &mut self,
+        shard: ShardId,
+        number: u64,
+        task: impl FnOnce() + Send + 'static,
+    ) {
+        let queue = (self.persistence.stream_reads.entry((shard, number)))
             .or_default()
             .clone();
         self.run_serially(queue, task);
@@ -94,6 +98,7 @@ impl Worker {
     /// Replaces or removes a shard's replica.
     pub(super) fn set_replica(&mut self, shard: ShardId, replica: Option<ShardReplica>) {
         self.step_down(shard);
+        self.persistence.replica_version.advance();
         match replica {
             Some(mut replica) => {
                 replica.store.layout = chunk_layout(&self.handles);

@@ -14,6 +14,9 @@ use warren_queue::leader::{DiskRead, RecordSource, RecordStorage};
 use warren_queue::stream_read::{StoredValues, StreamRead, StreamStorage};
 use warren_storage::StorageError;
 
+/// A shard reads the backlogs of its streams on up to 2 to the power of this many threads.
+const READ_QUEUE_BITS: u32 = 2;
+
 impl Worker {
     /// Starts a background read. The leader of `term` receives the result in a later iteration.
     pub(super) fn begin_read(&self, shard: ShardId, term: u64, read: DiskRead) {
@@ -53,14 +56,18 @@ impl Worker {
 
     /// Performs a read of a stream and responds to its session.
     pub(super) fn read_stream(&mut self, shard: ShardId, read: StreamRead) {
-        let (session, id, mut reader) = (read.session, read.id, self.shard_reader(shard));
+        let (session, id, version) = (read.session, read.id, self.persistence.replica_version);
+        if let Some(response) = self.handles.stream_chunks.find(version, &read) {
+            return self.out.outbox.respond(session, id, response);
+        }
+        let (chunks, mut reader) = (self.handles.stream_chunks.clone(), self.shard_reader(shard));
         if !read.needs_disk() && self.memory.may_read_inline() {
-            let response = read.perform(&mut reader);
+            let response = chunks.perform(version, read, &mut reader);
             self.memory.record_inline_read(&response);
             return self.out.outbox.respond(session, id, response);
         }
-        self.run_stream_read(shard, move || {
-            let response = read.perform(&mut reader);
+        self.run_stream_read(shard, read_queue_of(&read), move || {
+            let response = chunks.perform(version, read, &mut reader);
             (reader.handles.messenger)
                 .send_to_session(session, vec![ToSession::Response { id, response }]);
         });
@@ -78,6 +85,16 @@ impl Worker {
                 .reader(generation_of(&self.handles, shard, replica)),
         }
     }
+}
+
+/// Spreads the reads of backlogs over a shard's read queues. Equal reads get the same queue, so that the
+/// later one finds the result of the earlier. All other reads use queue 0, because they may be large.
+fn read_queue_of(read: &StreamRead) -> u64 {
+    // Fibonacci hashing, because the positions are often multiples of a power of two.
+    let hash = |position: u64| position.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    (read.backlog_position()).map_or(0, |position| {
+        hash(position) >> (u64::BITS - READ_QUEUE_BITS)
+    })
 }
 
 /// Reads a shard's log entries and stored messages. A missing source may have been removed along

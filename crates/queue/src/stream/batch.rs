@@ -1,10 +1,13 @@
 //! The entries that one read returns, packed into one buffer:
 //! `{ offset (8) timestamp (8) length (4) record }*`, with little-endian integers.
+//!
+//! A batch that stays on its node may instead hold the entries in the encoding of the reader's protocol.
 
 // rkyv's derive generates public archived types that cannot be documented.
 #![allow(missing_docs)]
 
 use super::StreamCursor;
+use bytes::Bytes;
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::stream::{StreamEntry, StreamPayload};
@@ -25,7 +28,28 @@ pub struct StreamBatch {
     data: Vec<u8>,
     #[rkyv(with = Skip)]
     popped_bytes: usize,
+    #[rkyv(with = Skip)]
+    encoded: Bytes,
 }
+
+/// Collects the entries that a scan finds.
+pub trait EntryWriter {
+    /// Reserves room for the size that the output will probably reach.
+    fn reserve(&mut self, bytes: usize);
+
+    /// Adds an entry, which was decoded from `record`.
+    fn push(&mut self, entry: &StreamEntry<'_>, record: &[u8]);
+
+    /// Returns the size of the output so far.
+    fn bytes(&self) -> usize;
+
+    /// Moves the output into a batch.
+    fn finish(self, batch: &mut StreamBatch);
+}
+
+/// Writes the entries that [`StreamBatch::entries`] reads.
+#[derive(Default)]
+pub(crate) struct PackedEntries(Vec<u8>);
 
 impl StreamBatch {
     /// Returns the entries that have not been popped.
@@ -43,53 +67,61 @@ impl StreamBatch {
         entry
     }
 
-    /// Removes the first `count` entries without decoding them.
-    pub fn skip(&mut self, count: usize) {
-        let mut rest = &self.data[self.popped_bytes..];
-        let is_intact = (0..count).all(|_| split_entry(&mut rest).is_some());
-        self.popped_bytes = self.data.len() - if is_intact { rest.len() } else { 0 };
+    /// Returns the entries if they are [encoded](super::ReadRequest::is_encoded). The batch then has
+    /// no other ones.
+    pub fn encoded(&self) -> Option<&Bytes> {
+        Some(&self.encoded).filter(|encoded| !encoded.is_empty())
+    }
+
+    /// Sets the result of [`Self::encoded`].
+    pub fn set_encoded(&mut self, encoded: Bytes) {
+        self.encoded = encoded;
     }
 
     /// Whether no entry is left.
     pub fn is_empty(&self) -> bool {
-        self.popped_bytes == self.data.len()
+        self.popped_bytes == self.data.len() && self.encoded.is_empty()
     }
 
     /// Returns the size of the batch, including popped entries.
     pub fn bytes(&self) -> usize {
-        self.data.len()
+        self.data.len() + self.encoded.len()
     }
+}
 
-    pub(crate) fn reserve(&mut self, bytes: usize) {
-        self.data.reserve_exact(bytes);
+impl EntryWriter for PackedEntries {
+    fn reserve(&mut self, bytes: usize) {
+        self.0.reserve_exact(bytes);
     }
 
     #[inline]
-    pub(crate) fn push(&mut self, offset: u64, timestamp_ms: u64, record: &[u8]) {
+    fn push(&mut self, entry: &StreamEntry<'_>, record: &[u8]) {
         let mut header = [0; HEADER_BYTES];
-        header[..8].copy_from_slice(&offset.to_le_bytes());
-        header[8..16].copy_from_slice(&timestamp_ms.to_le_bytes());
+        header[..8].copy_from_slice(&entry.offset.to_le_bytes());
+        header[8..16].copy_from_slice(&entry.timestamp_ms.to_le_bytes());
         header[16..].copy_from_slice(&(record.len() as u32).to_le_bytes());
-        self.data.extend_from_slice(&header);
-        self.data.extend_from_slice(record);
+        self.0.extend_from_slice(&header);
+        self.0.extend_from_slice(record);
+    }
+
+    #[inline]
+    fn bytes(&self) -> usize {
+        self.0.len()
+    }
+
+    fn finish(self, batch: &mut StreamBatch) {
+        batch.data = self.0;
     }
 }
 
 #[inline]
 fn read_entry<'a>(rest: &mut &'a [u8]) -> Option<StreamEntry<'a>> {
-    let (header, record) = split_entry(rest)?;
+    let (header, mut tail) = rest.split_first_chunk::<HEADER_BYTES>()?;
+    let record = tail.split_off(..u32::from_le_bytes(*header.last_chunk()?) as usize)?;
+    *rest = tail;
     Some(StreamEntry {
         offset: u64::from_le_bytes(*header.first_chunk()?),
         timestamp_ms: u64::from_le_bytes(*header[8..].first_chunk()?),
         payload: StreamPayload::of(record),
     })
-}
-
-/// Splits off the header and the record of the first entry.
-#[inline]
-fn split_entry<'a>(rest: &mut &'a [u8]) -> Option<(&'a [u8; HEADER_BYTES], &'a [u8])> {
-    let (header, mut tail) = rest.split_first_chunk::<HEADER_BYTES>()?;
-    let record = tail.split_off(..u32::from_le_bytes(*header.last_chunk()?) as usize)?;
-    *rest = tail;
-    Some((header, record))
 }

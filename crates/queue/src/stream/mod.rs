@@ -20,7 +20,8 @@ mod pages;
 mod protocol;
 mod tracking;
 
-pub use batch::StreamBatch;
+pub(crate) use batch::PackedEntries;
+pub use batch::{EntryWriter, StreamBatch};
 pub use index::{StreamChange, StreamCursor, StreamIndex, StreamLayout};
 pub use protocol::{
     ReadRequest, ReaderLabel, ReaderProgress, ReaderStats, StreamQuery, StreamRequest,

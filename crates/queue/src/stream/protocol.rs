@@ -5,6 +5,7 @@
 #![allow(missing_docs)]
 
 use super::{StreamBatch, StreamCursor};
+use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::ConsumerId;
 use warren_model::stream::{StreamFilter, StreamStart};
@@ -61,6 +62,10 @@ pub struct ReadRequest {
     pub bytes_max: u32,
     /// The filter, with its values sorted.
     pub filter: Option<StreamFilter>,
+    /// Asks for [`StreamBatch::encoded`] instead of entries. Neither field is sent between nodes, so
+    /// only the reader's own node does that.
+    #[rkyv(with = Skip)]
+    pub is_encoded: bool,
 }
 
 /// What a reader has passed on to its client.

@@ -9,7 +9,7 @@
 //! Cost: nothing for a stream without gaps, and otherwise one more scan of a block for each gap.
 
 use super::{Goal, Part, ReadSource, StreamRead, StreamStorage};
-use crate::stream::{StreamCursor, StreamResponse};
+use crate::stream::{PackedEntries, StreamCursor, StreamResponse};
 use std::ops::Range;
 
 /// Consecutive lost entries within one block.
@@ -66,7 +66,7 @@ impl StreamRead {
         let intact: u64 = lengths.sum();
         // No entry reaches this goal, so the scan only counts entries and offsets.
         (self.goal, self.parts) = (Goal::Timestamp(u64::MAX), gap.rest);
-        self.scan(disk);
+        self.scan(disk, &mut PackedEntries::default());
         if self.batch.next.position - at.position != intact {
             return None;
         }

@@ -4,6 +4,9 @@
 //! blocking thread unless all its entries are in memory. Entries may move or be removed in between.
 //! The scan then ends early, and the reader's next request is planned from the new index.
 //!
+//! Encoded reads without a filter end at the same marks wherever they start. Readers that are near
+//! each other therefore make reads with the same [`ReadKey`], whose results they can share.
+//!
 //! Cost: a read scans a few MiB at most, however few entries match its filter.
 
 mod gap;
@@ -14,18 +17,21 @@ use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
 use crate::replica::index::{Extent, ExtentLocation, QueueIndex};
 use crate::replica::shard::ShardState;
 use crate::stream::{
-    ReadRequest, StreamBatch, StreamCursor, StreamIndex, StreamRequest, StreamResponse,
+    EntryWriter, PackedEntries, ReadRequest, StreamBatch, StreamCursor, StreamIndex, StreamRequest,
+    StreamResponse,
 };
 use bytes::Bytes;
 use gap::Gap;
 use std::ops::Range;
-use warren_model::stream::{StreamFilter, StreamPayload};
+use warren_model::stream::{StreamEntry, StreamFilter, StreamPayload};
 use warren_model::{QueueId, SessionId};
 
 /// The largest batch that a reader can request.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// A read ends at the first block that starts this far after the start of its own.
 const SCAN_BYTES: u64 = 2 << 20;
+/// A shareable read ends at the first block that starts at or after a multiple of this size.
+const ALIGNMENT_BYTES: u64 = 1 << 20;
 /// Maximum extents per read, which bounds the work of planning it.
 const EXTENTS_MAX: usize = 1024;
 /// Maximum bytes of log entries per read. They may consist mostly of other queues' messages.
@@ -90,6 +96,21 @@ pub struct StreamRead {
     /// The result so far. Its `next` is the place of the scan.
     batch: StreamBatch,
     gap: Option<Gap>,
+    is_encoded: bool,
+    /// Whether the scan ends at an aligned mark, and holds no entry much larger than a block.
+    is_aligned: bool,
+}
+
+/// Identifies the result of an encoded read without a filter. Such a result is a valid response to
+/// every read that one replica plans with the same key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ReadKey {
+    /// The stream.
+    pub queue: QueueId,
+    /// The requested size.
+    pub bytes_max: usize,
+    start: StreamCursor,
+    offset: u64,
 }
 
 #[derive(Debug)]
@@ -153,7 +174,15 @@ impl<'a> ReadSource<'a> {
         let mark = marks[stream.block_of(offset)];
         let is_closer = |at: &StreamCursor| (mark.at.offset..=offset).contains(&at.offset);
         let start = request.cursor.filter(is_closer).unwrap_or(mark.at);
-        let end = marks.partition_point(|later| later.bytes < mark.bytes + SCAN_BYTES);
+        let first_mark_from = |bytes| marks.partition_point(|later| later.bytes < bytes);
+        let aligned = first_mark_from((mark.bytes + 1).next_multiple_of(ALIGNMENT_BYTES));
+        // Ending at the open block would split one append for a reader that is waiting for it.
+        let is_aligned =
+            request.is_encoded && request.filter.is_none() && aligned + 1 < marks.len();
+        let end = match is_aligned {
+            true => aligned,
+            false => first_mark_from(mark.bytes + SCAN_BYTES),
+        };
         let bytes_max = BATCH_BYTES_MAX.min(request.bytes_max as usize);
         let will_fill = request.filter.is_none() && end < marks.len();
         let goal = Goal::Entries {
@@ -164,6 +193,8 @@ impl<'a> ReadSource<'a> {
         StreamRead {
             // The last entry exceeds the limit.
             expected_bytes: usize::from(will_fill) * (bytes_max + bytes_max / 16),
+            is_encoded: request.is_encoded,
+            is_aligned: is_aligned && marks[end].bytes - mark.bytes <= SCAN_BYTES,
             ..self.plan(to, (start, until, EXTENTS_MAX), offset, goal)
         }
     }
@@ -207,6 +238,8 @@ impl<'a> ReadSource<'a> {
             expected_bytes: 0,
             batch,
             gap,
+            is_encoded: false,
+            is_aligned: false,
         }
     }
 
@@ -248,14 +281,59 @@ impl StreamRead {
         self.gap.is_some() || self.parts.iter().any(|part| part.cached.is_none())
     }
 
+    /// Whether the reader has asked for [encoded](ReadRequest::is_encoded) entries.
+    pub fn is_encoded(&self) -> bool {
+        self.is_encoded
+    }
+
+    /// Returns the key of a read whose result other readers can use.
+    pub fn key(&self) -> Option<ReadKey> {
+        match self.goal {
+            Goal::Entries {
+                bytes_max,
+                filter: None,
+            } if self.is_encoded => Some(ReadKey {
+                queue: self.queue,
+                bytes_max,
+                start: self.batch.next,
+                offset: self.offset,
+            }),
+            Goal::Entries { .. } | Goal::Timestamp(_) => None,
+        }
+    }
+
+    /// Returns the position at which the scan starts, if it has a [key](Self::key) and reads a few
+    /// MiB of a backlog at most.
+    pub fn backlog_position(&self) -> Option<u64> {
+        self.is_aligned.then_some(self.batch.next.position)
+    }
+
+    /// Returns the response that consists of the result of an earlier read with the same key.
+    pub fn respond_with(&self, next: StreamCursor, encoded: Bytes) -> QueueResponse {
+        let mut batch = self.batch.clone();
+        batch.next = next;
+        batch.set_encoded(encoded);
+        QueueResponse::Stream(Box::new(StreamResponse::Batch(batch)))
+    }
+
     /// Performs the scan by calling `disk`, which may block. If it makes no progress, the response
     /// tells the session to retry.
-    pub fn perform(mut self, disk: &mut dyn StreamStorage) -> QueueResponse {
+    pub fn perform(self, disk: &mut dyn StreamStorage) -> QueueResponse {
+        self.perform_with(disk, PackedEntries::default())
+    }
+
+    /// Like [`Self::perform`], but `out` encodes the entries.
+    pub fn perform_with(
+        mut self,
+        disk: &mut dyn StreamStorage,
+        mut out: impl EntryWriter,
+    ) -> QueueResponse {
         let start = self.batch.next;
-        self.batch.reserve(self.expected_bytes);
-        let response = match (self.scan(disk), &self.goal) {
+        out.reserve(self.expected_bytes);
+        let response = match (self.scan(disk, &mut out), &self.goal) {
             (Some(offset), Goal::Timestamp(_)) => StreamResponse::Number(Some(offset)),
             (_, Goal::Entries { .. }) if self.batch.next != start => {
+                out.finish(&mut self.batch);
                 StreamResponse::Batch(self.batch)
             }
             (_, Goal::Timestamp(_) | Goal::Entries { .. }) => match self.pass_gap(disk) {
@@ -268,7 +346,7 @@ impl StreamRead {
 
     /// Visits entries until the goal is reached, and returns the offset at which it was. Returns
     /// `None` at the end of the plan, or at an entry that cannot be read.
-    fn scan(&mut self, disk: &mut dyn StreamStorage) -> Option<u64> {
+    fn scan(&mut self, disk: &mut dyn StreamStorage, out: &mut impl EntryWriter) -> Option<u64> {
         // Several extents can share a log entry.
         let (mut last_read, mut log_bytes) = (None::<(u64, Bytes)>, 0);
         for part in std::mem::take(&mut self.parts) {
@@ -280,12 +358,13 @@ impl StreamRead {
             else {
                 let mut positions = part.positions;
                 while !positions.is_empty() {
-                    let values = disk.values(self.queue, positions.clone(), self.piece_bytes())?;
+                    let bytes_max = self.piece_bytes(out.bytes());
+                    let values = disk.values(self.queue, positions.clone(), bytes_max)?;
                     positions.start += values.sizes.len() as u64;
                     let mut rest = &values.bytes[..];
                     for size in values.sizes {
                         let (record, arrived_ms) = stored::split(rest.split_off(..size as usize)?);
-                        if let Some(offset) = self.visit(record, arrived_ms) {
+                        if let Some(offset) = self.visit(record, arrived_ms, out) {
                             return Some(offset);
                         }
                     }
@@ -304,7 +383,7 @@ impl StreamRead {
                 let n = (position - part.first) as u32;
                 let (start, len) = record_at(&entry, items_at, block_at, n)?;
                 let record = &entry[start as usize..][..len as usize];
-                if let Some(offset) = self.visit(record, part.arrived_ms) {
+                if let Some(offset) = self.visit(record, part.arrived_ms, out) {
                     return Some(offset);
                 }
             }
@@ -314,20 +393,20 @@ impl StreamRead {
     }
 
     /// Returns how many stored bytes to read next.
-    fn piece_bytes(&self) -> usize {
+    fn piece_bytes(&self, written: usize) -> usize {
         let missing = match self.goal {
             Goal::Entries {
                 bytes_max,
                 filter: None,
-            } => bytes_max.saturating_sub(self.batch.bytes()),
+            } => bytes_max.saturating_sub(written),
             Goal::Entries { .. } | Goal::Timestamp(_) => usize::MAX,
         };
         missing.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX)
     }
 
     /// Moves past one entry. Returns its offset if it completes the goal.
-    #[inline]
-    fn visit(&mut self, record: &[u8], arrived_ms: u64) -> Option<u64> {
+    #[inline(always)]
+    fn visit(&mut self, record: &[u8], arrived_ms: u64, out: &mut impl EntryWriter) -> Option<u64> {
         let (at, payload) = (self.batch.next, StreamPayload::of(record));
         let time_ms = arrived_ms.max(at.time_ms);
         self.batch.next = StreamCursor {
@@ -342,9 +421,14 @@ impl StreamRead {
                 let is_wanted = self.batch.next.offset > self.offset
                     && filter.as_ref().is_none_or(|f| matches(f, &payload));
                 if is_wanted {
-                    self.batch.push(at.offset, time_ms, record);
+                    let entry = StreamEntry {
+                        offset: at.offset,
+                        timestamp_ms: time_ms,
+                        payload,
+                    };
+                    out.push(&entry, record);
                 }
-                is_wanted && self.batch.bytes() >= *bytes_max
+                is_wanted && out.bytes() >= *bytes_max
             }
         };
         is_complete.then(|| at.offset.max(self.offset))

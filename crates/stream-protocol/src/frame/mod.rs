@@ -1,8 +1,8 @@
 //! The wire format. A frame is a 32-bit size, a 16-bit key, a 16-bit version and the command's
 //! fields, all big-endian. A response has its request's key with the top bit set.
 
-pub(crate) mod chunk;
 pub(crate) mod client;
+pub(crate) mod deliver;
 pub(crate) mod publish;
 pub(crate) mod wire;
 

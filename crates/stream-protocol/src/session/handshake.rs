@@ -49,6 +49,10 @@ impl Session {
                 if let Some((_, name)) = find("connection_name").or_else(|| find("product")) {
                     self.client = name[..name.floor_char_boundary(NAME_MAX)].to_owned();
                 }
+                // The JavaScript client reads a chunk either as simple entries or as one batch, and
+                // drops the entries after that batch.
+                self.isolates_sub_batches = find("platform")
+                    .is_some_and(|(_, platform)| platform.eq_ignore_ascii_case("javascript"));
                 (self.phase, self.client_properties) = (Phase::Authenticating, properties);
                 FrameWriter::response(&mut self.out, id, ResponseCode::Ok)
                     .pairs(&self.config.properties);

@@ -10,7 +10,6 @@ mod requests;
 pub(crate) mod subscriptions;
 
 use crate::Pairs;
-use crate::frame::chunk::DeliverFormat;
 use crate::frame::client::ClientFrame;
 use crate::frame::wire::{FrameWriter, RequestId, SIZE_BYTES};
 use crate::frame::{ResponseCode, key};
@@ -95,6 +94,8 @@ pub struct Session {
     /// The rest of an oversized frame, which is discarded as it arrives.
     discard: usize,
     client_properties: Pairs,
+    /// Whether the client needs a chunk for each sub-entry batch.
+    isolates_sub_batches: bool,
     client: String,
     mechanism: String,
     user: String,
@@ -129,6 +130,7 @@ impl Session {
             decompressed: 0,
             discard: 0,
             client_properties: Pairs::new(),
+            isolates_sub_batches: false,
             client: String::new(),
             mechanism: String::new(),
             user: String::new(),
@@ -356,13 +358,6 @@ impl Session {
     fn next_serial(&mut self) -> u64 {
         self.last_serial += 1;
         self.last_serial
-    }
-
-    fn deliver_format(&self) -> DeliverFormat {
-        DeliverFormat {
-            version: self.deliver_version,
-            frame_max: self.frame_max as usize,
-        }
     }
 
     /// Returns the size of the largest frame that is accepted now, excluding its length prefix.

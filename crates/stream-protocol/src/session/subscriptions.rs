@@ -2,8 +2,9 @@
 
 use super::groups::Membership;
 use super::{NAME_MAX, Phase, Session};
-use crate::frame::chunk::{ChunkOrigin, DeliveredChunk, StoredEntry, write_deliver};
+use crate::chunks::{Chunk, ChunkLimits, Chunks};
 use crate::frame::client::{Pairs, Start, Subscribe};
+use crate::frame::deliver::{ChunkOrigin, OVERHEAD_BYTES, write_deliver};
 use crate::frame::wire::{FrameWriter, RequestId};
 use crate::frame::{ResponseCode, key};
 use crate::host::{Filter, Host, Permission, StreamKey, SubscriptionKey};
@@ -201,19 +202,23 @@ impl Session {
                 .is_some_and(|found| found.key == key && found.credit > 0 && found.is_active())
     }
 
-    /// Delivers the leading `entries` that fit in one chunk. Returns `None` if there are no entries
-    /// or the subscription has no credit.
+    /// Takes the next chunk and delivers it. It is cut to fit `limits` and the connection's own.
+    /// Returns `None` if no entry fits or the subscription has no credit.
     pub fn deliver<'a>(
         &mut self,
         key: SubscriptionKey,
         origin: ChunkOrigin,
-        entries: impl Iterator<Item = StoredEntry<'a>>,
-    ) -> Option<DeliveredChunk> {
+        chunks: &'a mut Chunks,
+        mut limits: ChunkLimits,
+    ) -> Option<Chunk<'a>> {
         if !self.has_credit(key) {
             return None;
         }
-        let format = self.deliver_format();
-        let chunk = write_deliver(&mut self.out, format, key.id, origin, entries)?;
+        let room = (self.frame_max as usize).saturating_sub(OVERHEAD_BYTES);
+        limits.bytes_max = limits.bytes_max.min(room);
+        limits.isolates_sub_batches |= self.isolates_sub_batches;
+        let chunk = chunks.take(limits)?;
+        write_deliver(&mut self.out, self.deliver_version, key.id, origin, &chunk);
         let subscription = self.subscription_mut(key)?;
         subscription.credit -= 1;
         subscription.consumed += u64::from(chunk.messages);

@@ -1,17 +1,21 @@
+use crate::chunks::{encode, entry, sub_batch};
 use crate::peer::{Call, FRAME_MAX, Frame, Peer, subscribe};
-use warren_stream_protocol::{ChunkOrigin, Filter, Start, StoredEntry, StoredPayload, SubBatch};
+use warren_model::stream::StreamEntry;
+use warren_stream_protocol::{ChunkLimits, ChunkOrigin, Filter, Start, SubscriptionKey};
 
-pub const ORIGIN: ChunkOrigin = ChunkOrigin {
+const ORIGIN: ChunkOrigin = ChunkOrigin {
     epoch: 2,
     committed_chunk: 90,
 };
 
-pub fn entry(offset: u64, timestamp_ms: u64, data: &[u8]) -> StoredEntry<'_> {
-    StoredEntry {
-        offset,
-        timestamp_ms,
-        payload: StoredPayload::Encoded(data),
-    }
+/// Delivers entries while there is credit. Returns the offset after each chunk.
+fn deliver(peer: &mut Peer, key: SubscriptionKey, entries: &[StreamEntry<'_>]) -> Vec<u64> {
+    let mut chunks = encode(entries);
+    let next = || {
+        let chunk = (peer.session).deliver(key, ORIGIN, &mut chunks, ChunkLimits::NONE)?;
+        Some(chunk.next_offset())
+    };
+    std::iter::from_fn(next).collect()
 }
 
 #[test]
@@ -19,10 +23,10 @@ fn chunk_has_the_documented_layout() {
     let mut peer = Peer::open();
     peer.send(&Frame::request(27).u32(1).u16(8).u16(1).u16(2));
     let key = peer.subscribe(1, &[]);
-    peer.session.deliver(
+    deliver(
+        &mut peer,
         key,
-        ORIGIN,
-        [entry(40, 1000, b"a"), entry(41, 1000, b"bc")].into_iter(),
+        &[entry(40, 1000, b"a"), entry(41, 1000, b"bc")],
     );
     let head = Frame(vec![0, 8, 0, 2])
         .u8(3)
@@ -42,38 +46,55 @@ fn chunk_has_the_documented_layout() {
 }
 
 #[test]
-fn chunk_ends_at_a_gap_a_new_timestamp_a_batch_or_the_frame_size() {
+fn chunk_ends_at_a_gap_a_new_timestamp_or_the_frame_size() {
     let mut peer = Peer::open();
     let key = peer.subscribe(100, &[]);
-    let header = SubBatch {
-        compression: 0,
-        records: 5,
-        uncompressed_bytes: 20,
-    };
-    let batch = |offset| StoredEntry {
-        offset,
-        timestamp_ms: 1,
-        payload: StoredPayload::SubBatch(header, &[0; 20]),
-    };
+    let batch = |offset| sub_batch(offset, 1, 5, &[0; 20]);
     let (half, huge) = ([0; FRAME_MAX as usize / 2], [0; 2 * FRAME_MAX as usize]);
-    for (entries, next_offset) in [
-        ([entry(0, 1, b""), entry(1, 1, b"")], 2),
-        ([entry(0, 1, b""), entry(2, 1, b"")], 1),
-        ([entry(0, 1, b""), entry(1, 2, b"")], 1),
-        ([entry(0, 1, b""), batch(1)], 1),
-        ([batch(0), entry(5, 1, b"")], 5),
-        ([entry(0, 1, &half), entry(1, 1, &half)], 1),
-        ([entry(0, 1, &huge), entry(1, 1, b"")], 1),
+    for (entries, ends) in [
+        ([entry(0, 1, b""), entry(1, 1, b"")], &[2][..]),
+        ([entry(0, 1, b""), entry(2, 1, b"")], &[1, 3]),
+        ([entry(0, 1, b""), entry(1, 2, b"")], &[1, 2]),
+        ([entry(0, 1, b""), batch(1)], &[6]),
+        ([batch(0), batch(5)], &[10]),
+        ([entry(0, 1, &half), entry(1, 1, &half)], &[1, 2]),
+        ([entry(0, 1, &huge), entry(1, 1, b"")], &[1, 2]),
     ] {
-        let chunk = peer
-            .session
-            .deliver(key, ORIGIN, entries.into_iter())
-            .unwrap();
-        assert_eq!(
-            (chunk.next_offset, peer.frames().len()),
-            (next_offset, 1),
-            "{entries:?}"
-        );
+        assert_eq!(deliver(&mut peer, key, &entries), ends, "{entries:?}");
+        assert_eq!(peer.frames().len(), ends.len());
+    }
+}
+
+#[test]
+fn frame_with_several_entries_reaches_the_frame_size_but_never_exceeds_it() {
+    let mut peer = Peer::open();
+    peer.send(&Frame::request(27).u32(1).u16(8).u16(1).u16(2));
+    let key = peer.subscribe(1000, &[]);
+    let data = [0; FRAME_MAX as usize];
+    let sizes = (1..100).map(|less| {
+        let first = entry(0, 1, &data[less..]);
+        let is_joint = deliver(&mut peer, key, &[first, entry(1, 1, b"")]) == [2];
+        usize::from(is_joint) * peer.frames()[0].encode().len()
+    });
+    assert_eq!(sizes.max(), Some(FRAME_MAX as usize));
+}
+
+#[test]
+fn javascript_client_gets_a_chunk_for_each_sub_batch() {
+    let simple = |offset| entry(offset, 1, b"m");
+    let batch = |offset, records| sub_batch(offset, 1, records, &[0; 20]);
+    let entries = [
+        simple(0),
+        simple(1),
+        batch(2, 5),
+        batch(7, 1),
+        simple(8),
+        simple(9),
+    ];
+    for (platform, ends) in [("javascript", &[2, 7, 8, 10][..]), ("Java", &[10])] {
+        let mut peer = Peer::open_with(&[("platform", platform)]);
+        let key = peer.subscribe(100, &[]);
+        assert_eq!(deliver(&mut peer, key, &entries), ends);
     }
 }
 
@@ -81,11 +102,7 @@ fn chunk_ends_at_a_gap_a_new_timestamp_a_batch_or_the_frame_size() {
 fn each_chunk_takes_one_credit() {
     let mut peer = Peer::open();
     let key = peer.subscribe(1, &[]);
-    let deliver = |peer: &mut Peer| {
-        peer.session
-            .deliver(key, ORIGIN, [entry(0, 1, b"")].into_iter())
-            .is_some()
-    };
+    let deliver = |peer: &mut Peer| deliver(peer, key, &[entry(0, 1, b"")]) == [1];
     assert_eq!([deliver(&mut peer), deliver(&mut peer)], [true, false]);
     peer.send(&Frame::new(9).u8(3).u16(1));
     assert_eq!([deliver(&mut peer), deliver(&mut peer)], [true, false]);

@@ -263,8 +263,12 @@ impl Peer {
     }
 
     pub fn logged_in() -> Self {
+        Self::logged_in_with(&[])
+    }
+
+    fn logged_in_with(properties: &[(&str, &str)]) -> Self {
         let mut peer = Self::connect();
-        peer.send(&Frame::request(17).pairs(&[]));
+        peer.send(&Frame::request(17).pairs(properties));
         peer.send(&login("PLAIN", b"\0guest\0guest"));
         peer.session.complete_login(Ok(()), &mut peer.host);
         peer.send(&Frame::new(20).u32(FRAME_MAX).u32(0));
@@ -273,7 +277,12 @@ impl Peer {
     }
 
     pub fn open() -> Self {
-        let mut peer = Self::logged_in();
+        Self::open_with(&[])
+    }
+
+    /// Opens a connection of a client with these peer properties.
+    pub fn open_with(properties: &[(&str, &str)]) -> Self {
+        let mut peer = Self::logged_in_with(properties);
         peer.send(&Frame::request(21).text("/"));
         assert_eq!(peer.session.phase(), Phase::Running);
         peer

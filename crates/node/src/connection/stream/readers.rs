@@ -1,4 +1,4 @@
-//! Fetches entries for a connection's subscriptions, and turns them into chunks.
+//! Fetches chunks for a connection's subscriptions, and delivers them.
 //!
 //! A reader delivers one batch while it reads the next. Both are [`Evictable`] between iterations, and
 //! a reader whose batch was dropped reads it again once it has credit. Readers take turns, one chunk at
@@ -7,7 +7,7 @@
 use crate::alarms::Alarms;
 use crate::alarms::evictable::Evictable;
 use crate::streams::output::Allowance;
-use crate::streams::{StreamBatch, StreamError, StreamSubscription};
+use crate::streams::{StreamBatch, StreamError, StreamSubscription, into_chunks};
 use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, StreamExt as _};
@@ -15,15 +15,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use warren_host::ProtocolSession as _;
-use warren_model::stream::{StreamEntry, StreamPayload};
-use warren_stream_protocol::{
-    ChunkOrigin, DeliveredChunk, Session, StoredEntry, StoredPayload, SubBatch, SubscriptionKey,
-};
+use warren_stream_protocol::{ChunkLimits, ChunkOrigin, Chunks, Session, SubscriptionKey};
 
 /// A connection's readers share this many bytes of batches, within the bounds below.
 const BUDGET_BYTES: usize = 4 << 20;
 const BATCH_BYTES_MIN: usize = 16 << 10;
-const BATCH_BYTES_MAX: usize = 512 << 10;
+const BATCH_BYTES_MAX: usize = 1 << 20;
 
 /// The result of a fetch. The first fetch of a reader only subscribes, and has no batch.
 pub(super) struct Fetched {
@@ -51,7 +48,8 @@ struct Reader {
 struct ReadyReader {
     key: SubscriptionKey,
     subscription: StreamSubscription,
-    batch: Evictable<StreamBatch>,
+    origin: ChunkOrigin,
+    batch: Evictable<Chunks>,
     /// Whether the next entry is too large while the node is congested.
     is_waiting: bool,
 }
@@ -114,12 +112,17 @@ impl Readers {
                 self.ready.push_back(ReadyReader {
                     key,
                     subscription,
-                    batch: Evictable::new(batch),
+                    origin: ChunkOrigin {
+                        epoch: batch.term,
+                        committed_chunk: batch.last_chunk_offset,
+                    },
+                    batch: Evictable::new(into_chunks(batch)),
                     is_waiting: false,
                 });
                 None
             }
-            Ok((subscription, None)) => {
+            Ok((mut subscription, None)) => {
+                subscription.read_chunks();
                 self.fetch_batch(key, subscription);
                 Some((key, Ok(())))
             }
@@ -136,6 +139,15 @@ impl Readers {
     ) -> Delivered {
         let (mut delivered, mut skipped) = (Delivered::default(), 0);
         let output_max = session.out().len() + allowance.bytes;
+        let limits = ChunkLimits {
+            bytes_max: if allowance.is_congested {
+                allowance.bytes
+            } else {
+                usize::MAX
+            },
+            entry_bytes_max: allowance.entry_bytes_max(),
+            ..ChunkLimits::NONE
+        };
         while skipped < self.ready.len()
             && session.out().len() < output_max
             && let Some(mut ready) = self.ready.pop_front()
@@ -155,27 +167,28 @@ impl Readers {
                 self.fetch_batch(ready.key, ready.subscription);
                 continue;
             };
-            let Some(chunk) = deliver_chunk(session, ready.key, batch, allowance) else {
+            let Some(chunk) = session.deliver(ready.key, ready.origin, batch, limits) else {
                 (ready.is_waiting, delivered.is_waiting) = (true, true);
                 skipped += 1;
                 self.ready.push_back(ready);
                 continue;
             };
-            (delivered.messages, skipped) = (delivered.messages + u64::from(chunk.messages), 0);
+            let (messages, next_offset) = (u64::from(chunk.messages), chunk.next_offset());
+            (delivered.messages, skipped) = (delivered.messages + messages, 0);
             let progress = ready.subscription.progress();
             if batch.is_empty() {
                 // Entries that a filter has skipped do not count as lag.
-                progress.delivered(ready.subscription.next_offset(), chunk.messages.into());
+                progress.delivered(ready.subscription.next_offset(), messages);
                 self.fetch_batch(ready.key, ready.subscription);
             } else {
-                progress.delivered(chunk.next_offset, chunk.messages.into());
+                progress.delivered(next_offset, messages);
                 (self.by_key.entry(ready.key))
-                    .and_modify(|reader| reader.next_offset = Some(chunk.next_offset));
+                    .and_modify(|reader| reader.next_offset = Some(next_offset));
                 self.ready.push_back(ready);
             }
         }
         for ready in &mut self.ready {
-            ready.batch.set_idle(alarms, StreamBatch::bytes);
+            ready.batch.set_idle(alarms, Chunks::bytes);
         }
         delivered
     }
@@ -212,60 +225,5 @@ impl Readers {
         let (fetched, fetch) = abortable(fetched.boxed());
         self.fetches.push(fetched);
         self.by_key.insert(key, Reader { fetch, next_offset });
-    }
-}
-
-/// Delivers the first entries of a batch as one chunk, and removes them. Returns `None` if the first is
-/// not admitted.
-fn deliver_chunk(
-    session: &mut Session,
-    key: SubscriptionKey,
-    batch: &mut StreamBatch,
-    allowance: Allowance,
-) -> Option<DeliveredChunk> {
-    let origin = ChunkOrigin {
-        epoch: batch.term,
-        committed_chunk: batch.last_chunk_offset,
-    };
-    let entries = batch.entries().map(stored_entry);
-    let chunk = if allowance.is_congested {
-        let mut left = allowance.bytes;
-        let fits = |entry: &StoredEntry<'_>| {
-            let bytes = match entry.payload {
-                StoredPayload::Encoded(data) | StoredPayload::SubBatch(_, data) => data.len(),
-                StoredPayload::Amqp091(message) => message.properties.len() + message.body.len(),
-            };
-            let has_room = left > 0;
-            left = left.saturating_sub(bytes);
-            has_room && allowance.admits(bytes)
-        };
-        session.deliver(key, origin, entries.take_while(fits))
-    } else {
-        session.deliver(key, origin, entries)
-    }?;
-    batch.skip(chunk.entries.into());
-    Some(chunk)
-}
-
-#[inline]
-fn stored_entry(entry: StreamEntry<'_>) -> StoredEntry<'_> {
-    let payload = match entry.payload {
-        StreamPayload::Amqp091(message) => StoredPayload::Amqp091(message),
-        StreamPayload::Amqp10(encoded) => match encoded.sub_batch {
-            None => StoredPayload::Encoded(encoded.data),
-            Some(header) => {
-                let batch = SubBatch {
-                    compression: header.compression,
-                    records: header.records,
-                    uncompressed_bytes: header.uncompressed_bytes,
-                };
-                StoredPayload::SubBatch(batch, encoded.data)
-            }
-        },
-    };
-    StoredEntry {
-        offset: entry.offset,
-        timestamp_ms: entry.timestamp_ms,
-        payload,
     }
 }

@@ -54,7 +54,7 @@ impl Worker {
         let generation = generation_of(&handles, shard, replica);
         let lookup = replica.plan_lookup(request.keys, &generation);
         // This queue bounds the threads and the memory that requests can take.
-        self.run_stream_read(shard, move || {
+        self.run_stream_read(shard, 0, move || {
             let (log, last_log) = (
                 stored_entries(&handles, shard),
                 status.last_log.unwrap_or(0),

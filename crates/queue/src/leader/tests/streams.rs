@@ -117,6 +117,7 @@ impl Rig {
                 cursor: last.map(|last| last.next),
                 bytes_max: 1,
                 filter: filter.clone(),
+                is_encoded: false,
             };
             let Some(StreamResponse::Batch(batch)) = self.stream_request(StreamRequest::Read(read))
             else {
