@@ -84,6 +84,18 @@ impl Decoder {
         }
     }
 
+    /// Returns the delivery that is being buffered. It has no body, and has its properties once the
+    /// content header has arrived.
+    pub fn incomplete_delivery(&self) -> Option<&Delivery> {
+        match &self.partial {
+            Some(Partial {
+                event: Event::Delivered(delivery),
+                ..
+            }) => Some(delivery),
+            Some(_) | None => None,
+        }
+    }
+
     /// Treats every further body as oversized, including the one that is being buffered.
     pub fn skip_bodies(&mut self) {
         self.message_max = 0;

@@ -132,6 +132,11 @@ impl Connection {
         usize::try_from(self.decoder.incomplete_delivery_size()).unwrap_or(usize::MAX)
     }
 
+    /// Returns the message that is being received, without its body.
+    pub(crate) fn incomplete_message(&self) -> Option<&Message> {
+        Some(&self.decoder.incomplete_delivery()?.message)
+    }
+
     /// Keeps no more bodies in memory, because the connection is about to be closed.
     pub(crate) fn skip_bodies(&mut self) {
         self.decoder.skip_bodies();

@@ -250,11 +250,15 @@ impl Pump {
         self.held_tags.len()
     }
 
-    /// Returns the offset of the first message that has not been forwarded, once a stream has
-    /// delivered any.
+    /// Returns the offset of the first message that has not been forwarded, once a stream has begun
+    /// to deliver any.
     pub(super) fn next_offset(&self) -> Option<u64> {
         match self.held_tags.first_key_value() {
             Some((_, offset)) => *offset,
+            // The link may wait long for the memory to read its first message.
+            None if self.last_tag == 0 && self.subscription.may_be_stream => {
+                stream_offset(self.source.as_ref()?.incomplete_message()?)
+            }
             None => self.last_offset?.checked_add(1),
         }
     }

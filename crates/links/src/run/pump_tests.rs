@@ -1,3 +1,4 @@
+use super::headers;
 use super::held_bytes::{
     ALLOWANCE_BYTES, ALLOWANCE_TIMEOUT, Allowance, HeldBytes, NODE_BYTES_MAX, Room,
 };
@@ -14,9 +15,10 @@ use std::task::Poll;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, timeout};
 use warren_client::{CHANNEL, Delivery, Message};
+use warren_model::stream::OFFSET;
 use warren_protocol::{
     BasicAck, BasicDeliver, BasicNack, BasicReturn, CLASS_BASIC, ChannelClose, FrameKind, Method,
-    parse_frame, write_content,
+    Properties, TableBuilder, parse_frame, write_content,
 };
 
 /// The broker's side of one connection.
@@ -337,6 +339,30 @@ async fn link_without_memory_for_a_message_halts_behind_its_predecessors() {
     let closed = rig.pump.detach_source(true).unwrap().close();
     assert!(closed.now_or_never().is_none());
     assert_eq!(rig.source.received(), ["ack ..=1", "cancel", "nack"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_that_waits_for_its_first_message_knows_its_offset() {
+    let stream = Subscription {
+        retention: Retention::Stream,
+        may_be_stream: true,
+        ..Subscription::default()
+    };
+    let mut rig = Rig::subscribed(AckMode::OnConfirm, Unroutable::Fail, stream);
+    let _other = rig.exhaust_memory().await;
+    let (mut table, mut out) = (TableBuilder::new(), Vec::new());
+    table.put(OFFSET, &7_i64.into());
+    let properties = headers::encode(Properties::default(), Some(table.as_table()));
+    let deliver = BasicDeliver {
+        delivery_tag: 1,
+        ..BasicDeliver::default()
+    };
+    Method::from(deliver).write(CHANNEL, &mut out);
+    let body = vec![0_u8; 500_000];
+    write_content(&mut out, CHANNEL, 1 << 17, CLASS_BASIC, &properties, &body);
+    rig.source.0.write_all(&out).await.unwrap();
+    rig.settle().await.unwrap();
+    assert_eq!((rig.pump.pending(), rig.pump.next_offset()), (0, Some(7)));
 }
 
 #[tokio::test(start_paused = true)]
