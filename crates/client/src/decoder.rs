@@ -99,6 +99,11 @@ impl Decoder {
     /// Treats every further body as oversized, including the one that is being buffered.
     pub fn skip_bodies(&mut self) {
         self.message_max = 0;
+        self.skip_current_body();
+    }
+
+    /// Treats the body that is being buffered as oversized.
+    pub fn skip_current_body(&mut self) {
         if let Some(partial) = &mut self.partial
             && let Some(missing) = partial.missing
         {

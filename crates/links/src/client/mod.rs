@@ -137,6 +137,11 @@ impl Connection {
         Some(&self.decoder.incomplete_delivery()?.message)
     }
 
+    /// Discards the body that is being received.
+    pub(crate) fn skip_current_body(&mut self) {
+        self.decoder.skip_current_body();
+    }
+
     /// Keeps no more bodies in memory, because the connection is about to be closed.
     pub(crate) fn skip_bodies(&mut self) {
         self.decoder.skip_bodies();

@@ -305,7 +305,8 @@ impl Transfer for ShovelTransfer<'_> {
     }
 
     fn observe(&mut self, pump: &Pump) {
-        self.position.observe(pump.next_offset());
+        self.position
+            .observe(pump.next_offset(), pump.is_consuming());
     }
 
     async fn tick(&mut self, pump: &mut Pump) -> Duration {

@@ -219,7 +219,9 @@ impl<'a> PositionTracker<'a> {
     }
 
     /// Takes the pump's offset, if it has one.
-    pub(super) fn observe(&mut self, next_offset: Option<u64>) {
+    pub(super) fn observe(&mut self, next_offset: Option<u64>, is_consuming: bool) {
+        // Silence shows that the start is at the end only while the source could deliver.
+        self.fallback = self.fallback.filter(|_| is_consuming);
         let fallback = self.fallback.filter(|(_, due)| Instant::now() >= *due);
         if let Some(offset) = next_offset.or(fallback.map(|(end, _)| end)) {
             self.set(Some(offset));
@@ -345,12 +347,16 @@ async fn probe(
     Ok(found)
 }
 
+/// Waits for the content header of a delivery. Its body is not kept, because no budget covers it.
 async fn next_delivery(source: &mut Connection) -> Result<Probe, Failure> {
+    let found = |offset: Option<u64>| offset.map_or(Probe::NotStream, |_| Probe::Delivered(offset));
     loop {
         match source.next_event()? {
-            Some(Event::Delivered(delivery)) => {
-                let offset = stream_offset(&delivery.message);
-                return Ok(offset.map_or(Probe::NotStream, |_| Probe::Delivered(offset)));
+            Some(Event::Delivered(delivery)) => return Ok(found(stream_offset(&delivery.message))),
+            None if source.incomplete_size() > 0 => {
+                let offset = source.incomplete_message().and_then(stream_offset);
+                source.skip_current_body();
+                return Ok(found(offset));
             }
             Some(Event::Oversized { .. }) => return Ok(Probe::Delivered(None)),
             Some(_) => {}
@@ -386,7 +392,7 @@ mod tests {
                     let start = consume.arguments.get(OFFSET).unwrap().as_integer().unwrap();
                     let start = offsets.start.max(start.try_into().unwrap());
                     if offsets.contains(&start) {
-                        deliver(start, &mut out);
+                        deliver(start, b"", &mut out);
                     }
                 }
                 input.drain(..length);
@@ -395,12 +401,23 @@ mod tests {
         }
     }
 
-    fn deliver(offset: u64, out: &mut Vec<u8>) {
+    fn deliver(offset: u64, body: &[u8], out: &mut Vec<u8>) {
         let mut table = TableBuilder::new();
         table.put(OFFSET, &offset.cast_signed().into());
         let properties = headers::encode(Properties::default(), Some(table.as_table()));
         Method::from(BasicDeliver::default()).write(CHANNEL, out);
-        write_content(out, CHANNEL, 4096, CLASS_BASIC, &properties, b"");
+        write_content(out, CHANNEL, 4096, CLASS_BASIC, &properties, body);
+    }
+
+    #[tokio::test]
+    async fn probe_keeps_no_large_body() {
+        let (near, mut far) = tokio::io::duplex(1 << 20);
+        let mut source = Connection::new(End::Source, Box::new(near), 1 << 20);
+        let mut out = Vec::new();
+        deliver(7, &[0; 100_000], &mut out);
+        far.write_all(&out).await.unwrap();
+        assert!(next_delivery(&mut source).await == Ok(Probe::Delivered(Some(7))));
+        assert!(next_delivery(&mut source).await == Ok(Probe::Delivered(None)));
     }
 
     /// Returns the verdict for the stored offset 100.
