@@ -225,17 +225,23 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             (None, Some(_)) if self.pump.pending() == 0 => return Err(Interrupt::Reconnect),
             (None, Some(_)) | (_, None) => return Ok(()),
         }
-        if let Some(failure) = self.pump.lack_of_memory() {
-            if self.task.status.lock().phase == Phase::Running {
-                self.task.fail(failure);
-            }
-        } else if !self.pump.is_recovering {
-            self.task.set_running();
+        if !self.pump.is_recovering {
+            self.report_health();
         }
         match self.transfer.flow() {
             Flow::Continue => Ok(()),
             Flow::Reconnect => Err(Interrupt::Reconnect),
             Flow::Finished => Err(Interrupt::Finished),
+        }
+    }
+
+    /// Reports a link whose ends are both connected and working.
+    fn report_health(&self) {
+        let Some(failure) = self.pump.lack_of_memory() else {
+            return self.task.set_running();
+        };
+        if !matches!(&self.task.status.lock().phase, Phase::Failed(last) if *last == failure) {
+            self.task.fail(failure);
         }
     }
 

@@ -3,7 +3,7 @@
 //! A link below [`LINK_BYTES_MIN`] may always read small messages. Above that, it reads while the
 //! node has room. Otherwise it may still take one large message, so that no link waits for the
 //! destination of another. Limited links can be many, so they take that message from their virtual
-//! host's [`Allowance`]. Stalled links can use that up, so a wait for it becomes a failure.
+//! host's [`Allowance`]. Stalled links can use that up, so a long wait is reported as a failure.
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -19,8 +19,8 @@ pub(super) const LINK_BYTES_MAX: usize = 16 << 20;
 /// The limit for all links of a node, apart from their minimums.
 pub(super) const NODE_BYTES_MAX: usize = 256 << 20;
 pub(super) const ALLOWANCE_BYTES: u32 = 128 << 20;
-/// RabbitMQ closes a connection that is not read for 30 s. A link that waited longer would
-/// reconnect again and again, and use up the delivery limits of its messages.
+/// A longer wait is reported. It is below the 30 s after which RabbitMQ closes a connection that is
+/// not read, so that the link knows the cause of such a close.
 pub(super) const ALLOWANCE_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often a link that waits for the allowance checks whether the node has room again.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);

@@ -314,38 +314,28 @@ impl Pump {
             }
         }
         self.publish();
-        self.give_up_waiting_for_memory()
+        Ok(())
     }
 
     /// Returns the failure of a link that has waited too long for the memory to read a message.
     pub(super) fn lack_of_memory(&self) -> Option<Failure> {
         let source = (self.source.as_ref()).filter(|_| self.held_bytes.is_overdue())?;
         Some(source.failure(format_args!(
-            "no memory for a message of {} bytes; stalled links hold the {} MiB that the links of this virtual host's policymakers may use for large messages",
+            "no memory for a message of {} bytes; other links hold the {} MiB that the links of this virtual host's policymakers may use for large messages",
             source.incomplete_size(),
             ALLOWANCE_BYTES >> 20
         )))
     }
 
-    /// Leaves a message for which there is no memory in its source. If the source would not keep
-    /// it, the link goes on waiting.
-    fn give_up_waiting_for_memory(&mut self) -> Result<(), Failure> {
-        if self.subscription.retention != Retention::Lost
-            && let Some(failure) = self.lack_of_memory()
-            && let Some(source) = &mut self.source
-        {
-            source.skip_bodies();
-            self.held_bytes.end_arrival();
-            return Err(self.leave_message(failure));
+    /// Makes a failure of the source permanent if the link's wait for memory may have caused it.
+    /// Each further attempt would end alike, and count towards the source's delivery limit.
+    fn attribute_to_wait(&self, failure: Failure) -> Failure {
+        match self.lack_of_memory() {
+            Some(cause) if self.subscription.retention == Retention::Requeued => {
+                End::Source.permanent_failure(format_args!("{}; {}", cause.reason, failure.reason))
+            }
+            Some(_) | None => failure,
         }
-        Ok(())
-    }
-
-    /// Accepts no later message, so that no acknowledgement can include the current one. Returns
-    /// the failure with which the link halts.
-    fn leave_message(&mut self, failure: Failure) -> Failure {
-        (self.subscription.quota, self.has_left_message) = (Some(0), true);
-        End::Source.permanent_failure(failure.reason)
     }
 
     fn receive(
@@ -497,7 +487,11 @@ impl Pump {
                 self.counts.moved += 1;
                 self.drop_reason = Some(failure.reason);
             }
-            Err(failure) => return Err(self.leave_message(failure)),
+            Err(failure) => {
+                // No later message is accepted, so no acknowledgement can include this one.
+                (self.subscription.quota, self.has_left_message) = (Some(0), true);
+                return Err(End::Source.permanent_failure(failure.reason));
+            }
         }
         self.last_offset = offset;
         Ok(())
@@ -566,7 +560,8 @@ impl Pump {
                 let room = self.held_bytes.poll_room(cx, source.incomplete_size());
                 let has_room = room == Room::Available && source.output_len() < LINK_BYTES_MAX;
                 is_ready |= room == Room::TimedOut;
-                is_ready |= source.poll_io(cx, has_room)?.is_ready();
+                let polled = source.poll_io(cx, has_room);
+                is_ready |= (polled.map_err(|failure| self.attribute_to_wait(failure))?).is_ready();
             }
             if self
                 .retry

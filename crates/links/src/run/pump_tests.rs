@@ -113,7 +113,7 @@ impl Rig {
 
     /// Delivers a small message, a large one and another small one, and lets the link wait for the
     /// allowance until that is overdue.
-    async fn wait_for_large_message(&mut self) -> Result<(), Failure> {
+    async fn wait_for_large_message(&mut self) {
         self.deliver(1..=1, 0).await;
         self.deliver(2..=2, 500_000).await;
         self.deliver(3..=3, 0).await;
@@ -123,7 +123,7 @@ impl Rig {
         let start = Instant::now();
         let woken = timeout(2 * ALLOWANCE_TIMEOUT, self.pump.wait()).await;
         assert_eq!((woken, start.elapsed()), (Ok(Ok(())), ALLOWANCE_TIMEOUT));
-        self.settle().await
+        self.settle().await.unwrap();
     }
 
     async fn deliver(&mut self, tags: std::ops::RangeInclusive<u64>, padding: usize) {
@@ -327,18 +327,21 @@ async fn oversized_message_ends_forwarding_behind_its_predecessors() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn link_without_memory_for_a_message_halts_behind_its_predecessors() {
-    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
-    let _other = rig.exhaust_memory().await;
-    let failure = rig.wait_for_large_message().await.unwrap_err();
-    assert!(failure.is_permanent);
-    assert!(failure.reason.contains("500002 bytes"), "{failure}");
-    rig.confirm(1, false).await;
-    rig.settle().await.unwrap();
-    assert!(rig.destination.received().is_empty());
-    let closed = rig.pump.detach_source(true).unwrap().close();
-    assert!(closed.now_or_never().is_none());
-    assert_eq!(rig.source.received(), ["ack ..=1", "cancel", "nack"]);
+async fn link_halts_if_its_source_closes_during_a_long_wait_for_memory() {
+    for (retention, is_permanent) in [(Retention::Requeued, true), (Retention::Lost, false)] {
+        let subscription = Subscription {
+            retention,
+            ..Subscription::default()
+        };
+        let mut rig = Rig::subscribed(AckMode::OnConfirm, Unroutable::Fail, subscription);
+        let _other = rig.exhaust_memory().await;
+        rig.wait_for_large_message().await;
+        rig.source = Broker::connect(End::Source).1;
+        rig.confirm(1, false).await;
+        let failure = rig.settle().await.unwrap_err();
+        assert_eq!(failure.is_permanent, is_permanent);
+        assert_eq!(failure.reason.contains("500002 bytes"), is_permanent);
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -366,14 +369,10 @@ async fn link_that_waits_for_its_first_message_knows_its_offset() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn link_whose_source_keeps_nothing_reports_its_wait_for_memory() {
-    let exclusive = Subscription {
-        retention: Retention::Lost,
-        ..Subscription::default()
-    };
-    let mut rig = Rig::subscribed(AckMode::OnConfirm, Unroutable::Fail, exclusive);
+async fn link_reports_a_long_wait_for_memory_and_then_continues() {
+    let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
     let other = rig.exhaust_memory().await;
-    rig.wait_for_large_message().await.unwrap();
+    rig.wait_for_large_message().await;
     assert!(rig.pump.lack_of_memory().is_some());
     drop(other);
     rig.settle().await.unwrap();
