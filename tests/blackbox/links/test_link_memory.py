@@ -1,4 +1,4 @@
-"""A policymaker's stalled links hold a bounded number of large messages, and lose none of the others."""
+"""A policymaker's stalled links hold a bounded number of large messages, and links do not block themselves with an alarm."""
 
 import pytest
 from launcher import TIMEOUT_S, Node
@@ -12,7 +12,7 @@ LINKS = HELD_MAX + 4
 
 
 @pytest.mark.suite("scenarios")
-def test_links_without_memory_halt_and_keep_their_messages(tmp_path):
+def test_links_without_memory_report_that_and_continue_later(tmp_path):
     with Node(tmp_path, {}) as node:
         site = Site(node.api(), node.amqp)
         site.api.put("users", "maker", body={"password": "p", "tags": "policymaker"})
@@ -27,15 +27,28 @@ def test_links_without_memory_halt_and_keep_their_messages(tmp_path):
             value = shovel(site.local_uri, site.local_uri, src_queue=name)
             node.api("maker", "p").put("parameters", "shovel", site.vhost, name, body={"value": value})
 
-        def halted_links():
+        def waiting_links():
             shovels = site.shovels()
-            halted = [each for each in shovels if each.get("halted")]
-            return halted if len(halted) + sum(each["pending"] for each in shovels) == LINKS else None
+            waiting = [each for each in shovels if "no memory for a message" in each.get("reason", "")]
+            return waiting if len(waiting) + sum(each["pending"] for each in shovels) == LINKS else None
 
-        halted = eventually(halted_links, 20 + TIMEOUT_S)
-        assert len(halted) == LINKS - HELD_MAX
-        assert all("no memory for a message" in each["reason"] for each in halted)
+        assert len(eventually(waiting_links, 20 + TIMEOUT_S)) == LINKS - HELD_MAX
         site.api.delete("policies", site.vhost, "full")
-        for each in halted:
-            site.api.delete("shovels", "vhost", site.vhost, each["name"], "restart")
         until(lambda: site.counts("q") == (LINKS, 0))
+        until(lambda: {each["state"] for each in site.shovels()} == {"running"})
+
+
+def test_buffers_of_local_links_raise_no_alarm(tmp_path):
+    """Together, the partly published copies exceed the watermark."""
+    count = 12
+    with Node(tmp_path, {"limits.memory_watermark": "48MiB"}) as node:
+        site = Site(node.api(), node.amqp)
+        site.channel.exchange_declare("all", "fanout")
+        for number in range(count):
+            name = f"s{number}"
+            site.channel.queue_declare(name)
+            site.channel.queue_bind(name, "all", "")
+            site.put("shovel", name, shovel(site.local_uri, site.local_uri, src_queue=name, dest_queue=None, dest_exchange="amq.fanout"))
+        until(lambda: [each["state"] for each in site.shovels()] == ["running"] * count)
+        assert site.channel.routed("all", "", bytes(8 << 20))
+        until(lambda: sum(each["forwarded"] for each in site.shovels()) == count)

@@ -53,6 +53,7 @@ pub(crate) fn serve<S: AsyncRead + AsyncWrite + Unpin>(
 struct Amqp091 {
     session: Session,
     queues: QueueClient,
+    is_link: bool,
 }
 
 impl Amqp091 {
@@ -63,17 +64,24 @@ impl Amqp091 {
             session.set_certificate_user(user);
         }
         let mut queues = QueueClient::new(identity);
+        let is_link = link.is_some();
         if let Some(link) = link {
             session.set_certificate_user(link.principal.name().to_owned());
             queues.identity.set_principal(link.principal);
             queues.target_queue = link.target_queue;
         }
-        Self { session, queues }
+        Self {
+            session,
+            queues,
+            is_link,
+        }
     }
 
     /// Passes buffered input to the session.
     fn process_input<S>(&mut self, socket: &mut ClientSocket<S>) {
-        let Self { session, queues } = self;
+        let Self {
+            session, queues, ..
+        } = self;
         // A reply may have uncovered a publish in a backlog, and found the node blocked.
         let was_blocked = queues.take_retry() || session.has_backlog();
         let before = socket.input().len();
@@ -118,6 +126,10 @@ impl Protocol for Amqp091 {
             frame_max => READ_MAX.max(frame_max * 4),
         };
         self.queues.has_room().then_some(input_max)
+    }
+
+    fn is_link(&self) -> bool {
+        self.is_link
     }
 
     fn is_blocked(&self) -> bool {

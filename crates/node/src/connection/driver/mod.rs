@@ -293,6 +293,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     fn report_memory(&mut self) {
         let mut memory = self.socket.memory(self.protocol.session().out());
         memory.required += self.protocol.unfinished_bytes() + self.inbox.deferred_bytes();
+        if self.protocol.is_link() {
+            // The alarm would block the link's destination, so that these buffers are never emptied.
+            memory.reclaimable += std::mem::take(&mut memory.required);
+        }
         self.lifecycle.memory.report(memory);
     }
 
