@@ -124,6 +124,7 @@ pub use stats::meter::{CountAndRate, MessageStats, RateWindow, add_stats};
 pub use stats::protocol::ClientProtocol;
 pub use stats::publish_totals::PublishTotals;
 pub use stats::queue_rows::QueueStats;
+pub use stats::queue_totals::{MessageTotals, NodeQueueTotals};
 pub use stats::repairs::{DamagedReplica, QuarantinedMessages, RepairReport};
 pub use stats::unroutable::UnroutableMessages;
 pub use streams::super_streams;

@@ -88,7 +88,7 @@ impl Host for LinkHost {
     fn has_idle_consumer<'a>(&'a self, vhost: &'a str, queue: &'a str) -> BoxFuture<'a, bool> {
         let (sender, report) = oneshot::channel();
         if let Some(queue) = self.table().queue(vhost, queue) {
-            let request = WorkerMessage::Counts(Some(vec![queue.id]), sender);
+            let request = WorkerMessage::Counts(vec![queue.id], sender);
             // Workers live as long as the node.
             let _ = self
                 .workers

@@ -2,10 +2,17 @@
 //! the management API derives rates.
 
 use rkyv::{Archive, Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::ops::{AddAssign, SubAssign};
+use std::sync::Arc;
 use std::time::Duration;
+use warren_model::QueueId;
 
 /// The minimum interval between two samples of a [`FlowMeter`].
-const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// Counters that have not changed for this long are still. It exceeds the period of the history, so
+/// that a sample sees each change before the queue becomes idle.
+const STILL_TIME: Duration = Duration::from_secs(8);
 
 /// The counts shown in `queue.declare-ok` and in queue listings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -94,7 +101,16 @@ macro_rules! flow {
             }
 
             fn since(&self, earlier: &Self) -> Self {
-                Self { $($name: self.$name - earlier.$name,)+ }
+                Self { $($name: self.$name.wrapping_sub(earlier.$name),)+ }
+            }
+
+            fn plus(&self, more: &Self) -> Self {
+                Self { $($name: self.$name.wrapping_add(more.$name),)+ }
+            }
+
+            #[inline]
+            fn sum(&self) -> u64 {
+                0_u64$(.wrapping_add(self.$name))+
             }
         }
     };
@@ -118,6 +134,12 @@ impl Flow {
     pub fn deliver_get(&self) -> u64 {
         self.deliver + self.deliver_no_ack + self.get + self.get_no_ack
     }
+
+    /// Returns the sum of the counters that show a client's use of the queue.
+    #[inline]
+    pub(crate) fn moved(&self) -> u64 {
+        self.publish + self.deliver_get() + self.ack
+    }
 }
 
 /// A queue's counters and gauges, as measured by its current leader.
@@ -127,19 +149,168 @@ pub struct FlowStats {
     pub total: Flow,
     /// Counters over the last `over_ms`.
     pub recent: Flow,
-    /// The length of the `recent` window: 5 to 10 seconds while the queue is active or being
-    /// polled.
+    /// The length of the `recent` window: 5 to 10 seconds.
     pub over_ms: u64,
     /// Current values.
     pub details: QueueGauges,
+    /// The totals of publishes, and of deliveries and gets, when the queue was last idle. They are
+    /// not sent to other nodes.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub when_idle: [u64; 2],
 }
 
-/// Keeps the two latest samples of a queue's counters. Samples are taken on demand, so an idle
-/// queue needs no timer.
+macro_rules! sums {
+    ($($name:ident $doc:literal,)+) => {
+        /// The statistics of queues that can be added up.
+        #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+        pub struct QueueSums {
+            $(#[doc = $doc] pub $name: u64,)+
+            /// Counters since the leaders opened the queues.
+            pub flow: Flow,
+        }
+
+        impl AddAssign for QueueSums {
+            fn add_assign(&mut self, more: Self) {
+                $(self.$name += more.$name;)+
+                self.flow = self.flow.plus(&more.flow);
+            }
+        }
+
+        impl SubAssign for QueueSums {
+            fn sub_assign(&mut self, less: Self) {
+                $(self.$name -= less.$name;)+
+                self.flow = self.flow.since(&less.flow);
+            }
+        }
+    };
+}
+
+sums! {
+    queues "The number of queues.",
+    ready "Messages that are ready for delivery.",
+    unacked "Messages that are delivered but not yet settled.",
+    bytes "Record bytes of the messages.",
+    consumers "The number of consumers.",
+    delayed "Messages that are waiting for a delay to end.",
+    dead_lettering "Messages that are waiting for their dead-letter targets to confirm.",
+    parked "Parked messages.",
+    paused "The number of paused queues.",
+    segments "The segments of streams.",
+}
+
+impl QueueSums {
+    /// Returns the share of one queue.
+    pub fn of(counts: &MessageCounts, gauges: &QueueGauges, flow: Flow) -> Self {
+        Self {
+            queues: 1,
+            ready: counts.ready,
+            unacked: counts.unacked,
+            bytes: counts.bytes,
+            consumers: counts.consumers.into(),
+            delayed: gauges.delayed,
+            dead_lettering: gauges.dead_lettering,
+            parked: gauges.parked,
+            paused: gauges.paused.into(),
+            segments: gauges.stream.map_or(0, |stream| stream.segments),
+            flow,
+        }
+    }
+}
+
+/// The statistics of queues of which the greatest value counts.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct QueueMaxima {
+    /// See [`QueueGauges::oldest_age_ms`].
+    pub oldest_age_ms: u64,
+    /// See [`StreamGauges::consumer_lag`].
+    pub consumer_lag: u64,
+    /// See [`StreamGauges::stored_offset_lag`].
+    pub stored_offset_lag: u64,
+}
+
+impl QueueMaxima {
+    /// Returns the values of one queue.
+    pub fn of(gauges: &QueueGauges) -> Self {
+        Self {
+            oldest_age_ms: gauges.oldest_age_ms,
+            consumer_lag: gauges.stream.map_or(0, |stream| stream.consumer_lag),
+            stored_offset_lag: gauges.stream.map_or(0, |stream| stream.stored_offset_lag),
+        }
+    }
+
+    /// Raises each value to at least that of `other`.
+    pub fn include(&mut self, other: Self) {
+        self.oldest_age_ms = self.oldest_age_ms.max(other.oldest_age_ms);
+        self.consumer_lag = self.consumer_lag.max(other.consumer_lag);
+        self.stored_offset_lag = self.stored_offset_lag.max(other.stored_offset_lag);
+    }
+}
+
+/// The statistics of a leader's idle queues, all of whose rates are zero.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct IdleSummary {
+    /// The sums of each virtual host.
+    pub vhosts: BTreeMap<Arc<str>, QueueSums>,
+    /// The greatest values in any virtual host.
+    pub maxima: QueueMaxima,
+    /// The queues with the most ready and unacked messages, longest first.
+    pub longest: Vec<(QueueId, MessageCounts)>,
+}
+
+/// The queues whose individual statistics are wanted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum QueueSelection {
+    /// All queues that have been used.
+    All,
+    /// The queues that an [`IdleSummary`] does not cover.
+    Active,
+    /// The queues that have parked messages.
+    Parked,
+    /// The queues that may need an operator: those that are paused, have parked messages, redeliver,
+    /// or have a backlog without a consumer.
+    Notable,
+}
+
+impl QueueSelection {
+    /// A queue without consumers has a backlog from this length, even if it has stopped growing.
+    pub const BACKLOG_MIN: u64 = 1000;
+    /// A growing queue has one from this length, or once a message has waited for
+    /// [`Self::GROWING_AGE_MIN_MS`]. Below both, its consumers may just be restarting.
+    pub const GROWING_BACKLOG_MIN: u64 = 100;
+    /// See [`Self::GROWING_BACKLOG_MIN`].
+    pub const GROWING_AGE_MIN_MS: u64 = 60_000;
+
+    /// Whether a queue that its leader has listed for this selection belongs to it.
+    pub fn includes(self, counts: &MessageCounts, stats: &FlowStats) -> bool {
+        let gauges = &stats.details;
+        match self {
+            Self::All | Self::Active => true,
+            Self::Parked => gauges.parked > 0,
+            Self::Notable => {
+                let is_growing = stats.recent.publish > 0
+                    && (counts.ready >= Self::GROWING_BACKLOG_MIN
+                        || gauges.oldest_age_ms >= Self::GROWING_AGE_MIN_MS);
+                let has_backlog = is_growing || counts.ready >= Self::BACKLOG_MIN;
+                gauges.paused
+                    || gauges.parked > 0
+                    || stats.recent.redeliver > 0
+                    || (counts.consumers == 0 && has_backlog)
+            }
+        }
+    }
+}
+
+/// Keeps the two latest samples of an active queue's counters.
 #[derive(Debug)]
 pub(crate) struct FlowMeter {
     last: (Duration, Flow),
     previous: (Duration, Flow),
+    started_at: Duration,
+    /// The sum of the counters at the last tick.
+    sum: u64,
+    /// When that sum last changed, unless the queue has been idle since.
+    changed_at: Option<Duration>,
+    when_idle: [u64; 2],
 }
 
 impl FlowMeter {
@@ -148,14 +319,39 @@ impl FlowMeter {
         Self {
             last: start,
             previous: start,
+            started_at: now,
+            sum: 0,
+            changed_at: None,
+            when_idle: [0; 2],
         }
+    }
+
+    pub(crate) fn started_at(&self) -> Duration {
+        self.started_at
+    }
+
+    /// Continues after the queue was idle, as if it had been sampled meanwhile.
+    pub(crate) fn resume(&mut self, now: Duration, total: &Flow) {
+        let earlier = now.saturating_sub(SAMPLE_INTERVAL).max(self.started_at);
+        (self.previous, self.last) = ((earlier, *total), (now, *total));
+        (self.sum, self.changed_at) = (total.sum(), None);
+        self.when_idle = [total.publish, total.deliver_get()];
     }
 
     #[inline]
     pub(crate) fn tick(&mut self, now: Duration, total: &Flow) {
+        if std::mem::replace(&mut self.sum, total.sum()) != self.sum {
+            self.changed_at = Some(now);
+        }
         if now.saturating_sub(self.last.0) >= SAMPLE_INTERVAL {
             self.previous = std::mem::replace(&mut self.last, (now, *total));
         }
+    }
+
+    /// Whether no counter has changed recently, as of the last tick.
+    #[inline]
+    pub(crate) fn is_still(&self, now: Duration) -> bool {
+        (self.changed_at).is_none_or(|at| now.saturating_sub(at) >= STILL_TIME)
     }
 
     pub(crate) fn stats(&mut self, now: Duration, total: Flow, details: QueueGauges) -> FlowStats {
@@ -165,6 +361,7 @@ impl FlowMeter {
             recent: total.since(&self.previous.1),
             over_ms: now.saturating_sub(self.previous.0).as_millis() as u64,
             details,
+            when_idle: self.when_idle,
         }
     }
 }

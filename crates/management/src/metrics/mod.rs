@@ -41,7 +41,7 @@ pub(crate) async fn aggregated(State(node): NodeState) -> Response {
     clients::write(&mut out, &node, &process).await;
     messages::write(&mut out, &node);
     resources::write(&mut out, &node, &process);
-    queues::write_totals(&mut out, &node.admin().local_queue_counts().await);
+    queues::write_totals(&mut out, &node.admin().local_queue_totals().await);
     cluster::write(&mut out, &node);
     health::write(&mut out, &node);
     storage::write(&mut out, &node).await;

@@ -3,52 +3,43 @@
 use super::{Family, streams};
 use crate::exposition::Exposition;
 use crate::limits::CHUNK_SIZE;
-use std::collections::BTreeMap;
 use warren_model::QueueId;
-use warren_node::{MessageCounts, Node, QueueStats};
+use warren_node::{MessageCounts, Node, NodeQueueTotals, QueueStats};
 
-pub(super) fn write_totals(
-    out: &mut Exposition,
-    queue_counts: &BTreeMap<QueueId, (MessageCounts, QueueStats)>,
-) {
-    streams::write_aggregated(out, queue_counts.values().map(|(_, stats)| stats));
-    crate::api::topology::queue_details::write_aggregated_metrics(
-        out,
-        queue_counts.values().map(|(_, stats)| stats),
-    );
-    let sum = |value_of: fn(&MessageCounts) -> u64| {
-        queue_counts.values().map(|(c, _)| value_of(c)).sum::<u64>()
-    };
+pub(super) fn write_totals(out: &mut Exposition, totals: &NodeQueueTotals) {
+    streams::write_aggregated(out, totals);
+    crate::api::topology::queue_details::write_aggregated_metrics(out, totals);
+    let sums = &totals.sums;
     for (name, help, value) in [
         (
             "rabbitmq_queue_messages_ready",
             "Messages ready for delivery",
-            sum(|c| c.ready),
+            sums.ready,
         ),
         (
             "rabbitmq_queue_messages_unacked",
             "Messages delivered and not yet acknowledged",
-            sum(|c| c.unacked),
+            sums.unacked,
         ),
         (
             "rabbitmq_queue_messages",
             "Sum of ready and unacknowledged messages",
-            sum(|c| c.ready + c.unacked),
+            sums.ready + sums.unacked,
         ),
         (
             "rabbitmq_queue_messages_bytes",
             "Size of queued messages in bytes",
-            sum(|c| c.bytes),
+            sums.bytes,
         ),
         (
             "rabbitmq_queue_consumers",
             "Consumers of this node's queues",
-            sum(|c| c.consumers.into()),
+            sums.consumers,
         ),
         (
             "rabbitmq_consumers",
             "Consumers of this node's queues",
-            sum(|c| c.consumers.into()),
+            sums.consumers,
         ),
     ] {
         out.gauge(name, help, value);

@@ -1,15 +1,15 @@
 //! The metrics of the streams that this node leads.
 
 use crate::exposition::Exposition;
-use warren_node::QueueStats;
+use warren_node::{NodeQueueTotals, QueueStats};
 use warren_queue::stats::StreamGauges;
 
-/// A gauge: its name, its help text, its value for one stream, and how streams are aggregated.
+/// A gauge: its name, its help text, its value for one stream, and its aggregated value.
 type Gauge = (
     &'static str,
     &'static str,
     fn(&StreamGauges) -> u64,
-    fn(u64, u64) -> u64,
+    fn(&NodeQueueTotals) -> u64,
 );
 
 const GAUGES: [Gauge; 3] = [
@@ -17,29 +17,25 @@ const GAUGES: [Gauge; 3] = [
         "rabbitmq_stream_segments",
         "Stream segments",
         |stream| stream.segments,
-        u64::saturating_add,
+        |totals| totals.sums.segments,
     ),
     (
         "rabbitmq_stream_consumer_max_offset_lag",
         "Messages that the slowest connected stream consumer has yet to receive",
         |stream| stream.consumer_lag,
-        u64::max,
+        |totals| totals.maxima.consumer_lag,
     ),
     (
         "warren_stream_stored_offset_max_lag",
         "Messages after the lowest offset that is stored in a stream",
         |stream| stream.stored_offset_lag,
-        u64::max,
+        |totals| totals.maxima.stored_offset_lag,
     ),
 ];
 
-pub(super) fn write_aggregated<'a>(
-    out: &mut Exposition,
-    queues: impl Iterator<Item = &'a QueueStats> + Clone,
-) {
-    for (name, help, value_of, combine) in GAUGES {
-        let streams = queues.clone().filter_map(|s| s.details().stream.as_ref());
-        out.gauge(name, help, streams.map(value_of).fold(0, combine));
+pub(super) fn write_aggregated(out: &mut Exposition, totals: &NodeQueueTotals) {
+    for (name, help, _, total_of) in GAUGES {
+        out.gauge(name, help, total_of(totals));
     }
 }
 

@@ -1,13 +1,17 @@
-//! Collects message and consumer counts from queue leaders across the cluster, for queue listings.
+//! Collects message and consumer counts from queue leaders across the cluster: the rows of queue
+//! listings, and the totals of the overview.
 
 use crate::admin::Admin;
 use crate::cluster::directory::leader_directory::LeaderDirectory;
 use crate::cluster::directory::leaders::AnnouncedLeader;
-use crate::stats::queue_rows::{self, QueueStats, QueueStatsReport};
-use crate::worker::queue_reports;
+use crate::cluster::rpc::AdminRequest;
+use crate::stats::queue_rows::{self, QUEUE_TOTALS, QueueStats, QueueStatsReport};
+use crate::stats::queue_totals::MessageTotals;
+use crate::worker::queue_reports::{self, WantedRows};
 use bytes::Bytes;
 use futures::future::join_all;
 use rkyv::rancor;
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +19,7 @@ use tokio::time::Instant;
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueId, ShardId};
 use warren_queue::MessageCounts;
+use warren_queue::stats::QueueSelection;
 use warren_routing::Table;
 use warren_transport::{Frame, ReplyTo};
 
@@ -22,6 +27,8 @@ use warren_transport::{Frame, ReplyTo};
 /// tenth of this.
 const LEADER_WAIT_MAX: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// More rows than this are encoded on a blocking thread.
+const INLINE_ROWS_MAX: usize = 4096;
 
 /// Queue statistics collected from queue leaders.
 #[derive(Debug, Default)]
@@ -32,9 +39,63 @@ pub struct QueueCounts {
     pub unresponsive: BTreeSet<NodeId>,
     /// The node that responded as the leader of each shard.
     leaders: BTreeMap<ShardId, NodeId>,
+    shard_totals: BTreeMap<ShardId, MessageTotals>,
+    /// The totals of each node's unreplicated queues.
+    node_totals: BTreeMap<NodeId, MessageTotals>,
+}
+
+/// A request to the queue leaders.
+#[derive(Clone, Copy)]
+enum Query<'a> {
+    Rows(WantedRows<'a>),
+    /// The totals of these virtual hosts.
+    Totals(&'a BTreeSet<String>),
+}
+
+/// The response to [`AdminRequest::QueueTotals`].
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct TotalsResponse {
+    led_shards: Vec<u16>,
+    totals: Vec<(Option<u16>, MessageTotals)>,
+}
+
+impl From<QueueStatsReport> for TotalsResponse {
+    fn from(report: QueueStatsReport) -> Self {
+        let totals = report.totals.into_iter();
+        Self {
+            led_shards: report.led_shards.iter().map(|shard| shard.0).collect(),
+            totals: (totals.map(|(shard, totals)| (shard.map(|s| s.0), totals))).collect(),
+        }
+    }
+}
+
+impl From<TotalsResponse> for QueueStatsReport {
+    fn from(response: TotalsResponse) -> Self {
+        let totals = response.totals.into_iter();
+        Self {
+            led_shards: response.led_shards.into_iter().map(ShardId).collect(),
+            queues: Vec::new(),
+            totals: (totals.map(|(shard, totals)| (shard.map(ShardId), totals))).collect(),
+        }
+    }
 }
 
 impl QueueCounts {
+    /// Sums the result of [`Admin::queue_totals`] over the unreplicated queues, and the shards that
+    /// `includes` accepts.
+    pub fn total(&self, includes: impl Fn(ShardId) -> bool) -> MessageTotals {
+        let shards = (self.shard_totals.iter()).filter(|(shard, _)| includes(**shard));
+        let mut sum = MessageTotals::default();
+        for totals in shards
+            .map(|(_, totals)| totals)
+            .chain(self.node_totals.values())
+        {
+            sum.add(totals);
+        }
+        sum
+    }
+
     /// Returns the node that reported on the queues at `location`, or `None` if no node did. Queues
     /// missing from that node's report are empty.
     pub fn reporting_node(
@@ -61,6 +122,17 @@ impl QueueCounts {
             return;
         };
         self.unresponsive.remove(&node);
+        let mut unreplicated = MessageTotals::default();
+        for (shard, totals) in report.totals {
+            match shard {
+                Some(shard) if report.led_shards.contains(&shard) => {
+                    self.shard_totals.insert(shard, totals);
+                }
+                Some(_) => {}
+                None => unreplicated.add(&totals),
+            }
+        }
+        self.node_totals.insert(node, unreplicated);
         self.leaders
             .extend(report.led_shards.into_iter().map(|shard| (shard, node)));
         let counted = report.queues.into_iter();
@@ -77,15 +149,20 @@ impl QueueCounts {
 }
 
 impl Admin {
-    /// Collects local statistics for the given queues, or for all queues in use if `ids` is `None`.
-    pub(crate) async fn local_report(&self, ids: Option<Vec<QueueId>>) -> QueueStatsReport {
-        queue_reports::local_report(&self.workers, ids).await
+    async fn local_report(&self, rows: WantedRows<'_>) -> QueueStatsReport {
+        match rows {
+            WantedRows::Queues(ids) => queue_reports::local_report(&self.workers, ids).await,
+            WantedRows::Selected(selection) => {
+                queue_reports::selected_report(&self.workers, selection).await
+            }
+        }
     }
 
     /// Returns the statistics of the queues in use that this node leads.
     pub async fn local_queue_counts(&self) -> BTreeMap<QueueId, (MessageCounts, QueueStats)> {
         let mut counts = QueueCounts::default();
-        counts.add(self.cluster.id(), Some(self.local_report(None).await));
+        let report = self.local_report(WantedRows::Selected(QueueSelection::All));
+        counts.add(self.cluster.id(), Some(report.await));
         counts.queues
     }
 
@@ -95,17 +172,43 @@ impl Admin {
     /// Waits briefly for shards whose leadership is changing, because neither leader would report
     /// their queues.
     pub async fn queue_counts(&self, ids: Option<Vec<QueueId>>, timeout: Duration) -> QueueCounts {
+        let all = WantedRows::Selected(QueueSelection::All);
+        let rows = ids.as_deref().map_or(all, WantedRows::Queues);
+        self.collect_counts(Query::Rows(rows), timeout).await
+    }
+
+    /// Like [`Self::queue_counts`], for at least the selected queues.
+    pub async fn selected_queue_counts(
+        &self,
+        selection: QueueSelection,
+        timeout: Duration,
+    ) -> QueueCounts {
+        let query = Query::Rows(WantedRows::Selected(selection));
+        self.collect_counts(query, timeout).await
+    }
+
+    /// Like [`Self::queue_counts`], but collects only [the totals](QueueCounts::total) of the queues in
+    /// `vhosts`.
+    pub async fn queue_totals(&self, vhosts: &BTreeSet<String>, timeout: Duration) -> QueueCounts {
+        self.collect_counts(Query::Totals(vhosts), timeout).await
+    }
+
+    async fn collect_counts(&self, query: Query<'_>, timeout: Duration) -> QueueCounts {
+        let ids = match query {
+            Query::Rows(WantedRows::Queues(ids)) => Some(ids),
+            Query::Rows(WantedRows::Selected(_)) | Query::Totals(_) => None,
+        };
         let started = Instant::now();
         let leader_wait = timeout.min(LEADER_WAIT_MAX);
         let mut counts = QueueCounts::default();
         loop {
-            let shards = self.shards_of(ids.as_deref());
+            let shards = self.shards_of(ids);
             let with_leaders = shards
                 .into_iter()
                 .map(|s| (s, self.cluster.leaders().get(s)));
             let mut changing: Vec<(ShardId, Option<AnnouncedLeader>)> = with_leaders.collect();
             let left = timeout.saturating_sub(started.elapsed());
-            self.query_leaders(ids.as_deref(), left, &mut counts).await;
+            self.query_leaders(query, ids, left, &mut counts).await;
             changing.retain(|(shard, last)| counts.is_changing_leader(*shard, *last));
             if changing.is_empty() || started.elapsed() >= leader_wait {
                 return counts;
@@ -140,6 +243,7 @@ impl Admin {
 
     async fn query_leaders(
         &self,
+        query: Query<'_>,
         ids: Option<&[QueueId]>,
         timeout: Duration,
         counts: &mut QueueCounts,
@@ -157,11 +261,9 @@ impl Admin {
             let ids: Option<Vec<QueueId>> =
                 (wanted.as_ref()).map(|ids| ids.iter().copied().map(QueueId).collect());
             let requested_shards = ids.as_deref().map(|ids| self.shards_of(Some(ids)));
-            let mut report = if node == self.cluster.id() {
-                Some(self.local_report(ids).await)
-            } else {
-                queue_reports::remote_report(&self.cluster, node, &wanted, timeout).await
-            };
+            let own_rows = |ids| Query::Rows(WantedRows::Queues(ids));
+            let query = ids.as_deref().map_or(query, own_rows);
+            let mut report = self.query_node(node, query, timeout).await;
             // The node may have just taken over another shard. Its report omits that shard's
             // queues, which would then count as empty.
             if let Some((report, shards)) = report.as_mut().zip(requested_shards) {
@@ -171,6 +273,36 @@ impl Admin {
         });
         for (node, report) in join_all(pending).await {
             counts.add(node, report);
+        }
+    }
+
+    async fn query_node(
+        &self,
+        node: NodeId,
+        query: Query<'_>,
+        timeout: Duration,
+    ) -> Option<QueueStatsReport> {
+        let (cluster, is_local) = (&self.cluster, node == self.cluster.id());
+        let has_totals = cluster.metadata().table().level() >= QUEUE_TOTALS;
+        match query {
+            Query::Rows(rows) if is_local => Some(self.local_report(rows).await),
+            Query::Rows(rows) => queue_reports::remote_report(cluster, node, rows, timeout).await,
+            Query::Totals(vhosts) if is_local => Some(self.local_totals_by_shard(vhosts).await),
+            Query::Totals(vhosts) if has_totals => {
+                let vhosts = vhosts.clone();
+                let (request, until) = (
+                    AdminRequest::QueueTotals { vhosts },
+                    Instant::now() + timeout,
+                );
+                let response: TotalsResponse = cluster.admin_request(node, &request, until).await?;
+                Some(response.into())
+            }
+            Query::Totals(vhosts) => {
+                let all = WantedRows::Selected(QueueSelection::All);
+                let mut report = queue_reports::remote_report(cluster, node, all, timeout).await?;
+                self.sum_rows(&mut report, vhosts).await;
+                Some(report)
+            }
         }
     }
 }
@@ -205,30 +337,43 @@ fn requests_by_node(
     requests
 }
 
-/// Handles a peer's request for queue statistics.
+/// Handles a peer's request for rows, off the control thread.
 pub(crate) fn handle_request(admin: &Arc<Admin>, frame: Frame, reply: ReplyTo) {
-    let ids = match rkyv::from_bytes::<Option<Vec<u64>>, rancor::Error>(&frame.head) {
-        Ok(ids) => ids.map(|ids| ids.into_iter().map(QueueId).collect()),
-        Err(error) => {
-            tracing::warn!(%error, "dropped an invalid request for queue counts from a peer");
-            return;
-        }
-    };
-    let admin = admin.clone();
-    tokio::spawn(async move {
-        let report = admin.local_report(ids).await;
-        let led: Vec<u16> = report.led_shards.into_iter().map(|shard| shard.0).collect();
-        let encoded = (
-            rkyv::to_bytes::<rancor::Error>(&led),
-            queue_rows::encode(&frame.bulk, &report.queues),
-        );
-        if let (Ok(head), Ok(bulk)) = encoded {
-            reply.send(Frame {
-                head: Bytes::copy_from_slice(&head),
-                bulk: Bytes::copy_from_slice(&bulk),
-            });
+    let ids: Option<Vec<QueueId>> =
+        match rkyv::from_bytes::<Option<Vec<u64>>, rancor::Error>(&frame.head) {
+            Ok(ids) => ids.map(|ids| ids.into_iter().map(QueueId).collect()),
+            Err(error) => {
+                tracing::warn!(%error, "dropped an invalid request for queue counts from a peer");
+                return;
+            }
+        };
+    let (runtime, admin) = (&admin.cluster.local.runtime, admin.clone());
+    runtime.spawn(async move {
+        let selected = WantedRows::Selected(queue_rows::split_tag(&frame.bulk).1);
+        let rows = ids.as_deref().map_or(selected, WantedRows::Queues);
+        let report = admin.local_report(rows).await;
+        let is_large = report.queues.len() > INLINE_ROWS_MAX;
+        let respond = move || send_rows(&report, queue_rows::split_tag(&frame.bulk).0, reply);
+        if is_large {
+            admin.cluster.local.spawn_blocking(respond);
+        } else {
+            respond();
         }
     });
+}
+
+fn send_rows(report: &QueueStatsReport, format: &[u8], reply: ReplyTo) {
+    let led: Vec<u16> = report.led_shards.iter().map(|shard| shard.0).collect();
+    let encoded = (
+        rkyv::to_bytes::<rancor::Error>(&led),
+        queue_rows::encode(format, &report.queues),
+    );
+    if let (Ok(head), Ok(bulk)) = encoded {
+        reply.send(Frame {
+            head: Bytes::copy_from_slice(&head),
+            bulk: Bytes::copy_from_slice(&bulk),
+        });
+    }
 }
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ pub(crate) mod log_level;
 pub(crate) mod membership;
 pub(crate) mod observe;
 pub(crate) mod process;
+mod queue_totals;
 pub(crate) mod replay;
 pub(crate) mod stored;
 pub(crate) mod table_diff;

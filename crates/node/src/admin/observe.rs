@@ -159,15 +159,28 @@ impl Admin {
 
 /// Handles a peer's admin request.
 pub(crate) fn handle_request(admin: &Arc<Admin>, frame: Frame, reply: ReplyTo) {
-    let request = match serde_json::from_slice(&frame.bulk) {
+    let request: serde_json::Value = match serde_json::from_slice(&frame.bulk) {
         Ok(request) => request,
         Err(error) => {
             tracing::warn!(%error, "dropped an invalid admin request from a peer");
             return;
         }
     };
+    // The cost of statistics grows with the node's objects, and would delay the control thread.
+    let runtime = match AdminRequest::deserialize(&request) {
+        Ok(
+            AdminRequest::Connections { .. }
+            | AdminRequest::Exchanges { .. }
+            | AdminRequest::HistoryReading
+            | AdminRequest::Links { .. }
+            | AdminRequest::QueueTotals { .. }
+            | AdminRequest::StoredMessages { .. }
+            | AdminRequest::Vhosts,
+        ) => admin.cluster.local.runtime.clone(),
+        Ok(_) | Err(_) => tokio::runtime::Handle::current(),
+    };
     let admin = admin.clone();
-    tokio::spawn(async move {
+    runtime.spawn(async move {
         if let Some(response) = execute_request(&admin, request).await {
             reply.send(Frame::new(Bytes::new(), response));
         }
@@ -253,6 +266,10 @@ pub(crate) async fn execute_request(
             serde_json::to_vec(&admin.placement.local_lags(ShardId(shard))).ok()
         }
         AdminRequest::Vhosts => serde_json::to_vec(&admin.local_vhost_totals().await).ok(),
+        AdminRequest::QueueTotals { vhosts } => {
+            let report = admin.local_totals_by_shard(&vhosts).await;
+            serde_json::to_vec(&super::counts::TotalsResponse::from(report)).ok()
+        }
         AdminRequest::StoredMessages { shards } => {
             serde_json::to_vec(&admin.local_stored_messages(&shards).await).ok()
         }

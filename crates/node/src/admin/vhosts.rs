@@ -6,16 +6,10 @@ use crate::admin::observe::STATUS_TIMEOUT;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::cluster::rpc::{AdminRequest, NodeResponses};
 use crate::stats::meter::{CountAndRate, MessageStats, add_stats};
-use crate::stats::queue_rows::QueueStats;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::QueueId;
-use warren_queue::MessageCounts;
-
-/// Number of queues looked up per acquisition of the routing table lock.
-const CHUNK: usize = 512;
 
 /// Sums over the queues and open connections of a virtual host.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -84,10 +78,10 @@ impl Admin {
     /// Returns this node's share of the totals per virtual host.
     pub(crate) async fn local_vhost_totals(&self) -> Totals {
         let mut sums = Totals::new();
-        let counted: Vec<_> = self.local_queue_counts().await.into_iter().collect();
-        for chunk in counted.chunks(CHUNK) {
-            self.add_queues(chunk, &mut sums);
-            tokio::task::yield_now().await;
+        for (vhost, queues) in self.local_totals_by_vhost().await {
+            let totals = sums.entry(vhost).or_default();
+            (totals.ready, totals.unacked) = (queues.ready, queues.unacked);
+            totals.stats = queues.stats;
         }
         let connections =
             self.registry
@@ -100,19 +94,6 @@ impl Admin {
             }
         }
         sums
-    }
-
-    fn add_queues(&self, counted: &[(QueueId, (MessageCounts, QueueStats))], to: &mut Totals) {
-        let table = self.cluster.metadata().table().read();
-        for (id, (counts, stats)) in counted {
-            let Some(queue) = table.queue_by_id(*id) else {
-                continue;
-            };
-            let totals = totals_for(to, queue.vhost);
-            totals.ready += counts.ready;
-            totals.unacked += counts.unacked;
-            add_stats(&mut totals.stats, &stats.messages());
-        }
     }
 }
 

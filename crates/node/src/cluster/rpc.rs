@@ -74,6 +74,11 @@ pub(crate) enum AdminRequest {
     },
     /// The node's totals per virtual host.
     Vhosts,
+    /// The totals of the node's queues in the given virtual hosts, per shard. Sent only from feature
+    /// level 9.
+    QueueTotals {
+        vhosts: BTreeSet<String>,
+    },
     /// The message counts in the node's replicas of the given shards.
     StoredMessages {
         shards: BTreeSet<u16>,

@@ -8,6 +8,7 @@ pub(crate) mod meter;
 pub(crate) mod protocol;
 pub(crate) mod publish_totals;
 pub(crate) mod queue_rows;
+pub(crate) mod queue_totals;
 pub(crate) mod repairs;
 pub(crate) mod traffic;
 pub(crate) mod unroutable;

@@ -1,9 +1,11 @@
 //! Per-queue statistics for listings, and their encoding between nodes.
 //!
 //! The requesting node selects the row format with a tag. An empty tag selects the original format,
-//! which is the only one that releases before feature level 3 support.
+//! which is the only one that releases before feature level 3 support. From feature level 9, a second
+//! byte may restrict the rows to a [`QueueSelection`].
 
 use crate::stats::meter::{MessageStats, count_and_rate};
+use crate::stats::queue_totals::MessageTotals;
 use bytes::Bytes;
 use rkyv::rancor;
 use rkyv::util::AlignedVec;
@@ -11,7 +13,12 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::time::Duration;
 use warren_model::{FeatureLevel, QueueId, ShardId};
 use warren_queue::MessageCounts;
-use warren_queue::stats::{DeduplicationStats, Flow, FlowStats, QueueGauges};
+use warren_queue::stats::{
+    DeduplicationStats, Flow, FlowStats, IdleSummary, QueueGauges, QueueSelection,
+};
+
+/// Enables requests for the totals of a peer's queues, and for selections of their rows.
+pub(crate) const QUEUE_TOTALS: FeatureLevel = FeatureLevel(9);
 
 /// A worker's statistics for one queue.
 pub(crate) type QueueStatsEntry = (QueueId, MessageCounts, QueueStats);
@@ -23,6 +30,25 @@ pub(crate) struct QueueStatsReport {
     pub(crate) led_shards: Vec<ShardId>,
     /// The queues that are in use.
     pub(crate) queues: Vec<QueueStatsEntry>,
+    /// If totals were requested, those of each shard, and of unreplicated queues under `None`.
+    pub(crate) totals: Vec<(Option<ShardId>, MessageTotals)>,
+}
+
+/// The statistics of one leader: a shard's, or that of a worker's unreplicated queues.
+#[derive(Debug)]
+pub(crate) struct GroupReport {
+    pub(crate) shard: Option<ShardId>,
+    /// Whether a quorum has acknowledged the leader recently.
+    pub(crate) has_quorum: bool,
+    pub(crate) idle: IdleSummary,
+    /// The selected queues.
+    pub(crate) rows: Vec<QueueStatsEntry>,
+}
+
+impl GroupReport {
+    pub(crate) fn led_shard(&self) -> Option<ShardId> {
+        self.shard.filter(|_| self.has_quorum)
+    }
 }
 
 /// The messages in one replica of a shard, which need not be its leader.
@@ -59,6 +85,11 @@ impl QueueStats {
 
     pub(crate) fn total(&self) -> &Flow {
         &self.0.total
+    }
+
+    /// See [`FlowStats::when_idle`].
+    pub(crate) fn when_idle(&self) -> [u64; 2] {
+        self.0.when_idle
     }
 
     /// Returns the queue's current state.
@@ -112,7 +143,7 @@ impl From<StatsV1> for FlowStats {
             total,
             recent,
             over_ms,
-            details: QueueGauges::default(),
+            ..Self::default()
         }
     }
 }
@@ -204,6 +235,27 @@ pub(crate) fn format_tag(level: FeatureLevel) -> Bytes {
     })
 }
 
+/// Returns the tag that requests at least the selected rows.
+pub(crate) fn selection_tag(level: FeatureLevel, selection: QueueSelection) -> Bytes {
+    let code = match selection {
+        QueueSelection::All | QueueSelection::Active => None,
+        QueueSelection::Parked => Some(1),
+        QueueSelection::Notable => Some(2),
+    };
+    let code = code.filter(|_| level >= QUEUE_TOTALS);
+    format_tag(level).into_iter().chain(code).collect()
+}
+
+/// Returns the row format and the selection of a tag.
+pub(crate) fn split_tag(tag: &[u8]) -> (&[u8], QueueSelection) {
+    let selection = match tag.get(1) {
+        Some(1) => QueueSelection::Parked,
+        Some(2) => QueueSelection::Notable,
+        Some(_) | None => QueueSelection::All,
+    };
+    (&tag[..tag.len().min(1)], selection)
+}
+
 pub(crate) fn encode(
     format: &[u8],
     queues: &[(QueueId, MessageCounts, QueueStats)],
@@ -231,6 +283,16 @@ pub(crate) fn decode(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn selection_is_sent_only_from_its_feature_level() {
+        for selection in [QueueSelection::Parked, QueueSelection::Notable] {
+            assert_eq!(selection_tag(FeatureLevel(8), selection), [4][..]);
+            let tag = selection_tag(QUEUE_TOTALS, selection);
+            assert_eq!(split_tag(&tag), (&[4][..], selection));
+        }
+        assert_eq!(split_tag(&[]), (&[][..], QueueSelection::All));
+    }
 
     #[test]
     fn head_timestamp_is_sent_only_from_its_feature_level() -> Result<(), rancor::Error> {

@@ -8,6 +8,7 @@
 //! Cost: amortised O(1) per entry, because a larger state is sampled less often.
 
 use super::{ShardMessage, WorkerInboxes};
+use std::cell::Cell;
 use std::collections::VecDeque;
 use tokio::sync::oneshot;
 use warren_consensus::StateSample;
@@ -20,6 +21,8 @@ const INTERVAL_MIN: u64 = 256;
 /// Each entry of an interval pays for this many queues or sessions.
 const ITEMS_PER_ENTRY: u64 = 4;
 const RECORDED_MAX: usize = 8;
+/// The checksum of a state with more queues and sessions is computed only once per entry.
+const RECOMPUTED_ITEMS_MAX: usize = 1024;
 
 /// A replica's recent checksums.
 #[derive(Debug, Default)]
@@ -28,6 +31,8 @@ pub(crate) struct ChecksumHistory {
     last_entry: Option<(u64, u64)>,
     /// Newest first.
     recorded: VecDeque<StateSample>,
+    /// The checksum of a large state, until the next entry is applied.
+    cached: Cell<Option<u64>>,
 }
 
 impl ChecksumHistory {
@@ -35,13 +40,14 @@ impl ChecksumHistory {
     pub(crate) fn at(position: &[u8]) -> Self {
         Self {
             last_entry: warren_consensus::offline::checkpointed_entry(position),
-            recorded: VecDeque::new(),
+            ..Self::default()
         }
     }
 
     /// Called when `state` has applied an entry of `term`.
     pub(super) fn record_applied(&mut self, state: &ShardState, term: u64) {
         self.last_entry = Some((state.applied(), term));
+        self.cached.set(None);
         let interval = (state.queues_and_sessions() as u64 / ITEMS_PER_ENTRY).next_power_of_two();
         if state.applied().is_multiple_of(interval.max(INTERVAL_MIN))
             && let Some(sample) = self.current(state)
@@ -64,8 +70,15 @@ impl ChecksumHistory {
         (!state.is_pruned()).then(|| StateSample {
             index,
             term,
-            checksum: state.checksum(),
+            checksum: self.checksum(state),
         })
+    }
+
+    fn checksum(&self, state: &ShardState) -> u64 {
+        let checksum = self.cached.get().unwrap_or_else(|| state.checksum());
+        let is_large = state.queues_and_sessions() > RECOMPUTED_ITEMS_MAX;
+        self.cached.set(is_large.then_some(checksum));
+        checksum
     }
 }
 

@@ -148,11 +148,11 @@ async fn measure_room(
     ids: Vec<QueueId>,
 ) -> Option<BTreeMap<QueueId, u64>> {
     let report = if node == handles.cluster.id() {
-        let report = queue_reports::local_report(&handles.workers, Some(ids.clone()));
+        let report = queue_reports::local_report(&handles.workers, &ids);
         timeout(MEASURE_TIMEOUT, report).await.ok()?
     } else {
-        let numbers = Some(ids.iter().map(|id| id.0).collect());
-        queue_reports::remote_report(&handles.cluster, node, &numbers, MEASURE_TIMEOUT).await?
+        let rows = queue_reports::WantedRows::Queues(&ids);
+        queue_reports::remote_report(&handles.cluster, node, rows, MEASURE_TIMEOUT).await?
     };
     // The report omits unused and deleted queues. The latter refuse their dead letters.
     let mut room: BTreeMap<_, _> = ids.iter().map(|id| (*id, ALARM_TARGET_BYTES)).collect();

@@ -39,6 +39,7 @@ impl LeaderEnv for WorkerEnvironment<'_> {
             vhost: view.vhost.into(),
             name: view.name.into(),
             auto_delete: view.auto_delete,
+            is_history: table.is_history(queue),
             settings: if settings == **DEFAULT_SETTINGS {
                 DEFAULT_SETTINGS.clone()
             } else {

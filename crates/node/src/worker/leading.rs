@@ -4,13 +4,16 @@
 use super::{ActiveLeader, QueueGroup, ShardMessage, ShardReplica, Worker};
 use crate::cluster::directory::leaders;
 use crate::worker::WorkerHandles;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use warren_consensus::{Committed, Leadership};
-use warren_model::{Incarnation, NodeId, QueueId, ShardId};
+use warren_model::{Incarnation, NodeId, ShardId};
 use warren_queue::cause::ChangeCause;
 use warren_queue::entry::MessageSpan;
 use warren_queue::leader::{ConsumerRecovery, QueueLeader};
 use warren_queue::shard::ApplyEffect;
+
+/// A former leader with more queues than this is freed on a blocking thread.
+const INLINE_DROP_QUEUES_MAX: usize = 4096;
 
 impl Worker {
     pub(super) fn handle_shard_message(&mut self, shard: ShardId, message: ShardMessage) {
@@ -180,13 +183,10 @@ impl Worker {
         });
         self.refresh_leader_leases();
         handles.leadership.elected(shard);
-        // Announce first, so that the worker is notified of every queue created after `reconcile`
-        // reads the table.
+        // Announce first, so that the worker is notified of every queue created after the takeover
+        // has begun to read the table.
         leaders::announce(&handles.messenger, shard, term);
-        let (local, thread) = (&handles.cluster.local, usize::from(self.index));
-        local.set_opening_queues(thread, true);
-        self.reconcile(group);
-        local.set_opening_queues(thread, false);
+        self.take_over(group);
     }
 
     /// Drops the shard's leader, if this node has one. The next leader takes over its queues.
@@ -195,6 +195,10 @@ impl Worker {
             let term = leader.term();
             tracing::info!(shard = shard.0, term, "no longer shard leader");
             self.handles.on_resigned(shard, term);
+            self.report_takeovers();
+            if leader.queue_count() > INLINE_DROP_QUEUES_MAX {
+                self.handles.cluster.local.spawn_blocking(|| drop(leader));
+            }
         }
     }
 
@@ -205,36 +209,6 @@ impl Worker {
                 leader.set_lease_valid(has_lease, context)
             });
         }
-    }
-
-    /// Reconciles a leader's queues and their settings with the routing table.
-    pub(super) fn reconcile(&mut self, group: QueueGroup) {
-        let (index, mut in_table): (u64, BTreeSet<QueueId>) = {
-            let (table, location) = (
-                self.handles.cluster.metadata().table().read(),
-                group.location(&self.handles),
-            );
-            let of_worker = table
-                .queues_at(location)
-                .filter(|id| self.handles.workers.index_at(*id, location) == self.index);
-            (table.index(), of_worker.collect())
-        };
-        // A wrong table must not cost all replicas a queue's messages. The worker reconciles again
-        // once the table is confirmed.
-        let may_delete = self.handles.cluster.metadata().is_table_confirmed();
-        self.with_leader(group, |leader, context| {
-            let indexed = context.state.queues().map(|(id, _)| id);
-            let known: BTreeSet<QueueId> = indexed.chain(leader.queues()).collect();
-            for gone in known
-                .difference(&in_table)
-                .filter(|id| may_delete && id.created_at() <= index)
-            {
-                leader.queue_deleted(*gone, context);
-            }
-            while let Some(id) = in_table.pop_first() {
-                leader.refresh_queue(id, context);
-            }
-        });
     }
 }
 

@@ -2,6 +2,7 @@
 
 use super::dispatch::SharedMessage;
 use super::repair::{RepairMessage, ReplayRequest};
+use super::statistics::ReportRequest;
 use super::store::{JobResult, StoreId};
 use super::{QueueGroup, ShardReplica};
 use crate::cluster::wire::ToQueueLeader;
@@ -56,8 +57,10 @@ pub(crate) enum WorkerMessage {
     KeySizes(mpsc::UnboundedSender<Vec<u64>>),
     /// The keys of each queue may take at most this many bytes on this node.
     LimitKeys(u64),
-    /// Requests statistics for the given queues, or for all served queues if `None`.
-    Counts(Option<Vec<QueueId>>, oneshot::Sender<QueueStatsReport>),
+    /// Requests statistics for the given queues.
+    Counts(Vec<QueueId>, oneshot::Sender<QueueStatsReport>),
+    /// Requests statistics that cover all queues.
+    Report(ReportRequest),
     /// Requests the message counts in the replica of a shard. The sender is dropped if the worker
     /// has no such replica.
     StoredCounts(ShardId, oneshot::Sender<ReplicaCounts>),

@@ -9,6 +9,7 @@
 //! Invariants:
 //! - An iteration never waits for another task, another node or the disk. [`reads`] and
 //!   [`persistence`] run all disk I/O on blocking threads.
+//! - Work that visits all queues takes one slice per iteration ([`reconcile`], [`statistics`]).
 //! - The worker opens its first queue only after the clock has settled, because a node may start
 //!   with a wrong wall clock.
 //! - A message for a queue that the routing table does not have yet is deferred ([`deferred`]). Any
@@ -31,10 +32,12 @@ mod persistence;
 pub(crate) mod queue_reports;
 mod raft_adapter;
 mod reads;
+mod reconcile;
 mod repair;
 mod replica;
 mod scrub;
 mod snapshots;
+mod statistics;
 pub(crate) mod store;
 
 pub(crate) use handles::{LeadershipObserver, WorkerHandles, WorkerInboxes};
@@ -47,7 +50,6 @@ pub(crate) use replica::ShardReplica;
 pub(crate) use scrub::run_scrub;
 
 use crate::cluster::wire::{QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader};
-use crate::stats::queue_rows::QueueStatsReport;
 use dead_letters::DeadLetterForwarder;
 use deferred::DeferredMessages;
 use environment::WorkerEnvironment;
@@ -55,8 +57,10 @@ use key_budget::WorkerKeys;
 use log_space::LogSpace;
 use memory::WorkerMemory;
 use persistence::Persistence;
+use reconcile::Reconciliation;
 use repair::RepairSchedule;
-use std::collections::BTreeMap;
+use statistics::PendingReport;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
@@ -67,8 +71,6 @@ use warren_model::{QueueId, SessionId, ShardId};
 use warren_queue::MemoryUse;
 use warren_queue::leader::{LeaderOutput, QueueLeader, StepContext, StepTime};
 
-/// A leader that no quorum has acknowledged for this long reports its queues as down.
-const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Maximum messages per iteration: enough for batching, but few enough that a session waits less
 /// than a millisecond for the results.
 const BATCH_MAX: usize = 128;
@@ -95,6 +97,7 @@ struct ActiveLeader {
     /// Pending leadership transfers, each waiting until the delivery state has been written to the
     /// log.
     hand_overs: Vec<oneshot::Sender<()>>,
+    reconciliation: Reconciliation,
 }
 
 /// A queue worker.
@@ -113,6 +116,7 @@ pub(crate) struct Worker {
     repairs: RepairSchedule,
     memory: WorkerMemory,
     keys: WorkerKeys,
+    reports: VecDeque<PendingReport>,
     /// In-flight deletions of unused queues, keyed by the session whose release triggered them.
     deletions: BTreeMap<SessionId, Vec<JoinHandle<()>>>,
 }
@@ -137,6 +141,7 @@ impl Worker {
             repairs: RepairSchedule::default(),
             memory: WorkerMemory::default(),
             keys: WorkerKeys::default(),
+            reports: VecDeque::new(),
             deletions: BTreeMap::new(),
         };
         let mut messages = Vec::with_capacity(BATCH_MAX);
@@ -253,7 +258,8 @@ impl Worker {
             WorkerMessage::KeySizes(reply) => drop(reply.send(self.key_sizes())),
             WorkerMessage::LimitKeys(bytes_max) => self.limit_keys(bytes_max),
             // The requester may have timed out.
-            WorkerMessage::Counts(ids, reply) => drop(reply.send(self.counts(ids.as_deref()))),
+            WorkerMessage::Counts(ids, reply) => drop(reply.send(self.counts(&ids))),
+            WorkerMessage::Report(request) => self.begin_report(request),
             WorkerMessage::StoredCounts(shard, reply) => {
                 if let Some(replica) = self.replicas.get(&shard) {
                     drop(reply.send(replica.counts()));
@@ -438,37 +444,12 @@ impl Worker {
         }
     }
 
-    /// Returns statistics for the given queues, or for all served queues if `ids` is `None`.
-    fn counts(&mut self, ids: Option<&[QueueId]>) -> QueueStatsReport {
-        let led = self
-            .leaders
-            .keys()
-            .filter_map(|group| group.shard())
-            .filter(|shard| {
-                self.handles
-                    .shards
-                    .has_leader_lease(*shard, QUORUM_SILENCE_MAX)
-            })
-            .collect();
-        let mut queues = Vec::new();
-        self.with_each_leader(|leader, context| {
-            for id in ids.map_or_else(|| leader.queues(), <[QueueId]>::to_vec) {
-                let numbers = leader.queue_stats(id, context);
-                queues.extend(numbers.map(|(counts, stats)| (id, counts, stats.into())));
-            }
-        });
-        let table = self.handles.cluster.metadata().table().read();
-        queues.retain(|(id, ..)| !table.is_history(*id));
-        QueueStatsReport {
-            led_shards: led,
-            queues,
-        }
-    }
-
     /// Proposes the iteration's log entries and sends its events. Returns the delay until the next
     /// iteration is due.
     fn end_iteration(&mut self) -> Option<Duration> {
         let (handles, mut next, mut memory) = (self.handles.clone(), None, MemoryUse::default());
+        let is_reconciling = self.continue_reconciling();
+        let scan_delay = (self.continue_reports() || is_reconciling).then_some(Duration::ZERO);
         self.restore_cache_limit();
         let cache_limit = self.memory.cache_limit;
         for group in self.groups() {
@@ -498,7 +479,7 @@ impl Worker {
         self.review_indexes();
         self.report_memory(memory);
         self.report_keys();
-        let delays = [tick_delay, self.tick_repairs(), next];
+        let delays = [tick_delay, self.tick_repairs(), scan_delay, next];
         delays.into_iter().flatten().min()
     }
 

@@ -41,6 +41,8 @@ pub(super) struct Persistence {
     unchecked: BTreeSet<ShardId>,
     /// The time of the next tick, measured from the node's start.
     tick_at: Option<Duration>,
+    /// The shards that the last tick has yet to check.
+    due: BTreeSet<ShardId>,
     /// Unwritten bytes that this worker last reported for the disk alarm.
     reported_bytes: u64,
 }
@@ -179,26 +181,29 @@ impl Worker {
         self.execute_plan(shard);
     }
 
-    /// Runs the tick if it is due. Returns the delay until the next one.
+    /// Runs the tick if it is due, for one shard per iteration, because a check visits all of a shard's
+    /// indexes. Returns the delay until the next call is needed.
     pub(super) fn tick_replicas(&mut self) -> Option<Duration> {
-        if self.persistence.tick_at? <= self.now.monotonic {
-            self.persistence.tick_at = None;
-            let (log, limits) = (
-                self.handles.storage.log(),
-                self.handles.cluster.settings().logs,
-            );
-            for shard in std::mem::take(&mut self.persistence.unchecked) {
-                self.invalidate_index_memory(shard);
-                if let Some(replica) = self.replicas.get_mut(&shard)
-                    && replica.tick(log.entry_bytes(log_group(shard)), limits, self.now.level)
-                {
-                    self.schedule_tick(shard);
-                    self.execute_plan(shard);
-                }
+        let (state, now) = (&mut self.persistence, self.now.monotonic);
+        if state.tick_at.take_if(|at| *at <= now).is_some() {
+            state.due.append(&mut state.unchecked);
+        }
+        if let Some(shard) = state.due.pop_first() {
+            let log_bytes = self.handles.storage.log().entry_bytes(log_group(shard));
+            let limits = self.handles.cluster.settings().logs;
+            self.invalidate_index_memory(shard);
+            if let Some(replica) = self.replicas.get_mut(&shard)
+                && replica.tick(log_bytes, limits, self.now.level)
+            {
+                self.schedule_tick(shard);
+                self.execute_plan(shard);
             }
             self.report_unwritten_bytes();
         }
-        Some(self.persistence.tick_at? - self.now.monotonic)
+        if !self.persistence.due.is_empty() {
+            return Some(Duration::ZERO);
+        }
+        Some(self.persistence.tick_at? - now)
     }
 
     pub(super) fn schedule_tick(&mut self, shard: ShardId) {

@@ -1,26 +1,33 @@
 //! Requests the statistics of the queues that one node leads, from its workers or over its link.
 
+use super::statistics::ReportRequest;
 use super::{WorkerInboxes, WorkerMessage};
 use crate::cluster::Cluster;
-use crate::stats::queue_rows::{self, QueueStatsReport};
+use crate::stats::queue_rows::{self, GroupReport, QueueStatsReport};
 use bytes::Bytes;
 use futures::future::join_all;
 use rkyv::rancor;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use warren_model::{NodeId, QueueId, ShardId};
+use warren_queue::stats::QueueSelection;
 use warren_transport::Frame;
 
-/// Collects local statistics for the given queues, or for all queues in use if `ids` is `None`.
-pub(crate) async fn local_report(
-    workers: &WorkerInboxes,
-    ids: Option<Vec<QueueId>>,
-) -> QueueStatsReport {
+/// The queues whose rows are requested from a peer.
+#[derive(Clone, Copy)]
+pub(crate) enum WantedRows<'a> {
+    Queues(&'a [QueueId]),
+    /// Below feature level 9, the peer sends all rows.
+    Selected(QueueSelection),
+}
+
+/// Collects local statistics for the given queues.
+pub(crate) async fn local_report(workers: &WorkerInboxes, ids: &[QueueId]) -> QueueStatsReport {
     let mut replies = Vec::new();
     workers.broadcast(|| {
         let (sender, receiver) = oneshot::channel();
         replies.push(receiver);
-        WorkerMessage::Counts(ids.clone(), sender)
+        WorkerMessage::Counts(ids.to_vec(), sender)
     });
     let mut all = QueueStatsReport::default();
     for report in join_all(replies).await.into_iter().flatten() {
@@ -30,23 +37,64 @@ pub(crate) async fn local_report(
     all
 }
 
-/// Like [`local_report`], for a peer. Returns `None` if it does not respond within `timeout`.
+/// Collects local statistics for the selected queues.
+pub(crate) async fn selected_report(
+    workers: &WorkerInboxes,
+    selection: QueueSelection,
+) -> QueueStatsReport {
+    let mut all = QueueStatsReport::default();
+    for group in group_reports(workers, selection, 0).await {
+        all.led_shards.extend(group.led_shard());
+        all.queues.extend(group.rows);
+    }
+    all
+}
+
+/// Collects a report from each local leader, with up to `longest_max` of its longest idle queues.
+pub(crate) async fn group_reports(
+    workers: &WorkerInboxes,
+    selection: QueueSelection,
+    longest_max: usize,
+) -> Vec<GroupReport> {
+    let mut replies = Vec::new();
+    workers.broadcast(|| {
+        let (reply, receiver) = oneshot::channel();
+        replies.push(receiver);
+        WorkerMessage::Report(ReportRequest {
+            selection,
+            longest_max,
+            reply,
+        })
+    });
+    let reports = join_all(replies).await.into_iter();
+    reports.flatten().flatten().collect()
+}
+
+/// Requests rows from a peer. Returns `None` if it does not respond within `timeout`.
 pub(crate) async fn remote_report(
     cluster: &Cluster,
     node: NodeId,
-    ids: &Option<Vec<u64>>,
+    rows: WantedRows<'_>,
     timeout: Duration,
 ) -> Option<QueueStatsReport> {
-    let head = Bytes::copy_from_slice(&rkyv::to_bytes::<rancor::Error>(ids).ok()?);
-    let format = queue_rows::format_tag(cluster.metadata().table().level());
+    let (ids, selection): (Option<Vec<u64>>, _) = match rows {
+        WantedRows::Queues(ids) => (
+            Some(ids.iter().map(|id| id.0).collect()),
+            QueueSelection::All,
+        ),
+        WantedRows::Selected(selection) => (None, selection),
+    };
+    let level = cluster.metadata().table().level();
+    let format = queue_rows::format_tag(level);
     let frame = Frame {
-        head,
-        bulk: format.clone(),
+        head: Bytes::copy_from_slice(&rkyv::to_bytes::<rancor::Error>(&ids).ok()?),
+        bulk: queue_rows::selection_tag(level, selection),
     };
     let reply = cluster.request_peer(node, frame, timeout).await?;
     let led = rkyv::from_bytes::<Vec<u16>, rancor::Error>(&reply.head).ok()?;
     Some(QueueStatsReport {
         led_shards: led.into_iter().map(ShardId).collect(),
         queues: queue_rows::decode(&format, &reply.bulk).ok()?,
+        totals: Vec::new(),
     })
 }

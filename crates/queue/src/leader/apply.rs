@@ -55,6 +55,8 @@ impl QueueLeader {
                 ApplyEffect::StreamChanged(queue, count) => self.stream_changed(queue, count, step),
                 ApplyEffect::Caused(..) | ApplyEffect::HorizonSet(_) => {}
                 ApplyEffect::SessionEnded(session) => self.session_end_applied(session),
+                // A handover affects all queues. A closed one gets its mode when it is reopened.
+                ApplyEffect::DeliveredTo(queue, _) if self.closed.contains_key(&queue) => {}
                 ApplyEffect::DeliveredTo(queue, _) => self.update_service_mode(queue, step),
             }
         }

@@ -198,8 +198,8 @@ impl QueueLeader {
         };
         for (id, _) in runs(&batch.items) {
             waits |= match self.queues.get(&id) {
-                Some(served) => is_undecided(served),
-                None => self.open(id, step) && is_undecided(&self.queues[&id]),
+                Some(served) if served.is_active(self.settings_version) => is_undecided(served),
+                Some(_) | None => self.open(id, step) && is_undecided(&self.queues[&id]),
             };
         }
         waits

@@ -1,12 +1,12 @@
 //! Queue deletions driven by the queue's leader: `queue.delete`, auto-delete after the last
 //! consumer has gone, and `x-expires`.
 //!
-//! The leader closes the queue to publishes, checks the conditions and emits a [`QueueDeletion`],
+//! The leader blocks publishes to the queue, checks the conditions and emits a [`QueueDeletion`],
 //! which the queue worker proposes to the metadata log. If it is applied, the leader learns of it
 //! from the routing table, as every node does ([`QueueLeader::queue_deleted`]). If it fails, the
 //! queue is reopened ([`QueueLeader::deletion_failed`]).
 //!
-//! Invariant: a closed queue always has a deletion in flight that will reopen or remove it, even if
+//! Invariant: a blocked queue always has a deletion in flight that will reopen or remove it, even if
 //! the requesting session has ended.
 
 use super::context::QueueContext;
@@ -73,6 +73,7 @@ impl QueueLeader {
         let Some(mut served) = self.queues.remove(&id) else {
             return self.drop_index(id, None, step);
         };
+        self.schedule.remove(id, served.review_at.take());
         self.memory = self.memory - served.memory;
         self.key_bytes -= served.key_bytes;
         if let Some(wake_ms) = served.wake_ms.take() {

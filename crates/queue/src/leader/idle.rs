@@ -31,6 +31,14 @@ pub(super) struct IdleTimer {
     pub(super) is_resetting: bool,
 }
 
+/// The timer of a closed queue, which does not observe the suspensions of its leader.
+#[derive(Debug)]
+pub(super) struct ClosedIdleTimer {
+    /// [`IdleTimer::since_ms`] minus the leader's total time in suspension, wrapping.
+    since_ms: u64,
+    logged_ms: u64,
+}
+
 impl IdleTimer {
     pub(super) fn new(now_ms: u64, logged_ms: u64) -> Self {
         Self {
@@ -38,6 +46,23 @@ impl IdleTimer {
             stopped_ms: None,
             logged_ms,
             is_resetting: false,
+        }
+    }
+
+    /// Converts the timer at `now_ms`, when the leader has been suspended for `suspended_ms` in all.
+    pub(super) fn close(mut self, (now_ms, suspended_ms): (u64, u64)) -> ClosedIdleTimer {
+        self.set_running(true, now_ms);
+        ClosedIdleTimer {
+            since_ms: self.since_ms.wrapping_sub(suspended_ms),
+            logged_ms: self.logged_ms,
+        }
+    }
+
+    /// Returns a running timer that omits the suspensions since it was closed.
+    pub(super) fn reopen(closed: &ClosedIdleTimer, suspended_ms: u64) -> Self {
+        Self {
+            since_ms: closed.since_ms.wrapping_add(suspended_ms),
+            ..Self::new(0, closed.logged_ms)
         }
     }
 

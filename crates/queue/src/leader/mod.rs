@@ -12,6 +12,10 @@
 //! A publish to a shard is admitted and added to the pending log entry. When that entry has been
 //! committed and applied, the leader passes the message to its queue and confirms the publish.
 //!
+//! A queue is opened on its first use in a term. One that has nothing to do is closed again, into a
+//! compact form that any use reopens, and its statistics join the totals of the idle queues
+//! ([`QueueLeader::idle_summary`]).
+//!
 //! Invariants:
 //!
 //! - Only an applied entry removes a message from an index.
@@ -19,8 +23,10 @@
 //!   its logged horizon. A later leader therefore knows which messages may have been delivered, and
 //!   flags them as redelivered.
 
+mod activity;
 mod apply;
 mod batches;
+mod closed;
 mod consumer_recovery;
 mod context;
 mod damage;
@@ -38,6 +44,7 @@ mod streams;
 mod term;
 #[cfg(test)]
 mod tests;
+mod totals;
 mod waiting;
 
 pub use consumer_recovery::ConsumerRecovery;
@@ -48,7 +55,10 @@ pub use requests::REQUEST_TIMEOUT;
 pub use step::{DeadLetterBatch, LeaderEnv, LeaderOutput, QueueDefinition, StepContext, StepTime};
 
 use crate::queue::{CacheLimit, DeadLetterOutcome, MemoryUse, SharedBlocks};
+use crate::replica::index::QueueIndex;
 use crate::stats::{FlowStats, MessageCounts};
+use activity::ActivitySchedule;
+use closed::ClosedQueue;
 use context::QueueContext;
 use deletion::DeletedQueue;
 use reads::ReadScheduler;
@@ -56,10 +66,11 @@ use served::ServedQueue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use term::ShardTerm;
+use totals::IdleTotals;
 use warren_model::{QueueId, SessionId};
 
-/// Maximum queue timers that fire in one iteration.
-const TIMERS_PER_ITERATION_MAX: usize = 256;
+/// Maximum queues for which one iteration does each kind of background work, such as timers.
+const SLICE_MAX: usize = 256;
 
 /// Serves a group of queues. The default value serves unreplicated queues.
 #[derive(Debug, Default)]
@@ -67,6 +78,11 @@ pub struct QueueLeader {
     /// The state of the current Raft term, or `None` for unreplicated queues.
     term: Option<ShardTerm>,
     queues: BTreeMap<QueueId, Box<ServedQueue>>,
+    closed: BTreeMap<QueueId, Box<ClosedQueue>>,
+    idle_totals: IdleTotals,
+    schedule: ActivitySchedule,
+    /// Grows whenever the settings of any queue may have changed.
+    settings_version: u32,
     deleted_queues: BTreeMap<QueueId, DeletedQueue>,
     reads: ReadScheduler,
     /// The queues in which each session has a consumer or getter.
@@ -111,33 +127,72 @@ impl QueueLeader {
         }
     }
 
-    /// Whether the queue is open.
+    /// Whether the leader has state for the queue, which may be closed.
     pub fn serves(&self, queue: QueueId) -> bool {
-        self.queues.contains_key(&queue)
+        self.queues.contains_key(&queue) || self.closed.contains_key(&queue)
     }
 
-    /// Returns the open queues.
+    /// Returns the queues that the leader [serves](Self::serves).
     pub fn queues(&self) -> Vec<QueueId> {
+        let ids = self.queues.keys().chain(self.closed.keys());
+        ids.copied().collect()
+    }
+
+    /// Returns the number of queues that the leader [serves](Self::serves).
+    pub fn queue_count(&self) -> usize {
+        self.queues.len() + self.closed.len()
+    }
+
+    /// Returns, in order, the first `count` queues from `first` on that are served or have an index.
+    pub fn known_queues(
+        &self,
+        first: QueueId,
+        count: usize,
+        step: &StepContext<'_>,
+    ) -> Vec<QueueId> {
+        let open = self.queues.range(first..).map(|(id, _)| *id);
+        let closed = self.closed.range(first..).map(|(id, _)| *id);
+        let indexed = step.state.queue_ids_from(first);
+        let all = (open.take(count).chain(closed.take(count))).chain(indexed.take(count));
+        let mut ids: Vec<QueueId> = all.collect();
+        ids.sort_unstable();
+        ids.dedup();
+        ids.truncate(count);
+        ids
+    }
+
+    fn open_queues(&self) -> Vec<QueueId> {
         self.queues.keys().copied().collect()
     }
 
-    /// Opens a queue unless it is already open. Returns false if it is not in the routing table.
+    /// Makes a queue open and active. Returns false if it is unknown and not in the routing table.
     #[inline]
     fn open(&mut self, id: QueueId, step: &mut StepContext<'_>) -> bool {
-        if !self.serves(id) {
-            let Some(definition) = step.env.definition(id) else {
-                return false;
-            };
-            let mut served = ServedQueue::new(id, definition, self.term.as_ref(), step);
-            served.queue.set_cache_limit(self.cache_limit);
-            self.queues.insert(id, Box::new(served));
-            self.log_stream_layout(id, step);
-            self.update_service_mode(id, step);
+        let is_active = |served: &ServedQueue| served.is_active(self.settings_version);
+        if self.queues.get(&id).is_some_and(|served| is_active(served)) {
+            return true;
         }
-        true
+        if self.serves(id) {
+            self.activate(id, step);
+            return true;
+        }
+        let definition = step.env.definition(id);
+        definition.is_some_and(|definition| {
+            self.open_new(id, definition, step);
+            true
+        })
     }
 
-    /// Runs `act` on an open queue, adds its changes to the next log entry and marks it dirty.
+    fn open_new(&mut self, id: QueueId, definition: QueueDefinition, step: &mut StepContext<'_>) {
+        let mut served = ServedQueue::new(id, definition, self.term.as_ref(), step);
+        served.queue.set_cache_limit(self.cache_limit);
+        served.settings_version = self.settings_version;
+        self.queues.insert(id, Box::new(served));
+        self.log_stream_layout(id, step);
+        self.update_service_mode(id, step);
+    }
+
+    /// Runs `act` on a served queue, adds its changes to the next log entry and marks it dirty.
     #[inline]
     fn with_queue<R>(
         &mut self,
@@ -145,8 +200,15 @@ impl QueueLeader {
         step: &mut StepContext<'_>,
         act: impl FnOnce(&mut ServedQueue, &mut QueueContext<'_>) -> R,
     ) -> Option<R> {
-        let mut context = QueueContext::new(id, self.term(), step);
-        let served = self.queues.get_mut(&id)?;
+        let term = self.term();
+        let served = match self.queues.get_mut(&id) {
+            Some(served) if served.is_active(self.settings_version) => served,
+            Some(_) | None => {
+                self.activate(id, step);
+                self.queues.get_mut(&id)?
+            }
+        };
+        let mut context = QueueContext::new(id, term, step);
         let was_blocking = served.queue.blocks_publishes();
         let result = act(served, &mut context);
         context.finish(served);
@@ -165,26 +227,36 @@ impl QueueLeader {
         Some(result)
     }
 
+    /// Records that the settings of any queue may have changed. Each queue looks its own up before its
+    /// next use. The caller must also refresh them all in time, because some may get no use.
+    pub fn invalidate_settings(&mut self) {
+        self.settings_version = self.settings_version.wrapping_add(1);
+    }
+
     /// Handles a new queue or changed settings in the routing table. The queue is opened before any
     /// request arrives if a timer may affect it.
     pub fn refresh_queue(&mut self, id: QueueId, step: &mut StepContext<'_>) {
-        let Some(QueueDefinition { settings, .. }) = step.env.definition(id) else {
+        let Some(definition) = step.env.definition(id) else {
             return;
         };
-        let Some(served) = self.queues.get(&id) else {
-            let index = step.state.queue(id);
-            let has_state =
-                index.is_some_and(|i| i.live() > 0 || i.is_paused() || i.keys().is_some());
-            if settings.expires_ms.is_some() || has_state {
-                self.open(id, step);
+        let (known, version) = match (self.queues.get_mut(&id), self.closed.get_mut(&id)) {
+            (Some(served), _) => (&served.definition, &mut served.settings_version),
+            (None, Some(closed)) => (&closed.definition, &mut closed.settings_version),
+            (None, None) => {
+                if definition.settings.expires_ms.is_some() || has_state(step.state.queue(id)) {
+                    self.open_new(id, definition, step);
+                }
+                return;
             }
-            return;
         };
-        if *served.queue.settings() != settings {
-            if served.queue.settings().expires_ms != settings.expires_ms {
+        *version = self.settings_version;
+        let settings = definition.settings;
+        if known.settings != settings {
+            let resets_idle_timer = known.settings.expires_ms != settings.expires_ms;
+            self.with_queue(id, step, |served, _| served.set_settings(settings));
+            if resets_idle_timer {
                 self.reset_idle_timer(id, step);
             }
-            self.with_queue(id, step, |served, _| served.set_settings(settings));
         }
     }
 
@@ -205,14 +277,18 @@ impl QueueLeader {
         });
     }
 
-    /// Returns a queue's counts and statistics, or `None` if it is not open, in which case it is
-    /// empty.
+    /// Returns a queue's counts and statistics, or `None` if it is empty and has not been used in
+    /// this term.
     pub fn queue_stats(
         &mut self,
         id: QueueId,
         step: &mut StepContext<'_>,
     ) -> Option<(MessageCounts, FlowStats)> {
         let (index, monotonic) = (step.state.queue(id), step.now.monotonic);
+        if has_state(index) {
+            // A new leader may not have reached the queue yet.
+            self.open(id, step);
+        }
         self.with_queue(id, step, |served, context| {
             served.stats(index, monotonic, context)
         })
@@ -224,7 +300,7 @@ impl QueueLeader {
         let now = step.now;
         self.expire_recovery(step);
         self.resume_batches(None, step);
-        for _ in 0..TIMERS_PER_ITERATION_MAX {
+        for _ in 0..SLICE_MAX {
             let Some(&(_, id)) = self.timers.first().filter(|(at, _)| *at <= now.wall_ms) else {
                 break;
             };
@@ -232,6 +308,8 @@ impl QueueLeader {
             self.with_queue(id, step, |served, _| served.wake_ms = None);
             self.flush_dead_letters(id, step);
         }
+        self.check_auto_delete_candidates(step);
+        self.run_schedule(step);
         let mut dirty = std::mem::take(&mut self.dirty);
         for id in dirty.drain(..) {
             self.tick_queue(id, step);
@@ -246,11 +324,17 @@ impl QueueLeader {
             .term
             .as_mut()
             .and_then(|term| term.next_deadline(now.monotonic));
-        let term_delay = term_deadline.map(|at| at.saturating_sub(now.monotonic));
+        let candidates_deadline = self.has_due_candidates().then_some(now.monotonic);
+        let deadlines = [
+            term_deadline,
+            candidates_deadline,
+            self.schedule_deadline(now.monotonic),
+        ];
+        let delays = (deadlines.into_iter().flatten()).map(|at| at.saturating_sub(now.monotonic));
         queue_delay
             .map(Duration::from_millis)
             .into_iter()
-            .chain(term_delay)
+            .chain(delays)
             .min()
     }
 
@@ -287,5 +371,13 @@ impl QueueLeader {
             }
             self.timers.insert((wake_ms, id));
         }
+        if served.review_at.is_none() || served.meter.is_still(step.now.monotonic) {
+            self.review_activity(id, step);
+        }
     }
+}
+
+/// Whether a queue with this index differs from a new one.
+fn has_state(index: Option<&QueueIndex>) -> bool {
+    index.is_some_and(|index| index.live() > 0 || index.is_paused() || index.keys().is_some())
 }

@@ -96,6 +96,10 @@ pub(super) struct ReadScheduler {
 }
 
 impl ReadScheduler {
+    pub(super) fn waiting_queues(&self) -> usize {
+        self.waiting.len()
+    }
+
     pub(super) fn enqueue(&mut self, id: QueueId) {
         if self.listed.insert(id) {
             self.waiting.push_back(id);

@@ -5,12 +5,13 @@ use super::idle::IdleTimer;
 use super::requests::CATCH_UP_TIMEOUT;
 use super::streams::ServedStream;
 use super::term::ShardTerm;
+use super::totals::IdleStats;
 use super::waiting::WaitingRequests;
 use super::{QueueDefinition, StepContext};
 use crate::protocol::QueueResponse;
-use crate::queue::{MemoryUse, Queue, QueueEnv, ServiceMode};
+use crate::queue::{HeadLookup, MemoryUse, Queue, QueueEnv, ServiceMode};
 use crate::replica::index::{ExtentLocation, QueueIndex};
-use crate::stats::{FlowMeter, FlowStats, MessageCounts, QueueGauges};
+use crate::stats::{FlowMeter, FlowStats, MessageCounts, QueueGauges, QueueSums};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,9 +38,9 @@ pub(super) struct ServedQueue {
     /// Whether a consumer or getter has requested messages from this leader.
     pub(super) was_consumed_from: bool,
     pub(super) idle: IdleTimer,
-    had_consumers: bool,
+    pub(super) had_consumers: bool,
     /// The time of the last activity, and the total of the flow counters at that time.
-    last_activity: (u64, u64),
+    pub(super) last_activity: (u64, u64),
     pub(super) meter: FlowMeter,
     /// Whether the queue is in the leader's dirty list.
     pub(super) is_dirty: bool,
@@ -48,6 +49,14 @@ pub(super) struct ServedQueue {
     /// The queue's share of the leader's memory use.
     pub(super) memory: MemoryUse,
     pub(super) key_bytes: u64,
+    /// The leader's settings version when the definition was last compared with the routing table.
+    pub(super) settings_version: u32,
+    /// The time under which the queue is registered for its next review.
+    pub(super) review_at: Option<Duration>,
+    /// Whether the next tick is that review.
+    pub(super) is_under_review: bool,
+    /// The queue's share of the leader's totals, while it is idle.
+    pub(super) idle_stats: Option<Box<IdleStats>>,
 }
 
 impl ServedQueue {
@@ -73,10 +82,26 @@ impl ServedQueue {
             }
         };
         queue.name = definition.name.clone();
+        let unused_ms = step.state.queue(id).map_or(0, QueueIndex::unused_ms);
+        let idle = IdleTimer::new(now.wall_ms, unused_ms);
+        Self {
+            stream,
+            last_activity: (now.wall_ms, 0),
+            ..Self::with_queue(queue, definition, idle, FlowMeter::new(now.monotonic))
+        }
+    }
+
+    /// Returns a queue without any requests or history of use.
+    pub(super) fn with_queue(
+        queue: Queue,
+        definition: QueueDefinition,
+        idle: IdleTimer,
+        meter: FlowMeter,
+    ) -> Self {
         Self {
             queue,
             definition,
-            stream,
+            stream: None,
             deletions: 0,
             waiting: WaitingRequests::default(),
             consumer_options: BTreeMap::new(),
@@ -84,18 +109,25 @@ impl ServedQueue {
             reattaches: BTreeMap::new(),
             last_gets: BTreeMap::new(),
             was_consumed_from: false,
-            idle: IdleTimer::new(
-                now.wall_ms,
-                step.state.queue(id).map_or(0, QueueIndex::unused_ms),
-            ),
+            idle,
             had_consumers: false,
-            last_activity: (now.wall_ms, 0),
-            meter: FlowMeter::new(now.monotonic),
+            last_activity: (0, 0),
+            meter,
             is_dirty: false,
             wake_ms: None,
             memory: MemoryUse::default(),
             key_bytes: 0,
+            settings_version: 0,
+            review_at: None,
+            is_under_review: false,
+            idle_stats: None,
         }
+    }
+
+    /// Whether the queue may be used without [`super::QueueLeader::activate`].
+    #[inline]
+    pub(super) fn is_active(&self, settings_version: u32) -> bool {
+        self.idle_stats.is_none() && self.settings_version == settings_version
     }
 
     pub(super) fn set_settings(&mut self, settings: Arc<QueueSettings>) {
@@ -137,8 +169,7 @@ impl ServedQueue {
         if std::mem::replace(&mut self.had_consumers, has_consumers) || had_consumers {
             self.idle.since_ms = now_ms;
         }
-        let flow = &self.queue.flow;
-        let moved = flow.publish + flow.deliver_get() + flow.ack;
+        let moved = self.queue.flow.moved();
         if moved != self.last_activity.1 {
             self.last_activity = (now_ms, moved);
         }
@@ -159,6 +190,32 @@ impl ServedQueue {
         now: Duration,
         context: &mut QueueContext<'_>,
     ) -> (MessageCounts, FlowStats) {
+        let (counts, details) = self.measure(index, &mut HeadLookup::with_reads(), context);
+        (counts, self.meter.stats(now, self.queue.flow, details))
+    }
+
+    /// Returns the queue's share of the totals of idle queues.
+    pub(super) fn measure_idle(
+        &mut self,
+        index: Option<&QueueIndex>,
+        heads: &mut HeadLookup,
+        context: &mut QueueContext<'_>,
+    ) -> IdleStats {
+        let (counts, gauges) = self.measure(index, heads, context);
+        let has_ready = self.queue.counts().ready > 0;
+        IdleStats {
+            sums: QueueSums::of(&counts, &gauges, self.queue.flow),
+            oldest_ms: has_ready.then(|| context.now_ms() - gauges.oldest_age_ms),
+            stream_lags: (gauges.stream).map(|lags| [lags.consumer_lag, lags.stored_offset_lag]),
+        }
+    }
+
+    fn measure(
+        &mut self,
+        index: Option<&QueueIndex>,
+        heads: &mut HeadLookup,
+        context: &mut QueueContext<'_>,
+    ) -> (MessageCounts, QueueGauges) {
         let arrived_ms = |position| {
             let (extent, _) = index?.find(position)?;
             let is_exact =
@@ -169,11 +226,11 @@ impl ServedQueue {
             active_ms: self.last_activity.0,
             stream: (self.stream.as_ref().zip(index.and_then(QueueIndex::stream)))
                 .map(|(served, stream)| served.gauges(stream)),
-            ..self.queue.gauges(arrived_ms, context)
+            ..self.queue.gauges(arrived_ms, heads, context)
         };
         let mut counts = self.counts();
         counts.bytes = index.map_or(counts.bytes, QueueIndex::bytes);
-        (counts, self.meter.stats(now, self.queue.flow, details))
+        (counts, details)
     }
 
     /// Describes the queue as RabbitMQ's reply texts do.

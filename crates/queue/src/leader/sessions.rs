@@ -42,9 +42,10 @@ impl QueueLeader {
     /// Records that a session has a consumer or getter in a queue. A deletion does not know which
     /// sessions used the queue, so deleted queues are pruned here once they dominate the list.
     pub(super) fn track_session_queue(&mut self, session: SessionId, queue: QueueId) {
+        let listed_max = 2 * self.queue_count() + PRUNE_SLACK;
         let used = self.sessions.entry(session).or_default();
-        if used.insert(queue) && used.len() > 2 * self.queues.len() + PRUNE_SLACK {
-            used.retain(|id| self.queues.contains_key(id));
+        if used.insert(queue) && used.len() > listed_max {
+            used.retain(|id| self.queues.contains_key(id) || self.closed.contains_key(id));
         }
     }
 

@@ -73,6 +73,8 @@ pub struct QueueDefinition {
     pub name: Arc<str>,
     /// Whether the queue is deleted when its last consumer is removed.
     pub auto_delete: bool,
+    /// Whether the queue holds the history of an exchange, in which case statistics omit it.
+    pub is_history: bool,
     /// The effective settings, merged from arguments and policies.
     pub settings: Arc<QueueSettings>,
 }

@@ -5,6 +5,7 @@
 //! that a quorum acknowledged it so recently that no other leader can have been elected. Before a
 //! handover it logs which messages it has delivered.
 
+use super::activity::take_slice;
 use super::batches::BatchIntake;
 use super::proposals::{DeferredAction, EntryPipeline};
 use super::{ConsumerRecovery, QueueLeader, StepContext};
@@ -34,6 +35,9 @@ pub(super) struct ShardTerm {
     pub(super) auto_delete_candidates: BTreeSet<QueueId>,
     has_lease: bool,
     is_handing_over: bool,
+    /// How long the leader has been unable to deliver, up to `observed_ms`. Only differences count.
+    suspended_ms: u64,
+    observed_ms: u64,
 }
 
 impl ShardTerm {
@@ -54,7 +58,7 @@ impl ShardTerm {
 
 impl QueueLeader {
     /// Creates the leader of a shard for a new term. Call [`QueueLeader::refresh_queue`] for each
-    /// of the shard's queues next.
+    /// of the shard's queues soon. Requests need not wait for that.
     pub fn for_shard(
         (shard, number): (ShardId, u64),
         state: &ShardState,
@@ -81,6 +85,8 @@ impl QueueLeader {
             auto_delete_candidates: used.map(|(id, _)| id).collect(),
             has_lease: false,
             is_handing_over: false,
+            suspended_ms: 0,
+            observed_ms: 0,
         };
         Self {
             term: Some(term),
@@ -132,14 +138,14 @@ impl QueueLeader {
     /// leader flags only those messages as redelivered. See [`super::LeaderOutput::may_hand_over`].
     pub fn hand_over(&mut self, step: &mut StepContext<'_>) {
         self.update_term(step, |term| term.is_handing_over = true);
-        self.log_delivered_to(|served| served.queue.delivered_to());
+        self.log_delivered_to(|delivered_to, _| delivered_to);
         self.defer_until_applied(DeferredAction::HandOver, step);
     }
 
     /// Resumes service after a failed handover, and logs that the queues are in use again.
     pub fn resume(&mut self, step: &mut StepContext<'_>) {
-        self.log_delivered_to(|served| {
-            if served.has_consumers() {
+        self.log_delivered_to(|_, has_consumers| {
+            if has_consumers {
                 USED_BY_CONSUMERS
             } else {
                 USED_BY_GETS
@@ -148,34 +154,69 @@ impl QueueLeader {
         self.update_term(step, |term| term.is_handing_over = false);
     }
 
-    fn log_delivered_to(&mut self, delivered_to: impl Fn(&super::ServedQueue) -> u64) {
+    /// Logs a position for each queue that was consumed from. `choose` gets how far the queue has
+    /// delivered, and whether it has consumers.
+    fn log_delivered_to(&mut self, choose: impl Fn(u64, bool) -> u64) {
         let Some(term) = &mut self.term else { return };
-        for (id, served) in self
+        let open = (self
             .queues
             .iter()
-            .filter(|(_, served)| served.was_consumed_from)
-        {
-            term.proposals
-                .urgently()
-                .delivered_to(*id, delivered_to(served));
+            .filter(|(_, served)| served.was_consumed_from))
+        .map(|(id, served)| {
+            (
+                id,
+                choose(served.queue.delivered_to(), served.has_consumers()),
+            )
+        });
+        let closed = (self
+            .closed
+            .iter()
+            .filter(|(_, closed)| closed.was_consumed_from))
+        .map(|(id, closed)| (id, choose(closed.state.delivered_to(), false)));
+        for (id, position) in open.chain(closed) {
+            term.proposals.urgently().delivered_to(*id, position);
         }
+    }
+
+    /// Returns a clock that runs only while the leader cannot deliver.
+    pub(super) fn suspended_ms(&self, now_ms: u64) -> u64 {
+        self.term.as_ref().map_or(0, |term| {
+            let unobserved_ms = now_ms.saturating_sub(term.observed_ms);
+            term.suspended_ms + if self.can_deliver() { 0 } else { unobserved_ms }
+        })
     }
 
     #[inline]
     fn update_term(&mut self, step: &mut StepContext<'_>, change: impl FnOnce(&mut ShardTerm)) {
-        let before = self.can_deliver();
+        let (before, now_ms) = (self.can_deliver(), step.now.wall_ms);
+        let suspended_ms = self.suspended_ms(now_ms);
         if let Some(term) = &mut self.term {
+            (term.suspended_ms, term.observed_ms) = (suspended_ms, now_ms);
             change(term);
         }
         if self.can_deliver() == before {
             return;
         }
-        for id in self.queues() {
+        for id in self.open_queues() {
             self.update_service_mode(id, step);
         }
         if let Some(term) = self.term.as_mut().filter(|_| !before) {
             term.intake.may_resume = true;
-            for id in std::mem::take(&mut term.auto_delete_candidates) {
+            self.check_auto_delete_candidates(step);
+        }
+    }
+
+    pub(super) fn has_due_candidates(&self) -> bool {
+        let has_any = |term: &ShardTerm| !term.auto_delete_candidates.is_empty();
+        self.term.as_ref().is_some_and(has_any) && self.can_deliver()
+    }
+
+    /// Checks one slice of the candidates for auto-delete, if the leader may deliver.
+    pub(super) fn check_auto_delete_candidates(&mut self, step: &mut StepContext<'_>) {
+        if self.has_due_candidates()
+            && let Some(term) = &mut self.term
+        {
+            for id in take_slice(&mut term.auto_delete_candidates) {
                 self.delete_if_unused(id, step);
             }
         }

@@ -16,12 +16,52 @@ const BROWSE_BYTES_MAX: usize = 1 << 20;
 /// Maximum messages returned by one browse.
 const BROWSE_MESSAGES_MAX: u32 = 2048;
 
+/// How statistics get the first messages of a queue, if their records are not in memory.
+#[derive(Debug)]
+pub(crate) struct HeadLookup {
+    may_read: bool,
+    /// Set if a gauge is missing or estimated for lack of a record.
+    pub(crate) has_missed: bool,
+}
+
+impl HeadLookup {
+    /// Schedules reads, so that the next statistics have the results.
+    pub(crate) fn with_reads() -> Self {
+        Self {
+            may_read: true,
+            has_missed: false,
+        }
+    }
+
+    pub(crate) fn without_reads() -> Self {
+        Self {
+            may_read: false,
+            has_missed: false,
+        }
+    }
+
+    fn find(
+        &mut self,
+        queue: &mut Queue,
+        position: u64,
+        context: &mut impl QueueEnv,
+    ) -> Option<MessageInfo> {
+        let info = match self.may_read {
+            true => queue.lookup(position, context).ok(),
+            false => queue.lookup_in_memory(position),
+        };
+        self.has_missed |= info.is_none();
+        info
+    }
+}
+
 impl Queue {
     /// Returns the queue's gauges. `arrived_ms` supplies a message's arrival time if it is known
     /// without reading the record.
     pub(crate) fn gauges(
         &mut self,
         arrived_ms: impl Fn(u64) -> Option<u64>,
+        heads: &mut HeadLookup,
         context: &mut impl QueueEnv,
     ) -> QueueGauges {
         let mut oldest_ms = context.now_ms();
@@ -30,7 +70,7 @@ impl Queue {
                 let known = (due_ms < u64::MAX)
                     .then_some(due_ms)
                     .or_else(|| arrived_ms(position));
-                let read = || self.oldest_since_ms(rank_index, position, context);
+                let read = || self.oldest_since_ms(rank_index, position, heads, context);
                 oldest_ms = oldest_ms.min(known.or_else(read).unwrap_or(u64::MAX));
             }
         }
@@ -49,7 +89,7 @@ impl Queue {
             paused: self.paused,
             has_capacity: self.consumers.next_receiver().is_some(),
             has_demand: self.consumers.has_demand(),
-            head_timestamp: self.head_timestamp(context),
+            head_timestamp: self.head_timestamp(heads, context),
             deduplication: self.settings.deduplication.map(|_| DeduplicationStats {
                 keys: self.keyed.as_ref().map_or(0, |keyed| keyed.index.len()),
                 duplicates: self.keyed.as_ref().map_or(0, |keyed| keyed.duplicates),
@@ -58,13 +98,17 @@ impl Queue {
         }
     }
 
-    /// Returns the `timestamp` property of the first ready message. If its record is only on disk,
-    /// schedules a read, so that the next call has the result.
-    fn head_timestamp(&mut self, context: &mut impl QueueEnv) -> Option<u64> {
+    /// Returns the `timestamp` property of the first ready message.
+    fn head_timestamp(
+        &mut self,
+        heads: &mut HeadLookup,
+        context: &mut impl QueueEnv,
+    ) -> Option<u64> {
         if let Some(timestamp) = self.cache_head_timestamp() {
             return timestamp;
         }
-        self.lookup(self.ready.first()?, context).ok()?;
+        let first = self.ready.first()?;
+        heads.find(self, first, context)?;
         self.cache_head_timestamp()?
     }
 
@@ -91,13 +135,14 @@ impl Queue {
         &mut self,
         rank_index: usize,
         position: u64,
+        heads: &mut HeadLookup,
         context: &mut impl QueueEnv,
     ) -> Option<u64> {
         let since_ms = match self.ready.ranks[rank_index].cached_oldest {
             Some((known, since_ms)) if known == position => since_ms,
-            _ => match self.lookup(position, context) {
-                Ok(info) => self.cache_age(rank_index, &info),
-                Err(_) => self.waiting_since_ms(&self.lookup_in_index(position, context)?),
+            _ => match heads.find(self, position, context) {
+                Some(info) => self.cache_age(rank_index, &info),
+                None => self.waiting_since_ms(&self.lookup_in_index(position, context)?),
             },
         };
         Some(since_ms.max(self.unparked_ms(position)))
@@ -121,7 +166,7 @@ impl Queue {
         since_ms
     }
 
-    fn has_parked(&self) -> bool {
+    pub(super) fn has_parked(&self) -> bool {
         (self.dead_letters.as_ref()).is_some_and(|dead| !dead.parked.is_empty())
     }
 

@@ -54,6 +54,11 @@ impl Expiry {
         self.deadlines.len() as u64
     }
 
+    /// Whether exact expiry has deadlines, or has yet to load some.
+    pub(super) fn tracks_deadlines(&self) -> bool {
+        !self.deadlines.is_empty() || !self.unread.is_empty()
+    }
+
     /// Returns the positions of up to `count` messages that expire by `until_ms`, earliest first.
     fn expiring(&mut self, until_ms: u64, count: usize) -> Vec<u64> {
         let pop = || {

@@ -79,6 +79,18 @@ impl HorizonState {
         }
     }
 
+    /// Whether the default state would behave differently. The progress of deliveries matters only
+    /// to the messages that the queue still has.
+    pub(super) fn must_be_kept(&self, has_messages: bool) -> bool {
+        !self.applied.is_unbounded()
+            || self.proposed.is_some()
+            || self.is_blocked
+            || (has_messages
+                && (!self.progress.is_empty()
+                    || !self.inherited.is_unbounded()
+                    || self.inherited_due_ms > 0))
+    }
+
     #[inline]
     fn progress(&mut self, sequence: Sequence, inherited: u64) -> &mut Progress {
         let found = self

@@ -62,6 +62,11 @@ pub(super) struct ReadState {
 }
 
 impl ReadState {
+    /// Whether any work waits for a read or a repair.
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.awaited.is_empty() || !self.unreadable.is_empty()
+    }
+
     fn has_window_at(&self, position: u64) -> bool {
         (self.windows.iter()).any(|positions| positions.first() == Some(&position))
     }

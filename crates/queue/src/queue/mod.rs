@@ -18,6 +18,7 @@
 mod admission;
 mod browse;
 mod claims;
+mod closed;
 mod consumers;
 mod context;
 mod dead_letter;
@@ -43,6 +44,8 @@ mod unacked;
 mod window;
 
 pub(crate) use admission::Admission;
+pub(crate) use browse::HeadLookup;
+pub(crate) use closed::ClosedState;
 pub(crate) use consumers::consumers_of;
 pub(crate) use context::{Delivery, EventSink, QueueChange, QueueEnv};
 pub(crate) use dead_letter::SendStop;

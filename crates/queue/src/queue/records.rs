@@ -342,13 +342,23 @@ impl RecordBuffer {
         }
     }
 
+    /// Copies the records out of all blocks that hold anything else, and frees all spare capacity.
+    pub(super) fn shrink(&mut self) {
+        self.compact_where(|chunk| chunk.shared.is_some() || chunk.bytes() < chunk.block.len());
+        self.chunks.shrink_to_fit();
+    }
+
     /// Copies the records out of sparse chunks, which releases their blocks.
     #[cold]
     fn compact(&mut self) {
+        self.compact_where(Chunk::is_sparse);
+    }
+
+    fn compact_where(&mut self, must_copy: impl Fn(&Chunk) -> bool) {
         // Rotate in place, because a second deque would need memory when it is scarce.
         for _ in 0..self.chunks.len() {
             match self.chunks.pop_front().filter(|chunk| chunk.filled > 0) {
-                Some(chunk) if chunk.is_sparse() => chunk.copy_to(&mut self.chunks),
+                Some(chunk) if must_copy(&chunk) => chunk.copy_to(&mut self.chunks),
                 Some(chunk) => self.chunks.push_back(chunk),
                 None => {}
             }

@@ -35,6 +35,16 @@ pub(super) struct ReplicatedState {
     pub(super) reading: Option<Box<ReadState>>,
 }
 
+impl ReplicatedState {
+    /// Whether no publish, change or read is in progress.
+    pub(super) fn is_settled(&self) -> bool {
+        self.in_flight == 0
+            && self.rejected.is_empty()
+            && self.changes.is_empty()
+            && !self.reading.as_deref().is_some_and(ReadState::is_waiting)
+    }
+}
+
 impl Queue {
     /// Restores a replicated queue from its index. Unacked messages count as ready until their
     /// consumers reattach and claim them.

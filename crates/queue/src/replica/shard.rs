@@ -56,7 +56,8 @@ pub enum ApplyEffect {
 /// The replicated state of one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardState {
-    queues: BTreeMap<QueueId, QueueIndex>,
+    /// Boxed, because ids mostly arrive in order, which leaves the map's nodes half empty.
+    queues: BTreeMap<QueueId, Box<QueueIndex>>,
     sessions: BTreeMap<SessionId, u64>,
     refusals: Refusals,
     applied: u64,
@@ -81,9 +82,10 @@ impl ShardState {
         refusals: Refusals,
         applied: u64,
     ) -> Self {
-        let queues: BTreeMap<QueueId, QueueIndex> = queues.into_iter().collect();
+        let boxed = queues.into_iter().map(|(id, index)| (id, Box::new(index)));
+        let queues: BTreeMap<QueueId, Box<QueueIndex>> = boxed.collect();
         Self {
-            key_bytes: queues.values().map(QueueIndex::key_bytes).sum(),
+            key_bytes: queues.values().map(|index| index.key_bytes()).sum(),
             queues,
             sessions: sessions.into_iter().collect(),
             refusals,
@@ -102,7 +104,7 @@ impl ShardState {
 
     /// Returns a queue's index, or `None` if no entry has created one.
     pub fn queue(&self, id: QueueId) -> Option<&QueueIndex> {
-        self.queues.get(&id)
+        self.queues.get(&id).map(|index| &**index)
     }
 
     /// Returns a stream's state, or `None` if no entry has made the queue a stream.
@@ -112,13 +114,20 @@ impl ShardState {
 
     /// Returns all queues that have an index, ordered by id.
     pub fn queues(&self) -> impl Iterator<Item = (QueueId, &QueueIndex)> {
-        self.queues.iter().map(|(id, index)| (*id, index))
+        self.queues.iter().map(|(id, index)| (*id, &**index))
+    }
+
+    /// Returns the ids of the queues that have an index, in order from `first` on.
+    pub(crate) fn queue_ids_from(&self, first: QueueId) -> impl Iterator<Item = QueueId> {
+        self.queues.range(first..).map(|(id, _)| *id)
     }
 
     /// Returns all indexes for modification. Callers may change only replica-local state, such as
     /// storage locations.
     pub fn queues_mut(&mut self) -> impl Iterator<Item = (QueueId, &mut QueueIndex)> {
-        self.queues.iter_mut().map(|(id, index)| (*id, index))
+        self.queues
+            .iter_mut()
+            .map(|(id, index)| (*id, &mut **index))
     }
 
     /// Returns the number of a session's last applied batch, or 0 if there is none.
@@ -150,7 +159,7 @@ impl ShardState {
     pub fn oldest_entry(&self) -> Option<u64> {
         self.queues
             .values()
-            .filter_map(QueueIndex::oldest_entry)
+            .filter_map(|index| index.oldest_entry())
             .min()
     }
 

@@ -30,18 +30,25 @@ pub(crate) async fn overview(
     Extension(growth): Extension<GrowthTracker>,
     Extension(access): Extension<Access>,
 ) -> Json<Value> {
-    let (counts, reports, (connections, channels), failed_links) = tokio::join!(
-        node.admin().queue_counts(None, PEER_TIMEOUT),
+    let queue_totals = async {
+        // Wait for an authorization backend here, or provisional totals would distort the rates.
+        let visible = || access.visible_vhosts(&node.metadata().table().read());
+        let vhosts = access.principal.decide(visible).await;
+        (QueueTotals::collect(&node, &vhosts).await, vhosts)
+    };
+    let ((totals, vhosts), reports, (connections, channels), failed_links) = tokio::join!(
+        queue_totals,
         node.admin().processes(PEER_TIMEOUT),
         connections::totals(&node, &access),
         failures::find_for(&node, &access),
     );
     let cluster_name = node.cluster_name();
-    // Wait for an authorization backend here, or provisional totals would distort the rates.
-    let visible = || access.visible_vhosts(&node.metadata().table().read());
-    let vhosts = access.principal.decide(visible).await;
-    let totals = QueueTotals::sum(&node, &counts, &vhosts, !access.is_monitor()).await;
-    let (ready, unacked, mut stats) = (totals.ready, totals.unacked, totals.stats.clone());
+    let (ready, unacked) = (totals.ready, totals.unacked);
+    // A monitoring user gets the statistics of the clients instead.
+    let mut stats = match access.is_monitor() {
+        true => MessageStats::new(),
+        false => totals.stats.clone(),
+    };
     let table = node.metadata().table().read();
     let mut churn = MessageStats::new();
     for (_, process) in &reports.responses {

@@ -1,16 +1,15 @@
 //! Sums the message counts of virtual hosts, and reports what the sums lack during an outage.
 
 use crate::json::stats;
-use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
+use crate::limits::PEER_TIMEOUT;
 use crate::server::extract::{NodeState, PathParams};
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use warren_api_types::cluster::{Coverage, UnavailableShards};
-use warren_model::command::QueueLocation;
 use warren_model::{NodeId, ShardId};
-use warren_node::{MessageStats, Node, QueueCounts, add_stats};
+use warren_node::{MessageStats, Node, QueueCounts};
 use warren_routing::Table;
 
 /// Returns a virtual host's totals. Unlike `GET /api/vhosts/{vhost}`, this works without a quorum.
@@ -18,8 +17,7 @@ pub(crate) async fn of_vhost(
     State(node): NodeState,
     PathParams(vhost): PathParams<String>,
 ) -> Json<Value> {
-    let counts = node.admin().queue_counts(None, PEER_TIMEOUT).await;
-    let totals = QueueTotals::sum(&node, &counts, &[vhost], true).await;
+    let totals = QueueTotals::collect(&node, &[vhost]).await;
     let mut response = json!({
         "queue_totals": {
             "messages": totals.ready + totals.unacked,
@@ -49,37 +47,20 @@ pub(crate) struct QueueTotals {
 }
 
 impl QueueTotals {
-    /// Sums the queues of `vhosts`. `stats` stays empty unless `with_stats` is set.
-    pub(crate) async fn sum(
-        node: &Node,
-        counts: &QueueCounts,
-        vhosts: &[String],
-        with_stats: bool,
-    ) -> Self {
+    /// Sums the queues of `vhosts`.
+    pub(crate) async fn collect(node: &Node, vhosts: &[String]) -> Self {
+        let names = vhosts.iter().cloned().collect();
+        let counts = node.admin().queue_totals(&names, PEER_TIMEOUT).await;
+        let leaderless = leaderless_shards(node, &counts);
+        let sum = counts.total(|shard| !leaderless.contains(&shard.0));
         let mut totals = Self {
-            unresponsive: counts.unresponsive.clone(),
+            ready: sum.ready,
+            unacked: sum.unacked,
+            consumers: sum.consumers,
+            stats: sum.stats,
+            unresponsive: counts.unresponsive,
             ..Self::default()
         };
-        let leaderless = leaderless_shards(node, counts);
-        let mut queues = counts.queues.iter().peekable();
-        while queues.peek().is_some() {
-            // Lock per chunk, because the lock delays applying log entries.
-            let table = node.metadata().table().read();
-            for (id, (count, queue_stats)) in queues.by_ref().take(CHUNK_SIZE) {
-                let queue = table.queue_by_id(*id).filter(|queue| match queue.place {
-                    QueueLocation::Shard(shard) => !leaderless.contains(&shard.0),
-                    QueueLocation::Node(..) => true,
-                });
-                if queue.is_some_and(|queue| vhosts.iter().any(|vhost| vhost == queue.vhost)) {
-                    totals.ready += count.ready;
-                    totals.unacked += count.unacked;
-                    totals.consumers += u64::from(count.consumers);
-                    if with_stats {
-                        add_stats(&mut totals.stats, &queue_stats.messages());
-                    }
-                }
-            }
-        }
         totals.count_leaderless(node, leaderless, vhosts).await;
         totals
     }

@@ -43,6 +43,7 @@ use std::time::SystemTime;
 use tokio::sync::Semaphore;
 use warren_api_types::doctor::{Diagnosis, Severity, Verdict};
 use warren_node::{ConnectionDetail, Node};
+use warren_queue::stats::QueueSelection;
 
 /// Maximum number of requests that examine the cluster at the same time. Others wait.
 const CONCURRENT_REQUESTS_MAX: usize = 4;
@@ -82,7 +83,7 @@ pub(crate) async fn get(
     // Run the queries concurrently, because each may wait for an unresponsive node.
     let (cluster, counts, connections, failed_links) = tokio::join!(
         Availability::observe_after_elections(&node),
-        node.admin().queue_counts(None, PEER_TIMEOUT),
+        (node.admin()).selected_queue_counts(QueueSelection::Notable, PEER_TIMEOUT),
         (node.admin()).connections(ConnectionDetail::Consumers, PEER_TIMEOUT),
         failures::find_for(&node, &access),
     );

@@ -1,4 +1,6 @@
 //! Checks of the traffic in queues and of their consumers.
+//!
+//! The checks of traffic see only the queues of [`QueueSelection::Notable`].
 
 use super::finding::{Check, Finding, Findings};
 use super::text::{command, count, duration, quote};
@@ -10,14 +12,9 @@ use warren_node::{
     ConnectionInfo, ConsumerInfo, MessageCounts, MessageStats, Node, NodeResponses, QueueCounts,
     QueueStats,
 };
+use warren_queue::stats::QueueSelection;
 use warren_routing::{QueueView, Table};
 
-/// A queue without consumers is reported from this length, even if it has stopped growing.
-const BACKLOG_MIN: u64 = 1000;
-/// A growing queue without consumers is reported from this length, or once a message has waited for
-/// `GROWING_AGE_MIN_MS`. Below both, its consumers may just be restarting.
-const GROWING_BACKLOG_MIN: u64 = 100;
-const GROWING_AGE_MIN_MS: u64 = 60_000;
 /// A consumer without a consumer timeout is stuck once it has settled nothing for this long.
 const STALL_MAX_MS: u64 = 30_000;
 /// A loop redelivers the same messages many times, whereas a failover redelivers each one once.
@@ -113,8 +110,9 @@ fn rate(flow: &MessageStats, name: &str) -> f64 {
 fn is_unattended(counts: &MessageCounts, flow: &MessageStats, oldest_age_ms: u64) -> bool {
     let is_read = counts.consumers > 0 || rate(flow, "deliver_get") > 0.0;
     let is_growing = rate(flow, "publish") > 0.0
-        && (counts.ready >= GROWING_BACKLOG_MIN || oldest_age_ms >= GROWING_AGE_MIN_MS);
-    !is_read && (is_growing || counts.ready >= BACKLOG_MIN)
+        && (counts.ready >= QueueSelection::GROWING_BACKLOG_MIN
+            || oldest_age_ms >= QueueSelection::GROWING_AGE_MIN_MS);
+    !is_read && (is_growing || counts.ready >= QueueSelection::BACKLOG_MIN)
 }
 
 /// Returns whether a queue limits itself. Delay queues and capped logs have no consumers by design.

@@ -17,9 +17,9 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use warren_api_types::doctor::{ParkedQueue, ParkedQueues};
 use warren_model::command::QueueLocation;
-use warren_node::QueueStats;
+use warren_node::{NodeQueueTotals, QueueStats};
 use warren_protocol::TableBuilder;
-use warren_queue::stats::QueueGauges;
+use warren_queue::stats::{QueueGauges, QueueSelection};
 use warren_routing::{QueueView, SettingSource, Table};
 
 /// Time without traffic after which a queue is reported as idle.
@@ -101,54 +101,52 @@ pub(crate) fn settings_json(table: &Table, queue: &QueueView<'_>) -> Vec<Value> 
         .collect()
 }
 
-/// A gauge: its name, its help text, and a function that extracts its value for one queue.
-type Gauge = (&'static str, &'static str, fn(&QueueGauges) -> f64);
+/// A gauge: its name, its help text, its value for one queue, and its aggregated value.
+type Gauge = (
+    &'static str,
+    &'static str,
+    fn(&QueueGauges) -> f64,
+    fn(&NodeQueueTotals) -> f64,
+);
 
-const OLDEST: &str = "warren_queue_oldest_message_age_seconds";
 const GAUGES: [Gauge; 5] = [
-    (OLDEST, "Age of the oldest ready message", |d| {
-        d.oldest_age_ms as f64 / 1000.0
-    }),
+    (
+        "warren_queue_oldest_message_age_seconds",
+        "Age of the oldest ready message",
+        |d| d.oldest_age_ms as f64 / 1000.0,
+        |totals| totals.maxima.oldest_age_ms as f64 / 1000.0,
+    ),
     (
         "warren_queue_messages_delayed",
         "Messages waiting for their delay to expire",
         |d| d.delayed as f64,
+        |totals| totals.sums.delayed as f64,
     ),
     (
         "warren_queue_messages_dead_lettering",
         "Dead-lettered messages not yet confirmed by their destination queues",
         |d| d.dead_lettering as f64,
+        |totals| totals.sums.dead_lettering as f64,
     ),
     (
         "warren_queue_messages_parked",
         "Messages parked because they could not be dead-lettered to any queue",
         |d| d.parked as f64,
+        |totals| totals.sums.parked as f64,
     ),
-    ("warren_queue_paused", "Queues paused by an operator", |d| {
-        u8::from(d.paused).into()
-    }),
+    (
+        "warren_queue_paused",
+        "Queues paused by an operator",
+        |d| u8::from(d.paused).into(),
+        |totals| totals.sums.paused as f64,
+    ),
 ];
 
 /// Writes the gauges aggregated over a node's queues: the maximum for the message age, and the sum
 /// for all others.
-pub(crate) fn write_aggregated_metrics<'a>(
-    out: &mut Exposition,
-    queues: impl Iterator<Item = &'a QueueStats> + Clone,
-) {
-    for (name, help, value_of) in GAUGES {
-        let combine = if name == OLDEST {
-            f64::max
-        } else {
-            |a, b| a + b
-        };
-        out.gauge(
-            name,
-            help,
-            queues
-                .clone()
-                .map(|stats| value_of(stats.details()))
-                .fold(0.0, combine),
-        );
+pub(crate) fn write_aggregated_metrics(out: &mut Exposition, totals: &NodeQueueTotals) {
+    for (name, help, _, total_of) in GAUGES {
+        out.gauge(name, help, total_of(totals));
     }
 }
 
@@ -157,7 +155,7 @@ pub(crate) fn write_per_queue_metrics<'a>(
     out: &mut Exposition,
     queues: impl Iterator<Item = (&'a str, &'a str, &'a QueueStats)> + Clone,
 ) {
-    for (name, help, value_of) in GAUGES {
+    for (name, help, value_of, _) in GAUGES {
         out.family(name, "gauge", help);
         for (vhost, queue, stats) in queues.clone() {
             out.sample(
@@ -174,7 +172,9 @@ pub(crate) async fn check_parked(
     State(node): NodeState,
     Extension(access): Extension<Access>,
 ) -> Response {
-    let counts = node.admin().queue_counts(None, PEER_TIMEOUT / 2).await;
+    let counts = (node.admin())
+        .selected_queue_counts(QueueSelection::Parked, PEER_TIMEOUT / 2)
+        .await;
     let table = node.metadata().table().read();
     let parked = counts.queues.iter().filter_map(|(id, (_, stats))| {
         let parked = Some(stats.details().parked).filter(|parked| *parked > 0)?;

@@ -5,7 +5,8 @@
 //! history stays complete when a node dies. Rates are differences of counters, so the area under a
 //! rate equals the number of messages.
 //!
-//! Cost: a node reports only its [`BUSIEST`] queues and virtual hosts, however many it has.
+//! Cost: a node reports only its [`BUSIEST`] queues and virtual hosts, however many it has,
+//! and visits only its active queues.
 //! Older samples are merged into coarser ones ([`retention`]), so memory is bounded.
 
 mod reading;

@@ -1,20 +1,21 @@
 //! One node's contribution to a history sample, computed from the change in its counters since the
 //! previous reading.
 
-use super::{HistorySample, NodeLoad, QueueMetrics, TopObjects};
+use super::{BUSIEST, HistorySample, NodeLoad, QueueMetrics, TopObjects};
 use crate::admin::Admin;
 use crate::stats::queue_rows::QueueStats;
+use crate::worker::queue_reports;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{NodeId, QueueId};
+use warren_queue::MessageCounts;
+use warren_queue::stats::QueueSelection;
 
 /// A reading is reused for all requests within this time, so that queues are counted once per
 /// period.
 const READING_TTL: Duration = Duration::from_secs(3);
-/// Number of queues looked up per acquisition of the routing table lock.
-const CHUNK: usize = 512;
 /// Linux reports CPU time in these units, regardless of the kernel's tick rate.
 const TICKS_PER_SECOND: f32 = 100.0;
 
@@ -54,6 +55,14 @@ impl FlowTotals {
             deliver_get: stats.total().deliver_get(),
         }
     }
+
+    fn when_idle(stats: &QueueStats) -> Self {
+        let [publish, deliver_get] = stats.when_idle();
+        Self {
+            publish,
+            deliver_get,
+        }
+    }
 }
 
 /// The previous reading and the counter values that it was computed from.
@@ -62,6 +71,7 @@ pub(super) struct LastReading {
     at: Option<Instant>,
     reading: NodeReading,
     clients: FlowTotals,
+    /// The queues that were active.
     queues: BTreeMap<QueueId, FlowTotals>,
     cpu_ticks: u64,
 }
@@ -76,57 +86,63 @@ impl Admin {
     }
 
     async fn take_reading(&self, last: &LastReading) -> LastReading {
-        let report = self.local_report(None).await;
+        // One more than the busiest shows whether any queue is omitted.
+        let groups =
+            queue_reports::group_reports(&self.workers, QueueSelection::Active, BUSIEST + 1).await;
         let (at, clients) = (Instant::now(), self.flow_of_clients());
         let over = at - last.at.unwrap_or(self.cluster.local.started);
         let seconds = over.as_secs_f32().max(f32::EPSILON);
         let mut all = rates(clients, last.clients, seconds);
         let (mut vhosts, mut queues) = (BTreeMap::<String, QueueMetrics>::new(), Vec::new());
-        for chunk in report.queues.chunks(CHUNK) {
-            tokio::task::yield_now().await;
-            let table = self.cluster.metadata().table().read();
-            for (id, counts, stats) in chunk {
-                let before = last.queues.get(id).copied().unwrap_or_default();
-                let metrics = QueueMetrics {
-                    ready: counts.ready,
-                    unacked: counts.unacked,
-                    consumers: counts.consumers,
-                    ..rates(FlowTotals::from_stats(stats), before, seconds)
-                };
-                if metrics.weight() > 0.0
-                    && let Some(queue) = table.queue_by_id(*id)
-                {
-                    all.ready += counts.ready;
-                    all.unacked += counts.unacked;
-                    *vhosts.entry(queue.vhost.to_owned()).or_default() += metrics;
-                    queues.push((id.0, metrics));
-                }
+        let mut totals = BTreeMap::new();
+        let mut add_to_vhost = |vhost: &str, metrics: QueueMetrics| {
+            if metrics.weight() > 0.0 {
+                all.ready += metrics.ready;
+                all.unacked += metrics.unacked;
+                *vhosts.entry(vhost.to_owned()).or_default() += metrics;
             }
+        };
+        for group in &groups {
+            for (vhost, sums) in &group.idle.vhosts {
+                let metrics = QueueMetrics {
+                    ready: sums.ready,
+                    unacked: sums.unacked,
+                    ..QueueMetrics::default()
+                };
+                add_to_vhost(vhost, metrics);
+            }
+            let longest = group.idle.longest.iter();
+            let idle = QueueMetrics::default();
+            queues.extend(longest.map(|(id, counts)| (id.0, with_counts(idle, counts))));
+            self.visit_rows(&group.rows, |queue, (id, counts, stats)| {
+                let (now, before) = (FlowTotals::from_stats(stats), last.queues.get(id).copied());
+                let before = before.unwrap_or_else(|| FlowTotals::when_idle(stats));
+                let metrics = with_counts(rates(now, before, seconds), counts);
+                add_to_vhost(queue.vhost, metrics);
+                queues.extend((metrics.weight() > 0.0).then_some((id.0, metrics)));
+                totals.insert(*id, now);
+            })
+            .await;
         }
+        let led_shards = groups.iter().filter_map(|group| group.led_shard());
         let cpu_ticks = cpu_ticks().unwrap_or(0);
         let ticks = cpu_ticks.saturating_sub(last.cpu_ticks);
         let links = self.links().into_iter();
         let round_trips = links.map(|link| (link.peer, link.rtt.as_secs_f32() * 1000.0));
-        let totals = report
-            .queues
-            .iter()
-            .map(|(id, _, stats)| (*id, FlowTotals::from_stats(stats)));
         LastReading {
             at: Some(at),
             reading: NodeReading {
                 all,
                 vhosts: TopObjects::select(vhosts.into_iter().collect()),
                 queues: TopObjects::select(queues),
-                led_shards: report.led_shards.iter().map(|shard| shard.0).collect(),
+                led_shards: led_shards.map(|shard| shard.0).collect(),
                 load: NodeLoad {
                     cpu_usage: ticks as f32 / TICKS_PER_SECOND / seconds,
                     round_trips_ms: round_trips.collect(),
                 },
             },
             clients,
-            queues: totals
-                .filter(|(_, flow)| *flow != FlowTotals::default())
-                .collect(),
+            queues: totals,
             cpu_ticks,
         }
     }
@@ -139,6 +155,15 @@ impl Admin {
             publish: total("publish"),
             deliver_get: delivered.into_iter().map(total).sum(),
         }
+    }
+}
+
+fn with_counts(rates: QueueMetrics, counts: &MessageCounts) -> QueueMetrics {
+    QueueMetrics {
+        ready: counts.ready,
+        unacked: counts.unacked,
+        consumers: counts.consumers,
+        ..rates
     }
 }
 

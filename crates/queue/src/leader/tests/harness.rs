@@ -2,11 +2,15 @@
 //! consumers belong to one session and are identified by number.
 
 use crate::format::entry::record_at;
+use crate::leader::context::QueueContext;
+use crate::leader::served::ServedQueue;
+use crate::leader::totals::IdleTotals;
 use crate::leader::{
     ConsumerRecovery, DiskRead, LeaderEnv, LeaderOutput, QueueDefinition, QueueLeader,
     RecordSource, RecordStorage, StepContext, StepTime,
 };
 use crate::protocol::*;
+use crate::queue::HeadLookup;
 use crate::replica::index::{ExtentLocation, QueueIndex};
 use crate::replica::refusals::Refusals;
 use crate::replica::shard::ShardState;
@@ -102,6 +106,7 @@ impl LeaderEnv for TestEnv {
             vhost: "/".into(),
             name: "q".into(),
             auto_delete: self.auto_delete,
+            is_history: false,
             settings: self.settings.clone().into(),
         })
     }
@@ -142,7 +147,9 @@ pub(super) struct Rig {
     pub(super) has_slow_disk: bool,
     pending_read: Option<DiskRead>,
     pub(super) reads: usize,
-    wake: Option<Duration>,
+    pub(super) wake: Option<Duration>,
+    /// Unless set, the queue becomes idle after each iteration, and closes if it can.
+    pub(super) keeps_active: bool,
     pub(super) batches: Vec<ShardBatch>,
     /// Refused items, by batch.
     pub(super) outcomes: BTreeMap<u64, Vec<u32>>,
@@ -159,6 +166,29 @@ pub(super) fn prefetch(prefetch: u32) -> Subscription {
         prefetch,
         needs_permits: false,
     }
+}
+
+/// Compares the totals of the idle queues with a recomputation from the queues.
+fn assert_idle_totals(leader: &mut QueueLeader, step: &mut StepContext<'_>) {
+    let (mut expected, term, index) = (
+        IdleTotals::default(),
+        leader.term(),
+        step.state.queue(QUEUE),
+    );
+    if let Some(closed) = leader.closed.get_mut(&QUEUE) {
+        let stats = closed.stats();
+        assert!(index.is_none_or(|index| index.bytes() == stats.sums.bytes));
+        expected.add(QUEUE, &mut closed.definition, &stats);
+    }
+    if let Some(served) = leader.queues.get_mut(&QUEUE)
+        && let Some(stats) = served.idle_stats.as_deref().copied()
+    {
+        let context = &mut QueueContext::new(QUEUE, term, step);
+        let now = served.measure_idle(index, &mut HeadLookup::without_reads(), context);
+        assert_eq!((now.sums, now.stream_lags), (stats.sums, stats.stream_lags));
+        expected.add(QUEUE, &mut served.definition, &stats);
+    }
+    assert_eq!(leader.idle_totals, expected);
 }
 
 impl Rig {
@@ -207,6 +237,11 @@ impl Rig {
             .leader
             .end_iteration(&mut step)
             .map(|after| self.now.monotonic + after);
+        let is_ticked = |served: &ServedQueue| !served.is_dirty && served.idle_stats.is_none();
+        if !self.keeps_active && (self.leader.queues.get(&QUEUE)).is_some_and(|s| is_ticked(s)) {
+            self.leader.deactivate(QUEUE, &mut step);
+        }
+        assert_idle_totals(&mut self.leader, &mut step);
         self.pending_read = self.pending_read.take().or(self.leader.next_read(&step));
         self.proposed.extend(std::iter::from_fn(|| {
             self.leader.next_entry(self.now.monotonic)

@@ -7,6 +7,7 @@ mod deduplication;
 mod failover;
 mod growth;
 mod harness;
+mod idle_queues;
 mod memory;
 #[cfg(feature = "mutants")]
 mod mutants;

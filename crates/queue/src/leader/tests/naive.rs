@@ -182,6 +182,7 @@ fn leader_matches_model_queue() {
         let mut rig =
             [Rig::in_memory, Rig::replicated, Rig::replicated][seed as usize % 3](settings.clone());
         rig.env.is_warm = seed % 3 == 1;
+        rig.keeps_active = seed % 2 == 0;
         let mut model = ModelQueue {
             settings,
             now_ms: rig.now.wall_ms,

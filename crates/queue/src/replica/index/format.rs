@@ -199,6 +199,7 @@ impl QueueIndex {
             index.bytes = index.bytes.checked_add(extent.bytes)?;
             index.extents.push_back(extent);
         }
+        index.extents.shrink_to_fit();
         Some(index)
     }
 }

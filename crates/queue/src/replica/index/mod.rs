@@ -39,8 +39,8 @@ pub const USED_BY_CONSUMERS: u64 = u64::MAX;
 pub const USED_BY_GETS: u64 = u64::MAX - 1;
 /// The number of empty extents tolerated in the middle of the index before it may be compacted.
 const EMPTY_EXTENTS_MAX: usize = 64;
-/// The capacity for extents that an index keeps, however few it has.
-const CAPACITY_KEPT: usize = 8;
+/// The capacity for extents that an index keeps, however few it has. Most idle queues need no more.
+const CAPACITY_KEPT: usize = 1;
 
 /// The replicated index of one queue.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -191,6 +191,9 @@ impl QueueIndex {
         self.bytes += bytes;
         let extent = Extent::new(first, count, bytes, location);
         self.position_sum = self.position_sum.wrapping_add(extent.position_sum());
+        if self.extents.capacity() == 0 {
+            self.extents.reserve_exact(CAPACITY_KEPT);
+        }
         self.extents.push_back(extent);
         self.debug_assert_totals();
         first
@@ -422,6 +425,7 @@ impl QueueIndex {
             }
         }
         self.empty_extents = 0;
+        merged.shrink_to_fit();
         self.extents = merged;
         self.debug_assert_totals();
     }

@@ -1,0 +1,115 @@
+//! Sums the statistics of the queues that this node leads. The cost follows the number of active
+//! queues, because each leader has the totals of its idle ones ready.
+
+use crate::admin::Admin;
+use crate::stats::queue_rows::{GroupReport, QueueStatsEntry, QueueStatsReport};
+use crate::stats::queue_totals::{MessageTotals, NodeQueueTotals};
+use crate::worker::queue_reports;
+use std::collections::{BTreeMap, BTreeSet};
+use warren_model::ShardId;
+use warren_model::command::QueueLocation;
+use warren_queue::stats::{QueueMaxima, QueueSelection, QueueSums};
+use warren_routing::QueueView;
+
+/// Number of queues looked up per acquisition of the routing table lock.
+const CHUNK: usize = 512;
+
+impl Admin {
+    /// Returns the totals of the queues that this node leads.
+    pub async fn local_queue_totals(&self) -> NodeQueueTotals {
+        let mut totals = NodeQueueTotals::default();
+        for group in self.active_groups().await {
+            for sums in group.idle.vhosts.values() {
+                totals.sums += *sums;
+            }
+            totals.maxima.include(group.idle.maxima);
+            for (_, counts, stats) in &group.rows {
+                totals.sums += QueueSums::of(counts, stats.details(), *stats.total());
+                totals.maxima.include(QueueMaxima::of(stats.details()));
+            }
+            tokio::task::yield_now().await;
+        }
+        totals
+    }
+
+    /// Returns the totals of this node's queues in each virtual host.
+    pub(crate) async fn local_totals_by_vhost(&self) -> BTreeMap<String, MessageTotals> {
+        let mut totals: BTreeMap<String, MessageTotals> = BTreeMap::new();
+        for group in self.active_groups().await {
+            for (vhost, sums) in &group.idle.vhosts {
+                (totals.entry(vhost.to_string()).or_default()).add_idle(sums);
+            }
+            self.visit_rows(&group.rows, |queue, (_, counts, stats)| {
+                (totals.entry(queue.vhost.to_owned()).or_default()).add_queue(counts, stats);
+            })
+            .await;
+        }
+        totals
+    }
+
+    /// Returns a report without rows that has the totals of this node's queues in `vhosts`.
+    pub(crate) async fn local_totals_by_shard(
+        &self,
+        vhosts: &BTreeSet<String>,
+    ) -> QueueStatsReport {
+        let mut report = QueueStatsReport::default();
+        for group in self.active_groups().await {
+            let mut totals = MessageTotals::default();
+            for (vhost, sums) in &group.idle.vhosts {
+                if vhosts.contains(&**vhost) {
+                    totals.add_idle(sums);
+                }
+            }
+            self.visit_rows(&group.rows, |queue, (_, counts, stats)| {
+                if vhosts.contains(queue.vhost) {
+                    totals.add_queue(counts, stats);
+                }
+            })
+            .await;
+            report.led_shards.extend(group.led_shard());
+            report.totals.push((group.shard, totals));
+        }
+        report
+    }
+
+    /// Replaces the rows of a report by their totals in `vhosts`, for a peer that cannot sum them.
+    pub(crate) async fn sum_rows(&self, report: &mut QueueStatsReport, vhosts: &BTreeSet<String>) {
+        let led = report.led_shards.iter();
+        let mut totals: BTreeMap<Option<ShardId>, MessageTotals> = led
+            .map(|shard| (Some(*shard), Default::default()))
+            .collect();
+        let rows = std::mem::take(&mut report.queues);
+        self.visit_rows(&rows, |queue, (_, counts, stats)| {
+            let shard = match queue.place {
+                QueueLocation::Shard(shard) => Some(shard),
+                QueueLocation::Node(..) => None,
+            };
+            if vhosts.contains(queue.vhost) {
+                totals.entry(shard).or_default().add_queue(counts, stats);
+            }
+        })
+        .await;
+        report.totals = totals.into_iter().collect();
+    }
+
+    /// Passes each row whose queue still exists to `visit`, yielding between chunks.
+    pub(crate) async fn visit_rows(
+        &self,
+        rows: &[QueueStatsEntry],
+        mut visit: impl FnMut(&QueueView<'_>, &QueueStatsEntry),
+    ) {
+        for chunk in rows.chunks(CHUNK) {
+            tokio::task::yield_now().await;
+            let table = self.cluster.metadata().table().read();
+            for row in chunk {
+                if let Some(queue) = table.queue_by_id(row.0) {
+                    visit(&queue, row);
+                }
+            }
+        }
+    }
+
+    async fn active_groups(&self) -> Vec<GroupReport> {
+        queue_reports::group_reports(&self.workers, QueueSelection::Active, 0).await
+    }
+}

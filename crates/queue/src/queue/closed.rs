@@ -1,0 +1,172 @@
+//! The compact form of a queue that has nothing to do: it has no consumer and no work in progress,
+//! and its messages simply wait.
+//!
+//! Closing keeps all state that affects behaviour and drops only caches. It does not depend on the
+//! index, so it works alike for unreplicated queues and while changes are still in flight in the log.
+//! [`Queue::close`] names every field, so that a new one cannot be overlooked.
+
+use super::horizon::HorizonState;
+use super::ready::ReadyMessages;
+use super::replicated::ReplicatedState;
+use super::{Queue, RecordBuffer};
+use crate::stats::Flow;
+use crate::types::delivery_state::DeliveryStateMap;
+use std::sync::Arc;
+use warren_model::{ConsumerId, QueueSettings};
+
+/// An unreplicated queue with more record bytes stays open. A closed queue takes no part in
+/// reclaiming memory, so it needs its own copy of each record.
+const RECORD_BYTES_MAX: u64 = 2048;
+
+/// The state of a closed [`Queue`]. Parts that few queues have are boxed.
+#[derive(Debug)]
+pub(crate) struct ClosedState {
+    pub(crate) flow: Flow,
+    pub(crate) paused: bool,
+    next: u64,
+    ready: ReadyMessages,
+    message_ttl_end: u64,
+    has_priorities: bool,
+    has_delays: bool,
+    is_replicated: bool,
+    inherited: u64,
+    delivered_to: u64,
+    since_ms: u64,
+    horizon: Option<Box<HorizonState>>,
+    records: Option<Box<RecordBuffer>>,
+    states: Option<Box<DeliveryStateMap>>,
+    active_consumer: Option<Box<ConsumerId>>,
+}
+
+impl Queue {
+    /// Whether [`Queue::close`] would lose nothing.
+    pub(crate) fn can_close(&self) -> bool {
+        let record_bytes_max = match self.replicated {
+            Some(_) => 0,
+            None => RECORD_BYTES_MAX,
+        };
+        !self.consumers.has_holders()
+            && self.claims.is_none()
+            && self.keyed.is_none()
+            && self.recount.is_none()
+            && self.delayed.is_empty()
+            && self.dead_lettering() == 0
+            && !self.has_parked()
+            && !self.is_busy()
+            && !self.is_behind
+            && self.min_len_while_behind.is_none()
+            && (self.ready.len() == 0 || !self.expiry.tracks_deadlines())
+            && self.records.bytes() <= record_bytes_max
+            && (self.replicated.as_ref()).is_none_or(ReplicatedState::is_settled)
+    }
+
+    /// Releases the spare memory of a queue that [can close](Queue::can_close).
+    pub(crate) fn shrink(&mut self) {
+        self.records.shrink();
+        self.dead_letters = None;
+        if self.ready.len() == 0 {
+            self.ready = ReadyMessages::default();
+        }
+    }
+
+    /// Converts a queue that has been [shrunk](Queue::shrink).
+    pub(crate) fn close(self) -> ClosedState {
+        debug_assert!(self.can_close());
+        let Self {
+            paused,
+            next,
+            records,
+            ready,
+            consumers,
+            states,
+            expiry,
+            replicated,
+            has_priorities,
+            has_delays,
+            flow,
+            // The leader supplies these again.
+            name: _,
+            settings: _,
+            mode: _,
+            cache_limit: _,
+            // Each tick sets these.
+            budget: _,
+            next_at_last_tick: _,
+            // These are empty in a queue that can close.
+            unacked: _,
+            unacked_bytes: _,
+            claims: _,
+            delayed: _,
+            delayed_bytes: _,
+            dead_letters: _,
+            keyed: _,
+            recount: _,
+            is_behind: _,
+            min_len_while_behind: _,
+        } = self;
+        let is_replicated = replicated.is_some();
+        let replicated = replicated.unwrap_or_default();
+        let keeps_horizon = replicated.horizon.must_be_kept(ready.len() > 0);
+        ClosedState {
+            flow,
+            paused,
+            next,
+            ready,
+            message_ttl_end: expiry.message_ttl_end,
+            has_priorities,
+            has_delays,
+            is_replicated,
+            inherited: replicated.inherited,
+            delivered_to: replicated.delivered_to,
+            since_ms: replicated.since_ms,
+            horizon: keeps_horizon.then(|| Box::new(replicated.horizon)),
+            records: (records.bytes() > 0).then(|| Box::new(records)),
+            states: (!states.is_empty()).then(|| Box::new(states)),
+            active_consumer: consumers.active.map(Box::new),
+        }
+    }
+}
+
+impl ClosedState {
+    pub(crate) fn ready(&self) -> u64 {
+        self.ready.len()
+    }
+
+    /// See [`Queue::delivered_to`].
+    pub(crate) fn delivered_to(&self) -> u64 {
+        self.delivered_to.max(self.inherited)
+    }
+
+    /// Returns the queue as it was before it was closed. The caller sets its mode and cache limit.
+    pub(crate) fn reopen(self, name: Arc<str>, settings: Arc<QueueSettings>) -> Queue {
+        let replicated = self.is_replicated.then(|| {
+            let mut replicated = ReplicatedState::default();
+            replicated.inherited = self.inherited;
+            replicated.delivered_to = self.delivered_to;
+            replicated.since_ms = self.since_ms;
+            replicated.horizon = unbox(self.horizon);
+            replicated
+        });
+        let mut queue = Queue {
+            name,
+            flow: self.flow,
+            paused: self.paused,
+            next: self.next,
+            next_at_last_tick: self.next,
+            ready: self.ready,
+            has_priorities: self.has_priorities,
+            has_delays: self.has_delays,
+            replicated,
+            records: unbox(self.records),
+            states: unbox(self.states),
+            ..Queue::new(settings)
+        };
+        queue.expiry.message_ttl_end = self.message_ttl_end;
+        queue.consumers.active = self.active_consumer.map(|id| *id);
+        queue
+    }
+}
+
+fn unbox<T: Default>(part: Option<Box<T>>) -> T {
+    part.map(|part| *part).unwrap_or_default()
+}
