@@ -563,6 +563,7 @@ impl Cluster {
             snapshot_bytes_per_second: options.snapshot_bytes_per_second(),
             evictable_bytes_max: options.evictable_bytes_max(),
             append_entries_max: options.append_entries_max(),
+            shared_body_bytes_min: options.shared_body_bytes_min(),
             scrub_interval: options
                 .scrub_interval()
                 .or(Settings::default().scrub_interval),

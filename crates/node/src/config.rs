@@ -150,6 +150,9 @@ pub struct Settings {
     /// The most entries in one append to a shard. Simulations lower it, so that a short log takes
     /// many appends to copy.
     pub append_entries_max: u64,
+    /// The smallest run of messages for several shards that is sent to each node only once.
+    /// Simulations lower it, so that most of their fanouts are shared.
+    pub shared_body_bytes_min: usize,
     /// The round-trip time between nodes that heartbeats, elections and leases allow for.
     pub round_trip_max: RoundTripMax,
     /// The UDP port of the first shard thread, which the others follow. With 0, the system chooses.
@@ -269,6 +272,7 @@ impl Default for Settings {
             scrub_interval: Some(Duration::from_secs(24 * 3600)),
             scrub_bytes_per_second: 4 << 20,
             append_entries_max: warren_consensus::ShardsConfig::APPEND_ENTRIES_MAX,
+            shared_body_bytes_min: 1024,
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,
             ring: RingConfig::default(),

@@ -177,6 +177,7 @@ pub(crate) fn node_config(
                 .filter(|seconds| *seconds > 0)
                 .map(|seconds| Duration::from_secs(seconds.into())),
             append_entries_max: Settings::default().append_entries_max,
+            shared_body_bytes_min: Settings::default().shared_body_bytes_min,
             logs: disk.map_or_else(ShardLogLimits::default, |bytes| {
                 ShardLogLimits::for_disk(bytes, file.cluster.shards)
             }),

@@ -144,6 +144,15 @@ impl Options {
         (self.exploration.as_ref()).map_or(default, |run| run.append_entries_max)
     }
 
+    /// Returns the smallest run of messages that shards share. Three in four runs of the main family
+    /// share every message.
+    pub(crate) fn shared_body_bytes_min(&self) -> usize {
+        match self.exploration.is_some() && !self.seed.is_multiple_of(4) {
+            true => 1,
+            false => Settings::default().shared_body_bytes_min,
+        }
+    }
+
     /// Returns the scenario of a client's shovel.
     pub(crate) fn shovel_scenario(&self, client: usize) -> ShovelScenario {
         match self.seed {

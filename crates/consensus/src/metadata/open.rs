@@ -86,6 +86,7 @@ impl Metadata {
             health: Arc::clone(&config.health),
             stall: log.replication_stall(),
             on_no_space: None,
+            bodies: Arc::default(),
         };
         let spawner = Spawner::new(config.seed ^ config.node.0);
         let raft = build_raft(&config, &spawner, &network, &log, &machine, &generations).await?;

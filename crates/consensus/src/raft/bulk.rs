@@ -24,6 +24,15 @@ pub(crate) fn pack_entries(entries: &[Entry]) -> Result<Bytes, Malformed> {
     Ok(bulk.into())
 }
 
+/// Iterates over the offsets at which the entries end, in bulk from [`pack_entries`].
+pub(crate) fn packed_entry_ends(bulk: &[u8]) -> impl Iterator<Item = usize> {
+    let mut end = 0;
+    std::iter::from_fn(move || {
+        end += 12 + bulk.get(end + 8..)?.try_get_u32_le().ok()? as usize;
+        Some(end)
+    })
+}
+
 /// Decodes the entries in `bulk`. Their payloads share its memory.
 pub(crate) fn unpack_entries(mut bulk: Bytes) -> Result<Vec<Entry>, Malformed> {
     let mut entries = Vec::new();

@@ -211,6 +211,7 @@ mod tests {
             health: Arc::default(),
             stall: Arc::default(),
             on_no_space: None,
+            bodies: Arc::default(),
         };
         let mut connection = network.new_client(NodeId(2), &Member::default()).await;
         let leader = LeaderId {

@@ -94,6 +94,9 @@ pub(crate) enum BulkFormat {
     Packed,
     /// One large entry, encoded by [`single_entry`](crate::raft::bulk::single_entry).
     Single,
+    /// Packed entries with shared bodies, in the format of
+    /// [`pieces`](crate::raft::shared_bodies::pieces). Requires feature level 9.
+    Pieces,
 }
 
 impl GroupId {
@@ -115,7 +118,12 @@ impl GroupId {
             GroupId::Metadata => request.encode(),
             GroupId::Shard(shard) => {
                 let [low, high] = shard.0.to_le_bytes();
-                request.encode_after(vec![low, high, u8::from(format == BulkFormat::Single)])
+                let format = match format {
+                    BulkFormat::Packed => 0,
+                    BulkFormat::Single => 1,
+                    BulkFormat::Pieces => 2,
+                };
+                request.encode_after(vec![low, high, format])
             }
         }
     }
@@ -130,6 +138,7 @@ impl GroupId {
         let format = match format {
             0 => BulkFormat::Packed,
             1 => BulkFormat::Single,
+            2 => BulkFormat::Pieces,
             other => {
                 return Err(Malformed::new(
                     "request",
@@ -419,7 +428,7 @@ mod tests {
     fn shard_request_head_carries_shard_and_format() {
         let request = Request::ReadIndex;
         let group = GroupId::Shard(ShardId(0x1234));
-        for format in [BulkFormat::Packed, BulkFormat::Single] {
+        for format in [BulkFormat::Packed, BulkFormat::Single, BulkFormat::Pieces] {
             let head = group.encode_head(&request, format).unwrap();
             assert_eq!(head[..2], [0x34, 0x12]);
             assert_eq!(

@@ -15,6 +15,7 @@ pub(crate) mod network;
 pub(crate) mod position;
 mod runtime;
 pub(crate) mod serve;
+pub(crate) mod shared_bodies;
 pub(crate) mod snapshot_data;
 pub(crate) mod snapshot_sender;
 mod types;

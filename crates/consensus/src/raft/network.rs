@@ -42,6 +42,7 @@ use crate::raft::follower_acks::FollowerAcks;
 use crate::raft::log::ReplicationStall;
 use crate::raft::messages::{BulkFormat, Candidacy, GroupId, Reply, Request};
 use crate::raft::position::LowerBounds;
+use crate::raft::shared_bodies::{BodyCache, MISSING_BODY, pieces};
 use crate::raft::snapshot_data::SnapshotData;
 use crate::raft::vote_policy::{VoteKind, VotePolicy};
 use crate::raft::wire::WireSlot;
@@ -121,6 +122,8 @@ pub(crate) struct GroupNetwork {
     pub(crate) stall: Arc<ReplicationStall>,
     /// Receives the index of the first entry of an append that was refused with [`NO_SPACE`].
     pub(crate) on_no_space: Option<Arc<dyn Fn(u64) + Send + Sync>>,
+    /// The bodies that a shard's appends may refer to.
+    pub(crate) bodies: Arc<BodyCache>,
 }
 
 const NO_BULK: (BulkFormat, Bytes) = (BulkFormat::Packed, Bytes::new());
@@ -164,6 +167,8 @@ pub(super) enum RaftRpcError {
     UnexpectedReply,
     #[error("the next entry is damaged on this node")]
     DamagedEntry,
+    #[error("the peer lacks a shared body")]
+    MissingBody,
 }
 
 impl From<RaftRpcError> for RPCError<TypeConfig> {
@@ -177,7 +182,8 @@ impl From<RaftRpcError> for RPCError<TypeConfig> {
             | RaftRpcError::Malformed(_) => RPCError::Unreachable(Unreachable::new(&failure)),
             RaftRpcError::Request(
                 RequestError::LinkLost | RequestError::TimedOut | RequestError::Refused,
-            ) => RPCError::Network(NetworkError::new(&failure)),
+            )
+            | RaftRpcError::MissingBody => RPCError::Network(NetworkError::new(&failure)),
         }
     }
 }
@@ -260,6 +266,18 @@ impl GroupConnection {
         }
     }
 
+    fn encode_entries(&self, entries: &[Entry]) -> Result<(BulkFormat, Bytes), Malformed> {
+        if let GroupId::Shard(shard) = self.network.config.group {
+            if let Some(bulk) = pieces::encode(&self.network.bodies, self.to, shard, entries) {
+                return Ok((BulkFormat::Pieces, bulk));
+            }
+            if let Some(bulk) = single_entry(entries) {
+                return Ok((BulkFormat::Single, bulk));
+            }
+        }
+        pack_entries(entries).map(|bulk| (BulkFormat::Packed, bulk))
+    }
+
     /// Returns a future that sends an append when polled and resolves to the response. `first`
     /// means that no earlier append is in flight, so this one cannot overtake any.
     fn append(
@@ -285,12 +303,9 @@ impl GroupConnection {
             previous: rpc.prev_log_id.map(Into::into),
             committed: rpc.leader_commit.map(Into::into),
         };
-        let bulk = match (config.group, single_entry(&rpc.entries)) {
-            (GroupId::Shard(_), Some(bulk)) => Ok((BulkFormat::Single, bulk)),
-            (GroupId::Shard(_), None) | (GroupId::Metadata, Some(_) | None) => {
-                pack_entries(&rpc.entries).map(|bulk| (BulkFormat::Packed, bulk))
-            }
-        };
+        let bulk = self.encode_entries(&rpc.entries);
+        let bodies =
+            matches!(bulk, Ok((BulkFormat::Pieces, _))).then(|| self.network.bodies.clone());
         let (to, term, sent_at) = (self.to, rpc.vote.leader_id.term, Instant::now());
         let acks = self.network.acks.clone();
         let is_redundant = first
@@ -312,6 +327,12 @@ impl GroupConnection {
             {
                 lacks_space.store(true, Ordering::Relaxed);
                 on_no_space(previous.map_or(0, |id| id.index + 1));
+            }
+            if matches!(&reply, Err(RaftRpcError::Failed(reason)) if reason == MISSING_BODY)
+                && let Some(bodies) = bodies
+            {
+                bodies.suspend(to);
+                return Err(RaftRpcError::MissingBody.into());
             }
             let reply = reply?;
             if let Some(acks) = acks.filter(|_| reply.accepts_leader()) {

@@ -9,6 +9,7 @@ use warren_transport::{RoundTripMax, ShardThreads};
 
 use crate::health::NodeHealth;
 use crate::raft::blocking::BlockingPool;
+use crate::raft::shared_bodies::BodyCache;
 
 /// Settings shared by all shard groups on a node.
 #[derive(Clone, Debug)]
@@ -35,6 +36,8 @@ pub struct ShardsConfig {
     pub blocking: BlockingPool,
     /// The partial failures that the node has detected.
     pub health: Arc<NodeHealth>,
+    /// The message bodies that several shards replicate.
+    pub bodies: Arc<BodyCache>,
     /// Seed of all randomness. In production it is chosen at random at each start.
     pub seed: u64,
 }
@@ -57,6 +60,7 @@ impl ShardsConfig {
             threads: None,
             blocking: BlockingPool::Threads,
             health: Arc::default(),
+            bodies: Arc::default(),
             seed,
         }
     }

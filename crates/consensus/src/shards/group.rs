@@ -29,6 +29,7 @@ use super::config::{ShardOpenError, ShardsConfig};
 use super::leader_monitor::LeaderMonitor;
 use super::leadership::LogHistory;
 use super::machine::ShardMachine;
+use super::pending_appends::PendingAppends;
 use super::replica::Replica;
 use super::replica_feed::{ReplicaFeed, ShardPosition};
 use super::snapshots::SnapshotReceiver;
@@ -72,6 +73,7 @@ pub(crate) struct ShardGroup {
     pub(super) heartbeat_acker: Arc<HeartbeatAcker>,
     pub(super) acks: Arc<FollowerAcks>,
     pub(super) append_space: AppendSpace,
+    pub(super) pending_appends: Arc<PendingAppends>,
     /// Keeps proposals in order on their way to openraft.
     pub(super) proposals: Arc<CallQueue>,
     /// The snapshot transfers to this node. Locked while one of their requests is being processed.
@@ -195,6 +197,7 @@ impl ShardGroup {
             health: Arc::clone(&config.health),
             stall: log.replication_stall(),
             on_no_space: Some(Arc::new(move |index| notified.follower_lacks_space(index))),
+            bodies: Arc::clone(&config.bodies),
         };
         let seed = config.seed ^ config.node.0 ^ (u64::from(shard.0) + 1).rotate_left(40);
         let spawner = Spawner::new(seed);
@@ -240,6 +243,7 @@ impl ShardGroup {
             heartbeat_acker,
             acks,
             append_space: AppendSpace::new(shard, storage.budget().clone()),
+            pending_appends: Arc::default(),
             proposals: Arc::default(),
             incoming: Arc::default(),
             log_history: Mutex::default(),

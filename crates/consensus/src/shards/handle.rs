@@ -27,6 +27,7 @@ use super::status::ShardStatus;
 use crate::raft::blocking::BlockingPool;
 use crate::raft::flow_control::Throttle;
 use crate::raft::in_order;
+use crate::raft::shared_bodies::BodyCache;
 use crate::raft::wire::{ReplySender, Wire, WireSlot};
 use crate::recovery::DataGenerations;
 use crate::repair;
@@ -438,6 +439,11 @@ impl Shards {
             let find = |shard| groups.upgrade()?.read().get(&shard).cloned();
             serve::handle_request(find, from, class, frame, reply_to);
         });
+    }
+
+    /// Returns the cache of the message bodies that several shards replicate.
+    pub fn bodies(&self) -> &Arc<BodyCache> {
+        &self.inner.config.bodies
     }
 
     /// Handles a new link to `node`: replication that is backing off retries immediately.

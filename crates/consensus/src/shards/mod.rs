@@ -35,6 +35,7 @@ mod leadership;
 mod lease;
 mod machine;
 mod membership;
+mod pending_appends;
 mod proposals;
 mod replica;
 mod replica_feed;

@@ -41,6 +41,11 @@ pub(crate) fn handle_request(
         }
     };
     match find(shard) {
+        Some(group)
+            if class == TrafficClass::Shard && matches!(request, Request::Append { .. }) =>
+        {
+            group.serve_append_in_order(from, request, (format, frame.bulk), reply_to);
+        }
         Some(group) => group.serve(from, request, format, frame.bulk, reply_to),
         None => reply_to.send(&Reply::Failed(format!(
             "shard {} is not running on this node",
@@ -50,7 +55,7 @@ pub(crate) fn handle_request(
 }
 
 impl ShardGroup {
-    fn serve(
+    pub(super) fn serve(
         self: &Arc<Self>,
         from: NodeId,
         request: Request,
@@ -220,5 +225,6 @@ fn decode_entries(
             let index = previous.map_or(0, |previous| previous.index + 1);
             Ok(vec![unpack_single_entry(index, &bulk)?])
         }
+        BulkFormat::Pieces => Err(Malformed::new("append", "shared bodies in a heartbeat")),
     }
 }

@@ -10,6 +10,7 @@
 //!
 //! Cost: checking for an alarm is one atomic load.
 
+pub(crate) mod body_cache;
 pub(crate) mod charge;
 pub(crate) mod disk;
 pub(crate) mod evictable;

@@ -1,7 +1,8 @@
 //! Carries messages between sessions and queue workers, either directly or over a peer link.
 
 use super::Cluster;
-use super::directory::assignment::WorkerAddress;
+use super::batch_group::{BatchGroup, GroupMember};
+use super::directory::assignment::{WorkerAddress, slot_of_shard};
 use super::directory::leaders::ReattachGuard;
 use super::inbox::InboxMessage;
 use super::wire::{ToQueueLeader, ToSession, encode_to_session, encode_to_worker};
@@ -10,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::mpsc;
-use warren_model::{SessionId, ShardId};
+use warren_model::{NodeId, SessionId, ShardId};
 use warren_transport::TrafficClass;
 
 /// Close reason for connections that belong to an ended incarnation.
@@ -97,6 +98,32 @@ impl Messenger {
             .ok_or(Unreachable)?
             .send(address.node, TrafficClass::Publish, frame)
             .map_err(|_| Unreachable)
+    }
+
+    /// Sends members of a group to the peer that leads their shards. They keep their order with the
+    /// messages of [`Self::send_to_worker`].
+    pub(crate) fn send_group(
+        &self,
+        to: NodeId,
+        group: &BatchGroup,
+        members: &[&GroupMember],
+    ) -> Result<(), Unreachable> {
+        let frame = group.encode(members).map_err(|error| {
+            tracing::error!(%error, "failed to encode batches for shard leaders");
+            Unreachable
+        })?;
+        let transport = self.cluster.transport().ok_or(Unreachable)?;
+        (transport.send(to, TrafficClass::Publish, frame)).map_err(|_| Unreachable)
+    }
+
+    /// Caches the bodies of a group from a peer, and passes its batches to their workers.
+    pub(crate) fn receive_group(&self, group: BatchGroup) {
+        group.add_to_cache(&self.cluster.bodies);
+        for GroupMember { batch, .. } in group.members {
+            let (slot, message) = (slot_of_shard(batch.shard), ToQueueLeader::Shard(batch));
+            // A worker is gone only while the node stops.
+            let _ = self.workers.send_from_session(&self.cluster, slot, message);
+        }
     }
 
     /// Sends a worker's events to a local or remote session. Events for an ended session are

@@ -2,9 +2,10 @@
 //!
 //! [`Cluster`] knows the routing table, the peer links and the leader of each queue
 //! ([`directory`]), and sends node-level messages and requests ([`rpc`]). [`messaging`] carries the
-//! traffic between sessions and queue workers. The messages are defined in [`wire`] and [`inbox`].
-//! [`clock`] keeps the time on which the nodes agree.
+//! traffic between sessions and queue workers. The messages are defined in [`wire`], [`batch_group`]
+//! and [`inbox`]. [`clock`] keeps the time on which the nodes agree.
 
+pub(crate) mod batch_group;
 pub(crate) mod broadcast;
 pub(crate) mod clock;
 pub(crate) mod directory;
@@ -23,8 +24,8 @@ use directory::leaders::ShardLeaders;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
-use warren_consensus::Metadata;
+use std::sync::{Arc, OnceLock};
+use warren_consensus::{BodyCache, Metadata};
 use warren_model::{FeatureLevel, Incarnation, NodeId};
 use warren_session::ServerIdentity;
 use warren_transport::{TrafficClass, Transport};
@@ -61,12 +62,18 @@ pub(crate) struct Cluster {
     pub(crate) assignment: OnceLock<AssignmentCache>,
     /// Why the links are too slow for this node's timers, if they are.
     pub(crate) network_failure: RwLock<Option<String>>,
+    /// The recent messages that several shards receive.
+    pub(crate) bodies: Arc<BodyCache>,
     leaders: ShardLeaders,
     loopback: Box<dyn Loopback>,
 }
 
 impl Cluster {
-    pub(crate) fn new(local: LocalNode, loopback: Box<dyn Loopback>) -> Self {
+    pub(crate) fn new(
+        local: LocalNode,
+        bodies: Arc<BodyCache>,
+        loopback: Box<dyn Loopback>,
+    ) -> Self {
         let config = &local.config;
         Self {
             clock: ClusterClock::new(config.settings.wall_clock_ms, config.max_feature_level),
@@ -77,6 +84,7 @@ impl Cluster {
             linked_peers: RwLock::default(),
             assignment: OnceLock::new(),
             network_failure: RwLock::default(),
+            bodies,
             leaders: ShardLeaders::default(),
             loopback,
         }

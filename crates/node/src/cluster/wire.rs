@@ -99,7 +99,7 @@ pub(crate) struct SessionEnvelope {
 /// A frame from a peer failed to decode, or a message failed to encode.
 #[derive(Debug, thiserror::Error)]
 #[error("malformed message between nodes: {0}")]
-pub(crate) struct MalformedFrame(String);
+pub(crate) struct MalformedFrame(pub(super) String);
 
 impl From<rancor::Error> for MalformedFrame {
     fn from(error: rancor::Error) -> Self {
@@ -122,7 +122,7 @@ fn encode_head(worker: u8, level: FeatureLevel, archive: &[u8]) -> Vec<u8> {
     }
 }
 
-fn check_version(version: u8) -> Result<(), MalformedFrame> {
+pub(super) fn check_version(version: u8) -> Result<(), MalformedFrame> {
     let newest = FeatureLevel::NEWEST;
     if FeatureLevel(version) > newest {
         return Err(MalformedFrame(format!(
@@ -203,6 +203,11 @@ pub(crate) fn decode_from_peer(frame: Frame) -> Result<PeerMessage, MalformedFra
         }
     };
     *block = bulk;
+    check_items(items, block)?;
+    Ok(PeerMessage::Worker(worker, message))
+}
+
+pub(super) fn check_items(items: &[PublishItem], block: &[u8]) -> Result<(), MalformedFrame> {
     if let Some(bad) = items
         .iter()
         .find(|i| i.offset as usize + i.len as usize > block.len())
@@ -212,7 +217,7 @@ pub(crate) fn decode_from_peer(frame: Frame) -> Result<PeerMessage, MalformedFra
             block.len()
         )));
     }
-    Ok(PeerMessage::Worker(worker, message))
+    Ok(())
 }
 
 /// Encodes one iteration's events for a session. The records that the events refer to are

@@ -8,11 +8,13 @@ use super::{Node, NodeError};
 use crate::admin::Admin;
 use crate::admin::history::History;
 use crate::alarms::Alarms;
+use crate::alarms::body_cache::maintain_body_cache;
 use crate::alarms::disk::watch_disk;
 use crate::auth::AccessControl;
 use crate::auth::limits::broadcast_usage;
 use crate::auth::proposals::Proposer;
 use crate::auth::roster::Roster;
+use crate::cluster::batch_group::locate_batches;
 use crate::cluster::clock::comparison::compare_clocks;
 use crate::cluster::directory::assignment::AssignmentCache;
 use crate::cluster::messaging::Messenger;
@@ -48,7 +50,7 @@ use rand::{RngCore, SeedableRng};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_consensus::{BlockingPool, DataGenerations, Metadata, Shards, ShardsConfig};
+use warren_consensus::{BlockingPool, BodyCache, DataGenerations, Metadata, Shards, ShardsConfig};
 use warren_model::command::PasswordHashing;
 use warren_storage::{Space, Storage};
 use warren_transport::{Hello, Network, Transport};
@@ -122,6 +124,7 @@ impl Node {
             blocking,
             health: health.shared.clone(),
             threads: Some(threads.clone()),
+            bodies: Arc::new(BodyCache::new(locate_batches)),
             ..ShardsConfig::new(id, shards_seed).with_round_trip_max(round_trip_max)
         };
         let shards = Shards::new(shards_config, generations.clone());
@@ -226,6 +229,8 @@ impl Node {
         runtime.spawn(compare_clocks(Arc::downgrade(&node.cluster), untracked_log));
         runtime.spawn(publish_events(node.publish.clone()));
         runtime.spawn(watch_disk(node.alarms.clone()));
+        let bodies = node.cluster.bodies.clone();
+        runtime.spawn(maintain_body_cache(node.alarms.clone(), bodies));
         runtime.spawn(crate::admin::replay::run(node.publish.clone()));
         runtime.spawn(broadcast_usage(node.access.clone()));
         node.start_recovery_tasks(&runtime);
@@ -264,7 +269,8 @@ impl Node {
     ) -> Self {
         let (shards, registry) = (Arc::new(shards), Arc::new(Registry::default()));
         let counters = Arc::new(Counters::new(Instant::now()));
-        let cluster = Arc::new(Cluster::new(local, Box::new(NodeCallbacks(node.clone()))));
+        let callbacks = Box::new(NodeCallbacks(node.clone()));
+        let cluster = Arc::new(Cluster::new(local, shards.bodies().clone(), callbacks));
         let health = Arc::new(Health::new(cluster.clone(), health));
         let messenger = Arc::new(Messenger::new(cluster.clone(), Box::new(workers.clone())));
         let proposer = Proposer {

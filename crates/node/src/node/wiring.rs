@@ -6,6 +6,7 @@ use crate::admin::{counts, observe};
 use crate::alarms::LowResources;
 use crate::auth::audit;
 use crate::cluster::Loopback;
+use crate::cluster::batch_group::BatchGroup;
 use crate::cluster::directory::leaders::{self, AnnouncedLeader};
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::LocalWorkers;
@@ -282,6 +283,9 @@ impl Handler for NodeCallbacks {
             }
             TrafficClass::Publish if replies::is_reply_frame(&frame) => {
                 replies::receive(&node.publish, &frame)
+            }
+            TrafficClass::Publish if BatchGroup::is_group_frame(&frame) => {
+                BatchGroup::decode(&frame).map(|group| node.messenger.receive_group(group))
             }
             TrafficClass::Publish => decode_from_peer(frame).map(|message| match message {
                 PeerMessage::Worker(slot, message) => {

@@ -207,10 +207,20 @@ impl Publisher {
     }
 
     fn flush_to_shard(&mut self, index: usize, shard: ShardId) {
+        if !self.flush_if_shared(index)
+            && let Some(number) = self.seal_for_shard(index, shard)
+        {
+            self.send_batch(shard, number);
+        }
+    }
+
+    /// Numbers a shard's next batch and keeps it as in flight. Returns `None` if it is empty.
+    pub(super) fn seal_for_shard(&mut self, index: usize, shard: ShardId) -> Option<u64> {
         let out = &mut self.outgoing[index];
         if out.items.is_empty() && out.settled.is_empty() {
             // A message that was staged or refused after routing is not being written.
-            return out.history_writes.clear();
+            out.history_writes.clear();
+            return None;
         }
         let _history_writes = std::mem::take(&mut out.history_writes);
         let (block, items, tagged) = out.take_publishes(self.is_memory_scarce);
@@ -237,12 +247,26 @@ impl Publisher {
         };
         let number = to.last;
         to.in_flight.insert(number, in_flight);
-        self.send_batch(shard, number);
+        Some(number)
+    }
+
+    /// Returns an in-flight batch, unless its shard was abandoned.
+    pub(super) fn batch_to_send(&self, shard: ShardId, number: u64) -> Option<&ShardBatch> {
+        let to = self.to_shards.get(&shard).filter(|to| !to.is_abandoned)?;
+        Some(&to.in_flight.get(&number)?.batch)
+    }
+
+    /// Records that a leader may have received a batch.
+    pub(super) fn mark_sent(&mut self, shard: ShardId, number: u64) {
+        let to = self.to_shards.get_mut(&shard);
+        if let Some(in_flight) = to.and_then(|to| to.in_flight.get_mut(&number)) {
+            in_flight.sent |= !mutant!(RefusedButSent);
+        }
     }
 
     /// Sends a batch to the shard's leader. If there is none, the batch waits for the next
     /// announcement.
-    fn send_batch(&mut self, shard: ShardId, number: u64) {
+    pub(super) fn send_batch(&mut self, shard: ShardId, number: u64) {
         let Some(address) = self.handles.cluster.worker_for_shard(shard) else {
             return;
         };

@@ -2,11 +2,12 @@
 //! reports each outcome.
 //!
 //! [`Publisher::publish`] routes a message ([`routing`]) and writes its record once into the batch
-//! for each destination. [`Publisher::flush`] numbers and sends the batches ([`batches`]). The
-//! caller forwards batch outcomes, leader announcements and lost nodes from its inbox, and collects
-//! [`Publisher::outcomes`]. A connection does this itself; [`standalone`] does it for tasks without
-//! a connection, such as the internal publisher ([`internal`]) or a [`single`] publish. Settlements
-//! travel in the same batches, so that a leader sees a session's traffic in order.
+//! for each destination. [`Publisher::flush`] numbers and sends the batches ([`batches`]), together
+//! if they share records ([`fanout`]). The caller forwards batch outcomes, leader announcements and
+//! lost nodes from its inbox, and collects [`Publisher::outcomes`]. A connection does this itself;
+//! [`standalone`] does it for tasks without a connection, such as the internal publisher
+//! ([`internal`]) or a [`single`] publish. Settlements travel in the same batches, so that a leader
+//! sees a session's traffic in order.
 //!
 //! Invariant: a tagged publish gets exactly one outcome per destination queue, whether the leader
 //! accepts it, refuses it or is lost.
@@ -15,6 +16,7 @@ mod append;
 mod batches;
 mod cc_keys;
 pub(crate) mod events;
+mod fanout;
 mod firehose;
 pub(crate) mod history;
 mod interceptors;
@@ -117,6 +119,7 @@ pub(crate) struct Publisher {
     /// The next batch for each target that was ever used. Entries are never removed, because hops
     /// refer to them by index.
     outgoing: Vec<OutgoingBatch>,
+    shared_runs: fanout::SharedRuns,
     in_flight: BTreeMap<u64, WorkerInFlight>,
     to_shards: BTreeMap<ShardId, ShardBatches>,
     in_flight_bytes: usize,
@@ -147,6 +150,7 @@ impl Publisher {
             unroutable: UnroutableBatch::default(),
 
             outgoing: Vec::new(),
+            shared_runs: fanout::SharedRuns::default(),
             in_flight: BTreeMap::new(),
             to_shards: BTreeMap::new(),
             in_flight_bytes: 0,
@@ -256,7 +260,7 @@ impl Publisher {
     }
 
     /// Like [`Self::enqueue`], for the record that `write` appends. `write` is called once per
-    /// batch.
+    /// batch, and must append the same bytes each time.
     #[inline]
     fn enqueue_with(
         &mut self,
@@ -288,6 +292,9 @@ impl Publisher {
             let queue = hop.queue;
             out.items.push(PublishItem { queue, offset, len });
             self.unfinished_items += 1;
+        }
+        if written.len() > 1 {
+            self.note_fanout(&written);
         }
         for hop in hops {
             if let Some(index) = hop.outgoing

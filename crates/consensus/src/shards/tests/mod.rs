@@ -12,4 +12,5 @@ mod faults;
 mod idle;
 mod list_replica;
 mod restarts;
+mod shared_bodies;
 mod stalls;
