@@ -169,6 +169,15 @@ def fanout_of_single_messages_and_restart(driver: Driver) -> None:
     driver.cluster.settle()
 
 
+@workload(nodes=3)
+def fanout_of_shared_bodies(driver: Driver) -> None:
+    driver.declare(*names(4), arguments={"x-max-length": 10}, bound_to="amq.fanout")
+    channel = driver.channel()
+    # Equal bodies would be cached once.
+    bodies = (number.to_bytes(4, "big") + bytes(512 * KIB) for number in range(LOAD // (512 * KIB)))
+    driver.send(channel, ([channel.publish_bytes("amq.fanout", "", body)] for body in bodies))
+
+
 @workload("Consumers", "Consumer acknowledgements", "x-priority", "x-single-active-consumer", may_block=True)
 def stalled_consumers(driver: Driver) -> None:
     driver.declare("q")

@@ -21,7 +21,7 @@ use crate::raft::shared_bodies::pieces::ReceivedPieces;
 use crate::raft::shared_bodies::{BodyCache, MISSING_BODY};
 use crate::raft::wire::ReplySender;
 
-/// No append joins the queue once it has this size. Both limits exceed what a leader has in flight.
+/// No append joins the queue once it has this size. A leader has less than either in flight.
 const QUEUED_BYTES_MAX: usize = 8 << 20;
 const QUEUED_APPENDS_MAX: usize = 256;
 

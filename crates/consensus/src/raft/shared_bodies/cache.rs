@@ -152,7 +152,7 @@ impl BodyCache {
         self.limit.load(Ordering::Relaxed) / GENERATIONS
     }
 
-    /// Sets the size limit, up to [`Self::LIMIT_MAX`], and evicts what exceeds it.
+    /// Sets the size limit, up to [`Self::LIMIT_MAX`], and evicts the excess.
     pub fn set_limit(&self, bytes: usize) {
         (self.limit).store(bytes.min(Self::LIMIT_MAX), Ordering::Relaxed);
         self.update(|_| ());

@@ -80,7 +80,7 @@ fn body_of_two_shards_is_sent_to_a_follower_once() {
 }
 
 #[test]
-fn follower_rebuilds_exact_entries_or_nothing_whatever_the_hints() {
+fn wrong_hints_never_change_rebuilt_entries() {
     let mut rng = StdRng::seed_from_u64(1);
     let (leader, follower) = (new_cache(), new_cache());
     let (mut rebuilt, mut refused) = (0, 0);
