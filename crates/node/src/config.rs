@@ -157,6 +157,9 @@ pub struct Settings {
     pub round_trip_max: RoundTripMax,
     /// The UDP port of the first shard thread, which the others follow. With 0, the system chooses.
     pub first_thread_port: u16,
+    /// The bytes of forwarded messages that take one thread link in a row. Simulations lower it, so
+    /// that their light traffic is striped too.
+    pub stripe_bytes: usize,
     /// This node's input to shard placement.
     pub ring: RingConfig,
     /// How long a node must be down until its replicas are restored on spare nodes. `None` disables
@@ -275,6 +278,7 @@ impl Default for Settings {
             shared_body_bytes_min: 1024,
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,
+            stripe_bytes: warren_transport::TransportLimits::default().stripe_bytes,
             ring: RingConfig::default(),
             restore_replicas_after: Some(Duration::from_secs(600)),
             logs: ShardLogLimits::default(),

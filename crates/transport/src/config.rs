@@ -102,6 +102,9 @@ pub struct TransportLimits {
     /// stream's throughput. The window also bounds the delay of an urgent packet, which may wait
     /// behind in-flight data in the receiver's socket buffer.
     pub stream_window_bytes: u32,
+    /// The bytes of consecutive messages that take the same thread link. Traffic that does not fill
+    /// such a stripe in 100 ms stays on the main link.
+    pub stripe_bytes: usize,
     /// The maximum number of concurrent incoming handshakes. At the limit, a new connection evicts
     /// the oldest handshake of the host that has the most.
     pub handshakes_max: usize,
@@ -117,6 +120,7 @@ impl Default for TransportLimits {
             frame_bytes_max: 768 << 20,
             queued_bytes_max: 512 << 20,
             stream_window_bytes: 2 << 20,
+            stripe_bytes: 256 << 10,
             handshakes_max: 64,
             redial_min: Duration::from_millis(50),
             redial_max: Duration::from_secs(1),

@@ -20,8 +20,8 @@
 //! - Handler calls for one peer are ordered: `link_up`, then messages and requests, then
 //!   `link_down`. A new link's `link_up` follows the old link's `link_down`, so a peer never has
 //!   two links at once.
-//! - Frames on one stream arrive in the order they were sent, or the link goes down. Frames are
-//!   never resent on another link. Queued frames are lost when a link fails, and `link_down`
+//! - Messages of one class arrive once and in the order they were sent, or the link goes down. They
+//!   are never resent on a later link. Queued frames are lost when a link fails, and `link_down`
 //!   notifies the sender.
 //! - Every request completes: with a reply, a refusal, the loss of its link or a timeout.
 //! - Bulk streams cannot block urgent ones. Streams have strict priorities, and the connection's
@@ -41,7 +41,7 @@
 //! The main links run on the tokio runtime on which [`Transport::start`] was called, regardless of
 //! where other methods are called. Use a dedicated runtime to keep them alive while other runtimes
 //! are busy. [`Transport::request_for_shard`] moves replication to additional connections between
-//! the [`ShardThreads`] of two nodes.
+//! the [`ShardThreads`] of two nodes, and [`Transport::send_striped`] spreads heavy traffic over them.
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod config;

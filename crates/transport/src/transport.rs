@@ -10,7 +10,7 @@ use crate::handshake::{self, Established};
 use crate::link::close::{CloseCode, Disconnect};
 use crate::link::loopback::Loopback;
 use crate::link::thread_links::{self, ThreadEndpoint};
-use crate::link::{Link, Streams};
+use crate::link::{Link, Streams, striping};
 use crate::network::quic::{self, EndpointRole};
 use crate::peers::{self, Peers};
 use crate::stalls::{self, LastTick, StallNotices};
@@ -69,7 +69,7 @@ pub(crate) struct TransportState {
     /// Whether a peer's certificate must carry the peer's name.
     pub names_checked: bool,
     pub handshake_timeout: Duration,
-    idle_timeout: Duration,
+    pub idle_timeout: Duration,
     pub options: LinkOptions,
     pub credentials: Credentials,
     /// The endpoints of the shard threads, by thread index.
@@ -218,8 +218,23 @@ impl Transport {
         }
     }
 
-    /// Sends a request, in order with the messages of its class, and waits for the reply. Dropping
-    /// the future cancels the request.
+    /// Like [`Transport::send`] and in the same order, but heavy traffic of the classes `Publish` and
+    /// `Delivery` is spread over the thread links. The peer may handle the message on any of its
+    /// threads.
+    pub fn send_striped(
+        &self,
+        to: NodeId,
+        class: TrafficClass,
+        frame: Frame,
+    ) -> Result<(), SendFrameError> {
+        match self.inner.link(to) {
+            Some(link) => link.send_striped(class, frame),
+            None => self.send(to, class, frame),
+        }
+    }
+
+    /// Sends a request and waits for the reply. It arrives in order with the messages of its class,
+    /// unless those are striped. Dropping the future cancels the request.
     pub async fn request(
         &self,
         to: NodeId,
@@ -310,7 +325,7 @@ impl Transport {
     }
 
     /// Returns the number of bytes queued for a node and class. It grows when the node reads more
-    /// slowly than this node sends.
+    /// slowly than this node sends. It omits striped messages, which take at most 32 MiB.
     pub fn queued_bytes(&self, to: NodeId, class: TrafficClass) -> usize {
         if to == self.inner.node_id {
             return self.inner.loopback.queued_bytes(class);
@@ -443,6 +458,7 @@ impl TransportState {
         let id = LinkId(self.last_link.fetch_add(1, Ordering::Relaxed) + 1);
         let mut link = Link::new(id, hello, connection, dialled, self.limits);
         link.thread_ports = thread_ports;
+        striping::prepare(self, &mut link);
         let link = Arc::new(link);
         self.links.write().insert(link.hello.node, link.clone());
         self.changes.send_modify(|n| *n += 1);
@@ -466,8 +482,13 @@ impl TransportState {
 
     /// Runs a link until it closes, then notifies the handler and removes it from the link map.
     async fn serve(self: Arc<Self>, link: Arc<Link>, streams: Streams) {
-        let reason = link.run(streams, self.handler.clone()).await;
+        let reason = tokio::select! {
+            biased;
+            reason = link.run(streams, self.handler.clone()) => reason,
+            never = striping::run(&self, &link) => match never {},
+        };
         link.thread_links.close();
+        link.stripe_receivers.close().await;
         tracing::info!(
             "link with node {:?} is down: {}, {reason}",
             link.hello.name,

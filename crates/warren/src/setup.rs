@@ -149,6 +149,7 @@ pub(crate) fn node_config(
             round_trip_max: RoundTripMax::from_millis(file.cluster.round_trip_max_ms)
                 .unwrap_or_default(),
             first_thread_port: file.cluster.first_thread_port,
+            stripe_bytes: Settings::default().stripe_bytes,
             memory_bytes: memory::available(),
             memory_limit_bytes: limits.memory_watermark.of(memory::available()),
             evictable_bytes_max: Settings::default().evictable_bytes_max,

@@ -96,7 +96,7 @@ impl Messenger {
         self.cluster
             .transport()
             .ok_or(Unreachable)?
-            .send(address.node, TrafficClass::Publish, frame)
+            .send_striped(address.node, TrafficClass::Publish, frame)
             .map_err(|_| Unreachable)
     }
 
@@ -138,7 +138,7 @@ impl Messenger {
         match encode_to_session(session, events, self.cluster.level()) {
             Ok(frame) => {
                 if let Some(transport) = self.cluster.transport() {
-                    let _ = transport.send(session.node, TrafficClass::Delivery, frame);
+                    let _ = transport.send_striped(session.node, TrafficClass::Delivery, frame);
                 }
             }
             Err(error) => {

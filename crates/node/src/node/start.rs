@@ -211,6 +211,7 @@ impl Node {
         .with_round_trip_max(round_trip_max);
         links.threads = Some(threads.clone());
         links.first_thread_port = config.settings.first_thread_port;
+        links.limits.stripe_bytes = config.settings.stripe_bytes;
         links.standby = runtimes.standby;
         links.rng_seed = quic_seed;
         let transport = Transport::start(links, network, wiring).await?;

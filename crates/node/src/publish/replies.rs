@@ -138,7 +138,7 @@ pub(crate) fn send(
         return false;
     }
     // If the node is not linked, its consumers cannot be reached, so the reply is discarded.
-    let _ = transport.send(
+    let _ = transport.send_striped(
         to,
         TrafficClass::Publish,
         Frame::new(head, Bytes::copy_from_slice(body)),

@@ -1,7 +1,8 @@
 //! Traffic classes, and the wire format of frames on a link's streams.
 //!
-//! A frame consists of `u32 total` (the number of bytes that follow), `u8 kind`, `u64 id` (0 for
-//! one-way messages), `u32 head_len`, the head and the bulk. Integers are little-endian.
+//! A frame consists of `u32 total` (the number of bytes that follow), `u8 kind`, `u64 id`,
+//! `u32 head_len`, the head and the bulk. Integers are little-endian. The id of a one-way message is
+//! its number if its class is [striped](super::striping), and otherwise 0.
 //!
 //! A stream's writer uses [`Encoder`] to coalesce frames into large chunks. Its reader uses
 //! [`Decoder`] to split received bytes into frames.
@@ -183,6 +184,9 @@ const PREFIX_LEN: usize = TOTAL_LEN + FIXED_LEN;
 const CHUNK_LEN: usize = 64 * 1024;
 /// Bulk payloads of at least this size are passed to QUIC without copying.
 const ZERO_COPY_MIN_LEN: usize = 16 * 1024;
+/// After a frame of this size, a decoder starts a new buffer. An idle stream would otherwise keep the
+/// memory of its last frame.
+const LARGE_FRAME_LEN: usize = 1 << 20;
 
 /// Coalesces frames into chunks for one write.
 #[derive(Default)]
@@ -295,6 +299,9 @@ impl Decoder {
             return Ok(None);
         }
         let mut bytes = self.buffer.split_to(TOTAL_LEN + total).freeze();
+        if total >= LARGE_FRAME_LEN {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
         let id = u64::from_le_bytes(array(&bytes[5..13]));
         let mut rest = bytes.split_off(PREFIX_LEN);
         let head = rest.split_to(head_len);
@@ -402,6 +409,19 @@ mod tests {
         assert_eq!(chunks.len(), 2);
         assert_eq!(chunks[1].as_ptr(), bulk.as_ptr());
         assert_eq!(encoder.len(), 0);
+    }
+
+    #[test]
+    fn decoder_does_not_keep_large_frame_alive() {
+        let mut encoder = Encoder::default();
+        encoder.push(envelope(FrameKind::Message, 0, 0, LARGE_FRAME_LEN));
+        encoder.push(envelope(FrameKind::Message, 0, 3, 0));
+        let mut decoder = Decoder::new(2 * LARGE_FRAME_LEN);
+        decoder.push(&encoder.take().concat());
+        let Frame { head, bulk } = decoder.next().unwrap().unwrap().frame;
+        drop(head);
+        assert!(bulk.is_unique());
+        assert_eq!(decoder.next().unwrap().unwrap().frame.head.len(), 3);
     }
 
     #[test]

@@ -8,6 +8,7 @@ pub(crate) mod close;
 pub(crate) mod frame;
 pub(crate) mod loopback;
 pub(crate) mod queue;
+pub(crate) mod striping;
 pub(crate) mod thread_links;
 pub(crate) mod traffic;
 
@@ -16,6 +17,7 @@ use crate::handler::ReplyTo;
 use crate::link::close::{CloseCode, Disconnect};
 use crate::link::frame::{CLASSES, Decoder, Encoder, Envelope, FrameKind};
 use crate::link::queue::{PushError, SendQueue};
+use crate::link::striping::{Arrival, Receivers, StripeSender};
 use crate::link::thread_links::{PacketCounts, ThreadLinks};
 use crate::link::traffic::{ClassTraffic, Counters};
 use crate::stalls::StallNotices;
@@ -69,6 +71,10 @@ pub struct LinkInfo {
     pub lost_packets: u64,
     /// The number of open thread links. The other figures include theirs.
     pub thread_links: usize,
+    /// Messages that were sent on thread links.
+    pub striped_frames: u64,
+    /// Those of them that were resent on the main link, because their thread link did not respond.
+    pub resent_frames: u64,
     /// The traffic of each stream.
     pub classes: [ClassTraffic; CLASSES],
 }
@@ -88,6 +94,12 @@ pub(crate) struct Link {
     /// The ports of the peer's shard threads. Empty on a thread link.
     pub thread_ports: Vec<u16>,
     pub thread_links: ThreadLinks,
+    /// One sender per striped class. Empty on a thread link, and if messages are not striped.
+    pub stripe_senders: Vec<StripeSender>,
+    /// Shared by a main link and its thread links.
+    pub stripe_receivers: Arc<Receivers>,
+    /// Whether this is a main link or a thread link.
+    arrival: Arrival,
     /// A copy of the connection's address. Reading that takes a lock, which a stalled thread may hold.
     pub remote_address: SocketAddr,
     pub stalls: StallNotices,
@@ -127,6 +139,9 @@ impl Link {
             connection,
             thread_ports: Vec::new(),
             thread_links: ThreadLinks::default(),
+            stripe_senders: Vec::new(),
+            stripe_receivers: Arc::default(),
+            arrival: Arrival::MainLink,
             dialled,
             since: Instant::now(),
             limits,
@@ -143,6 +158,8 @@ impl Link {
         let hello = self.hello.clone();
         Self {
             counters: self.counters.clone(),
+            stripe_receivers: self.stripe_receivers.clone(),
+            arrival: Arrival::ThreadLink,
             ..Self::new(self.id, hello, connection, self.dialled, self.limits)
         }
     }
@@ -213,6 +230,7 @@ impl Link {
         let (thread_links, ended) = self.thread_links.snapshot();
         let all = || thread_links.iter().map(Arc::as_ref).chain([self]);
         let packets = all().fold(ended, PacketCounts::plus);
+        let stripes = || self.stripe_senders.iter().map(StripeSender::counts);
         LinkInfo {
             hello: self.hello.clone(),
             link: self.id,
@@ -227,6 +245,8 @@ impl Link {
             sent_bytes: packets.sent_bytes,
             lost_packets: packets.lost_packets,
             thread_links: thread_links.len(),
+            striped_frames: stripes().map(|counts| counts.striped).sum(),
+            resent_frames: stripes().map(|counts| counts.resent).sum(),
             classes: self.counters.read(),
         }
     }
@@ -235,12 +255,44 @@ impl Link {
         self.queues[class.index()].bytes()
     }
 
+    /// Queues a message on this link.
     pub(crate) fn send(&self, class: TrafficClass, frame: Frame) -> Result<(), SendFrameError> {
+        self.check_size(&frame)?;
+        match self.stripe_sender(class) {
+            Some(sender) => sender.send_on_main(self, frame),
+            None => self.send_numbered(class, 0, frame),
+        }
+    }
+
+    /// Queues a message on this link or on one of its thread links.
+    pub(crate) fn send_striped(
+        &self,
+        class: TrafficClass,
+        frame: Frame,
+    ) -> Result<(), SendFrameError> {
+        self.check_size(&frame)?;
+        match self.stripe_sender(class) {
+            Some(sender) => sender.send(self, frame),
+            None => self.send_numbered(class, 0, frame),
+        }
+    }
+
+    fn stripe_sender(&self, class: TrafficClass) -> Option<&StripeSender> {
+        (self.stripe_senders.iter()).find(|sender| sender.class == class)
+    }
+
+    /// Queues a message with its number in the class, or with 0 if the class is not striped.
+    fn send_numbered(
+        &self,
+        class: TrafficClass,
+        number: u64,
+        frame: Frame,
+    ) -> Result<(), SendFrameError> {
         self.push(
             class,
             Envelope {
                 kind: FrameKind::Message,
-                id: 0,
+                id: number,
                 frame,
             },
         )
@@ -320,12 +372,18 @@ impl Link {
         );
     }
 
-    fn push(&self, class: TrafficClass, envelope: Envelope) -> Result<(), SendFrameError> {
+    fn check_size(&self, frame: &Frame) -> Result<(), SendFrameError> {
         let node = self.hello.node;
-        let (bytes, limit) = (envelope.frame.wire_len(), self.limits.frame_bytes_max);
+        let (bytes, limit) = (frame.wire_len(), self.limits.frame_bytes_max);
         if bytes > limit {
             return Err(SendFrameError::TooLarge { node, bytes, limit });
         }
+        Ok(())
+    }
+
+    fn push(&self, class: TrafficClass, envelope: Envelope) -> Result<(), SendFrameError> {
+        let node = self.hello.node;
+        self.check_size(&envelope.frame)?;
         match self.queues[class.index()].push(envelope, self.limits.queued_bytes_max) {
             Ok(()) => Ok(()),
             Err(PushError::Closed) => Err(SendFrameError::NoLink { node }),
@@ -402,7 +460,24 @@ impl Link {
         let Envelope { kind, id, frame } = envelope;
         let from: NodeId = self.hello.node;
         match kind {
-            FrameKind::Message => handler.message(from, class, frame),
+            FrameKind::Message => {
+                let handle = |frame| handler.message(from, class, frame);
+                let waiting_bytes_max = self.limits.queued_bytes_max;
+                match self.stripe_receivers.of(class) {
+                    Some(receiver) if id != 0 => {
+                        receiver.receive(id, frame, self.arrival, waiting_bytes_max, handle)
+                    }
+                    Some(_) | None => handle(frame),
+                }
+            }
+            FrameKind::Request
+                if class == TrafficClass::Control && self.arrival == Arrival::ThreadLink =>
+            {
+                match self.stripe_receivers.reply_to(&frame) {
+                    Some(reply) => self.reply(class, id, reply),
+                    None => self.send_no_reply(class, id),
+                }
+            }
             FrameKind::Request => handler.request(
                 from,
                 class,

@@ -3,7 +3,7 @@
 //!
 //! Each shard thread has an endpoint, whose port the node announces in its hello. The first request
 //! between a pair of threads dials a thread link, which then carries that thread's requests and
-//! their replies.
+//! their replies. It also carries [striped](super::striping) messages.
 //!
 //! # Invariants
 //! - A thread link is only an optimization. While there is none, requests use the main link, so a
@@ -207,7 +207,7 @@ async fn dial(inner: Arc<TransportState>, main: Arc<Link>, pair: ThreadPair, bac
                     peer = main.hello.name,
                     address = %target,
                     cause = problem.into_message(),
-                    "failed to reach a peer's shard thread; replication uses the main link, which limits its throughput; set cluster.first_thread_port and allow those UDP ports"
+                    "failed to reach a peer's shard thread; replication and forwarded messages use the main link, which limits their throughput; set cluster.first_thread_port and allow those UDP ports"
                 );
             }
             let at = Instant::now();

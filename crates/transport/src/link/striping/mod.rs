@@ -1,0 +1,102 @@
+//! Striping, which spreads heavy message traffic over the thread links, so that the main runtime
+//! does not encrypt, send and receive all of it.
+//!
+//! The sender numbers the messages of each class in [`STRIPED`]. A message that takes a thread link
+//! is retained until the peer has handled it, and is resent on the main link if that thread link
+//! fails or either of its threads stalls. The receiver drops duplicates and restores the order.
+//!
+//! # Invariants
+//! - The handler sees each message once and in order. Only the loss of the main link loses any, and
+//!   none is handled after `link_down`.
+//! - A message that arrives on the main link is handled on the main runtime. The first message
+//!   always takes that link, so none is handled before `link_up`.
+//! - Numbers belong to one main link. A thread link carries messages only after a [`query`] has
+//!   shown that both ends attach it to the same one.
+//!
+//! # Cost
+//! Light traffic stays on the main link, and needs no timer, no retention and no further packet.
+//! Heavy traffic costs one query per 10 ms on each thread link that is in use.
+
+mod query;
+mod receiver;
+mod sender;
+mod supervisor;
+mod turn;
+
+pub(crate) use receiver::Arrival;
+pub(crate) use sender::StripeSender;
+
+use crate::link::Link;
+use crate::link::close::CloseCode;
+use crate::transport::TransportState;
+use crate::{Frame, TrafficClass};
+use futures::future::join_all;
+use query::LinkToken;
+use receiver::StripeReceiver;
+use std::convert::Infallible;
+use std::sync::Arc;
+use warren_model::FeatureLevel;
+
+/// The classes whose messages can be striped.
+const STRIPED: [TrafficClass; 2] = [TrafficClass::Publish, TrafficClass::Delivery];
+/// A node that supports this level accepts striped messages, whatever the cluster's level.
+const STRIPING_LEVEL: FeatureLevel = FeatureLevel(9);
+
+/// The receiving side of striping, which a main link shares with its thread links.
+#[derive(Default)]
+pub(crate) struct Receivers {
+    token: Option<LinkToken>,
+    classes: [StripeReceiver; STRIPED.len()],
+}
+
+impl Receivers {
+    /// Returns the receiver of a class, if that class can be striped.
+    pub(crate) fn of(&self, class: TrafficClass) -> Option<&StripeReceiver> {
+        let index = STRIPED.iter().position(|striped| *striped == class)?;
+        Some(&self.classes[index])
+    }
+
+    /// Returns the reply to a query, or `None` if it is malformed or is for another main link.
+    pub(crate) fn reply_to(&self, query: &Frame) -> Option<Frame> {
+        let (token, class) = query::decode(query)?;
+        let receiver = self.of(class).filter(|_| self.token == Some(token))?;
+        Some(query::encode_reply(receiver.next_number()))
+    }
+
+    /// Discards the waiting messages, and returns once the handler has left the last one.
+    pub(crate) async fn close(&self) {
+        for receiver in &self.classes {
+            receiver.close().await;
+        }
+    }
+}
+
+/// Prepares a new main link for striping. It sends no numbered messages unless both nodes support
+/// that and have several threads. A single shard thread would only be a narrower bottleneck.
+pub(crate) fn prepare(inner: &TransportState, main: &mut Link) {
+    let token = LinkToken::of(&main.connection);
+    main.stripe_receivers = Arc::new(Receivers {
+        token,
+        ..Receivers::default()
+    });
+    let (local, remote) = (inner.threads.len(), main.thread_ports.len());
+    if inner.hello().level.min(main.hello.level) >= STRIPING_LEVEL && local.min(remote) > 1 {
+        let sender = |class| StripeSender::new(class, local.max(remote), inner.limits.stripe_bytes);
+        main.stripe_senders = STRIPED.map(sender).into();
+    }
+}
+
+/// Does the main runtime's part of striping for a main link. Never returns.
+pub(crate) async fn run(inner: &Arc<TransportState>, main: &Arc<Link>) -> Infallible {
+    let receivers = STRIPED.into_iter().zip(&main.stripe_receivers.classes);
+    let receiving = receivers.map(|(class, receiver)| async move {
+        let handle = |frame| inner.handler.message(main.hello.node, class, frame);
+        receiver.handle_leftovers(handle).await;
+        let reason = format!("too many messages of class {class:?} wait for an earlier one");
+        main.close(CloseCode::Stalled, &reason);
+    });
+    let senders = main.stripe_senders.iter();
+    let sending = senders.map(|sender| supervisor::run(inner, main, sender));
+    futures::future::join(join_all(receiving), join_all(sending)).await;
+    std::future::pending().await
+}

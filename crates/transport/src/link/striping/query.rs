@@ -1,0 +1,119 @@
+//! Queries, with which a sender learns that a thread link works and which messages the peer has
+//! handled.
+//!
+//! A query is a request on the thread link's control stream. Its head is the [`LinkToken`] and the
+//! class byte. The reply's head is the number of the next message to handle, as a little-endian
+//! `u64`.
+
+use crate::link::Link;
+use crate::{Frame, RequestError, TrafficClass};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::oneshot::{self, error::TryRecvError};
+use tokio::time::Instant;
+
+/// Identifies a main link on both of its ends.
+///
+/// While a main link is being replaced, one end of a new thread link may attach it to the old link
+/// and the other to the new one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) struct LinkToken([u8; 16]);
+
+impl LinkToken {
+    /// Derives the token from the connection's TLS session.
+    pub(super) fn of(main: &quinn::Connection) -> Option<Self> {
+        let mut token = [0; 16];
+        let exported = main.export_keying_material(&mut token, b"EXPORTER-warren-striping", b"");
+        exported.ok().map(|()| Self(token))
+    }
+}
+
+/// A query that awaits its reply. Dropping it cancels the request.
+pub(super) struct Query {
+    link: Arc<Link>,
+    id: u64,
+    reply: oneshot::Receiver<Result<Frame, RequestError>>,
+    deadline: Instant,
+}
+
+/// The state of a [`Query`].
+pub(super) enum QueryState {
+    Pending,
+    /// The peer has handled all messages with lower numbers than this.
+    Answered(u64),
+    /// The query was refused, has lost its link or has timed out.
+    Failed,
+}
+
+impl Query {
+    /// Sends a query. Returns `None` if the link is down.
+    pub(super) fn send(
+        link: &Arc<Link>,
+        token: LinkToken,
+        class: TrafficClass,
+        timeout: Duration,
+    ) -> Option<Self> {
+        let (id, reply) = (link.request(TrafficClass::Control, encode(token, class))).ok()?;
+        Some(Self {
+            link: link.clone(),
+            id,
+            reply,
+            deadline: Instant::now() + timeout,
+        })
+    }
+
+    /// Checks for the reply without waiting, so that its arrival wakes no task.
+    pub(super) fn check(&mut self, now: Instant) -> QueryState {
+        match self.reply.try_recv() {
+            Ok(Ok(reply)) => decode_reply(&reply).map_or(QueryState::Failed, QueryState::Answered),
+            Err(TryRecvError::Empty) if now < self.deadline => QueryState::Pending,
+            Ok(Err(_)) | Err(TryRecvError::Empty | TryRecvError::Closed) => QueryState::Failed,
+        }
+    }
+}
+
+impl Drop for Query {
+    fn drop(&mut self) {
+        self.link.cancel_request(self.id);
+    }
+}
+
+fn encode(token: LinkToken, class: TrafficClass) -> Frame {
+    Frame::from_head([&token.0[..], &[class.byte()]].concat())
+}
+
+pub(super) fn decode(query: &Frame) -> Option<(LinkToken, TrafficClass)> {
+    let (token, rest) = query.head.split_first_chunk()?;
+    Some((LinkToken(*token), TrafficClass::from_byte(*rest.first()?)?))
+}
+
+pub(super) fn encode_reply(next_number: u64) -> Frame {
+    Frame::from_head(next_number.to_le_bytes().to_vec())
+}
+
+fn decode_reply(reply: &Frame) -> Option<u64> {
+    reply.head.first_chunk().copied().map(u64::from_le_bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::link::striping::Receivers;
+
+    #[test]
+    fn only_query_for_own_main_link_and_striped_class_is_answered() {
+        let (own, other) = (LinkToken([1; 16]), LinkToken([2; 16]));
+        let receivers = Receivers {
+            token: Some(own),
+            ..Receivers::default()
+        };
+        let answer = |query: &Frame| decode_reply(&receivers.reply_to(query)?);
+        let valid = encode(own, TrafficClass::Publish);
+        assert_eq!(answer(&valid), Some(1));
+        assert_eq!(answer(&encode(other, TrafficClass::Publish)), None);
+        assert_eq!(answer(&encode(own, TrafficClass::Raft)), None);
+        for end in 0..valid.head.len() {
+            assert_eq!(answer(&Frame::from_head(valid.head.slice(..end))), None);
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! [`StripeReceiver`], which restores the order of one class's messages.
+//!
+//! The thread that receives the next message passes it to the handler, followed by those that have
+//! waited for it. Other threads meanwhile only add theirs, so none waits for the handler.
+
+use crate::Frame;
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::BTreeMap;
+use tokio::sync::Notify;
+
+/// The most messages that a thread handles in a row. Other threads could otherwise keep it busy for
+/// as long as they receive.
+const RUN_MAX: usize = 4096;
+/// The memory of a waiting message, in addition to its frame.
+const ENTRY_BYTES: usize = 128;
+
+/// The kind of link on which a message has arrived, which is also the kind of the current thread.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Arrival {
+    MainLink,
+    ThreadLink,
+}
+
+#[derive(Default)]
+pub(crate) struct StripeReceiver {
+    state: Mutex<State>,
+    /// Tells the main runtime of leftovers, of an overflow, and of the handler's return after a close.
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The number of the last message that was passed to the handler. Numbers start at 1.
+    last_handled: u64,
+    waiting: BTreeMap<u64, (Arrival, Frame)>,
+    waiting_bytes: usize,
+    /// Whether a thread is passing messages to the handler.
+    is_handling: bool,
+    is_closed: bool,
+}
+
+impl StripeReceiver {
+    /// Adds a message, and passes those that are now in order to `handle`. Closes the receiver if
+    /// more than `waiting_bytes_max` are waiting already.
+    pub(crate) fn receive(
+        &self,
+        number: u64,
+        frame: Frame,
+        arrival: Arrival,
+        waiting_bytes_max: usize,
+        handle: impl Fn(Frame),
+    ) {
+        let mut state = self.state.lock();
+        if state.is_closed || number <= state.last_handled || state.waiting.contains_key(&number) {
+            return;
+        }
+        if state.waiting_bytes > waiting_bytes_max && number != state.last_handled + 1 {
+            state.is_closed = true;
+            drop(state);
+            return self.changed.notify_one();
+        }
+        state.waiting_bytes += frame.wire_len() + ENTRY_BYTES;
+        state.waiting.insert(number, (arrival, frame));
+        self.handle_run(state, arrival, handle);
+    }
+
+    /// Handles the messages that other threads leave to the main runtime, until the receiver is
+    /// closed.
+    pub(super) async fn handle_leftovers(&self, handle: impl Fn(Frame)) {
+        while !self.state.lock().is_closed {
+            self.changed.notified().await;
+            self.handle_run(self.state.lock(), Arrival::MainLink, &handle);
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Returns the number of the next message to handle.
+    pub(super) fn next_number(&self) -> u64 {
+        self.state.lock().last_handled + 1
+    }
+
+    /// Discards the waiting messages and all later ones. Returns once no thread is in the handler.
+    pub(super) async fn close(&self) {
+        let waiting = {
+            let mut state = self.state.lock();
+            state.is_closed = true;
+            std::mem::take(&mut state.waiting)
+        };
+        drop(waiting);
+        while self.state.lock().is_handling {
+            self.changed.notified().await;
+        }
+    }
+
+    fn handle_run(
+        &self,
+        mut state: MutexGuard<'_, State>,
+        thread: Arrival,
+        handle: impl Fn(Frame),
+    ) {
+        if std::mem::replace(&mut state.is_handling, true) {
+            return;
+        }
+        for _ in 0..RUN_MAX {
+            let Some(frame) = state.take_next(thread) else {
+                break;
+            };
+            MutexGuard::unlocked(&mut state, || handle(frame));
+        }
+        state.is_handling = false;
+        let has_leftovers = state.waiting.contains_key(&(state.last_handled + 1));
+        if has_leftovers || state.is_closed {
+            drop(state);
+            self.changed.notify_one();
+        }
+    }
+}
+
+impl State {
+    /// Takes the next message, if it has arrived and this kind of thread may handle it.
+    fn take_next(&mut self, thread: Arrival) -> Option<Frame> {
+        let first = self.waiting.first_entry()?;
+        let may_handle = thread == Arrival::MainLink || first.get().0 == Arrival::ThreadLink;
+        if self.is_closed || *first.key() != self.last_handled + 1 || !may_handle {
+            return None;
+        }
+        let (_, frame) = first.remove();
+        self.last_handled += 1;
+        self.waiting_bytes -= frame.wire_len() + ENTRY_BYTES;
+        Some(frame)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Arrival::{MainLink, ThreadLink};
+    use super::*;
+    use futures::FutureExt;
+    use std::cell::RefCell;
+
+    #[derive(Default)]
+    struct Fixture {
+        receiver: StripeReceiver,
+        handled: RefCell<Vec<u8>>,
+    }
+
+    impl Fixture {
+        fn receive(&self, number: u8, arrival: Arrival) {
+            let frame = Frame::from_head(vec![number]);
+            let handle = |frame| self.record(&frame);
+            (self.receiver).receive(number.into(), frame, arrival, 1_000, handle);
+        }
+
+        fn record(&self, frame: &Frame) {
+            self.handled.borrow_mut().push(frame.head[0]);
+        }
+
+        /// Runs the main runtime's task until it waits. Returns whether it has ended.
+        fn run_main(&self) -> bool {
+            let task = self.receiver.handle_leftovers(|frame| self.record(&frame));
+            task.now_or_never().is_some()
+        }
+    }
+
+    #[test]
+    fn messages_are_handled_once_and_in_order() {
+        let fixture = Fixture::default();
+        for number in [3, 1, 3, 1, 5, 2, 2, 4, 3] {
+            fixture.receive(number, ThreadLink);
+        }
+        assert_eq!(*fixture.handled.borrow(), [1, 2, 3, 4, 5]);
+        assert_eq!(fixture.receiver.state.lock().waiting_bytes, 0);
+        assert_eq!(fixture.receiver.next_number(), 6);
+    }
+
+    #[test]
+    fn message_from_main_link_is_left_to_main_runtime() {
+        let fixture = Fixture::default();
+        fixture.receive(2, MainLink);
+        fixture.receive(3, ThreadLink);
+        fixture.receive(1, ThreadLink);
+        assert_eq!(*fixture.handled.borrow(), [1]);
+        assert!(!fixture.run_main());
+        assert_eq!(*fixture.handled.borrow(), [1, 2, 3]);
+    }
+
+    #[test]
+    fn lasting_gap_closes_receiver_at_its_limit() {
+        let fixture = Fixture::default();
+        (2..100).for_each(|number| fixture.receive(number, MainLink));
+        assert_eq!(fixture.receiver.state.lock().waiting.len(), 7);
+        assert!(fixture.run_main());
+        fixture.receive(1, MainLink);
+        assert!(fixture.handled.borrow().is_empty());
+    }
+
+    #[test]
+    fn close_waits_for_handler_and_ends_its_run() {
+        let fixture = Fixture::default();
+        fixture.receive(2, ThreadLink);
+        let close = RefCell::new(Box::pin(fixture.receiver.close()));
+        let is_closed = || close.borrow_mut().as_mut().now_or_never().is_some();
+        let handle = |frame| {
+            fixture.record(&frame);
+            assert!(!is_closed());
+        };
+        (fixture.receiver).receive(1, Frame::from_head(vec![1]), ThreadLink, 1_000, handle);
+        assert!(is_closed());
+        assert_eq!(*fixture.handled.borrow(), [1]);
+    }
+}

@@ -1,0 +1,141 @@
+//! The task that decides which thread links may carry a class's messages.
+//!
+//! It runs on the main runtime, so it also notices a stall of a local shard thread. It sleeps while
+//! traffic is light.
+
+use super::query::{LinkToken, Query, QueryState};
+use super::sender::StripeSender;
+use crate::TrafficClass;
+use crate::link::{Link, thread_links};
+use crate::transport::TransportState;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use warren_model::ShardId;
+
+/// The interval between examinations. A message is retained for about two of them.
+const TICK: Duration = Duration::from_millis(10);
+/// The time for the reply to a query, before scaling. A stalled thread delays all later messages of
+/// the class for this long, while a false alarm only sends some messages twice.
+const QUERY_TIMEOUT: Duration = Duration::from_millis(100);
+/// The time for which a thread link is left unused after a failure.
+const HOLD_DOWN: Duration = Duration::from_secs(1);
+
+/// Supervises the carriers of `sender` for as long as it is polled.
+pub(super) async fn run(inner: &Arc<TransportState>, main: &Arc<Link>, sender: &StripeSender) {
+    let Some(token) = main.stripe_receivers.token else {
+        return;
+    };
+    let supervisor = Supervisor {
+        inner,
+        main,
+        sender,
+        token,
+    };
+    let unused = |index| CarrierHealth::unused(index, Instant::now());
+    let mut carriers: Vec<_> = (0..sender.carrier_count()).map(unused).collect();
+    loop {
+        if sender.is_idle() {
+            sender.has_work.notified().await;
+        }
+        sleep(TICK).await;
+        supervisor.examine(&mut carriers, Instant::now());
+    }
+}
+
+struct Supervisor<'a> {
+    inner: &'a Arc<TransportState>,
+    main: &'a Arc<Link>,
+    sender: &'a StripeSender,
+    token: LinkToken,
+}
+
+struct CarrierHealth {
+    index: usize,
+    /// The thread link, from its first query until it fails.
+    link: Option<Arc<Link>>,
+    query: Option<Query>,
+    held_down_until: Instant,
+}
+
+impl CarrierHealth {
+    fn unused(index: usize, held_down_until: Instant) -> Self {
+        Self {
+            index,
+            link: None,
+            query: None,
+            held_down_until,
+        }
+    }
+}
+
+impl Supervisor<'_> {
+    fn examine(&self, carriers: &mut [CarrierHealth], now: Instant) {
+        let replies = carriers.iter_mut().filter_map(|c| self.take_reply(c, now));
+        let oldest_messages = self.sender.release(replies.max().unwrap_or(0));
+        let was_heavy = self.sender.take_was_heavy();
+        for (carrier, oldest) in carriers.iter_mut().zip(oldest_messages) {
+            match oldest {
+                // Queries have priority, so they succeed while replication starves the messages.
+                Some(sent_at) if now >= sent_at + self.inner.idle_timeout => {
+                    self.fail(carrier, now)
+                }
+                Some(_) => self.send_query(carrier, now),
+                None if was_heavy && carrier.link.is_none() => self.try_link(carrier, now),
+                None => {}
+            }
+        }
+    }
+
+    /// Checks a carrier's query. Returns the next message's number if the peer has replied.
+    fn take_reply(&self, carrier: &mut CarrierHealth, now: Instant) -> Option<u64> {
+        match carrier.query.as_mut()?.check(now) {
+            QueryState::Pending => None,
+            QueryState::Answered(next_number) => {
+                carrier.query = None;
+                self.sender.enable(carrier.index, carrier.link.clone()?);
+                Some(next_number)
+            }
+            QueryState::Failed => {
+                self.fail(carrier, now);
+                None
+            }
+        }
+    }
+
+    /// Sends the first query on a carrier's thread link, or starts dialling that link.
+    fn try_link(&self, carrier: &mut CarrierHealth, now: Instant) {
+        if now < carrier.held_down_until {
+            return;
+        }
+        // The first shards cover all threads of both nodes, and replication may have their links.
+        let shard = ShardId(carrier.index as u16);
+        // What an earlier failure left in the send queues must not pile up.
+        let classes = [self.sender.class, TrafficClass::Control];
+        let is_drained = |link: &Arc<Link>| classes.iter().all(|c| link.queued_bytes(*c) == 0);
+        carrier.link = thread_links::for_shard(self.inner, self.main, shard).filter(is_drained);
+        self.send_query(carrier, now);
+    }
+
+    fn send_query(&self, carrier: &mut CarrierHealth, now: Instant) {
+        let (Some(link), None) = (&carrier.link, &carrier.query) else {
+            return;
+        };
+        let timeout = (self.inner.options.round_trip_max).scale_shard_timer(QUERY_TIMEOUT);
+        carrier.query = Query::send(link, self.token, self.sender.class, timeout);
+        if carrier.query.is_none() {
+            self.fail(carrier, now);
+        }
+    }
+
+    fn fail(&self, carrier: &mut CarrierHealth, now: Instant) {
+        tracing::debug!(
+            peer = self.main.hello.name,
+            class = self.sender.class.name(),
+            index = carrier.index,
+            "thread link is not responding; its messages take other links"
+        );
+        self.sender.disable(carrier.index, self.main);
+        *carrier = CarrierHealth::unused(carrier.index, now + HOLD_DOWN);
+    }
+}
