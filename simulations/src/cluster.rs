@@ -238,6 +238,13 @@ impl Cluster {
         self.inner.networks[node].garble(seed);
     }
 
+    /// Drops the packets of a node's shard threads with these numbers, modulo its thread count.
+    pub(crate) fn block_threads(&self, node: usize, numbers: impl Iterator<Item = u64>) {
+        let count = self.inner.options.threads(node) as u64;
+        let threads = numbers.map(|number| (number % count) as usize);
+        self.inner.networks[node].block_threads(threads.collect());
+    }
+
     pub(crate) fn disk(&self, node: usize) -> Disk {
         self.inner.disks.borrow()[node].clone()
     }
@@ -573,6 +580,7 @@ impl Cluster {
                 ..warren_links::Settings::default()
             },
             wall_clock_ms: crate::wall_clock::of_node(number),
+            stripe_bytes: self.inner.options.stripe_bytes(),
             ..Settings::default()
         };
         Config {

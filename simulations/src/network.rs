@@ -1,5 +1,5 @@
 //! The UDP network of a simulated host: closes a dead process's sockets and injects packet
-//! duplication and delay.
+//! duplication, delay, and the loss of single threads' packets.
 //!
 //! A killed simulated process can leak objects that are part of reference cycles, including its
 //! sockets. A real operating system would close them, so this module closes them explicitly, even
@@ -24,7 +24,11 @@ use warren_transport::{Network, SimNetwork};
 pub(crate) struct HostNetwork {
     open: Arc<Mutex<Vec<Arc<Socket>>>>,
     garble: GarbleRng,
+    blocked_threads: BlockedThreads,
 }
+
+/// The indexes of the shard threads whose outgoing packets are dropped.
+type BlockedThreads = Arc<Mutex<Vec<usize>>>;
 
 /// The generator that decides which packets to duplicate or delay. `None` while that fault is
 /// inactive.
@@ -41,6 +45,19 @@ impl HostNetwork {
     /// Starts duplicating and delaying outgoing packets, or stops if `seed` is `None`.
     pub(crate) fn garble(&self, seed: Option<u64>) {
         *self.garble.lock() = seed.map(StdRng::seed_from_u64);
+    }
+
+    /// Drops the outgoing packets of exactly these shard threads.
+    pub(crate) fn block_threads(&self, threads: Vec<usize>) {
+        *self.blocked_threads.lock() = threads;
+    }
+
+    /// Returns the shard thread of the next socket. A node binds its cluster port first, and then
+    /// an ephemeral port for each thread.
+    fn next_thread(&self, address: SocketAddr) -> Option<usize> {
+        let open = self.open.lock();
+        let since_main = open.iter().rev().position(|socket| socket.is_main);
+        since_main.filter(|_| address.port() == 0)
     }
 
     /// Closes all sockets. Must be called on the host.
@@ -60,6 +77,9 @@ impl Network for HostNetwork {
                 local: inner.local_addr()?,
                 inner: Mutex::new(Some(inner)),
                 garble: self.garble.clone(),
+                is_main: address.port() != 0,
+                thread: self.next_thread(address),
+                blocked_threads: self.blocked_threads.clone(),
             });
             self.open.lock().push(socket.clone());
             Ok(socket as Arc<dyn AsyncUdpSocket>)
@@ -82,6 +102,10 @@ struct Socket {
     local: SocketAddr,
     inner: Mutex<Option<Arc<dyn AsyncUdpSocket>>>,
     garble: GarbleRng,
+    is_main: bool,
+    /// The index of the shard thread that owns the socket.
+    thread: Option<usize>,
+    blocked_threads: BlockedThreads,
 }
 
 /// A packet that will be sent after a delay.
@@ -147,6 +171,9 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        if (self.thread).is_some_and(|thread| self.blocked_threads.lock().contains(&thread)) {
+            return Ok(());
+        }
         let (now, late) = self.plan_send();
         if let Some(after_ms) = late {
             self.send_delayed(transmit, after_ms)?;

@@ -65,6 +65,7 @@ impl Conditions {
                 | FaultKind::FullDisk
                 | FaultKind::Split => conditions.may_stall = true,
                 FaultKind::Garble
+                | FaultKind::ThreadPort
                 | FaultKind::SlowDisk
                 | FaultKind::Jump
                 | FaultKind::WrongClock

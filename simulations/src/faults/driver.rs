@@ -219,7 +219,7 @@ impl FaultDriver {
             | FaultKind::HungDisk
             | FaultKind::ReadErrors => self.set_disk(node, cluster),
             FaultKind::SlowDisks => self.set_disks(cluster),
-            FaultKind::Garble => self.set_packets(node, cluster),
+            FaultKind::Garble | FaultKind::ThreadPort => self.set_packets(node, cluster),
             FaultKind::Partition
             | FaultKind::Cut
             | FaultKind::OneWay
@@ -270,7 +270,7 @@ impl FaultDriver {
             }
             FaultKind::SlowDisk | FaultKind::HungDisk => self.set_disk(node, cluster),
             FaultKind::SlowDisks => self.set_disks(cluster),
-            FaultKind::Garble => self.set_packets(node, cluster),
+            FaultKind::Garble | FaultKind::ThreadPort => self.set_packets(node, cluster),
             FaultKind::Corruption => {
                 if cluster.repair_log(node) {
                     self.crash(node, false, sim, cluster, oracle);
@@ -365,6 +365,9 @@ impl FaultDriver {
     fn set_packets(&self, node: usize, cluster: &Cluster) {
         let garbled = self.active_fault(node, FaultKind::Garble);
         cluster.garble(node, garbled.map(|fault| fault.parameter));
+        let blocks = |fault: &&Fault| fault.kind == FaultKind::ThreadPort && fault.node == node;
+        let blocked = self.active.iter().filter(blocks);
+        cluster.block_threads(node, blocked.map(|fault| fault.parameter));
     }
 
     /// Sets the state of every link according to the active faults.
@@ -410,6 +413,7 @@ impl FaultDriver {
                 | FaultKind::PowerLossOfAll
                 | FaultKind::Stop
                 | FaultKind::Garble
+                | FaultKind::ThreadPort
                 | FaultKind::SlowDisk
                 | FaultKind::FailingSync
                 | FaultKind::MissedRead

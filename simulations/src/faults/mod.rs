@@ -119,11 +119,13 @@ pub enum FaultKind {
     /// A node is killed, and its state store loses some or all of its records. In one of three
     /// cases it loses a binding in a way that only a comparison with its peers can detect.
     LostState,
+    /// The outgoing packets of one shard thread are dropped. Its node's other connections work.
+    ThreadPort,
 }
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 30] = [
+    pub const ALL: [Self; 31] = [
         Self::PowerLoss,
         Self::Kill,
         Self::PowerLossOfAll,
@@ -154,6 +156,7 @@ impl FaultKind {
         Self::ZoneLoss,
         Self::WrongClock,
         Self::LostState,
+        Self::ThreadPort,
     ];
 
     /// Returns the name used in output.
@@ -190,6 +193,7 @@ impl FaultKind {
             Self::ZoneLoss => "zone-loss",
             Self::WrongClock => "wrong-clock",
             Self::LostState => "lost-state",
+            Self::ThreadPort => "thread-port",
         }
     }
 
@@ -217,6 +221,7 @@ impl FaultKind {
             | Self::Hold
             | Self::Loss
             | Self::Garble
+            | Self::ThreadPort
             | Self::Wipe
             | Self::Join
             | Self::Move => nodes > 1,
@@ -249,6 +254,7 @@ impl FaultKind {
             | Self::Pause
             | Self::Loss
             | Self::Garble
+            | Self::ThreadPort
             | Self::SlowDisk
             | Self::FailingSync
             | Self::MissedRead
@@ -284,6 +290,7 @@ impl FaultKind {
                 | Self::ZoneLoss
                 | Self::WrongClock
                 | Self::LostState
+                | Self::ThreadPort
         )
     }
 
@@ -326,6 +333,7 @@ impl Fault {
             | FaultKind::Hold
             | FaultKind::Pause
             | FaultKind::Garble
+            | FaultKind::ThreadPort
             | FaultKind::SlowDisk
             | FaultKind::FailingSync
             | FaultKind::MissedRead
@@ -408,6 +416,7 @@ impl fmt::Display for Fault {
             | FaultKind::Hold
             | FaultKind::Pause
             | FaultKind::Garble
+            | FaultKind::ThreadPort
             | FaultKind::SlowDisk
             | FaultKind::FailingSync
             | FaultKind::MissedRead

@@ -67,6 +67,25 @@ impl Options {
         self
     }
 
+    /// Drops the packets of single shard threads in half of the runs that test striping.
+    pub(super) fn with_blocked_threads(mut self) -> Self {
+        let (mut rng, kind) = (
+            StdRng::seed_from_u64(self.seed ^ 0x57219e),
+            FaultKind::ThreadPort,
+        );
+        let is_possible = self.tests_striping() && kind.fits(self.nodes) && !self.is_disaster();
+        if is_possible && rng.random_bool(0.5) {
+            for _ in 0..rng.random_range(1..=4) {
+                if crate::faults::plan_one(&mut rng, &mut self.faults, kind, self.nodes, self.work)
+                    && !self.kinds.contains(&kind)
+                {
+                    self.kinds.push(kind);
+                }
+            }
+        }
+        self
+    }
+
     /// Makes all disks very slow for a while in a fraction of the runs.
     pub(super) fn with_slow_disks(mut self) -> Self {
         let mut rng = StdRng::seed_from_u64(self.seed ^ 0x510d);

@@ -44,6 +44,10 @@ impl Options {
     /// Derives the options from `seed`. `work` overrides the duration of the load and fault phase.
     #[must_use]
     pub fn from_seed(seed: u64, work: Option<Duration>) -> Self {
+        Self::of_family(seed, work).with_blocked_threads()
+    }
+
+    fn of_family(seed: u64, work: Option<Duration>) -> Self {
         if EXPLORATION_SEEDS.contains(&seed) {
             return Self::exploration_run(seed, work);
         }

@@ -153,6 +153,21 @@ impl Options {
         }
     }
 
+    /// Returns the size of a stripe. A small one spreads even a run's light traffic over the thread
+    /// links: with 1, each message takes another.
+    pub(crate) fn stripe_bytes(&self) -> usize {
+        let default = Settings::default().stripe_bytes;
+        if !self.tests_striping() {
+            return default;
+        }
+        [1, 1, 1, 1_500, default][(self.seed % 5) as usize]
+    }
+
+    fn tests_striping(&self) -> bool {
+        EXPLORED_STRIPING_SEEDS.contains(&self.seed)
+            || STRIPING_OFFSETS.contains(&(self.seed % QUEUE_SEEDS))
+    }
+
     /// Returns the scenario of a client's shovel.
     pub(crate) fn shovel_scenario(&self, client: usize) -> ShovelScenario {
         match self.seed {

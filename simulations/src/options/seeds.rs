@@ -65,6 +65,11 @@ pub(super) const EXPLORED_FAILURE_SEEDS: Range<u64> = 20_100_000..21_000_000;
 /// Those of them in which a shovel may instead share connections or belong to a policymaker.
 pub(super) const EXPLORED_SHOVEL_SEEDS: Range<u64> = 20_200_000..21_000_000;
 
+/// Seeds of the main family in which light traffic is striped, and shard threads lose their packets.
+pub(super) const EXPLORED_STRIPING_SEEDS: Range<u64> = 20_200_000..21_000_000;
+/// The same for the other families, as a range within each million.
+pub(super) const STRIPING_OFFSETS: Range<u64> = 750_000..900_000;
+
 /// The scripted families from which fresh seeds come, in turn. The main family rarely reaches their
 /// scenarios. The remaining families are kept for their pinned seeds.
 pub const SCRIPTED_FAMILIES: [Range<u64>; 13] = [
