@@ -39,7 +39,7 @@ use warren_model::FeatureLevel;
 
 /// The classes whose messages can be striped.
 const STRIPED: [TrafficClass; 2] = [TrafficClass::Publish, TrafficClass::Delivery];
-/// A node that supports this level accepts striped messages, whatever the cluster's level.
+/// A node that supports this level accepts striped messages, regardless of the cluster's level.
 const STRIPING_LEVEL: FeatureLevel = FeatureLevel(9);
 
 /// The receiving side of striping, which a main link shares with its thread links.

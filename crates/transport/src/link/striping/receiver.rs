@@ -24,7 +24,7 @@ pub(crate) enum Arrival {
 #[derive(Default)]
 pub(crate) struct StripeReceiver {
     state: Mutex<State>,
-    /// Tells the main runtime of leftovers, of an overflow, and of the handler's return after a close.
+    /// Wakes the main runtime for leftovers, for an overflow, and when the handler returns after a close.
     changed: Notify,
 }
 

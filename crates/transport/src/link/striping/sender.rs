@@ -19,7 +19,7 @@ const RETAINED_BYTES_MAX: usize = 32 << 20;
 pub(crate) struct StripeSender {
     pub class: TrafficClass,
     state: Mutex<State>,
-    /// Tells the supervisor that traffic is heavy, or that messages are retained.
+    /// Wakes the supervisor when traffic is heavy or messages are retained.
     pub(super) has_work: Notify,
 }
 

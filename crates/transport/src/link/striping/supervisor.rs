@@ -110,7 +110,7 @@ impl Supervisor<'_> {
         }
         // The first shards cover all threads of both nodes, and replication may have their links.
         let shard = ShardId(carrier.index as u16);
-        // What an earlier failure left in the send queues must not pile up.
+        // Frames from an earlier failure must not pile up in the send queues.
         let classes = [self.sender.class, TrafficClass::Control];
         let is_drained = |link: &Arc<Link>| classes.iter().all(|c| link.queued_bytes(*c) == 0);
         carrier.link = thread_links::for_shard(self.inner, self.main, shard).filter(is_drained);
