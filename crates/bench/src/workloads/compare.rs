@@ -56,10 +56,22 @@ pub fn run(options: &CompareOptions) -> Result<u8> {
             &ratio,
         ]));
     }
+    let workloads = first_figures(&rows);
     let rows: Vec<Value> = rows.iter().map(Row::json).collect();
-    let result = json!({ "command": "compare", "base": base, "other": other, "rounds": options.rounds, "rows": rows });
+    let result = json!({ "command": "compare", "base": base, "other": other, "rounds": options.rounds, "workloads": workloads, "rows": rows });
     print_line(&result.to_string());
     Ok(code)
+}
+
+/// Returns the rounded medians of each workload's first figure, by name.
+fn first_figures(rows: &[Row]) -> serde_json::Map<String, Value> {
+    let mut by_name = serde_json::Map::new();
+    for row in rows {
+        let [base, other] = row.medians().map(|median| median.map(f64::round));
+        (by_name.entry(row.workload.name))
+            .or_insert_with(|| json!({ "base": base, "other": other, "ratio": row.ratio() }));
+    }
+    by_name
 }
 
 /// Returns the named workloads, or else those of the defaults that can run with these options.
@@ -278,7 +290,8 @@ mod tests {
             [run(0, 10.0, 0), run(1, 30.0, 0), run(1, 900.0, 1)],
             [None, None, Some(EXIT_LOST)]
         );
-        assert_eq!(rows[0].ratio(), Some(3.0));
+        let expected = json!({ "base": 10.0, "other": 30.0, "ratio": 3.0 });
+        assert_eq!(first_figures(&rows)["replicated-1k"], expected);
     }
 
     #[test]
