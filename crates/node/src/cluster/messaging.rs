@@ -113,7 +113,7 @@ impl Messenger {
             Unreachable
         })?;
         let transport = self.cluster.transport().ok_or(Unreachable)?;
-        (transport.send(to, TrafficClass::Publish, frame)).map_err(|_| Unreachable)
+        (transport.send_striped(to, TrafficClass::Publish, frame)).map_err(|_| Unreachable)
     }
 
     /// Caches the bodies of a group from a peer, and passes its batches to their workers.
