@@ -17,9 +17,9 @@ def test_links_without_memory_report_that_and_continue_later(tmp_path):
         site = Site(node.api(), node.amqp)
         site.api.put("users", "maker", body={"password": "p", "tags": "policymaker"})
         site.api.put("permissions", site.vhost, "maker", body=EVERYTHING)
-        full = {"pattern": "^q$", "definition": {"max-length": 0, "overflow": "reject-publish"}}
-        site.api.put("policies", site.vhost, "full", body=full)
-        site.channel.queue_declare("q")
+        site.channel.queue_declare("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+        site.channel.queue_declare("out")
+        site.fill("q", [bytes(SIZE)])
         for number in range(LINKS):
             name = f"s{number}"
             site.channel.queue_declare(name, arguments={"x-queue-type": "quorum", "x-delivery-limit": 0})
@@ -33,8 +33,10 @@ def test_links_without_memory_report_that_and_continue_later(tmp_path):
             return waiting if len(waiting) + sum(each["pending"] for each in shovels) == LINKS else None
 
         assert len(eventually(waiting_links, 20 + TIMEOUT_S)) == LINKS - HELD_MAX
-        site.api.delete("policies", site.vhost, "full")
-        until(lambda: site.counts("q") == (LINKS, 0))
+        # This link needs memory too, and the others wait for it.
+        value = shovel(site.local_uri, site.local_uri, dest_queue="out")
+        node.api("maker", "p").put("parameters", "shovel", site.vhost, "out", body={"value": value})
+        eventually(lambda: site.counts("out") == (LINKS + 1, 0), 2 * TIMEOUT_S)
         until(lambda: {each["state"] for each in site.shovels()} == {"running"})
 
 

@@ -104,6 +104,7 @@ impl Connection {
             silent_ticks: 0,
             is_open: true,
             consumer_tag: None,
+            consumed_queue: String::new(),
             is_blocked: false,
             peer: Peer::default(),
         }

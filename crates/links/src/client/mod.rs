@@ -74,6 +74,8 @@ pub(crate) struct Connection {
     is_open: bool,
     /// The tag of the latest consumer that has been requested.
     consumer_tag: Option<Vec<u8>>,
+    /// The queue of that consumer.
+    pub(crate) consumed_queue: String,
     /// Whether the broker has sent `connection.blocked`.
     pub(crate) is_blocked: bool,
     pub(crate) peer: Peer,
@@ -88,6 +90,7 @@ impl Connection {
         let (channel, method) = (channel.min(self.channel_max), method.into());
         if let Method::BasicConsume(consume) = &method {
             self.consumer_tag = Some(consume.consumer_tag.as_bytes().to_vec());
+            self.consumed_queue = String::from_utf8_lossy(consume.queue.as_bytes()).into_owned();
         }
         method.write(channel, &mut self.output);
     }

@@ -213,6 +213,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
     async fn step(&mut self) -> Result<(), Interrupt> {
         let (pump, transfer) = (&mut self.pump, &mut *self.transfer);
         pump.forward(|delivery| transfer.convert(delivery))?;
+        pump.review_exemption(|queue| refuses_publishes(self.task, &*transfer, queue));
         if pump.has_acknowledgements() {
             if let Some(delay) = transfer.before_acknowledging(pump).await {
                 self.tick.as_mut().reset(Instant::now() + delay);
@@ -328,4 +329,13 @@ fn new_pump(task: &Task, transfer: &impl Transfer) -> Pump {
         transfer.target().unroutable(),
         held_bytes,
     )
+}
+
+/// Returns whether a link's source is a queue of this cluster that refuses publishes when it is full.
+fn refuses_publishes(task: &Task, transfer: &impl Transfer, queue: &str) -> bool {
+    let (_, [sources, destinations]) = transfer.ends();
+    let [uri, _] = task.status.lock().uris(sources, destinations);
+    let ((_, vhost), table) = (task.endpoint(uri), task.host.table());
+    let queue = table.queue(vhost, queue).filter(|_| uri.address.is_none());
+    queue.is_some_and(|queue| table.queue_settings(&queue).rejects_publishes())
 }

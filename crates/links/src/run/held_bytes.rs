@@ -4,6 +4,7 @@
 //! node has room. Otherwise it may still take one large message, so that no link waits for the
 //! destination of another. Limited links can be many, so they take that message from their virtual
 //! host's [`Allowance`]. Stalled links can use that up, so a long wait is reported as a failure.
+//! A link is exempt if its source refuses publishes, because the stalled links may be waiting for it.
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -87,6 +88,8 @@ pub(super) struct HeldBytes {
     node: Arc<AtomicUsize>,
     /// `None` if the link is not limited.
     allowance: Option<Allowance>,
+    /// Whether the link may take its large message without the allowance.
+    pub(super) is_exempt: bool,
     claim: Claim,
 }
 
@@ -97,8 +100,14 @@ impl HeldBytes {
             arriving: 0,
             node,
             allowance,
+            is_exempt: false,
             claim: Claim::None,
         }
+    }
+
+    /// Returns whether an incomplete message of this size may have to wait for the allowance.
+    pub(super) fn may_need_allowance(&self, incomplete: usize) -> bool {
+        self.allowance.is_some() && self.arriving == 0 && incomplete >= LINK_BYTES_MIN
     }
 
     pub(super) fn add(&mut self, bytes: usize) {
@@ -168,7 +177,9 @@ impl HeldBytes {
     }
 
     fn poll_allowance(&mut self, cx: &mut Context<'_>, bytes: usize) -> Room {
-        if let (Claim::None, Some(allowance)) = (&self.claim, &self.allowance) {
+        if self.is_exempt {
+            self.cancel_request();
+        } else if let (Claim::None, Some(allowance)) = (&self.claim, &self.allowance) {
             self.claim = allowance.request(bytes);
         }
         let Claim::Requested {
@@ -227,6 +238,11 @@ mod tests {
         holder.add(LARGE);
         holder.end_arrival();
         assert!(!may_read(next, LARGE).await);
+        let mut exempt = new(Some(allowance.clone()));
+        assert!(!may_read(&mut exempt, LARGE).await);
+        exempt.is_exempt = true;
+        assert!(may_read(&mut exempt, LARGE).await);
+        drop(exempt);
         holder.release(LARGE);
         assert!(!may_read(holder, LARGE).await);
         assert!(may_read(next, LARGE).await);

@@ -327,6 +327,16 @@ impl Pump {
         )))
     }
 
+    /// Decides whether a large message that has begun to arrive is exempt from the allowance.
+    /// `is_exempt` receives the source's queue.
+    pub(super) fn review_exemption(&mut self, is_exempt: impl FnOnce(&str) -> bool) {
+        if let Some(source) = &self.source
+            && self.held_bytes.may_need_allowance(source.incomplete_size())
+        {
+            self.held_bytes.is_exempt = is_exempt(&source.consumed_queue);
+        }
+    }
+
     /// Makes a failure of the source permanent if the link's wait for memory may have caused it.
     /// Each further attempt would end alike, and count towards the source's delivery limit.
     fn attribute_to_wait(&self, failure: Failure) -> Failure {
