@@ -15,12 +15,7 @@ const SCARCE_DIVISOR: u64 = 128;
 pub(crate) async fn maintain_body_cache(alarms: Arc<Alarms>, cache: Arc<BodyCache>) {
     let mut charge = MemoryCharge::new(alarms.clone());
     loop {
-        let divisor = match alarms.is_memory_scarce() {
-            true => SCARCE_DIVISOR,
-            false => WATERMARK_DIVISOR,
-        };
-        let limit = alarms.watermarks.memory_budget() / divisor;
-        cache.set_limit(usize::try_from(limit).unwrap_or(usize::MAX));
+        cache.set_limit(size_limit(&alarms));
         let bytes = cache.bytes();
         charge.set(MemoryUse {
             required: 0,
@@ -33,6 +28,38 @@ pub(crate) async fn maintain_body_cache(alarms: Arc<Alarms>, cache: Arc<BodyCach
         } else {
             tokio::time::sleep(BodyCache::AGE_INTERVAL).await;
             cache.age();
+        }
+    }
+}
+
+/// Returns the size of the largest body that a publisher may share. It does not depend on the cache's
+/// own limit, which is lifted while the cache is empty.
+pub(crate) fn body_bytes_max(alarms: &Alarms) -> usize {
+    BodyCache::body_bytes_max(size_limit(alarms))
+}
+
+fn size_limit(alarms: &Alarms) -> usize {
+    let divisor = match alarms.is_memory_scarce() {
+        true => SCARCE_DIVISOR,
+        false => WATERMARK_DIVISOR,
+    };
+    usize::try_from(alarms.watermarks.memory_budget() / divisor).unwrap_or(usize::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::alarms::watermarks::set;
+    use crate::cluster::rpc::{WatermarkAmount, WatermarkUpdate};
+    use crate::testing::start;
+
+    #[tokio::test]
+    async fn largest_shared_body_follows_the_watermark_while_the_cache_is_empty() {
+        let node = start().await;
+        for (watermark, expected) in [(64 << 20, 1 << 20), (4 << 30, 8 << 20)] {
+            let (memory, disk_free) = (Some(WatermarkAmount::Bytes(watermark)), None);
+            set(&node.alarms, WatermarkUpdate { memory, disk_free });
+            assert_eq!(body_bytes_max(&node.alarms), expected);
         }
     }
 }

@@ -6,6 +6,7 @@
 //! after a failover is complete.
 
 use super::{BatchTarget, Publisher};
+use crate::alarms::body_cache;
 use crate::cluster::batch_group::{BatchGroup, GroupMember};
 use crate::cluster::directory::assignment::WorkerAddress;
 use smallvec::SmallVec;
@@ -89,7 +90,7 @@ impl Publisher {
 
     fn can_share(&self, runs: &SharedRuns) -> bool {
         let cluster = &self.handles.cluster;
-        let bytes_max = cluster.bodies.body_bytes_max();
+        let bytes_max = body_cache::body_bytes_max(&self.handles.alarms);
         let fits = |index: &u16| self.outgoing[usize::from(*index)].block.len() <= bytes_max;
         cluster.level() >= BodyCache::LEVEL
             && !self.is_memory_scarce

@@ -147,9 +147,9 @@ impl BodyCache {
         self.bytes.load(Ordering::Acquire)
     }
 
-    /// Returns the size of the largest body that is worth inserting.
-    pub fn body_bytes_max(&self) -> usize {
-        self.limit.load(Ordering::Relaxed) / GENERATIONS
+    /// Returns the size of the largest body that is worth inserting into a cache with this limit.
+    pub fn body_bytes_max(limit: usize) -> usize {
+        limit.min(Self::LIMIT_MAX) / GENERATIONS
     }
 
     /// Sets the size limit, up to [`Self::LIMIT_MAX`], and evicts the excess.
@@ -182,7 +182,7 @@ impl BodyCache {
         let batches: Vec<(BatchId, Vec<_>)> = (batches.into_iter())
             .map(|(id, spans)| (id, spans.iter().filter_map(resolve).collect()))
             .collect();
-        let full = self.body_bytes_max();
+        let full = Self::body_bytes_max(self.limit.load(Ordering::Relaxed));
         self.update(|state| {
             let open = state.generations.pop_front_if(|newest| newest.bytes < full);
             let mut newest = open.unwrap_or_default();
