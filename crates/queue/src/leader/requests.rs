@@ -136,6 +136,7 @@ impl QueueLeader {
     ) {
         let (session, id, queue) = (request.session, request.id, request.queue);
         let waited = step.now.monotonic.saturating_sub(since);
+        self.check_auto_delete_candidate(queue, step);
         let disposition = self.with_queue(queue, step, |served, context| {
             let can_respond = served.can_respond(&request, waited, context);
             match can_respond.then(|| served.execute(&request, context)) {

@@ -222,6 +222,18 @@ impl QueueLeader {
         }
     }
 
+    /// Checks a candidate for auto-delete ahead of its slice. A response to a client would
+    /// otherwise imply that the queue stays.
+    #[inline]
+    pub(super) fn check_auto_delete_candidate(&mut self, id: QueueId, step: &mut StepContext<'_>) {
+        if self.has_due_candidates()
+            && let Some(term) = &mut self.term
+            && term.auto_delete_candidates.remove(&id)
+        {
+            self.delete_if_unused(id, step);
+        }
+    }
+
     /// Sets a queue's service mode from the leader's current state.
     pub(super) fn update_service_mode(&mut self, id: QueueId, step: &mut StepContext<'_>) {
         let is_in_use =

@@ -219,6 +219,21 @@ fn auto_delete_queue_is_deleted_if_consumer_does_not_reattach() {
 }
 
 #[test]
+fn declare_waits_for_auto_delete_among_many_candidates() {
+    let mut rig = Rig::replicated(QueueSettings::default());
+    rig.env.auto_delete = true;
+    rig.consume(1, 0, 0);
+    rig.elect();
+    // These have lower ids, so they fill the first slices.
+    let term = rig.leader.term.as_mut().unwrap();
+    term.auto_delete_candidates.extend((1..2000).map(QueueId));
+    assert!(rig.request(QueueRequestKind::Count).is_none());
+    rig.finish_recovery();
+    assert_eq!(rig.out.deletions.len(), 1);
+    assert!(rig.responses.is_empty());
+}
+
+#[test]
 fn log_stays_readable_by_old_nodes_before_feature_level_3() {
     let mut rig = Rig::replicated(QueueSettings::default());
     (rig.now.level, rig.now.table_is_current) = (FeatureLevel(2), false);

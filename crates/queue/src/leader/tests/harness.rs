@@ -27,7 +27,7 @@ use warren_model::{
     SessionId, Settlement, ShardId, Subscription,
 };
 
-pub(super) const QUEUE: QueueId = QueueId(7);
+pub(super) const QUEUE: QueueId = QueueId(7 << 16);
 pub(super) const NODE: NodeId = NodeId(1);
 pub(super) const SESSION: SessionId = SessionId {
     node: NODE,
