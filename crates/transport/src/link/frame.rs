@@ -94,6 +94,13 @@ impl TrafficClass {
             TrafficClass::Publish => 0,
         }
     }
+
+    /// Returns the priority on a thread link, where striped messages take turns with replication.
+    /// A striped message that waited for a replica to catch up would delay all later messages of its
+    /// class, on every link.
+    pub(crate) fn priority_on_thread_link(self) -> i32 {
+        self.priority().max(TrafficClass::Shard.priority())
+    }
 }
 
 /// The contents of one message, request or reply.
@@ -363,6 +370,15 @@ mod tests {
 
     fn decode_all(decoder: &mut Decoder) -> Vec<Envelope> {
         std::iter::from_fn(|| decoder.next().unwrap()).collect()
+    }
+
+    #[test]
+    fn striped_classes_share_thread_link_with_replication_below_queries() {
+        let priority = TrafficClass::priority_on_thread_link;
+        for class in [TrafficClass::Publish, TrafficClass::Delivery] {
+            assert_eq!(priority(class), priority(TrafficClass::Shard));
+            assert!(priority(class) < priority(TrafficClass::Control));
+        }
     }
 
     #[test]

@@ -76,7 +76,7 @@ impl Supervisor<'_> {
         let was_heavy = self.sender.take_was_heavy();
         for (carrier, oldest) in carriers.iter_mut().zip(oldest_messages) {
             match oldest {
-                // Queries have priority, so they succeed while replication starves the messages.
+                // Queries have priority, so they may succeed while the messages make no progress.
                 Some(sent_at) if now >= sent_at + self.inner.idle_timeout => {
                     self.fail(carrier, now)
                 }
