@@ -5,6 +5,7 @@
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use warren_model::{Command, CommandOutcome, FeatureLevel};
@@ -13,6 +14,8 @@ use warren_routing::{ApplyOutput, Table};
 /// Maximum number of changed records tracked individually. Beyond it, every record counts as
 /// changed.
 const RECENT_MAX: usize = 4096;
+/// How long a reader lets a waiting writer go first.
+const WRITER_PRECEDENCE: Duration = Duration::from_millis(100);
 
 /// The routing table, written only by the metadata group and read by the whole node.
 ///
@@ -102,9 +105,12 @@ impl SharedTable {
         FeatureLevel(self.level.load(Ordering::Acquire))
     }
 
-    /// Locks the table for reading. Hold the guard as briefly as possible.
+    /// Locks the table for reading. Hold the guard as briefly as possible, and do not lock the
+    /// table again meanwhile.
     pub fn read(&self) -> RwLockReadGuard<'_, Table> {
-        self.table.read()
+        // A waiting writer keeps new readers out. If it waits for a guard of this thread, both would
+        // wait forever, so a reader eventually joins the current ones.
+        (self.table.try_read_for(WRITER_PRECEDENCE)).unwrap_or_else(|| self.table.read_recursive())
     }
 
     /// Like [`Self::read`], but returns `None` instead of waiting. The caller may already hold the
@@ -181,6 +187,25 @@ mod tests {
             Command::DeclareExchange(declare),
         ];
         shared.apply(index, &commands, &mut ApplyOutput::default());
+    }
+
+    #[test]
+    fn nested_read_does_not_deadlock_with_a_waiting_writer() {
+        let shared = std::sync::Arc::new(SharedTable::new(Table::new()));
+        let (done, indexes) = std::sync::mpsc::channel();
+        std::thread::spawn(move || {
+            std::thread::scope(|scope| {
+                let _outer = shared.read();
+                scope.spawn(|| declare(&shared, 1, "a"));
+                while shared.try_read().is_some() {
+                    std::thread::yield_now();
+                }
+                done.send(shared.read().index()).unwrap();
+            });
+            done.send(shared.read().index()).unwrap();
+        });
+        let next = || indexes.recv_timeout(Duration::from_secs(60));
+        assert_eq!([next(), next()], [Ok(0), Ok(1)]);
     }
 
     #[test]

@@ -13,6 +13,8 @@ pub(super) fn write(out: &mut Exposition, node: &Node) {
 }
 
 fn write_routing_table(out: &mut Exposition, node: &Node) {
+    // The status locks the table too.
+    let status = node.metadata().status();
     let table = node.metadata().table().read();
     let ownership = node.queue_leaders(&table);
     let owned = ownership
@@ -23,7 +25,6 @@ fn write_routing_table(out: &mut Exposition, node: &Node) {
     let exchanges: usize = table.vhosts().map(|v| table.exchange_count_of(v)).sum();
     // Every node has the whole table. Only the leader reports the count, so that the sum over the
     // cluster is correct.
-    let status = node.metadata().status();
     let leads = status.leader == Some(node.id());
     let if_leader = |n: usize| if leads { n } else { 0 };
     out.gauge(
