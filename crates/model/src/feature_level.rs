@@ -63,6 +63,12 @@ impl FeatureLevel {
     /// Enables [`crate::link::LinkAction::Store`] and its record, and a second upstream queue for
     /// a federated exchange.
     pub const LINK_PROGRESS: FeatureLevel = FeatureLevel(9);
+    /// Enables requests for the totals of a peer's queues, and for selections of their rows.
+    pub const QUEUE_TOTALS: FeatureLevel = FeatureLevel(9);
+    /// Enables the forwarded batches and appends that share the bodies of a fanout.
+    pub const SHARED_BODIES: FeatureLevel = FeatureLevel(9);
+    /// A node that supports this level accepts striped messages, whatever the cluster's level.
+    pub const STRIPING: FeatureLevel = FeatureLevel(9);
     /// Enables direct reply-to between nodes.
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
     /// Enables [`Command::Ring`], and with it bounded loads, zones, pins and shard growth.

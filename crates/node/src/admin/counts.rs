@@ -5,7 +5,7 @@ use crate::admin::Admin;
 use crate::cluster::directory::leader_directory::LeaderDirectory;
 use crate::cluster::directory::leaders::AnnouncedLeader;
 use crate::cluster::rpc::AdminRequest;
-use crate::stats::queue_rows::{self, QUEUE_TOTALS, QueueStats, QueueStatsReport};
+use crate::stats::queue_rows::{self, QueueStats, QueueStatsReport};
 use crate::stats::queue_totals::MessageTotals;
 use crate::worker::queue_reports::{self, WantedRows};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;
-use warren_model::{NodeId, QueueId, ShardId};
+use warren_model::{FeatureLevel, NodeId, QueueId, ShardId};
 use warren_queue::MessageCounts;
 use warren_queue::stats::QueueSelection;
 use warren_routing::Table;
@@ -283,7 +283,7 @@ impl Admin {
         timeout: Duration,
     ) -> Option<QueueStatsReport> {
         let (cluster, is_local) = (&self.cluster, node == self.cluster.id());
-        let has_totals = cluster.metadata().table().level() >= QUEUE_TOTALS;
+        let has_totals = cluster.metadata().table().level() >= FeatureLevel::QUEUE_TOTALS;
         match query {
             Query::Rows(rows) if is_local => Some(self.local_report(rows).await),
             Query::Rows(rows) => queue_reports::remote_report(cluster, node, rows, timeout).await,

@@ -11,8 +11,8 @@ use crate::cluster::batch_group::{BatchGroup, GroupMember};
 use crate::cluster::directory::assignment::WorkerAddress;
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
-use warren_consensus::{BodyCache, BodySpan, SharedBody};
-use warren_model::{NodeId, ShardId};
+use warren_consensus::{BodySpan, SharedBody};
+use warren_model::{FeatureLevel, NodeId, ShardId};
 
 /// The runs in the batches that a publisher is assembling.
 #[derive(Default)]
@@ -92,7 +92,7 @@ impl Publisher {
         let cluster = &self.handles.cluster;
         let bytes_max = body_cache::body_bytes_max(&self.handles.alarms);
         let fits = |index: &u16| self.outgoing[usize::from(*index)].block.len() <= bytes_max;
-        cluster.level() >= BodyCache::LEVEL
+        cluster.level() >= FeatureLevel::SHARED_BODIES
             && !self.is_memory_scarce
             && runs.batches.iter().all(fits)
     }

@@ -17,9 +17,6 @@ use warren_queue::stats::{
     DeduplicationStats, Flow, FlowStats, IdleSummary, QueueGauges, QueueSelection,
 };
 
-/// Enables requests for the totals of a peer's queues, and for selections of their rows.
-pub(crate) const QUEUE_TOTALS: FeatureLevel = FeatureLevel(9);
-
 /// A worker's statistics for one queue.
 pub(crate) type QueueStatsEntry = (QueueId, MessageCounts, QueueStats);
 
@@ -242,7 +239,7 @@ pub(crate) fn selection_tag(level: FeatureLevel, selection: QueueSelection) -> B
         QueueSelection::Parked => Some(1),
         QueueSelection::Notable => Some(2),
     };
-    let code = code.filter(|_| level >= QUEUE_TOTALS);
+    let code = code.filter(|_| level >= FeatureLevel::QUEUE_TOTALS);
     format_tag(level).into_iter().chain(code).collect()
 }
 
@@ -288,7 +285,7 @@ mod tests {
     fn selection_is_sent_only_from_its_feature_level() {
         for selection in [QueueSelection::Parked, QueueSelection::Notable] {
             assert_eq!(selection_tag(FeatureLevel(8), selection), [4][..]);
-            let tag = selection_tag(QUEUE_TOTALS, selection);
+            let tag = selection_tag(FeatureLevel::QUEUE_TOTALS, selection);
             assert_eq!(split_tag(&tag), (&[4][..], selection));
         }
         assert_eq!(split_tag(&[]), (&[][..], QueueSelection::All));

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use warren_model::{FeatureLevel, NodeId, SessionId, ShardId};
+use warren_model::{NodeId, SessionId, ShardId};
 
 use super::Digest;
 
@@ -124,8 +124,6 @@ struct Suspension {
 }
 
 impl BodyCache {
-    /// The feature level from which bodies may be inserted. It enables the formats that carry them.
-    pub const LEVEL: FeatureLevel = FeatureLevel(9);
     /// The default and highest size limit.
     pub const LIMIT_MAX: usize = 32 << 20;
     /// The interval at which [`Self::age`] must be called while the cache is not empty.

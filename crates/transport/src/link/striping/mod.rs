@@ -39,8 +39,6 @@ use warren_model::FeatureLevel;
 
 /// The classes whose messages can be striped.
 const STRIPED: [TrafficClass; 2] = [TrafficClass::Publish, TrafficClass::Delivery];
-/// A node that supports this level accepts striped messages, regardless of the cluster's level.
-const STRIPING_LEVEL: FeatureLevel = FeatureLevel(9);
 
 /// The receiving side of striping, which a main link shares with its thread links.
 #[derive(Default)]
@@ -80,7 +78,8 @@ pub(crate) fn prepare(inner: &TransportState, main: &mut Link) {
         ..Receivers::default()
     });
     let (local, remote) = (inner.threads.len(), main.thread_ports.len());
-    if inner.hello().level.min(main.hello.level) >= STRIPING_LEVEL && local.min(remote) > 1 {
+    if inner.hello().level.min(main.hello.level) >= FeatureLevel::STRIPING && local.min(remote) > 1
+    {
         let sender = |class| StripeSender::new(class, local.max(remote), inner.limits.stripe_bytes);
         main.stripe_senders = STRIPED.map(sender).into();
     }
