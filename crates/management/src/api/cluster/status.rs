@@ -9,7 +9,7 @@ use axum::Json;
 use axum::extract::State;
 use std::net::SocketAddr;
 use warren_api_types::cluster::{Cluster, ClusterMember, MemberHealth};
-use warren_node::{Node, NodeInfo};
+use warren_node::NodeInfo;
 
 /// Returns this node's view of the metadata group, with a verdict on the cluster's availability.
 pub(crate) async fn cluster(State(node): NodeState, parameters: QueryParams) -> Json<Cluster> {
@@ -20,14 +20,21 @@ pub(crate) async fn cluster(State(node): NodeState, parameters: QueryParams) -> 
     };
     let critical = with_health.then(|| quorum::critical_nodes(&node, &cluster));
     let verdict = doctor::verdict(&node, &cluster);
+    let own_report = cluster.reports.get(node.id());
+    // The reason and the status lock the table too.
+    let not_serving_reason = own_report
+        .filter(|process| !process.is_serving)
+        .map(|_| node.not_serving_reason());
     let status = node.metadata().status();
     let table = node.metadata().table().read();
     let members = status.members.iter().map(|member| {
         let record = table.node(member.node);
         let process = cluster.reports.get(member.node);
         let health = process.zip(critical.as_ref()).map(|(process, critical)| {
-            let responder = (member.node == node.id()).then_some(&*node);
-            member_health(process, critical.contains(&member.node), responder)
+            let reason = not_serving_reason
+                .as_deref()
+                .filter(|_| member.node == node.id());
+            member_health(process, critical.contains(&member.node), reason)
         });
         let replicas = process.and_then(|process| process.replicas);
         let mut share = membership::share_of(&node, &table, member.node, replicas);
@@ -70,18 +77,16 @@ pub(crate) async fn cluster(State(node): NodeState, parameters: QueryParams) -> 
     })
 }
 
-/// Returns a member's self-reported health, for clients that can reach only this node. `responder`
-/// is set if the member is this node, which also knows why it does not serve clients.
-fn member_health(process: &NodeInfo, is_critical: bool, responder: Option<&Node>) -> MemberHealth {
+/// Returns a member's self-reported health, for clients that can reach only this node. `reason`
+/// is set if the member is this node and does not serve clients.
+fn member_health(process: &NodeInfo, is_critical: bool, reason: Option<&str>) -> MemberHealth {
     let alarms = [(process.alarm, "memory"), (process.low_on_disk, "disk")];
     let alarms = alarms.into_iter().filter(|(low, _)| *low);
     let problem = (process.storage_failure.as_ref()).or(process.replica_failure.as_ref());
     MemberHealth {
         serves: process.is_serving && problem.is_none(),
-        problem: match responder {
-            Some(node) if !process.is_serving && process.storage_failure.is_none() => {
-                node.not_serving_reason().into()
-            }
+        problem: match reason {
+            Some(reason) if process.storage_failure.is_none() => Some(reason.to_owned()),
             Some(_) | None => problem.cloned(),
         },
         alarms: alarms.map(|(_, resource)| resource.to_owned()).collect(),
