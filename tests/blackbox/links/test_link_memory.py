@@ -42,8 +42,8 @@ def test_links_without_memory_report_that_and_continue_later(tmp_path):
 
 def test_buffers_of_local_links_raise_no_alarm(tmp_path):
     """Together, the partly published copies exceed the watermark."""
-    count = 12
-    with Node(tmp_path, {"limits.memory_watermark": "48MiB"}) as node:
+    count = 32
+    with Node(tmp_path, {"limits.memory_watermark": "32MiB"}) as node:
         site = Site(node.api(), node.amqp)
         site.channel.exchange_declare("all", "fanout")
         for number in range(count):
@@ -52,5 +52,5 @@ def test_buffers_of_local_links_raise_no_alarm(tmp_path):
             site.channel.queue_bind(name, "all", "")
             site.put("shovel", name, shovel(site.local_uri, site.local_uri, src_queue=name, dest_queue=None, dest_exchange="amq.fanout"))
         until(lambda: [each["state"] for each in site.shovels()] == ["running"] * count)
-        assert site.channel.routed("all", "", bytes(8 << 20))
+        assert site.channel.routed("all", "", bytes(4 << 20))
         until(lambda: sum(each["forwarded"] for each in site.shovels()) == count)
