@@ -101,6 +101,9 @@ def test_returning_replica_frees_consumed_messages_and_copies_only_new_ones(tmp_
             channel.consume("q")
             for _ in range(consumed):
                 channel.ack(channel.wait("basic.deliver", timeout=60).delivery_tag)
+            # The leader can change when the node is marked down, and a close would then requeue the last messages.
+            api = outage.cluster.api(outage.other)
+            eventually(lambda: api.get("queues", "/", "q")["messages"] == kept - consumed, 30, "the acknowledgements have arrived")
         outage.publish(range(kept, end))
         outage.limit_room(16 * MIB)
         outage.cluster.start(outage.away)
