@@ -102,6 +102,11 @@ impl Decoder {
         self.skip_current_body();
     }
 
+    /// Sets the size of the largest body that the decoder accepts, from the next message on.
+    pub const fn set_message_max(&mut self, message_max: u64) {
+        self.message_max = message_max;
+    }
+
     /// Treats the body that is being buffered as oversized.
     pub fn skip_current_body(&mut self) {
         if let Some(partial) = &mut self.partial

@@ -164,6 +164,19 @@ impl Connection {
         self.reply().await
     }
 
+    /// Cancels a consumer, and discards the deliveries that still arrive without buffering them.
+    pub(crate) async fn cancel_and_discard(&mut self, tag: &str) -> Result<(), Failure> {
+        let message_max = self.decoder.message_max();
+        self.decoder.skip_bodies();
+        let cancel = BasicCancel {
+            consumer_tag: short(tag),
+            no_wait: false,
+        };
+        let cancelled = self.call(CHANNEL, cancel).await;
+        self.decoder.set_message_max(message_max);
+        cancelled.map(drop)
+    }
+
     /// Waits for the next reply and returns its payload.
     pub(crate) async fn reply(&mut self) -> Result<Bytes, Failure> {
         let end = self.end;

@@ -23,7 +23,7 @@ use warren_client::{CHANNEL, Event};
 use warren_model::Refusal;
 use warren_model::link::{ProgressChange, StreamPosition};
 use warren_model::stream::OFFSET;
-use warren_protocol::{BasicCancel, BasicNack, PRECONDITION_FAILED, Value};
+use warren_protocol::{BasicNack, PRECONDITION_FAILED, Value};
 use warren_routing::STREAM;
 
 /// How long a stream may take to deliver a message that it has.
@@ -331,11 +331,7 @@ async fn probe(
     if is_expected && let Ok(delivered) = timeout(DELIVERY_TIMEOUT, next_delivery(source)).await {
         found = delivered?;
     }
-    let cancel = BasicCancel {
-        consumer_tag: short(consumer.tag),
-        no_wait: false,
-    };
-    source.call(CHANNEL, cancel).await?;
+    source.cancel_and_discard(consumer.tag).await?;
     // A broker that ignores the offset may have delivered from a queue, so the message goes back. A
     // stream takes that as credit.
     let all = BasicNack {
@@ -418,6 +414,21 @@ mod tests {
         far.write_all(&out).await.unwrap();
         assert!(next_delivery(&mut source).await == Ok(Probe::Delivered(Some(7))));
         assert!(next_delivery(&mut source).await == Ok(Probe::Delivered(None)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_delivery_to_a_probe_is_not_buffered_but_later_ones_are() {
+        let (near, mut far) = tokio::io::duplex(1 << 20);
+        let mut source = Connection::new(End::Source, Box::new(near), 1 << 20);
+        let mut out = Vec::new();
+        deliver(7, &[0; 100_000], &mut out);
+        let (start, end) = out.split_at(50_000);
+        far.write_all(start).await.unwrap();
+        assert!(source.cancel_and_discard("tag").await.is_err());
+        assert_eq!(source.incomplete_size(), 0);
+        far.write_all(&[end, &out].concat()).await.unwrap();
+        assert!(next_delivery(&mut source).await == Ok(Probe::Delivered(None)));
+        assert!(next_delivery(&mut source).await == Ok(Probe::Delivered(Some(7))));
     }
 
     /// Returns the verdict for the stored offset 100.
