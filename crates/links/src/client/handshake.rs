@@ -105,6 +105,7 @@ impl Connection {
             is_open: true,
             consumer_tag: None,
             consumed_queue: String::new(),
+            is_throttled: false,
             is_blocked: false,
             peer: Peer::default(),
         }

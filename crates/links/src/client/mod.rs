@@ -76,6 +76,8 @@ pub(crate) struct Connection {
     consumer_tag: Option<Vec<u8>>,
     /// The queue of that consumer.
     pub(crate) consumed_queue: String,
+    /// Whether consumers get a prefetch count of 1 instead of the configured one.
+    pub(crate) is_throttled: bool,
     /// Whether the broker has sent `connection.blocked`.
     pub(crate) is_blocked: bool,
     pub(crate) peer: Peer,

@@ -6,7 +6,7 @@
 //! | Failure | Reaction |
 //! |---|---|
 //! | Of the destination | The source stays connected. The held messages go to the next connection. |
-//! | Of the source | The held messages are forwarded first. Only then does the link consume again. |
+//! | Of the source | The held messages are forwarded first. Only then does the link consume again, [throttled](super::throttle) if it had stopped reading. |
 //! | Caused by one message | The link forwards the earlier ones, requeues the rest once, and halts. |
 //!
 //! Invariant: a link consumes only after it has checked the destination, and after the destination
@@ -141,6 +141,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         let (name, [uri, _]) = self.pick_uris();
         let source = task.unless_stopped(task.connect(End::Source, &uri, &name));
         let mut source = source.await.ok_or(Interrupt::Stopped)??;
+        source.is_throttled = self.pump.throttle.is_active();
         let prepared = async {
             self.pump.destination = Some(self.connect_destination().await?);
             self.announce_ends();
@@ -222,6 +223,10 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         }
         self.record();
         match (&self.pump.source, &self.pump.destination) {
+            // A consumer keeps its prefetch count, so the throttle ends with a new connection.
+            (Some(source), Some(_)) if source.is_throttled && !self.pump.throttle.is_active() => {
+                return Err(Interrupt::Reconnect);
+            }
             (Some(_), Some(_)) => {}
             (None, Some(_)) if self.pump.pending() == 0 => return Err(Interrupt::Reconnect),
             (None, Some(_)) | (_, None) => return Ok(()),
@@ -257,7 +262,12 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         match failure.end {
             // The source is intact, and the messages before the faulty one can be acknowledged.
             End::Source if std::mem::take(&mut self.pump.has_left_message) => {}
-            End::Source => self.close_source(failure.reply_code.is_none()).await,
+            End::Source => {
+                if self.pump.source.is_some() && self.pump.retention() == Retention::Requeued {
+                    (self.pump.throttle).record_failure(self.transfer.options().prefetch);
+                }
+                self.close_source(failure.reply_code.is_none()).await;
+            }
             End::Destination => {
                 self.failed_destination = self.pump.detach_destination();
                 let options = self.transfer.options();

@@ -16,6 +16,7 @@ mod queue;
 mod shovel;
 mod stream_position;
 mod subscription;
+mod throttle;
 mod upstream_queues;
 
 pub(crate) use held_bytes::Allowance;

@@ -14,6 +14,7 @@
 
 use super::held_bytes::{ALLOWANCE_BYTES, HeldBytes, LINK_BYTES_MAX, Room};
 use super::subscription::{Consumer, Retention, Subscription, stream_offset};
+use super::throttle::Throttle;
 use crate::client::{Connection, short};
 use crate::definition::AckMode;
 use crate::status::{End, Failure};
@@ -95,6 +96,7 @@ pub(super) struct Pump {
     /// The delivery tags of the messages in the three collections above, with their offsets.
     held_tags: BTreeMap<u64, Option<u64>>,
     held_bytes: HeldBytes,
+    pub(super) throttle: Throttle,
     /// The delivery tags that are ready to be acknowledged.
     settled: Vec<u64>,
     last_tag: u64,
@@ -133,6 +135,7 @@ impl Pump {
             refused: BTreeMap::new(),
             held_tags: BTreeMap::new(),
             held_bytes,
+            throttle: Throttle::default(),
             settled: Vec::new(),
             last_tag: 0,
             last_offset: None,
@@ -153,6 +156,7 @@ impl Pump {
             self.subscription.retention = Retention::Lost;
         }
         (self.last_tag, self.last_offset, self.cancellations) = (0, None, 0);
+        self.throttle.start_connection();
     }
 
     /// Takes the source for closing. Unless the broker has closed its channel, acknowledges the
@@ -532,6 +536,7 @@ impl Pump {
         let (Some(source), false) = (&mut self.source, self.ack_mode == AckMode::NoAck) else {
             return self.settled.clear();
         };
+        self.throttle.record_acknowledged(self.settled.len());
         let first_held = self.held_tags.keys().next().copied().unwrap_or(u64::MAX);
         let contiguous = self
             .settled
@@ -570,6 +575,7 @@ impl Pump {
                 let room = self.held_bytes.poll_room(cx, source.incomplete_size());
                 let has_room = room == Room::Available && source.output_len() < LINK_BYTES_MAX;
                 is_ready |= room == Room::TimedOut;
+                self.throttle.record_reading(has_room);
                 let polled = source.poll_io(cx, has_room);
                 is_ready |= (polled.map_err(|failure| self.attribute_to_wait(failure))?).is_ready();
             }

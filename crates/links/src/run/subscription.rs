@@ -98,7 +98,7 @@ pub(super) const TEST_CONSUMER: Consumer<'static> = Consumer {
 /// come first.
 pub(super) async fn set_prefetch(source: &mut Connection, prefetch: u16) -> Result<(), Failure> {
     let qos = BasicQos {
-        prefetch_count: prefetch,
+        prefetch_count: if source.is_throttled { 1 } else { prefetch },
         ..BasicQos::default()
     };
     source.call(CHANNEL, qos).await.map(drop)
