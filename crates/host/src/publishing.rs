@@ -4,9 +4,9 @@ use warren_model::Refusal;
 
 /// Routes a session's publishes.
 pub trait Publishing {
-    /// Returns whether there is memory to buffer publishes that arrive frame by frame. If not,
-    /// their frames stay in the read buffer.
-    fn can_buffer_content(&self) -> bool;
+    /// Returns whether there is memory to buffer the next frame of a publish whose body has `size`
+    /// bytes. If not, the frame stays in the read buffer.
+    fn can_buffer_content(&mut self, size: u64) -> bool;
     /// Returns whether the user may publish messages with another user's name in `user_id`.
     fn may_impersonate(&self) -> bool;
     /// Routes a publish and sends it to its queues.

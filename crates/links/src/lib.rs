@@ -53,3 +53,6 @@ pub use plan::{
 pub use settings::{HostPattern, InvalidHostPattern, NotAllowed, Settings};
 pub use status::{End, Failure, Phase, Report, Status, Totals};
 pub use supervisor::Supervisor;
+
+/// The client property `product` of a link's connections, by which Warren nodes recognize them.
+pub const PRODUCT: &str = "Warren";

@@ -244,7 +244,7 @@ impl Channel {
                 .finish_content(core, header.properties, Vec::new(), host)
                 .map(|(flow, _)| flow);
         }
-        if !host.can_buffer_content() {
+        if !host.can_buffer_content(header.body_size) {
             return Ok(FrameOutcome::HostBusy);
         }
         // Allocate as the body arrives; the announced size is untrusted.
@@ -285,7 +285,7 @@ impl Channel {
                 received.size
             )));
         }
-        if !host.can_buffer_content() {
+        if !host.can_buffer_content(received.size) {
             return Ok(FrameOutcome::HostBusy);
         }
         received.body.extend_from_slice(payload);

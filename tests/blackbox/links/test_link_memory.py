@@ -1,5 +1,7 @@
 """A policymaker's stalled links hold a bounded number of large messages, and links do not block themselves with an alarm."""
 
+import time
+
 import pytest
 from launcher import TIMEOUT_S, Node
 from links import EVERYTHING, Site, shovel, until
@@ -40,17 +42,71 @@ def test_links_without_memory_report_that_and_continue_later(tmp_path):
         until(lambda: {each["state"] for each in site.shovels()} == {"running"})
 
 
-def test_buffers_of_local_links_raise_no_alarm(tmp_path):
+@pytest.mark.parametrize("end", ["local_uri", "uri"])
+def test_buffers_of_links_raise_no_alarm(tmp_path, end):
     """Together, the partly published copies exceed the watermark."""
     count = 32
     with Node(tmp_path, {"limits.memory_watermark": "32MiB"}) as node:
         site = Site(node.api(), node.amqp)
+        uri = getattr(site, end)
         site.channel.exchange_declare("all", "fanout")
         for number in range(count):
             name = f"s{number}"
             site.channel.queue_declare(name)
             site.channel.queue_bind(name, "all", "")
-            site.put("shovel", name, shovel(site.local_uri, site.local_uri, src_queue=name, dest_queue=None, dest_exchange="amq.fanout"))
+            site.put("shovel", name, shovel(uri, uri, src_queue=name, dest_queue=None, dest_exchange="amq.fanout"))
         until(lambda: [each["state"] for each in site.shovels()] == ["running"] * count)
         assert site.channel.routed("all", "", bytes(4 << 20))
         until(lambda: sum(each["forwarded"] for each in site.shovels()) == count)
+        assert "memory alarm raised" not in node.log
+
+
+@pytest.mark.suite("scenarios")
+def test_stalled_links_raise_the_alarm_and_end_it_without_loss(tmp_path):
+    """Each link holds one message. Its source buffers two more, and counts their requeue as a failure."""
+    links, each = 20, 4
+    with Node(tmp_path, {"limits.memory_watermark": "128MiB"}) as node:
+        site = Site(node.api(), node.amqp)
+        site.channel.queue_declare("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+        site.fill("q", [b"full"])
+        for number in range(links):
+            site.channel.queue_declare(f"s{number}", arguments={"x-queue-type": "quorum", "x-delivery-limit": 1})
+            for index in range(each):
+                site.fill(f"s{number}", [bytes([number, index]) + bytes(SIZE)])
+        for number in range(links):
+            site.put("shovel", f"s{number}", shovel(site.local_uri, site.local_uri, src_queue=f"s{number}"))
+
+        def has_alarm():
+            return site.api.get("nodes")[0]["mem_alarm"]
+
+        eventually(has_alarm, TIMEOUT_S)
+        eventually(lambda: not has_alarm(), 30 + TIMEOUT_S)
+        missing = {bytes([number, index]) for number in range(links) for index in range(each)}
+        site.channel.consume("q", no_ack=True)
+        while missing:
+            missing.discard(site.channel.deliveries(1, timeout=30 + TIMEOUT_S)[0].body[:2])
+
+
+@pytest.mark.suite("scenarios")
+def test_link_is_throttled_after_its_unread_source_closes(tmp_path):
+    with Node(tmp_path, {}) as node:
+        source, site = Site(node.api(), node.amqp), Site(node.api(), node.amqp)
+        source.channel.queue_declare("q")
+        source.fill("q", [bytes(SIZE)] * 3)
+        site.channel.queue_declare("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+        site.fill("q", [b"full"])
+        site.put("shovel", "s", shovel(source.uri, site.local_uri, src_prefetch_count=5))
+        site.await_shovel(pending=2)
+        # The link must leave its source unread for this long.
+        time.sleep(21)
+        [consumer] = source.api.get("consumers", source.vhost)
+        source.api.delete("connections", consumer["channel_details"]["connection_name"])
+
+        def prefetch_counts():
+            return [consumer["prefetch_count"] for consumer in source.api.get("consumers", source.vhost)]
+
+        site.take("q", 3)
+        until(lambda: prefetch_counts() == [1])
+        source.fill("q", [b"small"] * 2)
+        site.take("q", 5)
+        until(lambda: prefetch_counts() == [5])

@@ -113,7 +113,7 @@ impl Connection {
 
     async fn handshake(&mut self, uri: &Uri, vhost: &str, name: &str) -> Result<(), Failure> {
         let properties = [
-            ("product", "Warren"),
+            ("product", crate::PRODUCT),
             ("version", env!("CARGO_PKG_VERSION")),
             ("connection_name", name),
         ];

@@ -6,11 +6,12 @@
 //! more messages, and could not clear the alarm until the disk returns.
 //!
 //! Owners of memory count it through a [`charge`], or leave it to the node as [`evictable`]. They
-//! release [`spare`] memory themselves.
+//! release [`spare`] memory themselves. The messages in connections' [`buffers`] have rules of their own.
 //!
 //! Cost: checking for an alarm is one atomic load.
 
 pub(crate) mod body_cache;
+pub(crate) mod buffers;
 pub(crate) mod charge;
 pub(crate) mod disk;
 pub(crate) mod evictable;
@@ -102,6 +103,7 @@ pub struct Alarms {
     stream_space: stream_space::StreamSpace,
     exhaustion: exhaustion::Exhaustion,
     idle_values: evictable::IdleValues,
+    buffers: buffers::BufferTotals,
     pub(crate) watermarks: Watermarks,
 }
 
@@ -124,6 +126,7 @@ impl Alarms {
             stream_space: Default::default(),
             exhaustion: exhaustion::Exhaustion::default(),
             idle_values: evictable::IdleValues::default(),
+            buffers: buffers::BufferTotals::default(),
             cluster,
             messenger,
             storage,

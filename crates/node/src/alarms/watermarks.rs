@@ -76,6 +76,15 @@ impl Watermarks {
         }
     }
 
+    /// Returns whether the memory alarm is raised, and would clear if `bytes` were released.
+    pub(super) fn would_clear_without(&self, bytes: u64) -> bool {
+        let (rest, limit) = (
+            self.queued_bytes.load(SeqCst).saturating_sub(bytes),
+            self.memory_limit(),
+        );
+        self.is_low_on_memory.load(SeqCst) && rest < limit - limit / 10
+    }
+
     /// Returns whether the memory alarm must be raised or cleared. It clears 10% below the limit.
     fn has_crossed(&self) -> bool {
         let (bytes, limit) = (self.queued_bytes.load(SeqCst), self.memory_limit());

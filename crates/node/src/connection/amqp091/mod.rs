@@ -27,7 +27,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_host::{LoginError, MessageCounts, QueueSession as _};
-use warren_protocol::CONNECTION_FORCED;
+use warren_protocol::{CONNECTION_FORCED, Table, Value};
 use warren_session::Session;
 
 /// The settings of a shovel's or federation link's session.
@@ -64,7 +64,6 @@ impl Amqp091 {
             session.set_certificate_user(user);
         }
         let mut queues = QueueClient::new(identity);
-        let is_link = link.is_some();
         if let Some(link) = link {
             session.set_certificate_user(link.principal.name().to_owned());
             queues.identity.set_principal(link.principal);
@@ -73,7 +72,7 @@ impl Amqp091 {
         Self {
             session,
             queues,
-            is_link,
+            is_link: false,
         }
     }
 
@@ -130,6 +129,10 @@ impl Protocol for Amqp091 {
 
     fn is_link(&self) -> bool {
         self.is_link
+    }
+
+    fn can_close_without_loss(&self) -> bool {
+        self.queues.can_close_without_loss(&self.session)
     }
 
     fn is_blocked(&self) -> bool {
@@ -194,6 +197,8 @@ impl Protocol for Amqp091 {
     }
 
     fn opened(&mut self) {
+        let properties = Table::parse(self.session.client_properties()).unwrap_or_default();
+        self.is_link = matches!(properties.get("product"), Some(Value::LongStr(name)) if name == warren_links::PRODUCT.as_bytes());
         self.queues.opened(&self.session);
     }
 

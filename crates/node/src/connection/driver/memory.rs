@@ -1,19 +1,29 @@
-//! Counts a connection's memory, and decides when the connection releases its spare buffers.
+//! Counts a connection's memory, and decides when the connection releases its spare buffers or is
+//! closed for not reading.
 
 use crate::alarms::Alarms;
+use crate::alarms::buffers::{BufferCharge, Buffered};
 use crate::alarms::charge::MemoryCharge;
 use crate::alarms::spare::{SpareReview, SpareUse};
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::time::Instant;
 use warren_queue::MemoryUse;
 
 /// While memory is scarce, a connection whose publishes are blocked reads no further than this.
 const BLOCKED_INPUT_BYTES_MAX: usize = 64 << 10;
+/// How long a client may sustain the memory alarm without reading. RabbitMQ closes every connection
+/// that is not read for this long.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// A connection with less output is never closed for not reading.
+const STALL_BYTES_MIN: usize = 128 << 10;
 
 /// The memory of one connection.
 pub(crate) struct ConnectionMemory {
     alarms: Arc<Alarms>,
     charge: MemoryCharge,
+    messages: BufferCharge,
     review: SpareReview,
 }
 
@@ -21,14 +31,38 @@ impl ConnectionMemory {
     pub(crate) fn new(alarms: Arc<Alarms>) -> Self {
         Self {
             charge: MemoryCharge::new(alarms.clone()),
+            messages: BufferCharge::new(alarms.clone()),
             alarms,
             review: SpareReview::default(),
         }
     }
 
-    /// Replaces the connection's memory use.
-    pub(crate) fn report(&mut self, memory: MemoryUse) {
-        self.charge.set(memory);
+    /// Replaces the connection's memory use: its messages, and the rest of its buffers.
+    pub(crate) fn report(&mut self, messages: Buffered, reclaimable: u64) {
+        self.messages.set(messages);
+        self.charge.set(MemoryUse {
+            required: 0,
+            reclaimable,
+        });
+    }
+
+    /// Returns when [`Self::is_stalling_node`] must next be called. The socket has `pending` bytes to
+    /// write, and last accepted some at `accepted_at`.
+    pub(crate) fn stall_deadline(pending: usize, accepted_at: Instant) -> Option<Instant> {
+        (pending >= STALL_BYTES_MIN)
+            .then(|| (accepted_at + STALL_TIMEOUT).max(Instant::now() + STALL_CHECK_INTERVAL))
+    }
+
+    /// Returns whether the client has stopped reading, and thereby keeps publishers blocked.
+    pub(crate) fn is_stalling_node(
+        &self,
+        pending: usize,
+        accepted_at: Instant,
+        now: Instant,
+    ) -> bool {
+        pending >= STALL_BYTES_MIN
+            && now >= accepted_at + STALL_TIMEOUT
+            && self.messages.sustains_alarm()
     }
 
     /// Returns when [`Self::should_release`] must next be called.

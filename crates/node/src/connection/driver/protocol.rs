@@ -34,8 +34,13 @@ pub(crate) trait Protocol {
         self.parts().1
     }
 
-    /// Returns whether the client is a shovel or federation link in this process.
+    /// Returns whether the client is a shovel or federation link of this or another Warren cluster.
     fn is_link(&self) -> bool {
+        false
+    }
+    /// Returns whether the node may close the connection to free its unread deliveries, because their
+    /// queues would keep them.
+    fn can_close_without_loss(&self) -> bool {
         false
     }
 

@@ -124,6 +124,8 @@ pub(super) struct QueueClient {
     awaits_replay: bool,
     /// Whether a publish waits for room in the publisher's window.
     awaits_window: bool,
+    /// Whether a large publish waits for the memory of other partly received ones.
+    awaits_turn: bool,
     replay_wait_since: Option<Instant>,
     pub(super) publisher: Publisher,
     /// The queue that receives every publish of a link that keeps routes.
@@ -171,6 +173,7 @@ impl QueueClient {
             blocked_since: None,
             awaits_replay: false,
             awaits_window: false,
+            awaits_turn: false,
             replay_wait_since: None,
             target_queue: None,
             transactions: Transactions::default(),

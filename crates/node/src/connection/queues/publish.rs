@@ -28,8 +28,13 @@ enum PublishTiming {
 }
 
 impl Publishing for QueueClient {
-    fn can_buffer_content(&self) -> bool {
-        !self.handles.alarms.is_active()
+    fn can_buffer_content(&mut self, size: u64) -> bool {
+        if self.handles.alarms.is_active() {
+            return false;
+        }
+        let has_turn = self.handles.alarms.may_buffer_publish(self.id, size);
+        self.awaits_turn |= !has_turn;
+        has_turn
     }
 
     fn may_impersonate(&self) -> bool {
@@ -69,6 +74,7 @@ impl QueueClient {
             self.awaits_window = true;
             return PublishStatus::Busy;
         }
+        (self.handles.alarms).finish_publish(self.id, publish.body.len() as u64);
         let user = PublishingUser {
             principal: self.identity.principal(),
             vhost: self.identity.vhost(),
@@ -138,7 +144,7 @@ impl QueueClient {
 
     /// Returns when a publish that had to wait must be retried.
     pub(crate) fn retry_at(&self) -> Option<Instant> {
-        if self.is_blocked() || self.awaits_replay {
+        if self.is_blocked() || self.awaits_replay || self.awaits_turn {
             return Some(Instant::now() + BLOCKED_RETRY_DELAY);
         }
         (self.awaits_window && self.publisher.has_room_for_items()).then(Instant::now)
@@ -149,8 +155,10 @@ impl QueueClient {
         if !self.awaits_replay {
             self.replay_wait_since = None;
         }
-        let (replay, window) = (&mut self.awaits_replay, &mut self.awaits_window);
-        std::mem::take(replay) | std::mem::take(window) | self.is_blocked()
+        std::mem::take(&mut self.awaits_replay)
+            | std::mem::take(&mut self.awaits_window)
+            | std::mem::take(&mut self.awaits_turn)
+            | self.is_blocked()
     }
 
     /// Records whether the session has left input unprocessed. Returns whether that input is
