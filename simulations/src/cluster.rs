@@ -238,6 +238,12 @@ impl Cluster {
         self.inner.networks[node].garble(seed);
     }
 
+    /// Returns the number of datagrams that all nodes have sent.
+    #[cfg(test)]
+    pub(crate) fn datagrams_sent(&self) -> u64 {
+        self.inner.networks.iter().map(HostNetwork::sent).sum()
+    }
+
     /// Drops the packets of a node's shard threads with these numbers, modulo its thread count.
     pub(crate) fn block_threads(&self, node: usize, numbers: impl Iterator<Item = u64>) {
         let count = self.inner.options.threads(node) as u64;

@@ -15,6 +15,7 @@ use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use warren_transport::{Network, SimNetwork};
@@ -25,6 +26,8 @@ pub(crate) struct HostNetwork {
     open: Arc<Mutex<Vec<Arc<Socket>>>>,
     garble: GarbleRng,
     blocked_threads: BlockedThreads,
+    /// The number of datagrams that the host has sent.
+    sent: Arc<AtomicU64>,
 }
 
 /// The indexes of the shard threads whose outgoing packets are dropped.
@@ -50,6 +53,11 @@ impl HostNetwork {
     /// Drops the outgoing packets of exactly these shard threads.
     pub(crate) fn block_threads(&self, threads: Vec<usize>) {
         *self.blocked_threads.lock() = threads;
+    }
+
+    #[cfg(test)]
+    pub(crate) fn sent(&self) -> u64 {
+        self.sent.load(Ordering::Relaxed)
     }
 
     /// Returns the shard thread of the next socket. A node binds its cluster port first, and then
@@ -80,6 +88,7 @@ impl Network for HostNetwork {
                 is_main: address.port() != 0,
                 thread: self.next_thread(address),
                 blocked_threads: self.blocked_threads.clone(),
+                sent: self.sent.clone(),
             });
             self.open.lock().push(socket.clone());
             Ok(socket as Arc<dyn AsyncUdpSocket>)
@@ -106,6 +115,7 @@ struct Socket {
     /// The index of the shard thread that owns the socket.
     thread: Option<usize>,
     blocked_threads: BlockedThreads,
+    sent: Arc<AtomicU64>,
 }
 
 /// A packet that will be sent after a delay.
@@ -174,6 +184,7 @@ impl AsyncUdpSocket for Socket {
         if (self.thread).is_some_and(|thread| self.blocked_threads.lock().contains(&thread)) {
             return Ok(());
         }
+        self.sent.fetch_add(1, Ordering::Relaxed);
         let (now, late) = self.plan_send();
         if let Some(after_ms) = late {
             self.send_delayed(transmit, after_ms)?;

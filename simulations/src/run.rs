@@ -8,6 +8,8 @@
 //!    have converged.
 
 mod disaster;
+#[cfg(test)]
+mod idle;
 
 use crate::certificates::Certificates;
 use crate::cluster::{Cluster, NodeCommand};

@@ -56,6 +56,7 @@ pub use metadata::{
     SharedTable, Status,
 };
 pub use raft::blocking::BlockingPool;
+pub use raft::heartbeat_schedule::HeartbeatSchedule;
 pub use raft::shared_bodies::{BatchId, BatchLocator, BodyCache, BodySpan, SharedBody};
 pub use raft::snapshot_sender::{IncrementalSnapshot, ShardSnapshot};
 pub use recovery::{

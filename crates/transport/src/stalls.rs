@@ -69,8 +69,9 @@ impl LastTick {
         }
     }
 
-    pub(crate) fn record(&self) {
-        let micros = u64::try_from(self.origin.elapsed().as_micros()).unwrap_or(u64::MAX);
+    pub(crate) fn record(&self, at: Instant) {
+        let since_origin = at.saturating_duration_since(self.origin);
+        let micros = u64::try_from(since_origin.as_micros()).unwrap_or(u64::MAX);
         self.micros.store(micros.max(1), Ordering::Relaxed);
     }
 

@@ -309,10 +309,10 @@ impl Transport {
         Some(link.connection.stats().udp_rx.datagrams + link.stalls.count())
     }
 
-    /// Records that the main runtime is running. After the first call, a gap of more than 100 ms,
-    /// scaled like the shard timers, is reported to the peers as a stall.
-    pub fn record_tick(&self) {
-        self.inner.last_tick.record();
+    /// Records that the main runtime was running at `at`. Once the last such time is 100 ms old,
+    /// scaled like the shard timers, a stall is reported to the peers.
+    pub fn record_tick(&self, at: Instant) {
+        self.inner.last_tick.record(at);
     }
 
     /// Returns whether a node, which may be this one, has just reported a stall of its main runtime.

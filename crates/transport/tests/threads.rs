@@ -85,11 +85,11 @@ async fn overdue_tick_is_reported_to_the_peer_until_ticks_resume() {
     };
     let (a, b) = pair_with(with_standby).await;
     until("both are linked", || a.is_linked(&b) && b.is_linked(&a)).await;
-    a.transport.record_tick();
+    a.transport.record_tick(tokio::time::Instant::now());
     until("the stall is reported", || b.transport.is_stalled(a.id)).await;
     assert!(!a.transport.is_stalled(b.id), "b has never ticked");
     until("the notice expires", || {
-        a.transport.record_tick();
+        a.transport.record_tick(tokio::time::Instant::now());
         !b.transport.is_stalled(a.id) && !a.transport.is_stalled(a.id)
     })
     .await;

@@ -10,6 +10,7 @@ use warren_transport::{PeerAddress, RoundTripMax};
 use crate::health::NodeHealth;
 use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::Malformed;
+use crate::raft::heartbeat_schedule::HeartbeatSchedule;
 
 /// Configuration of this node's member of the metadata group.
 #[derive(Clone, Debug)]
@@ -61,6 +62,8 @@ pub struct Config {
     pub blocking: BlockingPool,
     /// The partial failures that the node has detected.
     pub health: Arc<NodeHealth>,
+    /// The node heartbeats of the shard groups, which this group's periodic work joins.
+    pub schedule: Arc<HeartbeatSchedule>,
     /// Seed of all randomness. In production it is chosen at random at each start.
     pub seed: u64,
     /// Commands that the bootstrapping node proposes together with the cluster's identity.
@@ -105,6 +108,7 @@ impl Config {
             log_kept: 5_000,
             blocking: BlockingPool::Threads,
             health: Arc::default(),
+            schedule: Arc::default(),
             seed,
             first_commands: Vec::new(),
         }

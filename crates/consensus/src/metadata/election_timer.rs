@@ -10,8 +10,9 @@ use super::MetadataCore;
 impl MetadataCore {
     /// Runs the timer unless the current leader has sent a heartbeat recently. Never returns.
     pub(crate) async fn pause_election_timer(self: Arc<Self>) {
-        // The timer resumes within two periods of the last heartbeat, long before an election is due.
-        let period = self.config.heartbeat * 3 / 2;
+        // A period outlasts the gap before a deferred heartbeat. The timer resumes within two periods
+        // of the last heartbeat, and an election is due after more than three.
+        let period = self.config.heartbeat * 2;
         let mut leaders = self.leader.subscribe();
         loop {
             let before = self.heartbeat_acker.acknowledgements();

@@ -118,8 +118,9 @@ pub(crate) const BOOTSTRAP: usize = 0;
 pub(crate) const PRESENCE: usize = 1;
 /// Index of the leader's duties task in `wakeups`.
 pub(crate) const DUTIES: usize = 2;
-/// Interval at which the bootstrap, presence and duties tasks run when not woken.
-pub(crate) const TASK_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// The longest pause of the bootstrap, presence and duties tasks. They normally run at every second
+/// tick of the node heartbeats.
+pub(crate) const TASK_POLL_INTERVAL: Duration = Duration::from_millis(150);
 
 impl Metadata {
     /// Starts elections, bootstrap and lease renewal on `transport`. Call it once.
@@ -620,11 +621,11 @@ impl MetadataCore {
         );
     }
 
-    /// Waits until the given task is woken, or for `TASK_POLL_INTERVAL`.
+    /// Waits until the given task is woken, or for up to `TASK_POLL_INTERVAL`.
     pub(crate) async fn wait_for_wakeup(&self, wakeup: usize) {
         tokio::select! {
             () = self.wakeups[wakeup].notified() => {}
-            () = tokio::time::sleep(TASK_POLL_INTERVAL) => {}
+            () = self.config.schedule.sleep_to_tick(TASK_POLL_INTERVAL) => {}
         }
     }
 

@@ -27,7 +27,7 @@ use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::log::verify::verify_state;
 use crate::raft::log::{METADATA, OpenFailure, RaftLog};
 use crate::raft::messages::Notification;
-use crate::raft::network::{GroupNetwork, NetworkConfig};
+use crate::raft::network::{GroupNetwork, HeartbeatDeferral, NetworkConfig};
 use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::WireSlot;
 use crate::raft::{LogId, Spawner};
@@ -83,6 +83,10 @@ impl Metadata {
             // Not throttled: the table is small, and a node cannot route until it has it.
             throttle: Arc::default(),
             acks: None,
+            heartbeat_deferral: Some(HeartbeatDeferral {
+                schedule: Arc::clone(&config.schedule),
+                limit: config.heartbeat * 3 / 4,
+            }),
             health: Arc::clone(&config.health),
             stall: log.replication_stall(),
             on_no_space: None,

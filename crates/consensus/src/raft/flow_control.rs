@@ -208,6 +208,7 @@ mod tests {
             blocking: BlockingPool::Threads,
             throttle: Arc::default(),
             acks: None,
+            heartbeat_deferral: None,
             health: Arc::default(),
             stall: Arc::default(),
             on_no_space: None,

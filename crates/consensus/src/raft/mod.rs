@@ -8,6 +8,7 @@ pub(crate) mod entry;
 pub(crate) mod flow_control;
 pub(crate) mod follower_acks;
 pub(crate) mod heartbeat_ack;
+pub(crate) mod heartbeat_schedule;
 pub(crate) mod in_order;
 pub(crate) mod log;
 pub(crate) mod messages;

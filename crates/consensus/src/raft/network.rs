@@ -39,6 +39,7 @@ use crate::raft::bulk::{pack_entries, single_entry};
 use crate::raft::entry::Malformed;
 use crate::raft::flow_control::{PeerWindow, Reservation, Throttle, transmission_time};
 use crate::raft::follower_acks::FollowerAcks;
+use crate::raft::heartbeat_schedule::HeartbeatSchedule;
 use crate::raft::log::ReplicationStall;
 use crate::raft::messages::{BulkFormat, Candidacy, GroupId, Reply, Request};
 use crate::raft::position::LowerBounds;
@@ -118,12 +119,22 @@ pub(crate) struct GroupNetwork {
     pub(crate) throttle: Arc<Throttle>,
     /// The record of acknowledgements, in a group that uses node heartbeats.
     pub(crate) acks: Option<Arc<FollowerAcks>>,
+    pub(crate) heartbeat_deferral: Option<HeartbeatDeferral>,
     pub(crate) health: Arc<NodeHealth>,
     pub(crate) stall: Arc<ReplicationStall>,
     /// Receives the index of the first entry of an append that was refused with [`NO_SPACE`].
     pub(crate) on_no_space: Option<Arc<dyn Fn(u64) + Send + Sync>>,
     /// The bodies that a shard's appends may refer to.
     pub(crate) bodies: Arc<BodyCache>,
+}
+
+/// Lets openraft's heartbeats wait for the next node heartbeat to the same peer, whose datagram they
+/// then share. openraft has already recorded their sending time, so the wait only shortens its lease.
+#[derive(Clone)]
+pub(crate) struct HeartbeatDeferral {
+    pub(crate) schedule: Arc<HeartbeatSchedule>,
+    /// The longest wait.
+    pub(crate) limit: Duration,
 }
 
 const NO_BULK: (BulkFormat, Bytes) = (BulkFormat::Packed, Bytes::new());
@@ -138,6 +149,8 @@ pub(crate) struct GroupConnection {
     snapshot_backoff: Duration,
     /// Whether the peer has refused an append of the current stream with [`NO_SPACE`].
     lacks_space: Arc<AtomicBool>,
+    /// Whether openraft uses this connection for heartbeats only.
+    is_for_heartbeats: bool,
 }
 
 impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
@@ -150,6 +163,14 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
             window: self.wire.window(to),
             snapshot_backoff: Duration::ZERO,
             lacks_space: Arc::default(),
+            is_for_heartbeats: false,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, to: NodeId, member: &Member) -> GroupConnection {
+        GroupConnection {
+            is_for_heartbeats: true,
+            ..self.new_client(to, member).await
         }
     }
 }
@@ -496,7 +517,15 @@ impl RaftNetworkV2<TypeConfig> for GroupConnection {
                 Some(appends),
                 |appends| async move { appends?.next().await },
             );
-        Box::pin(async move { Ok(results.boxed()) })
+        Box::pin(async move {
+            if self.is_for_heartbeats
+                && let Some(HeartbeatDeferral { schedule, limit }) =
+                    &self.network.heartbeat_deferral
+            {
+                schedule.wait_for_heartbeat(self.to, *limit).await;
+            }
+            Ok(results.boxed())
+        })
     }
 
     async fn vote(

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
+use tokio::time::Instant;
 use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_transport::{Frame, PeerAddress, ReplyTo, RequestError, TrafficClass, Transport};
 
@@ -38,8 +39,8 @@ pub(crate) trait Wire: Send + Sync + 'static {
     fn round_trip(&self, node: NodeId) -> Option<Duration>;
     /// Whether a link to the node is up.
     fn is_linked(&self, to: NodeId) -> bool;
-    /// Records that the heartbeat task is running.
-    fn record_tick(&self) {}
+    /// Records that the heartbeat task has served every peer since the given time.
+    fn record_tick(&self, _at: Instant) {}
     /// Whether a node, which may be this one, has just reported that its heartbeat task stalls.
     fn is_stalled(&self, _node: NodeId) -> bool {
         false
@@ -152,8 +153,8 @@ impl Wire for Transport {
         Transport::is_linked(self, to)
     }
 
-    fn record_tick(&self) {
-        Transport::record_tick(self);
+    fn record_tick(&self, at: Instant) {
+        Transport::record_tick(self, at);
     }
 
     fn is_stalled(&self, node: NodeId) -> bool {

@@ -9,6 +9,7 @@ use warren_transport::{RoundTripMax, ShardThreads};
 
 use crate::health::NodeHealth;
 use crate::raft::blocking::BlockingPool;
+use crate::raft::heartbeat_schedule::HeartbeatSchedule;
 use crate::raft::shared_bodies::BodyCache;
 
 /// Settings shared by all shard groups on a node.
@@ -36,6 +37,8 @@ pub struct ShardsConfig {
     pub blocking: BlockingPool,
     /// The partial failures that the node has detected.
     pub health: Arc<NodeHealth>,
+    /// Where the node heartbeats are announced.
+    pub schedule: Arc<HeartbeatSchedule>,
     /// The message bodies that several shards replicate.
     pub bodies: Arc<BodyCache>,
     /// Seed of all randomness. In production it is chosen at random at each start.
@@ -60,6 +63,7 @@ impl ShardsConfig {
             threads: None,
             blocking: BlockingPool::Threads,
             health: Arc::default(),
+            schedule: Arc::default(),
             bodies: Arc::default(),
             seed,
         }

@@ -194,6 +194,7 @@ impl ShardGroup {
             blocking: config.blocking,
             throttle,
             acks: Some(Arc::clone(&acks)),
+            heartbeat_deferral: None,
             health: Arc::clone(&config.health),
             stall: log.replication_stall(),
             on_no_space: Some(Arc::new(move |index| notified.follower_lacks_space(index))),

@@ -20,7 +20,7 @@ use warren_transport::{Frame, ReplyTo, TrafficClass, Transport};
 
 use super::config::{ChangeError, ShardOpenError, ShardsConfig};
 use super::group::{OpenGroupArgs, ShardGroup};
-use super::heartbeats;
+use super::heartbeats::{self, NodeHeartbeats};
 use super::replica::Replica;
 use super::serve;
 use super::status::ShardStatus;
@@ -49,6 +49,7 @@ struct Inner {
     throttle: Arc<Throttle>,
     runtime: tokio::runtime::Handle,
     groups: Arc<Groups>,
+    heartbeats: Arc<NodeHeartbeats>,
     /// Per-shard locks, held while a shard is opened or closed.
     open_locks: Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<()>>>>,
     started: AtomicBool,
@@ -71,15 +72,22 @@ impl Shards {
     /// the tokio runtime that will send the heartbeats.
     #[must_use]
     pub fn new(config: ShardsConfig, generations: DataGenerations) -> Self {
+        let (config, wire, groups) = (Arc::new(config), Arc::default(), Arc::default());
+        let heartbeats = NodeHeartbeats::new(
+            Arc::downgrade(&groups),
+            Arc::clone(&wire),
+            Arc::clone(&config),
+        );
         Self {
             inner: Arc::new(Inner {
                 throttle: Arc::new(Throttle::new(config.snapshot_bytes_per_second)),
-                config: Arc::new(config),
+                config,
                 storage: generations.storage(),
                 generations,
-                wire: Arc::default(),
+                wire,
                 runtime: tokio::runtime::Handle::current(),
-                groups: Arc::default(),
+                groups,
+                heartbeats: Arc::new(heartbeats),
                 open_locks: Mutex::default(),
                 started: AtomicBool::new(false),
                 stopped: AtomicBool::new(false),
@@ -105,11 +113,7 @@ impl Shards {
         for group in groups.values() {
             group.run();
         }
-        drop(inner.runtime.spawn(heartbeats::run(
-            Arc::downgrade(&inner.groups),
-            Arc::clone(&inner.wire),
-            Arc::clone(&inner.config),
-        )));
+        drop(inner.runtime.spawn(Arc::clone(&inner.heartbeats).run()));
     }
 
     /// Runs a shard's group on this node. Does nothing if the group is already open.
@@ -427,12 +431,13 @@ impl Shards {
             let send = async move { reply_to.send_frame(reply.await) };
             return drop(self.inner.runtime.spawn(send));
         }
-        // Use a weak reference: the groups own the gate in which the request may wait.
+        // Use weak references: the groups own the gate in which the request may wait.
         let groups = Arc::downgrade(&self.inner.groups);
+        let heartbeats = Arc::downgrade(&self.inner.heartbeats);
         self.inner.generations.enter(from, move || {
             if frame.head == heartbeats::HEAD {
-                if let Some(groups) = groups.upgrade() {
-                    heartbeats::handle_request(&groups, from, &frame.bulk, reply_to);
+                if let Some(heartbeats) = heartbeats.upgrade() {
+                    heartbeats.handle_request(from, &frame.bulk, reply_to);
                 }
                 return;
             }

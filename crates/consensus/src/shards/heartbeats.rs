@@ -5,6 +5,12 @@
 //! heartbeats are used only for a follower that does not acknowledge the node heartbeat, such as one
 //! that has restarted, follows another leader or runs an older release.
 //!
+//! Of two nodes, the one with the lower id is the *pacer*. The other sends its heartbeats when the
+//! pacer's arrive, in one datagram with its reply. If the pacer is late by a sixth of the interval,
+//! it returns to its own ticks. Pacing affects only when a request is sent: a lease still counts from
+//! before its own request, and followers count down on their own ticks, so that they do not all stand
+//! for election at the same moment.
+//!
 //! The request has [`HEAD`] as its head and an archived `Vec<Heartbeat>` as its bulk. The bulk of the
 //! reply has one byte per heartbeat, which is 1 if it was acknowledged.
 
@@ -12,11 +18,15 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::task::Poll;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::ServerState;
+use parking_lot::Mutex;
 use rkyv::{Archive, Deserialize, Serialize, rancor};
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::runtime::Handle;
+use tokio::sync::Notify;
+use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_transport::{Frame, ShardThreads, TrafficClass};
 
@@ -24,6 +34,7 @@ use super::config::ShardsConfig;
 use super::group::{Metrics, ShardGroup};
 use super::handle::Groups;
 use crate::raft::entry::{LogIdRecord, VoteRecord};
+use crate::raft::heartbeat_schedule::HeartbeatEvent;
 use crate::raft::messages::Reply;
 use crate::raft::position::LowerBounds;
 use crate::raft::wire::{ReplySender, Wire, WireSlot};
@@ -42,42 +53,169 @@ struct Heartbeat {
     committed: Option<LogIdRecord>,
 }
 
+/// The heartbeats for one receiver.
+type Batch = Vec<(Arc<ShardGroup>, Heartbeat)>;
 /// The heartbeats of one interval, by receiver.
-type Batches = BTreeMap<NodeId, Vec<(Arc<ShardGroup>, Heartbeat)>>;
+type Batches = BTreeMap<NodeId, Batch>;
 
-/// Ticks every group once per heartbeat interval, until the set of groups is dropped.
-pub(super) async fn run(groups: Weak<Groups>, wire: Arc<WireSlot>, config: Arc<ShardsConfig>) {
-    let mut interval = tokio::time::interval(config.heartbeat);
-    interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    loop {
-        interval.tick().await;
-        let (Some(groups), Some(wire)) = (groups.upgrade(), wire.get()) else {
-            return;
-        };
-        wire.record_tick();
+/// Sends and answers the node heartbeats of one node.
+pub(super) struct NodeHeartbeats {
+    groups: Weak<Groups>,
+    wire: Arc<WireSlot>,
+    config: Arc<ShardsConfig>,
+    runtime: Handle,
+    /// The peers that pace this node, and when the last heartbeat was sent to each.
+    pacers: Mutex<BTreeMap<NodeId, Instant>>,
+    pacers_changed: Notify,
+}
+
+impl NodeHeartbeats {
+    pub(super) fn new(
+        groups: Weak<Groups>,
+        wire: Arc<WireSlot>,
+        config: Arc<ShardsConfig>,
+    ) -> Self {
+        Self {
+            groups,
+            wire,
+            config,
+            runtime: Handle::current(),
+            pacers: Mutex::default(),
+            pacers_changed: Notify::new(),
+        }
+    }
+
+    /// Ticks every group once per heartbeat interval, and serves the pacers that are late. Runs until
+    /// the set of groups is stopped or dropped.
+    pub(super) async fn run(self: Arc<Self>) {
+        let mut interval = tokio::time::interval(self.config.heartbeat);
+        interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        // The time since which every peer has had a heartbeat.
+        let mut served_since = Instant::now();
+        let mut ticked_at = served_since;
+        loop {
+            let is_tick = tokio::select! {
+                biased;
+                _ = interval.tick() => true,
+                () = self.pacers_changed.notified() => false,
+                () = sleep_until(served_since + self.gap_max()) => false,
+            };
+            let (Some(groups), Some(wire)) = (self.groups.upgrade(), self.wire.get()) else {
+                return;
+            };
+            let now = Instant::now();
+            let is_late = |_: &NodeId, sent_at: &mut Instant| *sent_at + self.gap_max() <= now;
+            let late: Vec<_> = self.pacers.lock().extract_if(.., is_late).collect();
+            if is_tick {
+                ticked_at = now;
+            }
+            served_since = (self.pacers.lock().values().copied()).fold(ticked_at, Instant::min);
+            wire.record_tick(served_since);
+            if is_tick {
+                self.tick(&groups, &wire);
+            } else {
+                for (peer, _) in late {
+                    self.send(&wire, peer, batch_for(&groups, &*wire, peer));
+                }
+            }
+        }
+    }
+
+    /// Returns the longest time between two heartbeats to a peer.
+    fn gap_max(&self) -> Duration {
+        self.config.heartbeat * 7 / 6
+    }
+
+    fn tick(&self, groups: &Groups, wire: &Arc<dyn Wire>) {
         let mut batches = Batches::new();
         for group in groups.read().values() {
-            group.heartbeat_tick(&*wire, &mut batches);
+            group.heartbeat_tick(&**wire, &mut batches);
         }
         for (to, batch) in batches {
-            tokio::spawn(send(Arc::clone(&wire), Arc::clone(&config), to, batch));
+            if !self.pacers.lock().contains_key(&to) {
+                self.send(wire, to, batch);
+            }
+        }
+        (self.config.schedule).announce(HeartbeatEvent::Tick, self.gap_max());
+    }
+
+    fn send(&self, wire: &Arc<dyn Wire>, to: NodeId, batch: Batch) {
+        if !batch.is_empty() {
+            (self.config.schedule).announce(HeartbeatEvent::SendTo(to), self.gap_max());
+            let exchange = exchange(Arc::clone(wire), to, batch, self.config.lease);
+            drop(self.runtime.spawn(exchange));
+        }
+    }
+
+    /// Answers a peer's node heartbeat.
+    pub(super) fn handle_request(&self, from: NodeId, bulk: &[u8], reply_to: ReplySender) {
+        let Some(groups) = self.groups.upgrade() else {
+            return;
+        };
+        let heartbeats = match rkyv::from_bytes::<Vec<Heartbeat>, rancor::Error>(bulk) {
+            Ok(heartbeats) => heartbeats,
+            Err(error) => {
+                tracing::warn!(%from, %error, "failed to decode a node heartbeat");
+                return reply_to.send(&Reply::Failed(error.to_string()));
+            }
+        };
+        let acknowledge = |heartbeat: Heartbeat| {
+            let group = groups.read().get(&ShardId(heartbeat.shard)).cloned();
+            u8::from(group.is_some_and(|group| group.acknowledge(from, heartbeat)))
+        };
+        let acked: Vec<u8> = heartbeats.into_iter().map(acknowledge).collect();
+        // Before the reply, so that the tasks which this wakes run before the datagram is sent.
+        if from < self.config.node {
+            self.follow_pacer(&groups, from);
+        }
+        reply_to.send_frame(Frame::new(Bytes::new(), acked));
+    }
+
+    /// Sends this node's heartbeats to `pacer`, whose own have just arrived.
+    fn follow_pacer(&self, groups: &Groups, pacer: NodeId) {
+        let Some(wire) = self.wire.get() else {
+            return;
+        };
+        // After a stall, many heartbeats arrive at once.
+        let is_recent = |sent_at: &Instant| sent_at.elapsed() < self.config.heartbeat / 4;
+        if self.pacers.lock().get(&pacer).is_some_and(is_recent) {
+            return;
+        }
+        let batch = batch_for(groups, &*wire, pacer);
+        if !batch.is_empty() {
+            self.pacers.lock().insert(pacer, Instant::now());
+            self.pacers_changed.notify_one();
+            self.send(&wire, pacer, batch);
         }
     }
 }
 
-async fn send(
-    wire: Arc<dyn Wire>,
-    config: Arc<ShardsConfig>,
-    to: NodeId,
-    batch: Vec<(Arc<ShardGroup>, Heartbeat)>,
-) {
+/// Returns the heartbeats that this node owes to one peer.
+fn batch_for(groups: &Groups, wire: &dyn Wire, to: NodeId) -> Batch {
+    let Some(level) = wire.peer_level(to) else {
+        return Batch::new();
+    };
+    let heartbeat_of = |group: &Arc<ShardGroup>| {
+        let heartbeat = group.with_metrics(|metrics| {
+            let matched = *metrics.replication.as_ref()?.get(&to)?;
+            group.heartbeat(metrics, matched, level)
+        })?;
+        group
+            .is_responsive()
+            .then(|| (Arc::clone(group), heartbeat))
+    };
+    groups.read().values().filter_map(heartbeat_of).collect()
+}
+
+/// Sends a node heartbeat and records the acknowledgements.
+async fn exchange(wire: Arc<dyn Wire>, to: NodeId, batch: Batch, timeout: Duration) {
     let heartbeats: Vec<Heartbeat> = batch.iter().map(|(_, heartbeat)| *heartbeat).collect();
     let bulk = match rkyv::api::high::to_bytes_in::<_, rancor::Error>(&heartbeats, Vec::new()) {
         Ok(bulk) => bulk,
         Err(error) => return tracing::error!(%error, "failed to encode a node heartbeat"),
     };
     let (frame, sent_at) = (Frame::new(HEAD, bulk), Instant::now());
-    let reply = wire.request(to, TrafficClass::ShardHeartbeat, frame, config.lease);
+    let reply = wire.request(to, TrafficClass::ShardHeartbeat, frame, timeout);
     let acked = reply.await.map(|reply| reply.bulk).unwrap_or_default();
     for (index, (group, heartbeat)) in batch.into_iter().enumerate() {
         if acked.get(index) == Some(&1) {
@@ -89,28 +227,11 @@ async fn send(
     }
 }
 
-/// Answers a peer's node heartbeat.
-pub(super) fn handle_request(groups: &Groups, from: NodeId, bulk: &[u8], reply_to: ReplySender) {
-    let heartbeats = match rkyv::from_bytes::<Vec<Heartbeat>, rancor::Error>(bulk) {
-        Ok(heartbeats) => heartbeats,
-        Err(error) => {
-            tracing::warn!(%from, %error, "failed to decode a node heartbeat");
-            return reply_to.send(&Reply::Failed(error.to_string()));
-        }
-    };
-    let acknowledge = |heartbeat: Heartbeat| {
-        let group = groups.read().get(&ShardId(heartbeat.shard)).cloned();
-        u8::from(group.is_some_and(|group| group.acknowledge(from, heartbeat)))
-    };
-    let acked: Vec<u8> = heartbeats.into_iter().map(acknowledge).collect();
-    reply_to.send_frame(Frame::new(Bytes::new(), acked));
-}
-
 impl ShardGroup {
     /// A leader adds a heartbeat for each replica to `batches`; a follower runs its election timer
     /// only while the leader is unresponsive.
     fn heartbeat_tick(self: &Arc<Self>, wire: &dyn Wire, batches: &mut Batches) {
-        if self.ended.load(Ordering::Acquire) || self.yields_to_peers_after_stall() {
+        if !self.is_responsive() {
             return;
         }
         self.resign_if_too_slow(wire);
@@ -126,6 +247,11 @@ impl ShardGroup {
         if needs_raft == Some(true) {
             self.send_raft_heartbeat();
         }
+    }
+
+    /// Whether this replica sends and acknowledges node heartbeats.
+    fn is_responsive(&self) -> bool {
+        !self.ended.load(Ordering::Acquire) && !self.yields_to_peers_after_stall()
     }
 
     /// Whether this follower postpones suspecting its leader, which has reported a stall.
@@ -169,9 +295,7 @@ impl ShardGroup {
     ) -> bool {
         let term = metrics.current_term;
         self.log_history.lock().sample(metrics.last_log_index);
-        // During a leadership transfer, openraft decides when the heartbeats end.
-        let is_fenced = self.feed.is_fenced(term);
-        if is_fenced && self.config.health.is_log_hung() {
+        if self.feed.is_fenced(term) && self.config.health.is_log_hung() {
             // openraft may be waiting to persist the successor's term, and reads no requests.
             return false;
         }
@@ -181,23 +305,39 @@ impl ShardGroup {
             let Some(level) = wire.peer_level(node) else {
                 continue;
             };
-            if is_fenced || level < FeatureLevel::NODE_HEARTBEATS {
-                self.acks.unsettle(node);
-            } else {
-                let heartbeat = Heartbeat {
-                    shard: self.shard.0,
-                    term,
-                    matched: matched.map(Into::into),
-                    committed: metrics.cluster_committed.map(Into::into),
-                };
-                let batch = batches.entry(node).or_default();
-                batch.push((Arc::clone(self), heartbeat));
+            match self.heartbeat(metrics, matched, level) {
+                Some(heartbeat) => {
+                    let batch = batches.entry(node).or_default();
+                    batch.push((Arc::clone(self), heartbeat));
+                }
+                None => self.acks.unsettle(node),
             }
             // While entries are in flight, openraft's lease must not depend on the follower's disk.
             let lags = matched.map(|id| id.index) < metrics.last_log_index;
             needs_raft |= lags || !self.acks.is_settled(node, term, None);
         }
         needs_raft
+    }
+
+    /// Returns the heartbeat for a replica that has acknowledged `matched` and supports `level`, if
+    /// this node leads and may send one.
+    fn heartbeat(
+        &self,
+        metrics: &Metrics,
+        matched: Option<LogId>,
+        level: FeatureLevel,
+    ) -> Option<Heartbeat> {
+        let term = metrics.current_term;
+        // During a leadership transfer, openraft decides when the heartbeats end.
+        let may_send = metrics.state == ServerState::Leader
+            && !self.feed.is_fenced(term)
+            && level >= FeatureLevel::NODE_HEARTBEATS;
+        may_send.then(|| Heartbeat {
+            shard: self.shard.0,
+            term,
+            matched: matched.map(Into::into),
+            committed: metrics.cluster_committed.map(Into::into),
+        })
     }
 
     /// Returns whether this follower acknowledges a heartbeat from `from`. openraft receives it only
@@ -209,8 +349,7 @@ impl ShardGroup {
             node_id: from,
         };
         let bound = self.generations.enforced_bound(log::group_of(self.shard));
-        if self.ended.load(Ordering::Acquire)
-            || self.yields_to_peers_after_stall()
+        if !self.is_responsive()
             || bound.is_some()
             || !self.heartbeat_acker.try_ack_heartbeat(leader, matched)
         {

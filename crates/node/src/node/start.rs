@@ -50,7 +50,9 @@ use rand::{RngCore, SeedableRng};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_consensus::{BlockingPool, BodyCache, DataGenerations, Metadata, Shards, ShardsConfig};
+use warren_consensus::{
+    BlockingPool, BodyCache, DataGenerations, HeartbeatSchedule, Metadata, Shards, ShardsConfig,
+};
 use warren_model::command::PasswordHashing;
 use warren_storage::{Space, Storage};
 use warren_transport::{Hello, Network, Transport};
@@ -118,7 +120,9 @@ impl Node {
             Some(_) => BlockingPool::Simulated(Duration::from_millis(1)),
             None => BlockingPool::Threads,
         };
+        let schedule = Arc::<HeartbeatSchedule>::default();
         let shards_config = ShardsConfig {
+            schedule: schedule.clone(),
             snapshot_bytes_per_second: config.settings.snapshot_bytes_per_second,
             append_entries_max: config.settings.append_entries_max,
             blocking,
@@ -161,6 +165,7 @@ impl Node {
         group.is_fenced = is_fenced;
         group.blocking = blocking;
         group.health = node.health.shared.clone();
+        group.schedule = schedule.clone();
         group.shards = config.shards;
         group.max_level = config.max_feature_level;
         group.first_commands = first_commands;
@@ -223,7 +228,7 @@ impl Node {
             runtime.spawn(Placer::run(node.placement.clone()));
             // On the calling runtime, because a hung disk may block the threads of the others.
             tokio::spawn(Health::run(Arc::downgrade(&node.health), threads));
-            tokio::spawn(follow_withdrawal(Arc::downgrade(&node)));
+            tokio::spawn(follow_withdrawal(Arc::downgrade(&node), schedule));
         }
         runtime.spawn(log_quorum_changes(node.placement.clone()));
         runtime.spawn(watch_round_trips(Arc::downgrade(&node.cluster)));

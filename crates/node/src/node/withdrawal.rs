@@ -5,9 +5,10 @@
 //! its alarms would block the publishers of all other nodes.
 
 use super::Node;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_consensus::HeartbeatSchedule;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time without a lease after which the cluster marks a node down. If the disk responds
@@ -15,10 +16,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const MARKED_DOWN_AFTER: Duration = Duration::from_millis(1500);
 
 /// Runs until the node is dropped. Must run on a thread that never waits for the disk.
-pub(super) async fn follow_withdrawal(node: Weak<Node>) {
+pub(super) async fn follow_withdrawal(node: Weak<Node>, schedule: Arc<HeartbeatSchedule>) {
     let (mut since, mut was_withdrawn, mut hid_alarms) = (None, false, false);
     loop {
-        tokio::time::sleep(POLL_INTERVAL).await;
+        schedule.sleep_to_tick(POLL_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
         let metadata = node.metadata();
         let is_withdrawing = metadata.should_withdraw() && !metadata.may_route();

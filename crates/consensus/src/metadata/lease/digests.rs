@@ -66,7 +66,7 @@ impl MetadataCore {
             self.set_confirmed(has_majority && is_undisputed);
             (self.lease).set_table_trusted(has_compared && !self.differs_from_leader());
             if has_compared {
-                tokio::time::sleep(period).await;
+                self.config.schedule.sleep_to_tick(period).await;
             } else {
                 let _ = tokio::time::timeout(period, self.wait_in_service()).await;
             }

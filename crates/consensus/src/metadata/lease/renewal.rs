@@ -12,7 +12,7 @@ use bytes::Bytes;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::{Instant as _, ServerState};
 use openraft_rt_tokio::TokioInstant;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use warren_model::NodeId;
 use warren_transport::{Frame, RequestError, TrafficClass};
 
@@ -66,7 +66,7 @@ impl MetadataCore {
                 self.leader.send_replace(None);
                 return;
             }
-            tokio::time::sleep(METRICS_POLL_INTERVAL).await;
+            sleep(METRICS_POLL_INTERVAL).await;
         }
     }
 
@@ -151,35 +151,35 @@ impl MetadataCore {
     /// Renews this node's lease periodically. Never returns.
     pub(crate) async fn renew_lease(self: Arc<Self>) {
         let mut leaders = self.leader.subscribe();
-        let period = self.config.lease / 5;
         loop {
             let leader = *leaders.borrow_and_update();
-            let pause = match leader {
-                None => period,
-                Some(leader) if leader == self.me() => {
-                    self.renew_own_lease();
-                    self.config.heartbeat / 2
-                }
-                Some(_) if self.should_withdraw() => period,
-                Some(leader) => {
-                    let renewed = tokio::select! {
-                        renewed = self.renew_with(leader) => renewed,
-                        // Do not wait for a dead leader to time out when its successor can respond
-                        // immediately.
-                        _ = leaders.changed() => continue,
-                    };
-                    if renewed {
-                        period
-                    } else {
-                        self.config.heartbeat / 4
-                    }
-                }
-            };
             tokio::select! {
-                () = tokio::time::sleep(pause) => {}
-                // The sender lives as long as `self`.
+                () = self.renew_and_pause(leader) => {}
+                // Do not wait for a dead leader to time out when its successor can respond
+                // immediately. The sender lives as long as `self`.
                 _ = leaders.changed() => {}
             }
+        }
+    }
+
+    /// Tries to renew the lease, and waits until the next attempt is due.
+    async fn renew_and_pause(&self, leader: Option<NodeId>) {
+        let (period, heartbeat) = (self.config.lease / 5, self.config.heartbeat);
+        let schedule = &self.config.schedule;
+        match leader {
+            None => sleep(period).await,
+            Some(leader) if leader == self.me() => {
+                self.renew_own_lease();
+                match self.lease.is_valid() {
+                    true => schedule.sleep_to_tick(heartbeat).await,
+                    false => sleep(heartbeat / 2).await,
+                }
+            }
+            Some(_) if self.should_withdraw() => sleep(period).await,
+            Some(leader) => match self.renew_with(leader).await {
+                true => schedule.sleep_to_heartbeat(leader, period).await,
+                false => sleep(heartbeat / 4).await,
+            },
         }
     }
 

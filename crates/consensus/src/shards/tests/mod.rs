@@ -11,6 +11,7 @@ mod failover;
 mod faults;
 mod idle;
 mod list_replica;
+mod pacing;
 mod restarts;
 mod shared_bodies;
 mod stalls;
