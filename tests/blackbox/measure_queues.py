@@ -7,20 +7,22 @@ Run it on an idle machine, after a release build:
     target/venv/bin/python tests/blackbox/measure_queues.py --messages 100000 --queues 10000  # quick, to try it
 
 Messages of 1 KiB lie in one durable queue of one node, published 2,000 a write and, on another node, each in a write of its own: so they come in few large log entries
-or in many small ones. The node is killed, stopped in order, and stopped and started with what it has stored out of the file cache. The queues are durable ones of three nodes;
-what these do with and without them while nobody asks for anything is measured as processor time. Marks stand beside the figures; it exits with 1 if one is missed.
+or in many small ones. The node is killed, stopped in order, and stopped and started with what it has stored out of the file cache. The queues are durable ones of three nodes,
+and each has carried a message; what the nodes do with and without them while nobody asks for anything is measured as processor time. Marks stand beside the figures; it exits with 1 if one is missed.
 """
 
 from __future__ import annotations
 
 import argparse
+import itertools
 import os
 import signal
+import struct
 import sys
 import tempfile
 import time
 from pathlib import Path
-from typing import Callable
+from typing import Callable, Iterator
 
 sys.path.insert(0, str(Path(__file__).parent))
 
@@ -32,7 +34,10 @@ from targets import eventually  # noqa: E402
 
 SIZE, WINDOW, QUEUE = 1024, 4000, "stored"
 MEMORY_MB, COLD_S = 100, 1.2
-DECLARES_S, QUEUE_KIB, IDLE_PERCENT = 20_000, 2.0, 3.0
+DECLARES_S, QUEUE_KIB, IDLE_PERCENT = 20_000, 1.5, 3.0
+BODY, GET_CHANNELS, CHANNEL_OPEN_OK = b"carried message.", 250, struct.pack(">IHH", 8, 20, 11)
+# A queue is idle at most 13 s after its last use.
+IDLE_AFTER_S = 15
 
 
 class Marks:
@@ -141,21 +146,57 @@ def processor_time(cluster: OwnCluster, seconds: float) -> float:
     return max(100 * (after - then) / took for then, after in zip(before, used()))
 
 
-def declare(connection, count: int) -> None:
-    """Declares durable queues, 2,000 a write."""
-    ch = connection.channel()
-    for start in range(0, count, 2000):
-        numbers = range(start, min(start + 2000, count))
-        connection.send_raw(b"".join(wire.method_frame(ch.number, "queue.declare", queue=f"queue-{n}", durable=True) for n in numbers))
-        for _ in numbers:
-            ch.wait("queue.declare-ok", timeout=120)
-        connection.frames.clear()
-    ch.close()
+def queue_name(number: int) -> bytes:
+    return b"queue-%07d" % number
+
+
+def in_windows(numbers: range, size: int = WINDOW) -> Iterator[range]:
+    return (numbers[start : start + size] for start in range(0, len(numbers), size))
+
+
+def exchange_frames(connection: Connection, frames: bytes, marker: bytes, replies: int) -> None:
+    """Sends the frames, and discards the input once it has `replies` times the marker. Parsing it would take longer than the broker does."""
+    connection.send_raw(frames)
+    deadline = time.monotonic() + connection.timeout
+    while connection.received.count(marker) < replies or not connection.received.endswith(b"\xce"):
+        assert connection.fill(deadline) and not connection.eof, f"replies are missing after {bytes(connection.received[-300:])!r}"
+    connection.received.clear()
+
+
+def declare_queues(connection: Connection, count: int) -> None:
+    placeholder = queue_name(0)
+    frame = wire.method_frame(connection.channel().number, "queue.declare", queue=placeholder.decode(), durable=True)
+    for numbers in in_windows(range(count), 1000):
+        exchange_frames(connection, b"".join(frame.replace(placeholder, queue_name(n)) for n in numbers), b"queue-", len(numbers))
+
+
+def carry_messages(connect: Callable[[], Connection], count: int) -> None:
+    """Publishes a message to each queue, and takes it out of every second one. A queue that was never used has no state on its replicas."""
+    placeholder = queue_name(0)
+    for numbers in in_windows(range(count)):
+        with connect() as connection:
+            ch = connection.channel()
+            ch.confirm_select()
+            message = ch.publish_bytes("", placeholder.decode(), BODY, properties={"delivery_mode": 2})
+            connection.send_raw(b"".join(message.replace(placeholder, queue_name(n)) for n in numbers))
+            assert set(ch.confirms(range(1, len(numbers) + 1)).values()) == {"ack"}
+            # A channel has only one get in flight.
+            channels = range(ch.number + 1, ch.number + 1 + GET_CHANNELS)
+            exchange_frames(connection, b"".join(wire.method_frame(number, "channel.open") for number in channels), CHANNEL_OPEN_OK, GET_CHANNELS)
+            gets = [wire.method_frame(number, "basic.get", queue=placeholder.decode(), no_ack=True) for number in channels]
+            drained = numbers[::2]
+            exchange_frames(connection, b"".join(get.replace(placeholder, queue_name(n)) for n, get in zip(drained, itertools.cycle(gets))), BODY, len(drained))
+
+
+def wait_until_closed(cluster: OwnCluster) -> None:
+    """Waits until the queues that were just used or opened are idle."""
+    next(node for node in cluster.nodes if node.process).api().get("overview")
+    time.sleep(IDLE_AFTER_S)
 
 
 def queues(folder: Path, count: int, idle_s: float, marks: Marks) -> None:
     """Three nodes without and with so many queues."""
-    print(f"{count:,} durable queues, three nodes", flush=True)
+    print(f"{count:,} durable queues that each carry a message, three nodes", flush=True)
     cluster = OwnCluster(folder, 3)
     try:
         cluster.up()
@@ -164,8 +205,10 @@ def queues(folder: Path, count: int, idle_s: float, marks: Marks) -> None:
         marks.most("nobody asks for anything, without them", processor_time(cluster, idle_s), IDLE_PERCENT, "% of a core")
         with Connection(cluster.amqp(1), timeout=120) as connection:
             started = time.monotonic()
-            declare(connection, count)
+            declare_queues(connection, count)
             marks.least("declared", count / (time.monotonic() - started), DECLARES_S, "a second")
+        carry_messages(lambda: Connection(cluster.amqp(1), timeout=120), count)
+        wait_until_closed(cluster)
         grown = [settled_rss(cluster, node) - before for node, before in zip(cluster.all(), empty)]
         marks.most("memory", max(grown) / count / 1024, QUEUE_KIB, "KiB a queue and node")
         marks.most("nobody asks for anything, with them", processor_time(cluster, idle_s), IDLE_PERCENT, "% of a core")
