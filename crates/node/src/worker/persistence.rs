@@ -182,7 +182,7 @@ impl Worker {
     }
 
     /// Runs the tick if it is due, for one shard per iteration, because a check visits all of a shard's
-    /// indexes. Returns the delay until the next call is needed.
+    /// changed indexes. Returns the delay until the next call is needed.
     pub(super) fn tick_replicas(&mut self) -> Option<Duration> {
         let (state, now) = (&mut self.persistence, self.now.monotonic);
         if state.tick_at.take_if(|at| *at <= now).is_some() {

@@ -13,7 +13,7 @@ use crate::queue::ServiceMode;
 use crate::replica::index::{QueueIndex, USED_BY_CONSUMERS, USED_BY_GETS};
 use crate::replica::shard::ShardState;
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_model::{NodeId, QueueId, ShardId, mutant};
 
@@ -29,7 +29,8 @@ pub(super) struct ShardTerm {
     pub(super) intake: BatchIntake,
     pub(super) recovery: ConsumerRecovery,
     /// For each queue, the position before which an earlier leader may have delivered messages.
-    inherited: BTreeMap<QueueId, u64>,
+    /// Sorted by id.
+    inherited: Vec<(QueueId, u64)>,
     /// Queues that have had consumers and may have none now. They are checked for auto-delete once
     /// the leader can deliver.
     pub(super) auto_delete_candidates: BTreeSet<QueueId>,
@@ -42,7 +43,8 @@ pub(super) struct ShardTerm {
 
 impl ShardTerm {
     pub(super) fn inherited(&self, queue: QueueId) -> u64 {
-        self.inherited.get(&queue).copied().unwrap_or(0)
+        let found = self.inherited.binary_search_by_key(&queue, |(id, _)| *id);
+        found.map_or(0, |at| self.inherited[at].1)
     }
 
     pub(super) fn next_deadline(&mut self, now: Duration) -> Option<Duration> {
@@ -64,17 +66,15 @@ impl QueueLeader {
         state: &ShardState,
         recovery: ConsumerRecovery,
     ) -> Self {
-        let mut inherited: BTreeMap<_, _> = state
-            .queues()
-            .map(|(id, index)| (id, index.delivered_to().min(index.next())))
-            .filter(|(_, position)| *position > 0)
-            .collect();
+        let (mut inherited, mut candidates) = (Vec::new(), Vec::new());
+        for (id, index) in state.queues() {
+            let position = index.delivered_to().min(index.next());
+            inherited.extend((position > 0).then_some((id, position)));
+            candidates.extend((index.delivered_to() == USED_BY_CONSUMERS).then_some(id));
+        }
         if mutant!(DeliveredToIgnored) {
             inherited.clear();
         }
-        let used = state
-            .queues()
-            .filter(|(_, index)| index.delivered_to() == USED_BY_CONSUMERS);
         let term = ShardTerm {
             shard,
             number,
@@ -82,7 +82,7 @@ impl QueueLeader {
             intake: BatchIntake::default(),
             recovery,
             inherited,
-            auto_delete_candidates: used.map(|(id, _)| id).collect(),
+            auto_delete_candidates: candidates.into_iter().collect(),
             has_lease: false,
             is_handing_over: false,
             suspended_ms: 0,

@@ -7,30 +7,36 @@
 //!
 //! Nodes exchange the checksum, so its definition may change only with a feature level.
 //!
-//! Cost: O(queues + sessions), however many messages there are.
+//! Cost: O(active queues + sessions), however many messages there are. The queues' checksums are
+//! summed, so that idle queues can share a running total.
 
 use crate::replica::index::QueueIndex;
 use crate::replica::shard::ShardState;
 use crate::types::FIRST_POSITION;
 use crate::types::keys::KeyIndex;
+use warren_model::QueueId;
 
 impl ShardState {
     /// Returns a checksum that is equal on all replicas that have applied the same entries.
     pub fn checksum(&self) -> u64 {
-        let mut checksum = Checksum::default();
-        // An index or session that nothing has used yet is equivalent to a missing one.
-        let is_used = |index: &QueueIndex| {
-            index.next() > FIRST_POSITION || index.is_paused() || index.stream().is_some()
-        };
-        for (id, index) in self.queues().filter(|(_, index)| is_used(index)) {
-            checksum.add([id.0]);
-            checksum.add_queue(index);
-        }
+        let mut checksum = Checksum(self.queues.checksum());
+        // A session without a batch is equivalent to a missing one.
         for (session, batch) in self.sessions().filter(|(_, batch)| *batch > 0) {
             checksum.add([session.node.0, session.incarnation.0, session.number, batch]);
         }
         checksum.0
     }
+}
+
+/// Returns one queue's share of the shard's checksum.
+pub(super) fn queue_checksum(id: QueueId, index: &QueueIndex) -> u64 {
+    let mut checksum = Checksum::default();
+    // An index that nothing has used yet is equivalent to a missing one.
+    if index.next() > FIRST_POSITION || index.is_paused() || index.stream().is_some() {
+        checksum.add([id.0]);
+        checksum.add_queue(index);
+    }
+    checksum.0
 }
 
 #[derive(Default)]
@@ -65,7 +71,7 @@ mod tests {
     use super::*;
     use crate::index::ExtentLocation;
     use crate::refusals::Refusals;
-    use warren_model::{QueueId, SessionId};
+    use warren_model::SessionId;
 
     /// Returns the checksum of a shard with one session, and one queue that had five messages.
     fn checksum(queue: u64, removed: &[u64], batch: u64) -> u64 {

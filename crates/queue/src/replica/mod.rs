@@ -3,6 +3,7 @@
 
 mod checksum;
 pub mod index;
+mod index_table;
 pub mod lossy_replay;
 pub mod refusals;
 pub mod removed;

@@ -13,6 +13,7 @@ use crate::format::entry::{
     EntryOp, EntryReader, MalformedEntry, MessageRun, MessageSpan, record_at,
 };
 use crate::replica::index::{ExtentLocation, ExtentSummary, IndexUsage, QueueIndex};
+use crate::replica::index_table::IndexTable;
 use crate::replica::refusals::Refusals;
 use crate::stream::StreamIndex;
 use crate::types::cause::ChangeCause;
@@ -22,6 +23,8 @@ use std::collections::BTreeMap;
 use warren_model::metadata::RecordMetadata;
 use warren_model::mutant;
 use warren_model::{Incarnation, NodeId, QueueId, SessionId};
+
+pub use crate::replica::index_table::EntryShare;
 
 /// An effect of applying an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,8 +59,7 @@ pub enum ApplyEffect {
 /// The replicated state of one shard.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardState {
-    /// Boxed, because ids mostly arrive in order, which leaves the map's nodes half empty.
-    queues: BTreeMap<QueueId, Box<QueueIndex>>,
+    pub(super) queues: IndexTable,
     sessions: BTreeMap<SessionId, u64>,
     refusals: Refusals,
     applied: u64,
@@ -82,10 +84,9 @@ impl ShardState {
         refusals: Refusals,
         applied: u64,
     ) -> Self {
-        let boxed = queues.into_iter().map(|(id, index)| (id, Box::new(index)));
-        let queues: BTreeMap<QueueId, Box<QueueIndex>> = boxed.collect();
+        let queues = IndexTable::new(queues.into_iter());
         Self {
-            key_bytes: queues.values().map(|index| index.key_bytes()).sum(),
+            key_bytes: queues.iter().map(|(_, index)| index.key_bytes()).sum(),
             queues,
             sessions: sessions.into_iter().collect(),
             refusals,
@@ -104,7 +105,7 @@ impl ShardState {
 
     /// Returns a queue's index, or `None` if no entry has created one.
     pub fn queue(&self, id: QueueId) -> Option<&QueueIndex> {
-        self.queues.get(&id).map(|index| &**index)
+        self.queues.get(id)
     }
 
     /// Returns a stream's state, or `None` if no entry has made the queue a stream.
@@ -114,20 +115,61 @@ impl ShardState {
 
     /// Returns all queues that have an index, ordered by id.
     pub fn queues(&self) -> impl Iterator<Item = (QueueId, &QueueIndex)> {
-        self.queues.iter().map(|(id, index)| (*id, &**index))
+        self.queues.iter()
     }
 
     /// Returns the ids of the queues that have an index, in order from `first` on.
     pub(crate) fn queue_ids_from(&self, first: QueueId) -> impl Iterator<Item = QueueId> {
-        self.queues.range(first..).map(|(id, _)| *id)
+        self.queues.ids_from(first)
     }
 
     /// Returns all indexes for modification. Callers may change only replica-local state, such as
     /// storage locations.
     pub fn queues_mut(&mut self) -> impl Iterator<Item = (QueueId, &mut QueueIndex)> {
-        self.queues
-            .iter_mut()
-            .map(|(id, index)| (*id, &mut **index))
+        self.queues.iter_mut()
+    }
+
+    /// Returns the queues whose index may have changed or been removed since the last call.
+    ///
+    /// Call it regularly: measurements, checksums and the search for messages in the log visit these
+    /// queues one by one, and take the others from running totals.
+    pub fn take_changed_queues(&mut self) -> Vec<QueueId> {
+        self.queues.take_changed()
+    }
+
+    /// Calls `save` with each index that has changed since the last call, ordered by id. It may change
+    /// only the index's journal.
+    pub fn save_dirty_indexes(&mut self, save: impl FnMut(QueueId, &mut QueueIndex)) {
+        self.queues.save_dirty(save);
+    }
+
+    /// Returns the queues that have live messages in the entries up to `through`, ordered by id.
+    pub fn queues_in_log(&self, through: u64) -> impl Iterator<Item = (QueueId, &QueueIndex)> {
+        let ids = self.queues.ids_in_log(through).into_iter();
+        ids.filter_map(|id| Some((id, self.queue(id)?)))
+    }
+
+    /// Returns the live messages of the entries up to `through`, with the index of each share's entry.
+    /// The order is arbitrary, and an entry may have several shares.
+    pub fn entry_shares(&self, through: u64) -> impl Iterator<Item = (u64, EntryShare)> {
+        self.queues.entry_shares(through)
+    }
+
+    /// Records that the messages in the entries up to `through` have moved to the state store.
+    pub fn moved_to_store(&mut self, through: u64) {
+        for id in self.queues.ids_in_log(through) {
+            self.queues.get_or_create(id).moved_to_store(through);
+        }
+    }
+
+    /// Returns the sum of [`QueueIndex::bytes`].
+    pub fn record_bytes(&self) -> u64 {
+        self.queues.bytes()
+    }
+
+    /// Measures the indexes of all queues, without their message keys.
+    pub fn index_usage(&self) -> IndexUsage {
+        self.queues.usage()
     }
 
     /// Returns the number of a session's last applied batch, or 0 if there is none.
@@ -140,7 +182,7 @@ impl ShardState {
         self.sessions.iter().map(|(id, number)| (*id, *number))
     }
 
-    /// Returns the number of queues and sessions, which determines the cost of a checksum.
+    /// Returns the number of queues and sessions, which bounds the cost of a checksum.
     pub fn queues_and_sessions(&self) -> usize {
         self.queues.len() + self.sessions.len()
     }
@@ -157,10 +199,7 @@ impl ShardState {
 
     /// Returns the index of the oldest log entry that still holds a message.
     pub fn oldest_entry(&self) -> Option<u64> {
-        self.queues
-            .values()
-            .filter_map(|index| index.oldest_entry())
-            .min()
+        self.queues.oldest_entry()
     }
 
     /// Returns the queues deleted since the last call.
@@ -219,7 +258,7 @@ impl ShardState {
                     // No leader writes an empty run, and an index cannot hold one.
                     for run in batch.runs().filter(|run| run.count > 0) {
                         self.changes += IndexUsage::steps_of(run.count.into());
-                        let queue = self.queues.entry(run.queue).or_default();
+                        let queue = self.queues.get_or_create(run.queue);
                         if let Some(count) = queue.append_to_stream((index, entry), &run, at_ms) {
                             effects(ApplyEffect::StreamChanged(run.queue, count));
                             continue;
@@ -238,7 +277,7 @@ impl ShardState {
                 }
                 EntryOp::Removed(span) => self.remove(&span, effects),
                 EntryOp::Returned(queue, position) => {
-                    if let Some(index) = self.queues.get_mut(&queue) {
+                    if let Some(index) = self.queues.get_mut(queue) {
                         index.record_requeue(position);
                     }
                 }
@@ -252,20 +291,17 @@ impl ShardState {
                     self.end_incarnation(node, incarnation)
                 }
                 EntryOp::DeliveredTo(queue, position) => {
-                    self.queues
-                        .entry(queue)
-                        .or_default()
-                        .set_delivered_to(position);
+                    self.queues.get_or_create(queue).set_delivered_to(position);
                     effects(ApplyEffect::DeliveredTo(queue, position));
                 }
                 EntryOp::Horizon(queue, horizon) => {
-                    if let Some(index) = self.queues.get_mut(&queue) {
+                    if let Some(index) = self.queues.get_mut(queue) {
                         index.set_horizon(horizon);
                     }
                     effects(ApplyEffect::HorizonSet(queue));
                 }
                 EntryOp::Stream(queue, change) => {
-                    let index = self.queues.entry(queue).or_default();
+                    let index = self.queues.get_or_create(queue);
                     let before = index.bytes();
                     index.change_stream(&change);
                     self.removed_bytes += before - index.bytes();
@@ -273,12 +309,10 @@ impl ShardState {
                 }
                 EntryOp::Keys(queue, update) => self.update_keys(queue, &update),
                 EntryOp::Cause(next) => cause = Some(next),
-                EntryOp::Unused(queue, ms) => {
-                    self.queues.entry(queue).or_default().set_unused_ms(ms)
-                }
+                EntryOp::Unused(queue, ms) => self.queues.get_or_create(queue).set_unused_ms(ms),
                 EntryOp::Time(time) => at_ms = time,
                 EntryOp::StateSet(span, state) => {
-                    if let Some(index) = self.queues.get_mut(&span.queue) {
+                    if let Some(index) = self.queues.get_mut(span.queue) {
                         index.set_state(span.position, span.count, state);
                         self.changes += IndexUsage::steps_of(span.count.into());
                         effects(ApplyEffect::StateSet(span, state));
@@ -290,10 +324,10 @@ impl ShardState {
                     }
                 }
                 EntryOp::Paused(queue, paused) => {
-                    self.queues.entry(queue).or_default().set_paused(paused)
+                    self.queues.get_or_create(queue).set_paused(paused)
                 }
                 EntryOp::Active(queue, consumer) => {
-                    self.queues.entry(queue).or_default().set_active(consumer)
+                    self.queues.get_or_create(queue).set_active(consumer)
                 }
             }
         }
@@ -311,7 +345,7 @@ impl ShardState {
             items_at: run.items_at,
             block_at: run.block_at,
         };
-        let queue = self.queues.entry(run.queue).or_default();
+        let queue = self.queues.get_or_create(run.queue);
         let position = queue.append(run.count, bytes, location);
         if at_ms == 0 {
             return position;
@@ -331,7 +365,7 @@ impl ShardState {
     }
 
     fn remove(&mut self, span: &MessageSpan, effects: &mut impl FnMut(ApplyEffect)) {
-        if let Some(index) = self.queues.get_mut(&span.queue) {
+        if let Some(index) = self.queues.get_mut(span.queue) {
             let before = index.bytes();
             self.key_bytes -= index.key_bytes();
             index.remove(span.position, span.count);
@@ -343,7 +377,7 @@ impl ShardState {
     }
 
     fn update_keys(&mut self, queue: QueueId, update: &KeyUpdate) {
-        if let Some(index) = self.queues.get_mut(&queue) {
+        if let Some(index) = self.queues.get_mut(queue) {
             self.key_bytes -= index.key_bytes();
             index.update_keys(update);
             self.key_bytes += index.key_bytes();
@@ -351,7 +385,7 @@ impl ShardState {
     }
 
     fn drop_queue(&mut self, queue: QueueId) {
-        if let Some(index) = self.queues.remove(&queue) {
+        if let Some(index) = self.queues.remove(queue) {
             self.key_bytes -= index.key_bytes();
             self.dropped.push(queue);
         }

@@ -7,8 +7,8 @@
 //! Invariant: chunks are keyed by their *order*, and each queue's positions ascend with it. A
 //! queue's sections therefore do not overlap. A rewritten chunk keeps the order of its first input.
 //!
-//! Cost: about 100 bytes of memory per chunk and queue. A sweep visits only queues that have lost
-//! messages, and stops at the last section that has lost one.
+//! Cost: about 100 bytes of memory per chunk and queue. A sweep visits only queues that have changed
+//! or have a new section, and stops at the last section that has lost one.
 
 use super::chunk::ChunkSummary;
 use super::merge;
@@ -24,11 +24,15 @@ use warren_queue::shard::ShardState;
 
 /// A chunk is being drained if it will be empty within this many reviews at its current pace.
 const DRAIN_REVIEWS_MAX: u64 = 12;
+/// How many queues a debug build verifies after each sweep.
+const VERIFIED_QUEUES_MAX: usize = 64;
 
 #[derive(Debug, Default)]
 pub(super) struct Catalog {
     chunks: BTreeMap<u64, Chunk>,
     queues: BTreeMap<QueueId, QueueSections>,
+    /// The queues that have gained a section since the last sweep.
+    unswept: Vec<QueueId>,
     bytes: u64,
     /// The orders whose stored records are out of date.
     changed: BTreeSet<u64>,
@@ -159,6 +163,7 @@ impl Catalog {
             if let Entry::Vacant(entry) = queue.sections.entry(section.positions.end) {
                 entry.insert(LiveSection { first, order, live });
                 (queue.live, queue.removed) = (queue.live + live, None);
+                self.unswept.push(section.queue);
                 total += live;
             }
         }
@@ -185,6 +190,9 @@ impl Catalog {
                 && entry.get().order == order
             {
                 queue.live -= entry.remove().live;
+                if queue.sections.is_empty() {
+                    self.queues.remove(&section.queue);
+                }
             }
         }
         self.bytes -= summary.bytes;
@@ -194,11 +202,18 @@ impl Catalog {
         self.obsolete.push(summary.number);
     }
 
-    /// Updates the live counts and removes the chunks without live messages.
-    pub(super) fn sweep(&mut self, state: &ShardState) {
+    /// Updates the live counts and removes the chunks without live messages. `changed` must include the
+    /// queues whose index has changed or been removed since the last sweep.
+    pub(super) fn sweep(&mut self, mut changed: Vec<QueueId>, state: &ShardState) {
+        changed.extend(std::mem::take(&mut self.unswept));
+        changed.sort_unstable();
+        changed.dedup();
         let (mut dead, dropped) = (Vec::new(), QueueIndex::default());
-        self.queues.retain(|id, queue| {
-            let index = state.queue(*id);
+        for id in changed {
+            let Some(queue) = self.queues.get_mut(&id) else {
+                continue;
+            };
+            let index = state.queue(id);
             let removed = index.map(|index| index.next() - index.live());
             if removed.is_none() || std::mem::replace(&mut queue.removed, removed) != removed {
                 queue.sweep(index.unwrap_or(&dropped), |order, lost| {
@@ -209,9 +224,20 @@ impl Catalog {
                 });
             }
             debug_assert!(!queue.sections.is_empty() || queue.live == 0);
-            !queue.sections.is_empty()
-        });
+            if queue.sections.is_empty() {
+                self.queues.remove(&id);
+            }
+        }
         dead.into_iter().for_each(|order| self.remove(order));
+        debug_assert!(self.is_swept(state), "a changed queue was not swept");
+    }
+
+    /// Whether the counts of the first [`VERIFIED_QUEUES_MAX`] queues are current.
+    fn is_swept(&self, state: &ShardState) -> bool {
+        (self.queues.iter().take(VERIFIED_QUEUES_MAX)).all(|(id, queue)| {
+            (state.queue(*id))
+                .is_some_and(|index| queue.removed == Some(index.next() - index.live()))
+        })
     }
 
     /// Finds the chunks that a drain in delivery order is about to empty, and returns whether there

@@ -35,7 +35,7 @@ impl Checkpoint {
     ) -> Self {
         let (shard, number) = (generation.shard, generation.number);
         let (mut state, mut messages) = (Vec::new(), Vec::new());
-        replica.store.sweep(&replica.state);
+        replica.store.sweep(&mut replica.state);
         // A snapshot in transfer may still refer to removed messages.
         if !replica.pins.holds_keyed_messages() {
             for (queue, run) in replica.store.keyed_deletes.drain(..) {
@@ -54,16 +54,13 @@ impl Checkpoint {
             state.push(state_keys::delete_queue(shard, number, id));
             replica.store.pages.delete(&generation, id, &mut state);
         }
-        for (id, index) in replica.state.queues_mut() {
-            let is_dirty = index.take_dirty();
+        replica.state.save_dirty_indexes(|id, index| {
             if mutant!(CheckpointBeforeIndexes) {
-                continue;
+                return;
             }
-            if is_dirty {
-                let pages = &mut replica.store.pages;
-                pages.store_index(&generation, (id, index), level, &mut state);
-            }
-        }
+            let pages = &mut replica.store.pages;
+            pages.store_index(&generation, (id, index), level, &mut state);
+        });
         let sessions = state_keys::encode_sessions(replica.state.sessions());
         state.push(state_keys::put_sessions(shard, number, sessions.into()));
         state.push(state_keys::put_refusals(
@@ -177,7 +174,7 @@ fn restore(
         replica.store.keyed.insert(queue, StoredRanges::unbounded());
     }
     // Delete now. Later, the unbounded ranges would also cover messages that a job is writing.
-    replica.store.sweep(&replica.state);
+    replica.store.sweep(&mut replica.state);
     let mut deletes = Vec::new();
     for (queue, run) in replica.store.keyed_deletes.drain(..) {
         keyed::delete((shard, generation.number, queue), run, &mut deletes);

@@ -138,9 +138,7 @@ impl JobResult {
                 for (queue, positions) in keyed {
                     replica.store.keyed.entry(queue).or_default().add(positions);
                 }
-                for (_, index) in replica.state.queues_mut() {
-                    index.moved_to_store(through);
-                }
+                replica.state.moved_to_store(through);
                 false
             }
             Outcome::Rewritten { orders, chunk } => {
@@ -218,7 +216,7 @@ fn rewrite(
 /// Copies the extents that are in log entries up to `through`.
 pub(super) fn extents_by_entry(state: &ShardState, through: u64) -> ExtentsByEntry {
     let mut entries = ExtentsByEntry::new();
-    for (queue, index) in state.queues() {
+    for (queue, index) in state.queues_in_log(through) {
         for (entry, extent) in index.in_log(through) {
             entries
                 .entry(entry)

@@ -121,9 +121,9 @@ impl ShardStore {
     }
 
     /// Finds the chunks and keys whose messages have been removed.
-    fn sweep(&mut self, state: &ShardState) {
+    fn sweep(&mut self, state: &mut ShardState) {
         let mut catalog = self.catalog.write();
-        catalog.sweep(state);
+        catalog.sweep(state.take_changed_queues(), state);
         self.keyed.retain(|id, ranges| {
             let deletable = ranges.take_deletable(state.queue(*id), catalog.first_position(*id));
             (self.keyed_deletes).extend(deletable.into_iter().map(|run| (*id, run)));

@@ -160,7 +160,7 @@ impl ShardReplica {
         if self.is_paused() {
             return !self.failed;
         }
-        self.store.sweep(&self.state);
+        self.store.sweep(&mut self.state);
         let is_draining = self.store.catalog.write().review_drains();
         let catalog = self.store.catalog.read();
         let frees_stored = catalog.has_obsolete()
@@ -288,7 +288,7 @@ impl ShardReplica {
 
     /// Estimates the size of a snapshot of the current state.
     pub(crate) fn snapshot_bytes(&self, limits: ShardLogLimits, level: FeatureLevel) -> u64 {
-        let per_queue = self.state.queues().map(|(_, index)| index.bytes()).sum();
+        let per_queue = self.state.record_bytes();
         if self.store.uses_chunks(level) && self.store.keyed.is_empty() {
             (self.store.catalog.read().bytes() + limits.log_bytes_max).min(per_queue)
         } else {
@@ -354,10 +354,8 @@ impl ShardReplica {
         let oldest = self.state.oldest_entry().unwrap_or(u64::MAX);
         let entries = (through.min(self.state.applied()) + 1).saturating_sub(oldest);
         let mut sizes = vec![0; entries as usize];
-        for (_, index) in self.state.queues() {
-            for (entry, extent) in index.in_log(through) {
-                sizes[(entry - oldest) as usize] += extent.live_bytes() + EXTENT_BYTES;
-            }
+        for (entry, share) in self.state.entry_shares(through) {
+            sizes[(entry - oldest) as usize] += share.bytes + share.extents * EXTENT_BYTES;
         }
         // A chunk stores a body once, so it needs no more than the entry did.
         let is_shared = self.store.uses_chunks(level);

@@ -176,8 +176,17 @@ impl QueueIndex {
         self.in_log(u64::MAX).next().map(|(entry, _)| entry)
     }
 
+    /// Returns the number of extents, including empty ones.
+    pub(super) fn extent_count(&self) -> usize {
+        self.extents.len()
+    }
+
+    pub(super) fn is_dirty(&self) -> bool {
+        self.dirty
+    }
+
     /// Returns whether the index has changed since the last call.
-    pub fn take_dirty(&mut self) -> bool {
+    pub(super) fn take_dirty(&mut self) -> bool {
         std::mem::take(&mut self.dirty)
     }
 

@@ -1,11 +1,14 @@
 //! Measures the memory of queue indexes, so that a node can count it and move messages out of the
 //! log before their extents take too much.
 //!
-//! Cost: a measurement visits every queue and extent. Applying an entry only counts its changes
-//! ([`ShardState::take_changes`]), from which the caller decides when to measure again.
+//! Cost: a measurement visits the extents of the queues that have changed recently or have many.
+//! Applying an entry only counts its changes ([`ShardState::take_changes`]), from which the caller
+//! decides when to measure again.
 
 use super::{Extent, ExtentLocation, QueueIndex};
+#[cfg(doc)]
 use crate::replica::shard::ShardState;
+use std::ops::{Add, Sub};
 
 /// An extent, with its share of the spare capacity of its deque.
 const EXTENT_BYTES: u64 = size_of::<Extent>() as u64 * 3 / 2;
@@ -26,7 +29,7 @@ pub struct IndexUsage {
     /// The memory that is released only when messages leave their queues. It excludes streams,
     /// whose consumers remove nothing.
     pub backlog_bytes: u64,
-    /// The work of the measurement, in the unit of [`ShardState::take_changes`].
+    /// The work of measuring every index, in the unit of [`ShardState::take_changes`].
     pub steps: u64,
 }
 
@@ -42,8 +45,9 @@ impl IndexUsage {
         1 + messages / MESSAGES_PER_STEP
     }
 
-    fn add(&mut self, index: &QueueIndex) {
-        let (states, before) = (index.states.count() as u64, self.log_extents);
+    /// Measures one index, without its message keys.
+    pub(crate) fn of(index: &QueueIndex) -> Self {
+        let (states, mut usage) = (index.states.count() as u64, Self::default());
         let mut backlog_bytes = states * STATE_BYTES;
         for extent in &index.extents {
             let priorities = &extent.summary.priorities;
@@ -52,27 +56,43 @@ impl IndexUsage {
             backlog_bytes += details;
             match extent.location {
                 ExtentLocation::Entry { .. } => {
-                    self.log_extents += u64::from(extent.live > 0);
-                    self.log_bytes += EXTENT_BYTES;
+                    usage.log_extents += u64::from(extent.live > 0);
+                    usage.log_bytes += EXTENT_BYTES;
                 }
                 ExtentLocation::Stored => backlog_bytes += EXTENT_BYTES,
             }
         }
-        self.log_queues += u64::from(self.log_extents > before);
-        self.steps += index.extents.len() as u64 + Self::steps_of(states);
+        usage.log_queues = u64::from(usage.log_extents > 0);
+        usage.steps = index.extents.len() as u64 + Self::steps_of(states);
         if index.stream.is_none() {
-            self.backlog_bytes += backlog_bytes;
+            usage.backlog_bytes = backlog_bytes;
+        }
+        usage
+    }
+
+    fn combine(self, other: Self, operation: impl Fn(u64, u64) -> u64) -> Self {
+        Self {
+            log_extents: operation(self.log_extents, other.log_extents),
+            log_queues: operation(self.log_queues, other.log_queues),
+            log_bytes: operation(self.log_bytes, other.log_bytes),
+            backlog_bytes: operation(self.backlog_bytes, other.backlog_bytes),
+            steps: operation(self.steps, other.steps),
         }
     }
 }
 
-impl ShardState {
-    /// Measures the indexes of all queues, without their message keys.
-    pub fn index_usage(&self) -> IndexUsage {
-        let mut usage = IndexUsage::default();
-        for (_, index) in self.queues() {
-            usage.add(index);
-        }
-        usage
+impl Add for IndexUsage {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        self.combine(other, u64::add)
+    }
+}
+
+impl Sub for IndexUsage {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        self.combine(other, u64::sub)
     }
 }
