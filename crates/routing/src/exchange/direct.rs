@@ -7,13 +7,13 @@ use super::{BadProperties, ExchangeType, MatchContext, MatcherStore, NewBinding,
 use crate::table::bindings::{BindingList, DestinationSlot};
 use crate::table::hash;
 use crate::table::slab::NONE;
-use hashbrown::HashTable;
+use crate::table::split_table::SplitTable;
 use warren_model::Refusal;
 use warren_protocol::Table;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Direct {
-    chains: HashTable<KeyChain>,
+    chains: SplitTable<KeyChain>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -50,7 +50,7 @@ impl ExchangeType for Direct {
 
     fn remove(&mut self, store: &mut MatcherStore<'_>, number: u32) {
         let key = store.bindings.get(number).key.0;
-        let Ok(mut chain) = self
+        let Some(mut chain) = self
             .chains
             .find_entry(hash::mix(u64::from(key)), |chain| chain.key == key)
         else {

@@ -17,7 +17,7 @@ use crate::table::hash;
 use crate::table::hash::NumberSet;
 use crate::table::names::{Interner, Symbol};
 use crate::table::slab::{NONE, Slab};
-use hashbrown::HashTable;
+use crate::table::split_table::SplitTable;
 use smallvec::SmallVec;
 use warren_model::Refusal;
 use warren_protocol::Table;
@@ -29,7 +29,7 @@ const ROOT: u32 = 0;
 pub(crate) struct Topic {
     nodes: Slab<TrieNode>,
     /// Child nodes indexed by `(parent, word)`, excluding wildcard children.
-    children: HashTable<u32>,
+    children: SplitTable<u32>,
 }
 
 #[derive(Clone, Debug)]
@@ -130,15 +130,7 @@ impl Topic {
                 HASH => self.nodes[parent].hash = NONE,
                 word => {
                     self.nodes[parent].word_children -= 1;
-                    match self
-                        .children
-                        .find_entry(hash::pair(parent, word), |candidate| *candidate == node)
-                    {
-                        Ok(found) => {
-                            found.remove();
-                        }
-                        Err(_) => unreachable!("every child by word is indexed"),
-                    }
+                    self.children.remove_number(hash::pair(parent, word), node);
                     names.release(Symbol(word));
                 }
             }
@@ -178,7 +170,7 @@ impl ExchangeType for Topic {
         debug_assert_eq!(root, ROOT);
         Ok(Self {
             nodes,
-            children: HashTable::new(),
+            children: SplitTable::default(),
         })
     }
 

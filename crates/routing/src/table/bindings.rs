@@ -13,7 +13,7 @@
 use crate::table::hash;
 use crate::table::names::Symbol;
 use crate::table::slab::{NONE, Slab};
-use hashbrown::HashTable;
+use crate::table::split_table::SplitTable;
 use std::sync::Arc;
 
 /// A binding's destination: the slot of a queue or, if the highest bit is set, of an exchange.
@@ -86,7 +86,7 @@ impl Default for ListHead {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Bindings {
     slab: Slab<Binding>,
-    identities: HashTable<u32>,
+    identities: SplitTable<u32>,
     /// Identifies this slab by pointer, so that a scan can detect that the table was replaced.
     slab_token: Arc<()>,
 }
@@ -147,15 +147,7 @@ impl Bindings {
     /// Removes a binding. The caller must have unlinked it from all lists.
     pub fn remove(&mut self, number: u32) -> Binding {
         let binding = self.slab.remove(number);
-        match self
-            .identities
-            .find_entry(identity(&binding), |candidate| *candidate == number)
-        {
-            Ok(found) => {
-                found.remove();
-            }
-            Err(_) => unreachable!("every binding is indexed"),
-        }
+        self.identities.remove_number(identity(&binding), number);
         binding
     }
 

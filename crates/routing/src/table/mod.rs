@@ -13,6 +13,7 @@ pub(crate) mod names;
 pub(crate) mod queue;
 pub(crate) mod ring;
 pub(crate) mod slab;
+pub(crate) mod split_table;
 pub(crate) mod view;
 
 use crate::command::apply::{ApplyOutput, RecordChange};
@@ -25,12 +26,12 @@ use crate::table::names::Interner;
 use crate::table::queue::Queue;
 use crate::table::ring::RingState;
 use crate::table::slab::Slab;
+use crate::table::split_table::SplitTable;
 use crate::text;
 use crate::vhost::authors::Authorship;
 use crate::vhost::limits::Limits;
 use crate::vhost::links::LinkState;
 use crate::vhost::topic_permissions::UserTopicPermissions;
-use hashbrown::HashTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_model::command::{
@@ -75,10 +76,10 @@ pub struct Table {
     pub(crate) vhost_numbers: BTreeMap<Arc<str>, u32>,
     pub(crate) vhosts: Slab<Vhost>,
     pub(crate) exchanges: Slab<Exchange>,
-    pub(crate) exchange_index: HashTable<u32>,
+    pub(crate) exchange_index: SplitTable<u32>,
     pub(crate) queues: Slab<Queue>,
-    pub(crate) queue_index: HashTable<u32>,
-    pub(crate) queue_ids: HashTable<u32>,
+    pub(crate) queue_index: SplitTable<u32>,
+    pub(crate) queue_ids: SplitTable<u32>,
     /// Exclusive queues by owning session. Sorted, so that the sessions of one incarnation form a
     /// range.
     pub(crate) session_queues: BTreeMap<SessionId, BTreeSet<QueueId>>,
@@ -272,11 +273,8 @@ impl Table {
     pub(crate) fn unindex_exchange(&mut self, slot: u32) -> Exchange {
         let exchange = self.exchanges.remove(slot);
         debug_assert!(exchange.outgoing.len == 0 && exchange.incoming.len == 0);
-        remove_number(
-            &mut self.exchange_index,
-            name_hash(exchange.vhost, exchange.name.as_bytes()),
-            slot,
-        );
+        self.exchange_index
+            .remove_number(name_hash(exchange.vhost, exchange.name.as_bytes()), slot);
         self.vhosts[exchange.vhost].exchanges.remove(&exchange.name);
         exchange
     }
@@ -322,19 +320,16 @@ impl Table {
 
     pub(crate) fn unindex_unnamed_queue(&mut self, slot: u32) {
         let queue = self.queues.remove(slot);
-        remove_number(&mut self.queue_ids, id_hash(queue.id), slot);
+        self.queue_ids.remove_number(id_hash(queue.id), slot);
     }
 
     /// Removes a queue from the indexes. It must have no bindings.
     pub(crate) fn unindex_queue(&mut self, slot: u32) -> Queue {
         let mut queue = self.queues.remove(slot);
         debug_assert!(queue.incoming.len == 0);
-        remove_number(
-            &mut self.queue_index,
-            name_hash(queue.vhost, queue.name.as_bytes()),
-            slot,
-        );
-        remove_number(&mut self.queue_ids, id_hash(queue.id), slot);
+        self.queue_index
+            .remove_number(name_hash(queue.vhost, queue.name.as_bytes()), slot);
+        self.queue_ids.remove_number(id_hash(queue.id), slot);
         self.vhosts[queue.vhost].queues.remove(&queue.name);
         if let Some(session) = queue.exclusive {
             remove_id(&mut self.session_queues, &session, queue.id);
@@ -382,15 +377,6 @@ impl Table {
             value: None,
             previous: Some(old.to_vec()),
         });
-    }
-}
-
-fn remove_number(index: &mut HashTable<u32>, hash: u64, number: u32) {
-    match index.find_entry(hash, |candidate| *candidate == number) {
-        Ok(found) => {
-            found.remove();
-        }
-        Err(_) => unreachable!("every definition is indexed"),
     }
 }
 

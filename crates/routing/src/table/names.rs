@@ -7,7 +7,7 @@
 
 use crate::table::hash;
 use crate::table::slab::Slab;
-use hashbrown::HashTable;
+use crate::table::split_table::SplitTable;
 use smallvec::SmallVec;
 
 /// An interned string.
@@ -17,7 +17,7 @@ pub(crate) struct Symbol(pub u32);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Interner {
     entries: Slab<Entry>,
-    index: HashTable<u32>,
+    index: SplitTable<u32>,
 }
 
 #[derive(Clone, Debug)]
@@ -53,16 +53,8 @@ impl Interner {
             return;
         }
         let entry = self.entries.remove(symbol.0);
-        match self
-            .index
-            .find_entry(hash::bytes(&entry.bytes), |candidate| {
-                *candidate == symbol.0
-            }) {
-            Ok(found) => {
-                found.remove();
-            }
-            Err(_) => unreachable!("every entry is indexed"),
-        }
+        self.index
+            .remove_number(hash::bytes(&entry.bytes), symbol.0);
     }
 
     #[inline]

@@ -264,6 +264,11 @@ impl Table {
         self.find_queue_id(id).map(|slot| self.queue_view(slot))
     }
 
+    /// Returns the number of bindings whose destination is the queue, or 0 if it does not exist.
+    pub fn queue_binding_count(&self, id: QueueId) -> usize {
+        (self.find_queue_id(id)).map_or(0, |slot| self.queues[slot].incoming.len as usize)
+    }
+
     /// Returns the queues stored at a location, including history queues. Scans all queues.
     pub fn queues_at(&self, place: QueueLocation) -> impl Iterator<Item = QueueId> {
         let vhosts = self.vhost_numbers.values();
