@@ -21,6 +21,7 @@ use axum::http::StatusCode;
 use std::sync::Arc;
 use warren_model::{Command, CommandOutcome};
 use warren_node::Node;
+use warren_node::audit::Actor;
 
 /// Returns the routes of all topics.
 pub(crate) fn routes() -> impl Iterator<Item = Route> {
@@ -42,7 +43,16 @@ pub(crate) fn routes() -> impl Iterator<Item = Route> {
 
 /// Proposes `command` on behalf of the current request's user. A refusal is returned as an error.
 async fn propose_change(node: &Node, command: Command) -> Result<CommandOutcome, Error> {
-    let proposed = node.propose_for(&access::current_actor, command, CHANGE_TIMEOUT);
+    propose_change_as(node, access::current_actor(), command).await
+}
+
+/// Like [`propose_change`], for a task that runs outside the request.
+async fn propose_change_as(
+    node: &Node,
+    actor: Actor,
+    command: Command,
+) -> Result<CommandOutcome, Error> {
+    let proposed = node.propose_for(&|| actor.clone(), command, CHANGE_TIMEOUT);
     match proposed.await {
         Ok(proposed) => match proposed.outcome {
             CommandOutcome::Refused(refusal) => Err(refusal.into()),

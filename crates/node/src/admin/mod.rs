@@ -18,6 +18,7 @@ mod queue_totals;
 pub(crate) mod replay;
 pub(crate) mod stored;
 pub(crate) mod table_diff;
+mod vhost_deletion;
 pub(crate) mod vhosts;
 
 use crate::alarms::Alarms;

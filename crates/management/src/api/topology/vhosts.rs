@@ -1,8 +1,8 @@
 //! Handlers for virtual hosts, their metadata and their deletion protection.
 
 use crate::api::cluster::nodes::find_node;
-use crate::api::{propose_change, users};
-use crate::auth::access::Access;
+use crate::api::{propose_change, propose_change_as, users};
+use crate::auth::access::{Access, current_actor};
 use crate::error::Error;
 use crate::json::growth::{GrowthTracker, RateScope};
 use crate::json::stats;
@@ -19,6 +19,7 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use warren_model::command::{ParameterKey, Permission, VhostDetails};
 use warren_model::{Command, FeatureLevel};
+use warren_node::audit::Actor;
 use warren_node::{Node, NodeResponses, VhostTotals};
 use warren_routing::{Table, queue_types, tracing_key};
 
@@ -339,8 +340,31 @@ pub(crate) async fn delete(
             )));
         }
     }
-    propose_change(&node, Command::DeleteVhost { name }).await?;
+    if node.admin().is_large_vhost(&name) {
+        // A client that stops waiting must not leave the virtual host half deleted.
+        let task = tokio::spawn(delete_in_batches(node, current_actor(), name));
+        task.await
+            .map_err(|_| Error::unavailable("the deletion was interrupted; retry it"))??;
+    } else {
+        propose_change(&node, Command::DeleteVhost { name }).await?;
+    }
     Ok(StatusCode::NO_CONTENT)
+}
+
+async fn delete_in_batches(node: Arc<Node>, actor: Actor, name: String) -> Result<(), Error> {
+    tracing::info!(
+        vhost = name,
+        user = actor.user,
+        "deleting a large virtual host in batches"
+    );
+    if let Err(error) = node.admin().empty_vhost(&name, &actor.user).await {
+        tracing::warn!(vhost = name, %error, "failed to finish deleting a virtual host; delete it again");
+        return Err(Error::unavailable(format!(
+            "virtual host '{name}' may be partly deleted: {error}; delete it again"
+        )));
+    }
+    propose_change_as(&node, actor, Command::DeleteVhost { name }).await?;
+    Ok(())
 }
 
 pub(crate) async fn protect(

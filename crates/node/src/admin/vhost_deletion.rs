@@ -1,0 +1,81 @@
+//! Empties a large virtual host in batches, so that the command that deletes it stays small.
+//!
+//! Routing and the control thread wait while an entry is applied. One entry that deleted a million
+//! queues would stop all virtual hosts for long enough that nodes are marked down.
+
+use crate::admin::Admin;
+use crate::auth::proposals::COMMAND_TIMEOUT;
+use futures::future::try_join_all;
+use warren_consensus::ProposeError;
+use warren_model::{Command, SessionId};
+use warren_routing::Table;
+
+/// A virtual host with more queues and bindings than this is not deleted atomically.
+const ATOMIC_RECORDS_MAX: usize = 20_000;
+/// The queues and bindings that one batch deletes. It may overshoot by the bindings of one queue.
+const BATCH_RECORDS: usize = 2048;
+
+impl Admin {
+    /// Whether [`Self::empty_vhost`] must precede the deletion of a virtual host.
+    pub fn is_large_vhost(&self, vhost: &str) -> bool {
+        let table = self.cluster.metadata().table().read();
+        let queues = table.queues_after(vhost, "").take(ATOMIC_RECORDS_MAX + 1);
+        let records = queues.map(|queue| 1 + table.queue_binding_count(queue.id));
+        records.sum::<usize>() > ATOMIC_RECORDS_MAX
+    }
+
+    /// Deletes a virtual host's permissions, parameters and queues on behalf of `user`.
+    ///
+    /// # Errors
+    /// Stops at the first batch that fails. Another call deletes the rest.
+    pub async fn empty_vhost(&self, vhost: &str, user: &str) -> Result<(), ProposeError> {
+        let (metadata, session) = (self.cluster.metadata(), self.cluster.local.own_session());
+        let mut batch = revoke_access(&metadata.table().read(), vhost);
+        let mut after = String::new();
+        loop {
+            let propose = |command| metadata.propose_as(Some(user), command, COMMAND_TIMEOUT);
+            try_join_all(batch.into_iter().map(propose)).await?;
+            batch = delete_next_queues(&metadata.table().read(), vhost, &mut after, session);
+            if batch.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+}
+
+/// Returns the commands that stop clients and links. They would otherwise get confirms for messages
+/// that no longer reach a queue.
+fn revoke_access(table: &Table, vhost: &str) -> Vec<Command> {
+    let permissions = table.permissions().filter(|granted| granted.vhost == vhost);
+    let permissions = permissions.map(|granted| Command::ClearPermission {
+        user: granted.user.clone(),
+        vhost: vhost.to_owned(),
+    });
+    let parameters =
+        (table.parameters(vhost)).map(|(key, _)| Command::DeleteParameter(key.clone()));
+    permissions.chain(parameters).collect()
+}
+
+/// Returns the batch that deletes the queues whose names follow `after`, and advances `after`.
+fn delete_next_queues(
+    table: &Table,
+    vhost: &str,
+    after: &mut String,
+    session: SessionId,
+) -> Vec<Command> {
+    let (mut batch, mut records) = (Vec::new(), 0);
+    for queue in table.queues_after(vhost, after) {
+        batch.push(Command::DeleteQueue {
+            vhost: vhost.to_owned(),
+            name: queue.name.to_owned(),
+            only: Some(queue.id),
+            session,
+        });
+        queue.name.clone_into(after);
+        records += 1 + table.queue_binding_count(queue.id);
+        if records >= BATCH_RECORDS {
+            break;
+        }
+    }
+    batch
+}
