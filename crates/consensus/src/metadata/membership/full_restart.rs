@@ -61,14 +61,15 @@ impl MetadataCore {
             .filter(|record| record.up && record.id != node)
             .peekable();
         let known = others.peek().is_none()
-            || !table.has_replicated_transients()
             || others.any(|record| {
                 self.last_seen_incarnation(record.id)
                     .is_some_and(|(incarnation, at)| {
                         incarnation <= record.incarnation
                             && now.saturating_duration_since(at) < self.config.lease
                     })
-            });
+            })
+            // Last, because it may visit all queues.
+            || !table.has_replicated_transients();
         if !known {
             self.continuity_in_doubt.store(true, Ordering::Release);
             self.wakeups[DUTIES].notify_one();
