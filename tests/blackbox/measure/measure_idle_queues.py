@@ -17,6 +17,8 @@ queues on all shards, through the last node. The columns are:
 - `stall ms`: the probe's longest round trip.
 - `busy ms`: the most CPU time that a control or shard thread used during one round trip, and that thread.
   Other load on the machine affects this less than it affects the stall.
+
+The steps after the bindings take about two minutes at any size, mostly waiting for queues to become idle.
 """
 
 from __future__ import annotations
@@ -43,7 +45,7 @@ import wire  # noqa: E402
 from amqp import Closed, Connection, Deadline  # noqa: E402
 from launcher import Cluster  # noqa: E402
 from measure_queues import QUEUE_KIB, Marks, carry_messages, declare_queues, exchange_frames, in_windows, queue_name, wait_until_closed  # noqa: E402
-from targets import HOST, eventually  # noqa: E402
+from targets import HOST, ApiError, eventually  # noqa: E402
 
 STALL_MS, FAILOVER_S = 20, 1
 VHOST, TIMEOUT_S = "many", 300
@@ -51,6 +53,8 @@ PROBE_PAUSE_S = 0.01
 BIND_OK = struct.pack(">IHH", 4, 50, 21)
 # Enough for a checkpoint of the queue's shard.
 BUSY_MIB = 128
+# A shard is searched for garbage within this time after a change.
+GARBAGE_SEARCH_S = 6
 
 
 def event_loops(pid: int) -> dict[Path, str]:
@@ -190,7 +194,7 @@ def use_one_queue(connection: Connection) -> None:
         channel.confirms([channel.publish("", "busy", bytes(64 << 10)) for _ in range(16)])
         channel.queue_purge("busy")
         time.sleep(10 / BUSY_MIB)
-    time.sleep(6)
+    time.sleep(GARBAGE_SEARCH_S)
 
 
 def use_all_shards(connection: Connection, queues: list[str]) -> None:
@@ -273,8 +277,11 @@ def change_all_queues(run: Measurement) -> None:
         api.request("PUT", "policies", VHOST, "all", body={"pattern": "", "definition": {"max-length": 1000}}, timeout=TIMEOUT_S)
         wait_until_closed(run.cluster)
     with run.step("delete the virtual host"):
-        api.request("DELETE", "vhosts", VHOST, timeout=TIMEOUT_S)
-        wait_until_closed(run.cluster)
+        # The deletion may outlast the request.
+        with contextlib.suppress(ApiError, TimeoutError):
+            api.request("DELETE", "vhosts", VHOST, timeout=TIMEOUT_S)
+        eventually(lambda: len(api.get("vhosts")) == 1, TIMEOUT_S, "the virtual host is gone")
+        time.sleep(GARBAGE_SEARCH_S)
 
 
 def measure(cluster: Cluster, queues: int, bindings: int, marks: Marks) -> None:
