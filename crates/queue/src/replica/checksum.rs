@@ -97,4 +97,16 @@ mod tests {
         assert_ne!(checksum(7, &[2, 4], 1), expected);
         assert_ne!(checksum(7, &[2, 3], 2), expected);
     }
+
+    #[test]
+    fn checksum_sums_its_queues() {
+        let mut index = QueueIndex::default();
+        index.append(5, 50, ExtentLocation::Stored);
+        let queues = [7, 8].map(|id| (QueueId(id), index.clone()));
+        assert_eq!(
+            ShardState::restore(queues, [], Refusals::default(), 9).checksum(),
+            0x016e_5b98_fac5_84c8,
+            "the definition is part of the wire format"
+        );
+    }
 }
