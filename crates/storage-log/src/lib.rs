@@ -35,7 +35,7 @@
 //! # Cost
 //!
 //! Memory use is the tail cache, the batch being written, and 16 bytes per entry on disk. Segments
-//! are only preallocated, because zero-filling them does not make syncs faster.
+//! are preallocated. Small frames are written over zeros, which makes their syncs faster.
 //! `crates/docs/internals/decisions.md` explains why no library is used, and the `log_append`
 //! example measures throughput.
 

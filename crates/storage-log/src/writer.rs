@@ -11,6 +11,7 @@
 //! is kept as a spare or removed, once the frame that makes it obsolete is synced.
 
 mod compaction;
+mod zeroing;
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hasher, RandomState};
@@ -23,6 +24,7 @@ use warren_storage::record::{self, Address};
 use warren_storage::{DiskSpace, LogBounds, LogEntry, StorageError, WriteCallback};
 
 use self::compaction::Compaction;
+use self::zeroing::Zeroing;
 use crate::disk::FileKind;
 use crate::engine::{Counters, SharedLog};
 use crate::frame::{
@@ -92,6 +94,7 @@ pub(crate) struct LogWriter {
     next_segment: u32,
     builder: FrameBuilder,
     compaction: Compaction,
+    zeroing: Zeroing,
 }
 
 impl LogWriter {
@@ -114,6 +117,7 @@ impl LogWriter {
             next_segment: recovered.next_segment,
             builder: FrameBuilder::default(),
             compaction: Compaction::default(),
+            zeroing: Zeroing::default(),
         }
     }
 
@@ -128,6 +132,7 @@ impl LogWriter {
         while let Some((calls, compaction_due)) =
             next_batch(&self.shared, self.compaction.is_running())
         {
+            let last_number = self.last_number;
             let written = self.stop_on_failure(|writer| writer.write(&calls));
             Counters::add(&self.shared.counters.log_calls, calls.len());
             let removing = calls.iter().any(|call| call.change.removes());
@@ -136,6 +141,12 @@ impl LogWriter {
             }
             // The log has recorded any failure, and no caller waits for this work.
             let _ = self.stop_on_failure(|writer| {
+                // Without a new frame, the log may have stopped.
+                if writer.last_number > last_number
+                    && let Some(active) = &writer.active
+                {
+                    writer.zeroing.advance(active);
+                }
                 if removing && written.is_ok() {
                     writer.reclaim();
                 }
@@ -209,6 +220,7 @@ impl LogWriter {
         let (header, started_segment) = self.write_frame(bytes, seal, fill)?;
         self.commit_frame(&header)?;
         self.last_number = header.number;
+        self.zeroing.record_frame(header.frame_bytes());
         if started_segment {
             self.reclaim();
         }

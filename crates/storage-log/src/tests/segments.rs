@@ -176,3 +176,20 @@ fn compaction_frees_dead_active_segment_on_low_disk() {
     compact_to(&files, dir.path(), SMALL.segment_bytes / 4);
     assert_eq!(all(&files, 1), entries(1, 40..=40));
 }
+
+#[test]
+fn zeros_ahead_of_small_frames_change_no_entry_and_no_size() {
+    let dir = tempfile::tempdir().unwrap();
+    let files = open(dir.path()).unwrap();
+    append(&files, 1, 1..=1).unwrap();
+    let segment = &files_with_extension(dir.path(), "segment")[0];
+    let last_byte = SMALL.segment_bytes - 1;
+    flip(segment, last_byte);
+    for index in 2..=30 {
+        append(&files, 1, index..=index).unwrap();
+    }
+    let bytes = std::fs::read(segment).unwrap();
+    assert_eq!(bytes[last_byte as usize..], [0]);
+    let killed = copied(dir.path());
+    assert_eq!(all(&open(killed.path()).unwrap(), 1), entries(1, 1..=30));
+}
