@@ -65,11 +65,11 @@ impl QueueLeader {
             .term
             .as_mut()
             .filter(|own| own.number == term && !payload.is_empty());
-        let (proposed_at, actions) = own?.proposals.pop_applied()?;
+        let (commit_time, actions) = own?.proposals.pop_applied(step.now.monotonic)?;
         for action in actions {
             self.run_deferred(action, step);
         }
-        Some(step.now.monotonic.saturating_sub(proposed_at))
+        Some(commit_time)
     }
 
     fn enqueue_run(
