@@ -370,6 +370,11 @@ impl Node {
         &self.counters
     }
 
+    /// Returns the cache of the bodies that the shards of a fanout share.
+    pub fn shared_bodies(&self) -> &warren_consensus::BodyCache {
+        &self.cluster.bodies
+    }
+
     /// Returns how often since startup a message skipped a queue because its publisher lacked write
     /// permission on that queue.
     pub fn queue_writes_denied(&self) -> u64 {

@@ -45,6 +45,8 @@ def test_fanout_reaches_each_node_once_and_survives_the_publishers_node(tmp_path
 
         # A follower that is slow to receive a body gets whole entries for a while.
         eventually(round_needs_few_copies, TIMEOUT_S, "each body is sent to each node about once")
+        omitted = re.compile(r"^warren_shared_body_omitted_bytes_total(?:\{.*\})? (\S+)$", re.MULTILINE)
+        assert sum(float(value) for node in cluster.nodes for value in omitted.findall(node.metrics())) >= BODY_BYTES
         cluster.kill(1)
 
         def survivors_lead():

@@ -8,6 +8,8 @@ use crate::raft::{Entry, EntryPayload};
 /// Minimum encoded size at which a received entry keeps sharing the receive buffer. For an entry
 /// this large, the rest of the pinned buffer is negligible.
 const SHARED_BYTES_MIN: usize = 64 << 10;
+/// The size of the index and the length of a packed entry.
+pub(crate) const PACKED_HEAD_BYTES: usize = 12;
 
 /// Encodes entries as bulk. Each is `index u64, length u32, encoded entry`, little-endian.
 pub(crate) fn pack_entries(entries: &[Entry]) -> Result<Bytes, Malformed> {
@@ -15,22 +17,24 @@ pub(crate) fn pack_entries(entries: &[Entry]) -> Result<Bytes, Malformed> {
         .iter()
         .map(encode_entry)
         .collect::<Result<_, Malformed>>()?;
-    let mut bulk = Vec::with_capacity(stored.iter().map(|stored| stored.len() + 12).sum());
+    let sizes = stored.iter().map(|stored| PACKED_HEAD_BYTES + stored.len());
+    let mut bulk = Vec::with_capacity(sizes.sum());
     for (entry, stored) in entries.iter().zip(stored) {
-        bulk.put_u64_le(entry.log_id.index);
-        bulk.put_u32_le(length(&stored)?);
+        put_packed_head(&mut bulk, entry, &stored)?;
         bulk.put_slice(&stored);
     }
     Ok(bulk.into())
 }
 
-/// Iterates over the offsets at which the entries end, in bulk from [`pack_entries`].
-pub(crate) fn packed_entry_ends(bulk: &[u8]) -> impl Iterator<Item = usize> {
-    let mut end = 0;
-    std::iter::from_fn(move || {
-        end += 12 + bulk.get(end + 8..)?.try_get_u32_le().ok()? as usize;
-        Some(end)
-    })
+/// Appends the [`PACKED_HEAD_BYTES`] that precede an encoded entry in [`pack_entries`].
+pub(crate) fn put_packed_head(
+    bulk: &mut Vec<u8>,
+    entry: &Entry,
+    stored: &[u8],
+) -> Result<(), Malformed> {
+    bulk.put_u64_le(entry.log_id.index);
+    bulk.put_u32_le(length(stored)?);
+    Ok(())
 }
 
 /// Decodes the entries in `bulk`. Their payloads share its memory.

@@ -8,6 +8,16 @@ use warren_node::{ClassTraffic, LinkStatus, Node};
 pub(super) fn write(out: &mut Exposition, node: &Arc<Node>) {
     let links = node.admin().links();
     out.gauge("warren_links", "Open peer connections", links.len());
+    out.counter(
+        "warren_shared_body_omitted_bytes_total",
+        "Bytes of fanout messages that this node's appends omitted because the follower had them",
+        node.shared_bodies().omitted_bytes(),
+    );
+    out.counter(
+        "warren_shared_body_misses_total",
+        "Times that a follower lacked omitted messages, so that this node had to resend whole entries",
+        node.shared_bodies().misses(),
+    );
     if links.is_empty() {
         return;
     }

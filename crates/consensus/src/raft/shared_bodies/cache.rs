@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -100,6 +100,8 @@ pub struct BodyCache {
     bytes: AtomicUsize,
     limit: AtomicUsize,
     inserted: Notify,
+    omitted_bytes: AtomicU64,
+    misses: AtomicU64,
 }
 
 #[derive(Default)]
@@ -137,12 +139,28 @@ impl BodyCache {
             bytes: AtomicUsize::new(0),
             limit: AtomicUsize::new(Self::LIMIT_MAX),
             inserted: Notify::new(),
+            omitted_bytes: AtomicU64::new(0),
+            misses: AtomicU64::new(0),
         }
     }
 
     /// Returns the memory that the cache uses.
     pub fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Acquire)
+    }
+
+    /// Returns the bytes of the bodies that this node's appends have replaced by digests.
+    pub fn omitted_bytes(&self) -> u64 {
+        self.omitted_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns how often a follower has refused this node's appends because it lacked a body.
+    pub fn misses(&self) -> u64 {
+        self.misses.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn count_omitted(&self, bytes: usize) {
+        (self.omitted_bytes).fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
     /// Returns the size of the largest body that is worth inserting into a cache with this limit.
@@ -262,6 +280,7 @@ impl BodyCache {
 
     /// Records that `peer` has lacked a body. It gets whole entries for a while.
     pub(crate) fn suspend(&self, peer: NodeId) {
+        self.misses.fetch_add(1, Ordering::Relaxed);
         let now = Instant::now();
         let mut state = self.state.lock();
         let duration = match state.suspensions.get(&peer) {

@@ -1,5 +1,5 @@
 //! The bulk of an append that contains shared bodies. Concatenated, its pieces are the entries as
-//! [`pack_entries`] encodes them.
+//! [`pack_entries`](crate::raft::bulk::pack_entries) encodes them.
 //!
 //! ```text
 //! bulk     piece*
@@ -16,8 +16,8 @@ use warren_model::{NodeId, ShardId};
 
 use super::cache::Occurrence;
 use super::{BodyCache, Digest, SharedBody};
-use crate::raft::bulk::{pack_entries, packed_entry_ends};
-use crate::raft::entry::Malformed;
+use crate::raft::bulk::{PACKED_HEAD_BYTES, put_packed_head};
+use crate::raft::entry::{Malformed, encode_entry};
 use crate::raft::network::payload_bytes;
 use crate::raft::{Entry, EntryPayload};
 
@@ -50,33 +50,43 @@ pub(crate) fn encode(
     if found.iter().all(|(_, bodies)| bodies.is_empty()) {
         return None;
     }
-    let packed = pack_entries(entries).ok()?;
-    if packed.len() > PACKED_BYTES_MAX {
+    // The entries are not packed first, which would copy every body for every follower.
+    let (mut bulk, mut other) = (Vec::new(), Vec::new());
+    let (mut packed_bytes, mut omitted_bytes, mut bodies_left) = (0, 0, BODIES_MAX);
+    for (entry, (payload_len, bodies)) in entries.iter().zip(&found) {
+        let stored = encode_entry(entry).ok()?;
+        packed_bytes += PACKED_HEAD_BYTES + stored.len();
+        put_packed_head(&mut other, entry, &stored).ok()?;
+        let mut done = 0;
+        for body in bodies.iter().take(bodies_left) {
+            // An encoded entry ends with its payload.
+            let (start, len) = (stored.len() - payload_len + body.offset, body.bytes.len());
+            other.put_slice(&stored[done..start]);
+            if !other.is_empty() {
+                put_piece(&mut bulk, OTHER, other.len(), &other);
+                other.clear();
+            }
+            match body.is_held {
+                true => put_piece(&mut bulk, DIGEST, len, &body.digest),
+                false => put_piece(&mut bulk, BODY, len, &body.bytes),
+            }
+            omitted_bytes += if body.is_held { len } else { 0 };
+            done = start + len;
+        }
+        bodies_left = bodies_left.saturating_sub(bodies.len());
+        other.put_slice(&stored[done..]);
+    }
+    if packed_bytes > PACKED_BYTES_MAX {
         return None;
     }
-    // An encoded entry ends with its payload.
-    let bodies = (packed_entry_ends(&packed).zip(&found)).flat_map(|(end, (len, bodies))| {
-        (bodies.iter()).map(move |body| (end - len + body.offset, body))
-    });
-    let (mut bulk, mut done) = (Vec::new(), 0);
-    for (start, body) in bodies.take(BODIES_MAX) {
-        let len = body.bytes.len();
-        if start > done {
-            put_piece(&mut bulk, OTHER, start - done, &packed[done..start]);
-        }
-        match body.is_held {
-            true => put_piece(&mut bulk, DIGEST, len, &body.digest),
-            false => put_piece(&mut bulk, BODY, len, &body.bytes),
-        }
-        done = start + len;
-    }
-    put_piece(&mut bulk, OTHER, packed.len() - done, &packed[done..]);
+    put_piece(&mut bulk, OTHER, other.len(), &other);
+    cache.count_omitted(omitted_bytes);
     Some(bulk.into())
 }
 
 fn put_piece(bulk: &mut Vec<u8>, kind: u8, len: usize, contents: &[u8]) {
     bulk.put_u8(kind);
-    // No piece exceeds `PACKED_BYTES_MAX`.
+    // A bulk with a piece above `PACKED_BYTES_MAX` is not sent.
     bulk.put_u32_le(len as u32);
     bulk.put_slice(contents);
 }

@@ -13,8 +13,9 @@ const NODES: [u64; 3] = [1, 2, 3];
 const BODY_BYTES: usize = 100_000;
 
 /// Proposes an entry whose body the leader believes all nodes to have, and a small entry after it.
-/// The followers receive the body after `delay`, if at all. Returns the copies that appends carried.
-async fn copies_in_appends(delay: Option<Duration>) -> usize {
+/// The followers receive the body after `delay`, if at all. Returns the copies that appends carried,
+/// and the misses that the leader counted.
+async fn copies_and_misses(delay: Option<Duration>) -> (usize, u64) {
     let mut world = ShardCluster::new();
     world.adjust = |config| config.bodies = Arc::new(new_cache());
     for node in NODES {
@@ -48,15 +49,21 @@ async fn copies_in_appends(delay: Option<Duration>) -> usize {
         .await;
     }
     assert_eq!(world.leader().await, (leader, term));
-    (world.net.bytes(TrafficClass::Shard) - before) / BODY_BYTES
+    let copies = (world.net.bytes(TrafficClass::Shard) - before) / BODY_BYTES;
+    assert_eq!(
+        world.at(leader).bodies().omitted_bytes(),
+        2 * BODY_BYTES as u64
+    );
+    (copies, world.at(leader).bodies().misses())
 }
 
 #[tokio::test(start_paused = true)]
 async fn append_waits_for_a_late_body() {
-    assert_eq!(copies_in_appends(Some(Duration::from_millis(100))).await, 0);
+    let delay = Some(Duration::from_millis(100));
+    assert_eq!(copies_and_misses(delay).await, (0, 0));
 }
 
 #[tokio::test(start_paused = true)]
 async fn leader_resends_whole_entries_if_a_body_never_arrives() {
-    assert_eq!(copies_in_appends(None).await, 2);
+    assert_eq!(copies_and_misses(None).await, (2, 2));
 }
