@@ -577,6 +577,7 @@ impl Cluster {
             evictable_bytes_max: options.evictable_bytes_max(),
             append_entries_max: options.append_entries_max(),
             shared_body_bytes_min: options.shared_body_bytes_min(),
+            coalescing_items_min: options.coalescing_items_min(),
             scrub_interval: options
                 .scrub_interval()
                 .or(Settings::default().scrub_interval),

@@ -153,6 +153,9 @@ pub struct Settings {
     /// The smallest run of messages for several shards that is sent to each node only once.
     /// Simulations lower it, so that most of their fanouts are shared.
     pub shared_body_bytes_min: usize,
+    /// The fewest messages in flight, counted once per queue, with which a busy connection holds new
+    /// publishes to make larger batches. Simulations lower it, so that their light traffic is held.
+    pub coalescing_items_min: usize,
     /// The round-trip time between nodes that heartbeats, elections and leases allow for.
     pub round_trip_max: RoundTripMax,
     /// The UDP port of the first shard thread, which the others follow. With 0, the system chooses.
@@ -276,6 +279,7 @@ impl Default for Settings {
             scrub_bytes_per_second: 4 << 20,
             append_entries_max: warren_consensus::ShardsConfig::APPEND_ENTRIES_MAX,
             shared_body_bytes_min: 1024,
+            coalescing_items_min: 64,
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,
             stripe_bytes: warren_transport::TransportLimits::default().stripe_bytes,

@@ -153,6 +153,15 @@ impl Options {
         }
     }
 
+    /// Returns the fewest messages in flight with which publishes are held. In a third of the main
+    /// family's runs, every connection counts as busy.
+    pub(crate) fn coalescing_items_min(&self) -> usize {
+        match self.exploration.is_some() && self.seed.is_multiple_of(3) {
+            true => 0,
+            false => Settings::default().coalescing_items_min,
+        }
+    }
+
     /// Returns the size of a stripe. A small one spreads even a run's light traffic over the thread
     /// links: with 1, each message takes another.
     pub(crate) fn stripe_bytes(&self) -> usize {

@@ -4,6 +4,7 @@
 //! for a shard is kept until its outcome is known and is resent to each new leader, which uses the
 //! batch number to discard duplicates.
 
+use super::coalescing::{BatchLoad, STALLED_AFTER};
 use super::history::HistoryWrite;
 use super::routes::Hop;
 use super::{BATCH_BYTES, BatchTarget, PublishTag, Publisher};
@@ -121,8 +122,9 @@ pub(super) struct ShardBatches {
 }
 
 impl Publisher {
-    /// Sends all batches assembled in this iteration.
+    /// Sends all batches that are being assembled.
     pub(crate) fn flush(&mut self) {
+        self.coalescing.release();
         for index in 0..self.outgoing.len() {
             self.flush_one(index);
         }
@@ -376,7 +378,7 @@ impl Publisher {
         Ok(())
     }
 
-    /// Returns when [`Self::expire_batches`] must next be called.
+    /// Returns when [`Self::expire_batches`] or [`Self::flush_or_hold`] must next be called.
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let leader_wait = self.handles.cluster.settings().unroutable_wait;
         let first = self
@@ -389,7 +391,24 @@ impl Publisher {
             .values()
             .filter_map(|to| to.in_flight.values().next())
             .map(|b| b.since + OUTCOME_TIMEOUT);
-        first.chain(oldest).min()
+        first.chain(oldest).chain(self.coalescing.deadline()).min()
+    }
+
+    /// Returns the size of the publishes that shards are working on.
+    pub(super) fn load_in_flight(&self, now: Instant) -> BatchLoad {
+        let load_of = |to: &ShardBatches| {
+            let mut load = BatchLoad::default();
+            let is_recent = |batch: &&ShardInFlight| now < batch.since + STALLED_AFTER;
+            let recent = to.in_flight.values().rev().take_while(is_recent);
+            for ShardInFlight { batch, .. } in recent.filter(|batch| batch.sent) {
+                load.items += batch.items.len();
+                load.bytes += batch.block.len();
+            }
+            load.shards = usize::from(load.items > 0);
+            load
+        };
+        let loads = self.to_shards.values().map(load_of);
+        loads.fold(BatchLoad::default(), |sum, load| sum + load)
     }
 
     /// Handles a batch's outcome. All items were accepted except those in `refused`, which is
@@ -416,6 +435,7 @@ impl Publisher {
         };
         self.in_flight_bytes -= bytes;
         self.unfinished_items -= items;
+        self.coalescing.record_outcome(items, self.unfinished_items);
         let is_accepted = |item| refused.binary_search(&item).is_err();
         self.outcomes.extend(tagged.outcomes(is_accepted));
     }

@@ -3,11 +3,11 @@
 //!
 //! [`Publisher::publish`] routes a message ([`routing`]) and writes its record once into the batch
 //! for each destination. [`Publisher::flush`] numbers and sends the batches ([`batches`]), together
-//! if they share records ([`fanout`]). The caller forwards batch outcomes, leader announcements and
-//! lost nodes from its inbox, and collects [`Publisher::outcomes`]. A connection does this itself;
-//! [`standalone`] does it for tasks without a connection, such as the internal publisher
-//! ([`internal`]) or a [`single`] publish. Settlements travel in the same batches, so that a leader
-//! sees a session's traffic in order.
+//! if they share records ([`fanout`]). A busy connection lets them grow first ([`coalescing`]). The
+//! caller forwards batch outcomes, leader announcements and lost nodes from its inbox, and collects
+//! [`Publisher::outcomes`]. A connection does this itself; [`standalone`] does it for tasks without
+//! a connection, such as the internal publisher ([`internal`]) or a [`single`] publish. Settlements
+//! travel in the same batches, so that a leader sees a session's traffic in order.
 //!
 //! Invariant: a tagged publish gets exactly one outcome per destination queue, whether the leader
 //! accepts it, refuses it or is lost.
@@ -15,6 +15,7 @@
 mod append;
 mod batches;
 mod cc_keys;
+mod coalescing;
 pub(crate) mod events;
 mod fanout;
 mod firehose;
@@ -120,6 +121,7 @@ pub(crate) struct Publisher {
     /// refer to them by index.
     outgoing: Vec<OutgoingBatch>,
     shared_runs: fanout::SharedRuns,
+    coalescing: coalescing::Coalescing,
     in_flight: BTreeMap<u64, WorkerInFlight>,
     to_shards: BTreeMap<ShardId, ShardBatches>,
     in_flight_bytes: usize,
@@ -151,6 +153,7 @@ impl Publisher {
 
             outgoing: Vec::new(),
             shared_runs: fanout::SharedRuns::default(),
+            coalescing: coalescing::Coalescing::default(),
             in_flight: BTreeMap::new(),
             to_shards: BTreeMap::new(),
             in_flight_bytes: 0,
