@@ -5,6 +5,8 @@
 //! rolled-back data, executes `NodeCommand`s from the fault driver and the workloads, and lets the
 //! oracle observe the node.
 
+mod config;
+
 use crate::certificates::Certificates;
 use crate::faults::Fault;
 use crate::network::HostNetwork;
@@ -17,15 +19,14 @@ use crate::run::TICK;
 use crate::shard_probe;
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 use turmoil::net::TcpListener;
 use warren_model::{Command, NodeId, ShardId};
 use warren_node::{
-    Config, Node, PeerAccess, RecoveryEvent, RecoveryHost, RollbackStatus, Settings, StoredCluster,
-    Survivor,
+    Node, PeerAccess, RecoveryEvent, RecoveryHost, RollbackStatus, StoredCluster, Survivor,
 };
 use warren_protocol::OwnedTable;
 use warren_storage::memory::{Completion, Disk, InjectedCorruption, Job};
@@ -559,62 +560,6 @@ impl Cluster {
         self.inner.networks[number].close_all();
         oracle.record(&node_name(number), "stopped gracefully");
         Ok(end)
-    }
-
-    fn config(&self, number: usize, start: u64) -> Config {
-        let options = &self.inner.options;
-        let (own, address) = {
-            let roster = self.roster();
-            (roster.nodes[number].clone(), roster.address(number).address)
-        };
-        // Simulated clients connect from another host, so guest must not be restricted to loopback.
-        let settings = Settings {
-            loopback_users: Vec::new(),
-            logs: options.logs,
-            round_trip_max: options.round_trip_max(),
-            ring: own.ring,
-            snapshot_bytes_per_second: options.snapshot_bytes_per_second(),
-            evictable_bytes_max: options.evictable_bytes_max(),
-            append_entries_max: options.append_entries_max(),
-            shared_body_bytes_min: options.shared_body_bytes_min(),
-            coalescing_items_min: options.coalescing_items_min(),
-            scrub_interval: options
-                .scrub_interval()
-                .or(Settings::default().scrub_interval),
-            links: warren_links::Settings {
-                max_per_vhost: crate::workloads::shovel::LIMITED_LINKS_MAX,
-                dialer: Some(Arc::new(crate::dialer::SimulatedDialer)),
-                ..warren_links::Settings::default()
-            },
-            wall_clock_ms: crate::wall_clock::of_node(number),
-            stripe_bytes: self.inner.options.stripe_bytes(),
-            ..Settings::default()
-        };
-        Config {
-            name: node_name(number),
-            cluster_name: "simulated".into(),
-            bind: (IpAddr::V4(Ipv4Addr::UNSPECIFIED), own.peer_port).into(),
-            address,
-            amqp: format!("{}:{AMQP_PORT}", node_name(number)),
-            http: String::new(),
-            listeners: Vec::new(),
-            files: Default::default(),
-            peers: own.peers,
-            rejoins: self.inner.damage.borrow()[number].rejoins,
-            may_be_restored: options.awaits_all(),
-            shards: options.shards,
-            tls: self.inner.certificates.for_node(number),
-            seed: Some(
-                options.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)
-                    ^ (number as u64) << 48
-                    ^ start << 56,
-            ),
-            settings,
-            log: None,
-            max_feature_level: own.level,
-            first_user: Some(("guest".into(), "guest".into())),
-            first_vhost: "/".into(),
-        }
     }
 }
 

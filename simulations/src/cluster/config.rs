@@ -1,0 +1,66 @@
+//! Builds a simulated node's configuration from the run's options and the roster.
+
+use super::{AMQP_PORT, Cluster};
+use crate::options::node_name;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
+use warren_node::{Config, Settings};
+
+impl Cluster {
+    /// Returns the configuration for the given start of a node.
+    pub(super) fn config(&self, number: usize, start: u64) -> Config {
+        let options = &self.inner.options;
+        let (own, address) = {
+            let roster = self.roster();
+            (roster.nodes[number].clone(), roster.address(number).address)
+        };
+        // Simulated clients connect from another host, so guest must not be restricted to loopback.
+        let settings = Settings {
+            loopback_users: Vec::new(),
+            logs: options.logs,
+            round_trip_max: options.round_trip_max(),
+            ring: own.ring,
+            snapshot_bytes_per_second: options.snapshot_bytes_per_second(),
+            evictable_bytes_max: options.evictable_bytes_max(),
+            append_entries_max: options.append_entries_max(),
+            shared_body_bytes_min: options.shared_body_bytes_min(),
+            coalescing_items_min: options.coalescing_items_min(),
+            scrub_interval: options
+                .scrub_interval()
+                .or(Settings::default().scrub_interval),
+            links: warren_links::Settings {
+                max_per_vhost: crate::workloads::shovel::LIMITED_LINKS_MAX,
+                dialer: Some(Arc::new(crate::dialer::SimulatedDialer)),
+                ..warren_links::Settings::default()
+            },
+            wall_clock_ms: crate::wall_clock::of_node(number),
+            stripe_bytes: options.stripe_bytes(),
+            ..Settings::default()
+        };
+        Config {
+            name: node_name(number),
+            cluster_name: "simulated".into(),
+            bind: (IpAddr::V4(Ipv4Addr::UNSPECIFIED), own.peer_port).into(),
+            address,
+            amqp: format!("{}:{AMQP_PORT}", node_name(number)),
+            http: String::new(),
+            listeners: Vec::new(),
+            files: Default::default(),
+            peers: own.peers,
+            rejoins: self.inner.damage.borrow()[number].rejoins,
+            may_be_restored: options.awaits_all(),
+            shards: options.shards,
+            tls: self.inner.certificates.for_node(number),
+            seed: Some(
+                options.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+                    ^ (number as u64) << 48
+                    ^ start << 56,
+            ),
+            settings,
+            log: None,
+            max_feature_level: own.level,
+            first_user: Some(("guest".into(), "guest".into())),
+            first_vhost: "/".into(),
+        }
+    }
+}
