@@ -506,6 +506,9 @@ impl Oracle {
         if self.state().has_operator {
             return;
         }
+        let links = (running.iter()).map(|(_, node)| (node.id(), members_linked_to(node)));
+        let links = links.collect();
+        self.state().moves.observe_links(now, &links);
         for (shard, seen) in agreed {
             let verdict = {
                 let mut state = self.state();
@@ -644,4 +647,11 @@ fn shard_leaders_seen_by(node: &Node) -> BTreeMap<u16, ObservedShard> {
         Some((shard, seen))
     });
     seen.collect()
+}
+
+/// Returns a node and the members to which it is linked.
+fn members_linked_to(node: &Node) -> BTreeSet<NodeId> {
+    let members = node.metadata().status().members.into_iter();
+    let linked = members.filter(|member| member.linked);
+    linked.map(|member| member.node).collect()
 }

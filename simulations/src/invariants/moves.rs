@@ -7,10 +7,14 @@
 //! - A replica that went down during the last election returns with a higher vote than the
 //!   winner's, which ends the winner's term.
 //!
+//! A leader may also hand over to a node that has kept its link to a faulted node, once it has lacked
+//! that link itself for some time.
+//!
 //! The check sees only the leaders on which all fault-free nodes agree, so a node with stale
 //! information causes no false change.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 use warren_model::NodeId;
 
@@ -21,12 +25,30 @@ const MOVE_WINDOW: Duration = Duration::from_secs(12);
 /// Time after its fault within which a replica responds to its leader.
 const RESPONSE_DELAY: Duration = Duration::from_secs(1);
 
+/// The time for which a link must be seen to be missing before a leader may give up its shards. A node
+/// waits 1 s, but judges by its peers' reports, which lag.
+const BROKEN_LINK_DELAY: Duration = Duration::from_millis(600);
+
+/// Time after its last packet within which a link times out.
+const LINK_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// Tracks the leadership history of every shard.
 #[derive(Debug, Default)]
 pub struct Moves {
     shards: BTreeMap<u16, ShardHistory>,
     /// The time until which all disks are slow enough for a handover to time out.
     slow_until: Option<Duration>,
+    /// The latest period in which each detour was observed without interruption.
+    detours: BTreeMap<Detour, RangeInclusive<Duration>>,
+    links_observed_at: Duration,
+}
+
+/// The node `from` lacks a link to the node `to`, while `via` has one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+struct Detour {
+    from: NodeId,
+    via: NodeId,
+    to: NodeId,
 }
 
 /// One observation of a shard.
@@ -100,6 +122,25 @@ impl Moves {
         history.roles.insert(node, role);
     }
 
+    /// Records the nodes to which each running node is linked, including itself.
+    pub(crate) fn observe_links(
+        &mut self,
+        now: Duration,
+        links: &BTreeMap<NodeId, BTreeSet<NodeId>>,
+    ) {
+        let previous = std::mem::replace(&mut self.links_observed_at, now);
+        for (&from, own) in links {
+            for (&via, others) in links.iter().filter(|(via, _)| own.contains(via)) {
+                for &to in others.difference(own) {
+                    let period =
+                        (self.detours.entry(Detour { from, via, to })).or_insert(now..=now);
+                    let is_ongoing = *period.end() == previous;
+                    *period = if is_ongoing { *period.start() } else { now }..=now;
+                }
+            }
+        }
+    }
+
     pub(crate) fn disks_are_slow(&mut self, until: Duration) {
         self.slow_until = self.slow_until.max(Some(until));
     }
@@ -152,12 +193,20 @@ impl Moves {
         // preferred.
         let failed_as_next =
             |(next, at): (&NodeId, &Duration)| *at >= last && had_fault(*next, last);
+        let avoids_broken_link = |(detour, period): (&Detour, &RangeInclusive<Duration>)| {
+            let (start, end) = (*period.start(), *period.end());
+            (detour.from, detour.via) == (before, leader)
+                && end >= start + BROKEN_LINK_DELAY
+                && end + RESPONSE_DELAY >= last
+                && had_fault(detour.to, start.saturating_sub(LINK_TIMEOUT))
+        };
         let may_move = history.preferred.get(&leader).is_some_and(is_recent)
             || history.placed.as_ref().is_some_and(is_recent)
             // Faults can delay a change of replicas indefinitely.
             || !history.replicas.contains(&before)
             || had_fault(before, last)
             || had_rival
+            || self.detours.iter().any(avoids_broken_link)
             || (preferred != Some(before) && self.slow_until >= Some(last))
             || history.preferred.iter().any(failed_as_next);
         if may_move {
@@ -235,6 +284,33 @@ mod tests {
             }
             let moved = moves.check(at(8), 0, seen(C, B), had_fault);
             assert_eq!(moved.is_ok(), is_tolerated, "{role:?}, {away_s}");
+        }
+    }
+
+    #[test]
+    fn leader_may_hand_over_only_around_lasting_break_of_link_to_faulted_node() {
+        for (broken_s, successor, faulted, is_tolerated) in [
+            (&[8, 9][..], B, C, true),
+            (&[9], B, C, false),
+            (&[7, 9], B, C, false),
+            (&[3, 4], B, C, false),
+            (&[8, 9], C, C, false),
+            (&[8, 9], B, NodeId(4), false),
+        ] {
+            let mut moves = Moves::default();
+            let had_fault = |node, _| node == faulted;
+            for s in 1..=9 {
+                let own = if broken_s.contains(&s) {
+                    vec![A, B]
+                } else {
+                    vec![A, B, C]
+                };
+                let links = [(A, BTreeSet::from_iter(own)), (B, [A, B, C].into())];
+                moves.observe_links(at(s), &links.into());
+                moves.check(at(s), 0, seen(A, A), had_fault).unwrap();
+            }
+            let moved = moves.check(at(10), 0, seen(successor, A), had_fault);
+            assert_eq!(moved.is_ok(), is_tolerated, "{broken_s:?}, {successor}");
         }
     }
 
