@@ -112,11 +112,14 @@ impl MetadataCore {
                 .filter(|node| *node != self.me())
                 .collect()
         };
-        // Read the applied id under the lease table's lock, so that the table is notified of every
-        // entry applied later.
-        self.lease_table.abort_with(|lease_table| {
-            lease_table.lead(leader, members, self.machine.applied(), Instant::now())
-        });
+        // The lease table is locked while the routing table is, and that while the applied id is. The
+        // id must therefore be read outside. The second read covers an entry applied in between.
+        let applied = self.machine.applied();
+        self.lease_table
+            .abort_with(|lease_table| lease_table.lead(leader, members, applied, Instant::now()));
+        if let Some(id) = self.machine.applied() {
+            (self.lease_table).with(|lease_table| lease_table.applied_here(id));
+        }
     }
 
     /// Returns when this node sent the last heartbeat that a quorum acknowledged, or `None` if it
