@@ -102,7 +102,7 @@ impl Identity {
     }
 }
 
-fn leader_of(id: LogId) -> LeaderId {
+pub(super) fn leader_of(id: LogId) -> LeaderId {
     *id.committed_leader_id()
 }
 

@@ -6,7 +6,7 @@
 //! and chooses a remedy for the entries that no peer has sent.
 //!
 //! [`protocol`] is the exchange with a peer, and [`identity`] decides whether a peer's entries are
-//! the damaged ones.
+//! the damaged ones. [`adoption`] passes the entries after the damage to a peer that is behind.
 //!
 //! # Invariants
 //! - A repair changes no entry that is readable.
@@ -18,6 +18,7 @@
 //! # Cost
 //! None without damage. Otherwise one request to each peer per run of damaged entries or per MiB.
 
+mod adoption;
 mod identity;
 pub(crate) mod protocol;
 

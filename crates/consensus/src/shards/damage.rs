@@ -1,6 +1,6 @@
 //! The remedies for a damaged shard replica: [repairing](crate::repair) its log, discarding the part
-//! of it that the leader can send again, or replaying it without the entries that no node has. The
-//! node chooses among them.
+//! of it that the leader can send again, passing its later entries to a peer, or replaying it without
+//! the entries that no node has. The node chooses among them.
 
 use std::future::Future;
 use std::io;
@@ -10,12 +10,15 @@ use bytes::Bytes;
 use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
 
+use super::append_space::NewEntries;
 use super::handle::Shards;
 use super::replica_feed::ShardPosition;
 use crate::raft::entry::Malformed;
 use crate::raft::log::{RaftLog, group_of};
+use crate::raft::network::{NO_SPACE, payload_bytes};
 use crate::raft::sole_membership;
-use crate::raft::{EntryPayload, LeaderId, LogId, Member, StoredMembership};
+use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Member, StoredMembership};
+use crate::recovery::RollbackStatus;
 use crate::repair::{GroupState, LogRepair, RepairOutcome};
 
 /// Maximum bytes per read of a replay.
@@ -68,6 +71,54 @@ impl Shards {
         let log = RaftLog::open_offline(self.log_store(), group_of(shard))?;
         let repair = self.repair_of(shard, log, &group_state);
         repair.discard_tail(applied, missing, successor).await
+    }
+
+    /// Extends the log of an open shard that has no leader with the later entries of `peer`, whose
+    /// log is damaged. This replica can then stand in for the entries that `peer` discards.
+    ///
+    /// Returns the number of adopted entries. The shard is detached if there are any, and possibly
+    /// after an error.
+    ///
+    /// # Errors
+    /// As for [`Self::repair_log`], and if the disk has no space for the entries.
+    pub async fn adopt_entries(&self, shard: ShardId, peer: NodeId) -> io::Result<u64> {
+        let Some(group) = self.group(shard).filter(|group| {
+            !group.is_stopped()
+                && !group.leader_monitor.has_leader()
+                && group.generations.rollback_status() == RollbackStatus::Participating
+        }) else {
+            return Ok(0);
+        };
+        let group_state = || self.group_state(shard);
+        let log = RaftLog::open_offline(self.log_store(), group_of(shard))?;
+        let repair = self.repair_of(shard, log, &group_state);
+        let reserve = |entries: &[Entry]| {
+            let (bytes, is_committed) = (payload_bytes(entries) as u64, false);
+            let entries = NewEntries {
+                bytes,
+                is_committed,
+            };
+            let reservation = group.append_space.reserve(entries, || false);
+            reservation.ok_or_else(|| io::Error::other(NO_SPACE))
+        };
+        // Check first, because a restart of the replica would delay an election.
+        let available = repair.fetch_continuation(peer).await?;
+        if available.is_empty() {
+            return Ok(0);
+        }
+        drop(reserve(&available)?);
+        self.detach(shard).await;
+        let (_closed, mut adopted) = (repair.open_lock.lock().await, 0);
+        while !self.is_open(shard) {
+            let entries = repair.fetch_continuation(peer).await?;
+            if entries.is_empty() {
+                break;
+            }
+            let _reservation = reserve(&entries)?;
+            repair.log.extend(&entries).await?;
+            adopted += entries.len() as u64;
+        }
+        Ok(adopted)
     }
 
     /// Empties the replica of a detached shard, in any condition, so that the leader refills

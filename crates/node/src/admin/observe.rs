@@ -8,6 +8,7 @@ use crate::alarms::watermarks;
 use crate::auth::audit::{self, Actor};
 use crate::cluster::rpc::{AdminRequest, ConnectionDetail, NodeResponses};
 use crate::connection::registry::ConnectionInfo;
+use crate::placement::refills::Refill;
 use crate::stats::meter::{MessageStats, add_stats};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -300,6 +301,11 @@ pub(crate) async fn execute_request(
         }
         AdminRequest::EndSessions { shard } => {
             admin.publish.messenger.shard_recovered(ShardId(shard));
+            serde_json::to_vec(&()).ok()
+        }
+        AdminRequest::AdoptEntries { shard, from } => {
+            let refill = Refill::EntriesOf(NodeId(from));
+            (admin.placement.inbox).request_refill(ShardId(shard), refill);
             serde_json::to_vec(&()).ok()
         }
         AdminRequest::Messages { shard, term, runs } => Some(

@@ -128,6 +128,12 @@ pub(crate) enum AdminRequest {
     EndSessions {
         shard: u16,
     },
+    /// Offers the later entries of a shard's damaged log on the node `from`. Sent only from feature
+    /// level 9.
+    AdoptEntries {
+        shard: u16,
+        from: u64,
+    },
     /// A checksum for each bucket of routing table records.
     #[serde(rename = "sums")]
     BucketSums,

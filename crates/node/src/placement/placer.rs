@@ -114,7 +114,7 @@ impl Placer {
             let failures = &self.placement.inbox.open_failures;
             let had_damaged_entry = failures.has_damaged_entry(shard);
             if let Err(error) = self.placement.refill(shard, refill).await {
-                tracing::error!(shard = shard.0, %error, "failed to discard the damaged data of a shard replica; will retry");
+                tracing::error!(shard = shard.0, %error, "failed to refill a damaged shard replica; will retry");
             }
             if had_damaged_entry && !failures.has_damaged_entry(shard) {
                 self.backoffs.remove(&shard);

@@ -64,7 +64,12 @@ impl PlacerInbox {
 
     /// Asks the placer to discard damaged data of a replica. Repeat the request while it applies.
     pub(crate) fn request_refill(&self, shard: ShardId, refill: Refill) {
-        self.refills.lock().insert(shard, refill);
+        let mut refills = self.refills.lock();
+        // A peer's offer must not displace the remedy for this node's own damage.
+        if !matches!(refill, Refill::EntriesOf(_)) || !refills.contains_key(&shard) {
+            refills.insert(shard, refill);
+        }
+        drop(refills);
         self.wake();
     }
 

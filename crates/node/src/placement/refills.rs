@@ -1,6 +1,6 @@
 //! Discards the damaged part of one local replica, so that its leader sends it again, or so that a
-//! sole replica continues without it. The placer does this on request of [`crate::recovery`], because
-//! it alone opens and closes replicas.
+//! sole replica continues without it. Also extends a replica so that a damaged peer can do that. The
+//! placer acts on request of [`crate::recovery`], because it alone opens and closes replicas.
 //!
 //! Invariant: the conditions are checked after the replica has stopped, so it acknowledges nothing
 //! that they do not cover.
@@ -18,7 +18,7 @@ use warren_storage::StorageError;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What to discard.
+/// What to discard or add.
 #[derive(Debug)]
 pub(crate) enum Refill {
     /// The log from the first of the `missing` entries that is not applied. Without a successor the
@@ -31,6 +31,8 @@ pub(crate) enum Refill {
     Replica,
     /// Just these entries, if they keep the shard's only replica from opening.
     LostEntries(MissingEntries),
+    /// Adds the entries by which this peer's damaged log is ahead.
+    EntriesOf(NodeId),
 }
 
 impl PlacementView {
@@ -42,7 +44,25 @@ impl PlacementView {
             }
             Refill::Replica => self.discard_replica(shard).await,
             Refill::LostEntries(missing) => self.quarantine_entries(shard, missing).await,
+            Refill::EntriesOf(peer) => self.adopt_entries(shard, peer).await,
         }
+    }
+
+    async fn adopt_entries(&self, shard: ShardId, peer: NodeId) -> io::Result<()> {
+        let was_open = self.shards.is_open(shard);
+        let adopted = self.shards.adopt_entries(shard, peer).await;
+        if was_open && !self.shards.is_open(shard) {
+            self.workers.send_to_shard(shard, ShardMessage::Closed);
+        }
+        if let entries @ 1.. = adopted? {
+            tracing::warn!(
+                shard = shard.0,
+                entries,
+                %peer,
+                "copied the last log entries of a damaged replica, so that it can be refilled from this one"
+            );
+        }
+        Ok(())
     }
 
     async fn discard_tail(

@@ -6,6 +6,7 @@
 //! |---|---|
 //! | is applied | The log is purged through it, once its live messages are stored elsewhere. |
 //! | is not applied, and an intact peer is at least as up-to-date | The log is truncated before it, and the leader refills it. |
+//! | is not applied, and the intact peers are behind and elect no leader | They adopt the entries that they lack. The previous row then applies. |
 //! | is not applied, and this node leads or its reads keep failing | The replica stops, so that others take over. |
 //! | is not applied, and no other node has a log of the shard | The entry is quarantined, and the rest of the log is replayed without it. |
 //! | otherwise | Nothing is discarded, and the next round asks again. |
@@ -19,6 +20,7 @@
 
 use super::RecoveryAction;
 use crate::admin::Admin;
+use crate::cluster::rpc::AdminRequest;
 use crate::placement::refills::Refill;
 use crate::worker::MissingEntries;
 use crate::worker::store::repair::{DamagedSource, is_entry_lost};
@@ -40,6 +42,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long a remedy waits for peers that are down or damaged themselves. They may have the entry,
 /// or need one that the remedy removes.
 const PEER_WAIT: Duration = Duration::from_secs(10);
+/// How long a peer may take to confirm that it has received an offer of entries.
+const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long an I/O error must last before entries are discarded. Unlike a failed checksum, it may pass.
 const IO_ERROR_WAIT: Duration = Duration::from_secs(60);
 /// How often the shards without another replica checkpoint, if they have changed.
@@ -196,6 +200,10 @@ impl LogRepairer {
                     && !self.admin.shards.is_open(shard)
                     && is_entry_lost(&cause, waited) =>
             {
+                // Peers that have a quorum catch up sooner, by electing a leader.
+                if waited >= PEER_WAIT {
+                    self.offer_entries(shard).await;
+                }
                 let runs = outcome.missing;
                 let missing = MissingEntries {
                     runs,
@@ -211,6 +219,17 @@ impl LogRepairer {
             }
             None => self.remedy_metadata(&outcome.missing, successor).await,
         }
+    }
+
+    /// Asks the peers to adopt the entries by which the shard's log is ahead of theirs.
+    async fn offer_entries(&self, shard: ShardId) {
+        let cluster = &self.admin.cluster;
+        let (shard, from) = (shard.0, cluster.id().0);
+        let request = AdminRequest::AdoptEntries { shard, from };
+        let until = Instant::now() + OFFER_TIMEOUT;
+        let offer = |peer| cluster.admin_request::<()>(peer, &request, until);
+        // The next round repeats an offer that is lost.
+        join_all(cluster.linked_peers().into_iter().map(offer)).await;
     }
 
     /// Whether the routing table is current, and all replicas of the group are linked.

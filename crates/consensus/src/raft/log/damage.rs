@@ -199,15 +199,19 @@ impl RaftLog {
     /// Writes `entries` in place of the damaged ones, unless the log was truncated after `damage`
     /// was listed.
     pub(crate) async fn replace(&self, damage: &LogDamage, entries: &[Entry]) -> io::Result<()> {
+        let entries = self.to_stored(entries)?;
+        self.durable(|done| self.store.repair(damage, entries, done))
+            .await
+    }
+
+    pub(super) fn to_stored(&self, entries: &[Entry]) -> io::Result<Vec<LogEntry>> {
         let encode = |entry: &Entry| {
             Ok(LogEntry {
                 index: self.base + entry.log_id.index + 1,
                 bytes: encode_entry(entry).map_err(Malformed::io)?,
             })
         };
-        let entries = entries.iter().map(encode).collect::<io::Result<_>>()?;
-        self.durable(|done| self.store.repair(damage, entries, done))
-            .await
+        entries.iter().map(encode).collect()
     }
 
     /// Runs `work`, which may use the methods below, on the blocking pool.

@@ -90,8 +90,24 @@ impl RaftLog {
         let earlier = self.last_cleared().ok().flatten();
         let highest = earlier.map_or(id, |earlier| earlier.max(id));
         self.put(LAST_CLEARED, &LogIdRecord::from(highest)).await?;
-        let leader = id.committed_leader_id();
-        if self.voted_for().is_ok_and(|voted| voted >= *leader) {
+        self.raise_vote(*id.committed_leader_id()).await
+    }
+
+    /// Appends entries of another replica that directly follow the last one.
+    pub(crate) async fn extend(&self, entries: &[Entry]) -> io::Result<()> {
+        let Some(last) = entries.last() else {
+            return Ok(());
+        };
+        // No entry of a log may be from a later leader than its vote.
+        self.raise_vote(*last.log_id.committed_leader_id()).await?;
+        let entries = self.to_stored(entries)?;
+        self.durable(|done| self.store.append(self.group, entries, done))
+            .await
+    }
+
+    /// Votes for `leader`, unless the stored vote is readable and at least as high.
+    async fn raise_vote(&self, leader: LeaderId) -> io::Result<()> {
+        if self.voted_for().is_ok_and(|voted| voted >= leader) {
             return Ok(());
         }
         let vote = Vote::new(leader.term, leader.node_id);

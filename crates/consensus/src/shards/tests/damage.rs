@@ -137,6 +137,41 @@ async fn replica_that_discarded_entries_elects_no_log_without_them() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn replica_that_purged_damaged_entry_adopts_later_ones_and_refills_its_peer() {
+    let mut world = ShardCluster::bootstrapped(&[1, 2]).await;
+    let last = fill(&world).await;
+    let (damaged, term) = world.leader().await;
+    let behind = 3 - damaged;
+    release(&world, behind, last).await;
+    world.kill(behind).await;
+    for _ in 0..3 {
+        assert!(world.at(damaged).propose(SHARD, term, "later".into()));
+    }
+    sleep(Duration::from_millis(10)).await;
+    world.kill(damaged).await;
+    flip(&world, damaged, 5);
+    world.start(damaged, None).await;
+    world.start(behind, None).await;
+    sleep(Duration::from_secs(2)).await;
+    let outcome = repair(&world, damaged).await;
+    assert_eq!((outcome.missing.len(), outcome.successor), (1, None));
+
+    for expected in [3, 0] {
+        let adopted = world.at(behind).adopt_entries(SHARD, NodeId(damaged));
+        assert_eq!(adopted.await.unwrap(), expected);
+        assert_eq!(world.at(behind).is_open(SHARD), expected == 0);
+        world.reopen(behind).await;
+    }
+    let successor = repair(&world, damaged).await.successor.unwrap();
+    let discarded =
+        (world.at(damaged)).discard_damaged_tail(SHARD, None, &outcome.missing, successor);
+    assert_eq!(discarded.await.unwrap(), Some(5));
+    world.reopen(damaged).await;
+    world.propose("end").await;
+    assert_eq!(world.converged(&[1, 2]).await.len(), ENTRIES + 4);
+}
+
+#[tokio::test(start_paused = true)]
 async fn sole_replica_opens_with_damaged_applied_entries_and_purges_them() {
     let mut world = ShardCluster::bootstrapped(&[1]).await;
     let last = fill(&world).await;
