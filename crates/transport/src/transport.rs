@@ -57,6 +57,7 @@ impl fmt::Debug for Transport {
 /// which at worst repeats a warning.
 const REPORTED_ERRORS_MAX: usize = 1_024;
 const SHUTTING_DOWN: &str = "the node is shutting down";
+const REPLACED: &str = "replaced by a newer link";
 /// The time that shutdown waits for close frames to reach the peers.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(300);
 
@@ -87,8 +88,8 @@ pub(crate) struct TransportState {
     links: RwLock<BTreeMap<NodeId, Arc<Link>>>,
     /// Incremented on every change to `links`.
     changes: watch::Sender<u64>,
-    /// Held while a link is installed, so that the peer's previous link is removed first. The value
-    /// is `true` after shutdown.
+    /// Held while a link is checked and installed, but not while it waits for the previous one to
+    /// end. The value is `true` after shutdown.
     install_lock: tokio::sync::Mutex<bool>,
     last_link: AtomicU64,
     /// The last error reported for each peer. Repeats are logged at debug level.
@@ -439,23 +440,34 @@ impl TransportState {
             thread_ports,
             streams,
         } = established;
-        let shut_down = self.install_lock.lock().await;
-        if *shut_down {
-            connection.close(CloseCode::Shutdown.value(), SHUTTING_DOWN.as_bytes());
-            return Err(Disconnect::Lost(SHUTTING_DOWN.into()));
-        }
-        self.check_conflicts(&hello)
-            .map_err(|problem| handshake::refuse(&connection, problem))?;
-        let older = self.links.read().get(&hello.node).cloned();
-        if let Some(older) = older {
-            older.close(CloseCode::Replaced, "replaced by a newer link");
-            let mut changes = self.changes.subscribe();
+        let mut id = None;
+        let (_installing, id) = loop {
+            let shut_down = self.install_lock.lock().await;
+            if *shut_down {
+                connection.close(CloseCode::Shutdown.value(), SHUTTING_DOWN.as_bytes());
+                return Err(Disconnect::Lost(SHUTTING_DOWN.into()));
+            }
+            self.check_conflicts(&hello)
+                .map_err(|problem| handshake::refuse(&connection, problem))?;
+            let next_id = || LinkId(self.last_link.fetch_add(1, Ordering::Relaxed) + 1);
+            let id = *id.get_or_insert_with(next_id);
+            let Some(other) = self.links.read().get(&hello.node).cloned() else {
+                break (shut_down, id);
+            };
+            if other.id > id {
+                // Several connections have waited for one link, and a later one was woken first.
+                connection.close(CloseCode::Replaced.value(), REPLACED.as_bytes());
+                return Err(Disconnect::Lost(REPLACED.into()));
+            }
+            // The old link ends only when the handler returns from its messages. A suspended shard
+            // thread can delay that, and must not keep other peers from linking.
+            drop(shut_down);
+            other.close(CloseCode::Replaced, REPLACED);
+            let is_gone =
+                |_: &u64| (self.links.read().get(&hello.node)).is_none_or(|l| l.id != other.id);
             // This cannot fail, because `self` owns the sender.
-            let _ = changes
-                .wait_for(|_| !self.links.read().contains_key(&hello.node))
-                .await;
-        }
-        let id = LinkId(self.last_link.fetch_add(1, Ordering::Relaxed) + 1);
+            let _ = self.changes.subscribe().wait_for(is_gone).await;
+        };
         let mut link = Link::new(id, hello, connection, dialled, self.limits);
         link.thread_ports = thread_ports;
         striping::prepare(self, &mut link);

@@ -4,6 +4,7 @@
 mod common;
 
 use common::{Ca, HandlerEvent, Node, RecordingHandler, config, pair, text, until};
+use std::sync::atomic::Ordering;
 use std::{net::UdpSocket, sync::Arc, time::Duration};
 use tokio::time::Instant;
 use warren_transport::{
@@ -402,4 +403,33 @@ async fn random_datagrams_do_not_affect_link() {
         Ok(text("echo"))
     );
     assert_eq!((a.log.downs(), b.log.downs()), (0, 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+// The handler waits for the guard in `block_in_place`, so other tasks keep running.
+#[allow(clippy::await_holding_lock)]
+async fn link_that_waits_for_blocked_handler_does_not_delay_other_peers() {
+    let ca = Ca::new();
+    let start = async |name: &str, id, peers| {
+        let mut config = config(ca.tls(name), name, id, peers);
+        // The handshake timeout derives from this, and must not end the wait.
+        config.idle_timeout = LONG_TIMEOUT * 3;
+        Node::start(config).await
+    };
+    let a = start("a", 1, vec![]).await;
+    let b = start("b", 2, vec![a.peer()]).await;
+    until("b is linked", || a.is_linked(&b) && b.is_linked(&a)).await;
+    let closed_gate = a.log.gate.lock();
+    (b.transport.send(a.id, TrafficClass::Publish, text("x"))).unwrap();
+    let has_blocked = || a.log.has_blocked.load(Ordering::Relaxed);
+    until("the handler blocks", has_blocked).await;
+    b.transport.close_link(a.id, "test");
+    until("b has dialled again", || b.log.ups() == 2).await;
+
+    let c = start("c", 3, vec![a.peer()]).await;
+    until("c is linked", || a.is_linked(&c)).await;
+    assert_eq!((a.log.ups(), a.log.downs()), (2, 0));
+    drop(closed_gate);
+    until("b is linked again", || a.log.ups() == 3).await;
+    assert_eq!(a.log.downs(), 1);
 }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use warren_certificates::{EphemeralCa, KeyUsage};
 use warren_transport::{
     AdmitError, Config, Frame, Handler, Hello, Incarnation, LinkId, Network, NodeId, PeerAddress,
-    ReplyTo, Tls, TokioNetwork, TrafficClass, Transport,
+    ReplyTo, StripeBuffer, Tls, TokioNetwork, TrafficClass, Transport,
 };
 
 /// A cluster's CA.
@@ -73,6 +73,10 @@ pub struct RecordingHandler {
     /// While this is locked, the handler blocks on `Publish` messages. Requires a multi-threaded
     /// runtime.
     pub gate: Mutex<()>,
+    /// Set once the handler has blocked at the gate.
+    pub has_blocked: AtomicBool,
+    /// Each reported size of a buffer of striped messages.
+    pub buffer_sizes: Mutex<Vec<(StripeBuffer, usize)>>,
 }
 
 impl Handler for RecordingHandler {
@@ -102,6 +106,7 @@ impl Handler for RecordingHandler {
 
     fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
         if class == TrafficClass::Publish && self.gate.is_locked() {
+            self.has_blocked.store(true, Ordering::Relaxed);
             tokio::task::block_in_place(|| drop(self.gate.lock()));
         }
         if !self.discard_messages.load(Ordering::Relaxed) {
@@ -117,6 +122,10 @@ impl Handler for RecordingHandler {
             b"keep" => self.pending_replies.lock().push(reply),
             _ => reply.send(frame),
         }
+    }
+
+    fn buffer_resized(&self, buffer: StripeBuffer, _: usize, after: usize) {
+        self.buffer_sizes.lock().push((buffer, after));
     }
 
     fn dial_refused(&self, peer_address: &str, reason: String) {
