@@ -6,13 +6,13 @@ mod common;
 use common::{Ca, RecordingHandler, text};
 use std::{
     net::{IpAddr, Ipv4Addr},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
 use warren_transport::{
-    Config, Frame, Hello, Incarnation, NodeId, PeerAddress, RequestError, SimNetwork, Tls,
-    TrafficClass, Transport,
+    Config, Frame, Hello, Incarnation, NodeId, PeerAddress, RequestError, ShardThreads, SimNetwork,
+    StripeBuffer, Tls, TrafficClass, Transport,
 };
 
 const PORT: u16 = 25_672;
@@ -264,4 +264,82 @@ fn simulation_is_deterministic_per_seed() {
     );
     assert_eq!(first, run(5));
     assert_ne!(first, run(6));
+}
+
+/// Two nodes with two shard threads each. Node b sends striped messages to node a.
+struct StripingPair {
+    sim: turmoil::Sim<'static>,
+    sender: Arc<OnceLock<Transport>>,
+    logs: [Arc<RecordingHandler>; 2],
+}
+
+impl StripingPair {
+    /// Returns once node b has sent small messages on both thread links, one per 5 ms.
+    fn start() -> Self {
+        let (ca, mut sim) = (Ca::new(), simulation(3));
+        let sender = Arc::new(OnceLock::new());
+        let logs = [(); 2].map(|()| Arc::new(RecordingHandler::default()));
+        for ((name, id), log) in [("a", 1), ("b", 2)].into_iter().zip(logs.clone()) {
+            let (tls, sender) = (ca.tls(name), sender.clone());
+            sim.host(name, move || {
+                let (mut config, log) = (config(tls.clone(), name, id, 1), log.clone());
+                let sender = sender.clone();
+                async move {
+                    config.threads = ShardThreads::new(vec![tokio::runtime::Handle::current(); 2]);
+                    (config.first_thread_port, config.limits.stripe_bytes) = (PORT + 1, 1);
+                    let transport = Transport::start(config, Arc::new(SimNetwork), log).await?;
+                    if name == "a" {
+                        return std::future::pending().await;
+                    }
+                    sender.set(transport.clone()).unwrap();
+                    loop {
+                        // This fails until the link is up.
+                        let _ = transport.send_striped(NodeId(1), TrafficClass::Publish, text("x"));
+                        sleep(Duration::from_millis(5)).await;
+                    }
+                }
+            });
+        }
+        let mut pair = Self { sim, sender, logs };
+        pair.run(500);
+        assert_eq!(pair.link().thread_links, 2);
+        pair
+    }
+
+    fn run(&mut self, milliseconds: u32) {
+        for _ in 0..milliseconds {
+            self.sim.step().unwrap();
+        }
+    }
+
+    fn link(&self) -> warren_transport::LinkInfo {
+        self.sender.get().unwrap().links().remove(0)
+    }
+}
+
+#[test]
+fn growing_network_delay_resends_no_striped_message() {
+    let mut pair = StripingPair::start();
+    for delay in [30, 60, 120] {
+        (pair.sim).set_link_latency("a", "b", Duration::from_millis(delay));
+        pair.run(500);
+    }
+    let link = pair.link();
+    assert!(link.striped_frames > 300, "{link:?}");
+    assert_eq!(link.resent_frames, 0);
+}
+
+#[test]
+fn sizes_of_stripe_buffers_are_reported_until_they_are_empty() {
+    let mut pair = StripingPair::start();
+    // The second message takes the other thread link, and has to wait for the longer first one.
+    for bytes in [5 << 20, 3 << 20] {
+        let (sender, frame) = (pair.sender.get().unwrap(), Frame::new("x", vec![0; bytes]));
+        (sender.send_striped(NodeId(1), TrafficClass::Publish, frame)).unwrap();
+    }
+    pair.run(1_000);
+    let [received, sent] = pair.logs.map(|log| log.buffer_sizes.lock().clone());
+    let sizes = |buffer, peak: usize| [(buffer, peak << 20), (buffer, 0)];
+    assert_eq!(received, sizes(StripeBuffer::Reordered, 2));
+    assert_eq!(sent, sizes(StripeBuffer::Retained, 8));
 }

@@ -17,10 +17,12 @@
 //! Light traffic stays on the main link, and needs no timer, no retention and no further packet.
 //! Heavy traffic costs one query per 10 ms on each thread link that is in use.
 
+mod gauge;
 mod query;
 mod receiver;
 mod sender;
 mod supervisor;
+mod timeout;
 mod turn;
 
 pub(crate) use receiver::Arrival;
@@ -29,8 +31,9 @@ pub(crate) use sender::StripeSender;
 use crate::link::Link;
 use crate::link::close::CloseCode;
 use crate::transport::TransportState;
-use crate::{Frame, TrafficClass};
+use crate::{Frame, StripeBuffer, TrafficClass};
 use futures::future::join_all;
+use gauge::BufferGauge;
 use query::LinkToken;
 use receiver::StripeReceiver;
 use std::convert::Infallible;
@@ -90,7 +93,9 @@ pub(crate) async fn run(inner: &Arc<TransportState>, main: &Arc<Link>) -> Infall
     let receivers = STRIPED.into_iter().zip(&main.stripe_receivers.classes);
     let receiving = receivers.map(|(class, receiver)| async move {
         let handle = |frame| inner.handler.message(main.hello.node, class, frame);
-        receiver.handle_leftovers(handle).await;
+        let mut gauge = BufferGauge::new(&*inner.handler, StripeBuffer::Reordered);
+        let report_size = |bytes| gauge.set(bytes);
+        receiver.handle_leftovers(handle, report_size).await;
         let reason = format!("too many messages of class {class:?} wait for an earlier one");
         main.close(CloseCode::Stalled, &reason);
     });

@@ -33,40 +33,45 @@ pub(super) struct Query {
     link: Arc<Link>,
     id: u64,
     reply: oneshot::Receiver<Result<Frame, RequestError>>,
-    deadline: Instant,
+    sent_at: Instant,
+    /// The age of the query when it was last found to be pending. Checks may pause for any time, so
+    /// only this much of a delay is known to be the link's.
+    pending_for: Duration,
 }
 
 /// The state of a [`Query`].
 pub(super) enum QueryState {
     Pending,
-    /// The peer has handled all messages with lower numbers than this.
-    Answered(u64),
+    /// The peer has handled all messages before `next_number`. Its reply took at least `delay`.
+    Answered {
+        next_number: u64,
+        delay: Duration,
+    },
     /// The query was refused, has lost its link or has timed out.
     Failed,
 }
 
 impl Query {
     /// Sends a query. Returns `None` if the link is down.
-    pub(super) fn send(
-        link: &Arc<Link>,
-        token: LinkToken,
-        class: TrafficClass,
-        timeout: Duration,
-    ) -> Option<Self> {
+    pub(super) fn send(link: &Arc<Link>, token: LinkToken, class: TrafficClass) -> Option<Self> {
         let (id, reply) = (link.request(TrafficClass::Control, encode(token, class))).ok()?;
         Some(Self {
             link: link.clone(),
             id,
             reply,
-            deadline: Instant::now() + timeout,
+            sent_at: Instant::now(),
+            pending_for: Duration::ZERO,
         })
     }
 
     /// Checks for the reply without waiting, so that its arrival wakes no task.
-    pub(super) fn check(&mut self, now: Instant) -> QueryState {
+    pub(super) fn check(&mut self, now: Instant, timeout: Duration) -> QueryState {
+        let age = now.saturating_duration_since(self.sent_at);
+        let delay = std::mem::replace(&mut self.pending_for, age);
+        let answered = |next_number| QueryState::Answered { next_number, delay };
         match self.reply.try_recv() {
-            Ok(Ok(reply)) => decode_reply(&reply).map_or(QueryState::Failed, QueryState::Answered),
-            Err(TryRecvError::Empty) if now < self.deadline => QueryState::Pending,
+            Ok(Ok(reply)) => decode_reply(&reply).map_or(QueryState::Failed, answered),
+            Err(TryRecvError::Empty) if age < timeout => QueryState::Pending,
             Ok(Err(_)) | Err(TryRecvError::Empty | TryRecvError::Closed) => QueryState::Failed,
         }
     }

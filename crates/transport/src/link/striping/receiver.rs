@@ -3,6 +3,7 @@
 //! The thread that receives the next message passes it to the handler, followed by those that have
 //! waited for it. Other threads meanwhile only add theirs, so none waits for the handler.
 
+use super::gauge::rounded;
 use crate::Frame;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;
@@ -24,7 +25,8 @@ pub(crate) enum Arrival {
 #[derive(Default)]
 pub(crate) struct StripeReceiver {
     state: Mutex<State>,
-    /// Wakes the main runtime for leftovers, for an overflow, and when the handler returns after a close.
+    /// Wakes the main runtime for leftovers, a new size to report and an overflow, and when the handler
+    /// returns after a close.
     changed: Notify,
 }
 
@@ -34,6 +36,8 @@ struct State {
     last_handled: u64,
     waiting: BTreeMap<u64, (Arrival, Frame)>,
     waiting_bytes: usize,
+    /// The rounded size for which the main runtime was last woken.
+    announced_bytes: usize,
     /// Whether a thread is passing messages to the handler.
     is_handling: bool,
     is_closed: bool,
@@ -65,11 +69,18 @@ impl StripeReceiver {
     }
 
     /// Handles the messages that other threads leave to the main runtime, until the receiver is
-    /// closed.
-    pub(super) async fn handle_leftovers(&self, handle: impl Fn(Frame)) {
+    /// closed. Passes the size of the waiting messages to `report_size` whenever its rounded value
+    /// changes.
+    pub(super) async fn handle_leftovers(
+        &self,
+        handle: impl Fn(Frame),
+        mut report_size: impl FnMut(usize),
+    ) {
         while !self.state.lock().is_closed {
             self.changed.notified().await;
             self.handle_run(self.state.lock(), Arrival::MainLink, &handle);
+            let announced_bytes = self.state.lock().announced_bytes;
+            report_size(announced_bytes);
             tokio::task::yield_now().await;
         }
     }
@@ -98,18 +109,19 @@ impl StripeReceiver {
         thread: Arrival,
         handle: impl Fn(Frame),
     ) {
-        if std::mem::replace(&mut state.is_handling, true) {
-            return;
+        let mut needs_main = false;
+        if !std::mem::replace(&mut state.is_handling, true) {
+            for _ in 0..RUN_MAX {
+                let Some(frame) = state.take_next(thread) else {
+                    break;
+                };
+                MutexGuard::unlocked(&mut state, || handle(frame));
+            }
+            state.is_handling = false;
+            needs_main = state.is_closed || state.waiting.contains_key(&(state.last_handled + 1));
         }
-        for _ in 0..RUN_MAX {
-            let Some(frame) = state.take_next(thread) else {
-                break;
-            };
-            MutexGuard::unlocked(&mut state, || handle(frame));
-        }
-        state.is_handling = false;
-        let has_leftovers = state.waiting.contains_key(&(state.last_handled + 1));
-        if has_leftovers || state.is_closed {
+        let size = rounded(state.waiting_bytes);
+        if std::mem::replace(&mut state.announced_bytes, size) != size || needs_main {
             drop(state);
             self.changed.notify_one();
         }
@@ -157,7 +169,9 @@ mod tests {
 
         /// Runs the main runtime's task until it waits. Returns whether it has ended.
         fn run_main(&self) -> bool {
-            let task = self.receiver.handle_leftovers(|frame| self.record(&frame));
+            let task = self
+                .receiver
+                .handle_leftovers(|frame| self.record(&frame), drop);
             task.now_or_never().is_some()
         }
     }

@@ -107,6 +107,10 @@ impl StripeSender {
         self.state.lock().counts
     }
 
+    pub(super) fn retained_bytes(&self) -> usize {
+        self.state.lock().retained_bytes
+    }
+
     pub(super) fn carrier_count(&self) -> usize {
         self.state.lock().carriers.len()
     }

@@ -3,11 +3,13 @@
 //! It runs on the main runtime, so it also notices a stall of a local shard thread. It sleeps while
 //! traffic is light.
 
+use super::gauge::BufferGauge;
 use super::query::{LinkToken, Query, QueryState};
 use super::sender::StripeSender;
-use crate::TrafficClass;
+use super::timeout::QueryTimeout;
 use crate::link::{Link, thread_links};
 use crate::transport::TransportState;
+use crate::{StripeBuffer, TrafficClass};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -15,9 +17,9 @@ use warren_model::ShardId;
 
 /// The interval between examinations. A message is retained for about two of them.
 const TICK: Duration = Duration::from_millis(10);
-/// The time for the reply to a query, before scaling. A stalled thread delays all later messages of
-/// the class for this long, while a false alarm only sends some messages twice.
-const QUERY_TIMEOUT: Duration = Duration::from_millis(100);
+/// The shortest time for the reply to a query, before scaling. A stalled thread delays all later
+/// messages of the class for this long, while a false alarm only sends some messages twice.
+const QUERY_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// The time for which a thread link is left unused after a failure.
 const HOLD_DOWN: Duration = Duration::from_secs(1);
 
@@ -26,12 +28,15 @@ pub(super) async fn run(inner: &Arc<TransportState>, main: &Arc<Link>, sender: &
     let Some(token) = main.stripe_receivers.token else {
         return;
     };
-    let supervisor = Supervisor {
+    let timeout_min = (inner.options.round_trip_max).scale_shard_timer(QUERY_TIMEOUT_MIN);
+    let mut supervisor = Supervisor {
         inner,
         main,
         sender,
         token,
+        timeout: QueryTimeout::new(timeout_min, Instant::now()),
     };
+    let mut gauge = BufferGauge::new(&*inner.handler, StripeBuffer::Retained);
     let unused = |index| CarrierHealth::unused(index, Instant::now());
     let mut carriers: Vec<_> = (0..sender.carrier_count()).map(unused).collect();
     loop {
@@ -40,6 +45,7 @@ pub(super) async fn run(inner: &Arc<TransportState>, main: &Arc<Link>, sender: &
         }
         sleep(TICK).await;
         supervisor.examine(&mut carriers, Instant::now());
+        gauge.set(sender.retained_bytes());
     }
 }
 
@@ -48,6 +54,7 @@ struct Supervisor<'a> {
     main: &'a Arc<Link>,
     sender: &'a StripeSender,
     token: LinkToken,
+    timeout: QueryTimeout,
 }
 
 struct CarrierHealth {
@@ -70,9 +77,10 @@ impl CarrierHealth {
 }
 
 impl Supervisor<'_> {
-    fn examine(&self, carriers: &mut [CarrierHealth], now: Instant) {
+    fn examine(&mut self, carriers: &mut [CarrierHealth], now: Instant) {
         let replies = carriers.iter_mut().filter_map(|c| self.take_reply(c, now));
-        let oldest_messages = self.sender.release(replies.max().unwrap_or(0));
+        let next_number = replies.max().unwrap_or(0);
+        let oldest_messages = self.sender.release(next_number);
         let was_heavy = self.sender.take_was_heavy();
         for (carrier, oldest) in carriers.iter_mut().zip(oldest_messages) {
             match oldest {
@@ -88,10 +96,11 @@ impl Supervisor<'_> {
     }
 
     /// Checks a carrier's query. Returns the next message's number if the peer has replied.
-    fn take_reply(&self, carrier: &mut CarrierHealth, now: Instant) -> Option<u64> {
-        match carrier.query.as_mut()?.check(now) {
+    fn take_reply(&mut self, carrier: &mut CarrierHealth, now: Instant) -> Option<u64> {
+        match carrier.query.as_mut()?.check(now, self.timeout.get(now)) {
             QueryState::Pending => None,
-            QueryState::Answered(next_number) => {
+            QueryState::Answered { next_number, delay } => {
+                self.timeout.record_reply(delay, now);
                 carrier.query = None;
                 self.sender.enable(carrier.index, carrier.link.clone()?);
                 Some(next_number)
@@ -121,8 +130,7 @@ impl Supervisor<'_> {
         let (Some(link), None) = (&carrier.link, &carrier.query) else {
             return;
         };
-        let timeout = (self.inner.options.round_trip_max).scale_shard_timer(QUERY_TIMEOUT);
-        carrier.query = Query::send(link, self.token, self.sender.class, timeout);
+        carrier.query = Query::send(link, self.token, self.sender.class);
         if carrier.query.is_none() {
             self.fail(carrier, now);
         }
