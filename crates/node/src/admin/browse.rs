@@ -299,7 +299,7 @@ async fn execute_since(
     operation: QueueOperation,
     recoveries: u64,
 ) -> Result<QueueResponse, QueueOperationError> {
-    if handles.cluster.metadata().table().level() < FeatureLevel::QUEUE_SETTINGS {
+    if handles.cluster.level() < FeatureLevel::QUEUE_SETTINGS {
         return Err(QueueOperationError::Unsupported);
     }
     let attempts = async {

@@ -283,7 +283,7 @@ impl Admin {
         timeout: Duration,
     ) -> Option<QueueStatsReport> {
         let (cluster, is_local) = (&self.cluster, node == self.cluster.id());
-        let has_totals = cluster.metadata().table().level() >= FeatureLevel::QUEUE_TOTALS;
+        let has_totals = cluster.level() >= FeatureLevel::QUEUE_TOTALS;
         match query {
             Query::Rows(rows) if is_local => Some(self.local_report(rows).await),
             Query::Rows(rows) => queue_reports::remote_report(cluster, node, rows, timeout).await,

@@ -77,7 +77,7 @@ impl Admin {
             delay_ms: (due_ms.min(i64::MAX as u64)).saturating_sub(self.cluster.clock.now_ms()),
             ..RecordMetadata::from_properties(message.properties, RecordFlags::default())
         };
-        let level = self.cluster.metadata().table().level();
+        let level = self.cluster.level();
         if metadata.delay_ms > 0 && level >= FeatureLevel::HEADER_EXTENSIONS {
             metadata.write(&mut record, 0);
         }

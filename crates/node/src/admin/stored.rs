@@ -41,7 +41,7 @@ impl Admin {
         timeout: Duration,
     ) -> ByShard {
         let until = Instant::now() + timeout;
-        let is_supported = self.cluster.metadata().table().level() >= FeatureLevel::STORED_COUNTS;
+        let is_supported = self.cluster.level() >= FeatureLevel::STORED_COUNTS;
         let request = &AdminRequest::StoredMessages { shards };
         let request = |node| async move {
             if unresponsive.contains(&node) || !is_supported && node != self.cluster.id() {

@@ -225,7 +225,7 @@ fn deliver_locally(handles: &Arc<PublishHandles>, head: ReplyHeader, body: &[u8]
 }
 
 fn is_supported(handles: &PublishHandles) -> bool {
-    handles.cluster.metadata().table().level() >= FeatureLevel::DIRECT_REPLIES
+    handles.cluster.level() >= FeatureLevel::DIRECT_REPLIES
 }
 
 fn transport_if_supported(handles: &PublishHandles) -> Option<&Transport> {

@@ -84,7 +84,7 @@ pub(crate) async fn remote_report(
         ),
         WantedRows::Selected(selection) => (None, selection),
     };
-    let level = cluster.metadata().table().level();
+    let level = cluster.level();
     let format = queue_rows::format_tag(level);
     let frame = Frame {
         head: Bytes::copy_from_slice(&rkyv::to_bytes::<rancor::Error>(&ids).ok()?),

@@ -196,7 +196,7 @@ impl Admin {
 
     async fn sample(&self) -> HistorySample {
         let at = Instant::now();
-        let is_supported = self.cluster.metadata().table().level() >= FeatureLevel::HISTORY;
+        let is_supported = self.cluster.level() >= FeatureLevel::HISTORY;
         let request = |node| async move {
             if !is_supported && node != self.cluster.id() {
                 return None;
