@@ -18,7 +18,7 @@ use warren_storage::StorageError;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What to discard or add.
+/// The data to discard or add.
 #[derive(Debug)]
 pub(crate) enum Refill {
     /// The log from the first of the `missing` entries that is not applied. Without a successor the

@@ -1,4 +1,4 @@
-//! [`BufferGauge`], which tells the handler how much memory a buffer of striped messages takes.
+//! [`BufferGauge`], which reports the size of a buffer of striped messages to the handler.
 
 use crate::{Handler, StripeBuffer};
 
