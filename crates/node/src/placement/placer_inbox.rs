@@ -4,6 +4,7 @@
 use crate::cluster::wire::LastLogIndex;
 use crate::placement::health::OpenFailures;
 use crate::placement::refills::Refill;
+use crate::placement::status::report::ReplicaReport;
 use crate::worker::LeadershipObserver;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -31,6 +32,9 @@ pub(crate) struct PlacerInbox {
     refills: Mutex<BTreeMap<ShardId, Refill>>,
     /// The replicas that a recovery has detached, each with the end of its log.
     pub(super) superseded: Mutex<BTreeMap<ShardId, Option<LogPosition>>>,
+    /// The last reports of the replicas that may be closed to adopt a peer's entries. Without them,
+    /// that peer could take its own log for the only one.
+    pub(super) adopting: Mutex<BTreeMap<ShardId, ReplicaReport>>,
 }
 
 impl PlacerInbox {

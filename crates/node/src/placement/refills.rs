@@ -50,6 +50,9 @@ impl PlacementView {
 
     async fn adopt_entries(&self, shard: ShardId, peer: NodeId) -> io::Result<()> {
         let was_open = self.shards.is_open(shard);
+        if let Some(report) = self.local_report(Some(shard)).replicas.remove(&shard.0) {
+            self.inbox.adopting.lock().insert(shard, report);
+        }
         let adopted = self.shards.adopt_entries(shard, peer).await;
         if was_open && !self.shards.is_open(shard) {
             self.workers.send_to_shard(shard, ShardMessage::Closed);

@@ -130,6 +130,7 @@ impl PlacementView {
         let damaged = self.shards.with_damaged_log();
         // Read in the order in which a replica passes through these states, so that none is missed.
         let is_unscanned = self.inbox.unopened.lock().is_none();
+        let adopting = self.inbox.adopting.lock().clone();
         let superseded = self.inbox.superseded.lock().clone();
         let superseded = superseded.into_iter().map(|(shard, log_end)| {
             let report = ReplicaReport {
@@ -157,7 +158,9 @@ impl PlacementView {
             let report = self.replica_report(shard, damaged.contains(&shard), has_acked_on_link);
             Some((shard, report?))
         });
-        let replicas = superseded.chain(unopened).chain(open);
+        let replicas = (adopting.into_iter().chain(superseded))
+            .chain(unopened)
+            .chain(open);
         let rollback = self.cluster.metadata().rollback_status();
         NodeReport {
             may_route: self.cluster.metadata().may_route() && !self.cluster.local.is_stopping(),
