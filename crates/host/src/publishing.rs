@@ -4,9 +4,9 @@ use warren_model::Refusal;
 
 /// Routes a session's publishes.
 pub trait Publishing {
-    /// Returns whether there is memory to buffer the next frame of a publish whose body has `size`
-    /// bytes. If not, the frame stays in the read buffer.
-    fn can_buffer_content(&mut self, size: u64) -> bool;
+    /// Returns whether there is memory to buffer the next frame of a publish. If not, the frame
+    /// stays in the read buffer. `has_begun` is whether the session has buffered an earlier one.
+    fn can_buffer_content(&mut self, has_begun: bool) -> bool;
     /// Returns whether the user may publish messages with another user's name in `user_id`.
     fn may_impersonate(&self) -> bool;
     /// Routes a publish and sends it to its queues.
@@ -37,6 +37,8 @@ pub struct Publish<'a> {
     pub properties: &'a [u8],
     /// Body.
     pub body: &'a [u8],
+    /// Whether the session has buffered the message frame by frame, so that accepting it frees memory.
+    pub was_buffered: bool,
 }
 
 /// The immediate result of passing a publish to the host.

@@ -60,6 +60,8 @@ impl FeatureLevel {
     pub const SERVING_CHECKS: FeatureLevel = FeatureLevel(9);
     /// Enables requests for the room that a node has for a history, and reports of an exhausted disk.
     pub const ROOM_REPORTS: FeatureLevel = FeatureLevel(9);
+    /// Enables the report that only the buffers of connections sustain a node's memory alarm.
+    pub const BUFFER_ALARMS: FeatureLevel = FeatureLevel(9);
     /// Enables [`crate::link::LinkAction::Store`] and its record, and a second upstream queue for
     /// a federated exchange.
     pub const LINK_PROGRESS: FeatureLevel = FeatureLevel(9);

@@ -94,6 +94,7 @@ pub(crate) struct CompletePublish<'a> {
     pub(crate) mandatory: bool,
     properties: &'a [u8],
     body: &'a [u8],
+    was_buffered: bool,
 }
 
 impl CompletePublish<'_> {
@@ -176,6 +177,7 @@ pub(crate) fn parse_complete_publish(
         mandatory: publish.mandatory,
         properties: header.properties,
         body,
+        was_buffered: false,
     };
     Some((method.channel, message, end))
 }
@@ -244,7 +246,7 @@ impl Channel {
                 .finish_content(core, header.properties, Vec::new(), host)
                 .map(|(flow, _)| flow);
         }
-        if !host.can_buffer_content(header.body_size) {
+        if !host.can_buffer_content(false) {
             return Ok(FrameOutcome::HostBusy);
         }
         // Allocate as the body arrives; the announced size is untrusted.
@@ -285,7 +287,7 @@ impl Channel {
                 received.size
             )));
         }
-        if !host.can_buffer_content(received.size) {
+        if !host.can_buffer_content(true) {
             return Ok(FrameOutcome::HostBusy);
         }
         received.body.extend_from_slice(payload);
@@ -326,6 +328,7 @@ impl Channel {
             mandatory: content.mandatory,
             properties,
             body: &body,
+            was_buffered: !body.is_empty(),
         };
         let flow = self.accept_publish(core, &message, host)?;
         if flow != FrameOutcome::Done {
@@ -352,6 +355,7 @@ impl Channel {
             routing_key: message.routing_key,
             properties: addressed.as_deref().unwrap_or(message.properties),
             body: message.body,
+            was_buffered: message.was_buffered,
         };
         if let Some(transaction) = &mut self.transaction {
             let staged = transaction.stage(core, message, &publish, host);

@@ -43,7 +43,7 @@ def test_links_without_memory_report_that_and_continue_later(tmp_path):
 
 
 @pytest.mark.parametrize("end", ["local_uri", "uri"])
-def test_buffers_of_links_raise_no_alarm(tmp_path, end):
+def test_links_do_not_block_themselves_with_their_buffers(tmp_path, end):
     """Together, the partly published copies exceed the watermark."""
     count = 32
     with Node(tmp_path, {"limits.memory_watermark": "32MiB"}) as node:
@@ -58,33 +58,27 @@ def test_buffers_of_links_raise_no_alarm(tmp_path, end):
         until(lambda: [each["state"] for each in site.shovels()] == ["running"] * count)
         assert site.channel.routed("all", "", bytes(4 << 20))
         until(lambda: sum(each["forwarded"] for each in site.shovels()) == count)
-        assert "memory alarm raised" not in node.log
+        assert "were blocked for" not in node.log
 
 
 @pytest.mark.suite("scenarios")
-def test_stalled_links_raise_the_alarm_and_end_it_without_loss(tmp_path):
-    """Each link holds one message. Its source buffers two more, and counts their requeue as a failure."""
-    links, each = 20, 4
-    with Node(tmp_path, {"limits.memory_watermark": "128MiB"}) as node:
+def test_stalled_links_raise_the_alarm_and_continue_during_it(tmp_path):
+    """Each link holds two messages, and its source buffers the others."""
+    links, each = 6, 4
+    with Node(tmp_path, {"limits.memory_watermark": "64MiB"}) as node:
         site = Site(node.api(), node.amqp)
-        site.channel.queue_declare("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
-        site.fill("q", [b"full"])
         for number in range(links):
-            site.channel.queue_declare(f"s{number}", arguments={"x-queue-type": "quorum", "x-delivery-limit": 1})
-            for index in range(each):
-                site.fill(f"s{number}", [bytes([number, index]) + bytes(SIZE)])
+            site.channel.queue_declare(f"s{number}", arguments={"x-queue-type": "quorum", "x-delivery-limit": 0})
+            site.channel.queue_declare(f"d{number}", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+            site.fill(f"d{number}", [b"full"])
+            site.fill(f"s{number}", [bytes([index]) + bytes(SIZE) for index in range(each)])
         for number in range(links):
-            site.put("shovel", f"s{number}", shovel(site.local_uri, site.local_uri, src_queue=f"s{number}"))
-
-        def has_alarm():
-            return site.api.get("nodes")[0]["mem_alarm"]
-
-        eventually(has_alarm, TIMEOUT_S)
-        eventually(lambda: not has_alarm(), 30 + TIMEOUT_S)
-        missing = {bytes([number, index]) for number in range(links) for index in range(each)}
-        site.channel.consume("q", no_ack=True)
-        while missing:
-            missing.discard(site.channel.deliveries(1, timeout=30 + TIMEOUT_S)[0].body[:2])
+            site.put("shovel", f"s{number}", shovel(site.local_uri, site.local_uri, src_queue=f"s{number}", dest_queue=f"d{number}"))
+        eventually(lambda: site.api.get("nodes")[0]["mem_alarm"], TIMEOUT_S)
+        for number in range(links):
+            bodies = site.take_bodies(f"d{number}", 1 + each)
+            assert sorted(body[0] for body in bodies[1:]) == list(range(each))
+        until(lambda: not site.api.get("nodes")[0]["mem_alarm"])
 
 
 @pytest.mark.suite("scenarios")

@@ -1,52 +1,68 @@
-"""The buffers of connections do not keep publishers blocked."""
-
-from concurrent.futures import ThreadPoolExecutor
+"""An alarm that the buffers of connections have raised lets the publishes continue that empty them."""
 
 import pytest
-from launcher import TIMEOUT_S, Node
-from links import Site
+from launcher import TIMEOUT_S, Cluster, Node
+from links import Site, shovel, until
 from targets import eventually
 
-pytestmark = pytest.mark.suite("scenarios")
-
-SIZE = 15 << 20
+WATERMARK = {"limits.memory_watermark": "16MiB"}
 
 
-def test_large_publishes_take_turns_instead_of_raising_the_alarm(tmp_path):
-    with Node(tmp_path, {"limits.memory_watermark": "64MiB"}) as node:
+def has_alarm(site):
+    return any(node["mem_alarm"] for node in site.api.get("nodes"))
+
+
+def stall_consumers(site, count):
+    """Leaves deliveries of 8 MiB unread, and returns their channels."""
+    channels = [site.open_channel() for _ in range(count)]
+    site.channel.queue_declare("unread")
+    site.fill("unread", [bytes(8 << 20)] * count)
+    for channel in channels:
+        channel.qos(1)
+        channel.send("basic.consume", queue="unread")
+    return channels
+
+
+@pytest.mark.parametrize("size", [1000 << 10, 3 << 20])
+def test_publishes_that_have_begun_finish_during_their_alarm(tmp_path, size):
+    with Node(tmp_path, WATERMARK) as node:
         site = Site(node.api(), node.amqp)
-        channels = [site.open_channel() for _ in range(16)]
-        frames = channels[0].publish_bytes("amq.fanout", "", bytes(SIZE))
-
-        def publish(channel):
-            channel.connection.send_raw(frames * 2)
-            channel.published += 2
-            return channel.confirms([1, 2])
-
-        with ThreadPoolExecutor(len(channels)) as pool:
-            assert list(pool.map(publish, channels)) == [{1: "ack", 2: "ack"}] * len(channels)
-        assert not any(channel.connection.inbox[0] for channel in channels)
+        channels = [site.open_channel() for _ in range((16 << 20) // (size - (128 << 10)) + 1)]
+        frames = channels[0].publish_bytes("amq.fanout", "", bytes(size))
+        for channel in channels:
+            channel.connection.send_raw(frames[:-1])
+            channel.published += 1
+        eventually(lambda: has_alarm(site), TIMEOUT_S)
+        for channel in channels:
+            channel.connection.send_raw(frames[-1:])
+        assert [channel.confirms([1]) for channel in channels] == [{1: "ack"}] * len(channels)
 
 
-def test_clients_that_sustain_the_alarm_are_closed_unless_messages_would_be_lost(tmp_path):
-    with Node(tmp_path, {"limits.memory_watermark": "128MiB"}) as node:
-        site = Site(node.api(), node.amqp)
-        spared = {
-            "no-ack": ({}, True),
-            "auto-delete": ({"auto_delete": True}, False),
-            "expiring": ({"arguments": {"x-expires": 600_000}}, False),
-        }
-        queues = spared | {f"q{number}": ({}, False) for number in range(10)}
-        for name, (options, _) in queues.items():
-            site.channel.queue_declare(name, **options)
-            site.fill(name, [bytes(SIZE)])
-        for name, (_, no_ack) in queues.items():
-            site.open_channel().send("basic.consume", queue=name, no_ack=no_ack)
+@pytest.mark.suite("scenarios")
+@pytest.mark.parametrize("end", ["local_uri", "uri"])
+def test_links_publish_during_a_peers_buffer_alarm_but_no_other(tmp_path, end):
+    with Cluster(tmp_path) as cluster:
+        site, peer = (Site(node.api(), node.amqp) for node in cluster.nodes[:2])
 
-        def has_alarm():
-            return site.api.get("nodes")[0]["mem_alarm"]
+        def set_watermark(size):
+            site.api.put("nodes", "node2", "watermarks", body={"memory": {"bytes": size}})
 
-        eventually(has_alarm, TIMEOUT_S)
-        eventually(lambda: not has_alarm(), 30 + TIMEOUT_S)
-        eventually(lambda: sum(site.counts(name) == (1, 0) for name in queues) >= 6, TIMEOUT_S)
-        assert [site.counts(name) for name in spared] == [(0, 1)] * len(spared)
+        for name in "q", "later", "out":
+            site.channel.queue_declare(name)
+        for name in "q", "later":
+            site.fill(name, [bytes(1 << 20)] * 3)
+        stall_consumers(peer, 4)
+        set_watermark(16 << 20)
+        eventually(lambda: has_alarm(site), TIMEOUT_S)
+        uri = getattr(site, end)
+        site.put("shovel", "s", shovel(uri, uri, dest_queue="out"))
+        until(lambda: site.counts("out") == (3, 0))
+        assert has_alarm(site)
+
+        set_watermark(0)
+        until(lambda: all("links_continue=false" in node.log for node in cluster.nodes))
+        site.put("shovel", "s", shovel(uri, uri, src_queue="later", dest_queue="out"))
+        site.await_shovel(blocked_status="blocked")
+        assert site.counts("out") == (3, 0)
+        set_watermark(16 << 20)
+        until(lambda: site.counts("out") == (6, 0))

@@ -214,7 +214,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
     async fn step(&mut self) -> Result<(), Interrupt> {
         let (pump, transfer) = (&mut self.pump, &mut *self.transfer);
         pump.forward(|delivery| transfer.convert(delivery))?;
-        pump.review_exemption(|queue| refuses_publishes(self.task, &*transfer, queue));
+        pump.select_allowance(|queue| refuses_publishes(self.task, &*transfer, queue));
         if pump.has_acknowledgements() {
             if let Some(delay) = transfer.before_acknowledging(pump).await {
                 self.tick.as_mut().reset(Instant::now() + delay);

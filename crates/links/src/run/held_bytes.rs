@@ -4,7 +4,8 @@
 //! node has room. Otherwise it may still take one large message, so that no link waits for the
 //! destination of another. Limited links can be many, so they take that message from their virtual
 //! host's [`Allowance`]. Stalled links can use that up, so a long wait is reported as a failure.
-//! A link is exempt if its source refuses publishes, because the stalled links may be waiting for it.
+//! Links whose sources refuse publishes have a second allowance, because the stalled links may be
+//! waiting for them.
 
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
@@ -28,28 +29,40 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The memory for large messages that the limited links of one virtual host share on a full node.
 #[derive(Clone)]
-pub(crate) struct Allowance(Arc<Semaphore>);
+pub(crate) struct Allowance {
+    ordinary: Arc<Semaphore>,
+    draining: Arc<Semaphore>,
+}
 
 impl Default for Allowance {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(ALLOWANCE_BYTES as usize)))
+        let new = || Arc::new(Semaphore::new(ALLOWANCE_BYTES as usize));
+        Self {
+            ordinary: new(),
+            draining: new(),
+        }
     }
 }
 
 impl Allowance {
     /// Returns whether another clone exists.
     pub(crate) fn is_shared(&self) -> bool {
-        Arc::strong_count(&self.0) > 1
+        Arc::strong_count(&self.ordinary) > 1
     }
 
     /// Requests memory for one message. One that exceeds the allowance takes all of it.
-    fn request(&self, bytes: usize) -> Claim {
+    fn request(&self, bytes: usize, is_draining: bool) -> Claim {
+        let semaphore = if is_draining {
+            &self.draining
+        } else {
+            &self.ordinary
+        };
         let bytes = u32::try_from(bytes).map_or(ALLOWANCE_BYTES, |n| n.min(ALLOWANCE_BYTES));
         let now = Instant::now();
         let mut recheck = interval_at(now + RECHECK_INTERVAL, RECHECK_INTERVAL);
         recheck.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Claim::Requested {
-            permit: (self.0.clone().acquire_many_owned(bytes).map(Result::ok)).boxed(),
+            permit: (semaphore.clone().acquire_many_owned(bytes).map(Result::ok)).boxed(),
             recheck,
             deadline: Some(now + ALLOWANCE_TIMEOUT),
         }
@@ -88,8 +101,8 @@ pub(super) struct HeldBytes {
     node: Arc<AtomicUsize>,
     /// `None` if the link is not limited.
     allowance: Option<Allowance>,
-    /// Whether the link may take its large message without the allowance.
-    pub(super) is_exempt: bool,
+    /// Whether the link empties a queue that refuses publishes.
+    is_draining: bool,
     claim: Claim,
 }
 
@@ -100,7 +113,7 @@ impl HeldBytes {
             arriving: 0,
             node,
             allowance,
-            is_exempt: false,
+            is_draining: false,
             claim: Claim::None,
         }
     }
@@ -108,6 +121,12 @@ impl HeldBytes {
     /// Returns whether an incomplete message of this size may have to wait for the allowance.
     pub(super) fn may_need_allowance(&self, incomplete: usize) -> bool {
         self.allowance.is_some() && self.arriving == 0 && incomplete >= LINK_BYTES_MIN
+    }
+
+    pub(super) fn set_draining(&mut self, is_draining: bool) {
+        if std::mem::replace(&mut self.is_draining, is_draining) != is_draining {
+            self.cancel_request();
+        }
     }
 
     pub(super) fn add(&mut self, bytes: usize) {
@@ -177,10 +196,8 @@ impl HeldBytes {
     }
 
     fn poll_allowance(&mut self, cx: &mut Context<'_>, bytes: usize) -> Room {
-        if self.is_exempt {
-            self.cancel_request();
-        } else if let (Claim::None, Some(allowance)) = (&self.claim, &self.allowance) {
-            self.claim = allowance.request(bytes);
+        if let (Claim::None, Some(allowance)) = (&self.claim, &self.allowance) {
+            self.claim = allowance.request(bytes, self.is_draining);
         }
         let Claim::Requested {
             permit,
@@ -238,24 +255,32 @@ mod tests {
         holder.add(LARGE);
         holder.end_arrival();
         assert!(!may_read(next, LARGE).await);
-        let mut exempt = new(Some(allowance.clone()));
-        assert!(!may_read(&mut exempt, LARGE).await);
-        exempt.is_exempt = true;
-        assert!(may_read(&mut exempt, LARGE).await);
-        drop(exempt);
+        let mut draining: Vec<_> = (0..=allowed)
+            .map(|_| new(Some(allowance.clone())))
+            .collect();
+        for (index, link) in draining.iter_mut().enumerate() {
+            assert!(!may_read(link, LARGE).await);
+            link.set_draining(true);
+            assert_eq!(may_read(link, LARGE).await, index < allowed);
+        }
+        drop(draining);
         holder.release(LARGE);
         assert!(!may_read(holder, LARGE).await);
         assert!(may_read(next, LARGE).await);
         drop(links);
         assert_eq!(node.load(Ordering::Relaxed), 0);
-        assert_eq!(allowance.0.available_permits(), ALLOWANCE_BYTES as usize);
+        assert_eq!(
+            allowance.ordinary.available_permits(),
+            ALLOWANCE_BYTES as usize
+        );
         assert!(!allowance.is_shared());
     }
 
     #[tokio::test(start_paused = true)]
     async fn waiting_link_notices_that_the_node_has_room_again() {
         let node = Arc::new(AtomicUsize::new(NODE_BYTES_MAX));
-        let allowance = Allowance(Arc::new(Semaphore::new(0)));
+        let allowance = Allowance::default();
+        allowance.ordinary.forget_permits(usize::MAX);
         let mut link = HeldBytes::new(node.clone(), Some(allowance));
         let start = Instant::now();
         let room = poll_fn(|cx| {

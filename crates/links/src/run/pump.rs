@@ -331,13 +331,13 @@ impl Pump {
         )))
     }
 
-    /// Decides whether a large message that has begun to arrive is exempt from the allowance.
-    /// `is_exempt` receives the source's queue.
-    pub(super) fn review_exemption(&mut self, is_exempt: impl FnOnce(&str) -> bool) {
+    /// Selects the allowance for a large message that has begun to arrive. `refuses_publishes` receives
+    /// the source's queue.
+    pub(super) fn select_allowance(&mut self, refuses_publishes: impl FnOnce(&str) -> bool) {
         if let Some(source) = &self.source
             && self.held_bytes.may_need_allowance(source.incomplete_size())
         {
-            self.held_bytes.is_exempt = is_exempt(&source.consumed_queue);
+            (self.held_bytes).set_draining(refuses_publishes(&source.consumed_queue));
         }
     }
 

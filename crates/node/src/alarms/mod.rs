@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use warren_model::NodeId;
+use warren_model::{FeatureLevel, NodeId};
 use warren_storage::Storage;
 use watermarks::Watermarks;
 
@@ -41,17 +41,26 @@ pub struct LowResources {
     pub memory: bool,
     /// Free disk space is below the disk watermark.
     pub disk: bool,
+    /// The memory alarm would clear without the messages in the buffers of connections.
+    pub is_buffer_alarm: bool,
 }
 
 impl LowResources {
     fn any(self) -> bool {
         self.memory || self.disk
     }
+
+    /// Returns whether no publish may continue.
+    fn blocks_all(self) -> bool {
+        self.disk || (self.memory && !self.is_buffer_alarm)
+    }
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct AlarmState {
     any: AtomicBool,
+    /// Whether there are alarms, and all are buffer alarms.
+    is_of_buffers: AtomicBool,
     state: Mutex<ClusterAlarms>,
     broadcaster: StateBroadcaster<LowResources>,
 }
@@ -63,6 +72,11 @@ struct ClusterAlarms {
 }
 
 impl ClusterAlarms {
+    fn is_of_buffers(&self) -> bool {
+        let all = || self.peers.values().chain([&self.own]);
+        all().any(|low| low.any()) && !all().any(|low| low.blocks_all())
+    }
+
     fn reason(&self) -> Option<&'static str> {
         let all = || self.peers.values().chain([&self.own]);
         if all().any(|low| low.memory) {
@@ -81,15 +95,17 @@ impl AlarmState {
         self.any.load(Ordering::Relaxed)
     }
 
-    /// Applies `change`. If the blocking reason changed, returns the new one, where `Some(None)`
-    /// means unblocked.
+    /// Applies `change`. If the blocking reason or the kind of the alarms changed, returns the new
+    /// reason, where `Some(None)` means unblocked.
     fn change(&self, change: impl FnOnce(&mut ClusterAlarms)) -> Option<Option<&'static str>> {
         let mut state = self.state.lock();
         let before = state.reason();
         change(&mut state);
         let after = state.reason();
         self.any.store(after.is_some(), Ordering::Relaxed);
-        (before != after).then_some(after)
+        let is_of_buffers = state.is_of_buffers();
+        let was_of_buffers = self.is_of_buffers.swap(is_of_buffers, Ordering::Relaxed);
+        (before != after || was_of_buffers != is_of_buffers).then_some(after)
     }
 }
 
@@ -103,7 +119,7 @@ pub struct Alarms {
     stream_space: stream_space::StreamSpace,
     exhaustion: exhaustion::Exhaustion,
     idle_values: evictable::IdleValues,
-    buffers: buffers::BufferTotals,
+    unfinished: buffers::Unfinished,
     pub(crate) watermarks: Watermarks,
 }
 
@@ -126,7 +142,7 @@ impl Alarms {
             stream_space: Default::default(),
             exhaustion: exhaustion::Exhaustion::default(),
             idle_values: evictable::IdleValues::default(),
-            buffers: buffers::BufferTotals::default(),
+            unfinished: buffers::Unfinished::default(),
             cluster,
             messenger,
             storage,
@@ -138,6 +154,11 @@ impl Alarms {
     /// Returns whether publishers are blocked by an alarm on any node.
     pub fn is_active(&self) -> bool {
         self.raised.any()
+    }
+
+    /// Returns whether publishers are blocked, but only by [buffer alarms](buffers).
+    pub(crate) fn is_buffer_alarm(&self) -> bool {
+        self.raised.is_of_buffers.load(Ordering::Relaxed)
     }
 
     /// Returns the blocking reason that is sent to clients, if an alarm is active.
@@ -164,6 +185,7 @@ impl Alarms {
             .fold(state.own, |any, low| LowResources {
                 memory: any.memory || low.memory,
                 disk: any.disk || low.disk,
+                is_buffer_alarm: state.is_of_buffers(),
             })
     }
 
@@ -204,7 +226,12 @@ impl Alarms {
             if self.is_withdrawn() {
                 LowResources::default()
             } else {
-                self.low()
+                let low = self.low();
+                LowResources {
+                    is_buffer_alarm: low.is_buffer_alarm
+                        && self.cluster.level() >= FeatureLevel::BUFFER_ALARMS,
+                    ..low
+                }
             }
         };
         let to_all = |low: &LowResources| self.cluster.send_to_linked(&alarm_message(*low));
@@ -253,15 +280,16 @@ impl Alarms {
             Some(None) => {
                 tracing::info!("all resource alarms cleared; unblocking publishers");
                 self.messenger
-                    .broadcast_to_sessions(|| InboxMessage::Alarm(None));
+                    .broadcast_to_sessions(|| InboxMessage::AlarmsChanged);
             }
             Some(Some(reason)) => {
                 tracing::warn!(
                     reason,
+                    links_continue = self.is_buffer_alarm(),
                     "blocking publishers until all resource alarms clear"
                 );
                 self.messenger
-                    .broadcast_to_sessions(|| InboxMessage::Alarm(Some(reason.to_owned())));
+                    .broadcast_to_sessions(|| InboxMessage::AlarmsChanged);
             }
         }
     }
@@ -285,6 +313,9 @@ fn log_peer_alarms(node: NodeId, before: LowResources, after: LowResources) {
 }
 
 fn alarm_message(low: LowResources) -> NodeMessage {
+    if low.any() && !low.blocks_all() {
+        return NodeMessage::BufferAlarm;
+    }
     NodeMessage::Alarms {
         memory: low.memory,
         disk: low.disk,
@@ -298,7 +329,11 @@ mod tests {
     #[test]
     fn publishers_are_blocked_until_last_alarm_clears() {
         let alarms = AlarmState::default();
-        let low = |memory, disk| LowResources { memory, disk };
+        let low = |memory, disk| LowResources {
+            memory,
+            disk,
+            is_buffer_alarm: false,
+        };
         assert_eq!(alarms.change(|s| s.own = low(false, false)), None);
         assert_eq!(
             alarms.change(|s| s.own = low(false, true)),

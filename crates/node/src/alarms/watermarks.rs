@@ -5,8 +5,8 @@
 //!
 //! Cost: accounting for a change in memory is one atomic addition and a few loads.
 
-use crate::alarms::Alarms;
 use crate::alarms::disk::check_disk;
+use crate::alarms::{Alarms, LowResources};
 use crate::auth::audit::{self, Actor};
 use crate::cluster::rpc::{AdminRequest, WatermarkAmount, WatermarkUpdate};
 use crate::config::Settings;
@@ -26,10 +26,14 @@ const PROCESS_BYTES_MIN: u64 = 16 << 20;
 #[derive(Debug)]
 pub(crate) struct Watermarks {
     queued_bytes: AtomicU64,
+    /// The part of `queued_bytes` that is in the buffers of connections.
+    buffer_bytes: AtomicU64,
     reclaimable_bytes: AtomicU64,
     /// Notified when memory is scarce.
     scarce: Notify,
     is_low_on_memory: AtomicBool,
+    /// Whether the alarm is raised, and is no buffer alarm.
+    is_low_without_buffers: AtomicBool,
     memory_limit: AtomicU64,
     memory_budget: AtomicU64,
     disk_free_limit: AtomicU64,
@@ -41,9 +45,11 @@ impl Watermarks {
     pub(crate) fn new(settings: &Settings) -> Self {
         Self {
             queued_bytes: AtomicU64::new(0),
+            buffer_bytes: AtomicU64::new(0),
             reclaimable_bytes: AtomicU64::new(0),
             scarce: Notify::new(),
             is_low_on_memory: AtomicBool::new(false),
+            is_low_without_buffers: AtomicBool::new(false),
             memory_limit: settings.memory_limit_bytes.into(),
             memory_budget: settings.memory_limit_bytes.into(),
             disk_free_limit: settings.disk_free_limit_bytes.into(),
@@ -76,15 +82,6 @@ impl Watermarks {
         }
     }
 
-    /// Returns whether the memory alarm is raised, and would clear if `bytes` were released.
-    pub(super) fn would_clear_without(&self, bytes: u64) -> bool {
-        let (rest, limit) = (
-            self.queued_bytes.load(SeqCst).saturating_sub(bytes),
-            self.memory_limit(),
-        );
-        self.is_low_on_memory.load(SeqCst) && rest < limit - limit / 10
-    }
-
     /// Returns whether the memory alarm must be raised or cleared. It clears 10% below the limit.
     fn has_crossed(&self) -> bool {
         let (bytes, limit) = (self.queued_bytes.load(SeqCst), self.memory_limit());
@@ -93,6 +90,23 @@ impl Watermarks {
         } else {
             bytes >= limit
         }
+    }
+
+    /// Returns whether a raised alarm would stay without the buffers of connections. Like the alarm,
+    /// that ends 10% below where it begins.
+    fn stays_low_without_buffers(&self) -> bool {
+        if !self.is_low_on_memory.load(SeqCst) {
+            return false;
+        }
+        let bytes = (self.queued_bytes.load(SeqCst)).saturating_sub(self.buffer_bytes.load(SeqCst));
+        let limit = self.memory_limit();
+        let tenths = 1 + u64::from(self.is_low_without_buffers.load(SeqCst));
+        bytes >= limit - limit / 10 * tenths
+    }
+
+    fn has_changed(&self) -> bool {
+        self.has_crossed()
+            || self.stays_low_without_buffers() != self.is_low_without_buffers.load(SeqCst)
     }
 }
 
@@ -117,6 +131,25 @@ impl Alarms {
     pub(crate) fn account_memory(&self, before: u64, after: u64) {
         let bytes = &self.watermarks.queued_bytes;
         bytes.fetch_add(after.wrapping_sub(before), SeqCst);
+        check_memory(self);
+    }
+
+    /// Like [`Self::account_memory`], for the messages in a connection's buffers.
+    pub(super) fn account_buffers(&self, before: u64, after: u64) {
+        // In this order, other threads never take buffers for queued messages.
+        let Watermarks {
+            queued_bytes,
+            buffer_bytes,
+            ..
+        } = &self.watermarks;
+        let totals = if after > before {
+            [buffer_bytes, queued_bytes]
+        } else {
+            [queued_bytes, buffer_bytes]
+        };
+        for total in totals {
+            total.fetch_add(after.wrapping_sub(before), SeqCst);
+        }
         check_memory(self);
     }
 
@@ -192,44 +225,36 @@ fn check_memory(alarms: &Alarms) {
     watermarks.notify_if_scarce();
     // Check again under the alarm lock and after releasing it, because other threads update the
     // count concurrently.
-    while watermarks.has_crossed() {
+    while watermarks.has_changed() {
         alarms.set_low(|low| {
-            if !watermarks.has_crossed() {
-                return;
+            let has_crossed = watermarks.has_crossed();
+            if has_crossed {
+                low.memory = !watermarks.is_low_on_memory.fetch_not(SeqCst);
             }
-            low.memory = !watermarks.is_low_on_memory.fetch_not(SeqCst);
-            let (bytes, limit) = (alarms.queued_bytes(), watermarks.memory_limit());
-            if low.memory {
-                tracing::warn!(
-                    bytes,
-                    limit,
-                    "memory alarm raised: queued messages reached the memory watermark; consume or purge the longest queues (`warrenctl queue list --sort=-messages`)"
-                );
-            } else {
-                tracing::info!(bytes, limit, "memory alarm cleared");
+            let stays_low = watermarks.stays_low_without_buffers();
+            watermarks.is_low_without_buffers.store(stays_low, SeqCst);
+            low.is_buffer_alarm = low.memory && !stays_low;
+            if has_crossed {
+                log_memory_alarm(*low, alarms.queued_bytes(), watermarks.memory_limit());
             }
         });
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::start;
-
-    #[tokio::test]
-    async fn watermark_of_zero_blocks_publishers_and_shrinks_nothing() {
-        let node = start().await;
-        let alarms = &node.alarms;
-        let set_memory = |bytes| {
-            let (memory, disk_free) = (Some(WatermarkAmount::Bytes(bytes)), None);
-            set(alarms, WatermarkUpdate { memory, disk_free });
-        };
-        set_memory(3 << 30);
-        set_memory(0);
-        assert!(alarms.is_active() && !alarms.is_memory_scarce());
-        assert_eq!(alarms.watermarks.memory_budget(), 3 << 30);
-        alarms.account_reclaimable(0, 3 << 30);
-        assert!(alarms.is_memory_scarce());
+fn log_memory_alarm(low: LowResources, bytes: u64, limit: u64) {
+    if low.is_buffer_alarm {
+        tracing::warn!(
+            bytes,
+            limit,
+            "memory alarm raised: queued messages, unread deliveries and incomplete publishes reached the memory watermark; if the alarm stays, close the connections that do not read (`warrenctl connection list`) and pause stalled links"
+        );
+    } else if low.memory {
+        tracing::warn!(
+            bytes,
+            limit,
+            "memory alarm raised: queued messages reached the memory watermark; consume or purge the longest queues (`warrenctl queue list --sort=-messages`)"
+        );
+    } else {
+        tracing::info!(bytes, limit, "memory alarm cleared");
     }
 }

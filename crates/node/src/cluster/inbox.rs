@@ -36,8 +36,8 @@ pub(crate) enum InboxMessage {
     /// A shard continues from one replica, and may have lost entries. End the session if it has
     /// used the shard.
     ShardRecovered(ShardId),
-    /// An alarm was raised with this reason, or all alarms were cleared (`None`).
-    Alarm(Option<String>),
+    /// The alarms have changed in a way that may block or unblock the session.
+    AlarmsChanged,
     /// Close the connection with code 320 and this reason.
     Close(String),
     /// An admin request for the connection's status.

@@ -58,6 +58,9 @@ pub(crate) enum NodeMessage {
     Condition(Box<NodeCondition>),
     /// Whether the sender's disk has no room for dead letters. Requires feature level 9.
     DiskExhausted { is_exhausted: bool },
+    /// Like `Alarms`, if the sender's only alarm is a [buffer alarm](crate::alarms::buffers). Requires
+    /// feature level 9.
+    BufferAlarm,
 }
 
 /// A node's report to its peers, which lets them work around partial failures.

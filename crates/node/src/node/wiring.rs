@@ -384,9 +384,22 @@ impl Node {
                 self.workers
                     .send_to_shard(shard, ShardMessage::Reattached { node: from, term });
             }
-            NodeMessage::Alarms { memory, disk } => self
-                .alarms
-                .set_peer_alarms(from, Some(LowResources { memory, disk })),
+            NodeMessage::Alarms { memory, disk } => self.alarms.set_peer_alarms(
+                from,
+                Some(LowResources {
+                    memory,
+                    disk,
+                    is_buffer_alarm: false,
+                }),
+            ),
+            NodeMessage::BufferAlarm => self.alarms.set_peer_alarms(
+                from,
+                Some(LowResources {
+                    memory: true,
+                    disk: false,
+                    is_buffer_alarm: true,
+                }),
+            ),
             NodeMessage::LeadershipRequest { shard } => {
                 self.placement.inbox.record_leadership_request(shard, from)
             }

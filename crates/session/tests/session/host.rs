@@ -328,7 +328,7 @@ impl Topology for FakeHost {
 }
 
 impl Publishing for FakeHost {
-    fn can_buffer_content(&mut self, _: u64) -> bool {
+    fn can_buffer_content(&mut self, _: bool) -> bool {
         !self.is_full
     }
 

@@ -221,7 +221,11 @@ mod tests {
         let mut round = round(&ledger, disk(0), disk(2));
         let admitted = [2, 1, 1, 1].map(|mib| round.admit_measured(disk(mib)));
         assert_eq!(admitted, [false, true, true, false]);
-        let low = |memory, disk| LowResources { memory, disk };
+        let low = |memory, disk| LowResources {
+            memory,
+            disk,
+            is_buffer_alarm: false,
+        };
         assert!(disk(2).is_blocked_by(low(false, true)));
         assert!(!disk(2).is_blocked_by(low(true, false)));
         assert!(!disk(1).is_blocked_by(low(true, true)));

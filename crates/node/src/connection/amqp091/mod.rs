@@ -53,7 +53,6 @@ pub(crate) fn serve<S: AsyncRead + AsyncWrite + Unpin>(
 struct Amqp091 {
     session: Session,
     queues: QueueClient,
-    is_link: bool,
 }
 
 impl Amqp091 {
@@ -69,11 +68,7 @@ impl Amqp091 {
             queues.identity.set_principal(link.principal);
             queues.target_queue = link.target_queue;
         }
-        Self {
-            session,
-            queues,
-            is_link: false,
-        }
+        Self { session, queues }
     }
 
     /// Passes buffered input to the session.
@@ -94,6 +89,7 @@ impl Amqp091 {
         socket.consume(done);
         // If complete frames remain, the session is waiting for the timer or for an inbox message.
         if queues.record_backlog(|| before > done || session.has_backlog())
+            && queues.is_blocked_by_alarm()
             && let Some(reason) = queues.identity.handles.alarms.alarm_reason()
         {
             session.set_blocked(Some(reason));
@@ -127,14 +123,6 @@ impl Protocol for Amqp091 {
         self.queues.has_room().then_some(input_max)
     }
 
-    fn is_link(&self) -> bool {
-        self.is_link
-    }
-
-    fn can_close_without_loss(&self) -> bool {
-        self.queues.can_close_without_loss(&self.session)
-    }
-
     fn is_blocked(&self) -> bool {
         self.queues.is_blocked()
     }
@@ -156,7 +144,7 @@ impl Protocol for Amqp091 {
     }
 
     fn handle_message<S>(&mut self, message: InboxMessage, socket: &mut ClientSocket<S>) {
-        if let InboxMessage::Alarm(None) = message {
+        if matches!(message, InboxMessage::AlarmsChanged) && !self.queues.is_blocked_by_alarm() {
             self.session.set_blocked(None);
         }
         self.queues
@@ -198,7 +186,7 @@ impl Protocol for Amqp091 {
 
     fn opened(&mut self) {
         let properties = Table::parse(self.session.client_properties()).unwrap_or_default();
-        self.is_link = matches!(properties.get("product"), Some(Value::LongStr(name)) if name == warren_links::PRODUCT.as_bytes());
+        self.queues.is_link = matches!(properties.get("product"), Some(Value::LongStr(name)) if name == warren_links::PRODUCT.as_bytes());
         self.queues.opened(&self.session);
     }
 

@@ -57,7 +57,7 @@ impl InboxMessage {
             | Self::NodeLost(_)
             | Self::MembersChanged
             | Self::LeaderAnnounced(_)
-            | Self::Alarm(_) => InboxPolicy::Flush,
+            | Self::AlarmsChanged => InboxPolicy::Flush,
         }
     }
 }

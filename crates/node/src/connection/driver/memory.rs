@@ -1,23 +1,15 @@
-//! Counts a connection's memory, and decides when the connection releases its spare buffers or is
-//! closed for not reading.
+//! Counts a connection's memory, and decides when the connection releases its spare buffers.
 
 use crate::alarms::Alarms;
-use crate::alarms::buffers::{BufferCharge, Buffered};
+use crate::alarms::buffers::BufferCharge;
 use crate::alarms::charge::MemoryCharge;
 use crate::alarms::spare::{SpareReview, SpareUse};
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::Instant;
 use warren_queue::MemoryUse;
 
 /// While memory is scarce, a connection whose publishes are blocked reads no further than this.
 const BLOCKED_INPUT_BYTES_MAX: usize = 64 << 10;
-/// How long a client may sustain the memory alarm without reading. RabbitMQ closes every connection
-/// that is not read for this long.
-pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A connection with less output is never closed for not reading.
-const STALL_BYTES_MIN: usize = 128 << 10;
 
 /// The memory of one connection.
 pub(crate) struct ConnectionMemory {
@@ -37,32 +29,13 @@ impl ConnectionMemory {
         }
     }
 
-    /// Replaces the connection's memory use: its messages, and the rest of its buffers.
-    pub(crate) fn report(&mut self, messages: Buffered, reclaimable: u64) {
-        self.messages.set(messages);
+    /// Replaces the connection's memory use: its unread deliveries and buffers, and its incomplete publishes.
+    pub(crate) fn report(&mut self, memory: MemoryUse, unfinished: u64) {
+        self.messages.set(memory.required, unfinished);
         self.charge.set(MemoryUse {
             required: 0,
-            reclaimable,
+            ..memory
         });
-    }
-
-    /// Returns when [`Self::is_stalling_node`] must next be called. The socket has `pending` bytes to
-    /// write, and last accepted some at `accepted_at`.
-    pub(crate) fn stall_deadline(pending: usize, accepted_at: Instant) -> Option<Instant> {
-        (pending >= STALL_BYTES_MIN)
-            .then(|| (accepted_at + STALL_TIMEOUT).max(Instant::now() + STALL_CHECK_INTERVAL))
-    }
-
-    /// Returns whether the client has stopped reading, and thereby keeps publishers blocked.
-    pub(crate) fn is_stalling_node(
-        &self,
-        pending: usize,
-        accepted_at: Instant,
-        now: Instant,
-    ) -> bool {
-        pending >= STALL_BYTES_MIN
-            && now >= accepted_at + STALL_TIMEOUT
-            && self.messages.sustains_alarm()
     }
 
     /// Returns when [`Self::should_release`] must next be called.
@@ -83,7 +56,7 @@ impl ConnectionMemory {
     /// Returns the limit on unprocessed input, which is normally `input_max`. A blocked connection
     /// reads only to notice a disconnect, and nothing but the end of the block frees that input.
     pub(crate) fn input_max(&self, input_max: usize, is_blocked: bool) -> usize {
-        if is_blocked && self.alarms.is_memory_scarce() {
+        if is_blocked && self.alarms.is_memory_scarce() && !self.messages.may_finish_publish() {
             input_max.min(BLOCKED_INPUT_BYTES_MAX)
         } else {
             input_max

@@ -11,7 +11,7 @@
 //! Invariants:
 //! - Reading stops while the protocol wants no input, or while the client does not read the
 //!   responses to its requests.
-//! - A client that does not read delays only its own deliveries, unless they raise the memory alarm.
+//! - A client that does not read delays only its own deliveries.
 //! - The connection ends when its credentials expire, or its user or virtual host is deleted.
 //!
 //! The order of the polls and of the steps of an iteration determines the simulator's schedules, so
@@ -30,7 +30,6 @@ pub(super) use protocol::{Profile, Protocol, Wakeup};
 use super::ConnectionHandles;
 use super::identity::{ClientIdentity, Revocation};
 use super::registry::{ConnectionInfo, ConnectionOrigin};
-use crate::alarms::buffers::Buffered;
 use crate::alarms::spare::SpareUse;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
@@ -39,7 +38,6 @@ use crate::streams::output::ReaderOutput;
 use inbox::SessionInbox;
 use lifecycle::{CLOSE_TIMEOUT, Lifecycle, LoopEnd, Timeout};
 use lingering_close::lingering_close;
-use memory::{ConnectionMemory, STALL_TIMEOUT};
 use socket::{ClientSocket, Readiness};
 use std::future::poll_fn;
 use std::io;
@@ -199,11 +197,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         {
             return Some(LoopEnd::Aborted(timeout.to_string()));
         }
-        if self.socket.is_full()
-            && let Some(reason) = self.check_unread(wakeup.now)
-        {
-            return Some(LoopEnd::Aborted(reason));
-        }
         if self.is_finished() {
             return Some(LoopEnd::Finished);
         }
@@ -298,26 +291,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
 
     /// Reports the memory that this connection holds, apart from its publisher and stream batches.
     fn report_memory(&mut self) {
-        let socket = self.socket.memory(self.protocol.session().out());
-        let messages = Buffered {
-            unread: socket.required + self.inbox.deferred_bytes(),
-            unfinished: self.protocol.unfinished_bytes(),
-            is_link: self.protocol.is_link(),
-        };
-        self.lifecycle.memory.report(messages, socket.reclaimable);
-    }
-
-    /// Returns a reason to close the connection if its unread deliveries keep publishers blocked.
-    fn check_unread(&mut self, now: Instant) -> Option<String> {
-        let pending = self.socket.pending(self.protocol.session().out());
-        let is_stalling =
-            (self.lifecycle.memory).is_stalling_node(pending, self.socket.accepted_at(), now);
-        (is_stalling && self.protocol.can_close_without_loss()).then(|| {
-            format!(
-                "the client has not read its deliveries for {} s, and unread deliveries keep the memory alarm raised",
-                STALL_TIMEOUT.as_secs()
-            )
-        })
+        let mut memory = self.socket.memory(self.protocol.session().out());
+        memory.required += self.inbox.deferred_bytes();
+        (self.lifecycle.memory).report(memory, self.protocol.unfinished_bytes());
     }
 
     fn track_stage(&mut self) {
@@ -338,9 +314,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             .or_else(|| self.lifecycle.deadline())
             .unwrap_or_else(|| {
                 let heartbeat_s = self.protocol.session().view().heartbeat_s;
-                let pending = self.socket.pending(self.protocol.session().out());
                 let deadlines = [
-                    ConnectionMemory::stall_deadline(pending, self.socket.accepted_at()),
                     self.protocol.deadline(),
                     self.protocol.identity().principal().expires_at(),
                     self.reader_output.deadline(),

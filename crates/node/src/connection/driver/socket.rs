@@ -37,8 +37,6 @@ pub(crate) struct ClientSocket<S> {
     eof: bool,
     last_read: Instant,
     last_write: Instant,
-    /// Unlike `last_write`, a heartbeat that is merely due does not advance this.
-    accepted_at: Instant,
     timer: Pin<Box<Sleep>>,
     traffic: Meter<SocketTraffic>,
     reported_traffic: SocketTraffic,
@@ -92,7 +90,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
             self.traffic.total.sent += wrote.bytes;
             self.traffic.total.writes += wrote.writes;
             self.last_write = Instant::now();
-            self.accepted_at = self.last_write;
         }
         let was_full = std::mem::replace(&mut self.is_full, !out.is_empty());
         Ok(Readiness {
@@ -130,7 +127,6 @@ impl<S> ClientSocket<S> {
             eof: false,
             last_read: now,
             last_write: now,
-            accepted_at: now,
             timer: Box::pin(tokio::time::sleep_until(now)),
             traffic: Meter::new(now),
             reported_traffic: SocketTraffic::default(),
@@ -218,11 +214,6 @@ impl<S> ClientSocket<S> {
     /// Returns the bytes that the socket has accepted.
     pub(crate) fn sent_bytes(&self) -> u64 {
         self.traffic.total.sent
-    }
-
-    /// Returns when the socket last accepted output.
-    pub(crate) fn accepted_at(&self) -> Instant {
-        self.accepted_at
     }
 
     /// Returns the bytes that were received and sent.

@@ -255,17 +255,6 @@ impl QueueClient {
             .collect()
     }
 
-    /// Returns whether the queues of this session would keep all their messages if it ended now.
-    pub(crate) fn can_close_without_loss(&self, session: &impl QueueSession) -> bool {
-        let table = self.handles.cluster.metadata().table().read();
-        let mut queues = (self.attachments.values()).filter_map(|a| table.queue_by_id(a.queue.id));
-        !self.exclusive
-            && session.consumers().all(|consumer| !consumer.no_ack)
-            && queues.all(|queue| {
-                !queue.auto_delete && table.queue_settings(&queue).expires_ms.is_none()
-            })
-    }
-
     pub(super) fn set_single_active(&mut self, consumer: u32, active: bool) {
         if let Some(attachment) = self.attachments.get_mut(&consumer) {
             attachment.single_active = Some(active);

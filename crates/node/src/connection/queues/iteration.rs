@@ -56,7 +56,7 @@ impl QueueClient {
             }
             InboxMessage::ShardRecovered(shard) => self.shard_recovered(session, shard),
             // Every iteration checks the alarms and the bindings.
-            InboxMessage::Alarm(_) | InboxMessage::EventBindingsChanged => {}
+            InboxMessage::AlarmsChanged | InboxMessage::EventBindingsChanged => {}
             // These consumers belong to no consumer group.
             InboxMessage::ConsumerGroupChanged => {}
             // The driver handles these.
@@ -133,6 +133,7 @@ impl QueueClient {
         self.finish_commits();
         self.flush();
         self.send_held_back_purges();
+        self.handles.alarms.end_turn(self.id);
         self.identity.release_usage();
         self.events.end();
         self.publisher.notify_session_end();

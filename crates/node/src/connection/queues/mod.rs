@@ -124,8 +124,11 @@ pub(super) struct QueueClient {
     awaits_replay: bool,
     /// Whether a publish waits for room in the publisher's window.
     awaits_window: bool,
-    /// Whether a large publish waits for the memory of other partly received ones.
+    /// Whether a publish waits for its turn during a buffer alarm.
     awaits_turn: bool,
+    /// Whether the client has introduced itself as a link of this or another Warren cluster. Any client
+    /// can, but gains only the right to publish until queued messages sustain the alarm.
+    pub(super) is_link: bool,
     replay_wait_since: Option<Instant>,
     pub(super) publisher: Publisher,
     /// The queue that receives every publish of a link that keeps routes.
@@ -174,6 +177,7 @@ impl QueueClient {
             awaits_replay: false,
             awaits_window: false,
             awaits_turn: false,
+            is_link: false,
             replay_wait_since: None,
             target_queue: None,
             transactions: Transactions::default(),

@@ -28,11 +28,15 @@ enum PublishTiming {
 }
 
 impl Publishing for QueueClient {
-    fn can_buffer_content(&mut self, size: u64) -> bool {
-        if self.handles.alarms.is_active() {
+    fn can_buffer_content(&mut self, has_begun: bool) -> bool {
+        let alarms = &self.handles.alarms;
+        if !alarms.is_active() {
+            return true;
+        }
+        if !alarms.is_buffer_alarm() || !(has_begun || self.is_link) {
             return false;
         }
-        let has_turn = self.handles.alarms.may_buffer_publish(self.id, size);
+        let has_turn = alarms.take_turn(self.id);
         self.awaits_turn |= !has_turn;
         has_turn
     }
@@ -58,7 +62,7 @@ impl Publishing for QueueClient {
 }
 
 impl QueueClient {
-    /// Passes a publish to the publisher, unless the node has no lease or an alarm is active.
+    /// Passes a publish to the publisher, unless the node has no lease or an alarm blocks it.
     #[inline]
     fn submit_publish(&mut self, publish: &Publish<'_>, timing: PublishTiming) -> PublishStatus {
         match self.lease.check() {
@@ -66,15 +70,20 @@ impl QueueClient {
             Ok(false) => return PublishStatus::Busy,
             Err(NoLease) => return PublishStatus::Unavailable(NO_LEASE.into()),
         }
-        if self.handles.alarms.is_active() {
-            return PublishStatus::Busy;
+        let alarms = &self.handles.alarms;
+        if alarms.is_active() {
+            // A transaction would only add to the buffers.
+            let is_forwarded = self.is_link && matches!(timing, PublishTiming::Now);
+            if !(alarms.is_buffer_alarm() && (publish.was_buffered || is_forwarded)) {
+                return PublishStatus::Busy;
+            }
+            alarms.end_turn(self.id);
         }
         // One read can hold thousands of publishes, each with an item for thousands of queues.
         if matches!(timing, PublishTiming::Now) && !self.publisher.has_room_for_items() {
             self.awaits_window = true;
             return PublishStatus::Busy;
         }
-        (self.handles.alarms).finish_publish(self.id, publish.body.len() as u64);
         let user = PublishingUser {
             principal: self.identity.principal(),
             vhost: self.identity.vhost(),
@@ -132,6 +141,13 @@ impl QueueClient {
         PublishStatus::Busy
     }
 
+    /// Returns whether an alarm keeps this session from beginning publishes.
+    #[inline]
+    pub(crate) fn is_blocked_by_alarm(&self) -> bool {
+        let alarms = &self.handles.alarms;
+        alarms.is_active() && !(self.is_link && alarms.is_buffer_alarm())
+    }
+
     /// Returns whether the publisher's window has room for more input.
     pub(crate) fn has_room(&self) -> bool {
         !self.awaits_window && self.publisher.has_room()
@@ -144,7 +160,7 @@ impl QueueClient {
 
     /// Returns when a publish that had to wait must be retried.
     pub(crate) fn retry_at(&self) -> Option<Instant> {
-        if self.is_blocked() || self.awaits_replay || self.awaits_turn {
+        if self.is_blocked() || self.awaits_replay {
             return Some(Instant::now() + BLOCKED_RETRY_DELAY);
         }
         (self.awaits_window && self.publisher.has_room_for_items()).then(Instant::now)
@@ -164,8 +180,10 @@ impl QueueClient {
     /// Records whether the session has left input unprocessed. Returns whether that input is
     /// blocked, because publishes are not accepted.
     pub(crate) fn record_backlog(&mut self, has_backlog: impl FnOnce() -> bool) -> bool {
-        let can_publish =
-            self.lease.is_held() && !self.awaits_replay && !self.handles.alarms.is_active();
+        let can_publish = self.lease.is_held()
+            && !self.awaits_replay
+            && !self.awaits_turn
+            && !self.is_blocked_by_alarm();
         let is_blocked = !can_publish && has_backlog();
         self.blocked_since = is_blocked.then(|| self.blocked_since.unwrap_or_else(Instant::now));
         is_blocked
