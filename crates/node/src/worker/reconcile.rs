@@ -39,6 +39,9 @@ impl Worker {
         }
         self.report_takeovers();
         self.reconcile(group);
+        self.with_leader(group, |leader, context| {
+            leader.open_queues_with_dead_letters(context)
+        });
     }
 
     /// Starts a pass. For a leader with few queues, it is complete when this returns.

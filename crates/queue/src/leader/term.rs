@@ -31,6 +31,8 @@ pub(super) struct ShardTerm {
     /// For each queue, the position before which an earlier leader may have delivered messages.
     /// Sorted by id.
     inherited: Vec<(QueueId, u64)>,
+    /// The queues that [`QueueLeader::open_queues_with_dead_letters`] has yet to open.
+    with_dead_letters: Vec<QueueId>,
     /// Queues that have had consumers and may have none now. They are checked for auto-delete once
     /// the leader can deliver.
     pub(super) auto_delete_candidates: BTreeSet<QueueId>,
@@ -67,7 +69,9 @@ impl QueueLeader {
         recovery: ConsumerRecovery,
     ) -> Self {
         let (mut inherited, mut candidates) = (Vec::new(), Vec::new());
+        let mut with_dead_letters = Vec::new();
         for (id, index) in state.queues() {
+            with_dead_letters.extend(index.states().has_dead_letters().then_some(id));
             let position = index.delivered_to().min(index.next());
             inherited.extend((position > 0).then_some((id, position)));
             candidates.extend((index.delivered_to() == USED_BY_CONSUMERS).then_some(id));
@@ -82,6 +86,7 @@ impl QueueLeader {
             intake: BatchIntake::default(),
             recovery,
             inherited,
+            with_dead_letters,
             auto_delete_candidates: candidates.into_iter().collect(),
             has_lease: false,
             is_handing_over: false,
@@ -91,6 +96,16 @@ impl QueueLeader {
         Self {
             term: Some(term),
             ..Self::default()
+        }
+    }
+
+    /// Opens the queues that had pending dead letters at the election. Call it before any
+    /// [`QueueLeader::queue_deleted`] that follows a later change of the routing table: only an open
+    /// queue knows its dead-letter exchange once its definition is gone.
+    pub fn open_queues_with_dead_letters(&mut self, step: &mut StepContext<'_>) {
+        let Some(term) = &mut self.term else { return };
+        for id in std::mem::take(&mut term.with_dead_letters) {
+            self.open(id, step);
         }
     }
 

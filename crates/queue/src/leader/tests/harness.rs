@@ -360,6 +360,14 @@ impl Rig {
     /// Replaces the leader, discarding uncommitted entries. The new leader starts from the state
     /// after an encode and decode round trip.
     pub(super) fn elect(&mut self) {
+        self.elect_with(|leader, step| leader.refresh_queue(QUEUE, step));
+    }
+
+    /// Like [`Rig::elect`], but the new leader runs `take_over` instead of refreshing the queue.
+    pub(super) fn elect_with(
+        &mut self,
+        take_over: impl FnOnce(&mut QueueLeader, &mut StepContext<'_>),
+    ) {
         let queues = self.state.queues().map(|(id, index)| {
             (
                 id,
@@ -380,7 +388,7 @@ impl Rig {
         self.leader = QueueLeader::for_shard(term, &self.state, recovery);
         self.act(|leader, step| {
             leader.set_lease_valid(true, step);
-            leader.refresh_queue(QUEUE, step);
+            take_over(leader, step);
         });
     }
 

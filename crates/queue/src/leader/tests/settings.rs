@@ -457,6 +457,26 @@ fn deleted_queue_sends_unlogged_dead_letters() {
 }
 
 #[test]
+fn queue_deleted_before_its_refresh_sends_inherited_dead_letters() {
+    for is_rejected in [false, true] {
+        let mut rig = Rig::replicated(with_dead_letter_exchange());
+        rig.publish([1, 2].map(plain));
+        if is_rejected {
+            let got = rig.get().unwrap();
+            rig.settle(&got, Settlement::Discard);
+        }
+        rig.advance(1000);
+        rig.elect_with(|leader, step| leader.open_queues_with_dead_letters(step));
+        assert_eq!(rig.leader.serves(super::harness::QUEUE), is_rejected);
+        rig.act(|leader, step| leader.queue_deleted(super::harness::QUEUE, step));
+        assert_eq!(
+            rig.forward(DeadLetterOutcome::Confirmed),
+            Vec::from_iter(is_rejected.then_some((1, DeathReason::Rejected)))
+        );
+    }
+}
+
+#[test]
 fn delayed_messages_count_for_byte_limit_and_if_empty() {
     for mut rig in Rig::both(&QueueSettings {
         bytes_max: Some(5),

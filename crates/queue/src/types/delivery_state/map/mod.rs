@@ -65,6 +65,12 @@ impl DeliveryStateMap {
         self.pages.values().map(|page| page.times.len()).sum()
     }
 
+    /// Whether any message is waiting for its dead-letter targets.
+    pub(crate) fn has_dead_letters(&self) -> bool {
+        let mut fields = self.pages.values().flat_map(|page| &page.fields);
+        fields.any(|fields| matches!(fields.phase, DeliveryPhase::DeadLettering(_)))
+    }
+
     /// Returns a message's delivery state, if it has one.
     #[inline]
     pub fn get(&self, position: u64) -> Option<DeliveryState> {
