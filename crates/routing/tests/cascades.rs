@@ -624,3 +624,20 @@ fn second_bootstrap_is_refused() {
     );
     assert_eq!(world.table.cluster(), Some((7, 8)));
 }
+
+#[test]
+fn recreated_vhost_has_a_new_token() {
+    let mut world = TableFixture::new();
+    let declare = || Command::PutVhost { name: "v".into() };
+    world.run_ok(declare());
+    let token = world.table.vhost_token("v").unwrap();
+    let is_same = |world: &TableFixture| {
+        std::sync::Arc::ptr_eq(&token, &world.table.vhost_token("v").unwrap())
+    };
+    world.run_ok(declare());
+    assert!(is_same(&world));
+    world.run_ok(Command::DeleteVhost { name: "v".into() });
+    assert_eq!(world.table.vhost_token("v"), None);
+    world.run_ok(declare());
+    assert!(!is_same(&world));
+}

@@ -2,7 +2,7 @@
 
 import pytest
 
-from launcher import Cluster
+from launcher import Cluster, logged
 
 QUEUES, BINDINGS_PER_QUEUE = 100, 210
 # The queues and bindings that one entry deletes at most, apart from the bindings of its last queue.
@@ -26,3 +26,4 @@ def test_large_vhost_is_deleted_in_small_entries(tmp_path):
         assert [vhost["name"] for vhost in api.get("vhosts")] == ["/"]
         assert [(queue["vhost"], queue["name"]) for queue in api.get("queues")] == [("/", "q0")]
         assert [permission["vhost"] for permission in api.get("permissions")] == ["/"]
+        logged(cluster.nodes[0], "vhost.delete", "started", "guest")

@@ -4,8 +4,10 @@
 //! queues would stop all virtual hosts for long enough that nodes are marked down.
 
 use crate::admin::Admin;
+use crate::auth::audit::{self, Actor};
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use futures::future::try_join_all;
+use std::sync::Arc;
 use warren_consensus::ProposeError;
 use warren_model::{Command, SessionId};
 use warren_routing::Table;
@@ -24,20 +26,33 @@ impl Admin {
         records.sum::<usize>() > ATOMIC_RECORDS_MAX
     }
 
-    /// Deletes a virtual host's permissions, parameters and queues on behalf of `user`.
+    /// Deletes a virtual host's permissions, parameters and queues on behalf of `actor`.
+    ///
+    /// Returns false if the virtual host is gone, or if its name may now belong to a new one. The caller
+    /// must then not delete it.
     ///
     /// # Errors
     /// Stops at the first batch that fails. Another call deletes the rest.
-    pub async fn empty_vhost(&self, vhost: &str, user: &str) -> Result<(), ProposeError> {
+    pub async fn empty_vhost(&self, vhost: &str, actor: &Actor) -> Result<bool, ProposeError> {
         let (metadata, session) = (self.cluster.metadata(), self.cluster.local.own_session());
+        let Some(token) = metadata.table().read().vhost_token(vhost) else {
+            return Ok(false);
+        };
+        // The batches are not audited, and the node may fail before the final command is.
+        audit::vhost_deletion_started(actor, vhost);
         let mut batch = revoke_access(&metadata.table().read(), vhost);
-        let mut after = String::new();
+        let (user, mut after) = (actor.user.as_str(), String::new());
         loop {
             let propose = |command| metadata.propose_as(Some(user), command, COMMAND_TIMEOUT);
             try_join_all(batch.into_iter().map(propose)).await?;
-            batch = delete_next_queues(&metadata.table().read(), vhost, &mut after, session);
+            let table = metadata.table().read();
+            let current = table.vhost_token(vhost);
+            if current.is_none_or(|current| !Arc::ptr_eq(&current, &token)) {
+                return Ok(false);
+            }
+            batch = delete_next_queues(&table, vhost, &mut after, session);
             if batch.is_empty() {
-                return Ok(());
+                return Ok(true);
             }
         }
     }

@@ -103,6 +103,17 @@ pub fn queue_changed(actor: &Actor, action: &str, vhost: &str, object: &str, det
     record_change(actor, action, (vhost, object), detail, ("done", ""));
 }
 
+/// Records that an operator has begun to delete a virtual host in batches.
+pub(crate) fn vhost_deletion_started(actor: &Actor, vhost: &str) {
+    record_change(
+        actor,
+        "vhost.delete",
+        (vhost, vhost),
+        "in batches",
+        ("started", ""),
+    );
+}
+
 /// Records that an operator set a node's alarm watermarks.
 pub(crate) fn watermarks_set(actor: &Actor, node: &str, detail: &str, is_done: bool) {
     let outcome = if is_done { "ok" } else { "unknown" };

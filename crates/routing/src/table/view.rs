@@ -10,6 +10,7 @@ use crate::table::bindings::{BindingList, DestinationSlot};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use std::cmp::Ordering;
 use std::ops::Bound;
+use std::sync::Arc;
 use warren_model::command::{Destination, Permission, QueueLocation, User};
 use warren_model::{NodeId, QueueId, SessionId, ShardId};
 
@@ -158,6 +159,13 @@ impl Table {
     /// Returns whether the virtual host exists.
     pub fn vhost_exists(&self, name: &str) -> bool {
         self.find_vhost(name).is_some()
+    }
+
+    /// Returns a pointer that identifies a virtual host. It differs for a later virtual host of the same
+    /// name, and in a table that was restored from a snapshot.
+    pub fn vhost_token(&self, name: &str) -> Option<Arc<str>> {
+        let (token, _) = self.vhost_numbers.get_key_value(name)?;
+        Some(token.clone())
     }
 
     /// Looks up a user by name.

@@ -352,18 +352,22 @@ pub(crate) async fn delete(
 }
 
 async fn delete_in_batches(node: Arc<Node>, actor: Actor, name: String) -> Result<(), Error> {
-    tracing::info!(
-        vhost = name,
-        user = actor.user,
-        "deleting a large virtual host in batches"
-    );
-    if let Err(error) = node.admin().empty_vhost(&name, &actor.user).await {
+    let emptied = node.admin().empty_vhost(&name, &actor).await;
+    let is_same_vhost = emptied.map_err(|error| {
         tracing::warn!(vhost = name, %error, "failed to finish deleting a virtual host; delete it again");
-        return Err(Error::unavailable(format!(
+        Error::unavailable(format!(
             "virtual host '{name}' may be partly deleted: {error}; delete it again"
-        )));
+        ))
+    })?;
+    if is_same_vhost {
+        propose_change_as(&node, actor, Command::DeleteVhost { name }).await?;
+    } else if node.metadata().table().read().vhost_exists(&name) {
+        let reason = format!(
+            "stopped deleting virtual host '{name}', because it may have been deleted and created again; check it before you retry"
+        );
+        tracing::warn!("{reason}");
+        return Err(Error::precondition_failed(reason));
     }
-    propose_change_as(&node, actor, Command::DeleteVhost { name }).await?;
     Ok(())
 }
 
