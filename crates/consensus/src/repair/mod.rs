@@ -10,7 +10,7 @@
 //!
 //! # Invariants
 //! - A repair changes no entry that is readable.
-//! - Entries are discarded only if an intact peer has a log that is at least as up-to-date, and thus
+//! - Entries are discarded only if an intact voter has a log that is at least as up-to-date, and thus
 //!   has every one of them that is committed.
 //! - A replica that has discarded entries keeps its vote, and neither votes for nor stands with a log
 //!   that ends before them.
@@ -50,7 +50,7 @@ pub struct RepairOutcome {
     /// Whether a peer has failed to respond or has damage of its own, so that the missing entries
     /// may yet turn up.
     pub is_inconclusive: bool,
-    /// An intact peer whose log is at least as up-to-date as this one.
+    /// An intact voter whose log is at least as up-to-date as this one.
     pub successor: Option<NodeId>,
 }
 

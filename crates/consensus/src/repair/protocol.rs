@@ -53,7 +53,7 @@ pub(crate) struct Offer {
     pub(super) previous: Option<LogIdRecord>,
     /// The first readable entry at or after the query's anchor.
     pub(super) later: Option<LogIdRecord>,
-    /// The last entry, if the replica is running and its node knows of nothing wrong with it.
+    /// The last entry, if the replica is a running voter and its node knows of nothing wrong with it.
     pub(crate) intact_through: Option<LogIdRecord>,
     /// Whether the log has damaged entries.
     pub(super) has_damage: bool,
@@ -133,9 +133,16 @@ fn read_reply(generations: &DataGenerations, bulk: &[u8]) -> io::Result<Frame> {
         return Err(io::Error::other("the log changed while it was being read"));
     }
     let has_damage = log.damage().is_some();
-    let is_running = (generations.metrics(query.group))
-        .is_some_and(|metrics| metrics.borrow_watched().running_state.is_ok());
-    let is_intact = is_running
+    // A replica that discards entries votes only for a log that has them. That log must be a voter's,
+    // or the group might never elect a leader again.
+    let is_running_voter = generations.metrics(query.group).is_some_and(|receiver| {
+        let metrics = receiver.borrow_watched();
+        // A removed voter stands for election until it knows that its removal is committed.
+        let committed = metrics.committed_membership_config.voter_ids();
+        let mut voters = metrics.membership_config.voter_ids().chain(committed);
+        metrics.running_state.is_ok() && voters.any(|voter| voter == metrics.id)
+    });
+    let is_intact = is_running_voter
         && !has_damage
         && status == RollbackStatus::Participating
         && storage.corruption().or_else(|| storage.failure()).is_none();

@@ -5,7 +5,7 @@
 //! | The entry | Remedy |
 //! |---|---|
 //! | is applied | The log is purged through it, once its live messages are stored elsewhere. |
-//! | is not applied, and an intact peer is at least as up-to-date | The log is truncated before it, and the leader refills it. |
+//! | is not applied, and an intact voter is at least as up-to-date | The log is truncated before it, and the leader refills it. |
 //! | is not applied, and the intact peers are behind and elect no leader | They adopt the entries that they lack. The previous row then applies. |
 //! | is not applied, and this node leads or its reads keep failing | The replica stops, so that others take over. |
 //! | is not applied, and no other node has a log of the shard | The entry is quarantined, and the rest of the log is replayed without it. |

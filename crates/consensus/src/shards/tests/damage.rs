@@ -172,6 +172,45 @@ async fn replica_that_purged_damaged_entry_adopts_later_ones_and_refills_its_pee
 }
 
 #[tokio::test(start_paused = true)]
+async fn removed_replica_does_not_stand_in_for_discarded_entries() {
+    let mut world = ShardCluster::bootstrapped(&ALL).await;
+    let last = fill(&world).await;
+    let (damaged, term) = world.leader().await;
+    let (behind, removed) = (damaged % 3 + 1, (damaged + 1) % 3 + 1);
+    release(&world, removed, last).await;
+    world.kill(removed).await;
+    let voters = [damaged, behind];
+    world.start(4, None).await;
+    // A log with the second change proves that the removal is committed.
+    for replicas in [ids(&voters), ids(&[damaged, behind, 4])] {
+        let changed = world.at(damaged).set_replicas(SHARD, replicas);
+        changed.await.unwrap();
+    }
+    world.kill(4).await;
+    world.kill(behind).await;
+    assert!(world.at(damaged).propose(SHARD, term, "later".into()));
+    sleep(Duration::from_millis(10)).await;
+    world.kill(damaged).await;
+    flip(&world, damaged, 5);
+    world.start(damaged, None).await;
+    world.start(removed, None).await;
+    sleep(Duration::from_secs(2)).await;
+    let adopted = world.at(removed).adopt_entries(SHARD, NodeId(damaged));
+    assert!(adopted.await.unwrap() > 0);
+    world.reopen(removed).await;
+    sleep(Duration::from_secs(2)).await;
+    let outcome = repair(&world, damaged).await;
+    assert_eq!((outcome.missing.len(), outcome.successor), (1, None));
+
+    world.kill(removed).await;
+    world.start(behind, None).await;
+    assert_eq!(repair(&world, damaged).await.repaired, 1);
+    world.reopen(damaged).await;
+    world.propose("end").await;
+    assert_eq!(world.converged(&voters).await.len(), ENTRIES + 2);
+}
+
+#[tokio::test(start_paused = true)]
 async fn sole_replica_opens_with_damaged_applied_entries_and_purges_them() {
     let mut world = ShardCluster::bootstrapped(&[1]).await;
     let last = fill(&world).await;
