@@ -7,8 +7,9 @@
 //! flight.
 //!
 //! Publishes are held only while the publisher has had batches in flight without a pause, and has
-//! them for several shards. A client that waits for each confirm, or for all confirms of a moderate
-//! burst, is never delayed. Neither are settlements, nor publishes to non-replicated queues.
+//! them for several shards. A connection that waits for each confirm, or for all confirms of a
+//! moderate burst, is never delayed. Neither are settlements, nor publishes to non-replicated queues.
+//! All channels of a busy connection are delayed alike, because they share its batches.
 //!
 //! Invariant: a held publish is sent within [`HOLD_MAX`], and by any [`Publisher::flush`].
 
