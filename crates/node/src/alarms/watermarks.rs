@@ -258,3 +258,25 @@ fn log_memory_alarm(low: LowResources, bytes: u64, limit: u64) {
         tracing::info!(bytes, limit, "memory alarm cleared");
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::start;
+
+    #[tokio::test]
+    async fn watermark_of_zero_blocks_publishers_and_shrinks_nothing() {
+        let node = start().await;
+        let alarms = &node.alarms;
+        let set_memory = |bytes| {
+            let (memory, disk_free) = (Some(WatermarkAmount::Bytes(bytes)), None);
+            set(alarms, WatermarkUpdate { memory, disk_free });
+        };
+        set_memory(3 << 30);
+        set_memory(0);
+        assert!(alarms.is_active() && !alarms.is_memory_scarce());
+        assert_eq!(alarms.watermarks.memory_budget(), 3 << 30);
+        alarms.account_reclaimable(0, 3 << 30);
+        assert!(alarms.is_memory_scarce());
+    }
+}
