@@ -43,7 +43,7 @@ def test_links_without_memory_report_that_and_continue_later(tmp_path):
 
 
 @pytest.mark.parametrize("end", ["local_uri", "uri"])
-def test_links_do_not_block_themselves_with_their_buffers(tmp_path, end):
+def test_buffers_of_links_raise_no_alarm(tmp_path, end):
     """Together, the partly published copies exceed the watermark."""
     count = 32
     with Node(tmp_path, {"limits.memory_watermark": "32MiB"}) as node:
@@ -58,13 +58,13 @@ def test_links_do_not_block_themselves_with_their_buffers(tmp_path, end):
         until(lambda: [each["state"] for each in site.shovels()] == ["running"] * count)
         assert site.channel.routed("all", "", bytes(4 << 20))
         until(lambda: sum(each["forwarded"] for each in site.shovels()) == count)
-        assert "were blocked for" not in node.log
+        assert "memory alarm raised" not in node.log
 
 
 @pytest.mark.suite("scenarios")
 def test_stalled_links_raise_the_alarm_and_continue_during_it(tmp_path):
-    """Each link holds two messages, and its source buffers the others."""
-    links, each = 6, 4
+    """The sources buffer more of the messages than the 256 MiB that do not count."""
+    links, each = 20, 3
     with Node(tmp_path, {"limits.memory_watermark": "64MiB"}) as node:
         site = Site(node.api(), node.amqp)
         for number in range(links):

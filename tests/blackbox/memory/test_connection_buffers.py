@@ -66,3 +66,17 @@ def test_links_publish_during_a_peers_buffer_alarm_but_no_other(tmp_path, end):
         assert site.counts("out") == (3, 0)
         set_watermark(16 << 20)
         until(lambda: site.counts("out") == (6, 0))
+
+
+def test_link_empties_a_source_that_is_close_to_the_watermark(tmp_path):
+    with Node(tmp_path, WATERMARK) as node:
+        site = Site(node.api(), node.amqp)
+        site.channel.queue_declare("q", durable=False)
+        site.channel.queue_declare("out")
+        site.fill("q", [bytes(1 << 20)] * 15)
+        # This incomplete publish takes the node over the watermark.
+        other = site.open_channel()
+        other.connection.send_raw(other.publish_bytes("amq.fanout", "", bytes(2 << 20))[:-1])
+        eventually(lambda: has_alarm(site), TIMEOUT_S)
+        site.put("shovel", "s", shovel(site.local_uri, site.local_uri, dest_queue="out"))
+        until(lambda: site.counts("out") == (15, 0))

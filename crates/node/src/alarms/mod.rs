@@ -41,7 +41,7 @@ pub struct LowResources {
     pub memory: bool,
     /// Free disk space is below the disk watermark.
     pub disk: bool,
-    /// The memory alarm would clear without the messages in the buffers of connections.
+    /// The memory alarm would not have been raised without the messages in the buffers of connections.
     pub is_buffer_alarm: bool,
 }
 
@@ -119,7 +119,7 @@ pub struct Alarms {
     stream_space: stream_space::StreamSpace,
     exhaustion: exhaustion::Exhaustion,
     idle_values: evictable::IdleValues,
-    unfinished: buffers::Unfinished,
+    buffers: buffers::BufferTotals,
     pub(crate) watermarks: Watermarks,
 }
 
@@ -142,7 +142,7 @@ impl Alarms {
             stream_space: Default::default(),
             exhaustion: exhaustion::Exhaustion::default(),
             idle_values: evictable::IdleValues::default(),
-            unfinished: buffers::Unfinished::default(),
+            buffers: buffers::BufferTotals::default(),
             cluster,
             messenger,
             storage,

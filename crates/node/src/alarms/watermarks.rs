@@ -5,8 +5,8 @@
 //!
 //! Cost: accounting for a change in memory is one atomic addition and a few loads.
 
+use crate::alarms::Alarms;
 use crate::alarms::disk::check_disk;
-use crate::alarms::{Alarms, LowResources};
 use crate::auth::audit::{self, Actor};
 use crate::cluster::rpc::{AdminRequest, WatermarkAmount, WatermarkUpdate};
 use crate::config::Settings;
@@ -92,15 +92,14 @@ impl Watermarks {
         }
     }
 
-    /// Returns whether a raised alarm would stay without the buffers of connections. Like the alarm,
-    /// that ends 10% below where it begins.
+    /// Returns whether the alarm is raised, and would also be without the buffers of connections.
     fn stays_low_without_buffers(&self) -> bool {
         if !self.is_low_on_memory.load(SeqCst) {
             return false;
         }
         let bytes = (self.queued_bytes.load(SeqCst)).saturating_sub(self.buffer_bytes.load(SeqCst));
         let limit = self.memory_limit();
-        let tenths = 1 + u64::from(self.is_low_without_buffers.load(SeqCst));
+        let tenths = u64::from(self.is_low_without_buffers.load(SeqCst));
         bytes >= limit - limit / 10 * tenths
     }
 
@@ -235,20 +234,24 @@ fn check_memory(alarms: &Alarms) {
             watermarks.is_low_without_buffers.store(stays_low, SeqCst);
             low.is_buffer_alarm = low.memory && !stays_low;
             if has_crossed {
-                log_memory_alarm(*low, alarms.queued_bytes(), watermarks.memory_limit());
+                log_memory_alarm(low.memory, watermarks);
             }
         });
     }
 }
 
-fn log_memory_alarm(low: LowResources, bytes: u64, limit: u64) {
-    if low.is_buffer_alarm {
+fn log_memory_alarm(is_raised: bool, watermarks: &Watermarks) {
+    let (bytes, limit) = (
+        watermarks.queued_bytes.load(SeqCst),
+        watermarks.memory_limit(),
+    );
+    if is_raised && limit > 0 && watermarks.buffer_bytes.load(SeqCst) > limit / 10 {
         tracing::warn!(
             bytes,
             limit,
             "memory alarm raised: queued messages, unread deliveries and incomplete publishes reached the memory watermark; if the alarm stays, close the connections that do not read (`warrenctl connection list`) and pause stalled links"
         );
-    } else if low.memory {
+    } else if is_raised {
         tracing::warn!(
             bytes,
             limit,

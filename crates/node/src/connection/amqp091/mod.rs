@@ -123,6 +123,10 @@ impl Protocol for Amqp091 {
         self.queues.has_room().then_some(input_max)
     }
 
+    fn is_link(&self) -> bool {
+        self.queues.is_link
+    }
+
     fn is_blocked(&self) -> bool {
         self.queues.is_blocked()
     }

@@ -6,6 +6,7 @@
 
 use super::Profile;
 use super::memory::ConnectionMemory;
+use crate::alarms::buffers::Buffered;
 use crate::auth::audit::{self, Actor};
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::ConnectionHandles;
@@ -20,7 +21,6 @@ use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 use warren_host::{CloseCause, CloseInitiator, MessageCounts, SessionView, Stage};
 use warren_model::{SessionId, redact};
-use warren_queue::MemoryUse;
 
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a closing connection waits for the client's response, or for the client to read the
@@ -247,7 +247,7 @@ impl Lifecycle {
 
     /// Removes the connection from the registry, before its session releases its resources.
     pub(crate) fn withdraw(&mut self) {
-        self.memory.report(MemoryUse::default(), 0);
+        self.memory.report(Buffered::default(), 0);
         if self.handles.registry.remove(self.id.number) {
             (self.handles.counters.churn).count(ChurnEvent::ConnectionClosed, 1);
         }

@@ -1,7 +1,7 @@
 //! Counts a connection's memory, and decides when the connection releases its spare buffers.
 
 use crate::alarms::Alarms;
-use crate::alarms::buffers::BufferCharge;
+use crate::alarms::buffers::{BufferCharge, Buffered};
 use crate::alarms::charge::MemoryCharge;
 use crate::alarms::spare::{SpareReview, SpareUse};
 use std::sync::Arc;
@@ -29,12 +29,12 @@ impl ConnectionMemory {
         }
     }
 
-    /// Replaces the connection's memory use: its unread deliveries and buffers, and its incomplete publishes.
-    pub(crate) fn report(&mut self, memory: MemoryUse, unfinished: u64) {
-        self.messages.set(memory.required, unfinished);
+    /// Replaces the connection's memory use: its messages, and the rest of its buffers.
+    pub(crate) fn report(&mut self, messages: Buffered, reclaimable: u64) {
+        self.messages.set(messages);
         self.charge.set(MemoryUse {
             required: 0,
-            ..memory
+            reclaimable,
         });
     }
 

@@ -30,6 +30,7 @@ pub(super) use protocol::{Profile, Protocol, Wakeup};
 use super::ConnectionHandles;
 use super::identity::{ClientIdentity, Revocation};
 use super::registry::{ConnectionInfo, ConnectionOrigin};
+use crate::alarms::buffers::Buffered;
 use crate::alarms::spare::SpareUse;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
@@ -291,9 +292,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
 
     /// Reports the memory that this connection holds, apart from its publisher and stream batches.
     fn report_memory(&mut self) {
-        let mut memory = self.socket.memory(self.protocol.session().out());
-        memory.required += self.inbox.deferred_bytes();
-        (self.lifecycle.memory).report(memory, self.protocol.unfinished_bytes());
+        let socket = self.socket.memory(self.protocol.session().out());
+        let messages = Buffered {
+            unread: socket.required + self.inbox.deferred_bytes(),
+            unfinished: self.protocol.unfinished_bytes(),
+            is_link: self.protocol.is_link(),
+        };
+        self.lifecycle.memory.report(messages, socket.reclaimable);
     }
 
     fn track_stage(&mut self) {

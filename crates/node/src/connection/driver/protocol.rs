@@ -34,6 +34,11 @@ pub(crate) trait Protocol {
         self.parts().1
     }
 
+    /// Returns whether the client is a shovel or federation link of this or another Warren cluster.
+    fn is_link(&self) -> bool {
+        false
+    }
+
     /// Returns the limit on unprocessed bytes in the read buffer, or `None` to stop reading.
     fn input_max(&self) -> Option<usize>;
     /// Returns whether input waits for the node, for example for the end of an alarm.

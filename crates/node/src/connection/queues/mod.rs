@@ -127,7 +127,7 @@ pub(super) struct QueueClient {
     /// Whether a publish waits for its turn during a buffer alarm.
     awaits_turn: bool,
     /// Whether the client has introduced itself as a link of this or another Warren cluster. Any client
-    /// can, but gains only the right to publish until queued messages sustain the alarm.
+    /// can, so each exemption of links from the memory alarm has a limit.
     pub(super) is_link: bool,
     replay_wait_since: Option<Instant>,
     pub(super) publisher: Publisher,

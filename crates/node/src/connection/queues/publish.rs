@@ -53,6 +53,8 @@ impl Publishing for QueueClient {
     }
 
     fn stage(&mut self, publish: &Publish<'_>) -> PublishStatus {
+        // Links use no transactions, which would only add to the buffers.
+        self.is_link = false;
         self.submit_publish(publish, PublishTiming::AtCommit)
     }
 
@@ -72,9 +74,7 @@ impl QueueClient {
         }
         let alarms = &self.handles.alarms;
         if alarms.is_active() {
-            // A transaction would only add to the buffers.
-            let is_forwarded = self.is_link && matches!(timing, PublishTiming::Now);
-            if !(alarms.is_buffer_alarm() && (publish.was_buffered || is_forwarded)) {
+            if !(alarms.is_buffer_alarm() && (publish.was_buffered || self.is_link)) {
                 return PublishStatus::Busy;
             }
             alarms.end_turn(self.id);
@@ -203,8 +203,14 @@ impl QueueClient {
         let since = self
             .blocked_since
             .filter(|_| self.handles.alarms.is_active())?;
-        let is_overdue = since.elapsed() >= UNFINISHED_TIMEOUT
-            && session.unfinished_bytes() > UNFINISHED_BYTES_MAX;
+        // Many small publishes can exhaust the memory for finishing any of them.
+        let bytes_max = if self.handles.alarms.has_too_many_unfinished() {
+            0
+        } else {
+            UNFINISHED_BYTES_MAX
+        };
+        let is_overdue =
+            since.elapsed() >= UNFINISHED_TIMEOUT && session.unfinished_bytes() > bytes_max;
         is_overdue.then(|| {
             format!(
                 "incomplete or uncommitted publishes were blocked for {} s because this node is low on memory or disk space",
