@@ -100,6 +100,25 @@ def test_lowest_named_node_rejoins_from_new_address(tmp_path):
         publish(cluster, 1, 1, 1)
 
 
+@pytest.mark.suite("scenarios")
+def test_killed_node_remembers_the_new_addresses_of_its_peers(tmp_path):
+    """The peers cannot find the last node at its new address, and its configuration has their old ones."""
+    with Cluster(tmp_path, 3, shards=2) as cluster:
+        for number, node in enumerate(cluster.nodes, 1):
+            cluster.settle()
+            node.stop(signal.SIGKILL)
+            (port,) = free_ports(1)
+            node.config["cluster.listen"], node.announced = f"{HOST}:{port}", port
+            cluster.configure(node)
+            cluster.start(number)
+            eventually(
+                lambda port=port: f"{HOST}:{port}" in [member["address"] for member in cluster.view(3)["members"]],
+                TIMEOUT_S,
+                "the new address is recorded",
+            )
+        publish(cluster, 3, 1, 1)
+
+
 def test_replacement_that_forms_second_cluster_is_fenced(tmp_path):
     with Cluster(tmp_path, 3, shards=2) as cluster:
         cluster.settle()

@@ -5,7 +5,7 @@
 //! which may cover several entries. The mirror may lag and need not be synced, because the synced
 //! log replays anything missing. A snapshot writes the pending changes and syncs, and only entries
 //! covered by a snapshot are purged from the log. A restart therefore syncs, loads the state, and
-//! lets the group replay the rest. Changes of users are synced at once; see [`access_sync`].
+//! lets the group replay the rest. Changes of users and addresses are synced at once; see [`access_sync`].
 //!
 //! The store is written on the blocking pool. Entries are applied meanwhile, so a stalled store
 //! delays neither heartbeats nor changes, until `BACKLOG_MAX` changes are waiting for it.
@@ -138,6 +138,7 @@ impl MetadataMachine {
                 .scan(Space::Table)?
                 .map(|record| record.map_err(OpenError::from)),
         )?;
+        let access_sync = Arc::new(access_sync::AccessSync::new(&restored.table));
         let has_cluster = AtomicBool::new(restored.table.cluster().is_some());
         Ok(Self {
             me,
@@ -151,7 +152,7 @@ impl MetadataMachine {
                 has_failed: AtomicBool::new(false),
                 has_cluster,
             }),
-            access_sync: Arc::default(),
+            access_sync,
             blocking,
             hooks,
             observer,
@@ -324,7 +325,7 @@ impl MetadataMachine {
             .outstanding
             .extend(changes.into_iter().map(into_write));
         drop(position);
-        self.access_sync.record(&events);
+        self.access_sync.record(&events, &self.table);
         self.hooks.applied(id.index, &events);
         Ok(results)
     }
