@@ -584,6 +584,8 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
         })
         .await?;
         *self.position.lock() = restored.position;
+        // The next move is compared with the snapshot's addresses, which are now the stored ones.
+        self.access_sync.update_addresses(&restored.table);
         self.table.replace(restored.table);
         if let Some(id) = meta.last_log_id {
             self.hooks.replaced(id.index);

@@ -65,7 +65,7 @@ impl AccessSync {
 
     /// Returns whether a node's address has changed. The first one of a node is also in the log's
     /// membership, which needs no quorum to be read.
-    fn update_addresses(&self, table: &Table) -> bool {
+    pub(super) fn update_addresses(&self, table: &Table) -> bool {
         let mut addresses = self.addresses.lock();
         let mut has_changed = false;
         for node in table.nodes() {
