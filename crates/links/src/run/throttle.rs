@@ -12,7 +12,7 @@ use tokio::time::Instant;
 pub(super) struct Throttle {
     unread_since: Option<Instant>,
     /// Whether the current connection has gone unread for long enough to be closed. The link may
-    /// notice the close only after it has read what the socket still holds.
+    /// notice the close only after it has read the rest of the socket's buffer.
     has_stalled: bool,
     /// How many more messages to receive one at a time.
     remaining: u16,

@@ -95,7 +95,8 @@ impl Alarms {
         LINK_BYTES_MIN.max(self.watermarks.memory_budget() / 2)
     }
 
-    fn account_links(&self, before: u64, after: u64) {
+    /// Records a change of one link's buffers, and divides the total by the current limit.
+    pub(super) fn account_links(&self, before: u64, after: u64) {
         let limit = self.uncounted_link_bytes();
         let mut links = self.buffers.links.lock();
         let total = links.required + links.reclaimable + after - before;
@@ -225,7 +226,10 @@ mod tests {
         assert_eq!(state(), (false, false));
         link.set(buffered(LINK_BYTES_MIN, 100 * MIB, true));
         assert_eq!(state(), (true, true));
+        set_watermark(800 * MIB);
+        assert!(alarms.queued_bytes() < MIB);
         drop(link);
+        set_watermark(100 * MIB);
         charge.set(buffered(60 * MIB, 30 * MIB, false));
         assert_eq!(state(), (false, false));
         let mut queued = 0;

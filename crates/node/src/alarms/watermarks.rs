@@ -215,6 +215,8 @@ pub(crate) fn set(alarms: &Alarms, new: WatermarkUpdate) {
     }
     let (memory, disk_free) = (watermarks.memory_limit(), watermarks.disk_free_limit());
     tracing::info!(memory, disk_free, "alarm watermarks changed by an operator");
+    // The exemption of links depends on the watermark, and stalled links report no change.
+    alarms.account_links(0, 0);
     check_memory(alarms);
     check_disk(alarms);
 }
