@@ -32,6 +32,8 @@ pub(crate) struct DamageList {
     pub(super) sources: BTreeMap<DamagedSource, Damage>,
     /// Files that the loaded checkpoint does not refer to, kept because one of its own is missing.
     pub(super) spares: Vec<Arc<ChunkSummary>>,
+    /// The numbers of such files that cannot be read. They are deleted together with the others.
+    pub(super) unreadable_spares: Vec<u64>,
     /// Whether a round is in progress.
     pub(crate) is_busy: bool,
 }
@@ -182,7 +184,9 @@ impl ShardReplica {
             DamagedSource::Chunk(_) => damage.chunk.is_some_and(|chunk| catalog.contains(chunk)),
         });
         if list.sources.is_empty() {
-            (list.spares.drain(..)).for_each(|spare| catalog.discard(spare.number));
+            let spares = list.spares.drain(..).map(|spare| spare.number);
+            (spares.chain(list.unreadable_spares.drain(..)))
+                .for_each(|number| catalog.discard(number));
         }
     }
 

@@ -73,7 +73,10 @@ impl ShardStore {
             self.next_chunk = self.next_chunk.max(id.number + 1);
             if !missing.is_empty() {
                 orphans.remove(&id);
-                (self.damage.spares).extend(read_summary(generation, id.number).map(Arc::new));
+                match read_summary(generation, id.number) {
+                    Some(summary) => self.damage.spares.push(Arc::new(summary)),
+                    None => self.damage.unreadable_spares.push(id.number),
+                }
             }
         }
         for chunk in missing {
