@@ -215,8 +215,8 @@ impl ProposerState {
                     outcome: run.outcomes.get(position)?.clone(),
                 })
             });
-        // A sequence number that was skipped because the proposer abandoned it has no result.
-        found.unwrap_or(Decision::Late)
+        // An earlier copy in the same entry has no result yet. The proposer gets it by resending.
+        found.unwrap_or(Decision::Early)
     }
 
     fn forget_below(&mut self, sequence: u64, node: NodeId, changes: &mut Vec<KeyChange>) {
@@ -304,6 +304,16 @@ mod tests {
             })
         );
         assert_eq!(check(&mut dedup, 1, 3, 1), done(11));
+    }
+
+    #[test]
+    fn second_copy_in_one_entry_is_not_reported_as_refused() {
+        let mut dedup = Dedup::default();
+        assert_eq!(check(&mut dedup, 1, 1, 1), DedupVerdict::Fresh);
+        assert_eq!(
+            check(&mut dedup, 1, 1, 1),
+            DedupVerdict::Decided(Decision::Early)
+        );
     }
 
     #[test]
