@@ -41,9 +41,6 @@ struct BatchAdmission {
     refused: Vec<u32>,
     /// The refused and duplicate items, which are not written to the log.
     omitted: Vec<u32>,
-    /// Whether a length limit or the disk caused a refusal. A later leader could not infer that from the
-    /// routing table, so it must be logged.
-    hit_length_limit: bool,
     /// The keys of accepted items, and state changes of items that are dead-lettered on arrival.
     /// They follow the batch in the same entry.
     state_changes: Vec<(QueueId, QueueChange)>,
@@ -207,7 +204,7 @@ impl QueueLeader {
 
     fn accept_batch(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) {
         self.settle(batch.session, &batch.settled, step);
-        let mut admitted = self.admit(batch, step);
+        let admitted = self.admit(batch, step);
         let Some(term) = &mut self.term else { return };
         let (session, number) = (batch.session, batch.number);
         let is_awaited = !batch.items.is_empty()
@@ -223,10 +220,14 @@ impl QueueLeader {
         if step.now.settings_enabled() && !batch.items.is_empty() {
             entry.time(step.now.wall_ms);
         }
+        // The outcome of a resent batch must not be inferred from the routing table: a queue that is
+        // missing or being deleted now may exist then. Entries can record a refusal only once queue
+        // settings are enabled.
+        let mut logs_refusals = !admitted.refused.is_empty() && step.now.settings_enabled();
         if mutant!(RefusalsForgotten) {
-            admitted.hit_length_limit = false;
+            logs_refusals = false;
         }
-        if admitted.hit_length_limit {
+        if logs_refusals {
             entry.refused(session, &RefusedItems::new(number, &admitted.refused));
         }
         let logged = items_to_log(&batch.items, &admitted.omitted);
@@ -254,7 +255,7 @@ impl QueueLeader {
     fn admit(&mut self, batch: &ShardBatch, step: &StepContext<'_>) -> BatchAdmission {
         let now_ms = step.now.wall_ms;
         let mut admitted = BatchAdmission::default();
-        // Entries can record a refusal only once queue settings are enabled.
+        // A refusal for lack of space would be forgotten unless it can be logged.
         let has_space = batch.items.is_empty()
             || !step.now.settings_enabled()
             || step.env.claim_log_space(batch.block.len() as u64);
@@ -274,7 +275,6 @@ impl QueueLeader {
                         !(all_wait && StreamPayload::of(record).is_deduplicated())
                     });
                     for (n, _) in refused {
-                        admitted.hit_length_limit = true;
                         admitted.refused.push(n);
                         admitted.omitted.push(n);
                     }
@@ -291,7 +291,6 @@ impl QueueLeader {
                 if admission == Admission::Duplicate {
                     admitted.omitted.push(n);
                 } else if !admission.is_confirmed() {
-                    admitted.hit_length_limit = true;
                     admitted.refused.push(n);
                     admitted
                         .omitted

@@ -13,6 +13,20 @@ fn with_messages(count: u64) -> Rig {
     rig
 }
 
+#[test]
+fn publish_refused_with_a_stale_table_stays_refused_when_it_is_resent() {
+    let mut rig = with_messages(1);
+    rig.env.is_table_stale = true;
+    rig.elect_with(|_, _| {});
+    rig.finish_recovery();
+    assert_eq!(rig.publish([plain(2)]), Some(vec![0]));
+    rig.env.is_table_stale = false;
+    assert_eq!(rig.send(2), Some(vec![0]));
+    rig.fail_over();
+    assert_eq!(rig.send(2), Some(vec![0]));
+    assert_eq!(rig.ready(), [1]);
+}
+
 fn flags(rig: &mut Rig) -> Vec<(u64, bool)> {
     rig.received
         .drain(..)

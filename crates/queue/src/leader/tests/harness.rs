@@ -47,6 +47,8 @@ pub(super) struct TestEnv {
     pub(super) is_unlinked: bool,
     pub(super) is_short_of_space: bool,
     pub(super) is_disk_full: bool,
+    /// Whether the routing table has yet to apply the queue's declaration.
+    pub(super) is_table_stale: bool,
     /// Whether all entries are cached in memory. Otherwise none is, and every read goes to the
     /// disk.
     pub(super) is_warm: bool,
@@ -102,7 +104,7 @@ impl RecentEntries for TestEnv {
 
 impl LeaderEnv for TestEnv {
     fn definition(&self, queue: QueueId) -> Option<QueueDefinition> {
-        (queue == QUEUE).then(|| QueueDefinition {
+        (queue == QUEUE && !self.is_table_stale).then(|| QueueDefinition {
             vhost: "/".into(),
             name: "q".into(),
             auto_delete: self.auto_delete,
