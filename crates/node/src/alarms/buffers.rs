@@ -95,7 +95,7 @@ impl Alarms {
         LINK_BYTES_MIN.max(self.watermarks.memory_budget() / 2)
     }
 
-    /// Records a change of one link's buffers, and divides the total by the current limit.
+    /// Records a change of one link's buffers, and splits the total into its exempt and counted parts.
     pub(super) fn account_links(&self, before: u64, after: u64) {
         let limit = self.uncounted_link_bytes();
         let mut links = self.buffers.links.lock();
