@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{NodeId, SessionId};
 
-/// How long a message waits for the routing table. After that, its queue is treated as deleted.
+/// How long a message waits here for the routing table. After that, a request gets `NotLeader`, a
+/// shard's batch waits in its leader, and a publish to a non-replicated queue is refused.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -62,8 +63,7 @@ impl Worker {
         };
         if !self.deferred.blocks(sender) {
             let index = queue.map_or(0, |queue| queue.created_at());
-            if index <= self.handles.cluster.metadata().table().version() || Instant::now() >= until
-            {
+            if index <= self.now.table_index || Instant::now() >= until {
                 return self.handle(message);
             }
             if self.deferred.messages.is_empty() {

@@ -12,8 +12,8 @@
 //! - Work that visits all queues takes one slice per iteration ([`reconcile`], [`statistics`]).
 //! - The worker opens its first queue only after the clock has settled, because a node may start
 //!   with a wrong wall clock.
-//! - A message for a queue that the routing table does not have yet is deferred ([`deferred`]). Any
-//!   other queue that is missing from the table has been deleted.
+//! - A message for a queue that the routing table does not have yet is deferred ([`deferred`]).
+//!   Such a queue is never treated as deleted. Any other that is missing from the table is.
 
 mod checksums;
 mod dead_letters;
@@ -182,11 +182,14 @@ impl Worker {
         let clock = &self.handles.cluster.clock;
         // Read before the time, which may step when the clock settles.
         let is_settled = clock.is_settled();
+        // Read before the level, so that the level is at least that of this index.
+        let table_index = metadata.table().version();
         self.now = StepTime {
             monotonic: started - self.handles.cluster.local.started,
             wall_ms: clock.now_ms(),
             level: metadata.table().level(),
             table_is_current: is_settled && metadata.may_route(),
+            table_index,
         };
         self.refresh_leader_leases();
         started
@@ -331,7 +334,11 @@ impl Worker {
             return Ok(*group);
         }
         let table = self.handles.cluster.metadata().table().read();
-        let location = table.queue_by_id(queue).ok_or(QueueAbsence::Deleted)?.place;
+        let absence = match self.now.has_applied_declaration(queue) {
+            true => QueueAbsence::Deleted,
+            false => QueueAbsence::Elsewhere,
+        };
+        let location = table.queue_by_id(queue).ok_or(absence)?.place;
         if self.handles.workers.index_at(queue, location) != self.index {
             return Err(QueueAbsence::Elsewhere);
         }
@@ -493,6 +500,7 @@ impl Worker {
 /// The reason why this worker cannot serve a queue.
 enum QueueAbsence {
     Deleted,
+    /// Another worker leads it, or the routing table does not have it yet.
     Elsewhere,
 }
 

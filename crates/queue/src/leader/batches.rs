@@ -31,6 +31,8 @@ pub(super) struct BatchIntake {
     waiting: Vec<ShardBatch>,
     /// Set when a waiting batch may have become admissible.
     pub(super) may_resume: bool,
+    /// The oldest queue that a batch waits for because the routing table does not have it yet.
+    pub(super) awaited_queue: Option<QueueId>,
     /// The refused items of in-flight batches.
     refused: BTreeMap<(SessionId, u64), Vec<u32>>,
 }
@@ -134,6 +136,8 @@ impl QueueLeader {
     /// they may not wait again.
     pub(super) fn resume_batches(&mut self, ended: Option<SessionId>, step: &mut StepContext<'_>) {
         let Some(term) = &mut self.term else { return };
+        let has_arrived = |id: &mut QueueId| step.now.has_applied_declaration(*id);
+        term.intake.may_resume |= term.intake.awaited_queue.take_if(has_arrived).is_some();
         if ended.is_some() || std::mem::take(&mut term.intake.may_resume) {
             let is_due = |batch: &mut ShardBatch| ended.is_none_or(|ended| batch.session == ended);
             for batch in term
@@ -183,21 +187,33 @@ impl QueueLeader {
         }
     }
 
-    /// Opens the batch's queues and returns whether any of them cannot decide on admission yet. A
-    /// pending deletion must finish first, and a queue's length is unknown until all consumers have
-    /// reported their unacked messages.
+    /// Opens the batch's queues and returns whether any of them cannot decide on admission yet. The
+    /// routing table must have applied its declaration, a pending deletion must finish, and its length
+    /// is unknown until all consumers have reported their unacked messages.
     fn must_wait(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) -> bool {
         let (delivers, mut waits) = (self.can_deliver(), false);
+        let mut newest = batch.settled.iter().map(|item| item.queue).max();
         let is_undecided = |served: &super::ServedQueue| {
             served.deletions > 0
                 || served.queue.blocks_publishes()
                 || (!delivers && served.queue.settings().rejects_publishes())
         };
         for (id, _) in runs(&batch.items) {
+            newest = newest.max(Some(id));
             waits |= match self.queues.get(&id) {
                 Some(served) if served.is_active(self.settings_version) => is_undecided(served),
+                // The table may advance between the last batches of an ended session. The queue must not
+                // then accept the later ones after it has refused the earlier ones.
+                _ if !step.now.has_applied_declaration(id) && !self.serves(id) => true,
                 Some(_) | None => self.open(id, step) && is_undecided(&self.queues[&id]),
             };
+        }
+        if let Some(term) = &mut self.term
+            && let Some(id) = newest.filter(|id| !step.now.has_applied_declaration(*id))
+        {
+            let awaited = term.intake.awaited_queue.get_or_insert(id);
+            *awaited = id.min(*awaited);
+            return true;
         }
         waits
     }
@@ -221,7 +237,7 @@ impl QueueLeader {
             entry.time(step.now.wall_ms);
         }
         // The outcome of a resent batch must not be inferred from the routing table: a queue that is
-        // missing or being deleted now may exist then. Entries can record a refusal only once queue
+        // being deleted now may exist then. Entries can record a refusal only once queue
         // settings are enabled.
         let mut logs_refusals = !admitted.refused.is_empty() && step.now.settings_enabled();
         if mutant!(RefusalsForgotten) {
@@ -322,7 +338,8 @@ impl QueueLeader {
     fn repeat_outcome(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) {
         let (refusals, mut refused) = (step.state.refusals(), Vec::new());
         for (id, run) in runs(&batch.items) {
-            let is_deleted = step.env.definition(id).is_none();
+            let is_deleted =
+                step.now.has_applied_declaration(id) && step.env.definition(id).is_none();
             let numbers = run.map(|(n, _)| n);
             refused
                 .extend(numbers.filter(|n| {

@@ -34,9 +34,17 @@ pub struct StepTime {
     /// Whether this node's routing table is known to be up to date, and its clock has been compared
     /// with those of its peers. No message is dropped otherwise.
     pub table_is_current: bool,
+    /// The index of the last metadata entry that this node's routing table has applied.
+    pub table_index: u64,
 }
 
 impl StepTime {
+    /// Whether the routing table has applied the queue's declaration. Only then does the queue's
+    /// absence from the table mean that it was deleted.
+    pub fn has_applied_declaration(&self, queue: QueueId) -> bool {
+        queue.created_at() <= self.table_index
+    }
+
     /// Whether the feature level enables queue settings, and with them arrival times and delivery
     /// states in the log.
     pub(super) fn settings_enabled(&self) -> bool {

@@ -19,6 +19,8 @@ use warren_model::{NodeId, QueueId, ShardId, mutant};
 
 /// How often a leader without a valid lease checks it again.
 const LEASE_POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a leader checks whether the routing table has a queue that batches wait for.
+const TABLE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The state that a shard leader keeps for the duration of one Raft term.
 #[derive(Debug)]
@@ -54,6 +56,7 @@ impl ShardTerm {
             self.recovery.next_deadline(now),
             (!self.has_lease).then_some(now + LEASE_POLL_INTERVAL),
             self.intake.may_resume.then_some(now),
+            (self.intake.awaited_queue).map(|_| now + TABLE_POLL_INTERVAL),
             self.proposals.next_deadline(now),
         ];
         deadlines.into_iter().flatten().min()

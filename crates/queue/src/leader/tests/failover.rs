@@ -13,17 +13,60 @@ fn with_messages(count: u64) -> Rig {
     rig
 }
 
-#[test]
-fn publish_refused_with_a_stale_table_stays_refused_when_it_is_resent() {
-    let mut rig = with_messages(1);
-    rig.env.is_table_stale = true;
+fn elect_with_stale_table(rig: &mut Rig) {
+    rig.advance(5);
+    rig.set_table_stale(true);
     rig.elect_with(|_, _| {});
     rig.finish_recovery();
-    assert_eq!(rig.publish([plain(2)]), Some(vec![0]));
-    rig.env.is_table_stale = false;
-    assert_eq!(rig.send(2), Some(vec![0]));
-    rig.fail_over();
-    assert_eq!(rig.send(2), Some(vec![0]));
+}
+
+#[test]
+fn publishes_wait_for_a_stale_table_and_keep_their_order() {
+    for level in [FeatureLevel(2), FeatureLevel::NEWEST] {
+        let mut rig = Rig::replicated(QueueSettings::default());
+        rig.now.level = level;
+        elect_with_stale_table(&mut rig);
+        assert_eq!(rig.publish([plain(1)]), None);
+        rig.advance(60_000);
+        assert_eq!((rig.send(1), rig.publish([plain(2)])), (None, None));
+        rig.set_table_stale(false);
+        rig.advance(100);
+        assert_eq!(rig.outcomes, [(1, vec![]), (2, vec![])].into());
+        assert_eq!(rig.ready(), [1, 2]);
+    }
+}
+
+#[test]
+fn stored_batch_is_confirmed_again_by_a_leader_with_a_stale_table() {
+    let mut rig = with_messages(1);
+    elect_with_stale_table(&mut rig);
+    assert_eq!(rig.send(1), Some(vec![]));
+}
+
+#[test]
+fn settlement_waits_for_a_stale_table() {
+    let mut rig = with_messages(1);
+    let got = rig.get().unwrap();
+    elect_with_stale_table(&mut rig);
+    rig.settle(&got, Settlement::Accept);
+    rig.advance(1000);
+    assert_eq!(rig.outcomes.get(&2), None);
+    rig.set_table_stale(false);
+    rig.advance(1000);
+    assert_eq!(rig.outcomes.get(&2), Some(&vec![]));
+}
+
+#[test]
+fn ended_session_releases_batches_that_wait_for_a_stale_table() {
+    let mut rig = with_messages(1);
+    elect_with_stale_table(&mut rig);
+    assert_eq!(rig.publish([plain(2)]), None);
+    // The table has advanced since the iteration began.
+    rig.set_table_stale(false);
+    rig.now.table_index -= 1;
+    rig.act(|leader, step| leader.session_gone(SESSION, step));
+    assert_eq!(rig.outcomes.get(&2), Some(&vec![0]));
+    rig.set_table_stale(false);
     assert_eq!(rig.ready(), [1]);
 }
 

@@ -48,7 +48,7 @@ pub(super) struct TestEnv {
     pub(super) is_short_of_space: bool,
     pub(super) is_disk_full: bool,
     /// Whether the routing table has yet to apply the queue's declaration.
-    pub(super) is_table_stale: bool,
+    is_table_stale: bool,
     /// Whether all entries are cached in memory. Otherwise none is, and every read goes to the
     /// disk.
     pub(super) is_warm: bool,
@@ -203,6 +203,7 @@ impl Rig {
             wall_ms: 1_000_000,
             level: FeatureLevel::NEWEST,
             table_is_current: true,
+            table_index: QUEUE.created_at(),
             ..rig.now
         };
         rig.act(|leader, step| leader.refresh_queue(QUEUE, step));
@@ -221,6 +222,12 @@ impl Rig {
             Self::in_memory(settings.clone()),
             Self::replicated(settings.clone()),
         ]
+    }
+
+    /// Sets whether the routing table has yet to apply the queue's declaration.
+    pub(super) fn set_table_stale(&mut self, is_stale: bool) {
+        self.env.is_table_stale = is_stale;
+        self.now.table_index = QUEUE.created_at() - u64::from(is_stale);
     }
 
     /// Runs one iteration that consists of `call`.
