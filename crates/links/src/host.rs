@@ -43,6 +43,9 @@ pub trait Host: Send + Sync {
     /// Returns whether the node holds its lease.
     fn has_lease(&self) -> bool;
 
+    /// Returns whether publishers are blocked only because of messages in the buffers of connections.
+    fn has_buffer_alarm(&self) -> bool;
+
     /// Locks the routing table.
     fn table(&self) -> RwLockReadGuard<'_, Table>;
 

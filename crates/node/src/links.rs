@@ -55,6 +55,10 @@ impl Host for LinkHost {
         self.connections.cluster.metadata().may_route()
     }
 
+    fn has_buffer_alarm(&self) -> bool {
+        self.connections.alarms.is_buffer_alarm()
+    }
+
     fn table(&self) -> RwLockReadGuard<'_, Table> {
         self.connections.cluster.metadata().table().read()
     }

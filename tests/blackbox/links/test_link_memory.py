@@ -75,10 +75,12 @@ def test_stalled_links_raise_the_alarm_and_continue_during_it(tmp_path):
         for number in range(links):
             site.put("shovel", f"s{number}", shovel(site.local_uri, site.local_uri, src_queue=f"s{number}", dest_queue=f"d{number}"))
         eventually(lambda: site.api.get("nodes")[0]["mem_alarm"], TIMEOUT_S)
+        eventually(lambda: all("raised the memory alarm" in link.get("reason", "") for link in site.shovels()), 20 + TIMEOUT_S)
         for number in range(links):
             bodies = site.take_bodies(f"d{number}", 1 + each)
             assert sorted(body[0] for body in bodies[1:]) == list(range(each))
         until(lambda: not site.api.get("nodes")[0]["mem_alarm"])
+        until(lambda: {link["state"] for link in site.shovels()} == {"running"})
 
 
 @pytest.mark.suite("scenarios")

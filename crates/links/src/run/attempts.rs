@@ -243,12 +243,23 @@ impl<'a, T: Transfer> Attempts<'a, T> {
 
     /// Reports a link whose ends are both connected and working.
     fn report_health(&self) {
-        let Some(failure) = self.pump.lack_of_memory() else {
+        let Some(failure) = (self.pump.lack_of_memory()).or_else(|| self.stall_during_alarm())
+        else {
             return self.task.set_running();
         };
         if !matches!(&self.task.status.lock().phase, Phase::Failed(last) if *last == failure) {
             self.task.fail(failure);
         }
+    }
+
+    /// Returns the failure of a stalled link whose unread deliveries contribute to this cluster's memory
+    /// alarm. Its destination may be waiting for a client that the alarm blocks.
+    fn stall_during_alarm(&self) -> Option<Failure> {
+        let (host, source) = (&self.task.host, self.pump.source.as_ref()?);
+        let contributes = host.has_buffer_alarm()
+            && self.pump.throttle.is_stalled()
+            && source.peer.cluster_id == host.announced_identity().1.as_bytes();
+        contributes.then(|| End::Destination.failure("the link's messages are not being accepted, and unread deliveries have raised the memory alarm, which blocks this cluster's publishers; make room at the destination, pause the link or raise the memory watermark"))
     }
 
     fn record(&mut self) {

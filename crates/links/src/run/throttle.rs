@@ -32,6 +32,11 @@ impl Throttle {
         }
     }
 
+    /// Returns whether the link has not read from its source for [`ALLOWANCE_TIMEOUT`].
+    pub(super) fn is_stalled(&self) -> bool {
+        (self.unread_since).is_some_and(|since| since.elapsed() >= ALLOWANCE_TIMEOUT)
+    }
+
     /// Records that the source has failed, and requeued up to `prefetch` messages, where 0 is no limit.
     pub(super) fn record_failure(&mut self, prefetch: u16) {
         self.record_reading(true);
@@ -61,7 +66,9 @@ mod tests {
             throttle.start_connection();
             throttle.record_reading(false);
             tokio::time::advance(unread).await;
+            assert_eq!(throttle.is_stalled(), is_active);
             throttle.record_reading(true);
+            assert!(!throttle.is_stalled());
             throttle.record_failure(10);
             assert_eq!(throttle.is_active(), is_active);
         }

@@ -179,14 +179,12 @@ impl Alarms {
     /// Returns the resources that this node or any linked peer is low on.
     pub(crate) fn low_on_any_node(&self) -> LowResources {
         let state = self.raised.state.lock();
-        state
-            .peers
-            .values()
-            .fold(state.own, |any, low| LowResources {
-                memory: any.memory || low.memory,
-                disk: any.disk || low.disk,
-                is_buffer_alarm: state.is_of_buffers(),
-            })
+        let all = || state.peers.values().chain([&state.own]);
+        LowResources {
+            memory: all().any(|low| low.memory),
+            disk: all().any(|low| low.disk),
+            is_buffer_alarm: state.is_of_buffers(),
+        }
     }
 
     /// Returns whether this node or a linked peer has a memory alarm.
