@@ -156,6 +156,9 @@ pub struct Settings {
     /// The fewest messages in flight, counted once per queue, with which a busy connection holds new
     /// publishes to make larger batches. Simulations lower it, so that their light traffic is held.
     pub coalescing_items_min: usize,
+    /// The queues and bindings in one batch of a large virtual host's deletion. A batch may overshoot by
+    /// the bindings of one queue. Simulations lower it.
+    pub deletion_batch_records: usize,
     /// The round-trip time between nodes that heartbeats, elections and leases allow for.
     pub round_trip_max: RoundTripMax,
     /// The UDP port of the first shard thread, which the others follow. With 0, the system chooses.
@@ -280,6 +283,7 @@ impl Default for Settings {
             append_entries_max: warren_consensus::ShardsConfig::APPEND_ENTRIES_MAX,
             shared_body_bytes_min: 1024,
             coalescing_items_min: 64,
+            deletion_batch_records: 2048,
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,
             stripe_bytes: warren_transport::TransportLimits::default().stripe_bytes,

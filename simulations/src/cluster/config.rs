@@ -25,6 +25,7 @@ impl Cluster {
             append_entries_max: options.append_entries_max(),
             shared_body_bytes_min: options.shared_body_bytes_min(),
             coalescing_items_min: options.coalescing_items_min(),
+            deletion_batch_records: 1,
             scrub_interval: options
                 .scrub_interval()
                 .or(Settings::default().scrub_interval),

@@ -65,6 +65,9 @@ pub(super) const EXPLORED_FAILURE_SEEDS: Range<u64> = 20_100_000..21_000_000;
 /// Those of them in which a shovel may instead share connections or belong to a policymaker.
 pub(super) const EXPLORED_SHOVEL_SEEDS: Range<u64> = 20_200_000..21_000_000;
 
+/// Seeds of the main family in which virtual hosts may be deleted.
+pub(super) const EXPLORED_VHOST_SEEDS: Range<u64> = 20_400_000..21_000_000;
+
 /// Seeds of the main family in which light traffic is striped, and shard threads lose their packets.
 pub(super) const EXPLORED_STRIPING_SEEDS: Range<u64> = 20_200_000..21_000_000;
 /// The same for the other families, as a range within each million.

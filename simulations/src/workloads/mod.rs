@@ -18,6 +18,7 @@ pub(crate) mod shovel;
 mod stream;
 mod topology;
 pub(crate) mod traffic;
+mod vhost;
 
 use crate::client::{Client, ClientError, DisconnectInjector};
 use crate::cluster::Cluster;
@@ -58,11 +59,13 @@ pub enum Workload {
     Shovel,
     /// Appends to a private stream with repeated publishing ids, and reads it.
     Stream,
+    /// Deletes private virtual hosts in batches, while another node replaces them.
+    Vhost,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -76,6 +79,7 @@ impl Workload {
         Self::History,
         Self::Shovel,
         Self::Stream,
+        Self::Vhost,
     ];
 
     /// Returns the name used in output.
@@ -95,6 +99,7 @@ impl Workload {
             Self::History => "history",
             Self::Shovel => "shovel",
             Self::Stream => "stream",
+            Self::Vhost => "vhost",
         }
     }
 
@@ -114,7 +119,8 @@ impl Workload {
             | Self::Deduplicate
             | Self::History
             | Self::Shovel
-            | Self::Stream => true,
+            | Self::Stream
+            | Self::Vhost => true,
         }
     }
 }
@@ -195,6 +201,7 @@ impl WorkloadContext {
             Workload::History => history::run(&mut self).await,
             Workload::Shovel => shovel::run(&mut self).await,
             Workload::Stream => stream::run(&mut self).await,
+            Workload::Vhost => vhost::run(&mut self).await,
         }
         self.oracle.client_done();
     }

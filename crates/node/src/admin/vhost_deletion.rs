@@ -14,8 +14,6 @@ use warren_routing::Table;
 
 /// A virtual host with more queues and bindings than this is not deleted atomically.
 const ATOMIC_RECORDS_MAX: usize = 20_000;
-/// The queues and bindings that one batch deletes. It may overshoot by the bindings of one queue.
-const BATCH_RECORDS: usize = 2048;
 
 impl Admin {
     /// Whether [`Self::empty_vhost`] must precede the deletion of a virtual host.
@@ -42,6 +40,7 @@ impl Admin {
         audit::vhost_deletion_started(actor, vhost);
         let mut batch = revoke_access(&metadata.table().read(), vhost);
         let (user, mut after) = (actor.user.as_str(), String::new());
+        let records_max = self.cluster.settings().deletion_batch_records;
         loop {
             let propose = |command| metadata.propose_as(Some(user), command, COMMAND_TIMEOUT);
             try_join_all(batch.into_iter().map(propose)).await?;
@@ -50,7 +49,7 @@ impl Admin {
             if current.is_none_or(|current| !Arc::ptr_eq(&current, &token)) {
                 return Ok(false);
             }
-            batch = delete_next_queues(&table, vhost, &mut after, session);
+            batch = delete_next_queues(&table, vhost, &mut after, records_max, session);
             if batch.is_empty() {
                 return Ok(true);
             }
@@ -76,6 +75,7 @@ fn delete_next_queues(
     table: &Table,
     vhost: &str,
     after: &mut String,
+    records_max: usize,
     session: SessionId,
 ) -> Vec<Command> {
     let (mut batch, mut records) = (Vec::new(), 0);
@@ -88,7 +88,7 @@ fn delete_next_queues(
         });
         queue.name.clone_into(after);
         records += 1 + table.queue_binding_count(queue.id);
-        if records >= BATCH_RECORDS {
+        if records >= records_max {
             break;
         }
     }
