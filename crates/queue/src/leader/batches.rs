@@ -127,6 +127,21 @@ impl QueueLeader {
         }
     }
 
+    /// Handles a consumer's settlements that are part of waiting batches, ahead of those batches.
+    pub(super) fn settle_waiting(&mut self, consumer: ConsumerId, step: &mut StepContext<'_>) {
+        let Some(term) = &mut self.term else { return };
+        let mut items = Vec::new();
+        for batch in &mut term.intake.waiting {
+            if batch.session == consumer.session {
+                let is_due = |item: &mut SettlementItem| {
+                    item.consumer == consumer.number && step.now.has_applied_declaration(item.queue)
+                };
+                items.extend(batch.settled.extract_if(.., is_due));
+            }
+        }
+        self.settle(consumer.session, &items, step);
+    }
+
     /// Adds a batch to the next log entry, unless it is a duplicate or an earlier batch is missing.
     pub fn handle_shard_batch(&mut self, batch: ShardBatch, step: &mut StepContext<'_>) {
         self.offer_batch(batch, true, step);

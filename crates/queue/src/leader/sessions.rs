@@ -16,6 +16,10 @@ impl QueueLeader {
     /// Handles a flow-control or release message for a consumer.
     pub fn handle_control(&mut self, call: &ConsumerControl, step: &mut StepContext<'_>) {
         let id = call.consumer;
+        if matches!(call.action, ControlAction::Release) {
+            // The release would otherwise requeue messages that the consumer has already settled.
+            self.settle_waiting(id, step);
+        }
         let was_last = self.with_queue(call.queue, step, |served, context| {
             match call.action {
                 ControlAction::Credit(bytes) => {

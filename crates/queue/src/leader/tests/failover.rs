@@ -3,8 +3,9 @@
 use super::harness::{NODE, QUEUE, Rig, SESSION};
 use crate::format::entry::{EntryOp, EntryReader};
 use crate::leader::{DeletionReason, QueueLeader};
-use crate::protocol::{QueueRequestKind, QueueResponse, UnackedAge};
+use crate::protocol::{PublishItem, QueueRequestKind, QueueResponse, UnackedAge};
 use crate::testing::plain;
+use bytes::Bytes;
 use warren_model::{FeatureLevel, QueueId, QueueSettings, Settlement};
 
 fn with_messages(count: u64) -> Rig {
@@ -54,6 +55,24 @@ fn settlement_waits_for_a_stale_table() {
     rig.set_table_stale(false);
     rig.advance(1000);
     assert_eq!(rig.outcomes.get(&2), Some(&vec![]));
+}
+
+#[test]
+fn release_does_not_overtake_settlements_behind_a_waiting_batch() {
+    let mut rig = with_messages(2);
+    rig.consume(1, 10, 0);
+    assert_eq!(rig.received.len(), 2);
+    rig.consume(2, 10, 0);
+    let to_unknown_queue = PublishItem {
+        queue: QueueId::new(QUEUE.created_at() + 1, 0),
+        offset: 0,
+        len: 0,
+    };
+    let outcome = rig.batch(vec![to_unknown_queue], Bytes::new(), Vec::new());
+    assert_eq!(outcome, None);
+    rig.accept_received();
+    rig.release(1);
+    assert!(rig.delivered().is_empty());
 }
 
 #[test]
