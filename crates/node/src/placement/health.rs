@@ -97,9 +97,14 @@ impl PlacementView {
         unopened.or_else(|| self.shards.shards().into_iter().find_map(stopped))
     }
 
-    /// Whether this node's data or routing table may fail the queues that it leads.
-    pub(super) fn is_unfit_to_lead(&self) -> bool {
-        self.storage.corruption().is_some() || self.cluster.metadata().is_suspended()
+    /// Returns why this node's data or routing table may fail the queues that it leads, if it may.
+    pub(super) fn reason_not_to_lead(&self) -> Option<&'static str> {
+        let metadata = self.cluster.metadata();
+        if self.storage.corruption().is_some() || metadata.is_suspended() {
+            return Some("local data is corrupt");
+        }
+        (metadata.table().version() < self.inbox.overdue_index())
+            .then_some("the routing table lacks queues that clients already use")
     }
 
     /// Returns the local replicas that corrupt data keeps from running.

@@ -43,7 +43,7 @@ const CAUGHT_UP_LAG_MAX: u64 = 64;
 const CAUGHT_UP_ACK_AGE_MAX: Duration = Duration::from_secs(2);
 /// How long a shard is skipped after a failed operation.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(2);
-/// How long a node with corrupt data waits before transferring a shard again to a replica that did
+/// How long a node that must not lead waits before transferring a shard again to a replica that did
 /// not keep the leadership.
 const EVACUATION_BACKOFF: Duration = Duration::from_secs(10);
 
@@ -64,8 +64,8 @@ pub(crate) struct Placer {
     moved_away: BTreeSet<ShardId>,
     /// Shards that are skipped until the given time.
     backoffs: BTreeMap<ShardId, Instant>,
-    /// When each shard was transferred to each node because of local corruption. That node's data
-    /// may be corrupt too.
+    /// When each shard was transferred to each node because this one must not lead. That node may
+    /// have the same problem.
     evacuated_to: BTreeMap<(ShardId, NodeId), Instant>,
     /// The membership change in flight. It runs in the background because it may take long, and
     /// because two nodes that each waited for the other to open a group would deadlock.
@@ -260,7 +260,7 @@ impl Placer {
     /// leadership to the preferred leader.
     async fn reconcile_led_shards(&mut self) {
         self.poll_change().await;
-        let is_corrupt = self.placement.is_unfit_to_lead();
+        let reason_not_to_lead = self.placement.reason_not_to_lead();
         for (shard, _) in self
             .placement
             .cluster
@@ -276,7 +276,12 @@ impl Placer {
             let Some(status) = self.placement.shards.status(shard) else {
                 continue;
             };
-            if status.leading.is_none() || (is_corrupt && self.evacuate(shard, &status).await) {
+            if status.leading.is_none() {
+                continue;
+            }
+            if let Some(reason) = reason_not_to_lead
+                && self.evacuate(shard, &status, reason).await
+            {
                 continue;
             }
             let (placed, preferred, is_up) = {
@@ -386,9 +391,9 @@ impl Placer {
         others.find(is_eligible)
     }
 
-    /// Transfers a shard away from this node's corrupt data, because an unreadable message blocks
-    /// its queue. Returns false if no replica is eligible to take over.
-    async fn evacuate(&mut self, shard: ShardId, status: &ShardStatus) -> bool {
+    /// Transfers a shard away from this node's corrupt data or stale routing table, which would block
+    /// queues. Returns false if no replica is eligible to take over.
+    async fn evacuate(&mut self, shard: ShardId, status: &ShardStatus, reason: &str) -> bool {
         let linked = self.placement.cluster.linked_peers();
         let is_eligible = |node: &NodeId| {
             let left = self.evacuated_to.get(&(shard, *node));
@@ -400,7 +405,7 @@ impl Placer {
         let Some(to) = status.voters.iter().copied().find(is_eligible) else {
             return false;
         };
-        tracing::warn!(shard = shard.0, %to, "local data is corrupt; transferring shard leadership to another replica");
+        tracing::warn!(shard = shard.0, %to, "{reason}; transferring shard leadership to another replica");
         if self.transfer_leadership(shard, to).await {
             self.evacuated_to.insert((shard, to), Instant::now());
         }
@@ -465,9 +470,9 @@ impl Placer {
     ///
     /// Waits until this node is linked to every node that is up, because otherwise it could not
     /// learn about all unacked messages. No request is made while local data is corrupt or may have
-    /// been rolled back, nor soon after a disk stall or a broken link.
+    /// been rolled back, nor while the routing table is known to lag, nor soon after a disk stall or a broken link.
     fn request_preferred_shards(&self) {
-        if self.placement.is_unfit_to_lead()
+        if self.placement.reason_not_to_lead().is_some()
             || !self.placement.health.may_request_leadership()
             || self.placement.cluster.metadata().rollback_status() != RollbackStatus::Participating
         {

@@ -8,6 +8,7 @@ use crate::placement::status::report::ReplicaReport;
 use crate::worker::LeadershipObserver;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -29,6 +30,8 @@ pub(crate) struct PlacerInbox {
     /// storage.
     pub(crate) unopened: Mutex<Option<usize>>,
     pub(super) open_failures: OpenFailures,
+    /// The highest metadata index for which a message has waited in vain.
+    overdue_index: AtomicU64,
     refills: Mutex<BTreeMap<ShardId, Refill>>,
     /// The replicas that a recovery has detached, each with the end of its log.
     pub(super) superseded: Mutex<BTreeMap<ShardId, Option<LogPosition>>>,
@@ -59,6 +62,10 @@ impl PlacerInbox {
         request.is_some_and(|(requester, at)| {
             requester == node && at.elapsed() <= LEADERSHIP_REQUEST_TTL
         })
+    }
+
+    pub(super) fn overdue_index(&self) -> u64 {
+        self.overdue_index.load(Relaxed)
     }
 
     pub(crate) fn record_removal(&self, shard: ShardId, last_log: LastLogIndex) {
@@ -94,5 +101,11 @@ impl LeadershipObserver for PlacerInbox {
 
     fn resigned(&self, _: ShardId) {
         self.wake();
+    }
+
+    fn table_lags(&self, index: u64) {
+        if self.overdue_index.fetch_max(index, Relaxed) < index {
+            self.wake();
+        }
     }
 }

@@ -11,7 +11,8 @@ use tokio::time::Instant;
 use warren_model::{NodeId, SessionId};
 
 /// How long a message waits here for the routing table. After that, a request gets `NotLeader`, a
-/// shard's batch waits in its leader, and a publish to a non-replicated queue is refused.
+/// shard's batch waits in its leader, and a publish to a non-replicated queue is refused. The node
+/// also hands its shards over.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Default)]
@@ -63,7 +64,11 @@ impl Worker {
         };
         if !self.deferred.blocks(sender) {
             let index = queue.map_or(0, |queue| queue.created_at());
-            if index <= self.now.table_index || Instant::now() >= until {
+            if index <= self.now.table_index {
+                return self.handle(message);
+            }
+            if Instant::now() >= until {
+                self.handles.leadership.table_lags(index);
                 return self.handle(message);
             }
             if self.deferred.messages.is_empty() {

@@ -15,10 +15,12 @@ use warren_consensus::Shards;
 use warren_model::ShardId;
 use warren_storage::Storage;
 
-/// Learns when this node starts or stops leading a shard.
+/// Learns when this node starts or stops leading a shard, and when it should stop.
 pub(crate) trait LeadershipObserver: Send + Sync {
     fn elected(&self, shard: ShardId);
     fn resigned(&self, shard: ShardId);
+    /// A message has waited in vain for the routing table to apply `index`.
+    fn table_lags(&self, index: u64);
 }
 
 /// What queue workers use of the rest of the node.

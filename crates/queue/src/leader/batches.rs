@@ -115,7 +115,9 @@ impl QueueLeader {
             let (queue, number, settlement) = key(&run[0]);
             positions.clear();
             positions.extend(run.iter().map(|item| item.position));
-            self.open(queue, step);
+            if step.now.has_applied_declaration(queue) {
+                self.open(queue, step);
+            }
             self.with_queue(queue, step, |served, context| {
                 served.queue.settle(
                     ConsumerId { session, number },
