@@ -102,14 +102,10 @@ async fn replace(node: Arc<Node>, vhost: String) -> Option<Vec<QueueId>> {
 
 /// Empties the virtual host that has `queues`. If that is reported as complete, returns how many are left.
 async fn empty(node: Arc<Node>, vhost: String, queues: Vec<QueueId>) -> Option<usize> {
-    let count_left = || {
-        let table = node.metadata().table().read();
-        let left = queues.iter().filter_map(|id| table.queue_by_id(*id));
-        left.count()
-    };
+    let table = node.metadata().table();
     // A task that starts after the replacement would be right to empty the new virtual host.
-    (count_left() > 0).then_some(())?;
+    table.read().queue_by_id(*queues.first()?)?;
     let actor = Actor::default();
     let is_complete = node.admin().empty_vhost(&vhost, &actor).await.ok()?;
-    is_complete.then(count_left)
+    is_complete.then(|| table.read().queues(&vhost).count())
 }
