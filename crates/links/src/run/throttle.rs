@@ -11,6 +11,8 @@ use tokio::time::Instant;
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     unread_since: Option<Instant>,
+    /// Since when the link has neither read nor forwarded anything.
+    idle_since: Option<Instant>,
     /// Whether the current connection has gone unread for long enough to be closed. The link may
     /// notice the close only after it has read the rest of the socket's buffer.
     has_stalled: bool,
@@ -20,21 +22,28 @@ pub(super) struct Throttle {
 
 impl Throttle {
     pub(super) fn start_connection(&mut self) {
-        (self.unread_since, self.has_stalled) = (None, false);
+        (self.unread_since, self.idle_since, self.has_stalled) = (None, None, false);
     }
 
     /// Records whether the link reads from its source.
     pub(super) fn record_reading(&mut self, is_reading: bool) {
         if !is_reading {
             self.unread_since.get_or_insert_with(Instant::now);
+            self.idle_since.get_or_insert_with(Instant::now);
         } else if let Some(since) = self.unread_since.take() {
+            self.idle_since = None;
             self.has_stalled |= since.elapsed() >= ALLOWANCE_TIMEOUT;
         }
     }
 
-    /// Returns whether the link has not read from its source for [`ALLOWANCE_TIMEOUT`].
+    /// Records that the destination has accepted a message.
+    pub(super) fn record_forwarded(&mut self) {
+        self.idle_since = None;
+    }
+
+    /// Returns whether the link has neither read nor forwarded anything for [`ALLOWANCE_TIMEOUT`].
     pub(super) fn is_stalled(&self) -> bool {
-        (self.unread_since).is_some_and(|since| since.elapsed() >= ALLOWANCE_TIMEOUT)
+        (self.idle_since).is_some_and(|since| since.elapsed() >= ALLOWANCE_TIMEOUT)
     }
 
     /// Records that the source has failed, and requeued up to `prefetch` messages, where 0 is no limit.
@@ -78,5 +87,17 @@ mod tests {
         assert!(throttle.is_active());
         throttle.record_acknowledged(1);
         assert!(!throttle.is_active());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn link_that_forwards_without_reading_is_not_stalled() {
+        let mut throttle = Throttle::default();
+        throttle.record_reading(false);
+        tokio::time::advance(ALLOWANCE_TIMEOUT).await;
+        throttle.record_forwarded();
+        throttle.record_reading(false);
+        assert!(!throttle.is_stalled());
+        tokio::time::advance(ALLOWANCE_TIMEOUT).await;
+        assert!(throttle.is_stalled());
     }
 }
