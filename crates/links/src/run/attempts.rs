@@ -252,14 +252,14 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         }
     }
 
-    /// Returns the failure of a stalled link whose unread deliveries contribute to this cluster's memory
-    /// alarm. Its destination may be waiting for a client that the alarm blocks.
+    /// Returns the failure of a stalled link whose unread deliveries may contribute to this cluster's
+    /// memory alarm. Its destination may be waiting for a client that the alarm blocks.
     fn stall_during_alarm(&self) -> Option<Failure> {
         let (host, source) = (&self.task.host, self.pump.source.as_ref()?);
-        let contributes = host.has_buffer_alarm()
+        let may_contribute = host.has_buffer_alarm()
             && self.pump.throttle.is_stalled()
             && source.peer.cluster_id == host.announced_identity().1.as_bytes();
-        contributes.then(|| End::Destination.failure("the link's messages are not being accepted, and unread deliveries have raised the memory alarm, which blocks this cluster's publishers; make room at the destination, pause the link or raise the memory watermark"))
+        may_contribute.then(|| stall_failure(self.pump.retention()))
     }
 
     fn record(&mut self) {
@@ -343,6 +343,17 @@ impl<'a, T: Transfer> Attempts<'a, T> {
     }
 }
 
+/// Describes a stall during a buffer alarm, with the remedies that lose no message.
+fn stall_failure(retention: Retention) -> Failure {
+    let pause = match retention {
+        Retention::Requeued | Retention::Stream => "if many links are stalled, pause some of them",
+        Retention::Lost => "do not pause this link, because that discards its messages",
+    };
+    End::Destination.failure(format_args!(
+        "the link's messages are not being accepted, and messages in the buffers of connections have raised the memory alarm, which blocks this cluster's publishers; make room at the destination or raise the memory watermark; {pause}"
+    ))
+}
+
 fn new_pump(task: &Task, transfer: &impl Transfer) -> Pump {
     let held_bytes = HeldBytes::new(task.held_bytes.clone(), task.allowance.clone());
     Pump::new(
@@ -359,4 +370,17 @@ fn refuses_publishes(task: &Task, transfer: &impl Transfer, queue: &str) -> bool
     let ((_, vhost), table) = (task.endpoint(uri), task.host.table());
     let queue = table.queue(vhost, queue).filter(|_| uri.address.is_none());
     queue.is_some_and(|queue| table.queue_settings(&queue).rejects_publishes())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stall_advises_a_pause_only_if_the_source_keeps_its_messages() {
+        let reason = |retention| stall_failure(retention).reason;
+        assert!(reason(Retention::Requeued).contains("pause some"));
+        assert!(!reason(Retention::Lost).contains("pause some"));
+        assert!(reason(Retention::Lost).contains("do not pause"));
+    }
 }
