@@ -286,6 +286,16 @@ impl MetadataCore {
             },
             Err(LeaseRefusal::NoQuorum) => Reply::Refused("leader has lost its quorum".into()),
             Err(LeaseRefusal::NotMember) => Reply::NotMember,
+            Err(LeaseRefusal::Lagging { is_first }) => {
+                if is_first {
+                    tracing::warn!(
+                        %node,
+                        applied = state.applied,
+                        "a node lags behind the metadata log; it stops routing until it has caught up"
+                    );
+                }
+                Reply::Refused("the node lags behind the metadata log".into())
+            }
         }
     }
 

@@ -5,6 +5,9 @@
 //! each possible holder has applied its entry or that holder's lease has expired. No node therefore
 //! routes with a table that lacks an acknowledged change.
 //!
+//! A node that stays behind for a lease period gets no further grants until it has caught up. It would
+//! otherwise delay every acknowledgement for as long as it lags.
+//!
 //! # Safety argument
 //! Clocks need not be synchronised, but must run at nearly equal rates.
 //! - A grant lasts at most until `quorum ack + lease`, where `quorum ack` is when the leader sent
@@ -64,6 +67,15 @@ struct LeaseHolder {
     last_seen: Instant,
     /// Whether further leases are refused.
     revoked: bool,
+    backlog: Option<Backlog>,
+}
+
+/// Entries that a node had not applied when it requested a lease, and still has not.
+#[derive(Debug, Clone, Copy)]
+struct Backlog {
+    last_index: u64,
+    since: Instant,
+    has_caused_refusal: bool,
 }
 
 /// A node's report of its progress.
@@ -83,6 +95,30 @@ impl LeaseHolder {
         } else if state.incarnation == self.incarnation {
             self.applied = self.applied.max(state.applied);
         }
+        (self.backlog).take_if(|backlog| backlog.last_index <= self.applied);
+    }
+
+    /// Fails if the node lacks an entry that it already lacked `lag_max` ago. `newest` is the last index
+    /// that is acknowledged or awaited.
+    fn check_lag(
+        &mut self,
+        newest: u64,
+        lag_max: Duration,
+        now: Instant,
+    ) -> Result<(), LeaseRefusal> {
+        if self.applied >= newest {
+            return Ok(());
+        }
+        let backlog = self.backlog.get_or_insert(Backlog {
+            last_index: newest,
+            since: now,
+            has_caused_refusal: false,
+        });
+        if now < backlog.since + lag_max {
+            return Ok(());
+        }
+        let is_first = !std::mem::replace(&mut backlog.has_caused_refusal, true);
+        Err(LeaseRefusal::Lagging { is_first })
     }
 }
 
@@ -95,6 +131,8 @@ pub(crate) enum LeaseRefusal {
     NoQuorum,
     /// The node is not a member, or is about to be removed.
     NotMember,
+    /// The node has stayed behind the log for a lease period.
+    Lagging { is_first: bool },
 }
 
 impl<W> LeaseTable<W> {
@@ -131,6 +169,7 @@ impl<W> LeaseTable<W> {
             applied: 0,
             last_seen: now,
             revoked: false,
+            backlog: None,
         };
         let holders = members.into_iter().map(|node| (node, holder)).collect();
         self.leading = Some(LeaderTerm {
@@ -198,6 +237,7 @@ impl<W> LeaseTable<W> {
         let Some(LeaderTerm {
             acked_index: Some(acked_index),
             holders,
+            waiting,
             ..
         }) = &mut self.leading
         else {
@@ -224,7 +264,10 @@ impl<W> LeaseTable<W> {
             applied,
             last_seen: now,
             revoked: false,
+            backlog: None,
         });
+        let awaited = waiting.last_key_value().map_or(0, |(index, _)| *index);
+        holder.check_lag(awaited.max(*acked_index), lease, now)?;
         holder.until = holder.until.max(end + margin);
         Ok(LeaseGrant {
             nanos: u64::try_from(left.as_nanos()).unwrap_or(u64::MAX),
@@ -328,6 +371,7 @@ impl<W> LeaseTable<W> {
             applied: 0,
             last_seen: now,
             revoked: false,
+            backlog: None,
         });
         (holder.last_seen, holder.revoked) = (now, false);
     }
@@ -447,6 +491,37 @@ mod tests {
         assert_eq!(table.expire(until - ms(1)), NONE);
         assert_eq!(table.expire(until), vec![11]);
         assert_eq!(table.next_expiry(until), None);
+    }
+
+    #[test]
+    fn lagging_node_loses_its_lease_until_it_has_caught_up() {
+        let (mut table, start) = leading(&[A]);
+        let renew = |table: &mut LeaseTable<u64>, applied, now| {
+            table.renew(A, at(applied), Some(now), true, now).map(drop)
+        };
+        assert_eq!(table.wait(LEADER, 20, 20, start), Ok(NONE));
+        assert_eq!(renew(&mut table, 10, start), Ok(()));
+        assert_eq!(renew(&mut table, 11, start + LEASE - ms(1)), Ok(()));
+        for (applied, is_first) in [(12, true), (13, false)] {
+            let refusal = LeaseRefusal::Lagging { is_first };
+            assert_eq!(renew(&mut table, applied, start + LEASE), Err(refusal));
+        }
+        let late = start + LEASE * 3;
+        assert_eq!(table.expire(late), vec![20]);
+        assert!(renew(&mut table, 19, late).is_err());
+        assert_eq!(table.wait(LEADER, 21, 21, late), Ok(vec![21]));
+        assert_eq!(renew(&mut table, 20, late), Ok(()));
+    }
+
+    #[test]
+    fn node_that_is_always_slightly_behind_keeps_its_lease() {
+        let (mut table, start) = leading(&[A]);
+        for index in 11..100 {
+            let now = start + LEASE / 5 * index;
+            table.wait(LEADER, index.into(), 0, now).unwrap();
+            let report = at(u64::from(index) - 3);
+            assert!(table.renew(A, report, Some(now), true, now).is_ok());
+        }
     }
 
     #[test]
