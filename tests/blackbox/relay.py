@@ -16,6 +16,10 @@ import time
 
 from targets import HOST
 
+SLOW_BYTES_PER_S = 100_000
+#: A slow link drops what would wait longer than this.
+SLOW_QUEUE_S = 0.04
+
 
 class Relay:
     """Relays datagrams to a port of this machine, each way after a delay, which may be changed at any time. Ends with `close`."""
@@ -24,6 +28,8 @@ class Relay:
         self.to, self.delay_s = (HOST, to_port), delay_s
         self.drops = False  # whether everything is lost, in both directions, without a word
         self.dropped_ports: set[int] = set()  # the senders whose datagrams, and the replies to them, are lost
+        self.slow_port: int | None = None  # the sender whose datagrams are limited to `SLOW_BYTES_PER_S`
+        self._slow_until = 0.0
         self.carried = 0
         self.front = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.front.bind((HOST, 0))
@@ -62,6 +68,10 @@ class Relay:
                 if self.drops or (sender or source)[1] in self.dropped_ports:
                     continue
                 due = time.monotonic() + self.delay_s
+                if sender is None and source[1] == self.slow_port:
+                    if self._slow_until > due + SLOW_QUEUE_S:
+                        continue
+                    due = self._slow_until = max(self._slow_until, due) + len(datagram) / SLOW_BYTES_PER_S
                 if sender is not None:
                     out, to = self.front, sender
                 else:

@@ -263,6 +263,34 @@ def test_leaders_avoid_a_broken_link_and_return(tmp_path: Path) -> None:
             await_preferred_leaders(cluster)
 
 
+def test_node_with_a_lagging_routing_table_blocks_neither_declares_nor_new_queues(tmp_path: Path) -> None:
+    with Cluster(tmp_path, far=True) as cluster:
+        assert cluster.relay
+        if cluster.leader(1) == 3:
+            cluster.kill(3)
+            eventually(lambda: cluster.leader(1) != 3, FAILOVER, "another node leads the metadata group")
+            cluster.nodes[2].start()
+        prepare(cluster)
+        leader = cluster.leader(1)
+        cluster.relay.slow_port = cluster.nodes[leader - 1].quic
+        # The far node needs a minute to receive these.
+        exchanges = [{"vhost": "/", "name": f"e{n}", "type": "direct", "durable": True, "arguments": {"pad": os.urandom(25_000).hex()}} for n in range(120)]
+        cluster.api(leader).post("definitions", body={"exchanges": exchanges})
+        queues = [f"late-{number}" for number in range(24)]
+        with connect(cluster, "order-service", 3 - leader) as connection:
+            channel = connection.channel()
+            channel.confirm_select()
+            for queue in queues:
+                channel.queue_declare(queue, arguments={"x-queue-type": "quorum"})
+            outcomes = channel.confirms([channel.publish("", queue, b"order") for queue in queues], timeout=FAILOVER)
+            assert list(outcomes.values()) == ["ack"] * len(queues)
+            assert all(channel.get(queue).body == b"order" for queue in queues)
+        assert "the routing table lacks queues" in cluster.nodes[2].log
+        assert not cluster.nodes[2].healthy()
+        cluster.relay.slow_port = None
+        await_preferred_leaders(cluster)
+
+
 def test_drain_during_a_broken_link_keeps_a_connected_majority(tmp_path: Path) -> None:
     with Cluster(tmp_path, far=True) as cluster:
         assert cluster.relay
