@@ -286,6 +286,7 @@ def test_node_with_a_lagging_routing_table_blocks_neither_declares_nor_new_queue
             assert list(outcomes.values()) == ["ack"] * len(queues)
             assert all(channel.get(queue).body == b"order" for queue in queues)
         assert "the routing table lacks queues" in cluster.nodes[2].log
+        eventually(lambda: "marking node down" in cluster.nodes[leader - 1].log, FAILOVER, "the far node is marked down")
         assert not cluster.nodes[2].healthy()
         cluster.relay.slow_port = None
         await_preferred_leaders(cluster)

@@ -75,7 +75,8 @@ struct LeaseHolder {
 struct Backlog {
     last_index: u64,
     since: Instant,
-    has_caused_refusal: bool,
+    /// When a lease was first refused because of these entries.
+    refused_at: Option<Instant>,
 }
 
 /// A node's report of its progress.
@@ -112,12 +113,13 @@ impl LeaseHolder {
         let backlog = self.backlog.get_or_insert(Backlog {
             last_index: newest,
             since: now,
-            has_caused_refusal: false,
+            refused_at: None,
         });
         if now < backlog.since + lag_max {
             return Ok(());
         }
-        let is_first = !std::mem::replace(&mut backlog.has_caused_refusal, true);
+        let is_first = backlog.refused_at.is_none();
+        backlog.refused_at.get_or_insert(now);
         Err(LeaseRefusal::Lagging { is_first })
     }
 }
@@ -382,6 +384,13 @@ impl<W> LeaseTable<W> {
         (holder.incarnation != Incarnation(0)).then_some((holder.incarnation, holder.last_seen))
     }
 
+    /// Like [`Self::last_seen`], but contacts do not count while the node is refused for its lag.
+    pub(crate) fn last_seen_in_service(&self, node: NodeId) -> Option<Instant> {
+        let holder = self.leading.as_ref()?.holders.get(&node);
+        let refused_at = holder.and_then(|holder| holder.backlog?.refused_at);
+        refused_at.or_else(|| self.last_seen(node))
+    }
+
     /// Returns when `node` last contacted this leader, or the start of the term if it has not.
     pub(crate) fn last_seen(&self, node: NodeId) -> Option<Instant> {
         let leading = self.leading.as_ref()?;
@@ -509,8 +518,11 @@ mod tests {
         let late = start + LEASE * 3;
         assert_eq!(table.expire(late), vec![20]);
         assert!(renew(&mut table, 19, late).is_err());
+        assert_eq!(table.last_seen(A), Some(late));
+        assert_eq!(table.last_seen_in_service(A), Some(start + LEASE));
         assert_eq!(table.wait(LEADER, 21, 21, late), Ok(vec![21]));
         assert_eq!(renew(&mut table, 20, late), Ok(()));
+        assert_eq!(table.last_seen_in_service(A), Some(late));
     }
 
     #[test]

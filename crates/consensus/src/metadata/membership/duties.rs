@@ -89,7 +89,7 @@ impl MetadataCore {
                 let is_indirect = self.config.health.is_indirect_peer(node);
                 let down_timeout = down_timeout * if is_indirect { 2 } else { 1 };
                 self.lease_table
-                    .with(|ledger| ledger.last_seen(node))
+                    .with(|ledger| ledger.last_seen_in_service(node))
                     .is_some_and(|at| now.saturating_duration_since(at) > down_timeout)
             };
             up.filter(|record| is_unresponsive(record.id))
@@ -98,7 +98,7 @@ impl MetadataCore {
         };
         let restarted = self.restarted_nodes();
         for (node, incarnation) in unresponsive.into_iter().chain(restarted) {
-            tracing::warn!(%node, "marking node down: unresponsive or restarted");
+            tracing::warn!(%node, "marking node down: unresponsive, lagging or restarted");
             // Propose once and only in this term. To a partitioned leader all peers look
             // unresponsive, and it must not mark them down after it reconnects.
             self.propose_while_leading(Command::NodeDown { node, incarnation })
