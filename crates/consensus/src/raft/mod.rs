@@ -19,6 +19,7 @@ pub(crate) mod serve;
 pub(crate) mod shared_bodies;
 pub(crate) mod snapshot_data;
 pub(crate) mod snapshot_sender;
+mod timeout_backoff;
 mod types;
 pub(crate) mod vote_policy;
 pub(crate) mod wire;

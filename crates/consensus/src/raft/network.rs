@@ -45,6 +45,7 @@ use crate::raft::messages::{BulkFormat, Candidacy, GroupId, Reply, Request};
 use crate::raft::position::LowerBounds;
 use crate::raft::shared_bodies::{BodyCache, MISSING_BODY, pieces};
 use crate::raft::snapshot_data::SnapshotData;
+use crate::raft::timeout_backoff::TimeoutBackoff;
 use crate::raft::vote_policy::{VoteKind, VotePolicy};
 use crate::raft::wire::WireSlot;
 use crate::raft::{Entry, EntryPayload, LogId, Member, Snapshot, TypeConfig, Vote};
@@ -151,6 +152,9 @@ pub(crate) struct GroupConnection {
     lacks_space: Arc<AtomicBool>,
     /// Whether openraft uses this connection for heartbeats only.
     is_for_heartbeats: bool,
+    /// Set for the replication of the metadata log. A shard's replica on a stalled thread drops appends,
+    /// so longer timeouts would delay its return.
+    timeout_backoff: Option<Arc<TimeoutBackoff>>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
@@ -164,12 +168,14 @@ impl RaftNetworkFactory<TypeConfig> for GroupNetwork {
             snapshot_backoff: Duration::ZERO,
             lacks_space: Arc::default(),
             is_for_heartbeats: false,
+            timeout_backoff: (self.config.group == GroupId::Metadata).then(Arc::default),
         }
     }
 
     async fn new_heartbeat_client(&mut self, to: NodeId, member: &Member) -> GroupConnection {
         GroupConnection {
             is_for_heartbeats: true,
+            timeout_backoff: None,
             ..self.new_client(to, member).await
         }
     }
@@ -319,6 +325,8 @@ impl GroupConnection {
                 (config.appends, config.append_timeout + extra)
             }
         };
+        let (backoff, has_entries) = (self.timeout_backoff.clone(), !rpc.entries.is_empty());
+        let timeout = backoff.as_ref().map_or(timeout, |b| b.scale(timeout));
         let request = Request::Append {
             vote: rpc.vote.into(),
             previous: rpc.prev_log_id.map(Into::into),
@@ -343,6 +351,13 @@ impl GroupConnection {
                 return Ok(Ok(last));
             };
             let reply = response.map_err(RaftRpcError::from)?.await;
+            if let Some(backoff) = backoff {
+                if matches!(reply, Err(RaftRpcError::Request(RequestError::TimedOut))) {
+                    backoff.record_timeout();
+                } else if reply.is_ok() && has_entries {
+                    backoff.record_reply(sent_at.elapsed(), config.append_timeout);
+                }
+            }
             if matches!(&reply, Err(RaftRpcError::Failed(reason)) if reason == NO_SPACE)
                 && let Some(on_no_space) = on_no_space
             {
