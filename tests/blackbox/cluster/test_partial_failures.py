@@ -263,19 +263,30 @@ def test_leaders_avoid_a_broken_link_and_return(tmp_path: Path) -> None:
             await_preferred_leaders(cluster)
 
 
+def prepare_far_follower(cluster: Cluster) -> int:
+    """Makes sure that the far node does not lead the metadata group, and returns the node that does."""
+    if cluster.leader(1) == 3:
+        cluster.kill(3)
+        eventually(lambda: cluster.leader(1) != 3, FAILOVER, "another node leads the metadata group")
+        cluster.nodes[2].start()
+    prepare(cluster)
+    return cluster.leader(1)
+
+
+def slow_down_far_node(cluster: Cluster, leader: int, padded_exchanges: int) -> None:
+    """Slows the leader's link to the far node, and imports exchanges that each take half a second to cross it."""
+    assert cluster.relay
+    cluster.relay.slow_port = cluster.nodes[leader - 1].quic
+    exchanges = [{"vhost": "/", "name": f"e{n}", "type": "direct", "durable": True, "arguments": {"pad": os.urandom(25_000).hex()}} for n in range(padded_exchanges)]
+    cluster.api(leader).post("definitions", body={"exchanges": exchanges})
+
+
 def test_node_with_a_lagging_routing_table_blocks_neither_declares_nor_new_queues(tmp_path: Path) -> None:
     with Cluster(tmp_path, far=True) as cluster:
         assert cluster.relay
-        if cluster.leader(1) == 3:
-            cluster.kill(3)
-            eventually(lambda: cluster.leader(1) != 3, FAILOVER, "another node leads the metadata group")
-            cluster.nodes[2].start()
-        prepare(cluster)
-        leader = cluster.leader(1)
-        cluster.relay.slow_port = cluster.nodes[leader - 1].quic
-        # The far node needs a minute to receive these.
-        exchanges = [{"vhost": "/", "name": f"e{n}", "type": "direct", "durable": True, "arguments": {"pad": os.urandom(25_000).hex()}} for n in range(120)]
-        cluster.api(leader).post("definitions", body={"exchanges": exchanges})
+        leader = prepare_far_follower(cluster)
+        bystander = connect(cluster, "bystander", 3)
+        slow_down_far_node(cluster, leader, padded_exchanges=120)
         queues = [f"late-{number}" for number in range(24)]
         with connect(cluster, "order-service", 3 - leader) as connection:
             channel = connection.channel()
@@ -285,11 +296,21 @@ def test_node_with_a_lagging_routing_table_blocks_neither_declares_nor_new_queue
             outcomes = channel.confirms([channel.publish("", queue, b"order") for queue in queues], timeout=FAILOVER)
             assert list(outcomes.values()) == ["ack"] * len(queues)
             assert all(channel.get(queue).body == b"order" for queue in queues)
-        assert "the routing table lacks queues" in cluster.nodes[2].log
+        assert "the routing table lags" in cluster.nodes[2].log
         eventually(lambda: "marking node down" in cluster.nodes[leader - 1].log, FAILOVER, "the far node is marked down")
         assert not cluster.nodes[2].healthy()
+        assert "running without this node" in bystander.expect_close(320, timeout=FAILOVER).text
         cluster.relay.slow_port = None
         await_preferred_leaders(cluster)
+
+
+def test_node_catches_up_through_a_slow_network(tmp_path: Path) -> None:
+    """The changes take longer to arrive than an append's usual timeout."""
+    with Cluster(tmp_path, far=True) as cluster:
+        leader = prepare_far_follower(cluster)
+        slow_down_far_node(cluster, leader, padded_exchanges=10)
+        eventually(cluster.nodes[2].healthy, 2 * FAILOVER, "the far node is ready")
+        assert cluster.api(3).get("exchanges", "/", "e9")["name"] == "e9"
 
 
 def test_drain_during_a_broken_link_keeps_a_connected_majority(tmp_path: Path) -> None:

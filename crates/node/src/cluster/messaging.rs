@@ -17,9 +17,6 @@ use warren_transport::TrafficClass;
 /// Close reason for connections that belong to an ended incarnation.
 pub(crate) const CUT_OFF_REASON: &str = "the node was cut off from the cluster; reconnect";
 
-/// Close reason for connections to a node that has withdrawn.
-const WITHDRAWN_REASON: &str = "the node's disk is not responding; reconnect to another node";
-
 /// Close reason for connections that used a shard before its recovery.
 pub(crate) const RECOVERED_REASON: &str =
     "a queue that this connection used was recovered from a single replica; reconnect";
@@ -46,7 +43,8 @@ pub(crate) struct Messenger {
     last_session: AtomicU64,
     /// Set while the node starts a new incarnation after being marked down.
     pub(crate) resetting: AtomicBool,
-    is_withdrawn: AtomicBool,
+    /// The close reason for all connections, while this node has withdrawn.
+    withdrawal: RwLock<Option<&'static str>>,
     /// See [`Messenger::recoveries`].
     recoveries: RwLock<BTreeMap<ShardId, u64>>,
 }
@@ -59,7 +57,7 @@ impl Messenger {
             sessions: RwLock::default(),
             last_session: AtomicU64::new(0),
             resetting: AtomicBool::new(false),
-            is_withdrawn: AtomicBool::new(false),
+            withdrawal: RwLock::new(None),
             recoveries: RwLock::default(),
         }
     }
@@ -173,10 +171,10 @@ impl Messenger {
     }
 
     /// Closes all sessions, including new ones, while this node has withdrawn from the cluster.
-    pub(crate) fn set_withdrawn(&self, is_withdrawn: bool) {
-        self.is_withdrawn.store(is_withdrawn, Ordering::Release);
-        if is_withdrawn {
-            self.broadcast_to_sessions(|| InboxMessage::Close(WITHDRAWN_REASON.into()));
+    pub(crate) fn set_withdrawn(&self, reason: Option<&'static str>) {
+        *self.withdrawal.write() = reason;
+        if let Some(reason) = reason {
+            self.broadcast_to_sessions(|| InboxMessage::Close(reason.into()));
         }
     }
 
@@ -186,8 +184,8 @@ impl Messenger {
         if self.cluster.local.is_stopping() {
             // The inbox is new, so this is the first message that the session receives.
             let _ = inbox.send(InboxMessage::Close("the node is shutting down".into()));
-        } else if self.is_withdrawn.load(Ordering::Acquire) {
-            let _ = inbox.send(InboxMessage::Close(WITHDRAWN_REASON.into()));
+        } else if let Some(reason) = *self.withdrawal.read() {
+            let _ = inbox.send(InboxMessage::Close(reason.into()));
         } else if self.resetting.load(Ordering::Acquire) {
             // The session belongs to the ended incarnation and would never get a response.
             let _ = inbox.send(InboxMessage::Close(CUT_OFF_REASON.into()));

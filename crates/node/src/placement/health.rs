@@ -103,8 +103,8 @@ impl PlacementView {
         if self.storage.corruption().is_some() || metadata.is_suspended() {
             return Some("local data is corrupt");
         }
-        (metadata.table().version() < self.inbox.overdue_index())
-            .then_some("the routing table lacks queues that clients already use")
+        (self.inbox.is_table_stale(metadata.table().version()))
+            .then_some("the routing table lags behind the cluster")
     }
 
     /// Returns the local replicas that corrupt data keeps from running.

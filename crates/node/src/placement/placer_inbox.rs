@@ -8,7 +8,7 @@ use crate::placement::status::report::ReplicaReport;
 use crate::worker::LeadershipObserver;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -32,6 +32,8 @@ pub(crate) struct PlacerInbox {
     pub(super) open_failures: OpenFailures,
     /// The highest metadata index for which a message has waited in vain.
     overdue_index: AtomicU64,
+    /// Whether the other nodes have routed without this one for so long that they have marked it down.
+    is_left_behind: AtomicBool,
     refills: Mutex<BTreeMap<ShardId, Refill>>,
     /// The replicas that a recovery has detached, each with the end of its log.
     pub(super) superseded: Mutex<BTreeMap<ShardId, Option<LogPosition>>>,
@@ -64,8 +66,13 @@ impl PlacerInbox {
         })
     }
 
-    pub(super) fn overdue_index(&self) -> u64 {
-        self.overdue_index.load(Relaxed)
+    pub(crate) fn set_left_behind(&self, is_left_behind: bool) {
+        self.is_left_behind.store(is_left_behind, Relaxed);
+    }
+
+    /// Returns whether a routing table that has applied `index` is known to lag.
+    pub(super) fn is_table_stale(&self, index: u64) -> bool {
+        index < self.overdue_index.load(Relaxed) || self.is_left_behind.load(Relaxed)
     }
 
     pub(crate) fn record_removal(&self, shard: ShardId, last_log: LastLogIndex) {
