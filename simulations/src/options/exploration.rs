@@ -243,8 +243,9 @@ mod tests {
                 pairs.extend(operations.map(|operation| (*operation, other)));
             }
         }
-        // Two operations of `ALL` are lossy, and `ScatterDamage` is not among them.
-        let others = Workload::ALL.len() + SCHEDULED_FAULTS.len();
+        // Two operations of `ALL` are lossy, and `ScatterDamage` is not among them. `thread-port` is
+        // drawn apart from the other faults.
+        let others = Workload::ALL.len() + SCHEDULED_FAULTS.len() + 1;
         assert_eq!(pairs.len(), (Operation::ALL.len() - 1) * others);
     }
 }
