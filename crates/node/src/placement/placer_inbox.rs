@@ -30,7 +30,7 @@ pub(crate) struct PlacerInbox {
     /// storage.
     pub(crate) unopened: Mutex<Option<usize>>,
     pub(super) open_failures: OpenFailures,
-    /// The highest metadata index for which a message has waited in vain.
+    /// The highest metadata index for which a message's wait has timed out.
     overdue_index: AtomicU64,
     /// Whether the other nodes have routed without this one for so long that they have marked it down.
     is_left_behind: AtomicBool,

@@ -19,7 +19,7 @@ use warren_storage::Storage;
 pub(crate) trait LeadershipObserver: Send + Sync {
     fn elected(&self, shard: ShardId);
     fn resigned(&self, shard: ShardId);
-    /// A message has waited in vain for the routing table to apply `index`.
+    /// A message's wait for the routing table to apply `index` has timed out.
     fn table_lags(&self, index: u64);
 }
 
