@@ -19,6 +19,8 @@ from targets import HOST
 SLOW_BYTES_PER_S = 100_000
 #: A slow link drops what would wait longer than this.
 SLOW_QUEUE_S = 0.04
+#: With this option of Linux, a batch of segmentation offload arrives whole, with a control message.
+UDP_GRO = 104
 
 
 class Relay:
@@ -43,6 +45,10 @@ class Relay:
         self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
+    def drop_batches(self) -> None:
+        """From now on, loses the batches of segmentation offload that are sent to the relay's port."""
+        self.front.setsockopt(socket.SOL_UDP, UDP_GRO, 1)
+
     def _watch(self, sock: socket.socket, sender: tuple[str, int] | None) -> None:
         sock.setblocking(False)
         with contextlib.suppress(OSError):
@@ -64,8 +70,11 @@ class Relay:
         """Takes in all that has come to a socket: from any node at the front, or back for one `sender`."""
         with contextlib.suppress(BlockingIOError, ConnectionRefusedError):
             while True:
-                datagram, source = sock.recvfrom(65536)
-                if self.drops or (sender or source)[1] in self.dropped_ports:
+                datagram, batch_size, _, source = sock.recvmsg(65536, socket.CMSG_SPACE(4))
+                if batch_size or self.drops or (sender or source)[1] in self.dropped_ports:
+                    continue
+                # A node whose datagrams are lost redials from new ports.
+                if self.dropped_ports and sender is None and source not in self._back:
                     continue
                 due = time.monotonic() + self.delay_s
                 if sender is None and source[1] == self.slow_port:

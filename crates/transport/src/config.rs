@@ -36,6 +36,8 @@ pub struct Config {
     pub threads: Option<ShardThreads>,
     /// The UDP port of the first thread, which the others follow. With 0, the system chooses.
     pub first_thread_port: u16,
+    /// Whether packets are passed to the kernel in batches, as long as the network delivers those.
+    pub segmentation_offload: bool,
     /// The runtime that reports stalls of the main runtime to the peers. With `None`, no stall is
     /// reported.
     pub standby: Option<Handle>,
@@ -58,6 +60,7 @@ impl Config {
             round_trip_max: RoundTripMax::default(),
             threads: None,
             first_thread_port: 0,
+            segmentation_offload: true,
             standby: None,
             rng_seed: None,
             limits: TransportLimits::default(),

@@ -149,6 +149,8 @@ async fn maintain_link(
     let (backoff_min, backoff_max) = (inner.limits.redial_min, inner.limits.redial_max);
     let mut backoff = backoff_min;
     let mut failures = 0;
+    // Counted per name, so that each of its addresses gets a turn however the names rotate.
+    let (mut address_failures, mut announced_failures) = (BTreeMap::new(), 0);
     let mut has_announced_failed = false;
     loop {
         if inner.is_linked(&name) {
@@ -173,7 +175,17 @@ async fn maintain_link(
         let Some(address) = announced.as_ref().or(rotation.peek().copied()) else {
             return;
         };
-        match handshake::dial(&inner, &name, address, purpose).await {
+        let failed_dials = match announced {
+            Some(_) => &mut announced_failures,
+            None => address_failures.entry(address.clone()).or_default(),
+        };
+        let dialled = handshake::dial(&inner, &name, address, purpose, *failed_dials).await;
+        *failed_dials = if dialled.is_ok() {
+            0
+        } else {
+            *failed_dials + 1
+        };
+        match dialled {
             Ok(()) => failures = 0,
             Err(problem) => {
                 failures += 1;

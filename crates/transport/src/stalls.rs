@@ -7,14 +7,14 @@
 //! A notice is only a hint that delays elections, so a lost or late one is harmless. The notices are
 //! rate-limited, so a lasting stall delays a failover by about half a second.
 
-use crate::handshake::Purpose;
 use crate::handshake::hello::LinkOptions;
+use crate::handshake::{Purpose, paths};
 use crate::link::close::CloseCode;
-use crate::network::quic::{self, EndpointRole};
+use crate::network::offload::Offload;
+use crate::network::quic::{self, EndpointRole, PeerEndpoint};
 use crate::transport::TransportState;
-use crate::{Config, Hello, Network, SERVER_NAME, StartError};
+use crate::{Config, Hello, Network, StartError};
 use parking_lot::Mutex;
-use quinn::Endpoint;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -121,24 +121,26 @@ fn interval(inner: &TransportState) -> Duration {
 pub(crate) async fn bind_endpoint(
     config: &Config,
     network: &Arc<dyn Network>,
-) -> Result<Option<Endpoint>, StartError> {
+    offload: &Arc<Offload>,
+) -> Result<Option<PeerEndpoint>, StartError> {
     let Some(runtime) = &config.standby else {
         return Ok(None);
     };
     let mut address = config.bind;
     address.set_port(0);
-    let (config, network) = (config.clone(), network.clone());
-    let bind = async move { quic::bind(&config, &*network, address, EndpointRole::Standby).await };
-    let (endpoint, _) = (runtime.spawn(bind).await).map_err(|error| StartError::Bind {
+    let (config, network, offload) = (config.clone(), network.clone(), offload.clone());
+    let bind = async move {
+        quic::bind(&config, &*network, &offload, address, EndpointRole::Standby).await
+    };
+    let endpoint = (runtime.spawn(bind).await).map_err(|error| StartError::Bind {
         address,
         source: error.into(),
     })??;
-    endpoint.set_server_config(None);
     Ok(Some(endpoint))
 }
 
 /// Sends notices while a tick is overdue, until the transport shuts down. Runs on the standby thread.
-pub(crate) async fn watch_ticks(inner: Arc<TransportState>) {
+pub(crate) async fn watch_ticks(inner: Arc<TransportState>, endpoint: PeerEndpoint) {
     let interval = interval(&inner);
     let mut budget = NoticeBudget::new(interval, Instant::now());
     loop {
@@ -149,7 +151,7 @@ pub(crate) async fn watch_ticks(inner: Arc<TransportState>) {
         // The endpoint accepts no connection, so `accept` returns only when it is closed.
         tokio::select! {
             () = sleep(until_overdue.unwrap_or(interval)) => {}
-            _ = inner.endpoint_for(EndpointRole::Standby).accept() => return,
+            _ = endpoint.quic.accept() => return,
         }
     }
 }
@@ -165,10 +167,8 @@ fn notify_peers(inner: &Arc<TransportState>) {
 }
 
 async fn send_notice(inner: Arc<TransportState>, target: SocketAddr) -> Option<()> {
-    let role = EndpointRole::Standby;
-    let client = inner.credentials.client_config(role).ok()?;
-    let connecting = (inner.endpoint_for(role)).connect_with(client, target, SERVER_NAME);
-    let connection = connecting.ok()?.await.ok()?;
+    let path = paths::connect(&inner, inner.standby.as_ref()?, target).await;
+    let connection = path.ok()?.connection;
     let (mut send, _recv) = connection.open_bi().await.ok()?;
     let mut notice = vec![Purpose::StallNotice.byte()];
     notice.extend(inner.hello().encode(&LinkOptions::default()));

@@ -11,7 +11,9 @@ use crate::link::close::{CloseCode, Disconnect};
 use crate::link::loopback::Loopback;
 use crate::link::thread_links::{self, ThreadEndpoint};
 use crate::link::{Link, Streams, striping};
-use crate::network::quic::{self, EndpointRole};
+use crate::network::offload::{self, Offload};
+use crate::network::quic::{self, EndpointRole, PeerEndpoint};
+use crate::network::socket::PeerSocket;
 use crate::peers::{self, Peers};
 use crate::stalls::{self, LastTick, StallNotices};
 use crate::tls::credentials::{self, Credentials};
@@ -22,7 +24,6 @@ use crate::{
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
-use quinn::Endpoint;
 use std::{
     collections::BTreeMap,
     fmt,
@@ -77,9 +78,11 @@ pub(crate) struct TransportState {
     pub threads: Vec<ThreadEndpoint>,
     pub handler: Arc<dyn Handler>,
     pub network: Arc<dyn Network>,
-    pub endpoint: Endpoint,
+    pub endpoint: PeerEndpoint,
     /// The endpoint of the standby thread, if there is one.
-    standby: Option<Endpoint>,
+    pub standby: Option<PeerEndpoint>,
+    /// The number of redials that have bound a new port.
+    pub redials: AtomicU64,
     pub last_tick: LastTick,
     pub own_stalls: StallNotices,
     pub runtime: runtime::Handle,
@@ -118,10 +121,12 @@ impl Transport {
     ) -> Result<Transport, StartError> {
         config.hello.validate().map_err(StartError::Hello)?;
         config.validate().map_err(StartError::Config)?;
-        let (endpoint, local) =
-            quic::bind(&config, &*network, config.bind, EndpointRole::Main).await?;
-        let threads = thread_links::bind_endpoints(&config, &network).await?;
-        let standby = stalls::bind_endpoint(&config, &network).await?;
+        let offload = Offload::new(&config);
+        let role = EndpointRole::Main;
+        let endpoint = quic::bind(&config, &*network, &offload, config.bind, role).await?;
+        let local = endpoint.local;
+        let threads = thread_links::bind_endpoints(&config, &network, &offload).await?;
+        let standby = stalls::bind_endpoint(&config, &network, &offload).await?;
         let options = LinkOptions {
             round_trip_max: config.round_trip_max,
             thread_ports: thread_links::announced_ports(&config, local, &threads),
@@ -144,6 +149,7 @@ impl Transport {
             network,
             endpoint,
             standby,
+            redials: AtomicU64::new(0),
             last_tick: LastTick::new(),
             own_stalls: StallNotices::default(),
             runtime,
@@ -156,13 +162,13 @@ impl Transport {
             reported_errors: Mutex::default(),
             refusals: Mutex::default(),
         });
-        let accept = |role| handshake::accept_loop(inner.clone(), role);
-        inner.runtime.spawn(accept(EndpointRole::Main));
-        for (index, thread) in inner.threads.iter().enumerate() {
-            thread.runtime.spawn(accept(EndpointRole::Thread(index)));
+        let accept = |endpoint| handshake::accept_loop(inner.clone(), endpoint);
+        inner.runtime.spawn(accept(inner.endpoint.clone()));
+        for thread in &inner.threads {
+            thread.runtime.spawn(accept(thread.endpoint.clone()));
         }
-        if let Some(standby) = &config.standby {
-            standby.spawn(stalls::watch_ticks(inner.clone()));
+        if let Some((runtime, endpoint)) = config.standby.as_ref().zip(inner.standby.clone()) {
+            runtime.spawn(stalls::watch_ticks(inner.clone(), endpoint));
         }
         peers::set(&inner, config.peers);
         Ok(Transport { inner })
@@ -359,9 +365,9 @@ impl Transport {
         let _ = changes.wait_for(|_| inner.links.read().is_empty()).await;
         let threads = inner.threads.iter().map(|thread| &thread.endpoint);
         let endpoints = threads.chain(&inner.standby).chain([&inner.endpoint]);
-        let closed = endpoints.map(|endpoint| {
-            endpoint.close(CloseCode::Shutdown.value(), SHUTTING_DOWN.as_bytes());
-            endpoint.wait_idle()
+        let closed = endpoints.map(|PeerEndpoint { quic, .. }| {
+            quic.close(CloseCode::Shutdown.value(), SHUTTING_DOWN.as_bytes());
+            quic.wait_idle()
         });
         // Do not wait long for peers that fail to acknowledge the close.
         let _ = timeout(SHUTDOWN_TIMEOUT, futures::future::join_all(closed)).await;
@@ -395,14 +401,6 @@ impl Drop for RequestGuard<'_> {
 }
 
 impl TransportState {
-    pub(crate) fn endpoint_for(&self, role: EndpointRole) -> &Endpoint {
-        match role {
-            EndpointRole::Main => &self.endpoint,
-            EndpointRole::Thread(index) => &self.threads[index].endpoint,
-            EndpointRole::Standby => self.standby.as_ref().unwrap_or(&self.endpoint),
-        }
-    }
-
     pub(crate) fn all_links(&self) -> Vec<Arc<Link>> {
         self.links.read().values().cloned().collect()
     }
@@ -436,6 +434,7 @@ impl TransportState {
     ) -> Result<(), Disconnect> {
         let Established {
             connection,
+            socket,
             hello,
             thread_ports,
             streams,
@@ -488,15 +487,17 @@ impl TransportState {
             link.connection.remote_address()
         );
         self.handler.link_up(&link.hello, id);
-        self.runtime.spawn(self.clone().serve(link, streams));
+        self.runtime
+            .spawn(self.clone().serve(link, socket, streams));
         Ok(())
     }
 
     /// Runs a link until it closes, then notifies the handler and removes it from the link map.
-    async fn serve(self: Arc<Self>, link: Arc<Link>, streams: Streams) {
+    async fn serve(self: Arc<Self>, link: Arc<Link>, socket: Arc<PeerSocket>, streams: Streams) {
+        let run = link.run(streams, self.handler.clone());
         let reason = tokio::select! {
             biased;
-            reason = link.run(streams, self.handler.clone()) => reason,
+            reason = offload::watch_during(&socket, &link.connection, run) => reason,
             never = striping::run(&self, &link) => match never {},
         };
         link.thread_links.close();

@@ -10,6 +10,7 @@
 
 pub(crate) mod claim;
 pub(crate) mod hello;
+pub(crate) mod paths;
 pub(crate) mod probe;
 pub(crate) mod slots;
 pub(crate) mod succession;
@@ -17,23 +18,21 @@ pub(crate) mod validation;
 
 use crate::handshake::claim::MemberClaim;
 use crate::handshake::hello::{HelloError, LinkOptions};
+use crate::handshake::paths::Path;
 use crate::handshake::slots::{HandshakeSlot, HandshakeSlots};
 use crate::handshake::validation::{validate_peer, verify_peer_name};
 use crate::link::close::{CloseCode, Disconnect};
 use crate::link::frame::CLASSES;
 use crate::link::{Streams, thread_links};
-use crate::network::quic::EndpointRole;
-use crate::tls::SERVER_NAME;
+use crate::network::offload;
+use crate::network::quic::{EndpointRole, PeerEndpoint};
+use crate::network::socket::PeerSocket;
 use crate::tls::identity::CertificateIdentity;
 use crate::transport::TransportState;
-use crate::{Hello, Network, TrafficClass, peers, stalls};
+use crate::{Hello, TrafficClass, peers, stalls};
 use quinn::{Connection, Incoming, RecvStream, SendStream};
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 use tokio::time::timeout;
-
-/// The time allowed for a name lookup, in addition to the handshake timeout. The system resolver
-/// waits 5 s for each name server that does not respond before it tries the next.
-const RESOLVE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The reason for opening a connection.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
@@ -53,6 +52,7 @@ pub(crate) enum Purpose {
 /// A connection whose handshake is complete.
 pub(crate) struct Established {
     pub connection: Connection,
+    pub socket: Arc<PeerSocket>,
     pub hello: Hello,
     pub thread_ports: Vec<u16>,
     pub streams: Streams,
@@ -82,15 +82,18 @@ impl Purpose {
 }
 
 /// Connects to a peer once. Succeeds when the link is up or the dial-back request was accepted.
+/// `failures` is the number of dials of `address` that have failed in a row.
 pub(crate) async fn dial(
     inner: &Arc<TransportState>,
     name: &str,
     address: &str,
     purpose: Purpose,
+    failures: usize,
 ) -> Result<(), Disconnect> {
-    let target = resolve(&*inner.network, inner.local, address).await?;
+    let targets = paths::resolve(&*inner.network, inner.local, address).await?;
     let handshake = async {
-        let established = connect(inner, EndpointRole::Main, name, target, purpose).await?;
+        let path = paths::find(inner, targets, failures).await?;
+        let established = open(inner, &path, name, purpose).await?;
         inner.establish(established, true).await
     };
     match with_timeout(inner, handshake).await {
@@ -106,13 +109,10 @@ pub(crate) async fn dial_thread(
     name: &str,
     target: SocketAddr,
 ) -> Result<Established, Disconnect> {
-    let handshake = connect(
-        inner,
-        EndpointRole::Thread(thread),
-        name,
-        target,
-        Purpose::ThreadLink,
-    );
+    let handshake = async {
+        let path = paths::connect(inner, &inner.threads[thread].endpoint, target).await?;
+        open(inner, &path, name, Purpose::ThreadLink).await
+    };
     with_timeout(inner, handshake).await
 }
 
@@ -125,45 +125,16 @@ async fn with_timeout<T>(
     timeout(limit, handshake).await.map_err(timed_out)?
 }
 
-/// Resolves `address`, preferring the address family of the `local` socket.
-pub(crate) async fn resolve(
-    network: &dyn Network,
-    local: SocketAddr,
-    address: &str,
-) -> Result<SocketAddr, Disconnect> {
-    let resolved = timeout(RESOLVE_TIMEOUT, network.resolve(address))
-        .await
-        .unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()))
-        .map_err(|e| Disconnect::Lost(format!("failed to resolve {address:?}: {e}")))?;
-    resolved
-        .iter()
-        .copied()
-        .find(|a| a.is_ipv4() == local.is_ipv4())
-        .or(resolved.first().copied())
-        .ok_or_else(|| {
-            Disconnect::Lost(format!("failed to resolve {address:?}: no addresses found"))
-        })
-}
-
-async fn connect(
+/// Runs the dialler's side of the handshake on a new connection.
+async fn open(
     inner: &TransportState,
-    role: EndpointRole,
+    path: &Path,
     name: &str,
-    target: SocketAddr,
     purpose: Purpose,
 ) -> Result<Established, Disconnect> {
-    let failed =
-        |e: &dyn std::fmt::Display| Disconnect::Lost(format!("failed to dial {target}: {e}"));
-    let client = inner
-        .credentials
-        .client_config(role)
-        .map_err(|e| failed(&e))?;
-    let connecting = (inner.endpoint_for(role))
-        .connect_with(client, target, SERVER_NAME)
-        .map_err(|e| failed(&e))?;
-    let connection = connecting.await.map_err(|e| Disconnect::from_error(&e))?;
-    let result = dialler_handshake(inner, &connection, name, purpose).await;
-    result.map_err(|problem| match connection.close_reason() {
+    let handshake = dialler_handshake(inner, path, name, purpose);
+    let result = offload::watch_during(&path.socket, &path.connection, handshake).await;
+    result.map_err(|problem| match path.connection.close_reason() {
         // The peer's reason for closing is the cause of the failure here.
         Some(
             reason @ (quinn::ConnectionError::ApplicationClosed(_)
@@ -175,7 +146,7 @@ async fn connect(
 
 async fn dialler_handshake(
     inner: &TransportState,
-    connection: &Connection,
+    Path { connection, socket }: &Path,
     name: &str,
     purpose: Purpose,
 ) -> Result<Established, Disconnect> {
@@ -230,6 +201,7 @@ async fn dialler_handshake(
         .map_err(|_| Disconnect::Lost("traffic class streams are missing".into()))?;
     Ok(Established {
         connection: connection.clone(),
+        socket: socket.clone(),
         hello,
         thread_ports: options.thread_ports,
         streams,
@@ -244,10 +216,9 @@ pub(crate) fn refuse(connection: &Connection, problem: impl std::fmt::Display) -
 }
 
 /// Accepts connections until the endpoint is closed.
-pub(crate) async fn accept_loop(inner: Arc<TransportState>, role: EndpointRole) {
-    let endpoint = inner.endpoint_for(role);
+pub(crate) async fn accept_loop(inner: Arc<TransportState>, endpoint: PeerEndpoint) {
     let slots = HandshakeSlots::new(inner.limits.handshakes_max);
-    while let Some(incoming) = endpoint.accept().await {
+    while let Some(incoming) = endpoint.quic.accept().await {
         if !incoming.remote_address_validated() {
             // The source address may be spoofed, so send a QUIC retry and keep no state. A real
             // peer reconnects at once with the token. This costs one round trip per link.
@@ -258,7 +229,7 @@ pub(crate) async fn accept_loop(inner: Arc<TransportState>, role: EndpointRole) 
         let slot = slots.acquire(address.ip());
         tokio::spawn(handle_incoming(
             inner.clone(),
-            role,
+            endpoint.clone(),
             incoming,
             address,
             slot,
@@ -270,7 +241,7 @@ pub(crate) async fn accept_loop(inner: Arc<TransportState>, role: EndpointRole) 
 /// and reports any failure.
 async fn handle_incoming(
     inner: Arc<TransportState>,
-    role: EndpointRole,
+    endpoint: PeerEndpoint,
     incoming: Incoming,
     address: SocketAddr,
     mut slot: HandshakeSlot,
@@ -279,7 +250,7 @@ async fn handle_incoming(
     let mut peer_label = None;
     let result = tokio::select! {
         biased;
-        ended = timeout(handshake_timeout, accept(&inner, role, incoming, &mut peer_label)) => ended,
+        ended = timeout(handshake_timeout, accept(&inner, &endpoint, incoming, &mut peer_label)) => ended,
         () = slot.evicted() => {
             let reason = "evicted by a newer connection: too many pending handshakes";
             Ok(Err(Disconnect::Lost(reason.into())))
@@ -310,14 +281,14 @@ async fn handle_incoming(
 /// Accepts one connection. Sets `peer_label` as soon as the peer's name is verified.
 async fn accept(
     inner: &Arc<TransportState>,
-    role: EndpointRole,
+    endpoint: &PeerEndpoint,
     incoming: Incoming,
     peer_label: &mut Option<String>,
 ) -> Result<(), Disconnect> {
     let connection = incoming.await.map_err(|e| Disconnect::from_error(&e))?;
-    let result = acceptor_handshake(inner, role, &connection, peer_label).await;
-    match result {
-        Ok(Some(established)) if role == EndpointRole::Main => {
+    let handshake = acceptor_handshake(inner, endpoint, &connection, peer_label);
+    match offload::watch_during(&endpoint.socket, &connection, handshake).await {
+        Ok(Some(established)) if endpoint.role == EndpointRole::Main => {
             inner.establish(established, false).await
         }
         Ok(Some(established)) => {
@@ -337,7 +308,7 @@ async fn accept(
 
 async fn acceptor_handshake(
     inner: &Arc<TransportState>,
-    role: EndpointRole,
+    endpoint: &PeerEndpoint,
     connection: &Connection,
     peer_label: &mut Option<String>,
 ) -> Result<Option<Established>, Disconnect> {
@@ -373,7 +344,7 @@ async fn acceptor_handshake(
         claim::check(inner, &own, &hello, claim);
     }
     validate_peer(inner, &own, &hello, &options).map_err(|problem| refuse(connection, problem))?;
-    if (requested == Some(Purpose::ThreadLink)) == (role == EndpointRole::Main) {
+    if (requested == Some(Purpose::ThreadLink)) == (endpoint.role == EndpointRole::Main) {
         let problem = "the ports of shard threads accept thread links, and only those";
         return Err(refuse(connection, problem));
     }
@@ -411,6 +382,7 @@ async fn acceptor_handshake(
     Ok(Some(Established {
         streams: accept_streams(connection).await?,
         connection: connection.clone(),
+        socket: endpoint.socket.clone(),
         hello,
         thread_ports: options.thread_ports,
     }))

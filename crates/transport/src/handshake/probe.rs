@@ -6,8 +6,9 @@
 //! change. A release before feature level 9 refuses the connection, which shows that it is running.
 
 use crate::handshake::hello::LinkOptions;
-use crate::handshake::{self, Purpose};
+use crate::handshake::{self, Purpose, paths};
 use crate::link::close::{CloseCode, Disconnect};
+use crate::network::offload::Offload;
 use crate::network::quic::{self, EndpointRole};
 use crate::transport::TransportState;
 use crate::{Config, Hello, Network, SERVER_NAME, StartError};
@@ -65,27 +66,42 @@ pub fn probe_peers(
     network: &dyn Network,
 ) -> BoxFuture<'_, Result<Vec<ProbeResult>, StartError>> {
     let probe_all = async move {
-        let bind = |ip| quic::bind(&config, network, SocketAddr::new(ip, 0), EndpointRole::Main);
+        // A dropped batch would make a running node appear stopped.
+        let config = Config {
+            segmentation_offload: false,
+            ..config
+        };
+        let (offload, role) = (Offload::new(&config), EndpointRole::Main);
+        let bind = |ip| quic::bind(&config, network, &offload, SocketAddr::new(ip, 0), role);
         let any: IpAddr = match config.bind {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
         // Firewalls may admit only the node's own address, but the data may be on another machine.
-        let (endpoint, local) = match bind(config.bind.ip()).await {
+        let endpoint = match bind(config.bind.ip()).await {
             Ok(bound) => bound,
             Err(_) => bind(any).await?,
         };
         let mut probes = Vec::new();
         for peer in &config.peers {
             probes.push(async {
-                match handshake::resolve(network, local, &peer.address).await {
-                    Ok(target) => probe(&config, &endpoint, target).await,
-                    Err(_) => ProbeResult::Unreachable,
+                let targets = paths::resolve(network, endpoint.local, &peer.address).await;
+                let mut attempts = Vec::new();
+                for target in targets.unwrap_or_default() {
+                    attempts.push(probe(&config, &endpoint.quic, target));
                 }
+                let results = join_all(attempts).await.into_iter();
+                let most_specific = results.min_by_key(|result| match result {
+                    ProbeResult::Reported(hello, _) if hello.name == peer.name => 0,
+                    ProbeResult::Reported(..) => 1,
+                    ProbeResult::Refused => 2,
+                    ProbeResult::Unreachable => 3,
+                });
+                most_specific.unwrap_or(ProbeResult::Unreachable)
             });
         }
         let results = join_all(probes).await;
-        endpoint.close(CloseCode::Requested.value(), b"");
+        endpoint.quic.close(CloseCode::Requested.value(), b"");
         Ok(results)
     };
     probe_all.boxed()

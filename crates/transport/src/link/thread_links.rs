@@ -18,11 +18,11 @@
 use crate::handshake::{self, Established};
 use crate::link::Link;
 use crate::link::close::{CloseCode, Disconnect};
-use crate::network::quic::{self, EndpointRole};
+use crate::network::offload::{self, Offload};
+use crate::network::quic::{self, EndpointRole, PeerEndpoint};
 use crate::transport::TransportState;
 use crate::{Config, ConfigError, Network, ShardThreads, StartError};
 use parking_lot::Mutex;
-use quinn::Endpoint;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -42,32 +42,31 @@ const LINKS_MAX: usize = 2 * ShardThreads::MAX * ShardThreads::MAX;
 
 /// The QUIC endpoint of a shard thread.
 pub(crate) struct ThreadEndpoint {
-    pub endpoint: Endpoint,
+    pub endpoint: PeerEndpoint,
     pub runtime: Handle,
-    pub port: u16,
 }
 
 /// Binds an endpoint on each shard thread.
 pub(crate) async fn bind_endpoints(
     config: &Config,
     network: &Arc<dyn Network>,
+    offload: &Arc<Offload>,
 ) -> Result<Vec<ThreadEndpoint>, StartError> {
     let mut endpoints = Vec::new();
     let runtimes = config.threads.iter().flat_map(ShardThreads::runtimes);
     for (index, runtime) in runtimes.enumerate() {
         let address = thread_address(config.bind, config.first_thread_port, index)?;
-        let (config, network, role) =
-            (config.clone(), network.clone(), EndpointRole::Thread(index));
-        let bound =
-            runtime.spawn(async move { quic::bind(&config, &*network, address, role).await });
-        let (endpoint, local) = bound.await.map_err(|error| StartError::Bind {
+        let (config, network, offload) = (config.clone(), network.clone(), offload.clone());
+        let role = EndpointRole::Thread(index);
+        let bound = runtime
+            .spawn(async move { quic::bind(&config, &*network, &offload, address, role).await });
+        let endpoint = bound.await.map_err(|error| StartError::Bind {
             address,
             source: error.into(),
         })??;
         endpoints.push(ThreadEndpoint {
             endpoint,
             runtime: runtime.clone(),
-            port: local.port(),
         });
     }
     Ok(endpoints)
@@ -86,7 +85,10 @@ pub(crate) fn announced_ports(
     if is_mapped && config.first_thread_port == 0 {
         return Vec::new();
     }
-    threads.iter().map(|thread| thread.port).collect()
+    threads
+        .iter()
+        .map(|thread| thread.endpoint.local.port())
+        .collect()
 }
 
 /// Returns the address of thread `index`: the main address with consecutive ports from
@@ -225,6 +227,7 @@ pub(crate) fn install(
 ) -> Result<Arc<Link>, Disconnect> {
     let Established {
         connection,
+        socket,
         hello,
         streams,
         ..
@@ -241,7 +244,8 @@ pub(crate) fn install(
     state.open.push(link.clone());
     let (main, running, handler) = (main.clone(), link.clone(), inner.handler.clone());
     tokio::spawn(async move {
-        let reason = running.run(streams, handler).await;
+        let run = running.run(streams, handler);
+        let reason = offload::watch_during(&socket, &running.connection, run).await;
         tracing::debug!(peer = main.hello.name, reason, "thread link is down");
         let mut state = main.thread_links.0.lock();
         state.open.retain(|open| !Arc::ptr_eq(open, &running));

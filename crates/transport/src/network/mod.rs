@@ -1,10 +1,12 @@
 //! The interface between QUIC and the operating system: sockets, name resolution, timers and tasks.
 //! The simulator replaces only this layer.
 
+pub(crate) mod offload;
 pub(crate) mod quic;
 pub(crate) mod restart;
 #[cfg(feature = "turmoil")]
 pub(crate) mod sim;
+pub(crate) mod socket;
 
 use futures::future::{BoxFuture, FutureExt};
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};

@@ -1,7 +1,9 @@
 //! Creates QUIC endpoints, and holds their protocol parameters.
 
 use crate::link::thread_links::KEEP_ALIVE;
+use crate::network::offload::Offload;
 use crate::network::restart;
+use crate::network::socket::PeerSocket;
 use crate::{Config, ConfigError, Network, StartError, Tls, TrafficClass};
 use quinn::{
     ClientConfig, Endpoint, EndpointConfig, MtuDiscoveryConfig, ServerConfig, TransportConfig,
@@ -18,28 +20,47 @@ pub(crate) enum EndpointRole {
     Thread(usize),
     /// Stall notices, which the standby thread dials.
     Standby,
+    /// The main link of one redial from a new port. The number is unique within the process.
+    Redial(u64),
 }
 
-/// Binds an endpoint and returns it with its address. Its tasks run on the caller's runtime.
+/// A QUIC endpoint and its socket.
+#[derive(Clone)]
+pub(crate) struct PeerEndpoint {
+    pub quic: Endpoint,
+    pub socket: Arc<PeerSocket>,
+    pub role: EndpointRole,
+    pub local: SocketAddr,
+}
+
+/// Binds an endpoint. Its tasks run on the caller's runtime.
 pub(crate) async fn bind(
     config: &Config,
     network: &dyn Network,
+    offload: &Arc<Offload>,
     address: SocketAddr,
     role: EndpointRole,
-) -> Result<(Endpoint, SocketAddr), StartError> {
+) -> Result<PeerEndpoint, StartError> {
     let failed = |source| StartError::Bind { address, source };
     let socket = network.bind_udp(address).await.map_err(failed)?;
+    let socket = Arc::new(PeerSocket::new(socket, offload.clone()));
+    let accepts = matches!(role, EndpointRole::Main | EndpointRole::Thread(_));
     let (server, client) = connection_configs(config, &config.tls, role)?;
     let mut endpoint = Endpoint::new_with_abstract_socket(
         endpoint_config(config, role)?,
-        Some(server),
-        socket,
+        accepts.then_some(server),
+        socket.clone(),
         network.runtime(),
     )
     .map_err(failed)?;
     endpoint.set_default_client_config(client);
     let local = endpoint.local_addr().map_err(failed)?;
-    Ok((endpoint, local))
+    Ok(PeerEndpoint {
+        quic: endpoint,
+        socket,
+        role,
+        local,
+    })
 }
 
 /// Returns the settings for accepting and for dialling with `tls`, which may be newer than that of
@@ -87,7 +108,9 @@ const CLASSES: u32 = TrafficClass::ALL.len() as u32;
 
 fn quic_config(config: &Config, role: EndpointRole) -> Result<Arc<TransportConfig>, StartError> {
     let (keep_alive, idle) = match role {
-        EndpointRole::Main | EndpointRole::Standby => (config.heartbeat, config.idle_timeout),
+        EndpointRole::Main | EndpointRole::Standby | EndpointRole::Redial(_) => {
+            (config.heartbeat, config.idle_timeout)
+        }
         EndpointRole::Thread(_) => (KEEP_ALIVE, KEEP_ALIVE * 3),
     };
     let window = config.limits.stream_window_bytes;

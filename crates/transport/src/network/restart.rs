@@ -81,6 +81,7 @@ impl ConnectionIds {
             EndpointRole::Main => &mut hasher,
             EndpointRole::Thread(index) => hasher.update(&(index as u64).to_le_bytes()),
             EndpointRole::Standby => hasher.update(b"standby"),
+            EndpointRole::Redial(number) => hasher.update(b"redial").update(&number.to_le_bytes()),
         };
         Self {
             key: *hasher.finalize().as_bytes(),

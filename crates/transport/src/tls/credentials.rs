@@ -24,6 +24,10 @@ impl Credentials {
         Self { config, current }
     }
 
+    pub(crate) fn config(&self) -> &Config {
+        &self.config
+    }
+
     pub(crate) fn current(&self) -> Tls {
         self.current.lock().clone()
     }
@@ -42,11 +46,10 @@ pub(crate) fn replace(
     links: impl FnOnce() -> Vec<Arc<Link>>,
 ) -> Result<(), StartError> {
     let mut current = inner.credentials.current.lock();
-    let threads = inner.threads.iter().enumerate();
-    let threads = threads.map(|(index, thread)| (&thread.endpoint, EndpointRole::Thread(index)));
-    for (endpoint, role) in threads.chain([(&inner.endpoint, EndpointRole::Main)]) {
-        let (server, _) = quic::connection_configs(&inner.credentials.config, &tls, role)?;
-        endpoint.set_server_config(Some(server));
+    let threads = inner.threads.iter().map(|thread| &thread.endpoint);
+    for endpoint in threads.chain([&inner.endpoint]) {
+        let (server, _) = quic::connection_configs(&inner.credentials.config, &tls, endpoint.role)?;
+        endpoint.quic.set_server_config(Some(server));
     }
     let previous = std::mem::replace(&mut *current, tls.clone());
     drop(current);
