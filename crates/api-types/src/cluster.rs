@@ -151,6 +151,15 @@ pub struct ForgottenNode {
     pub shards_without_majority: usize,
 }
 
+/// The result of `POST /api/cluster/stop-turn`.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct StopTurn {
+    /// Whether the node may be stopped within the next 30 s.
+    pub granted: bool,
+    /// Why the node must keep running, if it must.
+    pub reason: Option<String>,
+}
+
 /// The gaps in cluster-wide totals during an outage.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Coverage {

@@ -30,7 +30,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get healthchecks/node, get healthchecks/node/{node}, get connections, get channels, get consumers, get vhosts,
         get stream/connections, get stream/publishers, get stream/consumers,
         get streams, get stream/super-streams, get exchanges, get queues, get queues/detailed, get bindings, get policies, get operator-policies, get vhost-limits,
-        get routing/digest, get routing/explain, get doctor, get history, get session, post session, delete session",
+        get routing/digest, get routing/explain, get doctor, get cluster/verdict, get history, get session, post session, delete session",
     ),
     // Users who may see cluster-wide status and other users' activity.
     (
@@ -53,7 +53,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
     (
         ["--", "?+", "--", "++"],
         "put policies/{vhost}/{name}, delete policies/{vhost}/{name}, get parameters/{component}/{vhost}, get policy-preview/{vhost},
-        get shovels/vhost/{vhost}/{name}, delete shovels/vhost/{vhost}/{name}, delete shovels/vhost/{vhost}/{name}/restart,
+        get shovels/vhost/{vhost}/{name}, put shovels/vhost/{vhost}/{name}, delete shovels/vhost/{vhost}/{name}, delete shovels/vhost/{vhost}/{name}/restart,
         put shovels/vhost/{vhost}/{name}/pause, put shovels/vhost/{vhost}/{name}/resume, put shovels/{vhost}/{name}/pause, put shovels/{vhost}/{name}/resume,
         put federation-upstreams/{vhost}/{name}/pause, put federation-upstreams/{vhost}/{name}/resume, delete federation-links/vhost/{vhost}/{id}/{node}/restart,
         get parameters/{component}/{vhost}/{name}, put parameters/{component}/{vhost}/{name}, delete parameters/{component}/{vhost}/{name}",
@@ -66,7 +66,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get streams/{vhost}, get streams/{vhost}/{queue}, get stream/{vhost}/{queue}/tracking, get stream/super-streams/{vhost},
         get queues/{vhost}, get queues/{vhost}/{queue}, get queues/{vhost}/{queue}/bindings, get queues/quorum/{vhost}/{queue}/status,
         get bindings/{vhost}, get bindings/{vhost}/e/{source}/{kind}/{destination}, get policies/{vhost}, get operator-policies/{vhost},
-        get policies/{vhost}/{name}, get operator-policies/{vhost}/{name}, get topology/{vhost}, get totals/{vhost}, get session/permissions/{vhost},
+        get policies/{vhost}/{name}, get operator-policies/{vhost}/{name}, get topology/{vhost}, get binding-summary/{vhost}, get totals/{vhost}, get session/permissions/{vhost},
         get bindings/{vhost}/e/{source}/{kind}/{destination}/{properties_key}",
     ),
     // As above, but AMQP permissions also apply to administrators.
@@ -79,6 +79,8 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         put stream/super-streams/{vhost}/{name}, delete stream/super-streams/{vhost}/{name},
         put queues/{vhost}/{queue}/pause, delete queues/{vhost}/{queue}/pause, get queues/{vhost}/{queue}/messages,
         post queues/{vhost}/{queue}/move, post queues/{vhost}/{queue}/return, get queues/{vhost}/{queue}/parked,
+        get queues/{vhost}/{queue}/delayed, delete queues/{vhost}/{queue}/delayed/{id}, post queues/{vhost}/{queue}/delayed/purge,
+        post queues/{vhost}/{queue}/consume, get streams/{vhost}/{queue}/messages,
         delete queues/{vhost}/{queue}/parked, post queues/{vhost}/{queue}/parked/return, post queues/{vhost}/{queue}/parked/move,
         post bindings/{vhost}/e/{source}/{kind}/{destination}, delete bindings/{vhost}/e/{source}/{kind}/{destination}/{properties_key}",
     ),
@@ -102,7 +104,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
     // Changes that only administrators may make.
     (
         ["--", "--", "--", "++"],
-        "put cluster-name, post auth/explain, put nodes/{node}/log-level, put nodes/{node}/watermarks, put feature-flags/{name}/enable, delete reset, delete reset/{node}, delete auth/attempts/{node},
+        "put cluster-name, put listeners/suspension, delete listeners/suspension, post auth/explain, put nodes/{node}/log-level, put nodes/{node}/watermarks, put feature-flags/{name}/enable, delete reset, delete reset/{node}, delete auth/attempts/{node},
         delete auth/attempts/{node}/source, post all-configuration, post definitions, post definitions/{vhost},
         delete connections/{name}, delete connections/username/{user}, delete users/{user}/connections,
         put queues/quorum/{vhost}/{queue}/leader, post queues/quorum/replicas/on/{node}/grow, delete queues/quorum/replicas/on/{node}/shrink,
@@ -115,7 +117,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         delete vhost-limits/{vhost}/{name}, put user-limits/{user}/{name}, delete user-limits/{user}/{name},
         put ring/settings/{name}, put ring/pins/{shard}, delete ring/pins/{shard}, delete ring/shards/{shard},
         get ring/shards/{shard}/recovery, post ring/shards/{shard}/recovery,
-        post cluster/drain/{node}, post cluster/revive/{node}, post cluster/forget/{node}",
+        post cluster/drain/{node}, post cluster/revive/{node}, post cluster/forget/{node}, post cluster/stop-turn, delete cluster/stop-turn",
     ),
     // Public routes that need no authentication.
     (

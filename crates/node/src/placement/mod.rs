@@ -6,6 +6,7 @@
 //! node can be stopped safely.
 
 mod absence;
+mod catch_up;
 pub(crate) mod hand_over;
 mod health;
 pub(crate) mod lag;
@@ -18,6 +19,7 @@ pub(crate) mod quorum_log;
 mod recoveries;
 pub(crate) mod refills;
 pub(crate) mod status;
+pub(crate) mod stop_turn;
 
 use crate::cluster::Cluster;
 use crate::health::Health;

@@ -2,9 +2,11 @@
 //! the node.
 
 use crate::cluster::wire::LastLogIndex;
+use crate::placement::catch_up::CatchUp;
 use crate::placement::health::OpenFailures;
 use crate::placement::refills::Refill;
 use crate::placement::status::report::ReplicaReport;
+use crate::placement::stop_turn::StopTurn;
 use crate::worker::LeadershipObserver;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -40,6 +42,8 @@ pub(crate) struct PlacerInbox {
     /// The last reports of the replicas that may be closed to adopt a peer's entries. Without them,
     /// that peer could take its own log for the only one.
     pub(super) adopting: Mutex<BTreeMap<ShardId, ReplicaReport>>,
+    pub(super) catch_up: CatchUp,
+    pub(super) stop_turn: StopTurn,
 }
 
 impl PlacerInbox {

@@ -51,6 +51,11 @@ impl Availability {
     async fn observe_with(node: &Node, survey: impl Future<Output = ShardSurvey>) -> Self {
         // Run both concurrently, because each may wait for an unresponsive node.
         let (reports, survey) = tokio::join!(node.admin().processes(PEER_TIMEOUT), survey);
+        Self::new(node, reports, survey)
+    }
+
+    /// Combines the nodes' reports with a survey from the same time.
+    pub(crate) fn new(node: &Node, reports: NodeResponses<NodeInfo>, survey: ShardSurvey) -> Self {
         let is_up = |id: &NodeId| reports.has_responded(*id);
         let status = node.metadata().status();
         let voters = status.members.iter().filter(|member| member.voter);

@@ -73,12 +73,18 @@ fn check_response(has_passed: bool, reason: &str) -> Response {
 
 /// Reports whether this node is serving clients, for load balancers and readiness checks. Requires
 /// no authentication. With `allow_drained=true`, a drained node passes if it is otherwise healthy.
+/// With `caught_up=true`, a node fails until its replicas have caught up after its start.
 pub(crate) async fn health(State(node): NodeState, parameters: QueryParams) -> Response {
-    let reason = if parameters.is_true("allow_drained") {
+    let mut reason = if parameters.is_true("allow_drained") {
         node.unhealthy_reason()
     } else {
         node.out_of_service_reason()
     };
+    if reason.is_none() && parameters.is_true("caught_up") {
+        let behind = node.placement().replicas_catching_up().await;
+        reason =
+            (behind > 0).then(|| format!("this node is catching up in {behind} of the shards"));
+    }
     reason.map_or_else(ok, |reason| {
         respond(
             StatusCode::SERVICE_UNAVAILABLE,
@@ -232,6 +238,7 @@ fn canonical_protocol(name: &str) -> String {
     match name.to_ascii_lowercase().as_str() {
         "amqp091" | "amqp0.9.1" | "amqp-0-9-1" | "amqp0-9-1" | "amqp0_9_1" => "amqp",
         "amqps" | "amqp091/ssl" => "amqp/ssl",
+        "prometheus" => "http/prometheus",
         "streams" => "stream",
         "management" | "management_ui" | "ui" | "http_api" | "http1" | "http1.1" => "http",
         "https/web" => "https",

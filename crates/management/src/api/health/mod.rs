@@ -4,3 +4,4 @@ pub(crate) mod checks;
 pub(crate) mod quorum;
 pub(super) mod routes;
 mod schemas;
+mod stop_turn;

@@ -8,7 +8,7 @@ use crate::api::cluster::availability::Availability;
 use crate::api::health::checks::{failed, ok};
 use crate::auth::access::Access;
 use crate::error::Error;
-use crate::limits::CHUNK_SIZE;
+use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
 use crate::server::extract::{NodeState, PathParams};
 use axum::Extension;
 use axum::extract::State;
@@ -24,17 +24,24 @@ use warren_routing::{Pattern, QueueView};
 const LISTED_QUEUES_MAX: usize = 100;
 
 /// Fails if stopping this node would cost the metadata group or any shard its quorum. Always passes
-/// in a single-node cluster, which has no redundancy to lose.
+/// in a single-node cluster, which has no redundancy to lose. Nodes and replicas that lag or are
+/// about to stop do not count.
 pub(crate) async fn critical(
     State(node): NodeState,
     Extension(access): Extension<Access>,
 ) -> Result<Response, Error> {
-    let cluster = Availability::observe_after_elections(&node).await;
+    let (reports, survey) = tokio::join!(
+        node.admin().processes(PEER_TIMEOUT),
+        node.placement().survey_progress()
+    );
+    let cluster = Availability::new(&node, reports, survey.clone());
     let QuorumLoss {
         loses_metadata_quorum: is_needed,
         at_risk,
         voters_up,
-    } = QuorumLoss::without_node(&node, node.id(), &cluster);
+    } = QuorumLoss::without_node(&node, node.id(), &cluster, |voter| {
+        survey.is_dependable(voter)
+    });
     let vhosts = access.listed_vhosts(&node.metadata().table().read(), None);
     if !is_needed && at_risk.is_empty() {
         return Ok(ok());
@@ -42,7 +49,7 @@ pub(crate) async fn critical(
     let reason = if is_needed {
         "The cluster would lose its quorum if the target node is shut down: declarations and routing would stop on all nodes"
     } else {
-        "Queues would lose their quorum if the target node is shut down: too few other replicas of their shards are up; this affects existing and new queues"
+        "Queues would lose their quorum if the target node is shut down: too few other replicas of their shards are up and current; this affects existing and new queues"
     };
     let queues = queues_in(&node, &vhosts, &at_risk, |_| true).await;
     Ok(failed(
@@ -51,10 +58,10 @@ pub(crate) async fn critical(
     ))
 }
 
-/// Returns the nodes that would fail the quorum-critical check.
+/// Returns the nodes that a quorum depends on. Unlike the check, it does not watch replicas progress.
 pub(crate) fn critical_nodes(node: &Node, cluster: &Availability) -> BTreeSet<NodeId> {
     let is_critical = |id: &NodeId| {
-        let loss = QuorumLoss::without_node(node, *id, cluster);
+        let loss = QuorumLoss::without_node(node, *id, cluster, |_| true);
         loss.loses_metadata_quorum || !loss.at_risk.is_empty()
     };
     let running = cluster.running().map(|(member, _)| member.id);
@@ -71,7 +78,12 @@ struct QuorumLoss {
 }
 
 impl QuorumLoss {
-    fn without_node(node: &Node, stopped: NodeId, cluster: &Availability) -> Self {
+    fn without_node(
+        node: &Node,
+        stopped: NodeId,
+        cluster: &Availability,
+        is_dependable: impl Fn(NodeId) -> bool,
+    ) -> Self {
         let status = node.metadata().status();
         if status.members.len() <= 1 {
             return Self::default();
@@ -81,7 +93,10 @@ impl QuorumLoss {
             .iter()
             .filter(|m| m.up && cluster.is_up(m.node))
             .collect();
-        let others_up = up.iter().filter(|m| m.node != stopped).count();
+        let others_up = up
+            .iter()
+            .filter(|m| m.node != stopped && is_dependable(m.node))
+            .count();
         let is_voter = voters.iter().any(|m| m.node == stopped);
         let at_risk = cluster
             .shards

@@ -1,12 +1,13 @@
 //! The routes for health checks, and the stubs that RabbitMQ's tools expect.
 
-use super::{checks, quorum, schemas};
+use super::{checks, quorum, schemas, stop_turn};
 use crate::auth::rights::AccessRule::{Administrator, Public, User, Vhost, VhostOrMonitor};
 use crate::route::Consistency::{Linearizable, Local};
 use crate::route::ResponseKind::{Array, Check, Done, One};
 use crate::route::query::Query;
-use crate::route::schema::{object, row, table, text};
-use crate::route::{Budget, Route, delete, get};
+use crate::route::schema::{object, row, table, text, typed};
+use crate::route::{Budget, Route, delete, get, post};
+use warren_api_types::cluster::StopTurn;
 use warren_api_types::doctor::Alarms;
 
 #[rustfmt::skip]
@@ -26,7 +27,14 @@ pub(crate) fn routes() -> Vec<Route> {
             .describe("Get the RabbitMQ version that this API is compatible with", One(text)),
         get("/api/health", checks::health, Public, Local)
             .describe("Check that this node is serving clients", Check(object))
-            .query([Query::flag("allow_drained", "Pass on a drained node, which still serves the clients that connect to it")]),
+            .query([
+                Query::flag("allow_drained", "Pass on a drained node, which still serves the clients that connect to it"),
+                Query::flag("caught_up", "Also fail until this node's replicas have caught up after its start"),
+            ]),
+        post("/api/cluster/stop-turn", stop_turn::request, Administrator, Local)
+            .describe("Ask for this node's turn to stop without the loss of a quorum", One(typed::<StopTurn>)),
+        delete("/api/cluster/stop-turn", stop_turn::cancel, Administrator, Local)
+            .describe("Give up this node's turn to stop", Done),
         get("/api/health/checks/alarms", checks::alarms, User, Local)
             .describe("Check that no node has a resource alarm", Check(row::<Alarms>)),
         get("/api/health/checks/local-alarms", checks::local_alarms, User, Local)

@@ -3,6 +3,7 @@
 
 use crate::placement::PlacementView;
 use crate::placement::placer::{has_caught_up, is_responding};
+use crate::placement::stop_turn::StopIntent;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use warren_consensus::{LogPosition, ReplicaStatus, RollbackStatus, ShardStatus};
@@ -22,6 +23,8 @@ pub(crate) struct NodeReport {
     pub(crate) level: u8,
     /// Whether the node has found corruption that only a resync can remedy.
     pub(crate) is_corrupt: bool,
+    #[serde(skip_serializing_if = "StopIntent::is_staying")]
+    pub(crate) stop_intent: StopIntent,
     /// The peers that the node has a link to.
     pub(crate) linked: BTreeSet<u64>,
     pub(crate) replicas: BTreeMap<u16, ReplicaReport>,
@@ -168,6 +171,7 @@ impl PlacementView {
             is_rolled_back: matches!(rollback, RollbackStatus::RolledBack { .. }),
             level: self.cluster.level().0,
             is_corrupt: self.is_corrupt(),
+            stop_intent: self.stop_intent(),
             linked: links.iter().map(|link| link.hello.node.0).collect(),
             replicas: (replicas.filter(|(shard, _)| is_wanted(shard)))
                 .map(|(shard, report)| (shard.0, report))

@@ -3,10 +3,14 @@
 use super::loss::{self, NotLost, Remains};
 use super::report::{Condition, LeaderReport, NodeReport, ReplicaReport, has_majority};
 use super::survey::PeerReport;
+use crate::placement::stop_turn::StopIntent;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_consensus::LogPosition;
 use warren_model::ring::ShardRecovery;
 use warren_model::{NodeId, ShardId};
+
+/// The smallest Raft group that keeps its quorum without one of its voters.
+pub(crate) const REDUNDANT_VOTERS_MIN: usize = 3;
 
 /// A shard's actual voters and their progress.
 #[derive(Clone, Debug)]
@@ -30,6 +34,10 @@ pub struct ShardHealth {
     dispensable: Option<BTreeSet<NodeId>>,
     /// The pairs of replicas that cannot reach each other, in both orders.
     broken_links: BTreeSet<(NodeId, NodeId)>,
+    /// The nodes with a replica that may stop at any moment.
+    leaving: BTreeSet<NodeId>,
+    /// The end of each replica's log, if its node has reported it.
+    log_ends: BTreeMap<NodeId, LogPosition>,
 }
 
 /// Whether a shard serves its queues.
@@ -208,6 +216,8 @@ impl ShardHealth {
             None if state == ShardState::NoLeader => Err(NotLost::CanElect),
             None => loss::assess(&view, &voter_sets, &replicas),
         };
+        let nodes = replicas.iter().map(|replica| replica.node);
+        let leaving = nodes.filter(|node| evidence.is_leaving(*node)).collect();
         Self {
             id: record.id,
             state,
@@ -218,6 +228,8 @@ impl ShardHealth {
             loss,
             dispensable,
             broken_links: BTreeSet::new(),
+            leaving,
+            log_ends: view.holders().map(|(node, _, end)| (node, end)).collect(),
         }
     }
 
@@ -228,6 +240,44 @@ impl ShardHealth {
         let broken = pairs.filter(|&(from, to)| is_broken(from, to) || is_broken(to, from));
         self.broken_links = broken.collect();
         self
+    }
+
+    /// Returns the end of the leader's log, if it is known.
+    pub(super) fn leader_log_end(&self) -> Option<LogPosition> {
+        self.log_ends.get(&self.leader?).copied()
+    }
+
+    /// Marks the current replicas whose log ends before `target` as catching up. Returns whether
+    /// there were any.
+    pub(super) fn require_log_end(&mut self, target: LogPosition) -> bool {
+        let mut is_any_behind = false;
+        for replica in &mut self.replicas {
+            let is_short = (self.log_ends.get(&replica.node)).is_some_and(|end| *end < target);
+            if is_short && replica.state == ReplicaState::Current {
+                replica.state = ReplicaState::CatchingUp;
+                is_any_behind = true;
+            }
+        }
+        is_any_behind
+    }
+
+    /// Returns whether `node` should hold a replica that is not current yet, or `None` if that cannot
+    /// be determined now.
+    pub(crate) fn is_behind(&self, node: NodeId) -> Option<bool> {
+        let is_current = |node: &NodeId| self.replica(*node) == Some(ReplicaState::Current);
+        if !self.placed.contains(&node) {
+            // A node that replaces another is about to be given its replicas.
+            let responds =
+                |node: &NodeId| self.replica(*node).is_some_and(ReplicaState::has_responded);
+            return (!self.placed.is_empty() && self.placed.iter().all(responds)).then_some(false);
+        }
+        let leader = self.leader?;
+        // An older release reveals lag only in that the shard cannot do without its leader.
+        let has_hidden_lag = (self.dispensable.as_ref())
+            .is_some_and(|nodes| !nodes.contains(&leader))
+            && self.placed.len() >= REDUNDANT_VOTERS_MIN
+            && self.placed.iter().all(is_current);
+        Some(!is_current(&node) || has_hidden_lag)
     }
 
     /// Returns the state of a node's replica, if the node holds one or should.
@@ -243,11 +293,17 @@ impl ShardHealth {
     }
 
     /// Returns whether the shard is available, and has a connected, up-to-date majority without `gone`.
+    /// If `gone` has a replica, those on nodes that are about to stop do not count either.
     pub fn has_quorum_without(&self, gone: NodeId) -> bool {
+        let leaves_too = |node: &NodeId| {
+            *node != gone && self.leaving.contains(node) && self.replica(gone).is_some()
+        };
         if let Some(dispensable) = &self.dispensable {
-            return dispensable.contains(&gone);
+            return dispensable.contains(&gone) && !self.leaving.iter().any(leaves_too);
         }
-        let counts = |node| node != gone && self.replica(node) == Some(ReplicaState::Current);
+        let counts = |node| {
+            node != gone && !leaves_too(&node) && self.replica(node) == Some(ReplicaState::Current)
+        };
         let could_lead = |leader| {
             let follows = |node| counts(node) && !self.broken_links.contains(&(leader, node));
             counts(leader) && has_majority(&self.voter_sets, follows)
@@ -273,8 +329,11 @@ impl ShardHealth {
             return self.replica(node).is_some();
         }
         // A move that is in flight may complete before the node stops.
-        let remains =
-            |other| other != node && self.replica(other).is_some_and(ReplicaState::has_responded);
+        let remains = |other| {
+            other != node
+                && !self.leaving.contains(&other)
+                && self.replica(other).is_some_and(ReplicaState::has_responded)
+        };
         let will_depend = self.placed.contains(&node)
             && !has_majority(std::slice::from_ref(&self.placed), remains);
         will_depend || !self.has_quorum_without(node)
@@ -290,6 +349,22 @@ impl Evidence {
                 PeerReport::Current(report) => Some((*node, report)),
                 PeerReport::Older(_) => None,
             })
+    }
+
+    pub(super) fn is_leaving(&self, node: NodeId) -> bool {
+        let report = self.reports.get(&node);
+        matches!(report, Some(PeerReport::Current(report)) if report.stop_intent == StopIntent::Leaving)
+    }
+
+    /// Returns whether all nodes that responded want to stop, and none has a link to any other node.
+    pub(super) fn are_all_stopping(&self) -> bool {
+        let has_responded = |node: &u64| self.reports.contains_key(&NodeId(*node));
+        self.reports.values().all(|report| match report {
+            PeerReport::Current(report) => {
+                !report.stop_intent.is_staying() && report.linked.iter().all(has_responded)
+            }
+            PeerReport::Older(_) => false,
+        })
     }
 
     /// Returns the state of the replicas on a node that did not respond.

@@ -17,6 +17,8 @@ use warren_model::{FeatureLevel, NodeId, ShardId};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait before reporting a shard as leaderless. An election takes less.
 const LEADER_WAIT: Duration = Duration::from_millis(700);
+/// How long a replica may take to store what its leader has, and still count as current.
+const PROGRESS_WAIT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The state of the shards, as observed from one node.
@@ -26,6 +28,10 @@ pub struct ShardSurvey {
     pub shards: Vec<ShardHealth>,
     /// The nodes that responded and can route.
     pub(crate) routing: BTreeSet<NodeId>,
+    /// The nodes that may stop at any moment.
+    leaving: BTreeSet<NodeId>,
+    /// Whether every node that is known to run is stopping, or waits for its turn to stop.
+    pub(crate) are_all_stopping: bool,
     /// Whether every node that was asked responded.
     is_complete: bool,
 }
@@ -43,6 +49,12 @@ impl ShardSurvey {
     pub fn shard(&self, id: ShardId) -> Option<&ShardHealth> {
         let at = self.shards.binary_search_by_key(&id, |shard| shard.id);
         self.shards.get(at.ok()?)
+    }
+
+    /// Returns whether a node has responded, has caught up with the metadata group, and is not about
+    /// to stop.
+    pub fn is_dependable(&self, node: NodeId) -> bool {
+        self.routing.contains(&node) && !self.leaving.contains(&node)
     }
 }
 
@@ -82,6 +94,29 @@ impl PlacementView {
         }
     }
 
+    /// Like [`Self::survey_after_elections`], but a replica is current only if it has, within a second,
+    /// all that its leader had at the start. A leader tolerates a lag of some entries, and with large
+    /// messages or a slow link those can take minutes to send.
+    pub async fn survey_progress(&self) -> ShardSurvey {
+        let mut survey = self.survey_after_elections().await;
+        let until = Instant::now() + PROGRESS_WAIT;
+        let mut targets = BTreeMap::new();
+        loop {
+            let mut is_any_behind = false;
+            for shard in &mut survey.shards {
+                if let Some(end) = shard.leader_log_end() {
+                    let target = *targets.entry(shard.id).or_insert(end);
+                    is_any_behind |= shard.require_log_end(target);
+                }
+            }
+            if !is_any_behind || !survey.is_complete || Instant::now() >= until {
+                return survey;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+            survey = self.survey_after_elections().await;
+        }
+    }
+
     async fn survey_of(&self, only: Option<ShardId>) -> ShardSurvey {
         let (me, linked) = (self.cluster.id(), self.cluster.linked_peers());
         let members: BTreeMap<NodeId, bool> = {
@@ -110,6 +145,10 @@ impl PlacementView {
                 })
                 .collect(),
             routing: routing.map(|(node, _)| *node).collect(),
+            leaving: (evidence.reports.keys().copied())
+                .filter(|node| evidence.is_leaving(*node))
+                .collect(),
+            are_all_stopping: is_complete && evidence.are_all_stopping(),
             is_complete,
         }
     }

@@ -5,6 +5,7 @@ use super::report::{Condition, LeaderReport, NodeReport, ReplicaReport};
 use super::shard::{Evidence, ReplicaState, ShardHealth, ShardRecord, ShardState};
 use super::survey::PeerReport;
 use crate::placement::quorum_critical::QuorumReport;
+use crate::placement::stop_turn::{StopIntent, delays_stop};
 use warren_model::ring::{RecoveryEpoch, ShardRecovery};
 use warren_model::{NodeId, ShardId};
 
@@ -114,6 +115,58 @@ fn shard_on_replaced_disks_has_no_quorum_although_its_placement_is_up() {
     assert_eq!(states, ["current", "lost", "empty"]);
     assert_eq!(scene.survivors(), (vec![1], false));
     assert!(health.depends_on(NodeId(1)) && !health.depends_on(NodeId(7)));
+}
+
+#[test]
+fn leaving_node_does_not_count_for_other_replicas() {
+    let mut scene = Scene::new(&[1, 2, 3]);
+    scene.lead(1, &[1, 2, 3]);
+    scene.node(3).stop_intent = StopIntent::Waiting;
+    assert!(!scene.health().depends_on(NodeId(1)));
+    scene.node(3).stop_intent = StopIntent::Leaving;
+    let needed = [1, 2, 3, 7].map(|node| scene.health().depends_on(NodeId(node)));
+    assert_eq!(needed, [true, true, false, false]);
+}
+
+#[test]
+fn replica_that_lacks_one_entry_delays_other_stops() {
+    let mut scene = Scene::new(&[1, 2, 3]);
+    scene.lead(1, &[1, 2, 3]);
+    scene.replica(3).log_end = Some((4, 99));
+    let mut health = scene.health();
+    assert!(health.require_log_end(health.leader_log_end().unwrap()));
+    let nodes = [1, 3, 7].map(NodeId);
+    assert_eq!(
+        nodes.map(|node| delays_stop(&health, node)),
+        [true, false, false]
+    );
+    assert_eq!(
+        nodes.map(|node| health.is_behind(node)),
+        [false, true, false].map(Some)
+    );
+}
+
+#[test]
+fn shard_without_redundancy_delays_no_stop() {
+    for voters in [&[1][..], &[1, 2]] {
+        let mut scene = Scene::new(voters);
+        scene.lead(1, voters);
+        let health = scene.health();
+        assert!(health.depends_on(NodeId(1)) && !delays_stop(&health, NodeId(1)));
+    }
+}
+
+#[test]
+fn cluster_is_not_stopping_while_unreachable_node_has_link() {
+    let mut scene = Scene::new(&[1, 2, 3]);
+    for node in 1..=6 {
+        scene.node(node).stop_intent = StopIntent::Waiting;
+    }
+    assert!(!scene.evidence.are_all_stopping());
+    scene.cut_off(7);
+    assert!(scene.evidence.are_all_stopping());
+    scene.node(2).linked.insert(7);
+    assert!(!scene.evidence.are_all_stopping());
 }
 
 #[test]

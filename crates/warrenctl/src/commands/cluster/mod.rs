@@ -14,6 +14,7 @@ pub mod node;
 mod recover;
 pub mod ring;
 mod status;
+pub mod stop;
 
 use std::time::{Duration, Instant};
 
@@ -72,6 +73,12 @@ Example: warrenctl cluster health --output json")]
     /// its replicas. It is then safe to stop the next node.
     #[command(after_help = "Example: warrenctl cluster await-ready --nodes 3 --timeout 120")]
     AwaitReady(AwaitReady),
+    /// Wait until this node can be stopped without the loss of a quorum. Stop it within 30 s.
+    ///
+    /// Nodes that run this command at the same time take turns. It does not wait for queues with
+    /// fewer than three replicas, or if all running nodes are being stopped.
+    #[command(after_help = "Example: warrenctl cluster prepare-stop --timeout 300")]
+    PrepareStop(stop::Options),
 }
 
 /// Arguments shared by the commands that drain or revive a node.
@@ -141,6 +148,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             forget(context, node, *force)
         }
         Verb::AwaitReady(options) => await_ready(context, options),
+        Verb::PrepareStop(options) => stop::prepare(context, options),
     }
 }
 
@@ -419,6 +427,18 @@ pub fn poll_until(
     context: &Context,
     timeout: Duration,
     goal: &str,
+    poll: impl FnMut() -> Result<Option<String>, Failure>,
+) -> Result<(), Failure> {
+    let advice = "the operation continues, check it with `warrenctl cluster status`";
+    poll_with_advice(context, timeout, goal, advice, poll)
+}
+
+/// Like [`poll_until`], but the error after a timeout ends with `advice`.
+fn poll_with_advice(
+    context: &Context,
+    timeout: Duration,
+    goal: &str,
+    advice: &str,
     mut poll: impl FnMut() -> Result<Option<String>, Failure>,
 ) -> Result<(), Failure> {
     let deadline = Instant::now() + timeout;
@@ -430,7 +450,7 @@ pub fn poll_until(
         };
         if Instant::now() >= deadline {
             return Err(Failure::Unavailable(format!(
-                "timed out after {} s waiting until {goal}: {progress}; the operation continues, check it with `warrenctl cluster status`",
+                "timed out after {} s waiting until {goal}: {progress}; {advice}",
                 timeout.as_secs_f64()
             )));
         }
