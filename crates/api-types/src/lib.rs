@@ -20,6 +20,7 @@ pub mod definitions;
 pub mod doctor;
 pub mod history;
 pub mod links;
+pub mod local;
 pub mod login;
 pub mod migration;
 pub mod queues;

@@ -12,7 +12,7 @@
 //!
 //! A module imports only from modules earlier in this list: `error`, `limits`, `names`,
 //! `exposition`, `json`, `server`, `auth`, `route`, `openapi`, `api`, `metrics`, `ui`, `router`,
-//! `serve`.
+//! `serve`, `local`.
 //!
 //! # Invariants
 //!
@@ -42,6 +42,7 @@ mod error;
 mod exposition;
 mod json;
 mod limits;
+mod local;
 mod metrics;
 mod names;
 mod openapi;
@@ -55,5 +56,6 @@ pub use api::cluster::log::LogWriter;
 pub use api::definitions::export::export_definitions;
 pub use api::definitions::startup::{DefinitionsError, DefinitionsFile, import_files};
 pub use api::messages::transfer::export_message;
-pub use router::router;
+pub use local::LocalApi;
+pub use router::{Routes, router};
 pub use serve::{serve, serve_with};

@@ -30,6 +30,7 @@ use crate::cluster::directory::leader_directory::LeaderDirectory;
 use crate::cluster::messaging::Messenger;
 use crate::config::{Config, Settings};
 use crate::connection::ConnectionHandles;
+use crate::connection::amqp091::LinkSession;
 use crate::connection::registry::ConnectionOrigin;
 use crate::connection::registry::Registry;
 use crate::connection::sockets::SocketBudget;
@@ -151,6 +152,34 @@ impl Node {
         origin: ConnectionOrigin,
     ) {
         crate::connection::amqp091::serve(self.connections.clone(), stream, origin, None).await;
+    }
+
+    /// Like [`Node::serve`], but the EXTERNAL mechanism logs in as `operator`, who must be a
+    /// [`Principal::local_operator`].
+    pub async fn serve_local_operator<S: AsyncRead + AsyncWrite + Unpin>(
+        self: Arc<Self>,
+        stream: S,
+        peer: std::net::SocketAddr,
+        operator: Principal,
+    ) {
+        let origin = ConnectionOrigin {
+            peer,
+            local: None,
+            tls: None,
+        };
+        let session = Some(LinkSession {
+            principal: operator,
+            target_queue: None,
+        });
+        crate::connection::amqp091::serve(self.connections.clone(), stream, origin, session).await;
+    }
+
+    /// Makes this node refuse new messaging clients, at most until it restarts, or accept them.
+    pub fn set_listeners_suspended(&self, actor: &Actor, is_suspended: bool) {
+        self.sockets().set_suspended(is_suspended);
+        let state = if is_suspended { "suspended" } else { "resumed" };
+        tracing::info!(user = actor.user, "client listeners {state}");
+        crate::auth::audit::listeners_set(actor, self.name(), state);
     }
 
     /// Serves one connection of the stream protocol until it ends.

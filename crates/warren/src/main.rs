@@ -23,6 +23,7 @@ mod memory;
 mod offline;
 mod open_files;
 mod peer_tls;
+mod readiness;
 mod recover;
 mod restart;
 mod run;

@@ -9,6 +9,7 @@ use crate::listen::table::Listeners;
 use crate::listen::tls::ClientTls;
 use crate::open_files;
 use crate::peer_tls::PeerTls;
+use crate::readiness;
 use crate::restart::restart;
 use crate::setup::{node_config, reserve_bytes};
 use crate::telemetry::certificate_expiry::log_certificate_expiry;
@@ -65,8 +66,9 @@ pub(crate) async fn run(
         // Unreadable data counts as none here; starting the node reports the error.
         let is_member =
             (storage.state().scan(Space::Table)).is_ok_and(|mut table| table.next().is_some());
+        let lookup = discovery::find_peers(name, &file, is_member);
         file.cluster.peers = tokio::select! {
-            peers = discovery::find_peers(name, &file, is_member) => peers,
+            peers = readiness::while_waiting_for_peers("waiting for peers in DNS", lookup) => peers,
             signal = &mut stop => {
                 tracing::info!(signal = signal?, "stopping");
                 return Ok(());
@@ -110,10 +112,11 @@ pub(crate) async fn run(
     serving.spawn_on(marker_renewal, work);
     match local::open(&file.node.data_dir) {
         Ok(socket) => {
-            serving.spawn_on(socket.serve(node.clone()), work);
+            let http = file.http.listen.iter().chain(file.http.tls_listen.iter());
+            serving.spawn_on(socket.serve(node.clone(), http.copied().collect()), work);
         }
         Err(error) => {
-            tracing::warn!(%error, "failed to create the local socket in the data directory; `warren recover-admin` is unavailable on this machine");
+            tracing::warn!(%error, "failed to create the local socket in the data directory; `warren recover-admin` is unavailable, and warrenctl needs a login");
         }
     }
     let addresses = listeners.start(&node, client_tls.as_ref(), work, &mut serving, &mut api);
@@ -133,6 +136,7 @@ pub(crate) async fn run(
     }
     serving.spawn_on(log_certificate_expiry(node.clone()), work);
     addresses.log(files.data_dir.as_deref().unwrap_or_default());
+    serving.spawn_on(readiness::announce(node.clone()), work);
     let mut result = Ok(());
     let recovery = tokio::select! {
         signal = &mut stop => {
@@ -151,6 +155,7 @@ pub(crate) async fn run(
     watchdog::limit_shutdown(&node);
     match recovery {
         None => {
+            readiness::announce_stop();
             node.shutdown().await;
             api.abort_all();
             copy_marker::renew_if_complete(node, file.node.data_dir).await;
@@ -184,8 +189,9 @@ async fn unless_stopped(
     remedy: impl Future<Output = anyhow::Error>,
     stop: impl Future<Output = std::io::Result<&'static str>>,
 ) -> anyhow::Result<()> {
+    let status = "recovering from a failed start; see the log";
     tokio::select! {
-        error = remedy => Err(error),
+        error = readiness::while_waiting_for_peers(status, remedy) => Err(error),
         signal = stop => {
             tracing::info!(signal = signal?, "stopping");
             Ok(())

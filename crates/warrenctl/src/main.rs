@@ -11,8 +11,8 @@
 //! The program keeps no state between runs. Destructive commands prompt for confirmation, except
 //! under their rabbitmqctl names.
 //!
-//! It reaches the broker through the public HTTP API alone, and uses other workspace crates only to
-//! generate certificates and hash passwords.
+//! It reaches the broker through the public HTTP API, over TCP or the socket of the [`local_node`].
+//! It uses other workspace crates only for certificates, password hashes and RabbitMQ's files.
 
 mod cli;
 mod client;
@@ -20,9 +20,11 @@ mod commands;
 mod escape;
 mod failure;
 mod help;
+mod local_node;
 mod output;
 mod profile;
 mod text;
+mod tool_name;
 mod vhost_option;
 
 use std::process::ExitCode;
@@ -39,7 +41,7 @@ fn main() -> ExitCode {
     let command = cli::command();
     let is_set = |name: &str| std::env::var_os(name).is_some();
     let words = commands::rabbitmqctl::normalize_command_line(&command, words, is_set);
-    let words = vhost_option::relocate(&command, words);
+    let words = cli::normalize(&command, words);
     let matches = command
         .try_get_matches_from(words)
         .map_err(cli::rank_suggestions);
@@ -64,7 +66,10 @@ fn main() -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             output::write_status(&format!("warrenctl: {failure}"));
-            ExitCode::from(failure.exit_code())
+            ExitCode::from(match tool_name::is_rabbitmq_tool() {
+                true => commands::rabbitmqctl::rabbitmq_exit_code(&verb, &failure),
+                false => failure.exit_code(),
+            })
         }
     }
 }

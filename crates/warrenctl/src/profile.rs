@@ -17,7 +17,8 @@ use crate::failure::Failure;
 use crate::text;
 
 const DEFAULT_PROFILE: &str = "default";
-const DEFAULT_URL: &str = "http://127.0.0.1:15672";
+/// The address of a node with the default configuration.
+pub const DEFAULT_URL: &str = "http://127.0.0.1:15672";
 const GUEST: &str = "guest";
 
 /// The settings of a profile.
@@ -79,6 +80,23 @@ pub fn resolve(connection: &ConnectionOptions) -> Result<ApiTarget, Failure> {
         token,
         ca: ca.or(profile.ca),
     })
+}
+
+/// Returns the address that the options or the profile give, and whether they give a login.
+pub fn explicit_settings(
+    connection: &ConnectionOptions,
+) -> Result<(Option<String>, bool), Failure> {
+    let profile = load_profile(connection)?;
+    let parts = [
+        &connection.user,
+        &connection.password,
+        &connection.token,
+        &profile.user,
+        &profile.password,
+    ];
+    let has_login =
+        parts.into_iter().flatten().any(|part| !part.is_empty()) || profile.token_file.is_some();
+    Ok((connection.url.clone().or(profile.url), has_login))
 }
 
 /// Loads the requested profile, or the default one, and reads its password file.

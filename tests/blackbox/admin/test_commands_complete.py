@@ -81,6 +81,7 @@ USER, VHOST = "user declare gone --new-password p", "vhost declare gone"
 CASES = {
     "cluster status": Case(), "cluster health": Case(code=UNAVAILABLE), "cluster join": Case("node9 --address 127.0.0.1:9"), "cluster drain": Case("node2 --yes", DATA),
     "cluster revive": Case("node2"), "cluster forget": Case("nobody --yes", **NONE), "cluster await-ready": Case("--nodes 3 --timeout 1", UNAVAILABLE),
+    "cluster prepare-stop": Case("--timeout 0", UNAVAILABLE),
     "doctor": Case(code=UNAVAILABLE), "cluster prepare-join": Case("node9 --address 127.0.0.1:9"),
     "ring show": Case(), "ring plan": Case(), "ring rebalance": Case(),
     "ring pin": Case("0 nobody", **NONE), "ring unpin": Case("0"), "ring set": Case("replicas 3 --yes"),
@@ -91,6 +92,7 @@ CASES = {
     "queue quorum-status": Case(f"q {IN}"), "queue transfer-leader": Case(f"q node2 {IN}"), "queue grow": Case("node2"), "queue shrink": Case("node2 --yes", DATA),
     "queue purge": Case(f"q --yes {IN}"), "queue pause": Case(f"q2 {IN}", first=(f"queue declare q2 {IN}",)), "queue resume": Case(f"q {IN}"), "queue parked": Case(f"q {IN}"),
     "message peek": Case(f"q {IN}"), "message move": Case(f"q q {IN}"), "message return": Case(f"q {IN}"),
+    "message consume": Case(f"q --until-empty {IN}"), "queue delayed": Case(f"q {IN}"), "stream peek": Case(f"s {IN}"), "stream tail": Case(f"s {IN}"),
     "stream publishers": Case(), "stream consumers": Case(),
     "stream list": Case(), "stream show": Case(f"s {IN}"), "stream lag": Case(f"s {IN}"), "stream offsets": Case(f"s {IN}"), "stream truncate": Case(f"s --all --yes {IN}"),
     "stream set-offset": Case(f"s a 1 {IN}"), "stream delete-offset": Case(f"s gone --yes {IN}", first=(f"stream set-offset s gone 1 {IN}",)),
@@ -147,6 +149,16 @@ CASES = {
     "check_running": Case(**ALONE), "check_local_alarms": Case(), "await_online_nodes": Case("2"), "set_permissions_globally": Case("one .* .* .*"),
     "version": Case(**ALONE), "hash_password": Case("x", **ALONE), "report": Case(), "check_port_connectivity": Case(), "check_if_node_is_quorum_critical": Case(code=UNAVAILABLE),
     "set_vm_memory_high_watermark": Case("0.6"), "set_disk_free_limit": Case("50MB"), "environment": Case(**ELSEWHERE), "trace_on": Case("-p complete"), "trace_off": Case("-p complete"),
+    "node_health_check": Case(**ALONE), "is_running": Case(**ALONE), "wait": Case(**ALONE), "server_version": Case(**ALONE), "check_alarms": Case(), "check_virtual_hosts": Case(),
+    "check_port_listener": Case("1", UNAVAILABLE), "check_protocol_listener": Case("amqp"), "check_certificate_expiration": Case("--within 0"),
+    "check_if_metadata_store_is_initialized": Case(), "check_if_metadata_store_is_initialized_with_data": Case(), "check_for_quorum_queues_without_an_elected_leader": Case(),
+    "has_reached_target_cluster_size": Case(code=UNAVAILABLE, nobody=OK), "await_online_quorum_plus_one": Case("-t 1", UNAVAILABLE),
+    "alarms": Case(), "listeners": Case(), "memory_breakdown": Case(), "log_tail": Case(), "set_log_level": Case("info"), "rebalance": Case("all"), "shutdown": Case(**ELSEWHERE),
+    "drain": Case("-n nobody", **NONE), "suspend_listeners": Case("-n nobody", **NONE), "resume_listeners": Case(),
+    "add_super_stream": Case(f"kept.s {IN}", DATA), "delete_super_stream": Case("gone", **NONE), "stream_status": Case(f"s {IN}"), "list_stream_tracking": Case(f"s {IN}"),
+    "list_stream_connections": Case(), "list_stream_publishers": Case(), "list_stream_consumers": Case(), "list_stream_consumer_groups": Case(),
+    "list_stream_group_consumers": Case("--stream s --reference gone", **NONE),
+    "list": Case(), "is_enabled": Case("rabbitmq_shovel"), "enable": Case("rabbitmq_shovel"), "disable": Case("rabbitmq_mqtt"),
     "trace": Case(f"--duration 0.1 {IN}"),
 }
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import shlex
 import subprocess
 import tomllib
 from collections.abc import Callable, Iterator
@@ -14,7 +13,8 @@ from typing import Any
 
 import pytest
 import yaml
-from containers import CONTAINER_FILES, Container, Image, Network, in_build_context
+from containers import CONTAINER_FILES, REMOTE, Container, Image, Network, in_build_context
+from own import Authority
 from targets import REPOSITORY, eventually
 
 NewContainer = Callable[[str, list[tuple[Path, str, str]], dict[str, str]], Container]
@@ -26,8 +26,7 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Image]:
         pytest.skip("switching to the image's user in new namespaces needs root")
     image = Image(tmp_path_factory.mktemp("image"))
     yield image
-    for program in ("warren", "warrenctl"):
-        (image.root / "usr/bin" / program).unlink()
+    image.remove_programs()
 
 
 @pytest.fixture
@@ -52,13 +51,13 @@ def new_container(image: Image, network: Network) -> Iterator[NewContainer]:
 
 def own_address(address: str) -> dict[str, str]:
     """The containers share a network namespace, so each listens on a loopback address of its own."""
-    ports = {"AMQP": 5672, "HTTP": 15672, "CLUSTER": 7671}
+    ports = {"AMQP": 5672, "HTTP": 15672, "METRICS": 15692, "CLUSTER": 7671}
     listeners = {f"WARREN_{name}_LISTEN": f"{address}:{port}" for name, port in ports.items()}
     return listeners | {"WARREN_URL": f"http://{address}:15672", "WARREN_CLUSTER_SHARDS": "2"}
 
 
-def wait_healthy(container: Container, address: str = "127.0.0.1") -> None:
-    check = [word.replace("127.0.0.1", address) for word in container.image.health_check]
+def wait_healthy(container: Container, *check: str) -> None:
+    check = check or tuple(container.image.health_check)
     eventually(
         lambda: container.log and container.execute(*check).returncode == 0,
         60,
@@ -103,8 +102,79 @@ def test_image_starts_without_arguments(image: Image, new_container: NewContaine
         wait_healthy(container)
         assert container.network.status("127.0.0.9", "/api/health") == 200, "on all interfaces"
         assert node_names(container) == ["4f2a9c"]
+        assert container.network.status("127.0.0.9", "/metrics", 15692) == 200
+        assert "ACCESS_REFUSED" in container.network.run_client(f"amqp://guest:guest@{REMOTE}").stderr
         assert container.stop() == 0
     assert container.execute(*image.health_check).returncode != 0
+
+
+def test_install_page_service_keeps_messages_in_rabbitmq_volume(image: Image, network: Network, new_container: NewContainer, tmp_path: Path) -> None:
+    (text,) = re.findall(r"^```yaml\n(.*?)^```", (REPOSITORY / "crates/docs/start/install.md").read_text(), re.M | re.S)
+    (service,) = yaml.safe_load(text)["services"].values()
+    assert service["image"] == "warren"
+    check = ["sh", "-c", service["healthcheck"]["test"]]
+    url = "amqp://{RABBITMQ_DEFAULT_USER}:{RABBITMQ_DEFAULT_PASS}@".format(**service["environment"]) + REMOTE
+    steps = {
+        "first": "channel.queue_declare('q', durable=True); channel.basic_publish('', 'q', b'kept', pika.BasicProperties(delivery_mode=2))",
+        "second": "assert channel.basic_get('q')[2] == b'kept'",
+    }
+    for hostname, code in steps.items():
+        # Each container gets a new anonymous volume.
+        volumes = [(hostname, "/var/lib/warren"), *(entry.split(":") for entry in service["volumes"])]
+        mounts = [(image.create_volume(tmp_path / name, target), target, "rw") for name, target in volumes]
+        container = new_container(hostname, mounts, service["environment"])
+        assert container.execute(*check).returncode == 69
+        container.start()
+        wait_healthy(container, *check)
+        assert container.execute(*image.health_check).returncode == 0
+        assert "shop" in container.execute("rabbitmqctl", "-n", f"rabbit@{hostname}", "list_users").stdout
+        result = network.run_client(url, code)
+        assert result.returncode == 0, result.stderr
+        assert container.stop() == 0
+
+
+def test_command_written_for_rabbitmq_enables_plugin_and_starts_node(image: Image, new_container: NewContainer, tmp_path: Path) -> None:
+    mounts = [(image.create_volume(tmp_path / name, target), target, "rw") for name, target in [("data", "/var/lib/warren"), ("etc", "/etc/rabbitmq")]]
+    certificate = Authority(tmp_path / "ca").issue("broker")
+    settings = ["default_user = shop", "default_pass = secret", "management.tcp.port = 8080", "listeners.ssl.default = 5671"]
+    settings += ["ssl_options.certfile = /etc/rabbitmq/pem", "ssl_options.keyfile = /etc/rabbitmq/key"]
+    files = {kind: Path(f"{certificate}.{kind}").read_text() for kind in ("pem", "key")}
+    for name, text in (files | {"rabbitmq.conf": "\n".join(settings)}).items():
+        (tmp_path / "etc" / name).write_text(text)
+        (tmp_path / "etc" / name).chmod(0o644)
+    container = new_container("broker", mounts, {})
+    container.start("sh", "-c", "rabbitmq-plugins enable rabbitmq_stream rabbitmq_shovel && exec rabbitmq-server")
+    wait_healthy(container)
+    # With TLS, the Go module of Testcontainers also waits for this line.
+    eventually(lambda: "started TLS (SSL) listener on [::]:5671" in container.log, 60)
+    for command in [
+        "rabbitmqctl authenticate_user shop secret",
+        "rabbitmq-diagnostics check_port_listener 8080",
+        "rabbitmq-diagnostics check_port_connectivity",
+        "rabbitmq-plugins is_enabled rabbitmq_stream rabbitmq_prometheus",
+        "rabbitmq-queues rebalance all",
+        "rabbitmq-streams list_stream_connections",
+        "rabbitmq-upgrade await_online_quorum_plus_one",
+        "docker-entrypoint.sh --check",
+    ]:
+        result = container.execute(*command.split())
+        assert result.returncode == 0, result
+
+
+def test_development_target_serves_remote_guest_after_startup_line(network: Network, tmp_path: Path) -> None:
+    image = Image(tmp_path / "image", "development")
+    data = image.create_volume(tmp_path / "data", "/var/lib/warren")
+    # Testcontainers sets these.
+    variables = {"RABBITMQ_DEFAULT_USER": "guest", "RABBITMQ_DEFAULT_PASS": "guest", "RABBITMQ_NODE_PORT": "5672"}
+    container = Container(image, network, "test", [(data, "/var/lib/warren", "rw")], variables)
+    container.start()
+    try:
+        eventually(lambda: "Server startup complete" in container.log, 60)
+        result = network.run_client(f"amqp://guest:guest@{REMOTE}", "channel.queue_declare('q', durable=True); channel.basic_publish('', 'q', b'')")
+        assert result.returncode == 0, result.stderr
+    finally:
+        container.kill()
+        image.remove_programs()
 
 
 def test_compose_file_forms_cluster(image: Image, network: Network, new_container: NewContainer, tmp_path: Path) -> None:
@@ -136,7 +206,7 @@ def test_compose_file_forms_cluster(image: Image, network: Network, new_containe
         assert not [key for volume, _, _ in node.mounts for key in volume.rglob("ca.key")]
         node.start()
     for node in nodes:
-        wait_healthy(node, addresses[node.hostname])
+        wait_healthy(node)
     login = ["--user", shell["WARREN_USER"], "--password", shell["WARREN_PASSWORD"]]
     assert node_names(nodes[1], *login) == list(addresses)
     assert [node.stop() for node in nodes] == [0, 0, 0]
@@ -152,7 +222,7 @@ class StatefulSet:
         self.directory, self.network, self.new_container = directory, network, new_container
         self.pod = spec["template"]["spec"]
         (self.container,) = self.pod["containers"]
-        assert not {"args", "command", "env"} & set(self.container)
+        assert not {"args", "command"} & set(self.container)
         # These names are long enough that three SRV records need TCP, and two do not.
         self.domain = f"{'n' * 63}.svc.{'c' * 40}.local"
         self.service = f"{spec['serviceName']}.{self.domain}"
@@ -218,10 +288,7 @@ def test_kubernetes_pods_share_configuration_and_find_peers_in_dns(image: Image,
     eventually(lambda: "no record names this node" in pods[2].log, 60)
     stateful.publish(0, 1, 2)
     stateful.wait_ready(*pods)
-    ((command, user, password),) = re.findall(r"-- (warrenctl user declare (\S+) .*--new-password (\S+))$", stateful.text, re.M)
-    assert pods[0].execute(*shlex.split(command)).returncode == 0
-    login = ["--user", user, "--password", password]
-    assert node_names(pods[1], *login) == ["warren-0", "warren-1", "warren-2"]
+    assert node_names(pods[1]) == ["warren-0", "warren-1", "warren-2"]
 
     # A member restarts although DNS lists fewer nodes than formed the cluster.
     assert [pods[2].stop(), pods[1].stop()] == [0, 0]

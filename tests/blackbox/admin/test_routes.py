@@ -12,17 +12,17 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
         "consumers", "consumers/%2F", "exchanges", "exchanges/%2F", "exchanges/%2F/amq.topic", "exchanges/%2F/amq.topic/bindings/source",
         "exchanges/%2F/amq.topic/bindings/destination", "queues", "queues/detailed", "queues/%2F", "bindings", "bindings/%2F", "vhosts", "vhosts/%2F", "vhosts/%2F/permissions",
         "vhosts/%2F/connections", "vhosts/%2F/channels", "users", "users/without-permissions", "users/guest", "users/guest/permissions", "users/guest/connections", "permissions",
-        "permissions/%2F/guest", "topic-permissions", "topic-permissions/%2F/guest", "users/guest/topic-permissions", "vhosts/%2F/topic-permissions", "policies", "policies/%2F", "operator-policies", "operator-policies/%2F", "vhost-limits", "vhost-limits/%2F", "user-limits", "user-limits/guest", "parameters", "parameters/shovel", "parameters/shovel/%2F", "global-parameters", "connections/username/guest", "routing/digest", "routing/diff", "routing/explain", "ring", "ring/plan", "cluster", "doctor", "aliveness-test/%2F",
+        "permissions/%2F/guest", "topic-permissions", "topic-permissions/%2F/guest", "users/guest/topic-permissions", "vhosts/%2F/topic-permissions", "policies", "policies/%2F", "operator-policies", "operator-policies/%2F", "vhost-limits", "vhost-limits/%2F", "user-limits", "user-limits/guest", "parameters", "parameters/shovel", "parameters/shovel/%2F", "global-parameters", "connections/username/guest", "routing/digest", "routing/diff", "routing/explain", "ring", "ring/plan", "cluster", "cluster/verdict", "doctor", "aliveness-test/%2F",
         "health/checks/alarms", "health/checks/local-alarms", "health/checks/certificate-expiration/1/days", "health/checks/protocol-listener/amqp",
         "health/checks/virtual-hosts", "health/checks/node-is-quorum-critical", "health/checks/node-is-mirror-sync-critical",
         "health/checks/below-node-connection-limit", "health/checks/ready-to-serve-clients", "health/checks/is-in-service",
         "health/checks/metadata-store/initialized", "health/checks/metadata-store/initialized/with-data", "health/checks/reached-target-cluster-size",
         *(f"health/checks/quorum-queues-without-elected-leaders/{which}" for which in ("all-vhosts", "all-vhosts/pattern/^w", "vhost/%2F", "vhost/%2F/pattern/^w")),
         "stream/connections", "stream/connections/%2F", "stream/publishers", "stream/publishers/%2F", "stream/publishers/%2F/ws", "stream/consumers", "stream/consumers/%2F",
-        "streams", "streams/%2F", "streams/%2F/ws", "stream/%2F/ws/tracking", "stream/super-streams", "stream/super-streams/%2F",
+        "streams", "streams/%2F", "streams/%2F/ws", "streams/%2F/ws/messages", "queues/%2F/w/delayed", "stream/%2F/ws/tracking", "stream/super-streams", "stream/super-streams/%2F",
         "shovels", "shovels/%2F", "shovels/vhost/%2F/w", "federation-links", "federation-links/%2F", "federation-links/state/down", "federation-links/%2F/state/down",
         "federation-upstreams", "health/checks/links",
-        "session", "session/permissions/%2F", "history", "topology/%2F", "totals/%2F", "policy-preview/%2F", "ring/what-if/node1",
+        "session", "session/permissions/%2F", "history", "topology/%2F", "binding-summary/%2F", "totals/%2F", "policy-preview/%2F", "ring/what-if/node1",
         "ring/preview/drain/node1", "ring/preview/revive/node1", "ring/preview/rebalance",
         "log", "queues/%2F/w", "queues/%2F/w/bindings", "queues/%2F/w/messages", "queues/%2F/w/parked", "health/checks/parked-messages", "queues/quorum/%2F/w/status", "bindings/%2F/e/amq.topic/q/w", "bindings/%2F/e/amq.topic/q/w/k",
         "policies/%2F/w", "operator-policies/%2F/w", "parameters/c/%2F/w", "global-parameters/w"]
@@ -86,6 +86,7 @@ CHANGES = [
     ("POST", "streams/%2F/ws/truncate", {"all": True}), ("PUT", "streams/%2F/ws/offsets/a", {"offset": 1}), ("DELETE", "streams/%2F/ws/offsets/a", None),
     ("PUT", "stream/super-streams/%2F/ws", {"partitions": 1}), ("DELETE", "stream/super-streams/%2F/ws", None),
     ("PUT", "queues/%2F/w/pause", None), ("DELETE", "queues/%2F/w/pause", None), ("POST", "queues/%2F/w/move", {"queue": "w"}), ("POST", "queues/%2F/w/return", {}),
+    ("DELETE", "queues/%2F/w/delayed/1-1-1", None), ("POST", "queues/%2F/w/delayed/purge", None), ("POST", "queues/%2F/w/consume", {"close": True}),
     ("DELETE", "queues/%2F/w/parked", None), ("POST", "queues/%2F/w/parked/return", None), ("POST", "queues/%2F/w/parked/move", {"queue": "w"}),
     ("POST", "queues/%2F/w/import", {"messages": []}),
     ("DELETE", "connections/username/guest", None), ("PUT", "policies/%2F/w", {"pattern": "", "definition": {"max-length": 1}}), ("DELETE", "policies/%2F/w", None),
@@ -94,11 +95,12 @@ CHANGES = [
     ("PUT", "user-limits/guest/max-channels", {"value": 1}), ("DELETE", "user-limits/guest/max-channels", None),
     ("PUT", "topic-permissions/%2F/guest", {"exchange": "amq.topic", "write": "", "read": ""}), ("DELETE", "topic-permissions/%2F/guest/amq.topic", None), ("DELETE", "topic-permissions/%2F/guest", None), ("POST", "all-configuration", {}),
     ("PUT", "parameters/c/%2F/w", {"value": 1}), ("DELETE", "parameters/c/%2F/w", None), ("PUT", "global-parameters/w", {"value": 1}), ("DELETE", "global-parameters/w", None), ("PUT", "cluster-name", {"name": "w"}), ("DELETE", "auth/attempts/node1", None), ("DELETE", "auth/attempts/node1/source", None),
-    ("DELETE", "shovels/vhost/%2F/w", None), ("DELETE", "shovels/vhost/%2F/w/restart", None), ("DELETE", "federation-links/vhost/%2F/0/node1/restart", None),
+    ("PUT", "shovels/vhost/%2F/w", {"value": {}}), ("DELETE", "shovels/vhost/%2F/w", None), ("DELETE", "shovels/vhost/%2F/w/restart", None), ("DELETE", "federation-links/vhost/%2F/0/node1/restart", None),
     *(("PUT", f"{kind}/%2F/w/{action}", None) for kind in ("shovels", "shovels/vhost", "federation-upstreams") for action in ("pause", "resume")),
     ("DELETE", "users/guest/connections", None), ("DELETE", "bindings/%2F/e/amq.topic/q/w/k", None), ("PUT", "queues/quorum/%2F/w/leader", {"node": "node1"}),
     ("POST", "queues/%2F/w/actions", {"action": "sync"}), ("POST", "rebalance/queues", None),
     ("PUT", "ring/settings/replicas", {"value": 3}), ("PUT", "ring/pins/0", {"node": "node1"}), ("DELETE", "ring/pins/0", None),
+    ("PUT", "listeners/suspension", None), ("DELETE", "listeners/suspension", None),
     ("DELETE", "ring/shards/0", None), ("POST", "ring/shards/0/recovery", None),
     ("POST", "cluster/drain/node1", None), ("POST", "cluster/revive/node1", None), ("POST", "cluster/forget/node1", None),
     ("POST", "queues/quorum/replicas/on/node1/grow", None), ("DELETE", "queues/quorum/replicas/on/node1/shrink", None),
@@ -141,7 +143,7 @@ def test_permissions_say_who_changes_exchanges_queues_and_bindings(cluster):
 
 
 #: What needs no login: it says whether a node serves, how to log in, and how much of everything there is.
-OPEN = ["/", "/web/app.js", "health", "auth", "version", "openapi.json", "/metrics", "/metrics/per-object"]
+OPEN = ["/", "/web/app.js", "health", "auth", "version", "openapi.json", "/metrics", "/metrics/per-object", "/metrics/detailed"]
 
 
 @pytest.mark.parametrize("path", OPEN)

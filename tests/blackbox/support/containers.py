@@ -1,9 +1,9 @@
 """Runs the container image without a container runtime.
 
-`Image` carries out the last stage of the Dockerfile on a root directory that borrows this machine's
+`Image` carries out a target of the Dockerfile on a root directory that borrows this machine's
 libraries and tools in place of Debian's. Its containers run as the image's user, without
 capabilities, on a read-only root, with their own host name and volumes. They share one private
-network namespace that has only loopback addresses, and a name server in it. This needs root.
+network namespace that has only a loopback interface, and a name server in it. This needs root.
 """
 
 from __future__ import annotations
@@ -22,8 +22,10 @@ from targets import REPOSITORY
 
 CONTAINER_FILES = REPOSITORY / "cluster-config/container"
 #: The programs of the base image that the Dockerfile, the compose file and this module use.
-TOOLS = ["bash", "cp", "env", "grep", "head", "install", "setpriv", "sh", "useradd"]
+TOOLS = ["bash", "cp", "env", "grep", "head", "install", "ln", "setpriv", "sh", "useradd"]
 PATH = "/usr/sbin:/usr/bin"
+#: A client that connects to this address of the loopback interface counts as one on another host.
+REMOTE = "192.0.2.1"
 
 
 def in_build_context(path: str) -> bool:
@@ -37,18 +39,29 @@ def in_build_context(path: str) -> bool:
     return is_included
 
 
+def instructions(target: str | None) -> list[str]:
+    """Returns the instructions of a stage, after those of the stages that it is built on."""
+    text = (CONTAINER_FILES / "Dockerfile").read_text().replace("\\\n", " ")
+    stages: dict[str, list[str]] = {}
+    for stage in text.split("\nFROM ")[1:]:
+        header, *lines = stage.splitlines()
+        base, name = header.split(" AS ")
+        stages[name] = stages.get(base, []) + [line for line in lines if line and not line.startswith("#")]
+    return stages[target or name]
+
+
 def quote(*words: str | Path) -> str:
     return shlex.join(map(str, words))
 
 
 class Network:
-    """A network namespace with only loopback addresses and a name server."""
+    """A network namespace with only a loopback interface and a name server."""
 
     def __init__(self, directory: Path) -> None:
         self.zone = directory / "zone.json"
         self.publish({})
         server = quote(sys.executable, Path(__file__).with_name("name_server.py"), self.zone)
-        script = f"ip link set lo up; echo up; exec {server}"
+        script = f"ip link set lo up; ip address add {REMOTE}/32 dev lo; echo up; exec {server}"
         self.process = subprocess.Popen(["unshare", "--net", "sh", "-ec", script], stdout=subprocess.PIPE)
         assert self.process.stdout and self.process.stdout.readline() == b"up\n"
         self.enter = ["nsenter", f"--net=/proc/{self.process.pid}/ns/net"]
@@ -58,12 +71,17 @@ class Network:
         partial.write_text(json.dumps(records))
         partial.replace(self.zone)
 
-    def status(self, address: str, path: str) -> int:
-        """Returns the status of a GET on port 15672 without a login, or 0 if it fails."""
-        script = 'exec 3<>"/dev/tcp/$0/15672"; printf "GET $1 HTTP/1.0\\r\\n\\r\\n" >&3; head -1 <&3'
-        command = [*self.enter, "timeout", "5", "bash", "-ec", script, address, path]
+    def status(self, address: str, path: str, port: int = 15672) -> int:
+        """Returns the status of a GET without a login, or 0 if it fails."""
+        script = 'exec 3<>"/dev/tcp/$0/$2"; printf "GET $1 HTTP/1.0\\r\\n\\r\\n" >&3; head -1 <&3'
+        command = [*self.enter, "timeout", "5", "bash", "-ec", script, address, path, str(port)]
         words = subprocess.run(command, capture_output=True, timeout=30).stdout.split()
         return int(words[1]) if words else 0
+
+    def run_client(self, url: str, code: str = "") -> subprocess.CompletedProcess[str]:
+        """Runs Python code with pika's `channel` on a connection to `url`."""
+        script = f"import pika; channel = pika.BlockingConnection(pika.URLParameters({url!r})).channel(); channel.confirm_delivery(); {code}"
+        return subprocess.run([*self.enter, sys.executable, "-c", script], capture_output=True, text=True, timeout=60)
 
     def close(self) -> None:
         self.process.kill()
@@ -71,9 +89,9 @@ class Network:
 
 
 class Image:
-    """The root directory and the settings that the Dockerfile's last stage produces."""
+    """The root directory and the settings that a target of the Dockerfile produces, by default the last one."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, target: str | None = None) -> None:
         self.root = root
         self.user, self.directory = "0:0", "/"
         self.environment = {"PATH": PATH}
@@ -81,10 +99,8 @@ class Image:
         self.arguments: list[str] = []
         self.health_check: list[str] = []
         self._create_base()
-        text = (CONTAINER_FILES / "Dockerfile").read_text().replace("\\\n", " ")
-        for line in text.split("\nFROM ")[-1].splitlines()[1:]:
-            if line and not line.startswith("#"):
-                self._apply(*line.split(" ", 1))
+        for line in instructions(target):
+            self._apply(*line.split(" ", 1))
 
     def _create_base(self) -> None:
         for directory in ["", "base", "dev", "etc", "proc", "usr", "usr/bin", "var", "var/lib"]:
@@ -141,6 +157,11 @@ class Image:
             # Without --chmod, the mode depends on the umask of the checkout, so assume the worst.
             copy.chmod(0o755 if "--from" in options else int(options.get("--chmod", "600"), 8))
 
+    def remove_programs(self) -> None:
+        """Frees the space of the large files, because pytest keeps its temporary directories."""
+        for program in ("warren", "warrenctl"):
+            (self.root / "usr/bin" / program).unlink()
+
     def create_volume(self, volume: Path, target: str) -> Path:
         """Creates a named volume, which takes its owner and mode from the image's directory."""
         if not volume.exists():
@@ -190,8 +211,9 @@ class Container:
         command = self.image.command(arguments, self.hostname, self.mounts, self.environment)
         return self.network.enter + command
 
-    def start(self) -> None:
-        command = self._command(self.image.entrypoint + self.image.arguments)
+    def start(self, *arguments: str) -> None:
+        """Starts the container. `arguments` are a compose service's `command`."""
+        command = self._command(self.image.entrypoint + (list(arguments) or self.image.arguments))
         with self.log_file.open("wb") as log:
             self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 

@@ -41,6 +41,30 @@ pub(crate) struct HttpLogin {
     pub(crate) principal: Principal,
 }
 
+/// The request extension for a connection of the local socket, which needs no credentials.
+#[derive(Clone, Copy)]
+pub(crate) struct LocalOperator {
+    pub(crate) uid: u32,
+}
+
+impl LocalOperator {
+    fn identify(self, node: &Node, peer: SocketAddr) -> (Access, HttpLogin) {
+        let principal = Principal::local_operator(self.uid);
+        let access = Access {
+            name: principal.name().to_owned(),
+            tags: principal.tags(&node.metadata().table().read()).to_vec(),
+            principal: principal.clone(),
+        };
+        let login = HttpLogin {
+            user: Vec::new(),
+            password: Vec::new(),
+            peer,
+            principal,
+        };
+        (access, login)
+    }
+}
+
 /// An authenticated user who is allowed to use the API.
 #[derive(Clone, Debug)]
 pub(crate) struct Access {
@@ -183,9 +207,14 @@ pub(crate) async fn authenticate_request(
         .get::<ConnectInfo<SocketAddr>>()
         .map_or(SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)), |peer| peer.0);
     let slot = request.extensions().get().cloned();
-    let identified = match request_credentials(node, request.headers()).await {
-        Ok((user, password)) => without_slot(slot, identify(node, user, password, peer)).await,
-        Err(error) => Err(error),
+    let operator = request.extensions().get::<LocalOperator>().copied();
+    let has_credentials = request.headers().contains_key(header::AUTHORIZATION);
+    let identified = match operator.filter(|_| !has_credentials) {
+        Some(operator) => Ok(operator.identify(node, peer)),
+        None => match request_credentials(node, request.headers()).await {
+            Ok((user, password)) => without_slot(slot, identify(node, user, password, peer)).await,
+            Err(error) => Err(error),
+        },
     };
     let (access, login) = match identified {
         Ok(identity) => identity,
@@ -234,6 +263,13 @@ pub(crate) fn is_current_user_internal() -> bool {
 
 impl HttpLogin {
     pub(crate) fn audit_actor(&self) -> Actor {
+        if self.principal.is_local_operator() {
+            return Actor {
+                user: self.principal.name().to_owned(),
+                peer: String::new(),
+                via: "local",
+            };
+        }
         http_actor(self.principal.name(), self.peer)
     }
 }

@@ -131,6 +131,11 @@ pub(crate) fn log_level_set(actor: &Actor, node: &str, level: &str, outcome: &st
     record_change(actor, "node.log-level", ("", node), level, (outcome, ""));
 }
 
+/// Records that an operator suspended or resumed a node's client listeners.
+pub(crate) fn listeners_set(actor: &Actor, node: &str, state: &str) {
+    record_change(actor, "node.listeners", ("", node), state, ("ok", ""));
+}
+
 /// Records a request to close a client connection, and its `outcome`.
 pub(crate) fn connection_closed(
     actor: &Actor,

@@ -21,6 +21,9 @@ use warren_auth::{Grants, Identity, Scopes};
 use warren_links::End;
 use warren_routing::Table;
 
+/// The backend name of [`Principal::local_operator`].
+const LOCAL_BACKEND: &str = "local";
+
 /// An authenticated user with tags and permissions. Clones are cheap and share their caches.
 #[derive(Clone, Debug)]
 pub struct Principal {
@@ -75,6 +78,31 @@ impl Principal {
             rights: Rights::Internal(Arc::default()),
             can_be_looked_up: false,
         }
+    }
+
+    /// Returns an administrator with every permission, for a system user who controls the node's
+    /// data directory. The caller must have verified that.
+    pub fn local_operator(uid: u32) -> Self {
+        let mut scopes = Scopes::default();
+        for scope in ["configure:*/*/*", "write:*/*/*", "read:*/*/*"] {
+            let added = scopes.add(scope, &|_| None);
+            debug_assert!(added.is_ok(), "{scope}");
+        }
+        Self {
+            backend: LOCAL_BACKEND,
+            rights: Rights::Scopes(Arc::new(scopes)),
+            ..Self::administrator(&format!("uid {uid}"))
+        }
+    }
+
+    /// Returns whether this is a [`Principal::local_operator`].
+    pub fn is_local_operator(&self) -> bool {
+        self.backend == LOCAL_BACKEND
+    }
+
+    /// Returns whether the broker itself assigns this principal to a session, without credentials.
+    pub(crate) fn is_preauthenticated(&self) -> bool {
+        self.is_link() || self.is_local_operator()
     }
 
     /// Returns the principal of a link's session.

@@ -34,6 +34,8 @@ struct BudgetState {
     open: u64,
     /// The part of `open` that belongs to links of users who are not administrators.
     limited_links: u64,
+    /// Whether an operator has stopped the admission of messaging clients.
+    is_suspended: bool,
 }
 
 /// The right to keep one client socket open. Drop it when the socket is closed.
@@ -54,7 +56,15 @@ impl SocketBudget {
         self.0.lock().limit
     }
 
-    /// Returns whether a new socket of this kind would be admitted.
+    pub(crate) fn set_suspended(&self, is_suspended: bool) {
+        self.0.lock().is_suspended = is_suspended;
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.0.lock().is_suspended
+    }
+
+    /// Returns whether the limit allows a new socket of this kind.
     pub fn has_room(&self, kind: SocketKind) -> bool {
         self.0.lock().has_room(kind)
     }
@@ -62,6 +72,11 @@ impl SocketBudget {
     /// Returns a permit for a socket that was just accepted, or logs its refusal.
     pub fn admit(self: &Arc<Self>, kind: SocketKind, peer: SocketAddr) -> Option<SocketPermit> {
         let mut state = self.0.lock();
+        if state.is_suspended && kind == SocketKind::Amqp {
+            drop(state);
+            tracing::info!(%peer, "refusing connections: the client listeners are suspended");
+            return None;
+        }
         if state.has_room(kind) {
             state.open += 1;
             return Some(SocketPermit {

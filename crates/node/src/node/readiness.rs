@@ -9,6 +9,9 @@ impl Node {
     /// is unhealthy or drained.
     pub fn out_of_service_reason(&self) -> Option<String> {
         self.unhealthy_reason().or_else(|| {
+            if self.sockets().is_suspended() {
+                return Some("this node's client listeners are suspended; `warrenctl resume_listeners` or a restart resumes them".into());
+            }
             let is_drained = self.metadata().table().read().is_draining(self.id());
             is_drained.then(|| {
                 let name = self.name();

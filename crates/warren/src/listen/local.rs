@@ -1,48 +1,44 @@
 //! The local admin socket: a Unix socket in the data directory that accepts requests without a
-//! login, from the node's user and root only. `warren recover-admin` uses it.
+//! login, from the node's user and root only. `warrenctl` and `warren recover-admin` use it.
 //!
 //! [`open`] creates the socket after the storage has been opened and locked, so two processes never
-//! share it. [`LocalSocket::serve`] reads one JSON [`LocalRequest`] per connection and writes one
-//! JSON [`LocalResponse`]. [`connect`] and [`send_request`] implement the client side. If the
-//! socket cannot be created, the node logs a warning and runs without it.
+//! share it. A connection carries either the HTTP API, or one JSON [`LocalRequest`] and its
+//! [`LocalResponse`]. [`connect`] and [`send_request`] implement the client side of the latter. If
+//! the socket cannot be created, the node logs a warning and runs without it.
 
 use anyhow::{Context as _, bail};
-use rustix::process::geteuid;
-use serde::{Deserialize, Serialize};
-use std::fs::File;
+use rustix::process::{Signal, geteuid, getpid, kill_process};
+use std::fs::{File, Permissions};
 use std::io::{ErrorKind, Read as _, Write as _};
+use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixStream as Connection;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::task::JoinSet;
+pub(crate) use warren_api_types::local::LocalRequest;
+use warren_api_types::local::{Description, LocalResponse, SOCKET_NAME};
+use warren_management::LocalApi;
 use warren_node::Node;
 use warren_node::audit::Actor;
 
-/// The socket's file name within the data directory.
-const SOCKET_NAME: &str = "local.sock";
+/// Further connections wait to be accepted, so that they cannot use up the file descriptors.
+const CONNECTIONS_MAX: usize = 16;
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
 /// How long the client waits for a response, which requires hashing a password and a Raft commit.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The delay before accepting again after an error.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// A request on the local socket.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub(crate) enum LocalRequest {
-    /// Makes a user an administrator with this password.
-    RecoverAdministrator { name: String, password: String },
-}
-
-/// The node's response to a [`LocalRequest`].
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-enum LocalResponse {
-    Done(String),
-    Refused(String),
+/// What the connections of the socket share.
+struct Service {
+    node: Arc<Node>,
+    api: LocalApi,
+    http: Vec<SocketAddr>,
 }
 
 /// The listening socket. Dropping it removes the socket file.
@@ -75,18 +71,28 @@ pub(crate) fn open(data_dir: &Path) -> std::io::Result<LocalSocket> {
     }
     let dir = File::open(data_dir)?;
     let listener = UnixListener::bind(socket_path(&dir))?;
+    // This gives other users a clear error. The check of each peer's uid does not depend on it.
+    if let Err(error) = std::fs::set_permissions(&path, Permissions::from_mode(0o600)) {
+        tracing::debug!(%error, "failed to restrict the permissions of the local socket");
+    }
     Ok(LocalSocket { listener, path })
 }
 
 impl LocalSocket {
-    /// Serves requests until the future is dropped.
-    pub(crate) async fn serve(self, node: Arc<Node>) {
+    /// Serves requests until the future is dropped. `http` has the addresses of the HTTP API.
+    pub(crate) async fn serve(self, node: Arc<Node>, http: Vec<SocketAddr>) {
+        let api = LocalApi::new(node.clone());
+        let service = Arc::new(Service { node, api, http });
+        let mut connections = JoinSet::new();
         loop {
+            if connections.len() >= CONNECTIONS_MAX {
+                connections.join_next().await;
+            }
             match self.listener.accept().await {
                 Ok((stream, _)) => {
-                    let node = node.clone();
-                    tokio::spawn(async move {
-                        if let Err(error) = serve_connection(&node, stream).await {
+                    let service = service.clone();
+                    connections.spawn(async move {
+                        if let Err(error) = serve_connection(&service, stream).await {
                             tracing::warn!(%error, "failed to serve a request on the local socket");
                         }
                     });
@@ -100,27 +106,56 @@ impl LocalSocket {
     }
 }
 
-async fn serve_connection(node: &Arc<Node>, mut stream: UnixStream) -> anyhow::Result<()> {
+async fn serve_connection(service: &Service, stream: UnixStream) -> anyhow::Result<()> {
     let uid = stream.peer_cred()?.uid();
     if !is_authorized(uid, geteuid().as_raw()) {
         bail!("uid {uid} is not allowed to use the local socket");
     }
     // There is no read timeout, because the operator may still be typing the password.
+    let mut stream = BufReader::new(stream);
+    // An HTTP method starts with a capital letter, and JSON never does.
+    if (stream.fill_buf().await?.first()).is_some_and(u8::is_ascii_uppercase) {
+        service.api.serve(stream, uid).await;
+        return Ok(());
+    }
     let mut text = Vec::new();
     let mut request = (&mut stream).take(REQUEST_BYTES_MAX);
     request.read_to_end(&mut text).await?;
     if text.is_empty() {
         return Ok(());
     }
-    let LocalRequest::RecoverAdministrator { name, password } = serde_json::from_slice(&text)?;
+    let response = match serde_json::from_slice(&text)? {
+        LocalRequest::RecoverAdministrator { name, password } => {
+            recover_administrator(&service.node, uid, &name, &password).await
+        }
+        LocalRequest::Describe => LocalResponse::Description(Description {
+            http: service.http.clone(),
+            has_default_login: service.api.has_default_login().await,
+        }),
+        LocalRequest::Stop => return stop(stream.into_inner(), uid).await,
+    };
+    stream.write_all(&serde_json::to_vec(&response)?).await?;
+    Ok(())
+}
+
+async fn stop(mut stream: UnixStream, uid: u32) -> anyhow::Result<()> {
+    tracing::info!(uid, "stop requested through the local socket");
+    let response = LocalResponse::Done("stopping".to_owned());
+    stream.write_all(&serde_json::to_vec(&response)?).await?;
+    // The client learns of the exit when the kernel closes this descriptor.
+    std::mem::forget(stream.into_std()?);
+    Ok(kill_process(getpid(), Signal::TERM)?)
+}
+
+async fn recover_administrator(node: &Node, uid: u32, name: &str, password: &str) -> LocalResponse {
     let who = Actor {
         user: format!("uid {uid}"),
         peer: String::new(),
         via: "local",
     };
-    let response = match node
+    match node
         .access()
-        .recover_administrator(&name, &password, who)
+        .recover_administrator(name, password, who)
         .await
     {
         Ok(done) => {
@@ -132,9 +167,7 @@ async fn serve_connection(node: &Arc<Node>, mut stream: UnixStream) -> anyhow::R
             LocalResponse::Done(done)
         }
         Err(error) => LocalResponse::Refused(error.to_string()),
-    };
-    stream.write_all(&serde_json::to_vec(&response)?).await?;
-    Ok(())
+    }
 }
 
 /// Allows the node's own user and root, who can read and modify the stored data anyway.
@@ -173,6 +206,7 @@ pub(crate) fn send_request(mut node: Connection, request: &LocalRequest) -> anyh
     match serde_json::from_slice(&text).context("the node sent no valid response; check its log")? {
         LocalResponse::Done(done) => Ok(done),
         LocalResponse::Refused(reason) => bail!(reason),
+        LocalResponse::Description(_) => bail!("the node sent an unexpected response"),
     }
 }
 

@@ -15,7 +15,7 @@ use super::{
 use crate::cli::{Arguments, Noun};
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::{output, profile};
+use crate::{local_node, output, profile, tool_name};
 
 /// Runs the command, repeatedly if `--watch` is set. `verb` is the name of the innermost
 /// subcommand.
@@ -76,8 +76,9 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
     let context = Context {
         client: Client::new(
             &profile::resolve(&arguments.connection)?,
-            arguments.deadline,
-        )?,
+            arguments.deadline.or_else(tool_name::default_timeout),
+        )?
+        .with_local_node(local_node::select(&arguments.connection)?),
         format: arguments.output,
         columns: arguments.columns.clone(),
         sort: arguments.sort.clone(),

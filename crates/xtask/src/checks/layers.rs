@@ -79,6 +79,7 @@ const CRATES: &[LayeredCrate] = &[
             "ui",
             "router",
             "serve",
+            "local",
         ],
     },
 ];

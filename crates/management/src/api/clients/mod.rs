@@ -5,3 +5,4 @@ pub(crate) mod connections;
 pub(crate) mod consumers;
 pub(super) mod routes;
 pub(super) mod schemas;
+mod suspension;

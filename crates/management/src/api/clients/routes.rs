@@ -1,13 +1,13 @@
 //! The routes for connections, channels and consumers.
 
-use super::{channels, connections, consumers, schemas};
+use super::{channels, connections, consumers, schemas, suspension};
 use crate::auth::rights::AccessRule::{
-    SelfOrAdministrator, SelfOrMonitor, User, Vhost, VhostOrMonitor,
+    Administrator, SelfOrAdministrator, SelfOrMonitor, User, Vhost, VhostOrMonitor,
 };
 use crate::route::Consistency::Local;
 use crate::route::ResponseKind::{Done, List, One};
 use crate::route::query::Samples::{DataRates, MessageRates};
-use crate::route::{Route, delete, get};
+use crate::route::{Route, delete, get, put};
 
 #[rustfmt::skip]
 pub(crate) fn routes() -> Vec<Route> {
@@ -49,5 +49,9 @@ pub(crate) fn routes() -> Vec<Route> {
             .describe("List consumers", List(schemas::consumer)),
         get("/api/consumers/{vhost}", consumers::list_by_vhost, VhostOrMonitor, Local)
             .describe("List consumers in a virtual host", List(schemas::consumer)),
+        put("/api/listeners/suspension", suspension::suspend, Administrator, Local)
+            .describe("Refuse new AMQP and stream connections on this node, until it restarts", Done),
+        delete("/api/listeners/suspension", suspension::resume, Administrator, Local)
+            .describe("Accept new AMQP and stream connections on this node again", Done),
     ]
 }

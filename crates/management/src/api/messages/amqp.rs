@@ -17,7 +17,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, timeout_at};
-use warren_client::{Closed, Decoder, Event, Handshake, Login, Reply, Termination, request};
+use warren_client::{
+    Closed, Decoder, Event, Handshake, Login, Mechanism, Reply, Termination, request,
+};
 use warren_model::Refusal;
 use warren_node::Node;
 use warren_protocol::{
@@ -96,9 +98,11 @@ impl LocalClient {
         login: &HttpLogin,
         vhost: &str,
     ) -> Result<Self, Error> {
+        let is_operator = login.principal.is_local_operator();
         let mut handshake = Handshake::new(Login {
             user: &login.user,
             password: &login.password,
+            mechanisms: is_operator.then_some(&[Mechanism::External]),
             vhost: to_short_str("virtual host name", vhost)?,
             properties: &[("connection_name", "HTTP API")],
             // Otherwise a refused login would close the pipe without giving a reason.
@@ -106,7 +110,12 @@ impl LocalClient {
             ..Login::guest()
         });
         let (stream, server_end) = tokio::io::duplex(PIPE_BYTES);
-        tokio::spawn(node.clone().serve(server_end, login.peer));
+        if is_operator {
+            let (node, operator) = (node.clone(), login.principal.clone());
+            tokio::spawn(node.serve_local_operator(server_end, login.peer, operator));
+        } else {
+            tokio::spawn(node.clone().serve(server_end, login.peer));
+        }
         let mut client = Self {
             node: node.clone(),
             stream,
@@ -127,6 +136,11 @@ impl LocalClient {
     /// Returns the time remaining until the client's deadline.
     pub(crate) fn time_remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    /// Restarts the deadline, for a client that serves another request.
+    pub(crate) fn renew_deadline(&mut self) {
+        self.deadline = Instant::now() + SESSION_TIMEOUT;
     }
 
     /// Declares a durable queue with no other flags or arguments.
@@ -168,7 +182,17 @@ impl LocalClient {
     /// Settles all fetched messages and waits until the queue leader has applied the settlement, so
     /// that later requests observe it.
     pub(crate) async fn settle_all(&mut self, queue: &str, mode: SettleMode) -> Result<(), Error> {
-        let (delivery_tag, multiple) = (0, true);
+        self.settle_up_to(queue, 0, mode).await
+    }
+
+    /// Like [`Self::settle_all`], for the messages up to `delivery_tag`. Tags count from 1.
+    pub(crate) async fn settle_up_to(
+        &mut self,
+        queue: &str,
+        delivery_tag: u64,
+        mode: SettleMode,
+    ) -> Result<(), Error> {
+        let multiple = true;
         let nack = |requeue| BasicNack {
             delivery_tag,
             multiple,

@@ -17,11 +17,14 @@ use warren_protocol::NOT_ALLOWED;
 
 impl Identity for ClientIdentity {
     fn accepts_certificate(&self, user: &str) -> bool {
-        self.principal.is_link() || self.handles.access.admit(user, self.peer.ip()).is_ok()
+        self.principal.is_preauthenticated()
+            || self.handles.access.admit(user, self.peer.ip()).is_ok()
     }
 
     fn authenticate(&mut self, credentials: Credentials<'_>) -> Option<Result<(), LoginError>> {
-        if self.principal.is_link() && matches!(credentials, Credentials::Certificate(_)) {
+        if self.principal.is_preauthenticated()
+            && matches!(credentials, Credentials::Certificate(_))
+        {
             return Some(Ok(()));
         }
         let (login, accepted) = (self.check_credentials(credentials), self.expect_principal());

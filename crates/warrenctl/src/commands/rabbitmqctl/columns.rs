@@ -30,7 +30,7 @@ use ColumnSource::{Constant, Field, Json, SameName, Tags, Unsupported};
 pub struct Listing {
     /// Columns shown when none are requested.
     pub default_columns: &'static [&'static str],
-    mappings: &'static [(&'static str, ColumnSource)],
+    pub(super) mappings: &'static [(&'static str, ColumnSource)],
 }
 
 const MIRRORS: ColumnSource =

@@ -3,6 +3,7 @@
 
 use clap::{Args, Subcommand};
 
+use super::{lifecycle, plugins, probes, streams};
 use crate::commands::links::{Named, federation};
 use crate::commands::listing::ListOptions;
 use crate::commands::topology::{parameter, vhost};
@@ -265,6 +266,7 @@ pub enum Command {
     CheckPortConnectivity,
     /// Check whether stopping the node would cause a loss of quorum, as rabbitmq-queues does.
     #[command(after_help = "Example: warrenctl check_if_node_is_quorum_critical")]
+    #[command(alias = "check_if_node_is_mirror_sync_critical")]
     CheckIfNodeIsQuorumCritical,
     /// Not supported; explains where to find the configuration.
     #[command(after_help = "Example: warrenctl environment")]
@@ -275,6 +277,18 @@ pub enum Command {
     /// Turn off a virtual host's firehose on all nodes.
     #[command(after_help = "Example: warrenctl trace_off -p /")]
     TraceOff(TracedVhost),
+    /// Health checks and node queries.
+    #[command(flatten)]
+    Probe(probes::Probe),
+    /// Commands around a node's start and stop.
+    #[command(flatten)]
+    Lifecycle(lifecycle::Lifecycle),
+    /// The commands of rabbitmq-streams.
+    #[command(flatten)]
+    Streams(streams::Streams),
+    /// The commands of rabbitmq-plugins.
+    #[command(flatten)]
+    Plugins(plugins::Plugins),
 }
 
 /// Arguments of `list_queues`.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::command::{AllColumns, Columns, Queues, Vhost};
-use super::{Command, Context, Options, listing, run};
+use super::{Command, Context, Options, listing, probes, run};
 use crate::failure::Failure;
 use crate::output;
 
@@ -64,12 +64,15 @@ pub fn report(context: &Context, options: &Options) -> Result<(), Failure> {
 
 /// Connects from this host to each of the node's TCP listeners.
 pub fn check_ports(context: &Context) -> Result<(), Failure> {
-    let overview = context.client.get("/api/overview", &[])?;
-    let listeners = listing::rows(&overview["listeners"], "/api/overview")?;
-    let tcp_listeners = listeners.iter().filter(|listener| {
-        // Peer links use UDP, which a TCP connect cannot probe.
-        listener["node"] == overview["node"] && listener["protocol"] != "clustering"
-    });
+    let listeners = probes::own_listeners(context)?;
+    if listeners.is_empty() {
+        return Err(Failure::Unhealthy(
+            "the node reports no listeners: it has not joined a cluster, or is marked down"
+                .to_owned(),
+        ));
+    }
+    // Peer links use UDP, which a TCP connect cannot probe.
+    let tcp_listeners = (listeners.iter()).filter(|listener| listener["protocol"] != "clustering");
     let mut closed = Vec::new();
     for listener in tcp_listeners {
         let (protocol, port) = (output::cell(&listener["protocol"]), &listener["port"]);

@@ -5,19 +5,26 @@
 //! Commands with no equivalent in Warren fail with a message that names the alternative.
 //!
 //! rabbitmqctl authenticates with the Erlang cookie; these commands use the HTTP API as the user
-//! given by `--user`.
+//! given by `--user`, or the socket of the [local node](crate::local_node).
 
+mod classify;
 mod columns;
 mod command;
 mod diagnostics;
+mod exit_code;
+mod lifecycle;
 mod options;
+mod plugins;
+mod probes;
 mod spellings;
+mod streams;
 mod watermarks;
 
 use columns::Listing;
 pub use columns::api_fields;
 pub use command::Command;
 use command::*;
+pub use exit_code::rabbitmq_exit_code;
 #[cfg(test)]
 pub use options::command_names;
 pub use options::{Options, add_common_options, parse_common_options};
@@ -35,6 +42,7 @@ use crate::cli::Format;
 use crate::client::segment;
 use crate::failure::Failure;
 use crate::output;
+use crate::tool_name::is_rabbitmq_tool;
 
 impl From<&QueueInVhost> for VhostResource {
     fn from(queue: &QueueInVhost) -> Self {
@@ -56,6 +64,9 @@ impl Login {
 
 /// Runs a rabbitmqctl-compatible command.
 pub fn run(context: &Context, command: &Command, options: &Options) -> Result<(), Failure> {
+    if options.node.is_none() && command.concerns_one_node() {
+        context.client.require_one_address()?;
+    }
     let context = &options.apply(context)?;
     let list = |path: &str, listing: &Listing, requested: &[String]| {
         let response = context.client.get(path, &[])?;
@@ -293,6 +304,12 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         ),
         Command::Status => status(context),
         Command::CheckLocalAlarms => check::run(context, &check::Options::named("local-alarms")),
+        Command::Probe(probe) => probes::run(context, probe),
+        Command::Lifecycle(command) => lifecycle::run(context, command, options),
+        Command::Streams(command) => streams::run(context, command, options),
+        Command::Plugins(command) => plugins::run(context, command),
+        Command::Ping if is_rabbitmq_tool() => probes::ping(context),
+        Command::CheckRunning if is_rabbitmq_tool() => probes::check_running(context),
         Command::Ping | Command::CheckRunning => {
             check::run(context, &check::Options::named("ready-to-serve-clients"))
         }
@@ -426,7 +443,11 @@ fn status(context: &Context) -> Result<(), Failure> {
     let overview = context.client.get("/api/overview", &[])?;
     let node = overview["node"].as_str().unwrap_or_default();
     let path = format!("/api/nodes/{}", segment(node));
-    let mut response = context.client.get(&path, &[])?;
+    let mut response = match context.client.get(&path, &[]) {
+        // A node that has not joined a cluster yet is running, but is not listed.
+        Err(Failure::Data(_)) => serde_json::json!({"name": node}),
+        response => response?,
+    };
     for field in ["product_version", "rabbitmq_version", "cluster_name"] {
         response[field] = overview[field].clone();
     }

@@ -28,9 +28,8 @@ pub struct Options {
     no_table_headers: bool,
     /// Send the command to this node.
     #[arg(long, short, value_name = "NODE")]
-    node: Option<String>,
-    /// Request timeout, like --deadline; for await_startup and await_online_nodes, the total time
-    /// to wait.
+    pub(super) node: Option<String>,
+    /// Request timeout, like --deadline; for commands that wait, the total time.
     #[arg(long, short, value_name = "SECONDS", value_parser = crate::cli::seconds)]
     pub timeout: Option<Duration>,
     /// Whether `--output` was given on the command line.
@@ -97,6 +96,14 @@ pub fn parse_common_options(
     }
 }
 
+/// Returns whether `node` is a name that RabbitMQ gives the node on this host.
+fn names_this_host(node: &str) -> bool {
+    let hostname = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
+    let host = node.strip_prefix("rabbit@");
+    host.is_some_and(|host| ["localhost", hostname.trim()].contains(&host))
+        || std::env::var("RABBITMQ_NODENAME").is_ok_and(|own| own == node)
+}
+
 impl Options {
     fn or(self, before: Self) -> Self {
         Self {
@@ -120,6 +127,9 @@ impl Options {
     /// Returns a copy of `context` with these options applied and confirmation prompts disabled.
     pub fn apply(&self, context: &Context) -> Result<Context, Failure> {
         let mut client = match &self.node {
+            Some(node) if context.client.local_node().is_some() && names_this_host(node) => {
+                context.client.clone()
+            }
             Some(node) => match cluster::client_for_node(context, node) {
                 // Tools pass rabbitmqctl's default node name when they mean the local node.
                 Err(Failure::Data(_)) if node == "rabbit" => context.client.clone(),

@@ -1,0 +1,235 @@
+//! The commands of rabbitmq-plugins. Warren has no plugins, but it has the features of several.
+//!
+//! Most of those are always on. The others are listeners, which the node opens at its start if
+//! `enabled_plugins` names them. A command succeeds only if the requested state holds, or will hold
+//! when a stopped node starts.
+
+use std::collections::BTreeSet;
+use std::io::ErrorKind;
+
+use clap::{Args, Subcommand};
+use regex::Regex;
+use serde_json::json;
+use warren_rabbitmq_conf::Plugins as PluginSet;
+
+use super::{Context, probes};
+use crate::failure::Failure;
+use crate::local_node::paths;
+
+/// What a missing `enabled_plugins` stands for.
+const DEFAULTS: [&str; 2] = ["rabbitmq_management", "rabbitmq_prometheus"];
+
+/// The commands for plugins.
+#[derive(Debug, Subcommand)]
+#[command(rename_all = "snake_case")]
+pub enum Plugins {
+    /// List the RabbitMQ plugins whose features Warren has.
+    #[command(after_help = "Example: warrenctl list --enabled --minimal")]
+    List(List),
+    /// Check that the features of RabbitMQ plugins are on.
+    #[command(after_help = "Example: warrenctl is_enabled rabbitmq_stream")]
+    IsEnabled(Selection),
+    /// Turn on the features of RabbitMQ plugins.
+    #[command(after_help = "Example: warrenctl enable --offline rabbitmq_stream")]
+    Enable(Selection),
+    /// Turn off the listeners of RabbitMQ plugins.
+    #[command(after_help = "Example: warrenctl disable --offline rabbitmq_prometheus")]
+    Disable(Selection),
+}
+
+/// Arguments of `list`.
+#[derive(Debug, Args)]
+pub struct List {
+    /// Regular expression for the plugin names.
+    #[arg(default_value = ".*")]
+    pattern: Regex,
+    /// List only enabled plugins.
+    #[arg(long, short = 'E', alias = "implicitly-enabled", short_alias = 'e')]
+    enabled: bool,
+    /// Print only the names.
+    #[arg(long, short)]
+    minimal: bool,
+}
+
+/// The plugins that a command applies to.
+#[derive(Debug, Args)]
+pub struct Selection {
+    /// Plugin names.
+    #[arg(required = true)]
+    names: Vec<String>,
+    /// Use only the enabled_plugins file, without contacting the node.
+    #[arg(long)]
+    offline: bool,
+    /// Fail if the node is not running.
+    #[arg(long, conflicts_with = "offline")]
+    online: bool,
+}
+
+/// The listeners that are configured, and those that are open.
+struct State {
+    configured: BTreeSet<String>,
+    /// The protocols of the node's listeners, if it has responded.
+    protocols: Option<Vec<String>>,
+}
+
+/// Runs one of these commands.
+pub fn run(context: &Context, command: &Plugins) -> Result<(), Failure> {
+    match command {
+        Plugins::List(options) => list(context, options),
+        Plugins::IsEnabled(selection) => {
+            let state = State::read(context, selection.offline, !selection.offline)?;
+            if let Some(name) = selection.names.iter().find(|name| !state.is_on(name)) {
+                return Err(Failure::Unhealthy(format!("plugin {name} is not enabled")));
+            }
+            context.print_status(&format!("enabled: {}", selection.names.join(", ")));
+            Ok(())
+        }
+        Plugins::Enable(selection) => change(context, selection, true),
+        Plugins::Disable(selection) => change(context, selection, false),
+    }
+}
+
+fn list(context: &Context, options: &List) -> Result<(), Failure> {
+    let state = State::read(context, false, false)?;
+    let mut names = BTreeSet::from_iter(PluginSet::supported());
+    names.retain(|name| options.pattern.is_match(name));
+    if names.is_empty() {
+        context.print_status(&format!("no plugin matches '{}'", options.pattern));
+    }
+    let (mut rows, mut text) = (Vec::new(), String::new());
+    for name in names {
+        let is_running = state.is_running(name) == Some(true);
+        let (enabled, mark) = match (is_running, state.is_configured(name)) {
+            (true, _) => ("enabled", "[E*] "),
+            (false, true) => ("enabled", "[E ] "),
+            (false, false) if options.enabled => continue,
+            (false, false) => ("not_enabled", "[  ] "),
+        };
+        rows.push(json!({"name": name, "enabled": enabled, "running": is_running}));
+        text.extend([if options.minimal { "" } else { mark }, name, "\n"]);
+    }
+    context.print_text(&json!({"plugins": rows}), || text)
+}
+
+fn change(context: &Context, selection: &Selection, is_wanted: bool) -> Result<(), Failure> {
+    let mut state = State::read(context, selection.offline, selection.online)?;
+    let before = state.configured.clone();
+    for name in &selection.names {
+        state.configure(name, is_wanted)?;
+    }
+    let is_pending =
+        (selection.names.iter()).any(|name| state.is_running(name) == Some(!is_wanted));
+    if state.configured != before || is_pending {
+        write_file(&state.configured)?;
+    }
+    if is_pending {
+        return Err(Failure::Unavailable("enabled_plugins has the change, but listeners open and close only when the node starts; restart it".to_owned()));
+    }
+    let verb = if is_wanted { "enabled" } else { "disabled" };
+    context.print_status(&format!("{verb}: {}", selection.names.join(", ")));
+    Ok(())
+}
+
+impl State {
+    fn read(context: &Context, is_offline: bool, needs_node: bool) -> Result<Self, Failure> {
+        let listeners = match (!is_offline).then(|| probes::own_listeners(context)) {
+            Some(Err(Failure::Unavailable(_))) if !needs_node => {
+                context.print_status("the node does not respond; using only enabled_plugins");
+                None
+            }
+            listeners => listeners.transpose()?,
+        };
+        let protocol = |listener: &serde_json::Value| listener["protocol"].to_string();
+        Ok(Self {
+            configured: read_file()?,
+            protocols: listeners.map(|all| all.iter().map(protocol).collect()),
+        })
+    }
+
+    fn configure(&mut self, name: &str, is_wanted: bool) -> Result<(), Failure> {
+        match (is_always_on(name), protocol_of(name), is_wanted) {
+            (true, _, true) => {}
+            (true, _, false) => {
+                return Err(Failure::Data(format!(
+                    "the features of {name} are built in and cannot be disabled"
+                )));
+            }
+            (false, None, true) => {
+                return Err(Failure::Data(format!(
+                    "Warren has no equivalent of the plugin {name}; `rabbitmq-plugins list` shows those that it has"
+                )));
+            }
+            // Warren's own configuration may have opened the listener.
+            (false, Some(_), true)
+                if self.is_running(name) == Some(true) && paths::enabled_plugins().is_none() => {}
+            (false, Some(_), true) => {
+                self.configured.insert(name.to_owned());
+            }
+            (false, None, false) => {
+                self.configured.remove(name);
+            }
+            (false, Some(protocol), false) if name == format!("rabbitmq_{protocol}") => {
+                // The other plugins with this listener depend on this one.
+                self.configured
+                    .retain(|other| protocol_of(other) != Some(protocol));
+            }
+            (false, Some(protocol), false) => {
+                return Err(Failure::Data(format!(
+                    "{name} is part of rabbitmq_{protocol}; disable that instead"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_on(&self, name: &str) -> bool {
+        (self.is_running(name)).unwrap_or_else(|| self.is_configured(name))
+    }
+
+    fn is_configured(&self, name: &str) -> bool {
+        let mut configured = self.configured.iter().filter_map(|name| protocol_of(name));
+        is_always_on(name) || configured.any(|protocol| Some(protocol) == protocol_of(name))
+    }
+
+    fn is_running(&self, name: &str) -> Option<bool> {
+        let mut open = self.protocols.as_ref()?.iter();
+        let has_listener = protocol_of(name).is_some_and(|part| open.any(|p| p.contains(part)));
+        Some(has_listener || is_always_on(name))
+    }
+}
+
+fn is_always_on(name: &str) -> bool {
+    PluginSet::supported().any(|known| known == name) && protocol_of(name).is_none()
+}
+
+/// If the plugin opens a listener, returns the word that its name shares with the protocol's.
+fn protocol_of(name: &str) -> Option<&'static str> {
+    let name = PluginSet::supported().find(|known| *known == name)?;
+    ["prometheus", "stream"]
+        .into_iter()
+        .find(|word| name.contains(word))
+}
+
+fn read_file() -> Result<BTreeSet<String>, Failure> {
+    let Some(path) = paths::enabled_plugins() else {
+        return Ok(BTreeSet::new());
+    };
+    let shown = path.display().to_string();
+    match std::fs::read_to_string(&path) {
+        Ok(text) => PluginSet::parse(&shown, &text)
+            .map(|plugins| plugins.0)
+            .map_err(|error| Failure::Data(error.to_string())),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(DEFAULTS.map(String::from).into()),
+        Err(error) => Err(Failure::Data(format!("failed to read {shown}: {error}"))),
+    }
+}
+
+/// Writes in place, because the file may be a mount point.
+fn write_file(names: &BTreeSet<String>) -> Result<(), Failure> {
+    let path = paths::enabled_plugins().ok_or_else(|| {
+        Failure::Data("no node on this machine reads an enabled_plugins file; change stream.listen or metrics.listen in the node's configuration".to_owned())
+    })?;
+    let names = Vec::from_iter(names.iter().map(String::as_str)).join(",");
+    std::fs::write(&path, format!("[{names}].\n"))
+        .map_err(|error| Failure::Data(format!("failed to write {}: {error}", path.display())))
+}
