@@ -1,5 +1,8 @@
 # Prometheus alerting rules for Warren. Each alert gives its meaning and the first step to take.
 # The rules work with any job name, and with several clusters in one Prometheus.
+#
+# They read only /metrics, so that a job for /metrics/per-object raises no second alert: queue=""
+# selects a node's total, and warren_links exists on no other route.
 
 groups:
   - name: warren
@@ -127,14 +130,14 @@ groups:
           description: "Do not stop any more nodes. Restart the nodes that are down."
 
       - alert: WarrenMemoryAlarm
-        expr: rabbitmq_alarms_memory_used_watermark > 0
+        expr: rabbitmq_alarms_memory_used_watermark > 0 and on (job, instance) warren_links
         labels: {severity: critical}
         annotations:
           summary: "Memory alarm on {{ $labels.instance }}: publishers are blocked on all nodes"
           description: "Messages use too much memory because consumers are slow or missing. Run `warrenctl queue list --sort=-messages` to find the longest queues."
 
       - alert: WarrenDiskAlarm
-        expr: rabbitmq_alarms_free_disk_space_watermark > 0
+        expr: rabbitmq_alarms_free_disk_space_watermark > 0 and on (job, instance) warren_links
         labels: {severity: critical}
         annotations:
           summary: "Disk alarm on {{ $labels.instance }}: publishers are blocked on all nodes"
@@ -143,7 +146,7 @@ groups:
       # The prediction applies only after 30 minutes of data, because disk usage grows fastest on a
       # new node.
       - alert: WarrenDiskSoonFull
-        expr: rabbitmq_disk_space_available_bytes < 5 * rabbitmq_disk_space_available_limit_bytes or (predict_linear(rabbitmq_disk_space_available_bytes[1h], 6 * 3600) < 0 and rabbitmq_disk_space_available_bytes offset 30m)
+        expr: (rabbitmq_disk_space_available_bytes < 5 * rabbitmq_disk_space_available_limit_bytes or (predict_linear(rabbitmq_disk_space_available_bytes[1h], 6 * 3600) < 0 and rabbitmq_disk_space_available_bytes offset 30m)) and on (job, instance) warren_links
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -155,14 +158,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          description: "Renew it; `warrenctl cert generate` renews the certificates that it created. The node reloads the certificate when its file changes."
+          description: "Renew it; `warrenctl cert generate NODE --folder CA_DIRECTORY` renews the certificates that it created. The node reloads the certificate when its file changes."
 
       - alert: WarrenCertificateExpired
         expr: warren_certificate_expiry_timestamp_seconds <= time()
         labels: {severity: critical}
         annotations:
           summary: "The {{ $labels.use }} certificate of {{ $labels.instance }} has expired"
-          description: "New TLS connections fail. Renew the certificate; `warrenctl cert generate` renews those that it created. The node reloads the certificate when its file changes."
+          description: "New TLS connections fail. Renew the certificate; `warrenctl cert generate NODE --folder CA_DIRECTORY` renews those that it created. The node reloads the certificate when its file changes."
 
       - alert: WarrenClockSkew
         expr: abs(warren_clock_offset_seconds) > 1
@@ -173,7 +176,7 @@ groups:
           description: "The node ignores its clock for TTLs, delays and retention. Synchronize it before a majority of the clocks is wrong."
 
       - alert: WarrenFileDescriptorsScarce
-        expr: rabbitmq_process_open_fds > 0.8 * rabbitmq_process_max_fds
+        expr: rabbitmq_process_open_fds > 0.8 * rabbitmq_process_max_fds and on (job, instance) warren_links
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -181,23 +184,23 @@ groups:
           description: "Each connection uses one file descriptor. Raise LimitNOFILE, or find the client that opens too many connections."
 
       - alert: WarrenOldMessages
-        expr: warren_queue_oldest_message_age_seconds > 3600
+        expr: warren_queue_oldest_message_age_seconds{queue=""} > 3600
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "A message has waited for {{ $value | humanizeDuration }} in a queue on {{ $labels.instance }}"
-          description: "Run `warrenctl queue list --sort -oldest_message_age_ms`; the affected queue is listed first. Its consumers are missing or too slow, or the queue is paused."
+          description: "Run `warrenctl queue list --sort=-oldest_message_age_ms`; the affected queue is listed first. Its consumers are missing or too slow, or the queue is paused."
 
       - alert: WarrenParkedMessages
-        expr: warren_queue_messages_parked > 0
+        expr: warren_queue_messages_parked{queue=""} > 0
         for: 5m
         labels: {severity: warning}
         annotations:
           summary: "Queues on {{ $labels.instance }} have {{ $value }} parked messages"
-          description: "These messages were dead-lettered but could not be routed. Run `warrenctl health` to list the queues, and `warrenctl queue parked QUEUE` to show, return, move or delete the messages."
+          description: "These messages were dead-lettered but could not be routed. Run `warrenctl doctor` to list the queues, and `warrenctl queue parked QUEUE` to show, return, move or delete the messages."
 
       - alert: WarrenDeadLettersStuck
-        expr: min_over_time(warren_queue_messages_dead_lettering[10m]) > 1000 or (warren_queue_messages_dead_lettering > 0 and changes(warren_queue_messages_dead_lettering[10m]) == 0)
+        expr: min_over_time(warren_queue_messages_dead_lettering{queue=""}[10m]) > 1000 or (warren_queue_messages_dead_lettering{queue=""} > 0 and changes(warren_queue_messages_dead_lettering{queue=""}[10m]) == 0)
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -227,7 +230,7 @@ groups:
             {{ end }}Messages wait upstream. Run `warrenctl check links` for the causes.
 
       - alert: WarrenUnroutable
-        expr: rate(rabbitmq_channel_messages_unroutable_dropped_total[5m]) > 0
+        expr: rate(rabbitmq_channel_messages_unroutable_dropped_total[5m]) > 0 and on (job, instance) warren_links
         for: 10m
         labels: {severity: warning}
         annotations:
@@ -235,7 +238,7 @@ groups:
           description: "Unroutable messages are dropped. Run `warrenctl routing explain EXCHANGE KEY` to see why no binding matches."
 
       - alert: WarrenConnectionChurn
-        expr: rate(rabbitmq_connections_opened_total[5m]) > 20
+        expr: rate(rabbitmq_connections_opened_total[5m]) > 20 and on (job, instance) warren_links
         for: 15m
         labels: {severity: warning}
         annotations:

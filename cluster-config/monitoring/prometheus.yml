@@ -19,7 +19,7 @@ scrape_configs:
           - 127.0.0.1:15673
           - 127.0.0.1:15674
 
-  # Per-queue metrics. Nodes expose them only if http.metrics_objects_max is set.
+  # Per-queue metrics. Each node reports up to http.metrics_objects_max queues.
   # - job_name: warren-queues
   #   metrics_path: /metrics/per-object
   #   scrape_interval: 60s

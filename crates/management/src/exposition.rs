@@ -6,7 +6,7 @@ use axum::response::{IntoResponse, Response};
 use std::fmt::Write;
 use warren_node::Latency;
 
-const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
+pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The body of a metrics response, built one family at a time.
 #[derive(Default)]
@@ -25,15 +25,37 @@ impl Exposition {
         labels: &[(&str, &str)],
         value: impl std::fmt::Display,
     ) {
-        self.0.push_str(name);
-        for (i, (label, text)) in labels.iter().enumerate() {
-            let opening = if i == 0 { '{' } else { ',' };
-            let _ = write!(self.0, "{opening}{label}=\"{}\"", escape_label_value(text));
+        self.labelled_sample(name, &Labels::new(labels), value);
+    }
+
+    pub(crate) fn labelled_sample(
+        &mut self,
+        name: &str,
+        labels: &Labels,
+        value: impl std::fmt::Display,
+    ) {
+        let _ = writeln!(self.0, "{name}{} {value}", labels.0);
+    }
+
+    /// Appends the metrics of `other` for which `rename` returns a name.
+    pub(crate) fn copy_from(&mut self, other: &Self, rename: impl Fn(&str) -> Option<String>) {
+        for line in other.0.lines() {
+            // `# TYPE ` and `# HELP ` have the same length.
+            let name_at = if line.starts_with('#') {
+                "# TYPE ".len()
+            } else {
+                0
+            };
+            let (comment, line) = line.split_at(name_at);
+            let (name, rest) = line.split_at(line.find([' ', '{']).unwrap_or(0));
+            if let Some(name) = rename(name) {
+                let _ = writeln!(self.0, "{comment}{name}{rest}");
+            }
         }
-        if !labels.is_empty() {
-            self.0.push('}');
-        }
-        let _ = writeln!(self.0, " {value}");
+    }
+
+    pub(crate) fn into_text(self) -> String {
+        self.0
     }
 
     pub(crate) fn gauge(&mut self, name: &str, help: &str, value: impl std::fmt::Display) {
@@ -64,6 +86,24 @@ impl IntoResponse for Exposition {
     }
 }
 
+/// The labels of a series, formatted and escaped.
+#[derive(Clone)]
+pub(crate) struct Labels(Box<str>);
+
+impl Labels {
+    pub(crate) fn new(labels: &[(&str, &str)]) -> Self {
+        let mut text = String::new();
+        for (label, value) in labels {
+            let opening = if text.is_empty() { '{' } else { ',' };
+            let _ = write!(text, "{opening}{label}=\"{}\"", escape_label_value(value));
+        }
+        if !labels.is_empty() {
+            text.push('}');
+        }
+        Self(text.into())
+    }
+}
+
 fn escape_label_value(text: &str) -> String {
     text.replace('\\', "\\\\")
         .replace('"', "\\\"")
@@ -84,6 +124,7 @@ mod tests {
             buckets: vec![(0.0005, 1), (5.0, 2)],
             count: 3,
             sum: 7.25,
+            last: 7.0,
         };
         let mut times = Exposition::default();
         times.histogram("t", ("group", "g"), &latency);

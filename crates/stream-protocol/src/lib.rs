@@ -22,6 +22,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod chunks;
+mod error_counts;
 mod frame;
 mod host;
 mod lz4;
@@ -29,6 +30,7 @@ mod session;
 mod sub_batch;
 
 pub use chunks::{Chunk, ChunkBuilder, ChunkLimits, Chunks};
+pub use error_counts::ErrorCounts;
 pub use frame::ResponseCode;
 pub use frame::client::{Pairs, Start};
 pub use frame::deliver::ChunkOrigin;

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+import shlex
 import subprocess
 from pathlib import Path
 
@@ -9,6 +11,8 @@ import pytest
 import yaml
 
 from debian import program
+from launcher import Node
+from programs import warrenctl
 from targets import REPOSITORY
 
 pytestmark = pytest.mark.suite("tools")
@@ -120,3 +124,29 @@ def test_failed_links_alert_unless_they_recover_promptly(tmp_path: Path) -> None
         'rabbitmq_federation_links{job="mq", instance="b", status="error"}': "2x11",
     }
     check(tmp_path, series, {("WarrenShovelFailed", "a"), ("WarrenFederationLinkFailed", "b")})
+
+
+def test_per_object_job_raises_no_second_alert(tmp_path: Path) -> None:
+    series = {'warren_links{job="mq", instance="a"}': "2x11"}
+    of_queues = {"oldest_message_age_seconds": 4000, "messages_parked": 1, "messages_dead_lettering": 1}
+    of_node = {"alarms_memory_used_watermark": 1, "alarms_free_disk_space_watermark": 1, "process_open_fds": 9, "process_max_fds": 10,
+               "disk_space_available_bytes": 1, "disk_space_available_limit_bytes": 2}
+    for job, queue in [("mq", ""), ("queues", ', queue="orders"')]:
+        target = f'job="{job}", instance="a"'
+        series |= {f"warren_queue_{name}{{{target}{queue}}}": f"{value}x11" for name, value in of_queues.items()}
+        series |= {f"rabbitmq_{name}{{{target}}}": f"{value}x11" for name, value in of_node.items()}
+    alerts = ["OldMessages", "ParkedMessages", "DeadLettersStuck", "MemoryAlarm", "DiskAlarm", "DiskSoonFull", "FileDescriptorsScarce"]
+    check(tmp_path, series, {(f"Warren{alert}", "a") for alert in alerts})
+
+
+def test_commands_in_descriptions_run(tmp_path: Path) -> None:
+    commands = set(re.findall(r"`warrenctl ([^`]+)`", ALERTS.read_text()))
+    assert len(commands) >= 8
+    with Node(tmp_path / "node") as node:
+        node.api().put("queues", "/", "QUEUE", body={"durable": True})
+        node.api().put("exchanges", "/", "EXCHANGE", body={"type": "direct"})
+        node.api().post("bindings", "/", "e", "EXCHANGE", "q", "QUEUE", body={"routing_key": "KEY"})
+        for command in sorted(commands):
+            result = warrenctl(node, *shlex.split(command), status=None, cwd=tmp_path)
+            # A diagnosis exits with 69 if it finds a problem.
+            assert result.returncode in (0, 69) and result.stdout + result.stderr, (command, result.stderr)

@@ -49,13 +49,7 @@ pub(super) async fn write(out: &mut Exposition, node: &Node, process: &NodeInfo)
         "Open connections",
         process.connections,
     );
-    for (internal_name, name, help) in CHURN {
-        let total = process
-            .churn
-            .get(internal_name)
-            .map_or(0, |rated| rated.total);
-        out.counter(&format!("rabbitmq_{name}_total"), help, total);
-    }
+    write_churn(out, process);
     out.gauge("rabbitmq_channels", "Open channels", channels.len());
     let consumers: u64 = channels.iter().map(|c| u64::from(c.consumers)).sum();
     let name = "rabbitmq_channel_consumers";
@@ -84,6 +78,16 @@ pub(super) async fn write(out: &mut Exposition, node: &Node, process: &NodeInfo)
     out.counter(name, "Bytes received from clients", process.received_bytes);
     let name = "rabbitmq_connection_outgoing_bytes_total";
     out.counter(name, "Bytes sent to clients", process.sent_bytes);
+}
+
+pub(super) fn write_churn(out: &mut Exposition, process: &NodeInfo) {
+    for (internal_name, name, help) in CHURN {
+        let total = process
+            .churn
+            .get(internal_name)
+            .map_or(0, |rated| rated.total);
+        out.counter(&format!("rabbitmq_{name}_total"), help, total);
+    }
 }
 
 /// Adds up a value over the connections of one protocol.

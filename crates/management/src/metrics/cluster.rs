@@ -1,9 +1,8 @@
 //! The metrics of the routing table, the metadata group and this node's shard replicas.
 
-use super::{Family, metric_type};
+use super::raft;
 use crate::exposition::Exposition;
-use warren_model::ShardId;
-use warren_node::{Node, ShardStatus};
+use warren_node::Node;
 
 pub(super) fn write(out: &mut Exposition, node: &Node) {
     write_routing_table(out, node);
@@ -12,7 +11,7 @@ pub(super) fn write(out: &mut Exposition, node: &Node) {
     write_shard_replicas(out, node);
 }
 
-fn write_routing_table(out: &mut Exposition, node: &Node) {
+pub(super) fn write_routing_table(out: &mut Exposition, node: &Node) {
     // The status locks the table too.
     let status = node.metadata().status();
     let table = node.metadata().table().read();
@@ -129,56 +128,10 @@ fn write_commit_latency(out: &mut Exposition, node: &Node) {
     out.histogram(name, ("group", "shards"), &shards);
 }
 
-/// Writes sums over this node's shard replicas, under the names that RabbitMQ uses for the Raft
-/// groups of quorum queues.
 fn write_shard_replicas(out: &mut Exposition, node: &Node) {
-    let all = {
-        let table = node.metadata().table().read();
-        node.queue_leaders(&table).shards()
-    };
-    let of_shard = |shard| node.shard_status(ShardId(shard));
-    let groups: Vec<ShardStatus> = (0..all).filter_map(of_shard).collect();
-    let families: [Family<ShardStatus, u64>; 7] = [
-        (
-            "rabbitmq_raft_term",
-            "Sum of the Raft terms of this node's shard replicas",
-            |s| s.term,
-        ),
-        (
-            "rabbitmq_raft_term_total",
-            "Sum of the Raft terms of this node's shard replicas",
-            |s| s.term,
-        ),
-        (
-            "rabbitmq_raft_log_snapshot_index",
-            "Last index covered by a checkpoint, summed over shard replicas",
-            |s| s.checkpointed.unwrap_or(0),
-        ),
-        (
-            "rabbitmq_raft_log_last_applied_index",
-            "Last applied index, summed over shard replicas",
-            |s| s.applied.unwrap_or(0),
-        ),
-        (
-            "rabbitmq_raft_log_commit_index",
-            "Commit index, summed over shard replicas",
-            |s| s.committed.unwrap_or(0),
-        ),
-        (
-            "rabbitmq_raft_log_last_written_index",
-            "Last written index, summed over shard replicas",
-            |s| s.last_log.unwrap_or(0),
-        ),
-        (
-            "warren_shard_log_purged_index",
-            "Last index removed from the log, summed over shard replicas",
-            |s| s.purged.unwrap_or(0),
-        ),
-    ];
-    for (name, help, value_of) in families {
-        out.family(name, metric_type(name), help);
-        out.sample(name, &[], groups.iter().map(value_of).sum::<u64>());
-    }
+    let groups = raft::replicas(node);
+    raft::write_sums(out, &groups);
+    raft::write_latency(out, node);
     let name = "warren_shard_groups";
     out.gauge(name, "Shard replicas on this node", groups.len());
     let failed = groups

@@ -9,7 +9,7 @@ use warren_node::{ClientProtocol, Node, PublishTotals};
 
 /// Message counters: the internal name, the name of RabbitMQ's global counter (3.9 and later) and
 /// of its channel counter, both without prefix, and the help text.
-const MESSAGES: [(&str, &str, &str, &str); 11] = [
+pub(super) const MESSAGES: [(&str, &str, &str, &str); 11] = [
     (
         "publish",
         "messages_received_total",

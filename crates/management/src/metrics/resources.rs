@@ -2,7 +2,7 @@
 
 use crate::exposition::Exposition;
 use std::time::{SystemTime, UNIX_EPOCH};
-use warren_node::{Node, NodeInfo};
+use warren_node::{Node, NodeInfo, SocketKind};
 
 pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
     out.gauge(
@@ -55,6 +55,10 @@ pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
     let name = "rabbitmq_alarms_free_disk_space_watermark";
     let help = "1 if this node's free disk space alarm is active";
     out.gauge(name, help, u8::from(low.disk));
+    let name = "rabbitmq_alarms_file_descriptor_limit";
+    let help = "1 if this node refuses clients because too few file descriptors are left";
+    let is_full = !node.sockets().has_room(SocketKind::Amqp);
+    out.gauge(name, help, u8::from(is_full));
     let name = "warren_publishers_blocked";
     let help = "1 if publishers are blocked by a resource alarm on any node";
     out.gauge(name, help, u8::from(process.alarm));

@@ -57,7 +57,8 @@ pub(super) fn write(out: &mut Exposition, node: &Node) {
             out.sample(name, &[("status", state)], in_state.count());
         }
     }
-    write_causes(out, &reports, node.config().settings.metrics_objects_max);
+    let limit = node.settings().metrics_objects_max.unwrap_or(0);
+    write_causes(out, &reports, limit);
     for (name, help, read) in COUNTERS {
         out.family(name, "counter", help);
         for kind in LinkKind::ALL {
@@ -80,7 +81,7 @@ pub(super) fn write(out: &mut Exposition, node: &Node) {
 }
 
 /// Reports why up to `limit` links have failed. Scrapes need no login and causes name hosts and
-/// queues, so the limit is that of per-object metrics.
+/// queues, so they appear only if the operator has set a limit.
 fn write_causes(out: &mut Exposition, reports: &[Report], limit: usize) {
     let name = "warren_forwarding_failure_info";
     let help =

@@ -140,13 +140,17 @@ async fn metrics_report_node_activity_without_login() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn per_object_metrics_are_opt_in_and_limited() {
-    let api = ready().await;
+async fn per_object_metrics_can_be_disabled_and_limited() {
+    let disabled = Settings {
+        metrics_objects_max: Some(0),
+        ..Settings::default()
+    };
+    let api = ready_with(disabled).await;
     let (status, _) = api.raw("/metrics/per-object").await;
-    assert_eq!(status, 404, "disabled unless configured");
+    assert_eq!(status, 404);
 
     let settings = Settings {
-        metrics_objects_max: 2,
+        metrics_objects_max: Some(2),
         ..Settings::default()
     };
     let api = ready_with(settings).await;
@@ -154,11 +158,13 @@ async fn per_object_metrics_are_opt_in_and_limited() {
         api.put("queues/%2F/unused", json!({"durable": true})).await,
         201
     );
-    let found = samples(&api.text("/metrics/per-object").await);
-    assert_eq!(
-        found["rabbitmq_queue_messages{vhost=\"/\",queue=\"unused\"}"],
-        0.0
-    );
+    // The queue appears once its shard has a leader.
+    let unused = "rabbitmq_queue_messages{vhost=\"/\",queue=\"unused\"}";
+    let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
+    while samples(&api.text("/metrics/per-object").await).get(unused) != Some(&0.0) {
+        assert!(tokio::time::Instant::now() < deadline, "no series {unused}");
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
     assert_eq!(api.delete("queues/%2F/unused").await, 204);
     for name in ["a\"b", "c", "d"] {
         let path = format!("queues/%2F/{}", name.replace('"', "%22"));

@@ -159,7 +159,10 @@ impl Admin {
     }
 
     /// Returns the statistics of the queues in use that this node leads.
-    pub async fn local_queue_counts(&self) -> BTreeMap<QueueId, (MessageCounts, QueueStats)> {
+    #[cfg(test)]
+    pub(crate) async fn local_queue_counts(
+        &self,
+    ) -> BTreeMap<QueueId, (MessageCounts, QueueStats)> {
         let mut counts = QueueCounts::default();
         let report = self.local_report(WantedRows::Selected(QueueSelection::All));
         counts.add(self.cluster.id(), Some(report.await));

@@ -10,6 +10,7 @@ pub(crate) mod history;
 mod import;
 pub(crate) mod integrity;
 mod links;
+mod local_objects;
 pub(crate) mod log_level;
 pub(crate) mod membership;
 pub(crate) mod observe;

@@ -15,6 +15,7 @@ pub(crate) struct Histogram {
     /// The last bucket counts samples above the highest bound.
     buckets: [AtomicU64; BOUNDS.len() + 1],
     sum_micros: AtomicU64,
+    last_micros: AtomicU64,
 }
 
 /// A snapshot of a latency histogram.
@@ -26,6 +27,8 @@ pub struct Latency {
     pub count: u64,
     /// Sum of all samples, in seconds.
     pub sum: f64,
+    /// The most recent sample in seconds, or 0.
+    pub last: f64,
 }
 
 impl Histogram {
@@ -34,6 +37,7 @@ impl Histogram {
         let at = BOUNDS.partition_point(|bound| *bound < micros);
         self.buckets[at].fetch_add(1, Ordering::Relaxed);
         self.sum_micros.fetch_add(micros, Ordering::Relaxed);
+        self.last_micros.store(micros, Ordering::Relaxed);
     }
 
     pub(crate) fn read(&self) -> Latency {
@@ -51,6 +55,7 @@ impl Histogram {
             buckets,
             count,
             sum,
+            last: self.last_micros.load(Ordering::Relaxed) as f64 / 1e6,
         }
     }
 }

@@ -26,6 +26,7 @@ use tokio::time::Instant;
 use traffic::ExchangeTraffic;
 use unroutable::UnroutableLog;
 use warren_host::MessageCounts;
+use warren_stream_protocol::ErrorCounts;
 
 /// A node's counters since startup.
 pub struct Counters {
@@ -39,6 +40,7 @@ pub struct Counters {
     pub(crate) unroutable: UnroutableLog,
     messages: Mutex<Messages>,
     publish_totals: Mutex<ByProtocol<PublishTotals>>,
+    stream_errors: Mutex<ErrorCounts>,
 }
 
 /// One value for each [`ClientProtocol`], indexed by its discriminant.
@@ -64,6 +66,7 @@ impl Counters {
                 by_protocol: Default::default(),
             }),
             publish_totals: Mutex::default(),
+            stream_errors: Mutex::default(),
         }
     }
 
@@ -80,6 +83,15 @@ impl Counters {
 
     pub(crate) fn add_publish_totals(&self, protocol: ClientProtocol, more: PublishTotals) {
         self.publish_totals.lock()[protocol as usize] += more;
+    }
+
+    /// Returns the errors that this node has reported to clients of the stream protocol.
+    pub fn stream_errors(&self) -> ErrorCounts {
+        self.stream_errors.lock().clone()
+    }
+
+    pub(crate) fn add_stream_errors(&self, more: ErrorCounts) {
+        self.stream_errors.lock().merge(more);
     }
 
     /// Returns the message counts of this node's clients of a protocol.

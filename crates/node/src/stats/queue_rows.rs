@@ -80,7 +80,8 @@ impl QueueStats {
             .collect()
     }
 
-    pub(crate) fn total(&self) -> &Flow {
+    /// Returns the counters since the leader opened the queue.
+    pub fn total(&self) -> &Flow {
         &self.0.total
     }
 

@@ -191,6 +191,13 @@ impl Table {
         self.bindings.len()
     }
 
+    /// Returns the number of bindings whose source is `exchange`.
+    pub fn source_binding_count(&self, vhost: &str, exchange: &str) -> usize {
+        self.find_vhost(vhost)
+            .and_then(|number| self.find_exchange(number, exchange.as_bytes()))
+            .map_or(0, |slot| self.exchanges[slot].outgoing.len as usize)
+    }
+
     /// Returns the number of queues in all virtual hosts.
     pub fn queue_count(&self) -> usize {
         self.queues.len() - self.histories.len()

@@ -9,11 +9,11 @@ mod refused_ids;
 mod requests;
 pub(crate) mod subscriptions;
 
-use crate::Pairs;
 use crate::frame::client::ClientFrame;
 use crate::frame::wire::{FrameWriter, RequestId, SIZE_BYTES};
 use crate::frame::{ResponseCode, key};
 use crate::host::{Host, StreamKey};
+use crate::{ErrorCounts, Pairs};
 use publishers::Publishers;
 use requests::Requests;
 use std::collections::BTreeMap;
@@ -114,6 +114,8 @@ pub struct Session {
     close_cause: Option<CloseCause>,
     /// The last number issued as a ticket, a serial or a correlation id.
     last_serial: u64,
+    /// The errors that the host has yet to take.
+    errors: ErrorCounts,
     requests: Requests,
     publishers: Publishers,
     subscriptions: BTreeMap<u8, Subscription>,
@@ -144,6 +146,7 @@ impl Session {
             close_request: None,
             close_cause: None,
             last_serial: 0,
+            errors: ErrorCounts::default(),
             requests: Requests::default(),
             publishers: Publishers::default(),
             subscriptions: BTreeMap::new(),
@@ -313,6 +316,7 @@ impl Session {
         if self.phase == Phase::Closing {
             return;
         }
+        self.errors.record(code);
         let is_open = self.phase == Phase::Running;
         if is_open {
             self.end_subscriptions(|_| true, host);
@@ -345,6 +349,7 @@ impl Session {
         let published = self.publishers.remove_all(stream);
         let subscribed = self.end_subscriptions(|subscription| subscription.stream == stream, host);
         if let (Some(name), Phase::Running) = (published.or(subscribed), self.phase) {
+            self.errors.record(ResponseCode::StreamUnavailable);
             FrameWriter::new(&mut self.out, key::METADATA_UPDATE)
                 .code(ResponseCode::StreamUnavailable)
                 .string(&name);
@@ -352,6 +357,7 @@ impl Session {
     }
 
     fn respond(&mut self, request: RequestId, code: ResponseCode) -> FrameWriter<'_> {
+        self.errors.record(code);
         FrameWriter::response(&mut self.out, request, code)
     }
 
@@ -369,6 +375,12 @@ impl Session {
         } else {
             self.config.initial_frame_max
         }) as usize
+    }
+
+    /// Returns the errors since the previous call, if there were any.
+    #[inline]
+    pub fn take_errors(&mut self) -> Option<ErrorCounts> {
+        self.errors.take()
     }
 
     /// Returns the stage of the connection.

@@ -2,6 +2,7 @@
 
 use super::refused_ids::RefusedIds;
 use super::{NAME_MAX, Phase, Session};
+use crate::ErrorCounts;
 use crate::frame::publish::PublishedEntry;
 use crate::frame::wire::FrameWriter;
 use crate::frame::{ResponseCode, key};
@@ -117,6 +118,7 @@ impl Session {
         let Some(publisher) = self.publishers.by_id.get_mut(&id) else {
             return write_errors(
                 &mut self.out,
+                &mut self.errors,
                 id,
                 &publishing_ids(entries),
                 ResponseCode::PublisherNotFound,
@@ -134,6 +136,7 @@ impl Session {
         publisher.refused_ids.record_refusals(&refused);
         write_errors(
             &mut self.out,
+            &mut self.errors,
             id,
             &refused,
             ResponseCode::PreconditionFailed,
@@ -196,9 +199,16 @@ impl Session {
         write_confirms(&mut self.out, batch.publisher, &confirmed);
         write_confirms(&mut self.out, batch.publisher, &repeated);
         let code = result.err().unwrap_or(ResponseCode::StreamUnavailable);
-        write_errors(&mut self.out, batch.publisher, &refused, code);
         write_errors(
             &mut self.out,
+            &mut self.errors,
+            batch.publisher,
+            &refused,
+            code,
+        );
+        write_errors(
+            &mut self.out,
+            &mut self.errors,
             batch.publisher,
             &skipped,
             ResponseCode::PreconditionFailed,
@@ -260,8 +270,15 @@ fn write_confirms(out: &mut Vec<u8>, publisher: u8, publishing_ids: &[u64]) {
     }
 }
 
-fn write_errors(out: &mut Vec<u8>, publisher: u8, publishing_ids: &[u64], code: ResponseCode) {
+fn write_errors(
+    out: &mut Vec<u8>,
+    errors: &mut ErrorCounts,
+    publisher: u8,
+    publishing_ids: &[u64],
+    code: ResponseCode,
+) {
     if !publishing_ids.is_empty() {
+        errors.record(code);
         let mut frame = FrameWriter::new(out, key::PUBLISH_ERROR);
         frame.u8(publisher).array(publishing_ids, |frame, id| {
             frame.u64(*id).code(code);

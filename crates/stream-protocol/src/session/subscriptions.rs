@@ -168,6 +168,7 @@ impl Session {
                 host.leave_group(ended.key);
             }
             if let Some(request) = ended.request {
+                self.errors.record(ResponseCode::StreamUnavailable);
                 FrameWriter::response(&mut self.out, request, ResponseCode::StreamUnavailable);
             }
             stream_name = Some(ended.stream_name);
@@ -188,6 +189,7 @@ impl Session {
             }
             None => ResponseCode::SubscriptionNotFound,
         };
+        self.errors.record(code);
         FrameWriter::new(&mut self.out, key::CREDIT | key::RESPONSE)
             .code(code)
             .u8(id);

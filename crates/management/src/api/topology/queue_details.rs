@@ -1,12 +1,11 @@
 //! Reports queue state other than message counts: the effective settings, and details from the
 //! queue leader such as byte counts and delayed or parked messages. The details are exposed as JSON
-//! fields, metrics and a health check.
+//! fields and a health check.
 //!
 //! A parked message is one that had to be dead-lettered but had no destination.
 
 use crate::api::health::checks;
 use crate::auth::access::Access;
-use crate::exposition::Exposition;
 use crate::json::arguments;
 use crate::limits::PEER_TIMEOUT;
 use crate::server::extract::NodeState;
@@ -17,7 +16,6 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use warren_api_types::doctor::{ParkedQueue, ParkedQueues};
 use warren_model::command::QueueLocation;
-use warren_node::{NodeQueueTotals, QueueStats};
 use warren_protocol::TableBuilder;
 use warren_queue::stats::{QueueGauges, QueueSelection};
 use warren_routing::{QueueView, SettingSource, Table};
@@ -99,72 +97,6 @@ pub(crate) fn settings_json(table: &Table, queue: &QueueView<'_>) -> Vec<Value> 
         .into_iter()
         .map(setting_json)
         .collect()
-}
-
-/// A gauge: its name, its help text, its value for one queue, and its aggregated value.
-type Gauge = (
-    &'static str,
-    &'static str,
-    fn(&QueueGauges) -> f64,
-    fn(&NodeQueueTotals) -> f64,
-);
-
-const GAUGES: [Gauge; 5] = [
-    (
-        "warren_queue_oldest_message_age_seconds",
-        "Age of the oldest ready message",
-        |d| d.oldest_age_ms as f64 / 1000.0,
-        |totals| totals.maxima.oldest_age_ms as f64 / 1000.0,
-    ),
-    (
-        "warren_queue_messages_delayed",
-        "Messages waiting for their delay to expire",
-        |d| d.delayed as f64,
-        |totals| totals.sums.delayed as f64,
-    ),
-    (
-        "warren_queue_messages_dead_lettering",
-        "Dead-lettered messages not yet confirmed by their destination queues",
-        |d| d.dead_lettering as f64,
-        |totals| totals.sums.dead_lettering as f64,
-    ),
-    (
-        "warren_queue_messages_parked",
-        "Messages parked because they could not be dead-lettered to any queue",
-        |d| d.parked as f64,
-        |totals| totals.sums.parked as f64,
-    ),
-    (
-        "warren_queue_paused",
-        "Queues paused by an operator",
-        |d| u8::from(d.paused).into(),
-        |totals| totals.sums.paused as f64,
-    ),
-];
-
-/// Writes the gauges aggregated over a node's queues: the maximum for the message age, and the sum
-/// for all others.
-pub(crate) fn write_aggregated_metrics(out: &mut Exposition, totals: &NodeQueueTotals) {
-    for (name, help, _, total_of) in GAUGES {
-        out.gauge(name, help, total_of(totals));
-    }
-}
-
-/// Writes the gauges for each queue, labelled by virtual host and name.
-pub(crate) fn write_per_queue_metrics<'a>(
-    out: &mut Exposition,
-    queues: impl Iterator<Item = (&'a str, &'a str, &'a QueueStats)> + Clone,
-) {
-    for (name, help, value_of, _) in GAUGES {
-        out.family(name, "gauge", help);
-        for (vhost, queue, stats) in queues.clone() {
-            out.sample(
-                name,
-                &[("vhost", vhost), ("queue", queue)],
-                value_of(stats.details()),
-            );
-        }
-    }
 }
 
 /// Health check that fails if a queue visible to the user has parked messages.

@@ -220,6 +220,13 @@ impl Protocol for StreamProtocol {
             self.session.finish();
         }
         (self.counts.total.publish, self.counts.total.confirm) = self.session.publish_totals();
+        if let Some(errors) = self.session.take_errors() {
+            self.host
+                .identity
+                .handles
+                .counters
+                .add_stream_errors(errors);
+        }
     }
 
     fn complete_login(&mut self, result: Result<(), LoginError>) {
