@@ -8,7 +8,7 @@
 //!
 //! Empty path segments are ignored, as in RabbitMQ, because some of its tools rely on that.
 
-use crate::router::router;
+use crate::router::Routes;
 use crate::server::path_prefix::{self, Prefixed};
 use crate::server::slot::ConnectionSlot;
 use axum::Router;
@@ -48,7 +48,7 @@ const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// Serves a node's API on `listener`. Dropping the future closes all connections.
 pub async fn serve(node: Arc<Node>, listener: TcpListener) {
-    serve_with(node, listener, |stream, peer| {
+    serve_with(node, listener, Routes::All, |stream, peer| {
         std::future::ready(Some((stream, peer)))
     })
     .await;
@@ -60,6 +60,7 @@ pub async fn serve(node: Arc<Node>, listener: TcpListener) {
 pub async fn serve_with<S, F>(
     node: Arc<Node>,
     listener: TcpListener,
+    routes: Routes,
     handshake: impl Fn(TcpStream, SocketAddr) -> F,
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -71,7 +72,7 @@ pub async fn serve_with<S, F>(
     recorder.spawn(async move { recorded.admin().record_history().await });
     let sockets = node.sockets().clone();
     let prefix: Arc<str> = node.settings().http_path_prefix.as_str().into();
-    let api = router(node);
+    let api = routes.router(node);
     let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let login_slots = Arc::new(Semaphore::new(LOGINS_MAX));
     let mut connections = JoinSet::new();

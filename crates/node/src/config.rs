@@ -53,11 +53,47 @@ pub struct Config {
     pub log: Option<Arc<dyn LogControl>>,
     /// Limits and timeouts that apply to clients.
     pub settings: Settings,
-    /// Name and password of an administrator that is created at bootstrap, with full permissions
-    /// on `first_vhost`.
-    pub first_user: Option<(String, String)>,
+    /// The user that is created at bootstrap.
+    pub first_user: Option<FirstUser>,
     /// The virtual host that is created at bootstrap.
     pub first_vhost: String,
+    /// The virtual host that gets the event exchange at bootstrap, in place of `first_vhost`.
+    pub event_vhost: Option<String>,
+}
+
+/// The user of a new cluster, with its permissions in the first virtual host.
+#[derive(Clone, Debug)]
+pub struct FirstUser {
+    /// The user's name.
+    pub name: String,
+    /// Without one, the password is `guest`, and works only where the user `guest` may log in.
+    pub password: Option<String>,
+    /// The user's tags.
+    pub tags: Vec<String>,
+    /// The pattern of the names that the user may configure.
+    pub configure: String,
+    /// The pattern of the names that the user may write to.
+    pub write: String,
+    /// The pattern of the names that the user may read from.
+    pub read: String,
+}
+
+impl FirstUser {
+    /// The default name, which is also the default password.
+    pub const GUEST: &str = "guest";
+}
+
+impl Default for FirstUser {
+    fn default() -> Self {
+        Self {
+            name: Self::GUEST.into(),
+            password: None,
+            tags: vec!["administrator".into()],
+            configure: ".*".into(),
+            write: ".*".into(),
+            read: ".*".into(),
+        }
+    }
 }
 
 /// The runtimes that a node uses besides the one that starts it.
@@ -134,8 +170,9 @@ pub struct Settings {
     pub stamp_routing_node: Stamping,
     /// What shovels and federation links may connect to.
     pub links: warren_links::Settings,
-    /// Maximum number of queues that `/metrics/per-object` reports; 0 reports none.
-    pub metrics_objects_max: usize,
+    /// Maximum objects of each kind in per-object metrics; 0 disables them. If it is unset, a
+    /// default applies and metrics omit the causes of failed links.
+    pub metrics_objects_max: Option<usize>,
     /// A path such as `/warren` under which the HTTP listeners also serve every route, or empty.
     pub http_path_prefix: String,
     /// How long a consumer may leave its oldest delivery unsettled before a warning is logged. Zero
@@ -163,6 +200,8 @@ pub struct Settings {
     pub round_trip_max: RoundTripMax,
     /// The UDP port of the first shard thread, which the others follow. With 0, the system chooses.
     pub first_thread_port: u16,
+    /// Whether packets for peers are passed to the kernel in batches, where the network allows it.
+    pub segmentation_offload: bool,
     /// The bytes of forwarded messages that take one thread link in a row. Simulations lower it, so
     /// that their light traffic is striped too.
     pub stripe_bytes: usize,
@@ -274,7 +313,7 @@ impl Default for Settings {
             stamp_timestamp: Stamping::Off,
             stamp_routing_node: Stamping::Off,
             links: warren_links::Settings::default(),
-            metrics_objects_max: 0,
+            metrics_objects_max: None,
             http_path_prefix: String::new(),
             stuck_consumer_after: Duration::from_secs(60),
             snapshot_bytes_per_second: 100 << 20,
@@ -286,6 +325,7 @@ impl Default for Settings {
             deletion_batch_records: 2048,
             round_trip_max: RoundTripMax::default(),
             first_thread_port: 0,
+            segmentation_offload: true,
             stripe_bytes: warren_transport::TransportLimits::default().stripe_bytes,
             ring: RingConfig::default(),
             restore_replicas_after: Some(Duration::from_secs(600)),

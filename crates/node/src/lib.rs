@@ -90,7 +90,8 @@ pub use cluster::directory::leader_directory::LeaderDirectory;
 pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkAmount, WatermarkUpdate};
 pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION, DEFAULT_CLUSTER_NAME};
 pub use config::{
-    Config, LogControl, ProcessFiles, RingConfig, Runtimes, Settings, ShardLogLimits, Stamping,
+    Config, FirstUser, LogControl, ProcessFiles, RingConfig, Runtimes, Settings, ShardLogLimits,
+    Stamping,
 };
 pub use connection::registry::{ConnectionInfo, ConnectionOrigin, TlsPeer};
 pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
@@ -106,6 +107,7 @@ pub use placement::moves::ReplicaMove;
 pub use placement::status::loss::{NotLost, Remains};
 pub use placement::status::shard::{ReplicaHealth, ReplicaState, ShardHealth, ShardState};
 pub use placement::status::survey::ShardSurvey;
+pub use placement::stop_turn::StopRefusal;
 pub use publish::OutgoingMessage;
 pub use publish::single::PublishError;
 pub use recovery::RecoveryAction;

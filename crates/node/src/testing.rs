@@ -53,8 +53,9 @@ pub(crate) fn config(max_level: FeatureLevel) -> Config {
         settings: Settings::default(),
         log: None,
         max_feature_level: max_level,
-        first_user: Some(("guest".into(), "guest".into())),
+        first_user: Some(crate::FirstUser::default()),
         first_vhost: "/".into(),
+        event_vhost: None,
     }
 }
 

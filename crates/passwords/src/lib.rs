@@ -19,6 +19,11 @@ use warren_model::command::PasswordHashing;
 pub const SALT_LEN: usize = 16;
 const SHORT_SALT: usize = 4;
 
+/// The salt of a well-known password that a user got because none was configured. Such a password
+/// gains nothing from a random salt. This one marks the hash until the password is changed, also in
+/// exported definitions.
+pub const UNCHOSEN_SALT: [u8; SALT_LEN] = *b"default password";
+
 /// The minimum that OWASP recommends.
 const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
@@ -100,6 +105,13 @@ pub fn verify_password(hashing: PasswordHashing, stored: &[u8], password: &[u8])
             // The cost parameters are taken from the stored hash.
             .is_some_and(|hash| Argon2::default().verify_password(password, &hash).is_ok()),
     }
+}
+
+/// Whether `stored` is an Argon2id hash with [`UNCHOSEN_SALT`]. This computes no hash.
+pub fn is_unchosen(stored: &[u8]) -> bool {
+    // The PHC format is `$algorithm$version$parameters$salt$hash`.
+    let salt = stored.split(|byte| *byte == b'$').nth(4);
+    SaltString::encode_b64(&UNCHOSEN_SALT).is_ok_and(|mark| salt == Some(mark.as_str().as_bytes()))
 }
 
 /// Computes and discards a hash, taking as long as verifying one of Warren's own hashes.

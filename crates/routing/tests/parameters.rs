@@ -4,9 +4,9 @@
 
 mod world;
 
-use warren_model::Command;
 use warren_model::command::ParameterKey;
-use warren_routing::Table;
+use warren_model::{Command, FeatureLevel};
+use warren_routing::{EVENT_EXCHANGE, Table};
 use world::TableFixture;
 
 fn key(vhost: &str, component: &str, name: &str) -> ParameterKey {
@@ -52,4 +52,25 @@ fn parameters_are_keyed_by_vhost_component_and_name() {
     world.run_ok(Command::DeleteVhost { name: "v".into() });
     world.run_ok(Command::PutVhost { name: "v".into() });
     assert_eq!(world.table.digest(), empty);
+}
+
+#[test]
+fn event_exchange_follows_its_parameter_from_its_feature_level() {
+    let (mut world, vhost) = (TableFixture::new(), "a \"quoted\" name");
+    let level = FeatureLevel::EVENT_VHOST.0;
+    let name = Table::EVENT_VHOST_PARAMETER.to_owned();
+    for (command, has_exchange) in [
+        (Command::RaiseLevel { level: level - 1 }, false),
+        (Command::PutVhost { name: vhost.into() }, false),
+        (Table::event_vhost_command(vhost), false),
+        (Command::RaiseLevel { level }, true),
+        (Table::event_vhost_command("/"), false),
+        (Table::event_vhost_command(vhost), true),
+        (Command::DeleteGlobalParameter { name }, false),
+    ] {
+        world.run_ok(command);
+        world.assert_consistent();
+        let found = ["/", vhost].map(|vhost| world.table.exchange(vhost, EVENT_EXCHANGE).is_some());
+        assert_eq!(found, [true, has_exchange]);
+    }
 }

@@ -34,7 +34,13 @@ impl StartupDefinitions {
                 .map_err(|error| sources.key_error(KEY, error.to_string()))
         });
         let files = files.collect::<Result<_, _>>()?;
-        Ok(Self { files, sources })
+        let definitions = Self { files, sources };
+        if !definitions.has_users() && file.first_user(false).is_none() {
+            tracing::warn!(
+                "a new cluster gets no user, because the definitions replace the default user and have none; add one to them, or run `warren recover-admin`"
+            );
+        }
+        Ok(definitions)
     }
 
     /// Whether any file defines a user.

@@ -75,9 +75,10 @@ pub(crate) fn files(file: &ConfigFile, config: Option<&Path>) -> ProcessFiles {
         absolute.as_deref().unwrap_or(path).display().to_string()
     };
     let audit = file.audit.file.as_deref().map(shown);
+    let converted = file.sources.rabbitmq_files.iter().map(PathBuf::as_path);
     ProcessFiles {
         data_dir: Some(shown(&file.node.data_dir)),
-        config: config.map(shown).into_iter().collect(),
+        config: config.into_iter().chain(converted).map(shown).collect(),
         log: std::iter::once("<stderr>".to_owned())
             .chain(audit)
             .collect(),
@@ -149,6 +150,7 @@ pub(crate) fn node_config(
             round_trip_max: RoundTripMax::from_millis(file.cluster.round_trip_max_ms)
                 .unwrap_or_default(),
             first_thread_port: file.cluster.first_thread_port,
+            segmentation_offload: file.cluster.segmentation_offload,
             stripe_bytes: Settings::default().stripe_bytes,
             memory_bytes: memory::available(),
             memory_limit_bytes: limits.memory_watermark.of(memory::available()),
@@ -186,8 +188,9 @@ pub(crate) fn node_config(
             }),
         },
         max_feature_level: warren_model::FeatureLevel::NEWEST,
-        first_user: file.default.first_user(definitions.has_users()),
+        first_user: file.first_user(definitions.has_users()),
         first_vhost: file.default.vhost.as_deref().unwrap_or("/").to_owned(),
+        event_vhost: file.default.event_vhost.clone(),
     }
 }
 

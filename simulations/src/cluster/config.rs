@@ -60,8 +60,9 @@ impl Cluster {
             settings,
             log: None,
             max_feature_level: own.level,
-            first_user: Some(("guest".into(), "guest".into())),
+            first_user: Some(warren_node::FirstUser::default()),
             first_vhost: "/".into(),
+            event_vhost: None,
         }
     }
 }

@@ -1,5 +1,6 @@
 //! The virtual host workload: empties private virtual hosts in batches, as the deletion of a large one
 //! does. Meanwhile, another node may delete the same virtual host and create it again.
+//! The event exchange moves to each new virtual host.
 
 use super::WorkloadContext;
 use crate::node_task::run_on;
@@ -68,6 +69,8 @@ async fn create(node: Arc<Node>, vhost: String) -> Option<Vec<QueueId>> {
         name: vhost.clone(),
     };
     metadata.propose(put, PROPOSAL_TIMEOUT).await.ok()?;
+    let move_events = warren_routing::Table::event_vhost_command(&vhost);
+    metadata.propose(move_events, PROPOSAL_TIMEOUT).await.ok()?;
     let shards: Vec<_> = metadata.table().read().active_shards().collect();
     let declare = |(number, shard)| {
         let command = Command::DeclareQueue(DeclareQueue {

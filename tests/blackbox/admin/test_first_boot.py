@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
 import json
+import socket
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import pika
 import pytest
-from launcher import Node
+from launcher import Cluster, Node
 from programs import WARREN, run, warrenctl
 from targets import HOST, Api, eventually
 
+PROXY = "127.0.0.2"
 SHOP = {
     "vhosts": [{"name": "shop"}],
     "users": [{"name": "alice", "password": "secret", "tags": "administrator"}],
@@ -50,6 +53,93 @@ def test_rabbitmq_variables_create_first_user_and_vhost_once(tmp_path: Path) -> 
 def test_user_without_password_gets_warning(tmp_path: Path) -> None:
     result = run(WARREN, "--check", cwd=tmp_path, environment={"RABBITMQ_DEFAULT_USER": "alice"})
     assert 'gives that user the password "guest"' in result.stderr
+
+
+def remote_login(server: Node, user: str, password: str) -> bool:
+    """Logs in through a local proxy, whose header names a documentation address."""
+    login = base64.b64encode(f"{user}:{password}".encode()).decode()
+    with socket.create_connection((HOST, server.http), 30, (PROXY, 0)) as client:
+        client.sendall(f"PROXY TCP4 192.0.2.7 192.0.2.1 4000 80\r\nGET /api/whoami HTTP/1.0\r\nAuthorization: Basic {login}\r\n\r\n".encode())
+        return {b"200": True, b"401": False}[client.makefile("rb").readline().split()[1]]
+
+
+def test_password_that_nobody_chose_works_only_locally(tmp_path: Path) -> None:
+    server = Node(tmp_path, {"http.trusted_proxies": [PROXY]}, environment={"WARREN_DEFAULT_USER": "alice", "WARREN_LIMITS_LOOPBACK_USERS": "[]"})
+    with server:
+        assert remote_login(server, "alice", "guest")
+    server.environment.clear()
+    with server, server.connect("alice", "guest"):
+        assert not remote_login(server, "alice", "guest")
+        server.api("alice", "guest").put("users", "alice", body={"password": "guest", "tags": "administrator"})
+        assert remote_login(server, "alice", "guest")
+
+
+def test_short_spelling_of_password_variable_is_accepted(tmp_path: Path) -> None:
+    with Node(tmp_path, {"http.trusted_proxies": [PROXY]}, environment={"WARREN_DEFAULT_USER": "alice", "WARREN_DEFAULT_PASS": "secret"}) as server:
+        assert [remote_login(server, "alice", password) for password in ("secret", "guest")] == [True, False]
+        assert "WARREN_DEFAULT_PASS" not in server.log
+
+
+def binding(source: str, queue: str, key: str = "", vhost: str = "/") -> dict[str, str]:
+    return {"vhost": vhost, "source": source, "destination": queue, "destination_type": "queue", "routing_key": key}
+
+
+def test_event_exchange_is_in_default_vhost_until_moved(tmp_path: Path) -> None:
+    events, vhosts = "amq.rabbitmq.event", ["shop", "/"]
+    definitions = {
+        "vhosts": [{"name": "/"}],
+        "queues": [{"name": "audit", "vhost": vhost} for vhost in vhosts],
+        "bindings": [binding(events, "audit", "vhost.deleted", vhost) for vhost in vhosts],
+    }
+    with Node(tmp_path, {"default.vhost": "shop"}) as server:
+        api = server.api()
+        api.post("definitions", body=definitions)
+        api.put("vhosts", "other")
+        api.delete("vhosts", "other")
+        eventually(lambda: [api.get("queues", vhost, "audit").get("messages") for vhost in vhosts] == [1, 1], 30)
+        api.put("global-parameters", "event_exchange_vhost", body={"value": "other"})
+        api.put("vhosts", "other")
+        assert [each["vhost"] for each in api.get("exchanges") if each["name"] == events] == ["/", "other"]
+
+
+def test_only_transient_objects_return_at_each_start(tmp_path: Path) -> None:
+    flags = {"memory": {"durable": False}, "auto": {"auto_delete": True}, "kept": {}, "deleted": {}, "amq.gen-1": {"durable": False}, "amq.old": {}}
+    objects = {
+        "vhosts": [{"name": "gone"}],
+        "exchanges": [{"name": "fan", "vhost": "/", "type": "fanout", "durable": False}],
+        "queues": [{"name": name, "vhost": "/", **more} for name, more in flags.items()] + [{"name": "q", "vhost": "gone", "durable": False}],
+    }
+    # Of two entries for one queue, the first applies.
+    objects["queues"].append({"name": "deleted", "vhost": "/", "durable": False})
+    returning = [("amq.direct", "auto"), ("amq.direct", "memory"), ("fan", "kept")]
+    pairs = [*returning, ("amq.direct", "kept"), ("fan", "deleted"), ("fan", "amq.old")]
+    (tmp_path / "d").mkdir()
+    (tmp_path / "d/1.json").write_text(json.dumps(objects))
+    (tmp_path / "d/2.json").write_text(json.dumps({"bindings": [binding(*pair, "k") for pair in pairs]}))
+    server = Node(tmp_path, {"definitions.file": "d"})
+    api = server.api()
+    with server:
+        for path in [("vhosts", "gone"), ("queues", "/", "auto"), ("queues", "/", "deleted"), ("bindings", "/", "e", "amq.direct", "q", "kept", "k")]:
+            api.delete(*path)
+    with server:
+        assert sorted(queue["name"] for queue in api.get("queues")) == ["auto", "kept", "memory"]
+        assert sorted((each["source"], each["destination"]) for each in api.get("bindings") if each["source"]) == returning
+        api.put("vhost-limits", "/", "max-queues", body={"value": 1})
+    with server:
+        assert "failed to restore" in server.log
+
+
+def test_non_durable_queue_returns_with_its_killed_node(tmp_path: Path) -> None:
+    definitions = {"queues": [{"name": "q", "vhost": "/", "durable": False}], "bindings": [binding("amq.fanout", "q")]}
+    (tmp_path / "d.json").write_text(json.dumps(definitions))
+    with Cluster(tmp_path, 3, {"definitions.file": tmp_path / "d.json"}, shards=1) as cluster:
+        number = cluster.number_of(cluster.api(1).get("queues", "/", "q")["node"])
+        cluster.kill(number)
+        with cluster.nodes[number - 1] as node, node.connect() as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            channel.basic_publish("amq.fanout", "", b"1", mandatory=True)
+            assert channel.basic_get("q")[2] == b"1"
 
 
 def test_each_content_of_directory_is_imported_once(tmp_path: Path) -> None:

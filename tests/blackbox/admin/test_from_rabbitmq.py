@@ -17,13 +17,13 @@ TYPICAL = """\
 ## A comment
 listeners.tcp.default = 5673
 listeners.tcp.v6=::1:5673
+listeners.tcp.local = unix:/run/rabbitmq.sock:0
 management.tcp.port = 15673   # a trailing comment
 default_user = alice
 default_pass = 'p#ss "w" = \\ord'
 default_vhost = shop
 default_user_tags.administrator = true
 loopback_users.guest = false
-management.load_definitions = definitions.json
 heartbeat = 10
 heartbeat = 30
 frame_max = 4096
@@ -71,12 +71,12 @@ def convert(directory: Path, *files: str) -> tuple[dict[str, Any], dict[str, str
 
 def test_converted_file_runs_node(tmp_path: Path) -> None:
     (tmp_path / "rabbitmq.conf").write_text(TYPICAL)
-    (tmp_path / "definitions.json").write_text(json.dumps({"vhosts": [{"name": "imported"}]}))
     config, reasons = convert(tmp_path, "rabbitmq.conf")
     assert config["amqp"]["listen"] == ["0.0.0.0:5673", "[::1]:5673"]
     assert config["http"]["listen"] == ["0.0.0.0:15673"]
     assert (config["log"], config["limits"]["loopback_users"]) == ({"level": "warn"}, [])
     expected = {
+        "listeners.tcp.local": "Unix",
         "frame_max": "8192",
         "vm_memory_high_watermark.relative": "takes precedence",
         "consumer_timeout": "policy",
@@ -94,15 +94,43 @@ def test_converted_file_runs_node(tmp_path: Path) -> None:
         (node,), (client,) = api.get("nodes"), api.get("connections")
         assert (node["queued_bytes_limit"], node["disk_free_limit"]) == (1 << 30, 2_000_000)
         assert client["timeout"] == 30
-        assert [vhost["name"] for vhost in api.get("vhosts")] == ["imported", "shop"]
+        assert [vhost["name"] for vhost in api.get("vhosts")] == ["shop"]
+
+
+def test_converted_definitions_create_no_default_user(tmp_path: Path) -> None:
+    (tmp_path / "rabbitmq.conf").write_text("default_user = old\ndefault_pass = old\nmanagement.load_definitions = definitions.json")
+    definitions = {"vhosts": [{"name": "imported"}], "users": [{"name": "alice", "password": "secret", "tags": "administrator"}]}
+    (tmp_path / "definitions.json").write_text(json.dumps(definitions))
+    assert list(convert(tmp_path, "rabbitmq.conf")[1]) == ["default_user", "default_pass"]
+    with Node(tmp_path, arguments=["--config", "warren.toml"]) as server:
+        api = server.api("alice", "secret")
+        assert [[each["name"] for each in api.get(kind)] for kind in ("users", "vhosts")] == [["alice"], ["/", "imported"]]
+
+
+def test_password_from_variable_never_becomes_guest(tmp_path: Path) -> None:
+    (tmp_path / "r.conf").write_text("default_user = alice\ndefault_pass = $(default_user)-$(SECRET)")
+    result = warrenctl(None, "config", "from-rabbitmq", "r.conf", cwd=tmp_path, environment={"SECRET": "a#b"})
+    assert tomllib.loads(result.stdout)["default"]["password"] == "alice-a#b"
+    convert(tmp_path, "r.conf")
+    assert "WARREN_DEFAULT_PASSWORD" in run(WARREN, "--check", "--config", "warren.toml", cwd=tmp_path, status=78).stderr
+
+
+def test_enabled_plugins_decide_listeners(tmp_path: Path) -> None:
+    (tmp_path / "r.conf").write_text("prometheus.tcp.port = 9419\nloopback_users.a = a\nloopback_users.b = true")
+    config, _ = convert(tmp_path, "r.conf")
+    assert (config["metrics"], config.get("stream"), config["limits"]) == ({"listen": ["0.0.0.0:9419"]}, None, {"loopback_users": ["b"]})
+    (tmp_path / "enabled_plugins").write_text("[rabbitmq_stream_management].")
+    config, reasons = convert(tmp_path, "r.conf")
+    assert (config.get("metrics"), config["stream"]) == (None, {"listen": ["0.0.0.0:5552", "[::]:5552"]})
+    assert "rabbitmq_prometheus" in reasons["prometheus.tcp.port"]
 
 
 def test_tls_and_node_list_pass_check(tmp_path: Path) -> None:
     (tmp_path / "rabbitmq.conf").write_text(TLS_CLUSTER)
     config, reasons = convert(tmp_path, "rabbitmq.conf")
-    assert config["amqp"] == {"listen": [], "tls_listen": ["0.0.0.0:5671"]}
+    assert config["amqp"] == {"listen": [], "tls_listen": ["0.0.0.0:5671", "[::]:5671"]}
     advertised = {"advertised_host": "streams.example.org", "advertised_tls_port": 443}
-    assert config["stream"] == {"listen": ["0.0.0.0:5552"], "tls_listen": ["0.0.0.0:5551"], **advertised}
+    assert config["stream"] == {"listen": ["0.0.0.0:5552", "[::]:5552"], "tls_listen": ["0.0.0.0:5551", "[::]:5551"], **advertised}
     assert config["http"] == {"listen": ["127.0.0.1:15672"], "tls_listen": ["0.0.0.0:15671"]}
     assert config["client_tls"] == {
         "ca": "certificates/ca.pem",
@@ -125,10 +153,12 @@ def test_later_files_override_in_any_encoding(tmp_path: Path) -> None:
     (tmp_path / "conf.d").mkdir()
     (tmp_path / "conf.d/10.conf").write_text("heartbeat = 3", encoding="utf-16")
     (tmp_path / "conf.d/20.conf").write_text("heartbeat = 4\ninclude more/*.conf")
+    (tmp_path / "conf.d/more").mkdir()
+    (tmp_path / "conf.d/more/a.conf").write_text("# Größe\nframe_max = 9000", encoding="latin-1")
     (tmp_path / "conf.d/30.conf.bak").write_text("heartbeat = 5")
     config, reasons = convert(tmp_path, "rabbitmq.conf", "conf.d")
-    assert config["limits"] == {"heartbeat_s": 4, "channel_max": 2}
-    assert list(reasons) == ["include"]
+    assert config["limits"] == {"heartbeat_s": 4, "channel_max": 2, "frame_max": 9000}
+    assert not reasons
 
 
 @pytest.mark.parametrize("text, words", [("", "no settings"), ('default_pass = "a"', "quotes")])
@@ -145,6 +175,9 @@ def test_doubtful_input_gets_note(tmp_path: Path, text: str, words: str) -> None
         ("heartbeat = soon", "r.conf:1: heartbeat = soon: expected an integer"),
         ("vm_memory_high_watermark.relative = 0,4", "expected a fraction"),
         ("listeners.tcp.default = 99999", "expected a port"),
+        ("include r.conf", "includes itself"),
+        ("a = $(b)\nb = $(a)", "r.conf:1: a refers to itself"),
+        ("a = '''\nheartbeat = 1", "r.conf:1: expected a closing"),
     ],
 )
 def test_invalid_file_is_refused_with_its_line(tmp_path: Path, text: str, words: str) -> None:

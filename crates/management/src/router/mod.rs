@@ -36,14 +36,40 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// Request timeout for exports and imports, which may be large.
 const DEFINITIONS_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// The routes that a listener serves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Routes {
+    /// The HTTP API, the management UI and metrics.
+    All,
+    /// Only metrics.
+    Metrics,
+}
+
+impl Routes {
+    pub(crate) fn router(self, node: Arc<Node>) -> Router {
+        match self {
+            Self::All => router(node),
+            Self::Metrics => add_routes(Router::new(), metrics::routes::routes(), node),
+        }
+    }
+}
+
 /// Builds the API router for a node.
 ///
 /// The caller must add the peer's `ConnectInfo` to each request. Without it, users who may log in
 /// only from loopback are refused.
 pub fn router(node: Arc<Node>) -> Router {
+    add_routes(ui::routes::file_routes(), routes(), node)
+}
+
+fn add_routes(
+    mut router: Router<Arc<Node>>,
+    routes: impl IntoIterator<Item = Route>,
+    node: Arc<Node>,
+) -> Router {
     let bounds = ResourceLimits::new();
-    let (mut router, mut operations) = (ui::routes::file_routes(), Vec::new());
-    for Route { operation, handler } in routes() {
+    let mut operations = Vec::new();
+    for Route { operation, handler } in routes {
         let operation = Arc::new(operation);
         let handler = with_budget(handler, operation.budget, &node, &bounds);
         router = router.route(operation.path, with_middleware(handler, &operation, &node));

@@ -190,7 +190,10 @@ impl AccessControl {
                 // A directory ignores letter case and surrounding spaces.
                 let folded = |name: &str| name.trim().to_lowercase();
                 let mut restricted = self.cluster.settings().loopback_users.iter();
-                let is_restricted = restricted.any(|other| folded(other) == folded(name));
+                let is_restricted = restricted.any(|other| folded(other) == folded(name))
+                    || table
+                        .user(name)
+                        .is_some_and(|user| self.is_local_password(&user.password_hash));
                 return require(!is_restricted, UserDenial::LoopbackUser);
             }
             Permission::ConfigureQueue(name) => on_queue(Access::Configure, name),

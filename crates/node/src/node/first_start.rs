@@ -2,13 +2,15 @@
 //! first user and virtual host.
 
 use super::NodeError;
+use crate::config::FirstUser;
 use crate::local::store_incarnation;
 use rand::RngCore;
 use rand::rngs::StdRng;
 use warren_consensus::DataGenerations;
 use warren_model::command::{PasswordHashing, Permission, User};
 use warren_model::{Command, Incarnation, NodeId, mutant};
-use warren_passwords::{generate_salt, hash_password};
+use warren_passwords::{UNCHOSEN_SALT, generate_salt, hash_password};
+use warren_routing::Table;
 use warren_storage::{Space, StorageError, StorageLocation, Write};
 
 /// Loads the node's id, generating it on the first start, and persists a new incarnation for this
@@ -68,40 +70,50 @@ pub(super) fn load_identity(
     Ok((id, incarnation))
 }
 
-/// Returns the commands that replace the virtual host `/`, which every new routing table has.
-pub(super) fn first_vhost_commands(vhost: &str) -> Vec<Command> {
-    if vhost == "/" {
-        return Vec::new();
+/// Returns the commands that replace the virtual host `/`, which every new routing table has, and
+/// that place the event exchange.
+pub(super) fn first_vhost_commands(vhost: &str, event_vhost: Option<&str>) -> Vec<Command> {
+    let event_vhost = event_vhost.unwrap_or(vhost);
+    let names = [vhost, event_vhost];
+    let created = names.into_iter().filter(|name| *name != "/");
+    let mut commands: Vec<_> = created
+        .map(|name| Command::PutVhost { name: name.into() })
+        .collect();
+    if !names.contains(&"/") {
+        commands.push(Command::DeleteVhost { name: "/".into() });
     }
-    vec![
-        Command::PutVhost { name: vhost.into() },
-        Command::DeleteVhost { name: "/".into() },
-    ]
+    if event_vhost != "/" {
+        commands.push(Table::event_vhost_command(event_vhost));
+    }
+    commands
 }
 
 pub(super) fn first_user_commands(
-    name: &str,
-    password: &str,
+    user: &FirstUser,
     vhost: &str,
     hashing: PasswordHashing,
     random: &mut StdRng,
 ) -> Vec<Command> {
-    let salt = generate_salt(hashing, random);
+    // The user `guest` needs no mark, because `loopback_users` restricts it by name.
+    let salt = match user.password.is_none() && user.name != FirstUser::GUEST {
+        true => UNCHOSEN_SALT,
+        false => generate_salt(hashing, random),
+    };
+    let password = user.password.as_deref().unwrap_or(FirstUser::GUEST);
     let password_hash = hash_password(hashing, salt, password.as_bytes());
-    let all = || ".*".to_owned();
     vec![
         Command::PutUser(User {
-            name: name.to_owned(),
+            name: user.name.clone(),
             password_hash,
             hashing,
-            tags: vec!["administrator".into()],
+            tags: user.tags.clone(),
         }),
         Command::SetPermission(Permission {
-            user: name.to_owned(),
+            user: user.name.clone(),
             vhost: vhost.to_owned(),
-            configure: all(),
-            write: all(),
-            read: all(),
+            configure: user.configure.clone(),
+            write: user.write.clone(),
+            read: user.read.clone(),
         }),
     ]
 }

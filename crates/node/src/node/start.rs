@@ -108,12 +108,12 @@ impl Node {
             {
                 Vec::new()
             }
-            Some((name, password)) => {
-                first_user_commands(name, password, &config.first_vhost, hashing, &mut random)
-            }
+            Some(user) => first_user_commands(user, &config.first_vhost, hashing, &mut random),
             None => Vec::new(),
         };
-        let first_commands = [first_vhost_commands(&config.first_vhost), user_commands].concat();
+        let vhost_commands =
+            first_vhost_commands(&config.first_vhost, config.event_vhost.as_deref());
+        let first_commands = [vhost_commands, user_commands].concat();
         // Not taken from the node's seeded generator; no observable behaviour depends on this key.
         let login_key = random_bytes(&mut StdRng::from_os_rng());
         let blocking = match config.seed {
@@ -216,6 +216,7 @@ impl Node {
         .with_round_trip_max(round_trip_max);
         links.threads = Some(threads.clone());
         links.first_thread_port = config.settings.first_thread_port;
+        links.segmentation_offload = config.settings.segmentation_offload;
         links.limits.stripe_bytes = config.settings.stripe_bytes;
         links.standby = runtimes.standby;
         links.rng_seed = quic_seed;

@@ -95,13 +95,14 @@ impl Table {
         value: &str,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
+        let event_vhost = self.event_vhost();
         let (key, new) = (record::global_key(name), record::global_value(value));
         match self.globals.insert(name.to_owned(), value.to_owned()) {
             Some(before) if before == value => {}
             Some(before) => self.replace(applied, key, &record::global_value(&before), new),
             None => self.put(applied, key, new),
         }
-        Ok(())
+        self.move_event_exchange(event_vhost, applied)
     }
 
     pub(crate) fn delete_global(
@@ -109,6 +110,7 @@ impl Table {
         name: &str,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
+        let event_vhost = self.event_vhost();
         if let Some(value) = self.globals.remove(name) {
             self.erase(
                 applied,
@@ -116,7 +118,7 @@ impl Table {
                 &record::global_value(&value),
             );
         }
-        Ok(())
+        self.move_event_exchange(event_vhost, applied)
     }
 
     pub(crate) fn global_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {

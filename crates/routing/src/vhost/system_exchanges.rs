@@ -2,6 +2,7 @@
 //!
 //! They are ordinary records, created with their virtual host or when the cluster reaches
 //! [`FeatureLevel::SYSTEM_EXCHANGES`].
+//! The event exchange is in `/`, and in the virtual host that a global parameter names.
 //!
 //! Invariant: a message enters them only through [`Table::route_system_message`], so clients cannot
 //! forge one, and leaves them only through a binding. They are never a binding's destination or a
@@ -12,11 +13,11 @@ use crate::exchange::Exchange;
 use crate::route::{Publish, Route, RouteError};
 use crate::table::Table;
 use warren_model::command::ParameterKey;
-use warren_model::{FeatureLevel, Refusal};
+use warren_model::{Command, FeatureLevel, Refusal};
 
-/// The topic exchange of [`EVENT_VHOST`] that carries the events of the whole cluster.
+/// The topic exchange that carries the events of the whole cluster.
 pub const EVENT_EXCHANGE: &str = "amq.rabbitmq.event";
-/// The virtual host of [`EVENT_EXCHANGE`].
+/// The virtual host that always has [`EVENT_EXCHANGE`].
 pub const EVENT_VHOST: &str = "/";
 /// The topic exchange of every virtual host that carries copies of its publishes and deliveries.
 pub const TRACE_EXCHANGE: &str = "amq.rabbitmq.trace";
@@ -28,7 +29,7 @@ pub(crate) fn is_system_exchange(name: &[u8]) -> bool {
     name == TRACE_EXCHANGE.as_bytes() || name == EVENT_EXCHANGE.as_bytes()
 }
 
-/// Returns the system exchanges of a virtual host.
+/// Returns the system exchanges that a virtual host has regardless of any parameter.
 pub fn system_exchanges(vhost: &str) -> &'static [&'static str] {
     match vhost {
         EVENT_VHOST => &[EVENT_EXCHANGE, TRACE_EXCHANGE],
@@ -46,6 +47,43 @@ pub fn tracing_key(vhost: &str) -> ParameterKey {
 }
 
 impl Table {
+    /// The global parameter that names a further virtual host with the event exchange.
+    pub const EVENT_VHOST_PARAMETER: &str = "event_exchange_vhost";
+
+    /// Returns the command that gives `vhost` the event exchange.
+    pub fn event_vhost_command(vhost: &str) -> Command {
+        Command::PutGlobalParameter {
+            name: Self::EVENT_VHOST_PARAMETER.to_owned(),
+            value: serde_json::Value::from(vhost).to_string(),
+        }
+    }
+
+    /// Returns the virtual host other than `/` that has the event exchange whenever it exists.
+    pub fn event_vhost(&self) -> Option<String> {
+        let name: String =
+            serde_json::from_str(self.global_parameter(Self::EVENT_VHOST_PARAMETER)?).ok()?;
+        (self.level() >= FeatureLevel::EVENT_VHOST && name != EVENT_VHOST).then_some(name)
+    }
+
+    /// Moves the event exchange if [`Self::event_vhost`] is no longer `before`.
+    pub(crate) fn move_event_exchange(
+        &mut self,
+        before: Option<String>,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
+        let after = self.event_vhost();
+        if before == after {
+            return Ok(());
+        }
+        let [from, to] = [before, after].map(|name| self.find_vhost(&name?));
+        if let Some(slot) =
+            from.and_then(|vhost| self.find_exchange(vhost, EVENT_EXCHANGE.as_bytes()))
+        {
+            self.delete_exchange(slot, applied);
+        }
+        to.map_or(Ok(()), |vhost| self.add_system_exchanges(vhost, applied))
+    }
+
     /// Creates the system exchanges that a virtual host lacks, if the feature level allows them.
     pub(crate) fn add_system_exchanges(
         &mut self,
@@ -56,7 +94,9 @@ impl Table {
             return Ok(());
         }
         let vhost_name = self.vhost_name(vhost).clone();
-        for name in system_exchanges(&vhost_name) {
+        let has_events = self.event_vhost().as_deref() == Some(&*vhost_name);
+        let names = system_exchanges(&vhost_name).iter();
+        for name in names.chain(has_events.then_some(&EVENT_EXCHANGE)) {
             if self.find_exchange(vhost, name.as_bytes()).is_none() {
                 let flags = [true, false, true];
                 let exchange = Exchange::new(vhost, name, "topic", flags, b"", &vhost_name)?;
@@ -76,7 +116,17 @@ impl Table {
 
     /// Returns whether anything is bound to the event exchange.
     pub fn has_event_bindings(&self) -> bool {
-        self.has_bindings(EVENT_VHOST, EVENT_EXCHANGE)
+        !self.vhosts_with_event_bindings().is_empty()
+    }
+
+    /// Returns the virtual hosts in which anything is bound to the event exchange.
+    pub fn vhosts_with_event_bindings(&self) -> Vec<String> {
+        let other = self.event_vhost();
+        let vhosts = std::iter::once(EVENT_VHOST).chain(other.as_deref());
+        vhosts
+            .filter(|vhost| self.has_bindings(vhost, EVENT_EXCHANGE))
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Returns whether a virtual host's firehose is on.

@@ -118,7 +118,7 @@ impl ConfigFile {
             backend.ok_or_else(|| self.sources.key_error("auth.backends", problem()))
         };
         let entry = |name| {
-            Ok(BackendEntry {
+            Ok::<_, ConfigError>(BackendEntry {
                 backend: backend(name)?,
                 permissions_from: auth.permissions_from.get(name).map(backend).transpose()?,
             })

@@ -8,8 +8,9 @@ use std::path::PathBuf;
 
 /// The suffix of a variable that names a file with the value.
 const FILE_SUFFIX: &str = "_FILE";
-/// Variables of RabbitMQ's container image, each with the key that it sets.
-const RABBITMQ_VARIABLES: [(&str, &str); 3] = [
+/// The spellings of RabbitMQ's container image, each with the key that it sets. The first counts.
+const ALIASES: [(&str, &str); 4] = [
+    ("WARREN_DEFAULT_PASS", "default.password"),
     ("RABBITMQ_DEFAULT_USER", "default.user"),
     ("RABBITMQ_DEFAULT_PASS", "default.password"),
     ("RABBITMQ_DEFAULT_VHOST", "default.vhost"),
@@ -47,23 +48,35 @@ pub(super) enum VariableValue {
 
 impl<N: Into<OsString>, V: Into<OsString>> FromIterator<(N, V)> for Environment {
     fn from_iter<I: IntoIterator<Item = (N, V)>>(variables: I) -> Self {
-        let variables = variables.into_iter().filter_map(|(name, value)| {
-            let value = Some(value.into()).filter(|value| !value.is_empty())?;
-            Some((name.into().into_string().ok()?, value))
-        });
+        let variables = variables
+            .into_iter()
+            .filter_map(|(name, value)| Some((name.into().into_string().ok()?, value.into())));
         Self(variables.collect())
     }
 }
 
 impl Environment {
+    fn get(&self, name: &str) -> Option<&OsString> {
+        self.0.get(name).filter(|value| !value.is_empty())
+    }
+
+    pub(super) fn path(&self, name: &str) -> Option<PathBuf> {
+        self.get(name).map(PathBuf::from)
+    }
+
+    /// Returns a variable even if it is empty, as `$(NAME)` in `rabbitmq.conf` requires.
+    pub(super) fn text(&self, name: &str) -> Option<String> {
+        self.0.get(name)?.to_str().map(str::to_owned)
+    }
+
     /// Returns the name and content of the variable that overrides `key`, if one is set.
     pub(super) fn lookup(&self, key: &Key) -> Result<Option<(String, VariableValue)>, ConfigError> {
         let name = key.name();
-        let aliases = RABBITMQ_VARIABLES.iter().filter(|(_, key)| *key == name);
+        let aliases = ALIASES.iter().filter(|(_, key)| *key == name);
         let aliases = aliases.map(|(variable, _)| (*variable).to_owned());
         for variable in std::iter::once(key.variable()).chain(aliases) {
             let file_variable = format!("{variable}{FILE_SUFFIX}");
-            let problem = match (self.0.get(&variable), self.0.get(&file_variable)) {
+            let problem = match (self.get(&variable), self.get(&file_variable)) {
                 (None, None) => continue,
                 (None, Some(path)) => {
                     return Ok(Some((file_variable, VariableValue::File(path.into()))));
@@ -87,9 +100,13 @@ impl Environment {
     /// because they may be secret.
     pub(super) fn warnings(&self, keys: &[Key]) -> Vec<String> {
         let known: Vec<String> = keys.iter().map(Key::variable).collect();
-        let is_known = |name: &str| known.iter().any(|known| known == name);
+        let is_known = |name: &str| {
+            known.iter().any(|known| known == name)
+                || ALIASES.iter().any(|(alias, _)| *alias == name)
+        };
         let unknown = self.0.iter().filter(|(name, value)| {
             name.to_ascii_uppercase().starts_with(VARIABLE_PREFIX)
+                && !value.is_empty()
                 && !is_known(name)
                 && !name.strip_suffix(FILE_SUFFIX).is_some_and(is_known)
                 && !COMMAND_LINE_VARIABLES.contains(&name.as_str())

@@ -6,8 +6,10 @@
 mod addresses;
 mod auth;
 mod environment;
+mod first_boot;
 mod links;
 mod node_name;
+mod rabbitmq;
 mod schema;
 mod sources;
 #[cfg(test)]
@@ -30,6 +32,9 @@ use warren_transport::RoundTripMax;
 /// Why a configuration cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
+    /// RabbitMQ's configuration cannot be converted.
+    #[error(transparent)]
+    Rabbitmq(#[from] warren_rabbitmq_conf::Error),
     /// The file cannot be read.
     #[error("failed to read the configuration file {path}: {source}")]
     Read {
@@ -84,6 +89,10 @@ pub struct ConfigFile {
     pub stream: StreamSection,
     /// The HTTP API listeners.
     pub http: HttpSection,
+    /// The listeners that serve only metrics.
+    pub metrics: MetricsSection,
+    /// RabbitMQ's configuration files.
+    pub rabbitmq: rabbitmq::RabbitmqSection,
     /// Cluster membership and peer links.
     pub cluster: ClusterSection,
     /// Certificates for peer links; required if there are other nodes.
@@ -91,7 +100,7 @@ pub struct ConfigFile {
     /// Certificates for client connections; required if a `tls_listen` is set.
     pub client_tls: Option<ClientTlsSection>,
     /// The user and virtual host of a new cluster.
-    pub default: DefaultSection,
+    pub default: first_boot::DefaultSection,
     /// Definitions to import at startup.
     pub definitions: DefinitionsSection,
     /// The use of the machine's cores.
@@ -180,6 +189,8 @@ pub struct StreamSection {
     pub trusted_proxies: TrustedProxies,
     /// The host that clients are told to use, in place of the address that they connected to.
     pub advertised_host: Option<String>,
+    /// The host that clients with TLS are told to use, in place of `advertised_host`.
+    pub advertised_tls_host: Option<String>,
     /// The port that clients without TLS are told to use, in place of the one they connected to.
     pub advertised_port: Option<u16>,
     /// The port that clients with TLS are told to use.
@@ -196,6 +207,7 @@ impl Default for StreamSection {
             tls_listen: ListenAddresses::default(),
             trusted_proxies: TrustedProxies::default(),
             advertised_host: None,
+            advertised_tls_host: None,
             advertised_port: None,
             advertised_tls_port: None,
             frame_max: warren_node::StreamListener::default().frame_max,
@@ -211,8 +223,9 @@ pub struct HttpSection {
     pub listen: ListenAddresses,
     /// TCP addresses for HTTPS.
     pub tls_listen: ListenAddresses,
-    /// Maximum queues shown by `/metrics/per-object`; 0 shows none.
-    pub metrics_objects_max: usize,
+    /// Maximum objects of each kind in per-object metrics; 0 disables them. If it is unset, a
+    /// default applies and metrics omit the causes of failed links.
+    pub metrics_objects_max: Option<usize>,
     /// The addresses whose connections begin with a PROXY protocol header.
     pub trusted_proxies: TrustedProxies,
     /// A path under which every route is also served.
@@ -224,11 +237,21 @@ impl Default for HttpSection {
         Self {
             listen: ListenAddresses::loopback(15672),
             tls_listen: ListenAddresses::default(),
-            metrics_objects_max: 0,
+            metrics_objects_max: None,
             trusted_proxies: TrustedProxies::default(),
             path_prefix: PathPrefix::default(),
         }
     }
+}
+
+/// `[metrics]`
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct MetricsSection {
+    /// TCP addresses. There is none by default.
+    pub listen: ListenAddresses,
+    /// TCP addresses for HTTPS.
+    pub tls_listen: ListenAddresses,
 }
 
 /// `[cluster]`
@@ -251,6 +274,8 @@ pub struct ClusterSection {
     pub round_trip_max_ms: u64,
     /// The first of the consecutive UDP ports of the shard threads. With 0, the system chooses.
     pub first_thread_port: u16,
+    /// Whether packets for peers are passed to the kernel in batches, where the network allows it.
+    pub segmentation_offload: bool,
     /// The number of shards, from 1 to 4096, with which a new cluster starts.
     pub shards: u16,
     /// A new cluster's setting for the number of shards that it keeps per node as it grows.
@@ -271,6 +296,7 @@ impl Default for ClusterSection {
             initial_size: None,
             round_trip_max_ms: (*RoundTripMax::MILLISECONDS.start()).into(),
             first_thread_port: 0,
+            segmentation_offload: true,
             shards: 12,
             shards_per_node: None,
             replicas: None,
@@ -283,29 +309,6 @@ impl ClusterSection {
     /// Returns the number of nodes that the configuration expects; 0 or 1 for a standalone node.
     pub fn size(&self) -> usize {
         self.initial_size.unwrap_or(self.peers.len())
-    }
-}
-
-/// `[default]`: used only when the cluster is bootstrapped.
-#[derive(Clone, Debug, Default, Deserialize)]
-#[serde(deny_unknown_fields, default)]
-pub struct DefaultSection {
-    /// The first administrator's name, in place of `guest`.
-    pub user: Option<String>,
-    /// That user's password, in place of `guest`.
-    pub password: Option<String>,
-    /// The first virtual host, in place of `/`.
-    pub vhost: Option<String>,
-}
-
-impl DefaultSection {
-    /// Returns the name and password of the first administrator. Definitions with users replace
-    /// `guest`, but not a user that is configured here.
-    pub fn first_user(&self, definitions_have_users: bool) -> Option<(String, String)> {
-        let is_configured = self.user.is_some() || self.password.is_some();
-        let or_guest = |text: &Option<String>| text.as_deref().unwrap_or("guest").to_owned();
-        (is_configured || !definitions_have_users)
-            .then(|| (or_guest(&self.user), or_guest(&self.password)))
     }
 }
 
@@ -360,6 +363,8 @@ pub struct ClientTlsSection {
     pub certificate: PathBuf,
     /// The certificate's private key.
     pub key: PathBuf,
+    /// The password of an encrypted key.
+    pub key_password: Option<String>,
     /// The CAs that client certificates are verified against.
     pub ca: Option<PathBuf>,
     /// Whether clients must present a certificate.
@@ -584,21 +589,13 @@ impl ConfigFile {
         file.node.data_dir = data_dir.unwrap_or(file.node.data_dir);
         file.resolve_node_name(node_name::host_name)?;
         file.validate()?;
-        if file
-            .default
-            .user
-            .as_ref()
-            .is_some_and(|user| user != "guest")
-            && file.default.password.is_none()
-        {
-            let warning = "default.user is set without default.password, so a new cluster gives that user the password \"guest\"";
-            file.sources.warnings.push(warning.to_owned());
-        }
+        let warning = file.first_user_warning();
+        file.sources.warnings.extend(warning);
         Ok(file)
     }
 
     /// Returns the key, the protocol name in the HTTP API and the addresses of each TCP listener.
-    pub fn listeners(&self) -> [(&'static str, &'static str, &ListenAddresses); 6] {
+    pub fn listeners(&self) -> [(&'static str, &'static str, &ListenAddresses); 8] {
         [
             ("amqp.listen", "amqp", &self.amqp.listen),
             ("amqp.tls_listen", "amqp/ssl", &self.amqp.tls_listen),
@@ -606,6 +603,12 @@ impl ConfigFile {
             ("http.tls_listen", "https", &self.http.tls_listen),
             ("stream.listen", "stream", &self.stream.listen),
             ("stream.tls_listen", "stream/ssl", &self.stream.tls_listen),
+            ("metrics.listen", "http/prometheus", &self.metrics.listen),
+            (
+                "metrics.tls_listen",
+                "https/prometheus",
+                &self.metrics.tls_listen,
+            ),
         ]
     }
 }

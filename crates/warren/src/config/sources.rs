@@ -3,12 +3,15 @@
 //!
 //! An environment variable takes precedence over the file. In both, a key's name with the suffix
 //! `_file` gives the path of a file that contains the value, which suits mounted secrets.
+//! RabbitMQ's files supply the keys that neither sets.
 
 use super::ConfigError;
 use super::environment::{Environment, VariableValue};
-use super::schema::{self, Key, ValueKind};
+use super::rabbitmq::{RabbitmqFiles, RabbitmqSection};
+use super::schema::{self, Key, VARIABLE_PREFIX, ValueKind};
 use crate::text_file;
-use serde::de::DeserializeOwned;
+use serde::Deserialize as _;
+use serde::de::{DeserializeOwned, IntoDeserializer as _};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -30,8 +33,10 @@ pub struct Sources {
     path: Option<PathBuf>,
     /// The line of each key and section in the file.
     lines: BTreeMap<String, usize>,
-    /// The environment variable of each overridden key.
+    /// The environment variable of each overridden key, or the files of a key from RabbitMQ.
     variables: BTreeMap<String, String>,
+    /// RabbitMQ's configuration files that were read.
+    pub rabbitmq_files: Vec<PathBuf>,
     /// Problems that do not prevent the node from starting.
     pub warnings: Vec<String>,
 }
@@ -74,13 +79,78 @@ impl Sources {
                 section.insert(Spanned::new(span.clone(), key.field.into()), value);
             }
         }
+        let converted = sources.convert_rabbitmq_files(document.get_ref(), environment)?;
+        let mut fallback =
+            DeTable::parse(&converted).map_err(|error| sources.file_error(&error))?;
         for key in &keys {
+            sources.fall_back(key, document.get_mut(), fallback.get_mut());
             normalize_case(document.get_mut(), key);
         }
         match serde_path_to_error::deserialize(toml::Deserializer::from(document)) {
             Ok(configuration) => Ok((configuration, sources)),
             Err(error) => Err(sources.value_error(error, &text)),
         }
+    }
+
+    /// Returns RabbitMQ's configuration as TOML, which is empty if the node does not use it.
+    fn convert_rabbitmq_files(
+        &mut self,
+        document: &DeTable<'_>,
+        environment: &Environment,
+    ) -> Result<String, ConfigError> {
+        // An invalid section is reported when the whole document is deserialized.
+        let section = document.get("rabbitmq").cloned();
+        let section =
+            section.and_then(|value| RabbitmqSection::deserialize(value.into_deserializer()).ok());
+        let dir = section.and_then(|section| Some(self.dir().join(section.config_dir?)));
+        let Some(files) = RabbitmqFiles::read(dir.as_deref(), environment, &mut self.warnings)?
+        else {
+            return Ok(String::new());
+        };
+        if !self.has_own_peers() {
+            files.conversion.check_discovery()?;
+        }
+        self.rabbitmq_files = files.paths;
+        Ok(files.conversion.to_toml())
+    }
+
+    /// Moves `key` from RabbitMQ's converted configuration to `document`, unless it is set there.
+    fn fall_back<'i>(&mut self, key: &Key, document: &mut DeTable<'i>, fallback: &mut DeTable<'i>) {
+        let name = key.name();
+        let current = section(document, key).and_then(|section| section.get(key.field));
+        // Testcontainers for Go sets RabbitMQ's variables to `guest`, and puts the login in a file.
+        let is_overridden = self.is_own(&name)
+            || current.is_some_and(|value| value.get_ref().as_str() != Some("guest"));
+        // The peers and their certificates come from RabbitMQ's list of nodes.
+        let is_of_node_list = name == "cluster.peers" || key.sections == ["tls"];
+        if is_overridden || (is_of_node_list && self.has_own_peers()) {
+            return;
+        }
+        if let Some(value) = section(fallback, key).and_then(|section| section.remove(key.field))
+            && let Some(section) = section_or_insert(document, key)
+        {
+            section.insert(Spanned::new(NO_SPAN, key.field.into()), value);
+            let files = self
+                .rabbitmq_files
+                .iter()
+                .map(|path| format!(" {}", path.display()));
+            let origin = format!(
+                "RabbitMQ's configuration{}",
+                files.collect::<Vec<_>>().join(",")
+            );
+            self.variables.insert(name, origin);
+        }
+    }
+
+    fn has_own_peers(&self) -> bool {
+        self.is_own("cluster.peers") || self.is_own("cluster.peers_dns")
+    }
+
+    /// Whether Warren's file or a `WARREN_` variable sets `key`.
+    pub(super) fn is_own(&self, key: &str) -> bool {
+        let variable = self.variables.get(key);
+        self.lines.contains_key(key)
+            || variable.is_some_and(|name| name.starts_with(VARIABLE_PREFIX))
     }
 
     /// Returns the directory that paths in the configuration are relative to.

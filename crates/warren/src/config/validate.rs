@@ -68,6 +68,7 @@ impl ConfigFile {
         for (key, name) in [
             ("default.user", &default.user),
             ("default.vhost", &default.vhost),
+            ("default.event_vhost", &default.event_vhost),
         ] {
             if let Some(name) = name
                 .as_ref()
@@ -80,11 +81,20 @@ impl ConfigFile {
                 );
             }
         }
+        for (key, pattern) in [
+            ("default.configure", &default.configure),
+            ("default.write", &default.write),
+            ("default.read", &default.read),
+        ] {
+            if let Err(error) = warren_routing::Pattern::new(pattern) {
+                return self.invalid(key, format!("{pattern:?}"), error.to_string());
+            }
+        }
         if default.password.as_deref() == Some("") {
             return self.invalid(
                 "default.password",
                 "\"\"".into(),
-                "must not be empty".into(),
+                "must not be empty or encrypted; set WARREN_DEFAULT_PASSWORD".into(),
             );
         }
         Ok(())
@@ -173,8 +183,16 @@ impl ConfigFile {
     }
 
     fn validate_listeners(&self) -> Result<(), ConfigError> {
-        if self.amqp.listen.is_empty() && self.amqp.tls_listen.is_empty() {
-            let allowed = "must have an address unless amqp.tls_listen has one";
+        let (amqp, stream) = (&self.amqp, &self.stream);
+        let messaging = [
+            &amqp.listen,
+            &amqp.tls_listen,
+            &stream.listen,
+            &stream.tls_listen,
+        ];
+        if messaging.iter().all(|addresses| addresses.is_empty()) {
+            let allowed =
+                "must have an address unless amqp.tls_listen or a stream listener has one";
             return self.invalid("amqp.listen", "[]".into(), allowed.into());
         }
         if self.http.listen.is_empty() {

@@ -1,7 +1,7 @@
 //! Opens the TCP and TLS connections of shovels and federation links. Certificate files are read
 //! for each connection, so a renewed certificate takes effect when its link reconnects.
 
-mod private_key;
+pub(crate) mod private_key;
 mod verifier;
 
 use futures::future::BoxFuture;
@@ -70,7 +70,8 @@ fn client_config(options: &TlsOptions) -> io::Result<ClientConfig> {
         None => builder.with_no_client_auth(),
         Some(certificate) => {
             let path = options.key.as_ref().unwrap_or(certificate);
-            let key = private_key::read(path, options.key_password.as_ref())?;
+            let password = options.key_password.as_ref().map(|password| &*password.0);
+            let key = private_key::read(path, password, "password in the URI")?;
             let chain = read_certificates(certificate)?;
             builder
                 .with_client_auth_cert(chain, key)

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
+use warren_management::Routes;
 use warren_node::{ConnectionOrigin, Node, SocketKind, SocketPermit, StreamListener};
 
 /// Maximum connections waiting to be accepted.
@@ -20,15 +21,23 @@ const BACKLOG: i32 = 4096;
 
 /// Binds a TCP socket for each address of a listener. The error names the address.
 pub fn bind_all(addresses: &[SocketAddr]) -> anyhow::Result<Vec<TcpListener>> {
-    let sockets = addresses.iter().map(|address| {
+    let mut sockets = Vec::new();
+    for address in addresses {
         // `[::]` also accepts IPv4 by default, and would then conflict with an IPv4 address.
         let shares_port = |other: &SocketAddr| other.is_ipv4() && other.port() == address.port();
-        bind(
-            *address,
-            address.is_ipv6() && addresses.iter().any(shares_port),
-        )
-    });
-    sockets.collect()
+        let only_ipv6 = address.is_ipv6() && addresses.iter().any(shares_port);
+        if only_ipv6 && address.ip().is_unspecified() && !has_ipv6() {
+            tracing::info!(%address, "not listening on an address: this machine has no IPv6");
+            continue;
+        }
+        sockets.push(bind(*address, only_ipv6)?);
+    }
+    Ok(sockets)
+}
+
+fn has_ipv6() -> bool {
+    let socket = Socket::new(Domain::IPV6, Type::STREAM, Some(Protocol::TCP));
+    !socket.is_err_and(|error| error.raw_os_error() == Some(libc::EAFNOSUPPORT))
 }
 
 /// Returns the addresses that the listeners are bound to, in which port 0 has become a real port.
@@ -77,6 +86,17 @@ pub enum Service {
 }
 
 impl Service {
+    /// Advertises the name in a client's TLS handshake, unless a host is configured. The client
+    /// verifies the certificate against the advertised host, and certificates rarely list addresses.
+    fn with_server_name(mut self, name: Option<&str>) -> Self {
+        if let Self::Stream(listener) = &mut self
+            && listener.advertised_host.is_none()
+        {
+            Arc::make_mut(listener).advertised_host = name.map(str::to_owned);
+        }
+        self
+    }
+
     async fn serve<S>(self, node: Arc<Node>, stream: S, origin: ConnectionOrigin)
     where
         S: AsyncRead + AsyncWrite + Unpin,
@@ -137,6 +157,7 @@ pub async fn serve(
 pub async fn serve_http(
     node: Arc<Node>,
     listener: TcpListener,
+    routes: Routes,
     kind: ListenerKind,
     proxies: TrustedProxies,
 ) {
@@ -149,7 +170,9 @@ pub async fn serve_http(
         }
     };
     match kind {
-        ListenerKind::Plain => warren_management::serve_with(node, listener, find_client).await,
+        ListenerKind::Plain => {
+            warren_management::serve_with(node, listener, routes, find_client).await
+        }
         ListenerKind::Tls(tls) => {
             let handshake = move |stream, peer| {
                 let (tls, client) = (tls.clone(), find_client(stream, peer));
@@ -158,7 +181,7 @@ pub async fn serve_http(
                     Some((accept_tls(&tls, stream, peer).await?, peer))
                 }
             };
-            warren_management::serve_with(node, listener, handshake).await;
+            warren_management::serve_with(node, listener, routes, handshake).await;
         }
     }
 }
@@ -197,6 +220,7 @@ async fn serve_connection(
     }
     let tls = Some(tls);
     service
+        .with_server_name(stream.get_ref().1.server_name())
         .serve(node, stream, ConnectionOrigin { tls, ..origin })
         .await;
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use tokio::net::TcpListener;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
+use warren_management::Routes;
 use warren_node::{Node, StreamListener};
 
 /// The bound listeners. Clients wait in their backlogs until [`Listeners::start`].
@@ -27,7 +28,7 @@ struct BoundSocket {
 #[derive(Clone)]
 enum Handler {
     Messaging(Service),
-    Http,
+    Http(Routes),
 }
 
 /// The name of each listener, whether it uses TLS, and the addresses that it is bound to.
@@ -38,18 +39,23 @@ impl Listeners {
     pub(crate) fn bind(file: &ConfigFile) -> anyhow::Result<Self> {
         let (amqp, http, stream) = (&file.amqp, &file.http, &file.stream);
         let to_amqp = || (Handler::Messaging(Service::Amqp), &amqp.trusted_proxies);
-        let to_http = || (Handler::Http, &http.trusted_proxies);
-        let to_stream = |advertised_port| {
+        let to_http = || (Handler::Http(Routes::All), &http.trusted_proxies);
+        let (metrics, no_proxies) = (&file.metrics, TrustedProxies::default());
+        let to_metrics = || (Handler::Http(Routes::Metrics), &no_proxies);
+        let to_stream = |host: Option<&String>, advertised_port| {
             let service = Service::Stream(Arc::new(StreamListener {
-                advertised_host: stream.advertised_host.clone(),
+                advertised_host: host.or(stream.advertised_host.as_ref()).cloned(),
                 advertised_port,
                 frame_max: stream.frame_max,
             }));
             (Handler::Messaging(service), &stream.trusted_proxies)
         };
         let (to_plain_stream, to_tls_stream) = (
-            to_stream(stream.advertised_port),
-            to_stream(stream.advertised_tls_port),
+            to_stream(None, stream.advertised_port),
+            to_stream(
+                stream.advertised_tls_host.as_ref(),
+                stream.advertised_tls_port,
+            ),
         );
         let (plain, tls) = (false, true);
         let table = [
@@ -59,6 +65,8 @@ impl Listeners {
             ("https", &http.tls_listen, tls, to_http()),
             ("stream", &stream.listen, plain, to_plain_stream),
             ("stream/ssl", &stream.tls_listen, tls, to_tls_stream),
+            ("http/prometheus", &metrics.listen, plain, to_metrics()),
+            ("https/prometheus", &metrics.tls_listen, tls, to_metrics()),
         ];
         let (mut sockets, mut addresses) = (Vec::new(), Vec::new());
         for (name, configured, is_tls, (handler, proxies)) in table {
@@ -98,9 +106,10 @@ impl Listeners {
                     listener::serve(node, socket, service, kind, proxies),
                     runtime,
                 ),
-                Handler::Http => {
-                    api.spawn_on(listener::serve_http(node, socket, kind, proxies), runtime)
-                }
+                Handler::Http(routes) => api.spawn_on(
+                    listener::serve_http(node, socket, routes, kind, proxies),
+                    runtime,
+                ),
             };
         }
         self.addresses
@@ -110,12 +119,14 @@ impl Listeners {
 impl ListenAddresses {
     /// Logs the addresses, together with the data directory.
     pub(crate) fn log(&self, data: &str) {
-        let [amqp, http, stream] = ["amqp", "http", "stream"].map(|wanted| {
-            let row = self.0.iter().find(|(name, ..)| *name == wanted);
-            row.map_or_else(String::new, |(.., addresses)| addresses.join(","))
-        });
-        let stream = (!stream.is_empty()).then(|| tracing::field::display(stream));
-        tracing::info!(%amqp, %http, stream, data, "listening");
+        let [amqp, http, stream, metrics] =
+            ["amqp", "http", "stream", "http/prometheus"].map(|wanted| {
+                let row = self.0.iter().find(|(name, ..)| *name == wanted);
+                row.map_or_else(String::new, |(.., addresses)| addresses.join(","))
+            });
+        let [stream, metrics] =
+            [stream, metrics].map(|all| (!all.is_empty()).then(|| tracing::field::display(all)));
+        tracing::info!(%amqp, %http, stream, metrics, data, "listening");
         for (protocol, _, addresses) in self.0.iter().filter(|(_, is_tls, _)| *is_tls) {
             for address in addresses {
                 tracing::info!(protocol, address, "listening with TLS");

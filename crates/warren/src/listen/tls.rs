@@ -6,6 +6,7 @@
 //! is logged and the previous certificates stay in use.
 
 use crate::config::{ClientTlsSection, TlsVersion, VerifyMode};
+use crate::dialer::private_key;
 use crate::file_watch::FileWatch;
 use crate::listen::subject;
 use parking_lot::RwLock;
@@ -68,6 +69,9 @@ pub enum PemFileError {
     /// The private key is unreadable, malformed or absent.
     #[error("failed to read a PEM private key: {0}")]
     Key(pem::Error),
+    /// The private key cannot be read with its password.
+    #[error(transparent)]
+    EncryptedKey(io::Error),
 }
 
 /// The reloadable TLS configuration of the client listeners.
@@ -178,10 +182,15 @@ fn read(section: &ClientTlsSection, config_dir: &Path) -> Result<LoadedTls, Clie
     let path = config_dir.join(&section.certificate);
     let chain = certificates("certificate", &path)?;
     let key = config_dir.join(&section.key);
-    let private = PrivateKeyDer::from_pem_file(&key).map_err(|error| ClientTlsError::File {
+    let private = match &section.key_password {
+        None => PrivateKeyDer::from_pem_file(&key).map_err(PemFileError::Key),
+        Some(password) => private_key::read(&key, Some(password), "key_password")
+            .map_err(PemFileError::EncryptedKey),
+    };
+    let private = private.map_err(|problem| ClientTlsError::File {
         key: "key",
         path: key,
-        problem: PemFileError::Key(error),
+        problem,
     })?;
     let own = CertifiedKey::from_der(chain, private, &provider).map_err(ClientTlsError::Pair)?;
     let versions: &[&SupportedProtocolVersion] = match section.min_version {

@@ -31,6 +31,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-links", &["warren-routing", "warren-client"]),
     ("warren-placement", &["warren-model"]),
     ("warren-passwords", &["warren-model"]),
+    ("warren-rabbitmq-conf", &["warren-model"]),
     ("warren-storage", &["warren-model", "warren-test-support"]),
     ("warren-storage-log", &["warren-storage"]),
     ("warren-storage-rocksdb", &["warren-storage-log"]),
@@ -68,6 +69,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "warren-management",
             "warren-storage-rocksdb",
             "warren-auth-backends",
+            "warren-rabbitmq-conf",
             "warren-certificates",
         ],
     ),
@@ -75,7 +77,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-certificates", &[]),
     (
         "warrenctl",
-        &["warren-node", "warren-management", "warren-certificates"],
+        &[
+            "warren-node",
+            "warren-management",
+            "warren-certificates",
+            "warren-rabbitmq-conf",
+        ],
     ),
     (
         "warren-bench",
@@ -134,6 +141,7 @@ const PURE_DEPENDENCIES: &[&str] = &[
     "rkyv",
     "ruzstd",
     "serde",
+    "serde_json",
     "sha2",
     "slab",
     "smallvec",

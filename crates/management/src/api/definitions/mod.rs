@@ -17,6 +17,7 @@ pub(super) mod routes;
 mod schemas;
 pub(crate) mod skip;
 pub(crate) mod startup;
+mod transient;
 pub(crate) mod validate;
 
 use crate::error::Error;

@@ -3,13 +3,15 @@
 //! Each import also sets a global parameter that is named after the file's digest, in the same
 //! command. A file whose parameter exists is skipped, so a restart does not undo later changes, and
 //! a node that still has the previous file during a rolling update does not bring it back.
+//! Only its non-durable and auto-delete objects are restored at each start.
 //!
 //! Nodes that start together take turns, beginning with the metadata leader. If an import outlasts
 //! its turn, the next node repeats it, which changes nothing.
 
 use super::import::{check_queue_count, commit_import};
-use super::parse::{self, is_known_list};
+use super::parse::{self, Definitions, is_known_list};
 use super::skip::skip_definitions;
+use super::transient;
 use super::validate::validate_import;
 use crate::api::links::imports::ImportedLinks;
 use crate::error::Error;
@@ -17,6 +19,7 @@ use crate::server::bounds::import_body_max;
 use crate::server::extract::JsonBody;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -89,6 +92,7 @@ impl DefinitionsFile {
         let unknown: Vec<&str> = unknown.map(|(name, _)| name.as_str()).collect();
         let body = JsonBody(self.lists.clone());
         let (mut definitions, mut refusals) = parse::parse_definitions(node, body, None, &unknown);
+        skip_unusable(&mut definitions);
         check_queue_count(&definitions)?;
         skip_definitions(node, &mut definitions).await;
         if !refusals.is_empty() {
@@ -101,11 +105,7 @@ impl DefinitionsFile {
             name: self.marker.clone(),
             value: json!({"file": file, "node": node.name()}).to_string(),
         });
-        let actor = Actor {
-            user: "definitions.file".into(),
-            peer: node.name().into(),
-            via: "startup",
-        };
+        let actor = startup_actor(node);
         let mut links = ImportedLinks::of_startup(node, &definitions.all);
         commit_import(node, actor.clone(), definitions).await?;
         for (object, reason) in links.notes.drain(..) {
@@ -126,10 +126,89 @@ impl DefinitionsFile {
         tracing::info!(file, definitions = count, "imported definitions");
         Ok(())
     }
+
+    /// Declares the file's non-durable and auto-delete objects again. Fails only if the cluster is
+    /// unavailable: a limit that was set after the import must not keep a node from starting.
+    async fn restore_transient(&self, node: &Arc<Node>) -> Result<(), Error> {
+        let lists = self
+            .lists
+            .iter()
+            .filter(|(name, _)| transient::LISTS.contains(&name.as_str()));
+        let body = JsonBody(
+            lists
+                .map(|(name, list)| (name.clone(), list.clone()))
+                .collect(),
+        );
+        // The first import has accepted these entries.
+        let (mut listed, _) = parse::parse_definitions(node, body, None, &[]);
+        skip_unusable(&mut listed);
+        for (vhost, all) in transient::find_missing(node, &listed.all).await {
+            let mut missing = Definitions {
+                all,
+                ..Definitions::default()
+            };
+            skip_definitions(node, &mut missing).await;
+            let (file, definitions) = (self.name.as_str(), missing.all.len());
+            if definitions == 0 {
+                continue;
+            }
+            match commit_import(node, startup_actor(node), missing).await {
+                Ok(()) => tracing::info!(
+                    file,
+                    vhost,
+                    definitions,
+                    "restored non-durable and auto-delete objects"
+                ),
+                Err(error) if error.is_unavailable() => return Err(error),
+                Err(error) => tracing::error!(
+                    file,
+                    vhost,
+                    reason = error.into_reason(),
+                    "failed to restore non-durable and auto-delete objects"
+                ),
+            }
+        }
+        Ok(())
+    }
 }
 
-/// Imports, in order, the files that the cluster has not imported before. Waits for as long as the
-/// cluster is unavailable.
+fn startup_actor(node: &Node) -> Actor {
+    Actor {
+        user: "definitions.file".into(),
+        peer: node.name().into(),
+        via: "startup",
+    }
+}
+
+/// Skips what RabbitMQ starts without: a queue or exchange that the file has listed before, and a
+/// queue with a reserved name. Most of those are server-named, and nobody would consume from them.
+fn skip_unusable(definitions: &mut Definitions) {
+    let mut listed = BTreeSet::new();
+    // Users precede these objects, so the indexes in `passwords` stay valid.
+    definitions.all.retain(|definition| {
+        let (is_queue, vhost, name) = if let Definition::Queue(queue) = definition {
+            (true, &queue.vhost, &queue.name)
+        } else if let Definition::Exchange(exchange) = definition {
+            (false, &exchange.vhost, &exchange.name)
+        } else {
+            return true;
+        };
+        let reason = if is_queue && name.starts_with("amq.") {
+            "not imported: the prefix amq. is reserved"
+        } else if !listed.insert((is_queue, vhost.clone(), name.clone())) {
+            "listed again: the first entry applies"
+        } else {
+            return true;
+        };
+        definitions
+            .dropped
+            .push((definition.to_string(), reason.to_owned()));
+        false
+    });
+}
+
+/// Imports, in order, the files that the cluster has not imported before, and restores the
+/// transient objects of the others. Waits for as long as the cluster is unavailable.
 ///
 /// # Errors
 /// Fails at the first file that is refused. Nothing of that file is imported.
@@ -141,16 +220,19 @@ pub async fn import_files(
     for file in files {
         loop {
             while !node.metadata().wait_routable(Duration::from_secs(10)).await {}
-            if file.is_imported(node) {
+            let result = if file.is_imported(node) {
                 tracing::info!(file = file.name, "definitions are already imported");
                 waiting_since = None;
-                break;
-            }
-            if waiting_since.get_or_insert_with(Instant::now).elapsed() < time_until_turn(node) {
+                file.restore_transient(node).await
+            } else if waiting_since.get_or_insert_with(Instant::now).elapsed()
+                < time_until_turn(node)
+            {
                 sleep(POLL_INTERVAL).await;
                 continue;
-            }
-            match file.import(node).await {
+            } else {
+                file.import(node).await
+            };
+            match result {
                 Ok(()) => break,
                 Err(error) if error.is_unavailable() => {
                     let reason = error.into_reason();

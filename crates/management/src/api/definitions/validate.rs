@@ -125,6 +125,10 @@ async fn seed_commands(node: &Node, definitions: &[Definition]) -> Vec<Command> 
         let table = node.metadata().table().read();
         let level = table.level().0;
         builder.commands.push(Command::RaiseLevel { level });
+        let event_vhost = table.event_vhost();
+        builder
+            .commands
+            .extend(event_vhost.as_deref().map(Table::event_vhost_command));
         let vhosts = table.vhosts().map(str::to_owned);
         builder
             .commands

@@ -1,6 +1,6 @@
 //! Handlers for global parameters, which are named JSON values. Policymakers may change those
-//! that Warren only stores. The cluster name and the records of imported files affect all virtual
-//! hosts, so only administrators may change them.
+//! that Warren only stores. The cluster name, the place of the event exchange and the records of
+//! imported files affect all virtual hosts, so only administrators may change them.
 
 use crate::api::definitions::parse::IMPORT_MARKER_PREFIX;
 use crate::api::topology::parameters::check_value_depth;
@@ -16,6 +16,7 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use warren_model::Command;
 use warren_node::{CLUSTER_NAME, Node};
+use warren_routing::Table;
 
 pub(crate) fn global_parameter_json((name, value): (&str, &str)) -> Value {
     // The stored text was serialized from JSON, so it parses.
@@ -70,7 +71,9 @@ fn parameter_exists(node: &Node, name: &str) -> bool {
 }
 
 fn authorize_change(access: &Access, name: &str) -> Result<(), Error> {
-    match name == CLUSTER_NAME || name.starts_with(IMPORT_MARKER_PREFIX) {
+    match [CLUSTER_NAME, Table::EVENT_VHOST_PARAMETER].contains(&name)
+        || name.starts_with(IMPORT_MARKER_PREFIX)
+    {
         true => access.require_administrator(),
         false => Ok(()),
     }
@@ -85,6 +88,9 @@ pub(crate) async fn put(
     authorize_change(&access, &name)?;
     check_name("parameter name", &name)?;
     check_value_depth(&body)?;
+    if name == Table::EVENT_VHOST_PARAMETER {
+        check_name("vhost", body.required_str("value")?)?;
+    }
     let (existed, value) = (parameter_exists(&node, &name), serialized_value(&body)?);
     propose_change(&node, Command::PutGlobalParameter { name, value }).await?;
     Ok(put_status(existed))

@@ -65,8 +65,9 @@ async fn start_with(peers: &[&str], settings: Settings) -> Arc<Node> {
         settings,
         log: None,
         max_feature_level: warren_model::FeatureLevel::NEWEST,
-        first_user: Some(("guest".into(), "guest".into())),
+        first_user: Some(warren_node::FirstUser::default()),
         first_vhost: "/".into(),
+        event_vhost: None,
     };
     Node::start(
         config,

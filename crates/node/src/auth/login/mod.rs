@@ -37,6 +37,7 @@ use crate::auth::login::guesses::{GuessTracker, LoginAttempt};
 use crate::auth::login::priority_semaphore::PrioritySemaphore;
 use crate::auth::login::refusal::UserRefusal;
 use crate::auth::login::responsiveness::Responsiveness;
+use crate::config::FirstUser;
 use parking_lot::Mutex;
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -44,7 +45,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::command::{PasswordHashing, User};
-use warren_passwords::{dummy_hash, generate_salt, hash_password, verify_password};
+use warren_passwords::{dummy_hash, generate_salt, hash_password, is_unchosen, verify_password};
 
 /// Delay before rejecting a login once the failure limit is exceeded. It is shorter than the login
 /// timeout of clients.
@@ -269,6 +270,9 @@ impl AccessControl {
         if let Err(reason) = self.check_source_address(name, peer) {
             return StoredCredential::Denied(reason);
         }
+        if !peer.to_canonical().is_loopback() && self.is_local_password(&hash) {
+            return StoredCredential::Denied(UserRefusal::UnchosenPassword(name.to_owned()));
+        }
         if hash.is_empty() || password.is_empty() {
             return StoredCredential::Denied(UserRefusal::NoPassword(name.to_owned()));
         }
@@ -348,6 +352,12 @@ impl AccessControl {
             return Err(UserRefusal::UnknownUser(user.to_owned()));
         }
         self.check_source_address(user, peer)
+    }
+
+    /// Whether nobody chose the password with this hash, and it shares the restriction of `guest`.
+    pub(super) fn is_local_password(&self, hash: &[u8]) -> bool {
+        let mut restricted = self.cluster.settings().loopback_users.iter();
+        is_unchosen(hash) && restricted.any(|user| user == FirstUser::GUEST)
     }
 
     fn check_source_address(&self, user: &str, peer: IpAddr) -> Result<(), UserRefusal> {

@@ -15,6 +15,11 @@ pub enum UserRefusal {
     /// The user is in `limits.loopback_users`, and the client is remote.
     #[error("user '{0}' can only connect via localhost")]
     LoopbackOnly(String),
+    /// Nobody has chosen the user's password, and the client is remote.
+    #[error(
+        "user '{0}' has the default password, which works only via localhost; run `warrenctl user change-password`"
+    )]
+    UnchosenPassword(String),
     /// The user has no password, or the client sent none.
     #[error("user '{0}' cannot log in without a password")]
     NoPassword(String),

@@ -17,7 +17,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 use warren_model::{Incarnation, NodeId, SessionId};
-use warren_routing::{EVENT_EXCHANGE, EVENT_VHOST, RecordChange};
+use warren_routing::{EVENT_EXCHANGE, RecordChange};
 
 /// Events are dropped while the backlog is larger than this.
 const BACKLOG_BYTES_MAX: usize = 64 << 20;
@@ -47,6 +47,8 @@ struct EventTask {
     session: Option<StandalonePublisher>,
     backlog: VecDeque<WaitingEvent>,
     backlog_bytes: usize,
+    /// The virtual hosts in which the first event of the backlog has already been published.
+    published_in: Vec<String>,
     is_overflowing: bool,
     /// Since when events have been waiting for a link.
     unlinked_since: Option<Instant>,
@@ -69,6 +71,7 @@ pub(crate) async fn publish_events(handles: Arc<PublishHandles>) {
         session: None,
         backlog: VecDeque::new(),
         backlog_bytes: 0,
+        published_in: Vec::new(),
         is_overflowing: false,
         unlinked_since: None,
         presence: Presence::default(),
@@ -272,6 +275,11 @@ impl EventTask {
         }
         let session = (self.session).get_or_insert_with(|| StandalonePublisher::open(handles));
         let frame_max = cluster.settings().limits.frame_max;
+        let vhosts = cluster
+            .metadata()
+            .table()
+            .read()
+            .vhosts_with_event_bindings();
         while session.publisher.has_room()
             && let Some(waiting) = self.backlog.pop_front()
         {
@@ -282,12 +290,20 @@ impl EventTask {
                     properties: &waiting.event.properties(waiting.at_ms, frame_max),
                     body: &[],
                 };
-                if !(session.publisher).publish_system_message(EVENT_VHOST, &message) {
+                for vhost in &vhosts {
+                    if !self.published_in.contains(vhost)
+                        && session.publisher.publish_system_message(vhost, &message)
+                    {
+                        self.published_in.push(vhost.clone());
+                    }
+                }
+                if !vhosts.iter().all(|vhost| self.published_in.contains(vhost)) {
                     self.backlog.push_front(waiting);
                     break;
                 }
                 self.updates.extend(waiting.ends.map(closed_update));
             }
+            self.published_in.clear();
             self.backlog_bytes -= waiting.event.size();
         }
         session.publisher.flush();

@@ -4,17 +4,18 @@ use std::ops::RangeInclusive;
 
 use toml::{Table, Value};
 
-use super::parse::{Setting, Settings};
-use super::reasons;
-use crate::failure::Failure;
+use crate::parse::{Setting, Settings};
+use crate::reasons;
+use crate::{Error, Plugins, Variables};
 use warren_model::units::Quantity;
 
 /// Settings whose text is copied, each with Warren's key. Of several for one key, the first counts.
-const TEXTS: [(&str, &str); 8] = [
+const TEXTS: [(&str, &str); 9] = [
     ("cluster_name", "cluster.name"),
     ("default_user", "default.user"),
     ("default_pass", "default.password"),
     ("default_vhost", "default.vhost"),
+    ("event_exchange.vhost", "default.event_vhost"),
     ("definitions.local.path", "definitions.file"),
     ("load_definitions", "definitions.file"),
     ("management.load_definitions", "definitions.file"),
@@ -22,7 +23,13 @@ const TEXTS: [(&str, &str); 8] = [
 ];
 
 /// Integer settings, each with Warren's key, its range and whether it also accepts 0.
-const INTEGERS: [(&str, &str, RangeInclusive<i64>, bool); 5] = [
+const INTEGERS: [(&str, &str, RangeInclusive<i64>, bool); 6] = [
+    (
+        "stream.frame_max",
+        "stream.frame_max",
+        8192..=512 << 20,
+        false,
+    ),
     ("heartbeat", "limits.heartbeat_s", 1..=65_535, true),
     ("channel_max", "limits.channel_max", 1..=65_535, true),
     ("frame_max", "limits.frame_max", 8192..=0xffff_ffff, true),
@@ -43,33 +50,60 @@ const INTEGERS: [(&str, &str, RangeInclusive<i64>, bool); 5] = [
 /// The outputs of RabbitMQ's log, starting with the one that is most like Warren's.
 const LOG_OUTPUTS: [&str; 3] = ["log.console", "log.default", "log.file"];
 
+const NO_SETTINGS: &str = "The input has no settings, so the result has only RabbitMQ's listeners.";
+const ERLANG_TERMS: &str = "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS has lists, tuples or flags of the Erlang runtime, which are ignored.";
 const DOUBLE_QUOTES: &str =
     "Check the values that have double quotes: as in RabbitMQ, the quotes are part of the value.";
 
 /// A Warren configuration, and the settings that it does not express.
 #[derive(Default)]
-pub(super) struct Conversion {
-    pub(super) settings: Settings,
+pub struct Conversion {
+    pub(crate) settings: Settings,
+    /// `None` if there is no list of plugins.
+    pub(crate) plugins: Option<Plugins>,
+    /// Whether the input had no settings.
+    is_empty: bool,
+    /// The first setting that refers to a variable which is not set.
+    unresolved: Option<Setting>,
+    /// The setting by which RabbitMQ would find other nodes, if it cannot be converted.
+    pub(crate) discovery: Option<Setting>,
     config: Table,
     /// Settings that ask for what Warren does anyway.
     unnecessary: Vec<Setting>,
     /// Settings without an equivalent, each with the reason.
     skipped: Vec<(Setting, String)>,
     /// What the operator must do or know before using the result.
-    pub(super) notes: Vec<&'static str>,
+    pub(crate) notes: Vec<&'static str>,
 }
 
 impl Conversion {
-    pub(super) fn of(settings: Settings) -> Result<Self, Failure> {
+    /// Converts the settings. Without a list of plugins, a plugin counts as enabled if it has a
+    /// setting.
+    ///
+    /// # Errors
+    /// If a value is invalid.
+    pub fn of(
+        mut settings: Settings,
+        plugins: Option<Plugins>,
+        variables: Variables<'_>,
+    ) -> Result<Self, Error> {
+        let is_empty = settings.remaining.is_empty();
+        let unresolved = settings.interpolate(variables)?;
         let mut conversion = Self {
             settings,
+            plugins,
+            is_empty,
+            unresolved: unresolved.first().cloned(),
             ..Self::default()
         };
-        if conversion.settings.0.is_empty() {
-            let note = "The input has no settings, so the result has only RabbitMQ's listeners.";
-            conversion.notes.push(note);
+        conversion.settings.add_listener_variables(variables);
+        if !conversion.settings.add_erlang_arguments(variables) {
+            conversion.notes.push(ERLANG_TERMS);
         }
-        conversion.skip_indirect_values();
+        conversion.skip_unknown_values(unresolved, "refers to a variable that is not set");
+        let encrypted = (conversion.settings).take_if(|s| s.value.starts_with("encrypted:"));
+        conversion.skip_unknown_values(encrypted, "is encrypted");
+        conversion.convert_default_user()?;
         conversion.convert_network()?;
         for (from, to) in TEXTS {
             if let Some(setting) = conversion.settings.take(from) {
@@ -82,7 +116,7 @@ impl Conversion {
         conversion.convert_auth()?;
         conversion.convert_log()?;
         conversion.convert_interceptors();
-        for setting in std::mem::take(&mut conversion.settings.0) {
+        for setting in std::mem::take(&mut conversion.settings.remaining) {
             if reasons::is_unnecessary(&setting) {
                 conversion.unnecessary.push(setting);
             } else {
@@ -93,14 +127,44 @@ impl Conversion {
         Ok(conversion)
     }
 
+    /// Checks that every `$(NAME)` had a value, as RabbitMQ does when it starts.
+    ///
+    /// # Errors
+    /// Names the first setting for which that is not so.
+    pub fn check_references(&self) -> Result<(), Error> {
+        self.unresolved
+            .as_ref()
+            .map_or(Ok(()), |Setting { key, location, .. }| {
+                Err(Error::invalid(
+                    location,
+                    format!("{key} refers to a variable that is not set"),
+                ))
+            })
+    }
+
+    /// Checks that the result does not turn the nodes of a cluster into separate brokers.
+    ///
+    /// # Errors
+    /// If RabbitMQ would find its peers in a way that was not converted.
+    pub fn check_discovery(&self) -> Result<(), Error> {
+        self.discovery.as_ref().map_or(Ok(()), |Setting { key, location, .. }| {
+            let problem = format!("{key} cannot be converted, so each node would run alone; set cluster.peers or cluster.peers_dns, or WARREN_CLUSTER_PEERS=[] for a single node");
+            Err(Error::invalid(location, problem))
+        })
+    }
+
+    pub(crate) fn is_skipped(&self, key: &str) -> bool {
+        self.skipped.iter().any(|(setting, _)| setting.key == key)
+    }
+
     /// Returns the value of one of Warren's keys.
-    pub(super) fn get(&self, key: &str) -> Option<&Value> {
+    pub(crate) fn get(&self, key: &str) -> Option<&Value> {
         let (section, field) = key.split_once('.')?;
         self.config.get(section)?.get(field)
     }
 
     /// Sets one of Warren's keys.
-    pub(super) fn set(&mut self, key: &str, value: impl Into<Value>) {
+    pub(crate) fn set(&mut self, key: &str, value: impl Into<Value>) {
         let (section, field) = key.split_once('.').unwrap_or_default();
         if let Value::Table(section) = self.config.entry(section).or_insert(Table::new().into()) {
             section.insert(field.to_owned(), value.into());
@@ -108,7 +172,7 @@ impl Conversion {
     }
 
     /// Sets `key` from `setting`, unless an earlier setting gave it another value.
-    pub(super) fn set_once(&mut self, setting: Setting, key: &str, value: impl Into<Value>) {
+    pub(crate) fn set_once(&mut self, setting: Setting, key: &str, value: impl Into<Value>) {
         let value = value.into();
         if self.get(key).is_some_and(|earlier| *earlier != value) {
             let reason = format!("Warren has only one {key}, and another setting takes precedence");
@@ -117,7 +181,7 @@ impl Conversion {
         self.set(key, value);
     }
 
-    pub(super) fn skip(&mut self, setting: Setting, reason: impl Into<String>) {
+    pub(crate) fn skip(&mut self, setting: Setting, reason: impl Into<String>) {
         self.skipped.push((setting, reason.into()));
     }
 
@@ -133,24 +197,21 @@ impl Conversion {
         }
     }
 
-    /// Skips the settings whose value is not in the file.
-    fn skip_indirect_values(&mut self) {
-        let is_indirect = |s: &Setting| s.value.contains("$(") || s.value.starts_with("encrypted:");
-        for setting in self.settings.take_if(is_indirect) {
+    /// Skips settings whose value is unknown because of `cause`.
+    fn skip_unknown_values(&mut self, settings: Vec<Setting>, cause: &str) {
+        for setting in settings {
             let texts = TEXTS.iter().map(|(from, to)| (*from, *to));
             let mut keys = texts.chain(INTEGERS.iter().map(|(from, to, ..)| (*from, *to)));
             let variable = match keys.find(|(from, _)| *from == setting.key) {
                 Some((_, key)) => key.replace('.', "_").to_ascii_uppercase(),
                 None => "<SECTION>_<KEY>".to_owned(),
             };
-            let reason = format!(
-                "the value is encrypted or comes from the environment; set WARREN_{variable} instead"
-            );
+            let reason = format!("the value {cause}; set WARREN_{variable} instead");
             self.skip(setting, reason);
         }
     }
 
-    pub(super) fn convert_text(&mut self, setting: Setting, key: &str) {
+    pub(crate) fn convert_text(&mut self, setting: Setting, key: &str) {
         if setting.value.is_empty() {
             return self.skip(setting, "the value is empty");
         }
@@ -161,7 +222,7 @@ impl Conversion {
         self.set_once(setting, key, value);
     }
 
-    fn convert_integers(&mut self) -> Result<(), Failure> {
+    fn convert_integers(&mut self) -> Result<(), Error> {
         for (from, to, range, accepts_zero) in INTEGERS {
             let Some(setting) = self.settings.take(from) else {
                 continue;
@@ -177,7 +238,7 @@ impl Conversion {
         Ok(())
     }
 
-    fn convert_watermarks(&mut self) -> Result<(), Failure> {
+    fn convert_watermarks(&mut self) -> Result<(), Error> {
         const MEMORY: &str = "limits.memory_watermark";
         const ALWAYS_BLOCKED: &str = "limits.memory_watermark must be above 0; to block publishers, run `warrenctl set_vm_memory_high_watermark 0`";
         let bytes = |setting: &Setting| {
@@ -210,16 +271,24 @@ impl Conversion {
         Ok(())
     }
 
-    fn convert_logins(&mut self) -> Result<(), Failure> {
+    fn convert_logins(&mut self) -> Result<(), Error> {
         let settings = self.settings.take_under("loopback_users");
         // RabbitMQ replaces its default list as soon as any user is listed.
         let mut users = Vec::new();
         for setting in &settings {
             match setting.key.split_once('.') {
-                Some((_, user)) if setting.flag()? => users.push(user.replace("\\.", ".")),
+                Some((_, user)) if setting.value.eq_ignore_ascii_case("true") => {
+                    users.push(user.replace("\\.", "."))
+                }
                 None if setting.value != "none" => return Err(setting.invalid("none")),
                 Some(_) | None => {}
             }
+        }
+        if settings
+            .iter()
+            .any(|setting| setting.key == "loopback_users")
+        {
+            users.clear();
         }
         if !settings.is_empty() {
             self.set("limits.loopback_users", users);
@@ -231,7 +300,7 @@ impl Conversion {
         Ok(())
     }
 
-    fn convert_log(&mut self) -> Result<(), Failure> {
+    fn convert_log(&mut self) -> Result<(), Error> {
         for output in LOG_OUTPUTS {
             if let Some(setting) = self.settings.take(&format!("{output}.level")) {
                 let level = match setting.value.to_ascii_lowercase().as_str() {
@@ -260,7 +329,7 @@ impl Conversion {
     }
 
     /// Renders the configuration, followed by the report as a comment.
-    pub(super) fn to_toml(&self) -> String {
+    pub fn to_toml(&self) -> String {
         let mut text = format!(
             "# Converted from RabbitMQ. Validate it with `warren --check --config FILE`.\n\n{}",
             self.config
@@ -276,12 +345,32 @@ impl Conversion {
         text
     }
 
-    /// Returns the lines that list what was not converted, and the notes.
-    pub(super) fn report(&self) -> Vec<String> {
+    /// Returns a log line for each setting or plugin that has no effect, and for each note.
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let skipped = self
+            .without_equivalent()
+            .map(|line| format!("ignoring {line}"));
+        skipped.chain(self.notes.iter().map(|note| (*note).to_owned()))
+    }
+
+    fn without_equivalent(&self) -> impl Iterator<Item = String> {
         let skipped = self.skipped.iter();
         let skipped = skipped.map(|(s, reason)| format!("{} ({}): {reason}", s.key, s.location));
+        let plugins = self.plugins.iter().flat_map(Plugins::unsupported);
+        skipped.chain(
+            plugins.map(|name| format!("{name} (enabled_plugins): Warren has no such plugin")),
+        )
+    }
+
+    /// Returns the lines that list what was not converted, and the notes.
+    pub fn report(&self) -> Vec<String> {
+        let skipped = self.without_equivalent();
         let unnecessary = self.unnecessary.iter().map(|setting| setting.key.clone());
-        let notes = self.notes.iter().map(|note| (*note).to_owned());
+        let notes = self
+            .notes
+            .iter()
+            .chain(self.is_empty.then_some(&NO_SETTINGS));
+        let notes = notes.map(|note| (*note).to_owned());
         let parts: [(&str, Vec<String>); 3] = [
             ("No equivalent:", skipped.collect()),
             (

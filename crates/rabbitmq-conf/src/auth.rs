@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use toml::{Table, Value};
 
-use super::convert::Conversion;
-use super::parse::Setting;
-use crate::failure::Failure;
+use crate::Error;
+use crate::convert::Conversion;
+use crate::parse::Setting;
 
 /// How a setting becomes a key.
 #[derive(Clone, Copy)]
@@ -80,11 +81,18 @@ const HTTP: &[Rule] = &[
     ("ssl_options.cacertfile", "ca", Text),
 ];
 
+/// The characters that are escaped in a URL's query.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'-')
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'~');
+
 const NO_GROUPS: &str = "LDAP users have no tags or permissions until you map their groups to scopes in auth.ldap.groups.";
 const ONE_ACCOUNT: &str = "Warren has one LDAP service account. The account of auth_ldap.dn_lookup_bind also searches for groups.";
 
 impl Conversion {
-    pub(super) fn convert_auth(&mut self) -> Result<(), Failure> {
+    pub(crate) fn convert_auth(&mut self) -> Result<(), Error> {
         let used = self.convert_backends();
         for (name, prefix) in [
             ("oauth2", "auth_oauth2"),
@@ -174,7 +182,7 @@ impl Conversion {
         used
     }
 
-    fn convert_oauth2(&mut self) -> Result<Table, Failure> {
+    fn convert_oauth2(&mut self) -> Result<Table, Error> {
         let mut section = self.apply("auth_oauth2", OAUTH2)?;
         let (settings, mut aliases) = (
             self.settings.take_under("auth_oauth2.scope_aliases"),
@@ -248,14 +256,14 @@ impl Conversion {
         for (index, setting) in parameters.iter().enumerate() {
             let (name, value) = (
                 suffix(setting, PARAMETERS),
-                crate::client::segment(&setting.value),
+                utf8_percent_encode(&setting.value, ESCAPED),
             );
             url += &format!("{}{name}={value}", if index == 0 { '?' } else { '&' });
         }
         section.insert("discovery_url".to_owned(), url.into());
     }
 
-    fn convert_ldap(&mut self) -> Result<Table, Failure> {
+    fn convert_ldap(&mut self) -> Result<Table, Error> {
         let mut section = self.apply("auth_ldap", LDAP)?;
         if !section.contains_key("dn_lookup_attribute") {
             // RabbitMQ ignores it too.
@@ -300,7 +308,7 @@ impl Conversion {
     }
 
     /// Returns the section that the settings below `prefix` yield.
-    fn apply(&mut self, prefix: &str, rules: &[Rule]) -> Result<Table, Failure> {
+    fn apply(&mut self, prefix: &str, rules: &[Rule]) -> Result<Table, Error> {
         let mut section = Table::new();
         for (from, to, kind) in rules {
             let from = format!("{prefix}.{from}");
@@ -329,7 +337,7 @@ impl Conversion {
         Ok(section)
     }
 
-    fn take_flag(&mut self, key: &str) -> Result<Option<bool>, Failure> {
+    fn take_flag(&mut self, key: &str) -> Result<Option<bool>, Error> {
         self.settings
             .take(key)
             .map(|setting| setting.flag())
@@ -360,7 +368,7 @@ fn suffix(setting: &Setting, prefix: &str) -> String {
     rest.unwrap_or_default().replace("\\.", ".")
 }
 
-fn number(setting: &Setting) -> Result<i64, Failure> {
+fn number(setting: &Setting) -> Result<i64, Error> {
     let number = setting.value.parse::<u32>();
     number
         .map(i64::from)

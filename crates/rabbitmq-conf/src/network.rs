@@ -6,40 +6,41 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use super::convert::Conversion;
-use super::parse::Setting;
-use crate::failure::Failure;
+use crate::convert::Conversion;
+use crate::parse::Setting;
+use crate::{Error, plugins, reasons};
 
 const ANY_ADDRESS: &str = "0.0.0.0";
 const PEER_PORT: u16 = 7671;
 /// The prefixes of RabbitMQ's TLS options. Warren has one set for AMQPS and HTTPS.
-const TLS_PREFIXES: [&str; 3] = [
+const TLS_PREFIXES: [&str; 4] = [
     "ssl_options",
     "management.ssl",
     "management.listener.ssl_opts",
+    "prometheus.ssl",
 ];
-const NO_CERTIFICATE: &str = "a TLS listener needs a certfile and a keyfile";
+const NO_CERTIFICATE: &str = "a TLS listener needs a certfile";
 
 impl Conversion {
-    pub(super) fn convert_network(&mut self) -> Result<(), Failure> {
+    pub(crate) fn convert_network(&mut self) -> Result<(), Error> {
         let has_tls = self.convert_tls()?;
         self.convert_amqp_listeners(has_tls)?;
         self.convert_stream_listeners(has_tls)?;
         self.convert_http_listeners(has_tls)?;
+        self.convert_metrics_listeners(has_tls)?;
+        self.find_unsupported_discovery();
         self.convert_nodes();
         Ok(())
     }
 
-    /// Fills `[client_tls]`. Returns false if the file has no certificate and key.
-    fn convert_tls(&mut self) -> Result<bool, Failure> {
+    /// Fills `[client_tls]`. Returns false if the file has no certificate.
+    fn convert_tls(&mut self) -> Result<bool, Error> {
         let has = |prefix: &str, file: &str| {
             let setting = self.settings.get(&format!("{prefix}.{file}"));
             setting.is_some_and(|setting| !setting.value.is_empty())
         };
         let prefixes = TLS_PREFIXES.into_iter();
-        let prefixes: Vec<&str> = prefixes
-            .filter(|p| has(p, "certfile") && has(p, "keyfile"))
-            .collect();
+        let prefixes: Vec<&str> = prefixes.filter(|p| has(p, "certfile")).collect();
         let Some(main) = prefixes.first() else {
             return Ok(false);
         };
@@ -47,11 +48,19 @@ impl Conversion {
             for (from, to) in [
                 ("certfile", "certificate"),
                 ("keyfile", "key"),
+                ("password", "key_password"),
                 ("cacertfile", "ca"),
             ] {
                 if let Some(setting) = self.settings.take(&format!("{prefix}.{from}")) {
                     self.convert_text(setting, &format!("client_tls.{to}"));
                 }
+            }
+            // Without a keyfile, the key is in the certificate's file.
+            let key = self
+                .get("client_tls.key")
+                .or(self.get("client_tls.certificate"));
+            if let Some(key) = key.cloned() {
+                self.set("client_tls.key", key);
             }
         }
         self.convert_verification(main)?;
@@ -67,7 +76,7 @@ impl Conversion {
         Ok(true)
     }
 
-    fn convert_verification(&mut self, prefix: &str) -> Result<(), Failure> {
+    fn convert_verification(&mut self, prefix: &str) -> Result<(), Error> {
         let required = self
             .settings
             .take(&format!("{prefix}.fail_if_no_peer_cert"));
@@ -101,10 +110,15 @@ impl Conversion {
         }
     }
 
-    fn convert_amqp_listeners(&mut self, has_tls: bool) -> Result<(), Failure> {
+    fn convert_amqp_listeners(&mut self, has_tls: bool) -> Result<(), Error> {
+        let has_default = !self.settings.has_under("listeners.tcp");
+        let is_unix = |s: &Setting| s.is_under("listeners") && s.value.contains(":/");
+        for setting in self.settings.take_if(is_unix) {
+            self.skip(setting, "Warren accepts no clients on Unix sockets");
+        }
         let plain = self.settings.take_under("listeners.tcp");
-        if plain.is_empty() {
-            self.set("amqp.listen", vec![format!("{ANY_ADDRESS}:5672")]);
+        if has_default {
+            self.set("amqp.listen", all_interfaces(5672).to_vec());
         } else {
             self.set("amqp.listen", listen_addresses(&plain)?);
         }
@@ -117,35 +131,50 @@ impl Conversion {
         Ok(())
     }
 
-    /// Converts the settings of the stream plugin. Any of them shows that the plugin is in use.
-    fn convert_stream_listeners(&mut self, has_tls: bool) -> Result<(), Failure> {
+    /// Whether one of the plugins `names` is enabled. If not, skips the settings below `prefix`.
+    fn uses_plugin(&mut self, names: &[&str], prefix: &str) -> bool {
+        let Some(plugins) = &self.plugins else {
+            return self.settings.has_under(prefix);
+        };
+        if plugins.has_any(names) {
+            return true;
+        }
+        for setting in self.settings.take_under(prefix) {
+            self.skip(setting, format!("enabled_plugins lacks rabbitmq_{prefix}"));
+        }
+        false
+    }
+
+    fn convert_stream_listeners(&mut self, has_tls: bool) -> Result<(), Error> {
+        if !self.uses_plugin(plugins::STREAM, "stream") {
+            return Ok(());
+        }
         let plain = self.settings.take_under("stream.listeners.tcp");
         let tls = self.settings.take_under("stream.listeners.ssl");
-        let mut is_used = !tls.is_empty();
         match listen_addresses(&tls)? {
             addresses if addresses.is_empty() => {}
             addresses if has_tls => self.set("stream.tls_listen", addresses),
             _ => (tls.into_iter()).for_each(|setting| self.skip(setting, NO_CERTIFICATE)),
         }
-        if let Some(setting) = self.settings.take("stream.advertised_host") {
-            self.convert_text(setting, "stream.advertised_host");
-            is_used = true;
+        for key in ["stream.advertised_host", "stream.advertised_tls_host"] {
+            if let Some(setting) = self.settings.take(key) {
+                self.convert_text(setting, key);
+            }
         }
         for key in ["stream.advertised_port", "stream.advertised_tls_port"] {
             if let Some(setting) = self.settings.take(key) {
                 self.set(key, i64::from(setting.port()?));
-                is_used = true;
             }
         }
         if !plain.is_empty() {
             self.set("stream.listen", listen_addresses(&plain)?);
-        } else if is_used {
-            self.set("stream.listen", vec![format!("{ANY_ADDRESS}:5552")]);
+        } else {
+            self.set("stream.listen", all_interfaces(5552).to_vec());
         }
         Ok(())
     }
 
-    fn convert_http_listeners(&mut self, has_tls: bool) -> Result<(), Failure> {
+    fn convert_http_listeners(&mut self, has_tls: bool) -> Result<(), Error> {
         let legacy_tls = self.settings.take("management.listener.ssl");
         let legacy_is_tls = legacy_tls.map(|setting| setting.flag()).transpose()? == Some(true);
         let (mut plain, mut tls) = (Vec::new(), Vec::new());
@@ -154,19 +183,13 @@ impl Conversion {
             ("management.ssl", true),
             ("management.listener", legacy_is_tls),
         ] {
-            let [ip, port] =
-                ["ip", "port"].map(|key| self.settings.take(&format!("{prefix}.{key}")));
-            if is_tls && !has_tls {
-                (ip.into_iter().chain(port)).for_each(|setting| self.skip(setting, NO_CERTIFICATE));
-            } else if ip.is_some() || port.is_some() {
-                let port = port.map(|setting| setting.port()).transpose()?;
-                let port = port.unwrap_or(if is_tls { 15671 } else { 15672 });
-                let address = host_port(ip.as_ref().map_or(ANY_ADDRESS, |ip| &ip.value), port);
-                let list = if is_tls { &mut tls } else { &mut plain };
-                if !list.contains(&address) {
-                    list.push(address);
-                }
-            }
+            let (list, port) = if is_tls {
+                (&mut tls, 15671)
+            } else {
+                (&mut plain, 15672)
+            };
+            let address = self.take_http_address(prefix, port, has_tls || !is_tls)?;
+            list.extend(address.filter(|address| !list.contains(address)));
         }
         if plain.is_empty() {
             // With only an HTTPS listener, RabbitMQ serves no plain HTTP. Warren keeps it local.
@@ -188,6 +211,62 @@ impl Conversion {
         Ok(())
     }
 
+    fn convert_metrics_listeners(&mut self, has_tls: bool) -> Result<(), Error> {
+        if !self.settings.has_prometheus && !self.uses_plugin(plugins::PROMETHEUS, "prometheus") {
+            return Ok(());
+        }
+        if let Some(setting) = self.settings.take("prometheus.authentication.enabled")
+            && setting.flag()?
+        {
+            self.skip(setting, "Warren's metrics need no login, on metrics.listen or on http.listen; restrict them in a proxy");
+        }
+        let has_default = !self.settings.has_under("prometheus.ssl");
+        let is_disabled = self.settings.take("prometheus.tcp.listener").is_some();
+        let plain = self.take_http_address("prometheus.tcp", 15692, true)?;
+        let plain = plain.or_else(|| has_default.then(|| host_port(ANY_ADDRESS, 15692)));
+        if let Some(address) = plain.filter(|_| !is_disabled) {
+            self.set("metrics.listen", vec![address]);
+        }
+        if let Some(address) = self.take_http_address("prometheus.ssl", 15691, has_tls)? {
+            self.set("metrics.tls_listen", vec![address]);
+        }
+        Ok(())
+    }
+
+    /// Returns the address in `prefix.ip` and `prefix.port`, if either is set. A listener is not
+    /// usable if it lacks its certificate.
+    fn take_http_address(
+        &mut self,
+        prefix: &str,
+        default_port: u16,
+        is_usable: bool,
+    ) -> Result<Option<String>, Error> {
+        let [ip, port] = ["ip", "port"].map(|key| self.settings.take(&format!("{prefix}.{key}")));
+        if !is_usable || (ip.is_none() && port.is_none()) {
+            (ip.into_iter().chain(port)).for_each(|setting| self.skip(setting, NO_CERTIFICATE));
+            return Ok(None);
+        }
+        let port = port.map_or(Ok(default_port), |setting| setting.port())?;
+        Ok(Some(host_port(
+            ip.as_ref().map_or(ANY_ADDRESS, |ip| &ip.value),
+            port,
+        )))
+    }
+
+    fn find_unsupported_discovery(&mut self) {
+        let size = self
+            .settings
+            .get("cluster_formation.target_cluster_size_hint");
+        if size.is_none_or(|size| size.value != "1") {
+            let backend = self
+                .settings
+                .get("cluster_formation.peer_discovery_backend");
+            self.discovery = backend
+                .filter(|backend| !reasons::is_unnecessary(backend))
+                .cloned();
+        }
+    }
+
     /// Converts the static node list. Each node is named after its host.
     fn convert_nodes(&mut self) {
         let nodes = self
@@ -205,6 +284,7 @@ impl Conversion {
             .collect();
         if names.len() != nodes.len() || names.contains("") {
             let reason = "the hosts do not give each node a name of its own; list the nodes in cluster.peers";
+            self.discovery = nodes.get(1).cloned().or(self.discovery.take());
             return nodes.into_iter().for_each(|node| self.skip(node, reason));
         }
         // A single node needs no peer links.
@@ -227,19 +307,34 @@ impl Conversion {
 }
 
 /// Converts listeners such as `5672`, `127.0.0.1:5672` and `::1:5672`. `none` has no address.
-fn listen_addresses(settings: &[Setting]) -> Result<Vec<String>, Failure> {
-    let mut addresses = Vec::new();
+fn listen_addresses(settings: &[Setting]) -> Result<Vec<String>, Error> {
+    let (mut addresses, mut bare_ports) = (Vec::new(), Vec::new());
     for setting in settings.iter().filter(|setting| setting.value != "none") {
         let (host, port) =
             (setting.value.rsplit_once(':')).unwrap_or((ANY_ADDRESS, setting.value.as_str()));
         let port = port.parse::<u16>().ok().filter(|_| !host.is_empty());
         let port = port.ok_or_else(|| setting.invalid("a port or address:port"))?;
+        if !setting.value.contains(':') {
+            bare_ports.push(port);
+        }
         let address = host_port(host, port);
         if !addresses.contains(&address) {
             addresses.push(address);
         }
     }
+    // A port alone includes IPv6, unless another listener has an IPv6 address with that port.
+    for port in bare_ports {
+        let ([_, ipv6], ipv6_end) = (all_interfaces(port), format!("]:{port}"));
+        if !addresses.iter().any(|address| address.ends_with(&ipv6_end)) {
+            addresses.push(ipv6);
+        }
+    }
     Ok(addresses)
+}
+
+/// Returns the wildcard addresses for IPv4 and IPv6.
+fn all_interfaces(port: u16) -> [String; 2] {
+    [ANY_ADDRESS, "::"].map(|host| host_port(host, port))
 }
 
 fn host_port(host: &str, port: u16) -> String {

@@ -1,6 +1,6 @@
 //! Explains the RabbitMQ settings that are not converted.
 
-use super::parse::Setting;
+use crate::parse::Setting;
 
 /// Settings that describe what Warren does anyway: a key or its prefix, and those values.
 const UNNECESSARY: &[(&str, &[&str])] = &[
@@ -16,13 +16,13 @@ const UNNECESSARY: &[(&str, &[&str])] = &[
             "rabbit_peer_discovery_classic_config",
         ],
     ),
-    ("default_permissions", &[".*"]),
     ("default_queue_type", &["classic"]),
-    ("default_user_tags.administrator", &["true"]),
     ("definitions.import_backend", &["local_filesystem"]),
     ("definitions.skip_if_unchanged", &["true"]),
     ("log.console", &["true"]),
     ("log.file", &["false"]),
+    ("prometheus.path", &["/metrics"]),
+    ("prometheus.return_per_object_metrics", &["false"]),
     ("proxy_protocol", &["false"]),
     ("reverse_dns_lookups", &["false"]),
     ("ssl_options", &["none"]),
@@ -31,10 +31,6 @@ const UNNECESSARY: &[(&str, &[&str])] = &[
 
 /// The beginnings of keys, and why those keys have no equivalent. The first match counts.
 const REASONS: &[(&[&str], &str)] = &[
-    (
-        &["include"],
-        "included files are not read; name them on the command line too",
-    ),
     (
         &["consumer_timeout"],
         "there is no default timeout; set consumer-timeout in a policy",
@@ -52,8 +48,8 @@ const REASONS: &[(&[&str], &str)] = &[
         "it is a multiple of the memory size; set limits.disk_free_bytes_min to a size or a percentage of the disk",
     ),
     (
-        &["default_user_tags", "default_permissions", "default_users"],
-        "the default user is an administrator with full permissions; define other users in definitions.file",
+        &["default_users"],
+        "define further users in definitions.file",
     ),
     (
         &["default_limits", "default_policies"],
@@ -104,10 +100,6 @@ const REASONS: &[(&[&str], &str)] = &[
         "Warren enforces no password rules",
     ),
     (
-        &["ssl_options.password", "management.ssl.password"],
-        "the key file must not be encrypted; decrypt it with `openssl pkey`",
-    ),
-    (
         &["ssl_options.crl"],
         "Warren does not check certificate revocation",
     ),
@@ -117,7 +109,7 @@ const REASONS: &[(&[&str], &str)] = &[
     ),
     (
         &["ssl_", "management.ssl.", "management.listener.ssl"],
-        "[client_tls] needs a certfile and a keyfile, applies to AMQPS and HTTPS alike, and has fixed cipher suites",
+        "[client_tls] needs a certfile, applies to AMQPS and HTTPS alike, and has fixed cipher suites",
     ),
     (
         &[
@@ -158,7 +150,7 @@ const REASONS: &[(&[&str], &str)] = &[
     ),
     (
         &["prometheus"],
-        "metrics are served at /metrics on http.listen; see http.metrics_objects_max",
+        "the metrics listener has no such option; totals are at /metrics, and each queue is at /metrics/per-object",
     ),
     (
         &[
@@ -243,7 +235,7 @@ const REASONS: &[(&[&str], &str)] = &[
     ),
     (
         &["event_exchange."],
-        "amq.rabbitmq.event is always in the virtual host /",
+        "events are always AMQP 0-9-1 messages",
     ),
     (
         &["shovel.", "federation."],
@@ -256,7 +248,7 @@ const REASONS: &[(&[&str], &str)] = &[
 ];
 
 /// Whether Warren behaves as `setting` asks without any configuration.
-pub(super) fn is_unnecessary(setting: &Setting) -> bool {
+pub(crate) fn is_unnecessary(setting: &Setting) -> bool {
     let is_value = |value: &&str| value.eq_ignore_ascii_case(&setting.value);
     UNNECESSARY.iter().any(|(key, values)| {
         // The keys below these two are other options, not list items.
@@ -266,7 +258,7 @@ pub(super) fn is_unnecessary(setting: &Setting) -> bool {
 }
 
 /// Returns why `setting` has no equivalent.
-pub(super) fn reason(setting: &Setting) -> &'static str {
+pub(crate) fn reason(setting: &Setting) -> &'static str {
     let matches = |starts: &[&str]| starts.iter().any(|start| setting.key.starts_with(start));
     let found = REASONS.iter().find(|(starts, _)| matches(starts));
     found.map_or(

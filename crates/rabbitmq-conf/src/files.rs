@@ -1,0 +1,45 @@
+//! Finds and reads files.
+
+use crate::Error;
+use std::fs::File;
+use std::io::{self, Read as _};
+use std::path::{Path, PathBuf};
+
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Returns the `.conf` files of a directory, or the files that match a pattern with wildcards, in
+/// the order in which RabbitMQ reads them.
+///
+/// # Errors
+/// If the pattern is malformed, or a directory cannot be read.
+pub fn conf_files(path: &Path) -> Result<Vec<PathBuf>, Error> {
+    match path.is_dir() {
+        true => matching(path, "*.conf"),
+        false => matching(Path::new(""), &path.to_string_lossy()),
+    }
+}
+
+/// Returns the files that match `pattern`, which is relative to `dir`, sorted by name.
+pub(crate) fn matching(dir: &Path, pattern: &str) -> Result<Vec<PathBuf>, Error> {
+    let failed = |error| Error::read(&dir.join(pattern), error);
+    let full = PathBuf::from(glob::Pattern::escape(&dir.to_string_lossy())).join(pattern);
+    let paths = glob::glob(&full.to_string_lossy()).map_err(|e| failed(io::Error::other(e)))?;
+    let paths: Result<Vec<PathBuf>, _> = paths.collect();
+    let mut paths = paths.map_err(|error| failed(io::Error::other(error)))?;
+    paths.retain(|path| path.is_file());
+    Ok(paths)
+}
+
+/// Reads a file in UTF-8, or in UTF-16 with a byte order mark. Invalid bytes become replacement
+/// characters, because they do no harm in comments.
+pub(crate) fn read(path: &Path) -> Result<String, Error> {
+    let mut bytes = Vec::new();
+    File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| Error::read(path, error))?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        let problem = format!("the file is larger than {FILE_BYTES_MAX} bytes");
+        return Err(Error::read(path, io::Error::other(problem)));
+    }
+    Ok(encoding_rs::UTF_8.decode(&bytes).0.into_owned())
+}

@@ -1,0 +1,27 @@
+//! Converts RabbitMQ's configuration to Warren's. The server does that at startup, and
+//! `warrenctl config from-rabbitmq` prints the result.
+//!
+//! [`Settings`] reads `rabbitmq.conf` files, and [`Plugins`] reads `enabled_plugins`. A
+//! [`Conversion`] takes the settings that it can express and explains the rest, so that none is
+//! dropped silently. Values appear only in the converted keys, because the others may hold the
+//! secrets of plugins.
+//!
+//! Within the workspace, this crate may depend only on `warren-model`.
+
+mod auth;
+mod convert;
+mod environment;
+mod error;
+mod files;
+mod first_boot;
+mod network;
+mod parse;
+mod plugins;
+mod reasons;
+
+pub use convert::Conversion;
+pub use environment::Variables;
+pub use error::Error;
+pub use files::conf_files;
+pub use parse::Settings;
+pub use plugins::Plugins;

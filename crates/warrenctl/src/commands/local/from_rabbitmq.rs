@@ -1,0 +1,62 @@
+//! `warrenctl config from-rabbitmq`: converts `rabbitmq.conf` to a Warren configuration.
+
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use crate::failure::Failure;
+use crate::{output, text};
+use warren_rabbitmq_conf::{Conversion, Error, Plugins, Settings, conf_files};
+
+/// Options of `warrenctl config from-rabbitmq`.
+#[derive(Debug, Args)]
+pub struct Options {
+    /// rabbitmq.conf, a directory of .conf files, or - for standard input. Later files override
+    /// earlier ones. An enabled_plugins beside the first one is read too.
+    #[arg(required = true, value_name = "FILE")]
+    files: Vec<PathBuf>,
+}
+
+/// Prints the converted configuration, and lists what it lacks on standard error.
+pub fn run(options: &Options) -> Result<(), Failure> {
+    let conversion = convert(&options.files).map_err(|error| match error {
+        Error::Read { .. } => Failure::Input(error.to_string()),
+        Error::Invalid { .. } => Failure::Data(error.to_string()),
+    })?;
+    output::write(&conversion.to_toml())?;
+    for line in conversion.report() {
+        output::write_status(&line);
+    }
+    Ok(())
+}
+
+fn convert(paths: &[PathBuf]) -> Result<Conversion, Error> {
+    let is_stdin = |path: &Path| path == Path::new("-");
+    let mut settings = Settings::default();
+    for path in paths {
+        let unreadable = |source| Error::Read {
+            path: path.clone(),
+            source,
+        };
+        if is_stdin(path) {
+            settings.add_text(path, &text::read_stdin().map_err(unreadable)?)?;
+        } else if path.is_dir() {
+            let files = conf_files(path)?;
+            if files.is_empty() {
+                return Err(unreadable(std::io::Error::other(
+                    "the directory has no .conf file",
+                )));
+            }
+            files.iter().try_for_each(|file| settings.add_file(file))?;
+        } else {
+            settings.add_file(path)?;
+        }
+    }
+    let variables = |name: &str| std::env::var(name).ok();
+    let dir = paths
+        .first()
+        .filter(|path| !is_stdin(path))
+        .and_then(|path| path.parent());
+    let plugins = dir.map(|dir| Plugins::find(dir, &variables)).transpose()?;
+    Conversion::of(settings, plugins.flatten(), &variables)
+}
