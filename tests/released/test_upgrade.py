@@ -15,7 +15,7 @@ from load import Consumer, Producer, accounts, drained
 from own import OwnCluster
 from release import FOLDER, is_balanced, nodes_of
 from stored import fill, look, lost, properties_without_counts
-from targets import Target, eventually
+from targets import ApiError, Target, eventually
 
 #: `WARREN_UPGRADE_FROM` limits the releases, because each needs its own server build.
 CHOSEN = os.environ.get("WARREN_UPGRADE_FROM", "")
@@ -24,6 +24,8 @@ RELEASES = [FOLDER / name for name in CHOSEN.split(",")] if CHOSEN else sorted(p
 BACKLOGS = [f"backlog{number}" for number in range(8)]
 #: The level that has brought delays.
 DELAYS = 3
+#: The level from which a leader lists and cancels delayed messages.
+DELAYED_BROWSING = 9
 DELAYED = {"exchange": "later", "type": "x-delayed-message", "durable": True, "arguments": {"x-delayed-type": "fanout"}}
 
 
@@ -70,6 +72,7 @@ def delays_work(cluster: Target, number: int) -> None:
             for delay_ms in (3_600_000, 1):
                 assert channel.routed(exchange, "delays", headers={header: delay_ms})
             assert channel.deliveries(1)[0].headers == {header: -1}
+        assert cluster.api(number).post("queues", "/", "delays", "delayed", "purge")["messages"] == 2
         channel.queue_delete("delays")
         channel.exchange_delete(DELAYED["exchange"])
 
@@ -105,6 +108,9 @@ def test_nodes_are_upgraded_one_after_the_other(release: Path, tmp_path: Path) -
                 restart(cluster, cluster.size, server)
             if number < cluster.size and before < DELAYS:
                 delays_are_refused(cluster, upgraded=cluster.all()[:number])
+            if number < cluster.size and before < DELAYED_BROWSING:
+                with pytest.raises(ApiError, match="requires a newer release on all nodes"):
+                    cluster.api(number).post("queues", "/", "load", "delayed", "purge")
         # Leaders move once the last node is upgraded.
         eventually(lambda: is_balanced(cluster), 60, "all nodes lead equal shares")
         drained(producers, consumers)

@@ -460,11 +460,13 @@ pub enum QueueOperation {
     LastValue { routing_key: Vec<u8> },
 }
 
-/// Selects the ready or the parked messages of a queue.
+/// Selects the ready, parked or delayed messages of a queue.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MessageSet {
     Ready,
     Parked,
+    /// Requires feature level 9.
+    Delayed,
 }
 
 /// A message's sort key within its [`MessageSet`], used to resume browsing.
@@ -480,9 +482,9 @@ pub struct BrowseCursor {
 pub struct BrowsedMessage {
     pub cursor: BrowseCursor,
     pub redelivered: bool,
-    /// How long the message has been ready or parked.
+    /// How long the message has been ready or parked. For a delayed one, the time since it arrived.
     pub age_ms: u64,
-    /// Why the message was parked, or `None` if it is ready.
+    /// Why the message was parked, if it was.
     pub reason: Option<DeathReason>,
     pub record: Vec<u8>,
 }

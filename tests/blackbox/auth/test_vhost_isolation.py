@@ -52,6 +52,7 @@ BODIES = {
     "NewBinding": {"routing_key": "added"},
     "NewMessage": {"properties": {}, "routing_key": "key", "payload": "forged", "payload_encoding": "string"},
     "NewGet": {"count": 1, "ackmode": "ack_requeue_false", "encoding": "auto"},
+    "NewConsume": {"close": True},
     "NewMove": {"queue": "moved"},
     "NewReturn": {"dry_run": False},
     "NewTruncation": {"all": True},

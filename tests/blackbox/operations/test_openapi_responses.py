@@ -70,6 +70,8 @@ CHANGES = {
     ("post", "/api/queues/{vhost}/{queue}/parked/move"): {"queue": "idle"},
     ("post", "/api/queues/{vhost}/{queue}/parked/return"): None,
     ("delete", "/api/queues/{vhost}/{queue}/parked"): None,
+    ("post", "/api/queues/{vhost}/{queue}/delayed/purge"): None,
+    ("post", "/api/queues/{vhost}/{queue}/consume"): {"count": 1},
     ("post", "/api/streams/{vhost}/{queue}/truncate"): {"before": 1},
     ("post", "/api/auth/explain"): {"user": "guest", "password": "guest"},
     ("post", "/api/session"): None,
@@ -79,6 +81,7 @@ CHANGES = {
     ("put", "/api/queues/quorum/{vhost}/{queue}/leader"): {"node": "node2"},
     ("post", "/api/cluster/drain/{node}"): None,
     ("post", "/api/cluster/revive/{node}"): None,
+    ("post", "/api/cluster/stop-turn"): None,
 }
 #: These need an identity provider, a lost shard or a dead node. Their schemas come from their types.
 NOT_REQUESTED = {
@@ -136,6 +139,7 @@ def broker(tmp_path_factory):
             api.post("bindings", "v", "e", "x", kind, destination, body={"routing_key": "k"})
         for _ in range(3):
             api.post("exchanges", "v", "x", "publish", body=MESSAGE)
+        api.post("exchanges", "v", "x", "publish", body=MESSAGE | {"properties": {"headers": {"x-delivery-delay": 3_600_000}}})
         api.post("queues", "v", "q", "get", body=GET | {"ackmode": "reject_requeue_false"})
 
         tls = ssl.create_default_context(cafile=cluster.authority.folder / "ca.pem")

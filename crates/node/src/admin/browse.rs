@@ -4,6 +4,10 @@
 //! A moved message is first published to its target, and removed only after the target has accepted
 //! it. After a failure it may be in both queues, but never in neither.
 
+mod delayed;
+
+pub use delayed::{DelayedId, cancel_delayed};
+
 use crate::admin::Admin;
 use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
@@ -138,8 +142,8 @@ impl Bookmark {
     }
 }
 
-/// Iterates, in queue order, over the ready or parked messages that a queue held when browsing
-/// began.
+/// Iterates, in queue order, over the ready, parked or delayed messages that a queue held when
+/// browsing began.
 pub struct QueueBrowser {
     handles: Arc<PublishHandles>,
     queue: QueueRef,
@@ -299,7 +303,7 @@ async fn execute_since(
     operation: QueueOperation,
     recoveries: u64,
 ) -> Result<QueueResponse, QueueOperationError> {
-    if handles.cluster.level() < FeatureLevel::QUEUE_SETTINGS {
+    if handles.cluster.level() < required_level(&operation) {
         return Err(QueueOperationError::Unsupported);
     }
     let attempts = async {
@@ -317,6 +321,18 @@ async fn execute_since(
     timeout(COMMAND_TIMEOUT, attempts)
         .await
         .unwrap_or(Err(QueueOperationError::TimedOut))
+}
+
+/// Returns the feature level from which every leader can decode an operation.
+fn required_level(operation: &QueueOperation) -> FeatureLevel {
+    match operation {
+        QueueOperation::Browse { set, .. } | QueueOperation::Remove { set, .. } => match set {
+            MessageSet::Ready | MessageSet::Parked => FeatureLevel::QUEUE_SETTINGS,
+            MessageSet::Delayed => FeatureLevel::DELAYED_BROWSING,
+        },
+        QueueOperation::Pause(_) | QueueOperation::Unpark { .. } => FeatureLevel::QUEUE_SETTINGS,
+        QueueOperation::LastValue { .. } => FeatureLevel::EXCHANGE_HISTORY,
+    }
 }
 
 fn recoveries_of(handles: &PublishHandles, queue: QueueRef) -> u64 {

@@ -104,6 +104,11 @@ impl BatchMessages {
         self.batch.is_empty().then_some(self.batch.next.offset)
     }
 
+    /// Returns when the first message was appended.
+    pub(crate) fn timestamp_ms(&self) -> Option<u64> {
+        Some(self.batch.entries().next()?.timestamp_ms)
+    }
+
     /// Returns the first message with its offset, or only the offset if the message is unreadable.
     /// `from` must follow the last removed message; a sub-batch's earlier messages are skipped. A
     /// converted message is written to `record`.

@@ -6,6 +6,7 @@
 //!
 //! Nothing here checks permissions, alarms or the routing lease. That is up to the caller.
 
+mod browser;
 pub(crate) mod chunks;
 pub(crate) mod convert;
 pub(crate) mod output;
@@ -16,6 +17,7 @@ mod task;
 #[cfg(test)]
 mod tests;
 
+pub use browser::{StreamBrowser, StreamMessage};
 pub use chunks::into_chunks;
 pub use session::{StreamAppend, StreamSession};
 pub use subscription::{StreamProgress, StreamSubscription};

@@ -221,6 +221,10 @@ impl Queue {
         let count = count.min(BROWSE_MESSAGES_MAX) as usize;
         let cursors: Vec<BrowseCursor> = match set {
             MessageSet::Ready => self.ready.iter_after(after, before).take(count).collect(),
+            MessageSet::Delayed => {
+                let delayed = self.delayed_after(after, before, context.now_ms());
+                delayed.take(count).collect()
+            }
             MessageSet::Parked => {
                 let from = after.map_or(0, |cursor| cursor.position.saturating_add(1));
                 let parked = self
@@ -268,7 +272,13 @@ impl Queue {
             .dead_letters
             .as_ref()
             .and_then(|dead| dead.parked.get(&info.position));
-        let since_ms = parked.map_or_else(|| self.waiting_since_ms(info), |parked| parked.since_ms);
+        let since_ms = match parked {
+            Some(parked) => parked.since_ms,
+            None if info.arrived_ms > 0 && self.delay_key(info.position).is_some() => {
+                info.arrived_ms
+            }
+            None => self.waiting_since_ms(info),
+        };
         Some(BrowsedMessage {
             cursor,
             redelivered: self.is_redelivery(info),
@@ -289,6 +299,7 @@ impl Queue {
         for &position in positions {
             let was_present = match set {
                 MessageSet::Ready => self.take_if_ready(position, context),
+                MessageSet::Delayed => self.take_if_delayed(position, context),
                 MessageSet::Parked => self.dead_letter_state().unpark(position),
             };
             if was_present {

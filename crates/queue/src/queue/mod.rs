@@ -22,6 +22,7 @@ mod closed;
 mod consumers;
 mod context;
 mod dead_letter;
+mod delayed;
 mod delivery;
 mod expiry;
 mod horizon;

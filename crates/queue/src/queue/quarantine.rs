@@ -88,10 +88,4 @@ impl Queue {
         }
         holders
     }
-
-    /// Returns a message's entry in the set of delayed messages, if it is delayed.
-    fn delay_key(&self, position: u64) -> Option<(u64, u64)> {
-        let key = (self.states.get(position)?.at, position);
-        self.delayed.contains(&key).then_some(key)
-    }
 }

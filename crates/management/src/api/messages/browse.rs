@@ -9,8 +9,8 @@
 //! A request works for at most `WORK_TIME_MAX`. If messages remain, the response has `more` set and
 //! a bookmark in `from`. Passing that bookmark as the `from` query parameter resumes the operation.
 
-use crate::api::messages::amqp::FetchedMessage;
-use crate::api::messages::{FETCH_BYTES_MAX, message_json, optional_u64};
+use crate::api::messages::page::MessagePage;
+use crate::api::messages::{optional_u64, stream};
 use crate::api::topology::queues;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
@@ -40,8 +40,6 @@ use warren_queue::protocol::{BrowsedMessage, MessageSet};
 
 /// Maximum time that one request spends moving or deleting messages.
 const WORK_TIME_MAX: Duration = Duration::from_secs(8);
-/// Maximum number of messages returned by one browse request.
-const BROWSE_COUNT_MAX: u32 = 1000;
 
 impl From<QueueOperationError> for Error {
     fn from(error: QueueOperationError) -> Self {
@@ -54,6 +52,23 @@ impl From<QueueOperationError> for Error {
             | QueueOperationError::Recovered
             | QueueOperationError::TargetRefused => Self::unavailable(error.to_string()),
         }
+    }
+}
+
+/// Like [`browse::find`], for an operation that streams do not support.
+pub(super) async fn find_queue(
+    node: &Node,
+    login: &HttpLogin,
+    vhost: &str,
+    name: &str,
+    configures: bool,
+) -> Result<QueueRef, Error> {
+    let queue = browse::find(node.admin(), &login.principal, vhost, name, configures).await?;
+    match node.streams().find(vhost, name) {
+        Ok(_) => Err(Error::bad_request(format!(
+            "'{name}' is a stream, which does not support this operation; to read it, use `warrenctl stream peek NAME` or `warrenctl stream tail NAME`"
+        ))),
+        Err(_) => Ok(queue),
     }
 }
 
@@ -103,7 +118,7 @@ impl QueueScan {
             .ok_or_else(|| {
                 Error::bad_request("from must be a bookmark returned by an earlier response")
             })?;
-        let queue = browse::find(node.admin(), &login.principal, &vhost, &name, false).await?;
+        let queue = find_queue(&node, &login, &vhost, &name, false).await?;
         Ok(Self {
             walk: QueueBrowser::new(
                 node.admin(),
@@ -190,7 +205,7 @@ pub(crate) async fn pause(
     let (actor, paused) = (login.audit_actor(), method == Method::PUT);
     browse::pause(
         node.admin(),
-        browse::find(node.admin(), &login.principal, &vhost, &name, true).await?,
+        find_queue(&node, &login, &vhost, &name, true).await?,
         paused,
     )
     .await?;
@@ -203,7 +218,7 @@ pub(crate) async fn pause(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Returns the first messages of a queue without changing them.
+/// Returns the first messages of a queue or stream without changing them.
 pub(crate) async fn browse(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
@@ -212,82 +227,58 @@ pub(crate) async fn browse(
     PathParams(names): PathParams<(String, String)>,
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    let mut scan = QueueScan::start(node, login, names, message_set, &parameters).await?;
-    let bounded_param = |name, max: u32| {
-        let parsed = parameters
-            .get(name)
-            .map(|text| text.parse().ok().filter(|n| *n <= max));
-        let invalid = || Error::bad_request(format!("{name} must be an integer from 0 to {max}"));
-        parsed
-            .map(|number: Option<u32>| number.ok_or_else(invalid))
-            .transpose()
-    };
-    let count = bounded_param("count", BROWSE_COUNT_MAX)?.unwrap_or(10);
-    let truncate = bounded_param("truncate", u32::MAX)?.map(|bytes| bytes as usize);
-    let (mut rows, mut bytes, mut memory) = (Vec::new(), 0, bounds.reserve_memory(0)?);
-    while bytes < FETCH_BYTES_MAX
-        && let Some(found) = scan.next_batch(Some(count.into())).await?
-    {
-        let size = found.iter().map(|found| found.record.len()).sum();
-        memory.merge(bounds.reserve_memory(size)?);
-        (bytes, scan.messages) = (bytes + size, scan.messages + found.len() as u64);
-        rows.extend(
-            found
-                .iter()
-                .filter_map(|found| browsed_message_json(found, truncate)),
-        );
+    if message_set.is_none() && node.streams().find(&names.0, &names.1).is_ok() {
+        let mut response = stream::read(&node, &login, &names, &parameters, bounds).await?;
+        return Ok(Json(response["messages"].take()));
     }
-    Ok(Json(rows.into()))
+    let mut scan = QueueScan::start(node, login, names, message_set, &parameters).await?;
+    let mut page = MessagePage::new(&parameters, bounds)?;
+    while page.has_room()
+        && let Some(batch) = scan.next_batch(Some(page.count.into())).await?
+    {
+        scan.messages += batch.len() as u64;
+        for found in batch {
+            let fields = [
+                ("redelivered", found.redelivered.into()),
+                ("age_ms", found.age_ms.into()),
+            ];
+            let reason = found.reason.map(|reason| ("reason", reason.name().into()));
+            page.push(&found.record, fields.into_iter().chain(reason))?;
+        }
+    }
+    Ok(Json(page.rows.into()))
 }
 
-fn browsed_message_json(found: &BrowsedMessage, truncate: Option<usize>) -> Option<Value> {
-    let as_delivered = rewrite_for_delivery(&found.record, None);
-    let message = Message::read(as_delivered.as_deref().unwrap_or(&found.record), 0).ok()?;
-    let fetched = FetchedMessage {
-        redelivered: found.redelivered,
-        exchange: String::from_utf8_lossy(message.exchange).into(),
-        routing_key: String::from_utf8_lossy(message.routing_key).into(),
-        message_count: 0,
-        properties: Bytes::copy_from_slice(message.properties),
-        body: message.body.to_vec(),
-    };
-    // Truncate at a character boundary; otherwise the text would be shown as base64.
-    let text = std::str::from_utf8(message.body).ok();
-    let truncate = truncate.map(|bytes| text.map_or(bytes, |text| text.floor_char_boundary(bytes)));
-    let mut row = message_json(fetched, false, truncate);
-    let fields = row.as_object_mut()?;
-    fields.remove("message_count");
-    fields.insert("age_ms".into(), found.age_ms.into());
-    fields.extend(
-        found
-            .reason
-            .map(|reason| ("reason".into(), reason.name().into())),
-    );
-    Some(row)
+/// An action that empties a queue's set of parked or delayed messages.
+#[derive(Clone, Copy)]
+pub(crate) enum SetAction {
+    DeleteParked,
+    ReturnParked,
+    CancelDelayed,
 }
 
-/// Deletes the parked messages (DELETE) or makes them ready again (POST).
-pub(crate) async fn unpark(
+/// Applies an action to all messages of its set.
+pub(crate) async fn empty_set(
     State(node): NodeState,
-    method: Method,
+    Extension(action): Extension<SetAction>,
     Extension(login): Extension<HttpLogin>,
     PathParams(names): PathParams<(String, String)>,
     parameters: QueryParams,
 ) -> Result<Json<BulkResult>, Error> {
-    let message_set = Some(Extension(MessageSet::Parked));
-    let mut scan = QueueScan::start(node, login, names, message_set, &parameters).await?;
-    let is_delete = method == Method::DELETE;
-    scan.action = Some(if is_delete {
-        "parked.delete"
-    } else {
-        "parked.return"
-    });
+    let (set, audited) = match action {
+        SetAction::DeleteParked => (MessageSet::Parked, "parked.delete"),
+        SetAction::ReturnParked => (MessageSet::Parked, "parked.return"),
+        SetAction::CancelDelayed => (MessageSet::Delayed, "delayed.purge"),
+    };
+    let mut scan = QueueScan::start(node, login, names, Some(Extension(set)), &parameters).await?;
+    scan.action = Some(audited);
     while let Some(found) = scan.next_batch(None).await? {
         let positions = found.iter().map(|found| found.cursor.position).collect();
-        scan.messages += if is_delete {
-            scan.walk.remove(positions).await?
-        } else {
-            scan.walk.unpark(positions).await?
+        scan.messages += match action {
+            SetAction::DeleteParked | SetAction::CancelDelayed => {
+                scan.walk.remove(positions).await?
+            }
+            SetAction::ReturnParked => scan.walk.unpark(positions).await?,
         };
     }
     Ok(scan.finish())

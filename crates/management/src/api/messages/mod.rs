@@ -10,8 +10,12 @@
 
 pub(crate) mod amqp;
 pub(crate) mod browse;
+mod consume;
+mod delayed;
+mod page;
 pub(super) mod routes;
 mod schemas;
+mod stream;
 pub(crate) mod transfer;
 
 use crate::api::messages::amqp::{FetchedMessage, LocalClient, SESSION_TIMEOUT, SettleMode};
@@ -30,6 +34,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::OwnedSemaphorePermit;
 use warren_node::{Node, OutgoingMessage, PublishError};
 
 /// A request stops fetching messages once their bodies total this many bytes.
@@ -232,13 +237,31 @@ pub(crate) async fn get(
     }
     let options = GetOptions::parse(&body)?;
     let mut client = LocalClient::open(&node, &login, &vhost).await?;
+    let format = |fetched| options.format_message(fetched);
+    let (rows, memory) = fetch(&mut client, &queue, options.count, &bounds, format).await?;
+    if !rows.is_empty() {
+        client.settle_all(&queue, options.settle).await?;
+    }
+    client.close().await;
+    drop(memory);
+    Ok(Json(Value::Array(rows)))
+}
+
+/// Fetches up to `count` messages without settling them. Returns them with their memory reservation.
+async fn fetch(
+    client: &mut LocalClient,
+    queue: &str,
+    count: u64,
+    bounds: &ResourceLimits,
+    format: impl Fn(FetchedMessage) -> Value,
+) -> Result<(Vec<Value>, OwnedSemaphorePermit), Error> {
     let mut memory = bounds.reserve_memory(0)?;
     let (mut rows, mut bytes) = (Vec::new(), 0);
-    while (rows.len() as u64) < options.count
+    while (rows.len() as u64) < count
         && bytes < FETCH_BYTES_MAX
         && client.time_remaining() > SETTLE_TIME_RESERVE
     {
-        let Some(fetched) = client.get(&queue).await? else {
+        let Some(fetched) = client.get(queue).await? else {
             break;
         };
         let size = fetched.body.len();
@@ -248,19 +271,14 @@ pub(crate) async fn get(
             return Err(error.clone());
         }
         bytes += size;
-        rows.push(options.format_message(fetched));
+        rows.push(format(fetched));
         match permit {
             Ok(permit) => memory.merge(permit),
             // The memory limit is reached, so respond with the messages fetched so far.
             Err(_) => break,
         }
     }
-    if !rows.is_empty() {
-        client.settle_all(&queue, options.settle).await?;
-    }
-    client.close().await;
-    drop(memory);
-    Ok(Json(Value::Array(rows)))
+    Ok((rows, memory))
 }
 
 /// Removes all ready messages from a queue.

@@ -1,6 +1,7 @@
 //! The routes that operate on messages as the calling user.
 
-use super::{browse, schemas, transfer};
+use super::browse::SetAction;
+use super::{browse, consume, delayed, schemas, stream, transfer};
 use crate::auth::rights::AccessRule::{Administrator, Vhost};
 use crate::route::Consistency::Linearizable;
 use crate::route::ResponseKind::{Array, Done, One};
@@ -64,19 +65,47 @@ pub(crate) fn routes() -> Vec<Route> {
             .query([COUNT, TRUNCATE])
             .budget(Budget::Session)
             .with(MessageSet::Parked),
-        delete("/api/queues/{vhost}/{queue}/parked", browse::unpark, Vhost, Linearizable)
+        delete("/api/queues/{vhost}/{queue}/parked", browse::empty_set, Vhost, Linearizable)
             .describe("Delete the parked messages", One(typed::<BulkResult>))
             .query([FROM])
-            .budget(Budget::Session),
-        post("/api/queues/{vhost}/{queue}/parked/return", browse::unpark, Vhost, Linearizable)
+            .budget(Budget::Session)
+            .with(SetAction::DeleteParked),
+        post("/api/queues/{vhost}/{queue}/parked/return", browse::empty_set, Vhost, Linearizable)
             .describe("Make the parked messages ready again", One(typed::<BulkResult>))
             .query([FROM])
-            .budget(Budget::Session),
+            .budget(Budget::Session)
+            .with(SetAction::ReturnParked),
         post("/api/queues/{vhost}/{queue}/parked/move", browse::move_to, Vhost, Linearizable)
             .describe("Move parked messages to another queue", One(typed::<BulkResult>))
             .body(schemas::new_move)
             .query([FROM])
             .budget(Budget::Session)
             .with(MessageSet::Parked),
+        get("/api/queues/{vhost}/{queue}/delayed", delayed::list, Vhost, Linearizable)
+            .describe("List delayed messages in the order in which they become due", Array(schemas::delayed))
+            .query([COUNT, TRUNCATE, Query::text("after", "Id of the last message of the previous page")])
+            .budget(Budget::Session),
+        delete("/api/queues/{vhost}/{queue}/delayed/{id}", delayed::cancel, Vhost, Linearizable)
+            .describe("Cancel a delayed message", Done)
+            .budget(Budget::Session),
+        post("/api/queues/{vhost}/{queue}/delayed/purge", browse::empty_set, Vhost, Linearizable)
+            .describe("Cancel all delayed messages", One(typed::<BulkResult>))
+            .query([FROM])
+            .budget(Budget::Session)
+            .with(SetAction::CancelDelayed),
+        post("/api/queues/{vhost}/{queue}/consume", consume::consume, Vhost, Linearizable)
+            .describe("Get messages that stay unacknowledged until a later request", One(schemas::consumed))
+            .body(schemas::new_consume)
+            .budget(Budget::Session)
+            .with(consume::IdleSessions::default()),
+        get("/api/streams/{vhost}/{queue}/messages", stream::browse, Vhost, Linearizable)
+            .describe("Browse a stream's messages from an offset or a time", One(schemas::stream_page))
+            .query([
+                COUNT,
+                TRUNCATE,
+                Query::text("offset", "first (the default), next, an offset, or -N for the last N messages"),
+                Query::new("timestamp_ms", count, "Unix time in milliseconds from which to read, instead of an offset"),
+            ])
+            .budget(Budget::Session),
     ]
 }

@@ -1,6 +1,8 @@
 //! The schemas of messages in RabbitMQ's format, and of this topic's requests.
 
-use crate::route::schema::{Schema, array, boolean, choice, count, integer, object, table, text};
+use crate::route::schema::{
+    Schema, array, boolean, choice, count, integer, object, range, table, text,
+};
 
 const CONTENT: &str =
     "payload payload_encoding payload_bytes redelivered exchange routing_key properties";
@@ -17,8 +19,50 @@ pub(crate) fn peeked() -> Schema {
     content()
         .explained("age_ms", integer(), "The time since the message entered the queue")
         .explained("reason", text(), "Why a parked message was dead-lettered")
+        .explained("offset", count(), "The offset of a stream's message")
+        .explained("timestamp_ms", count(), "The Unix time at which a stream's message was appended")
         .required(&format!("{CONTENT} age_ms"))
         .named("Peeked")
+}
+
+#[rustfmt::skip]
+pub(crate) fn delayed() -> Schema {
+    content()
+        .explained("id", text(), "Identifies the message until its delay ends")
+        .explained("age_ms", count(), "The time since the message entered the queue")
+        .explained("due_ms", count(), "The Unix time at which the delay ends")
+        .explained("due_in_ms", count(), "The time until the delay ends")
+        .required(&format!("{CONTENT} id age_ms due_ms due_in_ms"))
+        .named("DelayedMessage")
+}
+
+#[rustfmt::skip]
+pub(crate) fn stream_page() -> Schema {
+    object()
+        .field("messages", array(peeked()))
+        .explained("first_offset", count(), "The offset of the stream's oldest message")
+        .explained("next_offset", count(), "The offset that the stream's next message will get")
+        .explained("resume_offset", count(), "The offset at which the next page starts")
+        .named("StreamPage")
+}
+
+#[rustfmt::skip]
+pub(crate) fn consumed() -> Schema {
+    object()
+        .field("messages", array(message()))
+        .explained("receipt", text(), "Continues the session once, on this node, within 30 s")
+        .required("messages")
+        .named("Consumed")
+}
+
+#[rustfmt::skip]
+pub(crate) fn new_consume() -> Schema {
+    object()
+        .explained("receipt", text(), "From the previous response; omit it to start a session")
+        .explained("acknowledge", count(), "The number of messages to acknowledge, oldest first")
+        .explained("count", range(0, 1000), "Maximum number of further messages; default 0")
+        .explained("close", boolean(), "Ends the session and requeues its other messages")
+        .named("NewConsume")
 }
 
 #[rustfmt::skip]

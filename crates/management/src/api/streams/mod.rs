@@ -167,15 +167,19 @@ impl<'a> NamedStream<'a> {
     }
 
     fn error(&self, error: StreamError) -> Error {
-        match error {
-            StreamError::NotFound => not_found(self.vhost, self.name),
-            StreamError::Refused(reason) => Error::bad_request(reason),
-            StreamError::Unavailable | StreamError::Closed => Error::unavailable(error.to_string()),
-        }
+        stream_error(error, self.vhost, self.name)
     }
 
     fn audit(&self, action: &str, detail: &str) {
         audit::queue_changed(&current_actor(), action, self.vhost, self.name, detail);
+    }
+}
+
+pub(crate) fn stream_error(error: StreamError, vhost: &str, name: &str) -> Error {
+    match error {
+        StreamError::NotFound => not_found(vhost, name),
+        StreamError::Refused(reason) => Error::bad_request(reason),
+        StreamError::Unavailable | StreamError::Closed => Error::unavailable(error.to_string()),
     }
 }
 

@@ -4,6 +4,7 @@ mod causes;
 mod clocks;
 mod damage;
 mod deduplication;
+mod delayed;
 mod failover;
 mod growth;
 mod harness;
