@@ -4,6 +4,9 @@
 //! comments on these types are the `--help` text. Tests check that every command has an example and
 //! that every command line in the manual parses.
 
+mod spellings;
+
+use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::error::{ContextKind, ContextValue};
@@ -104,8 +107,14 @@ pub fn command() -> clap::Command {
 
 /// Like [`command`], but its help lists every subcommand in one section.
 pub fn ungrouped_command() -> clap::Command {
-    let command = rabbitmqctl::add_common_options(Arguments::command());
+    let command = rabbitmqctl::add_common_options(spellings::add(Arguments::command()));
     help::complete(vhost_option::add(command).mut_subcommands(add_timeout_alias))
+}
+
+/// Returns `words`, a whole command line, with each argument in the form and place that `root` parses.
+pub fn normalize(root: &clap::Command, words: Vec<OsString>) -> Vec<OsString> {
+    let words = vhost_option::relocate(root, words);
+    spellings::to_positionals(root, &words).unwrap_or(words)
 }
 
 /// Argument id of the `--timeout` that is an alias of `--deadline`.
@@ -174,7 +183,7 @@ impl Arguments {
 /// The node to connect to and the credentials to use.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ConnectionOptions {
-    /// HTTP address of any node [default: http://127.0.0.1:15672].
+    /// HTTP address of a node, or a list: A,B,C [default: http://127.0.0.1:15672].
     #[arg(long, global = true, env = "WARREN_URL")]
     pub url: Option<String>,
     /// User name [default: guest].
@@ -233,7 +242,7 @@ pub enum Noun {
     /// Manage queues.
     #[command(subcommand)]
     Queue(queue::Verb),
-    /// Inspect and truncate streams, and manage their stored offsets.
+    /// Inspect, read and truncate streams, and manage their stored offsets.
     #[command(subcommand)]
     Stream(stream::Verb),
     /// Manage super streams, which are partitioned streams.
@@ -287,7 +296,7 @@ pub enum Noun {
     /// Show the state and resource usage of nodes.
     #[command(subcommand)]
     Node(node::Verb),
-    /// Publish, inspect and move messages, for testing and troubleshooting.
+    /// Publish, consume, inspect and move messages, for testing and troubleshooting.
     #[command(subcommand)]
     Message(message::Verb),
     /// Follow a virtual host's publishes and deliveries as they happen.
@@ -352,7 +361,7 @@ mod tests {
     /// Parses a command line and returns the name of its innermost subcommand.
     fn parse_verb(line: &str) -> Result<String, clap::Error> {
         let words = shell_words(line).into_iter().map(Into::into).collect();
-        let matches = command().try_get_matches_from(vhost_option::relocate(&command(), words))?;
+        let matches = command().try_get_matches_from(normalize(&command(), words))?;
         Arguments::from_matches(&matches)?;
         Ok(crate::verb(&matches).to_owned())
     }

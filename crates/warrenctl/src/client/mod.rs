@@ -8,6 +8,7 @@
 //! connection and start responding to a read within [`READ_TIMEOUT`], and to a change within
 //! [`CHANGE_TIMEOUT`]. `--deadline` overrides both.
 
+mod addresses;
 pub mod remedies;
 mod tls;
 mod typed;
@@ -21,12 +22,14 @@ use serde_json::Value;
 use warren_api_types::cluster::{Cluster, ClusterMember};
 
 use crate::failure::Failure;
+use crate::local_node::LocalNode;
 use crate::profile::ApiTarget;
+use addresses::Addresses;
 pub use remedies::shell_quote;
 use remedies::{error_reason, grant_command, missing_vhost, permission_set_command};
 use tls::{scheme_mismatch, tls_config};
 pub use typed::Typed;
-use url::{base_url, with_query};
+use url::with_query;
 pub use url::{exchange_segment, segment};
 
 /// Default timeout for connecting, and for the first response byte of a read.
@@ -46,12 +49,15 @@ const BODY_BYTES_MAX: u64 = 1 << 30;
 pub struct Client {
     agent: ureq::Agent,
     timeouts: ClientTimeouts,
-    /// Scheme, host and port, without a trailing slash.
-    url: String,
+    addresses: Addresses,
     authorization: String,
     user: String,
     /// Whether the client targets a node other than the one given on the command line.
     is_other_node: bool,
+    /// The node whose socket replaces the addresses.
+    local: Option<LocalNode>,
+    /// Whether requests carry no credentials, which only that socket allows.
+    is_anonymous: bool,
 }
 
 /// Timeout settings of a client.
@@ -160,10 +166,10 @@ const LOGIN_HINT: &str = "set --user and --password, or WARREN_USER and WARREN_P
 impl Client {
     /// Creates a client for `target`. `timeout`, if set, overrides the default timeouts.
     pub fn new(target: &ApiTarget, timeout: Option<Duration>) -> Result<Self, Failure> {
-        let url = base_url(&target.url)?;
+        let addresses = Addresses::parse(&target.url)?;
         let config = ureq::Agent::config_builder()
             .http_status_as_error(false)
-            .tls_config(tls_config(&url, target.ca.as_deref())?)
+            .tls_config(tls_config(addresses.most_secure(), target.ca.as_deref())?)
             .proxy(None)
             .build();
         Ok(Self {
@@ -172,14 +178,30 @@ impl Client {
                 explicit: timeout,
                 grace: PEER_WAIT_GRACE,
             },
-            url,
+            addresses,
             authorization: match &target.token {
                 Some(token) => format!("{BEARER}{}", token.trim()),
                 None => authorization(&target.user, &target.password),
             },
             user: target.user.clone(),
             is_other_node: false,
+            local: None,
+            is_anonymous: false,
         })
+    }
+
+    /// Sends requests through the socket of `local`, if it is set, and without a login.
+    pub fn with_local_node(self, local: Option<LocalNode>) -> Self {
+        Self {
+            is_anonymous: local.is_some(),
+            local,
+            ..self
+        }
+    }
+
+    /// Returns the node whose socket the client uses.
+    pub fn local_node(&self) -> Option<&LocalNode> {
+        self.local.as_ref()
     }
 
     /// Returns a client for `member` with the same credentials. `cluster` is this node's response
@@ -208,15 +230,17 @@ impl Client {
         };
         Ok(Self {
             timeouts,
-            url: base_url(&http)?,
+            addresses: Addresses::parse(&http)?,
             is_other_node: true,
+            local: None,
+            is_anonymous: false,
             ..self.clone()
         })
     }
 
     /// Returns the node's host name or IP address.
     pub fn host(&self) -> String {
-        let uri = self.url.parse::<ureq::http::Uri>().ok();
+        let uri = self.addresses.current().parse::<ureq::http::Uri>().ok();
         let host = uri.as_ref().and_then(|uri| uri.host());
         host.unwrap_or_default().trim_matches(['[', ']']).to_owned()
     }
@@ -251,11 +275,13 @@ impl Client {
         Self {
             agent: self.agent.clone(),
             timeouts: self.timeouts,
-            url: self.url.clone(),
+            addresses: self.addresses.clone(),
             authorization: authorization(user, password),
             user: user.to_owned(),
             // No node has accepted this password yet, so a failed login may mean that it is wrong.
             is_other_node: false,
+            local: self.local.clone(),
+            is_anonymous: false,
         }
     }
 
@@ -276,11 +302,18 @@ impl Client {
 
     /// Sends `request` and returns the response without checking its status.
     pub fn send_raw(&self, request: &Request<'_>) -> Result<ApiResponse, Failure> {
-        let address = format!("{}{}", self.url, request.path);
+        self.select_node()?;
+        let (agent, url) = match &self.local {
+            Some(local) => (local.agent(), LocalNode::URL),
+            None => (&self.agent, self.addresses.current()),
+        };
+        let address = format!("{url}{}", request.path);
         let mut builder = ureq::http::Request::builder()
             .method(request.method.name())
-            .uri(with_query(&address, request.query))
-            .header("Authorization", &self.authorization);
+            .uri(with_query(&address, request.query));
+        if !self.is_anonymous {
+            builder = builder.header("Authorization", &self.authorization);
+        }
         for (name, value) in request.headers {
             builder = builder.header(*name, *value);
         }
@@ -291,7 +324,7 @@ impl Client {
         let timeout = self.timeouts.response(request);
         let sent = builder.body(bytes).map_err(ureq::Error::Http);
         let sent = sent.and_then(|sent| {
-            let config = self.agent.configure_request(sent);
+            let config = agent.configure_request(sent);
             // There is no timeout for the whole response, because the body may be large.
             let config = config
                 .timeout_resolve(Some(self.timeouts.connect()))
@@ -299,10 +332,15 @@ impl Client {
                 .timeout_recv_response(Some(timeout))
                 .timeout_per_read(Some(timeout))
                 .timeout_per_write(Some(timeout));
-            self.agent
-                .run(config.allow_non_standard_methods(true).build())
+            agent.run(config.allow_non_standard_methods(true).build())
         });
-        let unreachable = |error| self.transport_failure(&error, timeout);
+        let unreachable = |error| {
+            let failure = match &self.local {
+                Some(local) => local.transport_failure(&error),
+                None => self.transport_failure(&error, timeout),
+            };
+            warn_of_effect(failure, request.method, &error)
+        };
         let mut response = sent.map_err(unreachable)?;
         let status = response.status().as_u16();
         let header = response.headers().get(WITHOUT_EFFECT);
@@ -360,10 +398,14 @@ impl Client {
         match status {
             401 | 403 if uses_token => Failure::NoPermission(format!(
                 "{} refused the token{cause}; an administrator can check it with `warrenctl auth explain --token-stdin`",
-                self.url
+                self.addresses.current()
             )),
             401 => {
-                let refused = format!("{} refused user '{}'{cause}", self.url, self.user);
+                let refused = format!(
+                    "{} refused user '{}'{cause}",
+                    self.addresses.current(),
+                    self.user
+                );
                 if let Some(command) = grant_command(&reason, &self.user) {
                     return Failure::NoPermission(format!(
                         "{refused}; an administrator can grant access with `{command}`"
@@ -409,7 +451,7 @@ impl Client {
             400..=499 => Failure::Data(format!("{address} returned {status}{cause}")),
             503 => Failure::Unavailable(format!(
                 "{} is unavailable{cause}; retry, or select another node with --url",
-                self.url
+                self.addresses.current()
             )),
             500..=599 => Failure::Software(format!(
                 "{address} failed with {status}{cause}; see the node's log for details"
@@ -423,7 +465,7 @@ impl Client {
     /// Converts a transport error to a `Failure`. `timeout` is the response timeout that applied.
     fn transport_failure(&self, error: &ureq::Error, timeout: Duration) -> Failure {
         use ureq::Error::{BadUri, Http, Protocol, Timeout};
-        let node = &self.url;
+        let node = self.addresses.current();
         if let Some(other) = scheme_mismatch(node, error) {
             return Failure::Protocol(other);
         }
@@ -451,6 +493,27 @@ impl Client {
             "failed to reach {node}: {error}; is the node running? Select another node with --url or WARREN_URL"
         ))
     }
+}
+
+/// Adds a warning to the failure of a change that may have reached the node.
+fn warn_of_effect(failure: Failure, method: Method, error: &ureq::Error) -> Failure {
+    use std::io::ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted, UnexpectedEof};
+    use ureq::Timeout::{Connect, Resolve};
+    let broken = [
+        ConnectionAborted,
+        ConnectionReset,
+        Interrupted,
+        UnexpectedEof,
+    ];
+    let was_connected = matches!(error, ureq::Error::Io(error) if broken.contains(&error.kind()))
+        || matches!(error, ureq::Error::Timeout(phase) if !matches!(phase, Resolve | Connect));
+    if was_connected
+        && method != Method::Get
+        && let Failure::Unavailable(reason) = &failure
+    {
+        return Failure::Unavailable(format!("{reason}; the request may have taken effect"));
+    }
+    failure
 }
 
 /// Returns a member's HTTP address and the host of its peer link.

@@ -8,6 +8,7 @@ mod context;
 pub mod definitions;
 mod dispatch;
 pub mod doctor;
+mod follow;
 pub mod links;
 mod listing;
 pub mod local;

@@ -6,7 +6,7 @@ use super::cluster::{log, node, ring};
 use super::links::{federation, shovel};
 use super::topology::{binding, exchange, limit, parameter, policy, queue, stream, vhost};
 use super::users::{auth, permission, topic_permission, user};
-use super::{cluster, message, migrate, rabbitmqctl, routing};
+use super::{cluster, message, migrate, routing};
 use crate::cli::Noun;
 
 /// Returns whether a command only reports on the cluster. One that writes a file or contacts no
@@ -21,12 +21,13 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
         | Noun::Config(_)
         | Noun::Manual(_)
         | Noun::Completions(_) => false,
-        Noun::Alias(command) => is_read_only_alias(command),
+        Noun::Alias(command) => command.is_read_only(),
         Noun::Cluster(verb) => {
             use cluster::Verb::*;
             match verb {
                 Status | Health | AwaitReady(_) => true,
-                New(_) | PrepareJoin(_) | Join(_) | Drain(_) | Revive(_) | Forget(_) => false,
+                New(_) | PrepareJoin(_) | Join(_) | Drain(_) | Revive(_) | Forget(_)
+                | PrepareStop(_) => false,
             }
         }
         Noun::Ring(verb) => {
@@ -74,12 +75,16 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
                 Declare(_) | Delete(_) | TransferLeader(_) | Grow(_) | Shrink(_) | Purge(_)
                 | Pause(_) | Resume(_) => false,
                 Parked(options) => !options.has_action(),
+                Delayed(options) => !options.has_action(),
             }
         }
         Noun::Stream(verb) => {
             use stream::Verb::*;
             match verb {
-                List(_) | Show(_) | Lag(_) | Offsets(_) | Publishers(_) | Consumers(_) => true,
+                List(_) | Show(_) | Peek(_) | Lag(_) | Offsets(_) | Publishers(_)
+                | Consumers(_) => true,
+                // It has `--follow` instead, and handles the signal that would end `--watch`.
+                Tail(_) => false,
                 SetOffset(_) | DeleteOffset(_) | Truncate(_) => false,
             }
         }
@@ -189,7 +194,9 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
             use message::Verb::*;
             match verb {
                 Peek(_) => true,
-                Publish(_) | Get(_) | Move(_) | Return(_) | Import(_) | Purge(_) => false,
+                Publish(_) | Consume(_) | Get(_) | Move(_) | Return(_) | Import(_) | Purge(_) => {
+                    false
+                }
             }
         }
         Noun::Migrate(verb) => {
@@ -199,37 +206,6 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
                 Start(_) | Drain(_) | Finish(_) | Unlink { .. } => false,
             }
         }
-    }
-}
-
-#[rustfmt::skip]
-fn is_read_only_alias(command: &rabbitmqctl::Command) -> bool {
-    use rabbitmqctl::Command::*;
-    match command {
-        ListQueues(_) | ListExchanges(_) | ListBindings(_) | ListConnections(_)
-        | ListChannels(_) | ListConsumers(_) | ListVhosts(_) | ListUsers
-        | ListPermissions(_) | ListUserPermissions(_) | ListTopicPermissions(_)
-        | ListUserTopicPermissions(_) | ListPolicies(_) | ListOperatorPolicies(_)
-        | ListVhostLimits(_) | ListUserLimits(_) | ListParameters(_)
-        | ShovelStatus(_) | FederationStatus(_) | ListGlobalParameters
-        | QuorumStatus(_) | ClusterStatus | AwaitStartup | AwaitOnlineNodes(_)
-        | ListFeatureFlags | Status | Ping | CheckRunning | CheckLocalAlarms
-        | Report | CheckPortConnectivity | CheckIfNodeIsQuorumCritical => true,
-        AddUser(_) | DeleteUser(_) | ChangePassword(_) | AuthenticateUser(_)
-        | ClearPassword(_) | SetUserTags(_) | AddVhost(_) | UpdateVhostMetadata(_)
-        | DeleteVhost(_) | SetPermissions(_) | SetPermissionsGlobally(_)
-        | ClearPermissions(_) | SetTopicPermissions(_) | ClearTopicPermissions(_)
-        | SetPolicy(_) | ClearPolicy(_) | SetOperatorPolicy(_)
-        | ClearOperatorPolicy(_) | SetVhostLimits(_) | ClearVhostLimits(_)
-        | SetUserLimits(_) | ClearUserLimits(_) | SetParameter(_)
-        | ClearParameter(_) | RestartShovel(_) | DeleteShovel(_)
-        | RestartFederationLink(_) | SetGlobalParameter(_) | ClearGlobalParameter(_)
-        | PurgeQueue(_) | DeleteQueue(_) | CloseConnection(_)
-        | CloseAllUserConnections(_) | CloseAllConnections(_) | ExportDefinitions(_)
-        | ImportDefinitions(_) | ForgetClusterNode(_) | EnableFeatureFlag(_)
-        | SetClusterName(_) | SetVmMemoryHighWatermark(_) | SetDiskFreeLimit(_)
-        | JoinCluster(_) | StopApp | StartApp | Reset | Version | HashPassword(_)
-        | Environment | TraceOn(_) | TraceOff(_) => false,
     }
 }
 

@@ -5,20 +5,18 @@
 //! again. The names of their queues tell them about each other.
 
 use std::hash::{BuildHasher as _, RandomState};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
-use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use crate::cli::{self, Format};
+use crate::cli;
 use crate::client::{Method, segment};
 use crate::commands::Context;
+use crate::commands::follow::{LinePrinter, POLL_INTERVAL, Stop};
 use crate::commands::topology::vhost;
 use crate::failure::Failure;
-use crate::{escape, output};
+use crate::output;
 
 const TRACE_EXCHANGE: &str = "amq.rabbitmq.trace";
 /// The queue name prefix of a command that leaves the tracing flag alone.
@@ -29,7 +27,6 @@ const TEMPORARY_PREFIX: &str = "warrenctl.trace.temporary.";
 const QUEUE_EXPIRES_MS: u64 = 60_000;
 /// The longest time between two gets.
 const RENEW_INTERVAL: Duration = Duration::from_secs(15);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The queue drops its oldest copies beyond these limits.
 const QUEUE_LENGTH_MAX: u64 = 10_000;
 const QUEUE_BYTES_MAX: u64 = 64 << 20;
@@ -85,7 +82,7 @@ enum Kind {
 
 /// Prints matching publishes and deliveries until a limit is reached or a signal arrives.
 pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
-    let stop = stop_on_signal()?;
+    let stop = Stop::on_signal()?;
     let was_on = vhost::is_tracing(context, &options.vhost)?;
     let is_temporary = !was_on || has_temporary_tracer(context, &options.vhost)?;
     let prefix = if is_temporary {
@@ -109,7 +106,7 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         .client
         .send(Method::Put, &path, Some(&declaration))?;
     let followed = start(context, options, &queue, was_on)
-        .and_then(|()| follow(context, options, &path, &stop));
+        .and_then(|()| follow(context, options, &path, &stop.or_after(options.duration)));
     let deleted = context.client.send(Method::Delete, &path, None);
     if is_temporary && !has_temporary_tracer(context, &options.vhost).unwrap_or(false) {
         let restored = vhost::set_tracing(context, &options.vhost, false);
@@ -119,17 +116,6 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         return followed.and(restored);
     }
     followed.and(deleted.map(drop))
-}
-
-/// Returns a flag that the first termination signal sets. A second one ends the process.
-fn stop_on_signal() -> Result<Arc<AtomicBool>, Failure> {
-    let stop = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM, SIGHUP] {
-        signal_hook::flag::register_conditional_default(signal, stop.clone())
-            .and_then(|_| signal_hook::flag::register(signal, stop.clone()))
-            .map_err(|error| Failure::Input(format!("failed to handle signals: {error}")))?;
-    }
-    Ok(stop)
 }
 
 fn has_temporary_tracer(context: &Context, vhost: &str) -> Result<bool, Failure> {
@@ -157,13 +143,8 @@ fn start(context: &Context, options: &Options, queue: &str, is_on: bool) -> Resu
     Ok(())
 }
 
-fn follow(
-    context: &Context,
-    options: &Options,
-    path: &str,
-    stop: &AtomicBool,
-) -> Result<(), Failure> {
-    let (started, mut last_get) = (Instant::now(), Instant::now());
+fn follow(context: &Context, options: &Options, path: &str, stop: &Stop) -> Result<(), Failure> {
+    let (mut printer, mut last_get) = (LinePrinter::new(context, &COLUMNS), Instant::now());
     let (mut shown, mut has_warned) = (0, false);
     let request = json!({
         "count": COPIES_PER_REQUEST,
@@ -171,12 +152,7 @@ fn follow(
         "encoding": "auto",
         "truncate": options.truncate,
     });
-    while !stop.load(Ordering::Relaxed)
-        && !output::stdout_closed()
-        && options
-            .duration
-            .is_none_or(|limit| started.elapsed() < limit)
-    {
+    while !stop.is_due() {
         // A get opens a connection, which the node logs, so an idle queue is only looked at.
         let waiting = context.client.get(path, &[])?["messages"].as_u64();
         if waiting == Some(0) && last_get.elapsed() < RENEW_INTERVAL {
@@ -194,7 +170,7 @@ fn follow(
             .map(to_row)
             .filter(|row| options.matches(row))
         {
-            print(context, &row, shown == 0)?;
+            printer.print(&row)?;
             shown += 1;
             if options.count == Some(shown) {
                 return Ok(());
@@ -273,38 +249,6 @@ fn to_row(copy: &Value) -> Value {
         "payload_encoding": copy["payload_encoding"],
         "payload": copy["payload"],
     })
-}
-
-/// Prints one line.
-fn print(context: &Context, row: &Value, is_first: bool) -> Result<(), Failure> {
-    let mut columns: Vec<&str> = context.columns.iter().map(String::as_str).collect();
-    if columns.is_empty() {
-        columns = match (context.format, row.as_object()) {
-            (Format::Wide | Format::Json, Some(all)) => all.keys().map(String::as_str).collect(),
-            _ => COLUMNS.to_vec(),
-        };
-    }
-    let value = |column: &str| output::field(row, column).cloned().unwrap_or_default();
-    let line = match context.format {
-        Format::Csv | Format::Tabs => {
-            let (rows, headings) = (std::slice::from_ref(row), is_first && context.headings);
-            return output::print_list(context.format, rows, &columns, true, headings);
-        }
-        Format::Json => {
-            let fields = columns
-                .iter()
-                .map(|&column| (column.to_owned(), value(column)));
-            return output::write(&format!("{}\n", Value::Object(fields.collect())));
-        }
-        Format::Table | Format::Wide => {
-            let fields = columns.iter().map(|&column| match column {
-                "event" => text(&row["event"]).to_owned(),
-                _ => format!("{column}={}", value(column)),
-            });
-            fields.collect::<Vec<_>>().join(" ")
-        }
-    };
-    output::write(&format!("{}\n", escape::for_terminal(&line)))
 }
 
 fn items(list: &Value) -> impl Iterator<Item = &Value> {

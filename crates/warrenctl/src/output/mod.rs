@@ -4,6 +4,7 @@
 //! `--output json`. Cells never wrap, and control characters are escaped. A closed standard output
 //! is not an error; see `stdout_closed`.
 
+pub mod handoff;
 mod table;
 
 use std::io::{self, Write};
@@ -11,6 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::Serialize;
 use serde_json::{Value, json};
+use unicode_width::UnicodeWidthStr as _;
 
 use crate::cli::Format;
 use crate::escape;
@@ -120,10 +122,10 @@ pub fn wrap(prefix: &str, text: &str) -> String {
         is_in_command ^= c == '`';
         c == ' ' && !is_in_command
     });
-    let indent = prefix.chars().count();
+    let indent = prefix.width();
     let (mut out, mut column) = (prefix.to_owned(), indent);
     for (index, word) in words.enumerate() {
-        let width = word.chars().count();
+        let width = word.width();
         if index > 0 && column + 1 + width > PROSE_WIDTH {
             out.push_str(&format!("\n{:indent$}", ""));
             column = indent;
@@ -151,14 +153,15 @@ fn write_tree(value: &Value, depth: usize, text: &mut String) {
             let width = fields
                 .iter()
                 .filter(|(_, v)| fits_in_cell(v))
-                .map(|(k, _)| k.chars().count())
+                .map(|(k, _)| k.width())
                 .max()
                 .unwrap_or(0);
             for (key, field) in fields {
                 let key: &String = &key.chars().flat_map(escaped).collect();
                 if fits_in_cell(field) {
+                    let padding = " ".repeat(width.saturating_sub(key.width()));
                     text.push_str(&format!(
-                        "{indent}{key:width$}  {}\n",
+                        "{indent}{key}{padding}  {}\n",
                         cell_with_units(key, field)
                     ));
                 } else {

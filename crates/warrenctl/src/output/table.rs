@@ -1,6 +1,7 @@
 //! Tables with aligned columns, which can be fitted to the width of a terminal.
 
 use serde_json::Value;
+use unicode_width::UnicodeWidthStr as _;
 
 use super::{cell_with_units, field};
 
@@ -8,6 +9,8 @@ use super::{cell_with_units, field};
 const WIDTH_MAX: usize = 120;
 /// No column is shortened to less than this.
 const SHORTENED_MIN: usize = 8;
+/// Bounds each end of a shortened cell, whose characters may have no width.
+const KEPT_CHARS_MAX: usize = 4 * WIDTH_MAX;
 const GAP: &str = "  ";
 
 /// A table that is filled row by row and then printed with its columns aligned.
@@ -56,14 +59,16 @@ impl Table {
     }
 
     /// Shortens the cells of the widest text columns until the table fits [`WIDTH_MAX`]. Returns
-    /// whether any cell was shortened. Headings and numbers always stay whole.
+    /// whether any cell was shortened. Headings, numbers and ids always stay whole.
     pub fn fit(&mut self) -> bool {
         let natural = self.widths();
         let mut widths = natural.clone();
         let total = widths.iter().sum::<usize>() + GAP.len() * widths.len().saturating_sub(1);
         let mut excess = total.saturating_sub(WIDTH_MAX);
         let can_shrink = |column: usize, width: usize| {
-            !self.numeric[column] && width > self.columns[column].chars().count().max(SHORTENED_MIN)
+            !self.numeric[column]
+                && self.columns[column] != "id"
+                && width > self.columns[column].width().max(SHORTENED_MIN)
         };
         // This bounds the loop below, however long a cell is.
         for width in widths.iter_mut().filter(|width| **width > WIDTH_MAX) {
@@ -89,7 +94,7 @@ impl Table {
         let width = |column: usize| {
             let cells = self.rows.iter().filter_map(|row| row.get(column));
             let cells = cells.chain(self.columns.get(column));
-            cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+            cells.map(|cell| cell.width()).max().unwrap_or(0)
         };
         (0..self.columns.len()).map(width).collect()
     }
@@ -97,12 +102,23 @@ impl Table {
 
 /// Replaces the middle of a cell with an ellipsis, because names often differ only at their ends.
 fn shorten(cell: &mut String, width: usize) {
-    let length = cell.chars().count();
-    if length > width {
-        let (head, tail) = (width / 2, (width - 1) / 2);
-        let (head, tail) = (cell.chars().take(head), cell.chars().skip(length - tail));
-        *cell = head.chain(['…']).chain(tail).collect();
+    if cell.width() <= width {
+        return;
     }
+    // Whole slices are measured, because a sequence such as an emoji is not the sum of its parts.
+    let starts = || cell.char_indices().map(|(at, _)| at);
+    let head_ends = starts()
+        .take(KEPT_CHARS_MAX)
+        .take_while(|&end| cell[..end].width() <= width / 2);
+    let head = &cell[..head_ends.last().unwrap_or(0)];
+    let tail_starts = starts()
+        .rev()
+        .take(KEPT_CHARS_MAX)
+        .take_while(|&start| head.width() + cell[start..].width() < width);
+    *cell = format!(
+        "{head}…{}",
+        &cell[tail_starts.last().unwrap_or(cell.len())..]
+    );
 }
 
 impl std::fmt::Display for Table {
@@ -111,7 +127,7 @@ impl std::fmt::Display for Table {
         for row in std::iter::once(&self.columns).chain(&self.rows) {
             let mut line = String::new();
             for ((cell, width), numeric) in row.iter().zip(&widths).zip(&self.numeric) {
-                let padding = " ".repeat(width - cell.chars().count());
+                let padding = " ".repeat(width - cell.width());
                 let (before, after) = if *numeric && !self.rows.is_empty() {
                     (padding.as_str(), "")
                 } else {
@@ -141,7 +157,7 @@ mod tests {
         let mut table = Table::from_objects(&["name", "node", "note", "n"], &rows);
         assert!(table.fit());
         let text = table.to_string();
-        let widths: Vec<usize> = text.lines().map(|line| line.chars().count()).collect();
+        let widths: Vec<usize> = text.lines().map(|line| line.width()).collect();
         assert_eq!(widths, [WIDTH_MAX; 3], "{text}");
         for whole in [
             "é…é",

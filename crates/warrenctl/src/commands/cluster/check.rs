@@ -34,6 +34,7 @@ impl Options {
 /// Runs the check.
 pub fn run(context: &Context, Options { check }: &Options) -> Result<(), Failure> {
     validate_check(check)?;
+    context.client.require_one_address()?;
     let parts: Vec<String> = check.iter().map(|part| segment(part)).collect();
     let path = format!("/api/health/checks/{}", parts.join("/"));
     let response = context.client.send_raw(&Request::new(Method::Get, &path))?;

@@ -30,13 +30,13 @@ const WIDE_ONLY: [&str; 1] = ["properties"];
 #[derive(Debug, clap::Args)]
 pub struct Peek {
     #[command(flatten)]
-    queue: VhostResource,
+    pub(super) queue: VhostResource,
     /// Maximum number of messages to show, up to 1000.
     #[arg(long, default_value_t = 10)]
-    count: u32,
+    pub(super) count: u32,
     /// Show at most BYTES of each body.
     #[arg(long, value_name = "BYTES", default_value_t = 1000)]
-    truncate: u32,
+    pub(super) truncate: u32,
 }
 
 /// Arguments of `queue parked`. An action applies to all parked messages of the queue.
@@ -196,7 +196,7 @@ pub fn return_dead_letters(context: &Context, options: &Return) -> Result<(), Fa
     post(context, &path(&options.queue, "return"), body, done)
 }
 
-fn post(context: &Context, path: &str, body: Value, done: &str) -> Result<(), Failure> {
+pub(super) fn post(context: &Context, path: &str, body: Value, done: &str) -> Result<(), Failure> {
     let response = send_bulk_request(context, Method::Post, path, Some(body))?;
     print_counts(context, &response, done)
 }

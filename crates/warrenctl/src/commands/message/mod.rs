@@ -1,22 +1,22 @@
-//! `warrenctl message`: publishes, inspects and moves messages over the HTTP API, for testing and
-//! troubleshooting. Applications should use AMQP.
+//! `warrenctl message`: publishes, consumes, inspects and moves messages over the HTTP API, for
+//! testing and troubleshooting. Applications should use AMQP.
 
 pub mod browse;
+mod consume;
+pub mod delayed;
 mod import;
+mod publish;
+pub mod stream;
 
-use std::io::Read as _;
-
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
-use serde_json::{Value, json};
+use serde_json::json;
 
+use super::Context;
 use super::listing;
 use super::listing::VhostResource;
 use super::topology::queue;
-use super::{Context, arguments};
 use crate::cli::Format;
-use crate::client::{Method, exchange_segment, segment, shell_quote};
+use crate::client::Method;
 use crate::failure::Failure;
 use crate::output;
 
@@ -36,9 +36,15 @@ const WIDE_ONLY: [&str; 2] = ["message_count", "properties"];
 pub enum Verb {
     /// Publish a message and report whether it was routed to a queue.
     #[command(
-        after_help = "Example: warrenctl message publish --exchange events --key orders.new --payload hello --property delivery_mode=2"
+        after_help = "Example: warrenctl message publish --exchange events --key orders.new --payload hello --property delivery_mode=2
+Example: warrenctl message publish --queue orders --payload hello --header region=eu --count 10"
     )]
-    Publish(Publish),
+    Publish(publish::Publish),
+    /// Print a queue's messages as they arrive, and remove each once it is written.
+    #[command(
+        after_help = "Example: warrenctl message consume orders --until-empty -o json > orders.jsonl"
+    )]
+    Consume(consume::Consume),
     /// Get messages from a queue; they are requeued unless --take is given.
     #[command(after_help = "Example: warrenctl message get orders --count 5")]
     Get(Get),
@@ -61,26 +67,6 @@ pub enum Verb {
     Purge(VhostResource),
 }
 
-/// Arguments of `message publish`.
-#[derive(Debug, clap::Args)]
-pub struct Publish {
-    /// Exchange; the default exchange routes to the queue named by the routing key.
-    #[arg(long, default_value = "amq.default")]
-    exchange: String,
-    /// Routing key.
-    #[arg(long, default_value = "")]
-    key: String,
-    /// Virtual host.
-    #[arg(long, default_value = "/")]
-    vhost: String,
-    /// Message body; read from standard input if omitted.
-    #[arg(long)]
-    payload: Option<String>,
-    /// Message property, such as delivery_mode=2 or headers={"a":1}; may be repeated.
-    #[arg(long = "property", value_name = "NAME=VALUE", value_parser = arguments::pair)]
-    properties: Vec<(String, Value)>,
-}
-
 /// Arguments of `message get`.
 #[derive(Debug, clap::Args)]
 pub struct Get {
@@ -100,7 +86,8 @@ pub struct Get {
 /// Runs a `message` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
-        Verb::Publish(message) => publish(context, message),
+        Verb::Publish(message) => publish::run(context, message),
+        Verb::Consume(options) => consume::run(context, options),
         Verb::Get(options) => {
             let mode = if options.take {
                 "ack_requeue_false"
@@ -135,41 +122,4 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             queue::purge(context, queue)
         }
     }
-}
-
-fn publish(context: &Context, message: &Publish) -> Result<(), Failure> {
-    let payload = match &message.payload {
-        Some(text) => text.as_bytes().to_vec(),
-        None => {
-            let mut bytes = Vec::new();
-            std::io::stdin().read_to_end(&mut bytes).map_err(|error| {
-                Failure::Input(format!(
-                    "failed to read the body from standard input: {error}"
-                ))
-            })?;
-            bytes
-        }
-    };
-    let body = json!({
-        "routing_key": message.key,
-        "properties": arguments::object(&message.properties),
-        "payload": STANDARD.encode(payload),
-        "payload_encoding": "base64",
-    });
-    let path = format!(
-        "/api/exchanges/{}/{}/publish",
-        segment(&message.vhost),
-        exchange_segment(&message.exchange)
-    );
-    let response = context.client.send(Method::Post, &path, Some(&body))?;
-    if response["routed"] == true {
-        context.print_status("published and routed");
-        return Ok(());
-    }
-    Err(Failure::Data(format!(
-        "published, but not routed to any queue; `warrenctl routing explain {} {} --vhost {}` shows why",
-        shell_quote(&message.exchange),
-        shell_quote(&message.key),
-        shell_quote(&message.vhost)
-    )))
 }

@@ -12,7 +12,7 @@ use warren_api_types::ring::QuorumStatus;
 use crate::client::{Method, Request};
 use crate::commands::listing;
 use crate::commands::listing::{ListOptions, VhostResource};
-use crate::commands::message::browse;
+use crate::commands::message::{browse, delayed};
 use crate::commands::{Context, arguments, cluster};
 use crate::failure::Failure;
 use crate::output;
@@ -78,6 +78,9 @@ pub enum Verb {
     /// destination.
     #[command(after_help = "Example: warrenctl queue parked orders --return")]
     Parked(browse::Parked),
+    /// List or cancel a queue's delayed messages.
+    #[command(after_help = "Example: warrenctl queue delayed reminders --count 50")]
+    Delayed(delayed::Delayed),
 }
 
 /// Arguments of `queue declare`.
@@ -251,6 +254,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Shrink(options) => cluster::drain(context, options),
         Verb::Pause(queue) => browse::set_paused(context, queue, true),
         Verb::Resume(queue) => browse::set_paused(context, queue, false),
+        Verb::Delayed(options) => delayed::run(context, options),
         Verb::Parked(options) => browse::parked(context, options),
         Verb::Purge(queue) => {
             context.confirm(&format!(

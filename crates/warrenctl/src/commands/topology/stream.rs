@@ -7,6 +7,7 @@ use warren_api_types::queues::{Stream, StreamClients, Truncated};
 
 use crate::client::{Method, Request, segment};
 use crate::commands::listing::{self, ListOptions, VhostResource};
+use crate::commands::message::stream as messages;
 use crate::commands::{Context, arguments};
 use crate::failure::Failure;
 
@@ -57,6 +58,15 @@ pub enum Verb {
     /// Show a stream with its consumers, stored offsets and publishers.
     #[command(after_help = "Example: warrenctl stream show events")]
     Show(VhostResource),
+    /// Show a stream's messages from an offset or a time.
+    #[command(
+        visible_alias = "browse",
+        after_help = "Example: warrenctl stream peek events --offset 4200 --count 5"
+    )]
+    Peek(messages::PeekStream),
+    /// Print a stream's last messages, and optionally follow new ones.
+    #[command(after_help = "Example: warrenctl stream tail events --follow")]
+    Tail(messages::Tail),
     /// List a stream's connected consumers and their lag.
     #[command(after_help = "Example: warrenctl stream lag events --watch 2")]
     Lag(VhostResource),
@@ -162,6 +172,8 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Show(stream) => {
             context.print_object(&context.client.get(&stream.path("streams"), &[])?)
         }
+        Verb::Peek(options) => messages::peek(context, options),
+        Verb::Tail(options) => messages::tail(context, options),
         Verb::Lag(stream) => print_clients(context, stream, &CONSUMER_COLUMNS, |all| {
             json!(all.consumer_details)
         }),

@@ -1,0 +1,155 @@
+"""`warrenctl message publish` and `message consume`, common option names, and tables with wide characters."""
+
+import json
+import secrets
+import select
+import signal
+import subprocess
+import unicodedata
+
+import pytest
+
+from amqp import Connection
+from launcher import TIMEOUT_S, Node
+from programs import warrenctl
+from running import next_row, running_warrenctl
+from targets import HOST, ApiError, eventually
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Node(tmp_path_factory.mktemp("messages")) as node:
+        yield node
+
+
+@pytest.fixture
+def ch(node):
+    with Connection((HOST, node.amqp), timeout=TIMEOUT_S) as connection:
+        ch = connection.channel()
+        ch.confirm_select()
+        yield ch
+
+
+@pytest.fixture
+def queue(ch):
+    """A queue that parks a message after one failed delivery."""
+    return ch.queue_declare(secrets.token_hex(4), arguments={"x-queue-type": "quorum", "x-delivery-limit": 0}).queue
+
+
+def fill(ch, queue, count):
+    bodies = [b"%d" % n for n in range(count)]
+    assert set(ch.confirms([ch.publish("", queue, body) for body in bodies]).values()) == {"ack"}
+    return bodies
+
+
+def payloads(text):
+    return [json.loads(line)["payload"].encode() for line in text.splitlines()]
+
+
+def test_publish_sets_properties_and_headers_on_each_copy(node, ch, queue):
+    properties = ["content-type=text/plain", "expiration=600000", "messageId=1.50", 'type="7"', "delivery-mode=2", 'headers={"a":1}']
+    options = [f"--property={text}" for text in properties]
+    warrenctl(node, "message", "publish", "--queue", queue, "--count", "3", "--header", "b=x=y", "--header", "c=2", *options, stdin="body")
+    expected = {"content_type": "text/plain", "expiration": "600000", "message_id": "1.50", "type": "7", "delivery_mode": 2, "headers": {"a": 1, "b": "x=y", "c": 2}}
+    assert [(row["payload"], row["properties"]) for row in node.api().get("queues", "/", queue, "messages")] == [("body", expected)] * 3
+
+
+def test_publish_refuses_what_it_cannot_send(node, ch, queue):
+    assert "--header" in warrenctl(node, "message", "publish", "--key", queue, "--property", "region=eu", status=64).stderr
+    warrenctl(node, "message", "publish", "--queue", queue, "--exchange", "amq.topic", status=64)
+    warrenctl(node, "message", "publish", "--queue", queue, "--property", "headers=1", "--header", "a=1", status=64)
+    assert ch.bodies(queue) == []
+    ch.queue_declare("short", arguments={"x-max-length": 2, "x-overflow": "reject-publish"})
+    assert "2 of 5 messages" in warrenctl(node, "message", "publish", "--queue", "short", "--count", "5", status=69).stderr
+
+
+def test_consume_removes_exactly_what_it_prints(node, ch, queue, tmp_path):
+    bodies = fill(ch, queue, 60)
+    warrenctl(node, "message", "consume", queue, "--columns", "paylod", status=64)
+    assert payloads(warrenctl(node, "message", "consume", queue, "--count", "21", "-o", "json").stdout) == bodies[:21]
+    with open(tmp_path / "out", "w") as file, running_warrenctl([node], "message", "consume", queue, "--until-empty", stdout=file) as process:
+        assert process.wait(TIMEOUT_S) == 0
+    assert payloads((tmp_path / "out").read_text()) == bodies[21:]
+    assert '"redelivered":true' not in (tmp_path / "out").read_text()
+    assert ch.bodies(queue) == []
+
+
+def test_consume_follows_new_messages_until_interrupted(node, ch, queue):
+    with running_warrenctl([node], "message", "consume", queue) as process:
+        for body, shown in (b"a\nb", "a\nb"), (b"\xff", "/w=="):
+            assert ch.routed("", queue, body)
+            assert next_row(process)["payload"] == shown
+        process.send_signal(signal.SIGINT)
+        assert process.wait(TIMEOUT_S) == 0
+    assert ch.bodies(queue) == []
+
+
+def test_consume_keeps_messages_when_the_disk_is_full(node, ch, queue):
+    bodies = fill(ch, queue, 3)
+    with open("/dev/full", "w") as full, running_warrenctl([node], "message", "consume", queue, stdout=full) as process:
+        assert process.wait(TIMEOUT_S) == 74
+    assert ch.bodies(queue) == bodies
+
+
+def test_consume_into_head_removes_only_the_lines_that_head_read(node, ch, queue):
+    bodies = fill(ch, queue, 20)
+    with running_warrenctl([node], "message", "consume", queue) as process:
+        shown = subprocess.check_output(["head", "-n", "5"], stdin=process.stdout, timeout=TIMEOUT_S)
+        process.stdout.close()
+        assert process.wait(TIMEOUT_S) == 0
+    assert (payloads(shown), ch.bodies(queue)) == (bodies[:5], bodies[5:])
+
+
+@pytest.mark.parametrize("name", ["SIGTERM", pytest.param("SIGKILL", marks=pytest.mark.suite("scenarios"))])
+def test_consume_keeps_unread_messages_when_it_is_stopped(node, ch, queue, name):
+    bodies = fill(ch, queue, 3)
+    with running_warrenctl([node], "message", "consume", queue) as process:
+        assert select.select([process.stdout], [], [], TIMEOUT_S)[0]
+        assert ch.exists(queue).message_count == 2
+        process.send_signal(signal.Signals[name])
+        process.wait(TIMEOUT_S)
+    eventually(lambda: ch.exists(queue).message_count == 3, TIMEOUT_S)
+    assert ch.bodies(queue) == bodies
+
+
+def test_receipt_works_once_for_its_user_and_sessions_are_limited(node, ch, queue):
+    bodies = fill(ch, queue, 3)
+    node.api().put("users", "other", body={"password": "p", "tags": "management"})
+    node.api().put("permissions", "/", "other", body={"configure": "", "write": "", "read": ".*"})
+    guest, other = node.api(), node.api("other", "p")
+
+    def consume(api, **body):
+        try:
+            return api.post("queues", "/", queue, "consume", body=body).get("receipt")
+        except ApiError as error:
+            return error.status
+
+    first = consume(other, count=1)
+    assert consume(guest, receipt=first, acknowledge=1) == 400
+    second = consume(other, receipt=first, acknowledge=1, count=2)
+    assert consume(other, receipt=first, acknowledge=1) == consume(other, count=1001) == consume(other, acknowledge=1) == 400
+    receipts = [second, *(consume(other) for _ in range(15))]
+    assert (consume(other), consume(guest, close=True)) == (503, None)
+    assert {consume(other, receipt=receipt, close=True) for receipt in receipts} == {None}
+    assert ch.bodies(queue) == bodies[1:]
+
+
+def test_commands_share_option_names(node, queue):
+    route = ("--exchange", "amq.topic", "--key", queue)
+    warrenctl(node, "binding", "declare", *route, "--queue", queue)
+    assert [row["name"] for row in json.loads(warrenctl(node, "routing", "explain", *route, "-o", "json").stdout)["queues"]] == [queue]
+    warrenctl(node, "message", "publish", *route, "--payload", "hello")
+    assert "hello" in warrenctl(node, "message", "peek", "--queue", queue).stdout
+
+
+@pytest.mark.parametrize("output", ["table", "wide"])
+def test_wide_and_combining_characters_stay_aligned(node, output):
+    def width(text):
+        return sum(2 if unicodedata.east_asian_width(c) == "W" else 1 for c in text if not unicodedata.combining(c))
+
+    node.api().put("vhosts", "wide")
+    for name in "plain", "注文", "🐇", "e\u0301", "長" * 80:
+        node.api().put("queues", "wide", name, body={"durable": True})
+    heading, *rows = warrenctl(node, "queue", "list", "-p", "wide", "-o", output).stdout.splitlines()
+    assert [width(row[: row.index("yes")]) for row in rows] == [heading.index("durable")] * 5
+    assert output == "wide" or max(map(width, rows)) <= 120
