@@ -6,6 +6,10 @@ use warren_model::{CommandOutcome, QueueRef, Refusal};
 /// The exchanges, queues and bindings of a session's virtual host, as its user may see and change
 /// them. The changes themselves are [`crate::HostRequest`]s.
 pub trait Topology {
+    /// Translates other brokers' spellings in an exchange declaration. This precedes all checks.
+    fn translate_exchange(&self, _command: &mut DeclareExchange) {}
+    /// Translates other brokers' spellings in a queue declaration. This precedes all checks.
+    fn translate_queue(&self, _command: &mut DeclareQueue) {}
     /// Checks an exchange declaration against the local routing table.
     fn check_exchange(&self, command: &DeclareExchange) -> DeclareCheck;
     /// Handles a passive declaration. Returns 403 for the default exchange and for a name on which

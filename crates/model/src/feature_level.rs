@@ -155,13 +155,20 @@ impl FeatureLevel {
     /// Makes queues exempt moved messages from deduplication, and lets shard log entries name a
     /// duplicate as the cause of a removal.
     pub const DEDUPLICATION_EXEMPTIONS: FeatureLevel = FeatureLevel(9);
+    /// All nodes translate LavinMQ's spellings of arguments, and queues can name their
+    /// deduplication header.
+    pub const ARGUMENT_ALIASES: FeatureLevel = FeatureLevel(9);
     /// Lets replicas fetch damaged messages from each other, and lets a leader remove those that
     /// have no intact copy, also from the middle of a stream.
     pub const MESSAGE_REPAIR: FeatureLevel = FeatureLevel(9);
+    /// Lets nodes ask a queue leader to list and remove delayed messages.
+    pub const DELAYED_BROWSING: FeatureLevel = FeatureLevel(9);
     /// Enables the exchange types `x-recent-history` and `x-lvc`, and [`Command::Replay`].
     pub const EXCHANGE_HISTORY: FeatureLevel = FeatureLevel(8);
     /// Adds the event exchange and the firehose, and lets nodes share their open connections.
     pub const SYSTEM_EXCHANGES: FeatureLevel = FeatureLevel(8);
+    /// Lets a global parameter give another virtual host than `/` the event exchange.
+    pub const EVENT_VHOST: FeatureLevel = FeatureLevel(9);
     /// Enables [`Command::ChangeConsumerGroup`] and the records of consumer groups.
     pub const CONSUMER_GROUPS: FeatureLevel = FeatureLevel(8);
 }

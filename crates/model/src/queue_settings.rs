@@ -46,6 +46,8 @@ pub struct QueueSettings {
     pub stream: Option<crate::stream::StreamSettings>,
     /// How the queue recognizes duplicates, if it drops them.
     pub deduplication: Option<Deduplication>,
+    /// The header that holds a message's key, if that is not [`Deduplication::HEADER`].
+    pub deduplication_header: Option<Box<str>>,
     /// Whether a message replaces the previous one with the same routing key. Only the history queue of
     /// an `x-lvc` exchange has this setting.
     pub keeps_last_values: bool,
@@ -62,7 +64,7 @@ pub struct Deduplication {
 }
 
 impl Deduplication {
-    /// The header that holds a message's key.
+    /// The header that holds a message's key, unless the queue names another.
     pub const HEADER: &str = "x-deduplication-header";
     /// The default of `keys_max`.
     pub const DEFAULT_KEYS: u32 = 100_000;

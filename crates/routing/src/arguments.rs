@@ -22,6 +22,24 @@ pub(crate) fn canonical(table: Table<'_>) -> Vec<u8> {
     builder.into_bytes()
 }
 
+/// Returns the entries of `raw` with `name` set to the string `text`.
+pub(crate) fn with_text(raw: &[u8], name: &str, text: &str) -> Vec<u8> {
+    let mut builder = TableBuilder::new();
+    for (key, value) in Table::parse(raw).unwrap_or_default().iter() {
+        if key.as_bytes() != name.as_bytes() {
+            builder.put_value(key.as_bytes(), &value);
+        }
+    }
+    builder.put_value(name.as_bytes(), &Value::LongStr(text.as_bytes()));
+    builder.into_bytes()
+}
+
+/// Returns a value that can name a header or an exchange: a string of 1 to 255 bytes.
+pub(crate) fn as_name<'a>(value: &Value<'a>) -> Option<&'a str> {
+    let text = as_text(value).filter(|text| (1..=255).contains(&text.len()))?;
+    std::str::from_utf8(text).ok()
+}
+
 /// Compares two values by type class and value. All integer types form one class and both float
 /// types another. Every other type is its own class.
 pub(crate) fn equivalent(a: &Value<'_>, b: &Value<'_>) -> bool {

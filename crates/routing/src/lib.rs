@@ -36,6 +36,7 @@ mod table;
 mod text;
 mod vhost;
 
+pub use command::aliases::{ARGUMENT_ALIASES, ArgumentAlias, DELAYED_ALIAS};
 pub use command::apply::{ApplyOutput, RecordChange, TableEvent};
 pub use command::check::{
     CheckResult, binding_record_key, check_exchange_declared, check_exchange_deletion,
@@ -54,7 +55,7 @@ pub use policy::locator::Locator;
 pub use policy::matcher::PolicyMatcher;
 pub use policy::pattern::{Pattern, PatternError};
 pub use policy::queue_arguments::{QUEUE_VERSION, QUORUM, STREAM, check_consumer, queue_types};
-pub use policy::queue_settings::{SettingSource, is_setting_argument, is_setting_policy_key};
+pub use policy::queue_settings::{SettingSource, is_setting_policy_key, setting_arguments};
 pub use policy::stream_arguments::stream_consumer;
 pub use record::RoutingRecordError;
 pub use record::describe::{RecordDescription, describe_record};

@@ -60,7 +60,7 @@ impl Channel {
                 host,
             );
         }
-        let command = DeclareExchange {
+        let mut command = DeclareExchange {
             vhost: core.vhost.clone(),
             name: name.into(),
             kind: m.kind.as_str()?.into(),
@@ -69,6 +69,7 @@ impl Channel {
             internal: m.internal,
             arguments: m.arguments.as_bytes().to_vec(),
         };
+        host.topology().translate_exchange(&mut command);
         let exchange = || Destination::Exchange(command.name.clone());
         match host.topology().check_exchange(&command) {
             DeclareCheck::Equivalent(_) | DeclareCheck::New
@@ -377,6 +378,7 @@ impl Channel {
             arguments: without_unset_type(m.arguments),
             session: core.session,
         };
+        host.topology().translate_queue(&mut command);
         command.location = host.topology().choose_queue_location(&command);
         let first = self.pending.is_empty();
         let queue = || Destination::Queue(command.name.clone());

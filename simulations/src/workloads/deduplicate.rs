@@ -19,6 +19,13 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         if ctx.chance(0.5) {
             arguments.put("x-cache-ttl", 3_600_000);
         }
+        // A cluster with an older node refuses this queue, which only costs the round.
+        let header = if round % 4 == 3 {
+            arguments.put("x-deduplication-header", "job");
+            "job"
+        } else {
+            "x-deduplication-header"
+        };
         let (mut history, end) = (Deduplication::default(), ctx.oracle.now() + ROUND);
         let mut key_count = 1;
         while ctx.oracle.now() < end {
@@ -26,7 +33,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
                 return;
             };
             if client.declare_with(&queue, &arguments).await.is_ok() {
-                let _ = publish(ctx, client, &queue, &mut key_count, &mut history).await;
+                let _ = publish(ctx, client, &queue, header, &mut key_count, &mut history).await;
             }
             ctx.think().await;
         }
@@ -46,6 +53,7 @@ async fn publish(
     ctx: &mut WorkloadContext,
     mut client: Client,
     queue: &str,
+    header: &str,
     key_count: &mut usize,
     history: &mut Deduplication,
 ) -> Result<(), ClientError> {
@@ -57,7 +65,7 @@ async fn publish(
             ctx.below(*key_count + 1),
             ctx.below(*key_count + 1),
         ] {
-            let headers = [("x-deduplication-header", key.to_string().as_str())]
+            let headers = [(header, key.to_string().as_str())]
                 .into_iter()
                 .collect::<OwnedTable>()
                 .to_bytes();

@@ -172,3 +172,31 @@ def test_users_close_their_own_connections_only(cluster, segment):
     for user in ("owner", "other"):
         assert node.delete(f"connections/{segment(guests['name'])}", user=user, password="p") == 401
     assert node.delete(f"connections/{segment(rows[0]['name'])}", user="owner", password="p") == 204
+
+
+def test_queues_name_their_owner_and_sole_consumer(cluster, eventually):
+    with open_named(cluster[2], "bystander"), open_named(cluster[2], "holder") as connection:
+        channel = connection.channel()
+        channel.queue_declare("held-owned", exclusive=True)
+        channel.queue_declare("held-shared", auto_delete=True)
+        channel.queue_declare("held-single", auto_delete=True, arguments={"x-single-active-consumer": True})
+        for queue, tag in (("owned", "a"), ("shared", "b"), ("single", "c"), ("single", "d")):
+            channel.basic_consume(f"held-{queue}", lambda *_: None, consumer_tag=tag, exclusive=queue != "single")
+        [holder] = named(cluster[1].get("connections").json, "holder")
+        owner = {key: holder[key] for key in ("name", "peer_host", "peer_port")}
+        fields = ("owner_pid_details", "exclusive_consumer_tag", "single_active_consumer_tag")
+        expected = [[owner, "a", None], [None, "b", None], [None, None, "c"]]
+
+        def holders(rows):
+            return [[row.get(field) for field in fields] for row in rows]
+
+        paths = [f"queues/%2F/held-{queue}" for queue in ("owned", "shared", "single")]
+        eventually(lambda: holders(cluster[1].get(path).json for path in paths) == expected, "the queues name their holders")
+        page = "queues?page=1&name=held-"
+        assert holders(cluster[3].get(f"{page}&columns={','.join(fields)}").json["items"]) == expected
+        assert holders(cluster[3].get(page).json["items"]) == [expected[0], [None] * 3, expected[2]]
+
+
+def test_management_version_is_the_rabbitmq_version(cluster):
+    overview = cluster[1].get("overview").json
+    assert overview["management_version"] == overview["rabbitmq_version"] != overview["product_version"]

@@ -67,11 +67,12 @@ def test_shovel_with_a_limit_deletes_itself(site, limit, moved):
     assert site.channel.bodies("a") == numbered(moved, 30)
 
 
-def test_only_a_returning_dead_letter_bypasses_deduplication(site):
-    site.channel.queue_declare("once", arguments={"x-message-deduplication": True})
+@pytest.mark.parametrize(("header", "arguments"), [("x-deduplication-header", {}), ("order", {"x-deduplicate-by": "order"})])
+def test_only_a_returning_dead_letter_bypasses_deduplication(site, header, arguments):
+    site.channel.queue_declare("once", arguments={"x-message-deduplication": True, **arguments})
 
     def publish(queue, body, died_in):
-        headers = {"x-deduplication-header": "job", "x-death": [{"queue": died_in, "reason": "rejected"}]}
+        headers = {header: "job", "x-death": [{"queue": died_in, "reason": "rejected"}]}
         assert site.channel.publish_confirmed("", queue, body, headers=headers).outcome == "ack"
 
     publish("once", b"first", "once")

@@ -35,6 +35,22 @@ def test_key_counts_until_its_message_is_acknowledged(nodes, durable):
     assert (first.body, ch.bodies("q")) == (b"1", [b"again"])
 
 
+@pytest.mark.parametrize(("argument", "durable"), [("x-deduplication-header", True), ("x-deduplicate-by", False)])
+def test_queue_names_its_key_header(nodes, argument, durable):
+    ch = nodes.channel(1, confirm=True)
+    for channel in (ch, nodes.channel(2)):
+        channel.queue_declare("q", durable=durable, arguments={**ON, argument: "order"})
+    for body in (b"first", b"repeat"):
+        assert ch.routed("", "q", body, headers={"order": 7})
+    for body in (b"a", b"b"):
+        send(ch, "q", 7, body)
+    ack = wire.method_frame(ch.number, "basic.ack", delivery_tag=ch.get("q", no_ack=False).delivery_tag, multiple=False)
+    ch.connection.send_raw(ack + ch.publish_bytes("", "q", b"again", headers={"order": 7}))
+    assert ch.bodies("q") == [b"a", b"b", b"again"]
+    for invalid in (7, "", "h" * 256):
+        assert argument in refused(ch.connection, 406, "queue.declare", queue="other", durable=True, arguments={**ON, argument: invalid}).text
+
+
 def test_policy_turns_it_on_and_a_retried_dead_letter_is_no_duplicate(nodes):
     ch = nodes.channel(1, confirm=True)
     ch.queue_declare("q", arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "wait"})

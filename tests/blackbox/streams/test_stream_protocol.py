@@ -56,6 +56,21 @@ def refusal(connect, **options):
     return refused.value.args[0]
 
 
+@pytest.mark.parametrize("stated", [2, 0, -1])
+def test_entries_beyond_the_stated_count_are_published(producer, stated):
+    entries = [struct.pack(">Q", id) + text("filter") + sized(b"m") for id in range(3)]
+    producer.send(protocol.PUBLISH, struct.pack(">Bi", 0, stated) + b"".join(entries), 2)
+    producer.wait_for_confirms([0, 1, 2])
+
+
+def test_size_limit_may_be_any_unsigned_number(connect):
+    client = connect(1)
+    assert [client.create("s", {"max-length-bytes": str(limit)}) for limit in (2**64, -1, 2**64 - 1, 2**64 - 1)] == [PRECONDITION_FAILED] * 2 + [OK, EXISTS]
+    assert client.declare_publisher("s") == OK
+    client.publish([b"kept"])
+    assert (client.subscribe("s"), offsets(client.chunk())) == (OK, [0])
+
+
 def test_any_node_serves_a_stream_from_any_offset(connect, producer):
     producer.publish([b"a", b"b", b"c"])
     consumers = [(connect(node), start, first) for node, start, first in [(2, protocol.FIRST, 0), (3, at_offset(2), 2), (2, at_offset(99), 3)]]

@@ -206,7 +206,7 @@ def dead_letters(driver: Driver) -> None:
     driver.flood("", "q")
 
 
-@workload("Deduplication", "x-message-deduplication", "x-deduplication-header", "x-cache-*")
+@workload("Deduplication", "x-message-deduplication", "x-deduplication-header", "x-deduplicate-by", "x-cache-*")
 def deduplication_keys(driver: Driver) -> None:
     channel = driver.channel()
     for name in names(8):
@@ -282,6 +282,15 @@ def large_entry_for_many_waiting_readers(driver: Driver) -> None:
     driver.flood("", "s", size=2 * MIB, total=2 * MIB)
 
 
+@workload("Delayed messages")
+def cancelled_delayed_messages(driver: Driver) -> None:
+    driver.declare("q")
+    driver.flood("", "q", headers={"x-delivery-delay": 3_600_000})
+    api = driver.cluster.api(1)
+    while api.get("queues", "/", "q", "delayed"):
+        api.post("queues", "/", "q", "delayed", "purge")
+
+
 @workload("Messages of the other protocol")
 def stalled_readers_of_compressed_batches(driver: Driver) -> None:
     driver.declare("s", arguments=STREAM)
@@ -333,7 +342,7 @@ def unread_replies(driver: Driver) -> None:
 BOUNDED = {
     "It only selects a message's queues. Its definitions are part of the routing table, which the manual lists as not counted.": (
         *("Headers exchange", "Consistent-hash exchange", "Modulus-hash exchange", "Random exchanges", "Exchange-to-exchange bindings", "Alternate exchange"),
-        *("x-match", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random"),
+        *("x-match", "x-consistent-hash", "x-modulus-hash", "x-random", "x-local-random", "x-hash-on", "x-alternate-exchange"),
     ),
     "It is one setting of an exchange, queue, consumer or connection.": (
         *("Arguments and policies", "Durable exchanges", "Leader placement", "Update a secret", "URIs", "x-expires", "x-consumer-*", "x-cancel-on-ha-failover"),

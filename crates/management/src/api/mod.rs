@@ -73,6 +73,11 @@ async fn propose_if_permitted(
     node.access()
         .check_change(&access.principal, &command)
         .await?;
+    if let Command::DeclareExchange(declare) = &command {
+        (node.metadata().table().read()).check_supported_exchange(declare)?;
+    } else if let Command::Bind(binding) = &command {
+        (node.metadata().table().read()).check_supported_binding(binding)?;
+    }
     propose_change(node, command).await
 }
 

@@ -15,7 +15,6 @@ use crate::cluster::wire::{
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::queue_settings::Deduplication;
 use warren_model::{NodeId, QueueId, ShardId, mutant};
 
 /// How long to wait for the outcome of a batch that a leader may have received.
@@ -145,15 +144,24 @@ impl Publisher {
         hops: &[Hop],
         headers: warren_protocol::Table<'_>,
     ) {
-        for index in hops.iter().filter_map(|hop| hop.outgoing).map(usize::from) {
+        for hop in hops {
+            let Some(index) = hop.outgoing.map(usize::from) else {
+                continue;
+            };
             let out = &self.outgoing[index];
-            if !out.settled.is_empty() && matches!(out.target, BatchTarget::Worker(_)) {
-                if headers.get(Deduplication::HEADER).is_none() {
-                    return;
-                }
+            if !out.settled.is_empty()
+                && matches!(out.target, BatchTarget::Worker(_))
+                && self.has_key_for(hop, headers)
+            {
                 self.flush_one(index);
             }
         }
+    }
+
+    /// Returns whether a message has the header in which the hop's queue looks for deduplication keys.
+    pub(super) fn has_key_for(&self, hop: &Hop, headers: warren_protocol::Table<'_>) -> bool {
+        let table = self.handles.cluster.metadata().table().read();
+        headers.get(table.deduplication_header(hop.queue)).is_some()
     }
 
     fn flush_to_worker(&mut self, index: usize, address: WorkerAddress) {

@@ -16,7 +16,6 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;
 use warren_model::metadata::RecordFlags;
-use warren_model::queue_settings::Deduplication;
 use warren_model::{FeatureLevel, NodeId, QueueId, Refusal};
 use warren_protocol::{Properties, SYNTAX_ERROR, property_flags};
 use warren_queue::death::names_queue;
@@ -96,7 +95,7 @@ impl Publisher {
         let flags = self.flags(&hops, &properties)?;
         let may_be_returning = publishing_user.principal.is_link()
             && (properties.headers)
-                .is_some_and(|headers| headers.get(Deduplication::HEADER).is_some());
+                .is_some_and(|headers| hops.iter().any(|hop| self.has_key_for(hop, headers)));
         self.settle_before_keyed_publish(&hops, properties.headers.unwrap_or_default());
         self.trace_publish(publishing_user, message, &hops);
         let keeps_bcc = flags.has(RecordFlags::HAS_BCC);

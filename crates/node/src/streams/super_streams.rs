@@ -175,7 +175,13 @@ pub(crate) fn stream_arguments<'a>(
         };
         let value = if is_number {
             let not_a_number = |_| Refusal::precondition_failed(format!("{key} is not a number"));
-            OwnedValue::I64(text.parse().map_err(not_a_number)?)
+            // Clients send the largest unsigned number for "no limit", but AMQP's integers are signed.
+            let beyond_signed = |_| text.parse::<u64>().map(|_| i64::MAX);
+            OwnedValue::I64(
+                text.parse::<i64>()
+                    .or_else(beyond_signed)
+                    .map_err(not_a_number)?,
+            )
         } else {
             OwnedValue::LongStr(text.clone().into_bytes())
         };

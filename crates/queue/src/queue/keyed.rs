@@ -75,9 +75,9 @@ struct KeyClaim {
 }
 
 impl KeyClaim {
-    fn of(record: &[u8], rule: Deduplication) -> Option<Self> {
+    fn of(record: &[u8], header: &str, rule: Deduplication) -> Option<Self> {
         let headers = headers_of(record)?;
-        let key = key_of(headers.get(Deduplication::HEADER)?)?;
+        let key = key_of(headers.get(header)?)?;
         let own_ttl = headers.get(TTL_HEADER).and_then(|ttl| ttl.as_integer());
         let own_ttl = own_ttl.and_then(|ms| u64::try_from(ms).ok());
         Some(Self {
@@ -97,7 +97,9 @@ impl Queue {
         rule: Deduplication,
         now_ms: u64,
     ) -> Admission {
-        let Some(claim) = KeyClaim::of(record, rule) else {
+        let header = self.settings.deduplication_header.as_deref();
+        let Some(claim) = KeyClaim::of(record, header.unwrap_or(Deduplication::HEADER), rule)
+        else {
             return self.admit_within_limits(record, now_ms);
         };
         let is_exempt = RecordFlags::of(record).has(RecordFlags::DEAD_LETTER | RecordFlags::MOVED);

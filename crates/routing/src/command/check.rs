@@ -7,6 +7,7 @@
 //! another session (405), then any other error.
 
 use crate::arguments;
+use crate::command::unsupported::DEDUPLICATION_ADVICE;
 use crate::exchange::{Exchange, Matcher};
 use crate::policy::queue_arguments;
 use crate::record::{self, BindingKey};
@@ -49,7 +50,11 @@ pub(crate) struct BindingEnds {
 /// Builds the error for an unknown exchange type. RabbitMQ 4.3 returns 406; releases before 4
 /// closed the connection with 503.
 pub(crate) fn unknown_type(kind: &str) -> Refusal {
-    Refusal::precondition_failed(format!("unknown exchange type '{kind}'"))
+    let advice = match kind {
+        "x-message-deduplication" => format!(": {DEDUPLICATION_ADVICE}"),
+        _ => String::new(),
+    };
+    Refusal::precondition_failed(format!("unknown exchange type '{kind}'{advice}"))
 }
 
 /// Runs the checks of `exchange.declare` that do not depend on the user. RabbitMQ runs these before
@@ -209,7 +214,10 @@ impl Table {
     /// # Errors
     /// 406 if the queue is new, is otherwise valid, and has an unsupported value.
     pub fn check_supported_values(&self, declare: &DeclareQueue) -> Result<(), Refusal> {
-        match queue_arguments::check_supported_values(declare) {
+        match queue_arguments::check_supported_values(
+            &self.with_default_type(declare),
+            self.level(),
+        ) {
             Err(refusal) if self.check_queue(declare) == CheckResult::New => Err(refusal),
             Err(_) | Ok(()) => Ok(()),
         }

@@ -1,5 +1,6 @@
 //! Validates metadata commands and applies them to the table.
 
+pub(crate) mod aliases;
 pub(crate) mod apply;
 pub(crate) mod check;
 pub(crate) mod consumer_groups;
@@ -8,3 +9,4 @@ pub(crate) mod delete;
 pub(crate) mod import;
 pub(crate) mod members;
 pub(crate) mod ring;
+pub(crate) mod unsupported;

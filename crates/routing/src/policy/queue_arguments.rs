@@ -6,7 +6,8 @@
 //! As in RabbitMQ, a queue without `x-queue-type` is classic. A queue's location, not its type,
 //! determines whether it is replicated.
 
-use crate::arguments::{as_text, parse};
+use crate::arguments::{as_name, as_text, parse};
+use crate::command::aliases::KEY_HEADER;
 use crate::policy::stream_arguments::{
     self, CLUSTER_SIZE, CONSUMER_ARGUMENTS, FILTER_SIZE, MAX_AGE, SEGMENT_SIZE,
 };
@@ -196,7 +197,10 @@ pub(crate) fn check_server_named(arguments: &[u8]) -> Result<(), Refusal> {
 
 /// Refuses (406) values that the broker would ignore. [`check`] must accept them because existing
 /// logs contain them.
-pub(crate) fn check_supported_values(declare: &DeclareQueue) -> Result<(), Refusal> {
+pub(crate) fn check_supported_values(
+    declare: &DeclareQueue,
+    level: FeatureLevel,
+) -> Result<(), Refusal> {
     let table = parse(&declare.arguments)?;
     for argument in [
         VERSION,
@@ -210,6 +214,18 @@ pub(crate) fn check_supported_values(declare: &DeclareQueue) -> Result<(), Refus
             check_supported_value(argument, &value)
                 .map_err(|reason| invalid(declare, argument, &reason))?;
         }
+    }
+    for argument in [KEY_HEADER.alias, KEY_HEADER.native] {
+        let reason = match table.get(argument).map(|value| as_name(&value)) {
+            Some(None) => "\"expected a header name of 1 to 255 bytes\"",
+            Some(Some(header))
+                if header != Deduplication::HEADER && level < FeatureLevel::ARGUMENT_ALIASES =>
+            {
+                "\"it requires a newer release on all nodes\""
+            }
+            Some(Some(_)) | None => continue,
+        };
+        return Err(invalid(declare, argument, reason));
     }
     if type_name(&declare.arguments) == STREAM
         && table.get("x-message-deduplication") == Some(Value::Bool(true))

@@ -6,7 +6,8 @@
 //! one, as in RabbitMQ. A value of the wrong type is treated as absent, because releases that
 //! ignored the setting may have stored one.
 
-use crate::arguments::as_text;
+use crate::arguments::{as_name, as_text};
+use crate::command::aliases::KEY_HEADER;
 use crate::policy::queue_arguments::{QUORUM, STREAM};
 use crate::policy::stream_arguments;
 use crate::table::Table;
@@ -15,7 +16,7 @@ use warren_model::command::DeclareQueue;
 use warren_model::queue_settings::{
     DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow,
 };
-use warren_model::{FeatureLevel, QueueSettings};
+use warren_model::{FeatureLevel, QueueId, QueueSettings};
 use warren_protocol::{OwnedValue, Table as FieldTable, Value};
 
 /// Default number of failed deliveries that a message in a quorum queue survives.
@@ -36,7 +37,7 @@ enum MergeRule {
     ArgumentOnly,
 }
 
-const KEYS: [(&str, MergeRule); 26] = [
+const KEYS: [(&str, MergeRule); 27] = [
     ("message-ttl", MergeRule::Lower),
     ("expiry", MergeRule::Argument),
     ("expires", MergeRule::Lower),
@@ -64,16 +65,17 @@ const KEYS: [(&str, MergeRule); 26] = [
     ("x-message-deduplication", MergeRule::Argument),
     ("x-cache-size", MergeRule::Lower),
     ("x-cache-ttl", MergeRule::Argument),
+    (KEY_HEADER.native, MergeRule::ArgumentOnly),
 ];
 
 fn is_argument_for(argument: &[u8], key: &str) -> bool {
     argument.strip_prefix(b"x-") == Some(key.trim_start_matches("x-").as_bytes())
 }
 
-/// Returns whether `name` is a queue argument that controls a queue setting.
-pub fn is_setting_argument(name: &str) -> bool {
+/// Returns the queue arguments that control queue settings.
+pub fn setting_arguments() -> impl Iterator<Item = String> {
     KEYS.iter()
-        .any(|(key, _)| is_argument_for(name.as_bytes(), key))
+        .map(|(key, _)| format!("x-{}", key.trim_start_matches("x-")))
 }
 
 /// Returns whether `name` is a policy key that controls a queue setting.
@@ -117,6 +119,16 @@ impl Table {
             SettingInputs::new(queue, &policies.definition).to_settings(self.level());
         settings.expires_ms.take_if(|_| self.is_migrating(queue));
         settings
+    }
+
+    /// Returns the header in which a queue looks for keys if it deduplicates. Unlike
+    /// [`Self::queue_settings`], this evaluates no policies.
+    pub fn deduplication_header(&self, queue: QueueId) -> &str {
+        let named = || {
+            let arguments = &self.queues[self.find_queue_id(queue)?].arguments;
+            key_header(FieldTable::parse(arguments).ok()?, self.level())
+        };
+        named().unwrap_or(Deduplication::HEADER)
     }
 
     /// Returns whether the declared queue must be placed in a shard, the only location with disk
@@ -207,6 +219,7 @@ impl<'a> SettingInputs<'a> {
             keeps_last_values: false,
             single_active_consumer: self.value("single-active-consumer") == Some(Value::Bool(true)),
             stream: None,
+            deduplication_header: key_header(self.arguments, level).map(Box::from),
             deduplication: self
                 .deduplication()
                 .filter(|_| level >= FeatureLevel::DEDUPLICATION),
@@ -300,6 +313,10 @@ impl<'a> SettingInputs<'a> {
             argument.or(policy)
         }
     }
+}
+
+fn key_header(arguments: FieldTable<'_>, level: FeatureLevel) -> Option<&str> {
+    as_name(&arguments.get(KEY_HEADER.native)?).filter(|_| level >= FeatureLevel::ARGUMENT_ALIASES)
 }
 
 fn as_u64(value: &Value<'_>) -> Option<u64> {

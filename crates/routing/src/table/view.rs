@@ -9,6 +9,7 @@ use crate::table::Table;
 use crate::table::bindings::{BindingList, DestinationSlot};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use std::cmp::Ordering;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 use std::sync::Arc;
 use warren_model::command::{Destination, Permission, QueueLocation, User};
@@ -275,6 +276,50 @@ impl Table {
     /// Returns the number of bindings whose destination is the queue, or 0 if it does not exist.
     pub fn queue_binding_count(&self, id: QueueId) -> usize {
         (self.find_queue_id(id)).map_or(0, |slot| self.queues[slot].incoming.len as usize)
+    }
+
+    /// Returns the exchanges from which bindings lead to a queue, nearest first and whatever their
+    /// keys. Follows at most `bindings_max` bindings.
+    pub fn exchanges_leading_to(&self, id: QueueId, bindings_max: usize) -> Vec<ExchangeView<'_>> {
+        let (mut found, mut seen, mut remaining) = (Vec::new(), BTreeSet::new(), bindings_max);
+        let mut lists = VecDeque::from_iter(
+            self.find_queue_id(id)
+                .map(|slot| self.queues[slot].incoming),
+        );
+        while let Some(list) = lists.pop_front() {
+            for number in self
+                .bindings
+                .iter(BindingList::Destination, list.head)
+                .take(remaining)
+            {
+                remaining -= 1;
+                let source = self.bindings.get(number).source;
+                if seen.insert(source) {
+                    found.push(self.exchange_view(source));
+                    lists.push_back(self.exchanges[source].incoming);
+                }
+            }
+        }
+        found
+    }
+
+    /// Visits the bindings with arguments among `count` slots from `first`, in all virtual hosts.
+    /// Returns the slot at which to continue, if any remain.
+    pub fn visit_bindings_with_arguments(
+        &self,
+        first: u32,
+        count: u32,
+        mut visit: impl FnMut(BindingView<'_>),
+    ) -> Option<u32> {
+        let end = self.bindings.slot_bound();
+        let until = end.min(first.saturating_add(count));
+        for number in first..until {
+            let binding = self.bindings.try_get(number);
+            if binding.is_some_and(|binding| !self.names.get(binding.arguments).is_empty()) {
+                visit(self.binding_view(number));
+            }
+        }
+        (until < end).then_some(until)
     }
 
     /// Returns the queues stored at a location, including history queues. Scans all queues.

@@ -156,7 +156,7 @@ impl<'a> ClientFrame<'a> {
         Ok(match key {
             key::PUBLISH => Self::Publish {
                 publisher: fields.u8()?,
-                entries: fields.array(|fields| PublishedEntry::decode(fields, version))?,
+                entries: published_entries(fields, version)?,
             },
             key::CREDIT => Self::Credit {
                 subscription: fields.u8()?,
@@ -283,6 +283,19 @@ impl<'a> ClientRequest<'a> {
             _ => return Err(DecodeError::UnknownCommand { key, version: 1 }),
         })
     }
+}
+
+/// Reads entries up to the end of the frame, as RabbitMQ does. The .NET client states too low a
+/// count after its filter function has thrown.
+fn published_entries<'a>(
+    fields: &mut Reader<'a>,
+    version: u16,
+) -> Result<Vec<PublishedEntry<'a>>, DecodeError> {
+    let mut entries = fields.array(|fields| PublishedEntry::decode(fields, version))?;
+    while !fields.0.is_empty() {
+        entries.push(PublishedEntry::decode(fields, version)?);
+    }
+    Ok(entries)
 }
 
 /// Reads a map, which clients may omit at the end of a frame.

@@ -4,7 +4,6 @@ use super::connections::{
     ListResponse, NodeConnection, channel_name, host_and_port, visible_connections,
 };
 use crate::auth::access::Access;
-use crate::limits::PEER_TIMEOUT;
 use crate::server::extract::{NodeState, PathParams, QueryParams};
 use crate::server::listing::Listing;
 use axum::extract::State;
@@ -13,7 +12,7 @@ use axum::{Extension, Json};
 use serde_json::{Value, json};
 use std::sync::Arc;
 use warren_model::QueueId;
-use warren_node::{ConnectionDetail, ConnectionInfo, ConsumerInfo, Node};
+use warren_node::{ConnectionDetail, ConnectionInfo, ConsumerInfo, Node, NodeResponses};
 
 pub(crate) async fn list(
     State(node): NodeState,
@@ -38,11 +37,11 @@ pub(crate) async fn list_by_vhost(
 }
 
 /// Returns a queue's consumers, which are visible to any user who can see the queue.
-pub(crate) async fn of_queue(node: &Arc<Node>, queue: QueueId) -> Vec<Value> {
-    let reports = node
-        .admin()
-        .connections(ConnectionDetail::Consumers, PEER_TIMEOUT)
-        .await;
+pub(crate) fn of_queue(
+    node: &Node,
+    reports: NodeResponses<Vec<ConnectionInfo>>,
+    queue: QueueId,
+) -> Vec<Value> {
     let table = node.metadata().table().read();
     let mut rows = Vec::new();
     for (id, infos) in reports.responses {

@@ -61,7 +61,8 @@ pub(crate) async fn overview(
     let mut overview = json!({
         "product_name": "Warren",
         "product_version": env!("CARGO_PKG_VERSION"),
-        "management_version": env!("CARGO_PKG_VERSION"),
+        // Monitoring templates choose their health checks by this version.
+        "management_version": node.compatible_version(),
         "rabbitmq_version": node.compatible_version(),
         "cluster_name": cluster_name,
         "node": node.name(),

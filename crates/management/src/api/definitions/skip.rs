@@ -106,7 +106,8 @@ pub(super) fn skip_unsupported_fields(
     dropped
 }
 
-/// Removes the definitions to be skipped and records them in `definitions.dropped`.
+/// Translates the definitions, removes those to be skipped, and records them in
+/// `definitions.dropped`.
 pub(super) async fn skip_definitions(node: &Node, definitions: &mut Definitions) {
     let mut imported = ImportedObjects::default();
     // Users precede all skippable definitions, so the indexes in `passwords` stay valid.
@@ -115,7 +116,10 @@ pub(super) async fn skip_definitions(node: &Node, definitions: &mut Definitions)
     while rest.peek().is_some() {
         {
             let table = node.metadata().table().read();
-            for definition in rest.by_ref().take(CHUNK_SIZE) {
+            for mut definition in rest.by_ref().take(CHUNK_SIZE) {
+                if let Some(note) = translate(&table, &mut definition) {
+                    definitions.dropped.push((definition.to_string(), note));
+                }
                 match imported.decide(&table, &definition) {
                     SkipDecision::Keep => kept.push(definition),
                     SkipDecision::BuiltIn => {}
@@ -128,6 +132,19 @@ pub(super) async fn skip_definitions(node: &Node, definitions: &mut Definitions)
         tokio::task::yield_now().await;
     }
     definitions.all = kept;
+}
+
+/// Translates LavinMQ's spellings. Returns a note if a declaration of the exchange would be refused.
+/// An import keeps it, because an export of a cluster that has such an exchange must be restorable.
+fn translate(table: &Table, definition: &mut Definition) -> Option<String> {
+    if let Definition::Queue(queue) = definition {
+        table.translate_queue(queue);
+    } else if let Definition::Exchange(exchange) = definition {
+        table.translate_exchange(exchange);
+        let refusal = table.check_supported_exchange(exchange).err()?;
+        return Some(format!("argument ignored: {}", refusal.text));
+    }
+    None
 }
 
 impl ImportedObjects {
@@ -180,6 +197,8 @@ impl ImportedObjects {
             is_predeclared(name)
                 || (table.level() >= FeatureLevel::SYSTEM_EXCHANGES
                     && system_exchanges(vhost).contains(&name.as_str()))
+                || (name == warren_routing::EVENT_EXCHANGE
+                    && table.event_vhost().as_ref() == Some(vhost))
                 || is_imported(&self.exchanges, name)
                 || table.exchange(vhost, name).is_some()
         };

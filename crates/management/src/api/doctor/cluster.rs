@@ -44,8 +44,8 @@ fn quorum_lost(me: &str, cluster: &Availability) -> Finding {
     let remedy = format!(
         "Start {} with the existing data, or restore UDP connectivity on the cluster port; service \
          resumes by itself. If this is a network partition, connect clients to the majority side. \
-         Do not delete any data directory. If the data is lost, see \"Backup and disaster \
-         recovery\" in the manual.",
+         Do not delete any data directory. If the data is lost, see \"Disaster recovery\" \
+         in the manual.",
         list(&down)
     );
     Finding::error(Check::QuorumLost, summary, remedy).on_node(me)

@@ -10,15 +10,16 @@ const GUEST: &str = "guest";
 /// The last stored hash that was checked, and whether it matched. Verifying a hash is expensive,
 /// and the management UI polls the doctor.
 #[derive(Default)]
-pub(super) struct DefaultPasswordCache(Mutex<Option<(Vec<u8>, bool)>>);
+pub(crate) struct DefaultPasswordCache(Mutex<Option<(Vec<u8>, bool)>>);
 
 pub(super) async fn check(node: &Node, cache: &DefaultPasswordCache, findings: &mut Findings) {
     if !has_default_password(node, cache).await {
         return;
     }
-    let remedy = "Create your own administrator with `warrenctl user declare NAME --tags \
-         administrator`, then run `warrenctl user delete guest` or `warrenctl user change-password \
-         guest`.";
+    let remedy = "Change the password with `warrenctl user change-password guest \
+         --password-stdin`. Or create your own administrator with `warrenctl user declare NAME \
+         --tags administrator --password-stdin` and `warrenctl permission set NAME --vhost / \
+         --configure '.*' --write '.*' --read '.*'`, then run `warrenctl user delete guest`.";
     let is_local_only = node.settings().loopback_users.iter().any(|u| u == GUEST);
     let summary =
         |from: &str| format!("User 'guest' has the default password and can log in from {from}.");
@@ -33,7 +34,7 @@ pub(super) async fn check(node: &Node, cache: &DefaultPasswordCache, findings: &
 }
 
 /// Verifies the hash directly. A login attempt would count as a failure and be audited.
-async fn has_default_password(node: &Node, cache: &DefaultPasswordCache) -> bool {
+pub(crate) async fn has_default_password(node: &Node, cache: &DefaultPasswordCache) -> bool {
     let Some(user) = node.metadata().table().read().user(GUEST).cloned() else {
         return false;
     };

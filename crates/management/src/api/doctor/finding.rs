@@ -48,6 +48,8 @@ pub(super) enum Check {
     UnroutableMessages,
     DeadLetterExchangeMissing,
     AlternateExchangeMissing,
+    ArgumentIgnored,
+    DelayIgnored,
     MessagesParked,
     QueueWithoutConsumers,
     QueuePaused,

@@ -10,11 +10,13 @@
 //! - The response is bounded, and contains only what the user may see elsewhere in the API.
 //!
 //! Cost: one request to each node for its process, its replicas, its queues, its consumers and its
-//! links, and one pass over the queues and exchanges of the user's virtual hosts.
+//! links, and one pass over the queues and exchanges of the user's virtual hosts and over all
+//! bindings.
 
+mod arguments;
 mod clocks;
 mod cluster;
-mod credentials;
+pub(crate) mod credentials;
 mod finding;
 mod integrity;
 mod links;
@@ -37,7 +39,7 @@ use axum::extract::State;
 use axum::{Extension, Json};
 use credentials::DefaultPasswordCache;
 use finding::{Check, Findings};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::SystemTime;
 use tokio::sync::Semaphore;
@@ -99,13 +101,18 @@ pub(crate) async fn get(
     if access.is_administrator() {
         credentials::check(&node, &doctor.default_password, &mut findings).await;
     }
-    queues::check_traffic(&node, &counts, &vhosts, &mut findings).await;
     queues::check_consumers(&node, &connections, &vhosts, &access, &mut findings).await;
     routing::check_unroutable(&node, &cluster, &vhosts, &mut findings);
+    let mut ignored = arguments::IgnoredArguments::default();
+    let mut fallbacks = BTreeMap::new();
     for vhost in &vhosts {
-        routing::check_dead_letter_exchanges(&node, vhost, &mut findings).await;
-        routing::check_alternate_exchanges(&node, vhost, &mut findings).await;
+        let found = routing::check_objects(&node, vhost, &mut ignored, &mut findings).await;
+        fallbacks.insert(vhost.clone(), found);
     }
+    ignored.add_bindings(&node, &vhosts).await;
+    ignored.add_consumers(&node, &connections, &vhosts).await;
+    ignored.report(&mut findings).await;
+    queues::check_traffic(&node, &counts, &fallbacks, &mut findings).await;
 
     let partial = cluster.down().next().is_some()
         || cluster.shards.iter().any(|shard| shard.leader.is_none())

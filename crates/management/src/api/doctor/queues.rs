@@ -3,17 +3,18 @@
 //! The checks of traffic see only the queues of [`QueueSelection::Notable`].
 
 use super::finding::{Check, Finding, Findings};
+use super::routing::Fallbacks;
 use super::text::{command, count, duration, quote};
 use crate::auth::access::Access;
 use crate::limits::CHUNK_SIZE;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use warren_model::{NodeId, QueueId};
 use warren_node::{
     ConnectionInfo, ConsumerInfo, MessageCounts, MessageStats, Node, NodeResponses, QueueCounts,
     QueueStats,
 };
 use warren_queue::stats::QueueSelection;
-use warren_routing::{QueueView, Table};
+use warren_routing::{QueueView, STREAM, Table};
 
 /// A consumer without a consumer timeout is stuck once it has settled nothing for this long.
 const STALL_MAX_MS: u64 = 30_000;
@@ -23,7 +24,7 @@ const LOOP_REDELIVERIES_PER_MESSAGE: u64 = 10;
 pub(super) async fn check_traffic(
     node: &Node,
     counts: &QueueCounts,
-    vhosts: &BTreeSet<String>,
+    vhosts: &BTreeMap<String, Fallbacks>,
     findings: &mut Findings,
 ) {
     let mut remaining = counts.queues.iter();
@@ -31,9 +32,10 @@ pub(super) async fn check_traffic(
         {
             let table = node.metadata().table().read();
             for (id, (counts, stats)) in remaining.by_ref().take(CHUNK_SIZE) {
-                let queue = table.queue_by_id(*id);
-                if let Some(queue) = queue.filter(|queue| vhosts.contains(queue.vhost)) {
-                    check_queue(&table, &queue, counts, stats, findings);
+                if let Some(queue) = table.queue_by_id(*id)
+                    && let Some(fallbacks) = vhosts.get(queue.vhost)
+                {
+                    check_queue(&table, &queue, counts, stats, fallbacks, findings);
                 }
             }
         }
@@ -46,6 +48,7 @@ fn check_queue(
     queue: &QueueView<'_>,
     counts: &MessageCounts,
     stats: &QueueStats,
+    fallbacks: &Fallbacks,
     findings: &mut Findings,
 ) {
     let (flow, gauges) = (stats.messages(), stats.details());
@@ -78,11 +81,7 @@ fn check_queue(
             _ => String::new(),
         };
         let problem = format!("has no consumers and {}{growth}", ready());
-        let remedy = format!(
-            "Start a consumer. If nothing should read the queue, delete it with {}, or limit it \
-             with a max-length or message-ttl policy.",
-            run("queue delete")
-        );
+        let remedy = unattended_remedy(table, queue, fallbacks);
         report(Check::QueueWithoutConsumers, counts.ready, problem, remedy);
     }
     if is_looping(counts, &flow) {
@@ -99,6 +98,26 @@ fn check_queue(
             run("message peek")
         );
         report(Check::RedeliveryLoop, redelivered as u64, problem, remedy);
+    }
+}
+
+fn unattended_remedy(table: &Table, queue: &QueueView<'_>, fallbacks: &Fallbacks) -> String {
+    let run = |verb| command(verb, queue.vhost, &[queue.name]);
+    if queue.kind == STREAM {
+        "Limit the stream with a max-age or max-length-bytes policy.".to_owned()
+    } else if fallbacks.lead_to(table, queue) {
+        format!(
+            "Keep the queue: dead letters or unroutable messages can arrive in it. Inspect them \
+             with {} and fix their cause. Then start a consumer, or move them with {}.",
+            run("message peek"),
+            command("message move", queue.vhost, &[queue.name, "DESTINATION"])
+        )
+    } else {
+        format!(
+            "Start a consumer. If nothing should read the queue, delete it with {}, or limit it \
+             with a max-length or message-ttl policy.",
+            run("queue delete")
+        )
     }
 }
 
@@ -122,6 +141,7 @@ fn is_bounded(table: &Table, queue: &QueueView<'_>) -> bool {
         settings.message_ttl_ms,
         settings.length_max,
         settings.bytes_max,
+        (settings.stream).and_then(|stream| stream.bytes_max.or(stream.age_max_ms)),
     ];
     limits.iter().any(Option::is_some)
 }

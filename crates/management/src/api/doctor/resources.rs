@@ -100,8 +100,8 @@ fn check_certificate(
             "peer certificate",
             "Other nodes refuse new links to it",
             format!(
-                "Renew it with `warrenctl cert generate {} --folder CA_DIRECTORY`, copy the files \
-                 named in [tls] to the node, and restart it.",
+                "Renew it with `warrenctl cert generate {} --folder CA_DIRECTORY`, and copy the \
+                 files named in [tls] to the node, which reloads them.",
                 quote(name)
             ),
         ),

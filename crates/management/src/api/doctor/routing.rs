@@ -1,12 +1,16 @@
 //! Checks for messages that reach no queue, and for settings that name a missing exchange.
 
+use super::arguments::{IgnoredArguments, check_delays};
 use super::finding::{Check, Finding, Findings};
 use super::text::{command, count, duration, list};
 use crate::api::cluster::availability::Availability;
 use crate::limits::CHUNK_SIZE;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_node::{Node, UnroutableMessages};
-use warren_routing::{BindingFilter, BindingScan, Publish, Route, Table};
+use warren_routing::{BindingFilter, BindingScan, Publish, QueueView, Route, Table};
+
+/// Maximum number of bindings that a check follows from a queue towards its publishers.
+pub(super) const FOLLOWED_BINDINGS_MAX: usize = 256;
 
 pub(super) fn check_unroutable(
     node: &Node,
@@ -107,26 +111,77 @@ impl MissingExchanges {
 }
 
 /// Names the first of `number` objects, and counts the others.
-fn describe_referrers(noun: &str, first: &str, number: u64) -> String {
+pub(super) fn describe_referrers(noun: &str, first: &str, number: u64) -> String {
     match number {
         1 => format!("{noun} '{first}'"),
         _ => format!("{noun} '{first}' and {} more", number - 1),
     }
 }
 
-pub(super) async fn check_dead_letter_exchanges(node: &Node, vhost: &str, findings: &mut Findings) {
-    let mut missing = MissingExchanges::default();
+/// The places to which a virtual host sends dead letters and unroutable messages.
+#[derive(Default)]
+pub(super) struct Fallbacks {
+    /// Dead-letter and alternate exchanges.
+    exchanges: BTreeSet<String>,
+    /// The queues that get dead letters through the default exchange.
+    queues: BTreeSet<Vec<u8>>,
+}
+
+impl Fallbacks {
+    /// Returns whether such messages may reach the queue. Their keys are not known in advance.
+    pub(super) fn lead_to(&self, table: &Table, queue: &QueueView<'_>) -> bool {
+        let sources = table.exchanges_leading_to(queue.id, FOLLOWED_BINDINGS_MAX);
+        self.queues.contains(queue.name.as_bytes())
+            || sources
+                .iter()
+                .any(|source| self.exchanges.contains(source.name))
+    }
+}
+
+/// Runs the checks that visit every queue and exchange of a virtual host.
+pub(super) async fn check_objects(
+    node: &Node,
+    vhost: &str,
+    ignored: &mut IgnoredArguments,
+    findings: &mut Findings,
+) -> Fallbacks {
+    let (mut fallbacks, mut missing) = (Fallbacks::default(), MissingExchanges::default());
     scan_by_name(node, |table, after| {
         let queues = table.queues_after(vhost, after).take(CHUNK_SIZE);
         let queues = queues.inspect(|queue| {
-            if let Some(target) = table.queue_settings(queue).dead_letters {
+            let settings = table.queue_settings(queue);
+            ignored.add_queue(queue, &settings);
+            check_delays(table, queue, findings);
+            if let Some(target) = settings.dead_letters {
                 let exchange = String::from_utf8_lossy(&target.exchange);
                 missing.add_if_missing(table, vhost, &exchange, queue.name);
+                fallbacks
+                    .queues
+                    .extend(target.routing_key.filter(|_| exchange.is_empty()));
+                fallbacks.exchanges.insert(exchange.into_owned());
             }
         });
         queues.last().map(|queue| queue.name.to_owned())
     })
     .await;
+    report_dead_letter_exchanges(vhost, std::mem::take(&mut missing), findings);
+    scan_by_name(node, |table, after| {
+        let exchanges = table.exchanges_after(vhost, after).take(CHUNK_SIZE);
+        let exchanges = exchanges.inspect(|exchange| {
+            ignored.add_exchange(exchange);
+            if let Some(alternate) = table.alternate_name(vhost, exchange.name) {
+                missing.add_if_missing(table, vhost, alternate, exchange.name);
+                fallbacks.exchanges.insert(alternate.to_owned());
+            }
+        });
+        exchanges.last().map(|exchange| exchange.name.to_owned())
+    })
+    .await;
+    report_alternate_exchanges(vhost, missing, findings);
+    fallbacks
+}
+
+fn report_dead_letter_exchanges(vhost: &str, missing: MissingExchanges, findings: &mut Findings) {
     for (exchange, (number, first)) in missing.0 {
         let summary = format!(
             "Exchange '{exchange}' in vhost '{vhost}' does not exist, but it is the dead-letter \
@@ -145,18 +200,7 @@ pub(super) async fn check_dead_letter_exchanges(node: &Node, vhost: &str, findin
     }
 }
 
-pub(super) async fn check_alternate_exchanges(node: &Node, vhost: &str, findings: &mut Findings) {
-    let mut missing = MissingExchanges::default();
-    scan_by_name(node, |table, after| {
-        let exchanges = table.exchanges_after(vhost, after).take(CHUNK_SIZE);
-        let exchanges = exchanges.inspect(|exchange| {
-            if let Some(alternate) = table.alternate_name(vhost, exchange.name) {
-                missing.add_if_missing(table, vhost, alternate, exchange.name);
-            }
-        });
-        exchanges.last().map(|exchange| exchange.name.to_owned())
-    })
-    .await;
+fn report_alternate_exchanges(vhost: &str, missing: MissingExchanges, findings: &mut Findings) {
     for (alternate, (number, first)) in missing.0 {
         let summary = format!(
             "Exchange '{alternate}' in vhost '{vhost}' does not exist, but it is the alternate \

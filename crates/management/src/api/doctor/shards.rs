@@ -174,8 +174,11 @@ fn check_node_count(node: &Node, cluster: &Availability, findings: &mut Findings
         "Durable queues have {members} of {wanted} replicas, because the cluster has only {}.",
         count(members as u64, "node")
     );
-    let remedy = "Add a node with `warrenctl cluster prepare-join`, or lower the count with \
-         `warrenctl ring set replicas`.";
+    let remedy = format!(
+        "Add a node with `warrenctl cluster prepare-join NAME --address HOST:PORT`, or lower the \
+         count with `warrenctl ring set replicas {}`.",
+        if members >= 3 { 3 } else { 1 }
+    );
     findings.add(Finding::warning(Check::ReplicasMissing, summary, remedy));
 }
 

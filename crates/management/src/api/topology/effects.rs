@@ -2,9 +2,10 @@
 //! on.
 //!
 //! Import reports and the `warren-without-effect` header of PUT responses list them. The routing
-//! crate knows which keys are queue settings; this module lists only the keys that take effect
-//! elsewhere.
+//! crate knows which keys are queue settings; this module lists only the policy keys that take
+//! effect elsewhere, and [`ignored_arguments`] covers arguments.
 
+use crate::api::topology::ignored_arguments::{self, IgnoredArgument};
 use crate::api::topology::vhosts;
 use crate::json::arguments;
 use axum::http::{HeaderMap, HeaderValue};
@@ -12,27 +13,11 @@ use percent_encoding::{AsciiSet, CONTROLS, percent_encode};
 use serde_json::Value;
 use warren_model::Definition;
 use warren_model::link::{SHOVEL, UPSTREAM, UPSTREAM_SET};
-use warren_routing::{
-    DELAYED, DELAYED_TYPE, MIGRATING_QUEUE, QUEUE_VERSION, is_setting_argument,
-    is_setting_policy_key,
-};
+use warren_routing::{MIGRATING_QUEUE, QUEUE_VERSION, is_setting_policy_key};
 
-/// Queue arguments that take effect but are not queue settings.
-const QUEUE_ARGUMENTS: [&str; 5] = [
-    "x-queue-type",
-    "x-quorum-initial-group-size",
-    "x-initial-cluster-size",
-    "x-queue-leader-locator",
-    "x-queue-master-locator",
-];
-/// An argument that every exchange type supports.
-const ALTERNATE: &str = "alternate-exchange";
-/// Arguments of consistent-hash exchanges.
-const CONSISTENT_HASH_ARGUMENTS: [&str; 2] = ["hash-header", "hash-property"];
-const CONSISTENT_HASH: &str = "x-consistent-hash";
 /// Policy keys that take effect but are not queue settings.
 const POLICY_KEYS: [&str; 5] = [
-    ALTERNATE,
+    "alternate-exchange",
     "target-group-size",
     "initial-cluster-size",
     "queue-leader-locator",
@@ -49,25 +34,13 @@ const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b',').add(b'%');
 /// Returns the keys of a definition that have no effect. Keys unknown to RabbitMQ are included,
 /// since they may be misspelled.
 pub(crate) fn without_effect(definition: &Definition) -> Vec<String> {
+    let names = |all: Vec<IgnoredArgument>| all.into_iter().map(|ignored| ignored.name).collect();
     match definition {
-        // Arguments without the `x-` prefix are application metadata.
-        Definition::Queue(queue) => unsupported_keys(&queue.arguments, |name, value| {
-            name.strip_prefix("x-")
-                .is_none_or(|key| is_current_queue_version(key, value))
-                || QUEUE_ARGUMENTS.contains(&name)
-                || is_setting_argument(name)
-        }),
-        // RabbitMQ's exchange arguments have no prefix to distinguish them from application
-        // metadata.
-        Definition::Exchange(exchange) => unsupported_keys(&exchange.arguments, |name, _| {
-            let may_hash = [CONSISTENT_HASH, DELAYED].contains(&&*exchange.kind);
-            name == ALTERNATE
-                || may_hash && CONSISTENT_HASH_ARGUMENTS.contains(&name)
-                || exchange.kind == DELAYED && name == DELAYED_TYPE
-                || exchange.kind == "x-recent-history" && name == "x-recent-history-length"
-                || exchange.kind == "x-lvc" && name == "x-cache-size"
-                || exchange.kind == warren_routing::FEDERATION_UPSTREAM
-        }),
+        Definition::Queue(queue) => names(ignored_arguments::of_queue(&queue.arguments, None)),
+        Definition::Exchange(exchange) => names(ignored_arguments::of_exchange(
+            &exchange.kind,
+            &exchange.arguments,
+        )),
         Definition::Policy(policy) => unsupported_keys(&policy.definition, |name, value| {
             POLICY_KEYS.contains(&name)
                 || warren_links::POLICY_KEYS.contains(&name)

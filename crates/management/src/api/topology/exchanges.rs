@@ -129,15 +129,22 @@ pub(crate) async fn put(
     State(node): NodeState,
     Extension(access): Extension<Access>,
     PathParams((vhost, name)): PathParams<(String, String)>,
-    body: JsonBody,
+    mut body: JsonBody,
 ) -> Result<(StatusCode, HeaderMap), Error> {
     check_name("exchange name", &name)?;
+    // LavinMQ's API has a field for this argument.
+    if body.0.get("delayed") == Some(&json!(true)) {
+        let arguments = body.0.entry("arguments").or_insert_with(|| json!({}));
+        if arguments.is_object() || arguments.is_null() {
+            arguments[warren_routing::DELAYED_ALIAS] = json!(true);
+        }
+    }
     let name = exchange_name(&name).to_owned();
     let existed = {
         let table = node.metadata().table().read();
         table.exchange(&vhost, &name).is_some()
     };
-    let declare = DeclareExchange {
+    let mut declare = DeclareExchange {
         vhost,
         name,
         kind: body
@@ -149,6 +156,7 @@ pub(crate) async fn put(
         internal: body.flag("internal")?,
         arguments: body.arguments()?,
     };
+    (node.metadata().table().read()).translate_exchange(&mut declare);
     let headers = effects::without_effect_header(&Definition::Exchange(declare.clone()));
     propose_if_permitted(&node, &access, Command::DeclareExchange(declare)).await?;
     Ok((put_status(existed), headers))

@@ -9,6 +9,7 @@
 
 use crate::api::clients::consumers;
 use crate::api::messages::amqp::LocalClient;
+use crate::api::topology::queue_holders::QueueHolders;
 use crate::api::topology::{effects, queue_details, vhosts};
 use crate::api::{propose_if_permitted, put_status};
 use crate::auth::access::{Access, HttpLogin};
@@ -31,7 +32,9 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Command, CommandOutcome, Definition, QueueId, SessionId, ShardId};
-use warren_node::{LeaderDirectory, Node, QueueCounts, ReplicaState, ShardHealth};
+use warren_node::{
+    ConnectionDetail, LeaderDirectory, Node, QueueCounts, ReplicaState, ShardHealth,
+};
 use warren_routing::{NodeRecord, QUORUM, QueueView, Table};
 
 /// The argument that selects a queue's type.
@@ -95,9 +98,22 @@ async fn list_queues(
             false => queues.fetch_counts(&selection.items, detail).await,
         }
     };
-    // Run both concurrently, because each may wait for an unresponsive node.
-    let (queues, shards) = tokio::join!(counted, survey_shards(node, surveyed));
-    Ok(listing.respond(QueueRows { shards, ..queues }, selection))
+    let holders = async {
+        match detail {
+            StatsDetail::All => QueueHolders::for_listing(node, &selection.items, columns).await,
+            StatsDetail::Totals | StatsDetail::Disabled => QueueHolders::default(),
+        }
+    };
+    // Run these concurrently, because each may wait for an unresponsive node.
+    let (queues, shards, holders) = tokio::join!(counted, survey_shards(node, surveyed), holders);
+    Ok(listing.respond(
+        QueueRows {
+            shards,
+            holders,
+            ..queues
+        },
+        selection,
+    ))
 }
 
 /// Returns the state of at least the shards of the given queues, in ascending order.
@@ -202,6 +218,7 @@ struct QueueRows {
     counts: QueueCounts,
     /// The state of the queues' shards, in ascending order. Empty unless `online` is requested.
     shards: Vec<ShardHealth>,
+    holders: QueueHolders,
     growth: GrowthTracker,
     requested_at: Instant,
 }
@@ -231,6 +248,7 @@ impl QueueRows {
             detail: StatsDetail::Disabled,
             counts: QueueCounts::default(),
             shards: Vec::new(),
+            holders: QueueHolders::default(),
         }
     }
 
@@ -290,6 +308,7 @@ impl QueueRows {
                 arguments::to_json(&effective.definition)
             });
         }
+        self.holders.put(queue, fields);
         if queue.kind == QUORUM {
             fields.put("delivery_limit", || {
                 let limit = table.queue_settings(queue).delivery_limit;
@@ -397,24 +416,22 @@ pub(crate) async fn get(
     let ids = [id];
     let counted = QueueRows::without_counts(&node, growth).fetch_counts(&ids, StatsDetail::All);
     let (queues, shards) = tokio::join!(counted, survey_shards(&node, &ids));
-    let queues = QueueRows { shards, ..queues };
-    let consumers = consumers::of_queue(&node, id).await;
+    let connections = (node.admin())
+        .connections(ConnectionDetail::Consumers, PEER_TIMEOUT)
+        .await;
+    let holders = QueueHolders::of_all_queues(&connections);
+    let queues = QueueRows {
+        shards,
+        holders,
+        ..queues
+    };
+    let consumers = consumers::of_queue(&node, connections, id);
     let mut text = JsonWriter::default();
     queues.write_rows(&ids, &mut text);
     if text.row_count() == 0 {
         return Err(queue_not_found(&vhost, &name));
     }
     text.put("rules", || settings);
-    let tag_where = |field: &str, value: Value| {
-        let found = consumers.iter().find(|consumer| consumer[field] == value);
-        found.map(|consumer| &consumer["consumer_tag"])
-    };
-    text.put("exclusive_consumer_tag", || {
-        tag_where("exclusive", true.into())
-    });
-    text.put("single_active_consumer_tag", || {
-        tag_where("activity_status", "single_active".into())
-    });
     text.put("consumer_details", || &consumers);
     // RabbitMQ fills these only in its detailed rates mode.
     for field in ["incoming", "deliveries"] {
@@ -444,7 +461,7 @@ pub(crate) async fn put(
         body.flag("auto_delete")?,
         body.arguments()?,
     );
-    let queue = NewQueue {
+    let mut queue = NewQueue {
         vhost,
         name,
         durable,
@@ -453,7 +470,9 @@ pub(crate) async fn put(
         arguments,
     };
     // The location is a placeholder; these checks ignore it.
-    let declared = queue.to_declaration(QueueLocation::Shard(ShardId(0)), node.own_session());
+    let mut declared = queue.to_declaration(QueueLocation::Shard(ShardId(0)), node.own_session());
+    (node.metadata().table().read()).translate_queue(&mut declared);
+    queue.arguments.clone_from(&declared.arguments);
     let command = Command::DeclareQueue(declared.clone());
     node.access()
         .check_change(&access.principal, &command)

@@ -22,7 +22,12 @@ pub(crate) fn queue() -> Schema {
         .field("key", text())
         .field("value", any())
         .field("source", choice(&["argument", "policy", "operator_policy"]));
+    let owner = object()
+        .field("name", text())
+        .field("peer_host", text().nullable())
+        .field("peer_port", integer().nullable());
     declared()
+        .explained("owner_pid_details", owner, "The connection that owns an exclusive queue")
         .field("exclusive", boolean())
         .field("state idle_since", text())
         .field("node leader", text().nullable())

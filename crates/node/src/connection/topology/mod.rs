@@ -20,6 +20,16 @@ use warren_routing::{
 };
 
 impl Topology for ClientIdentity {
+    fn translate_exchange(&self, command: &mut DeclareExchange) {
+        let table = self.handles.cluster.metadata().table().read();
+        table.translate_exchange(command);
+    }
+
+    fn translate_queue(&self, command: &mut DeclareQueue) {
+        let table = self.handles.cluster.metadata().table().read();
+        table.translate_queue(command);
+    }
+
     fn check_exchange(&self, command: &DeclareExchange) -> DeclareCheck {
         if let Err(refusal) = self.may_declare_exchange(command) {
             return DeclareCheck::Refused(self.audit_refusal(
@@ -137,7 +147,11 @@ impl Topology for ClientIdentity {
     }
 
     fn check_bind(&self, command: &Binding) -> DeclareCheck {
-        if let Err(refusal) = self.may_bind(command) {
+        let may = self.may_bind(command).and_then(|()| {
+            let table = self.handles.cluster.metadata().table().read();
+            table.check_supported_binding(command)
+        });
+        if let Err(refusal) = may {
             return DeclareCheck::Refused(self.audit_refusal(
                 "binding.declare",
                 &command.source,
@@ -197,7 +211,8 @@ impl ClientIdentity {
     fn may_declare_exchange(&self, command: &DeclareExchange) -> Result<(), Refusal> {
         let table = self.handles.cluster.metadata().table().read();
         self.principal()
-            .check_exchange(&table, self.vhost(), command)
+            .check_exchange(&table, self.vhost(), command)?;
+        table.check_supported_exchange(command)
     }
 
     fn may_bind(&self, command: &Binding) -> Result<(), Refusal> {

@@ -1,0 +1,180 @@
+//! Checks for arguments that have no effect, and for delays that a stream ignores.
+
+use super::finding::{Check, Finding, Findings};
+use super::routing::{FOLLOWED_BINDINGS_MAX, describe_referrers};
+use super::text::command;
+use crate::api::topology::ignored_arguments::{self, IgnoredArgument, ObjectKind};
+use crate::limits::CHUNK_SIZE;
+use std::collections::{BTreeMap, BTreeSet};
+use warren_model::command::Destination;
+use warren_model::{QueueId, QueueSettings};
+use warren_node::{ConnectionInfo, Node, NodeResponses};
+use warren_routing::{DELAYED, ExchangeView, QueueView, STREAM, Table};
+
+/// Maximum number of distinct arguments that one request examines. Clients choose their names.
+const ARGUMENTS_MAX: usize = 10_000;
+
+/// The objects with each ignored argument, by virtual host. One line of an application may declare
+/// thousands of objects, which is still one mistake.
+#[derive(Default)]
+pub(super) struct IgnoredArguments(BTreeMap<(String, IgnoredArgument), Objects>);
+
+struct Objects {
+    count: u64,
+    /// The first queue or exchange. For a binding that is its destination, and for a consumer its
+    /// queue.
+    first: Destination,
+}
+
+impl IgnoredArguments {
+    pub(super) fn add_queue(&mut self, queue: &QueueView<'_>, settings: &QueueSettings) {
+        let ignored = ignored_arguments::of_queue(queue.arguments, Some(settings));
+        self.add(queue.vhost, ignored, || {
+            Destination::Queue(queue.name.into())
+        });
+    }
+
+    pub(super) fn add_exchange(&mut self, exchange: &ExchangeView<'_>) {
+        let ignored = ignored_arguments::of_exchange(exchange.kind, exchange.arguments);
+        self.add(exchange.vhost, ignored, || {
+            Destination::Exchange(exchange.name.into())
+        });
+    }
+
+    pub(super) async fn add_bindings(&mut self, node: &Node, vhosts: &BTreeSet<String>) {
+        let mut next = Some(0);
+        while let Some(first) = next {
+            {
+                let table = node.metadata().table().read();
+                next = table.visit_bindings_with_arguments(first, CHUNK_SIZE as u32, |binding| {
+                    if vhosts.contains(binding.vhost)
+                        && let Some(source) = table.exchange(binding.vhost, binding.source)
+                    {
+                        let ignored = ignored_arguments::of_binding(
+                            source.kind,
+                            source.arguments,
+                            binding.arguments,
+                        );
+                        self.add(binding.vhost, ignored, || binding.destination.clone());
+                    }
+                });
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    pub(super) async fn add_consumers(
+        &mut self,
+        node: &Node,
+        connections: &NodeResponses<Vec<ConnectionInfo>>,
+        vhosts: &BTreeSet<String>,
+    ) {
+        for (_, connections) in &connections.responses {
+            for connection in connections {
+                if vhosts.contains(&connection.vhost) {
+                    self.add_consumers_of(node, connection);
+                }
+                tokio::task::consume_budget().await;
+            }
+        }
+    }
+
+    fn add_consumers_of(&mut self, node: &Node, connection: &ConnectionInfo) {
+        let consumers = connection.live.iter().flat_map(|live| &live.consumers);
+        for consumer in consumers.filter(|consumer| !consumer.arguments.is_empty()) {
+            let ignored = ignored_arguments::of_consumer(&consumer.arguments);
+            let table = node.metadata().table().read();
+            if let Some(queue) = table.queue_by_id(QueueId(consumer.queue)) {
+                self.add(queue.vhost, ignored, || {
+                    Destination::Queue(queue.name.into())
+                });
+            }
+        }
+    }
+
+    fn add(
+        &mut self,
+        vhost: &str,
+        ignored: Vec<IgnoredArgument>,
+        object: impl Fn() -> Destination,
+    ) {
+        for argument in ignored {
+            let key = (vhost.to_owned(), argument);
+            if let Some(objects) = self.0.get_mut(&key) {
+                objects.count += 1;
+            } else if self.0.len() < ARGUMENTS_MAX {
+                let first = object();
+                self.0.insert(key, Objects { count: 1, first });
+            }
+        }
+    }
+
+    pub(super) async fn report(self, findings: &mut Findings) {
+        for ((vhost, argument), objects) in self.0 {
+            if let Some(finding) = ignored_argument(&vhost, &argument, &objects) {
+                findings.add(finding.with_weight(objects.count));
+            }
+            tokio::task::consume_budget().await;
+        }
+    }
+}
+
+fn ignored_argument(vhost: &str, argument: &IgnoredArgument, objects: &Objects) -> Option<Finding> {
+    let explanation = argument.explain()?;
+    let (noun, name) = match &objects.first {
+        Destination::Queue(name) => ("queue", name),
+        Destination::Exchange(name) => ("exchange", name),
+    };
+    let (relation, step) = match argument.kind {
+        ObjectKind::Queue => (
+            "",
+            format!(
+                "Arguments cannot change, so drain the queue, delete it with {}, and declare and bind \
+             it again. A policy can supply most settings until then.",
+                command("queue delete --if-empty", vhost, &[name])
+            ),
+        ),
+        ObjectKind::Exchange => (
+            "",
+            format!(
+                "Arguments cannot change, so stop the publishers, delete the exchange with {}, and \
+             declare and bind it again.",
+                command("exchange delete", vhost, &[name])
+            ),
+        ),
+        ObjectKind::Binding => (
+            "a binding to ",
+            "Add the corrected binding, then delete this one.".to_owned(),
+        ),
+        ObjectKind::Consumer => ("a consumer of ", "Then restart the consumer.".to_owned()),
+    };
+    let summary = format!(
+        "Argument '{}' of {relation}{} in vhost '{vhost}' has no effect. {explanation}",
+        argument.name,
+        describe_referrers(noun, name, objects.count)
+    );
+    let remedy = format!("Correct or remove the argument in the application. {step}");
+    let finding = Finding::warning(Check::ArgumentIgnored, summary, remedy);
+    Some(match &objects.first {
+        Destination::Queue(_) => finding.on_queue(vhost, name),
+        Destination::Exchange(_) => finding.on_exchange(vhost, name),
+    })
+}
+
+/// Reports a stream behind a delayed-message exchange. Only a new, direct binding is refused.
+pub(super) fn check_delays(table: &Table, queue: &QueueView<'_>, findings: &mut Findings) {
+    if queue.kind != STREAM {
+        return;
+    }
+    let sources = table.exchanges_leading_to(queue.id, FOLLOWED_BINDINGS_MAX);
+    if let Some(exchange) = sources.iter().find(|exchange| exchange.kind == DELAYED) {
+        let summary = format!(
+            "Bindings lead from delayed exchange '{}' to stream '{}' in vhost '{}', which gets \
+             messages without their delay.",
+            exchange.name, queue.name, queue.vhost
+        );
+        let remedy = "Bind a queue in place of the stream, and shovel its messages to the stream.";
+        let finding = Finding::warning(Check::DelayIgnored, summary, remedy);
+        findings.add(finding.on_queue(queue.vhost, queue.name));
+    }
+}

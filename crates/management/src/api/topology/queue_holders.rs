@@ -1,0 +1,114 @@
+//! The fields that name the client with sole use of a queue: the connection that owns it, and its
+//! exclusive or single active consumer.
+//!
+//! Cost: only the clients' nodes know these, so all nodes must list their connections. A listing
+//! asks them only for exclusive and single active consumer queues, or if it selects such a column.
+
+use crate::api::clients::connections::host_and_port;
+use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
+use crate::server::listing::FieldSink;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use warren_model::{NodeId, QueueId};
+use warren_node::{ConnectionDetail, ConnectionInfo, Node, NodeResponses};
+use warren_protocol::{Table as FieldTable, Value};
+use warren_routing::QueueView;
+
+const OWNER: &str = "owner_pid_details";
+const EXCLUSIVE: &str = "exclusive_consumer_tag";
+const SINGLE_ACTIVE: &str = "single_active_consumer_tag";
+
+/// The clients that hold queues. The default value writes no fields.
+#[derive(Default)]
+pub(super) struct QueueHolders {
+    /// Whether every queue gets the consumer tags, which are null if it has no such consumer.
+    covers_all_queues: bool,
+    /// The name and peer address of each connection, by its node and number.
+    connections: BTreeMap<(NodeId, u64), (String, Option<SocketAddr>)>,
+    /// Consumer tags by queue and field.
+    tags: BTreeMap<(QueueId, &'static str), String>,
+}
+
+impl QueueHolders {
+    /// Fetches the holders if a listing of these queues and columns shows any.
+    pub(super) async fn for_listing(node: &Node, ids: &[QueueId], columns: &[String]) -> Self {
+        let is_field = |column: &String| {
+            [OWNER, EXCLUSIVE, SINGLE_ACTIVE]
+                .iter()
+                .any(|field| column.starts_with(field))
+        };
+        let is_selected = columns.iter().any(is_field);
+        let is_needed = is_selected || columns.is_empty() && any_is_for_one_client(node, ids).await;
+        if !is_needed {
+            return Self::default();
+        }
+        let reports = (node.admin()).connections(ConnectionDetail::Consumers, PEER_TIMEOUT);
+        Self {
+            covers_all_queues: is_selected,
+            ..Self::of_all_queues(&reports.await)
+        }
+    }
+
+    pub(super) fn of_all_queues(reports: &NodeResponses<Vec<ConnectionInfo>>) -> Self {
+        let (mut connections, mut tags) = (BTreeMap::new(), BTreeMap::new());
+        for (node, infos) in &reports.responses {
+            for info in infos {
+                connections.insert((*node, info.number), (info.name.clone(), info.peer));
+                for consumer in info.live.iter().flat_map(|live| &live.consumers) {
+                    let queue = QueueId(consumer.queue);
+                    if consumer.exclusive {
+                        tags.insert((queue, EXCLUSIVE), consumer.tag.clone());
+                    }
+                    if consumer.active && consumer.single_active == Some(true) {
+                        tags.insert((queue, SINGLE_ACTIVE), consumer.tag.clone());
+                    }
+                }
+            }
+        }
+        Self {
+            covers_all_queues: true,
+            connections,
+            tags,
+        }
+    }
+
+    pub(super) fn put(&self, queue: &QueueView<'_>, fields: &mut impl FieldSink) {
+        if let Some(owner) = queue.exclusive
+            && let Some((name, peer)) = self.connections.get(&(owner.node, owner.number))
+        {
+            let (host, port) = host_and_port(*peer);
+            fields.put(
+                OWNER,
+                || json!({"name": name, "peer_host": host, "peer_port": port}),
+            );
+        }
+        for field in [EXCLUSIVE, SINGLE_ACTIVE] {
+            let tag = self.tags.get(&(queue.id, field));
+            // A row must not depend on the other queues of its page.
+            if self.covers_all_queues || tag.is_some() && is_for_one_client(queue) {
+                fields.put(field, || tag);
+            }
+        }
+    }
+}
+
+async fn any_is_for_one_client(node: &Node, ids: &[QueueId]) -> bool {
+    for chunk in ids.chunks(CHUNK_SIZE) {
+        {
+            let table = node.metadata().table().read();
+            let mut queues = chunk.iter().filter_map(|id| table.queue_by_id(*id));
+            if queues.any(|queue| is_for_one_client(&queue)) {
+                return true;
+            }
+        }
+        tokio::task::yield_now().await;
+    }
+    false
+}
+
+fn is_for_one_client(queue: &QueueView<'_>) -> bool {
+    let arguments = FieldTable::parse(queue.arguments).unwrap_or_default();
+    queue.exclusive.is_some()
+        || arguments.get("x-single-active-consumer") == Some(Value::Bool(true))
+}

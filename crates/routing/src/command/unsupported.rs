@@ -1,0 +1,67 @@
+//! Refuses new exchanges and bindings that ask for a guarantee that Warren would not give.
+//!
+//! Like [`Table::check_supported_values`], these checks run only before proposing. Logs and exports
+//! contain such objects, and they can be redeclared for as long as they exist.
+
+use super::aliases::{ALTERNATE, DELAYED_ALIAS, argument, has_untranslated_delay};
+use super::check::CheckResult;
+use crate::table::Table;
+use crate::{DELAYED, STREAM, text};
+use warren_model::Refusal;
+use warren_model::command::{Binding, DeclareExchange, Destination};
+use warren_protocol::Value;
+
+const DEDUPLICATION: &str = "x-message-deduplication";
+pub(super) const DEDUPLICATION_ADVICE: &str =
+    "only queues deduplicate; set the queue argument 'x-message-deduplication'";
+
+impl Table {
+    /// Checks a declaration that [`Self::translate_exchange`] has translated.
+    ///
+    /// # Errors
+    /// 406 if the exchange is new and asks for deduplication, or has an alias that the cluster
+    /// cannot translate yet.
+    pub fn check_supported_exchange(&self, declare: &DeclareExchange) -> Result<(), Refusal> {
+        const UPGRADE: &str = "it requires a newer release on all nodes";
+        let deduplication = argument(&declare.arguments, DEDUPLICATION);
+        let (name, reason) = if deduplication.is_some_and(|value| value != Value::Bool(false)) {
+            (DEDUPLICATION, DEDUPLICATION_ADVICE)
+        } else if has_untranslated_delay(declare) {
+            (DELAYED_ALIAS, UPGRADE)
+        } else if ALTERNATE.untranslated(&declare.arguments).is_some() {
+            (ALTERNATE.alias, UPGRADE)
+        } else {
+            return Ok(());
+        };
+        if self.exchange(&declare.vhost, &declare.name).is_some() {
+            return Ok(());
+        }
+        let exchange = text::exchange(&declare.vhost, &declare.name);
+        Err(Refusal::precondition_failed(format!(
+            "invalid arg '{name}' for {exchange}: {reason}"
+        )))
+    }
+
+    /// Checks that the destination of a binding can delay messages if its source asks for that.
+    ///
+    /// # Errors
+    /// 406 for a new binding from a delayed-message exchange to a stream.
+    pub fn check_supported_binding(&self, binding: &Binding) -> Result<(), Refusal> {
+        let Binding { vhost, source, .. } = binding;
+        if let Destination::Queue(name) = &binding.destination
+            && self
+                .exchange(vhost, source)
+                .is_some_and(|exchange| exchange.kind == DELAYED)
+            && self
+                .queue(vhost, name)
+                .is_some_and(|queue| queue.kind == STREAM)
+            && self.check_bind(binding) == CheckResult::New
+        {
+            return Err(Refusal::precondition_failed(format!(
+                "streams cannot delay messages: bind a queue to delayed {}, and shovel it to '{name}'",
+                text::exchange(vhost, source)
+            )));
+        }
+        Ok(())
+    }
+}

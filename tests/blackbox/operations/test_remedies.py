@@ -1,0 +1,169 @@
+"""The doctor's remedies name commands and pages that exist, and following them clears the finding."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from amqp import Channel, Connection
+from launcher import TIMEOUT_S, Node
+from programs import WARREN, run, warrenctl
+from targets import HOST, REPOSITORY, eventually
+
+CRATES = REPOSITORY / "crates"
+USAGE = 64
+PLACEHOLDERS = {"FRACTION": "0.6", "BYTES": "1000", "HOST:PORT": f"{HOST}:7671"}
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    with Node(tmp_path) as node:
+        yield node
+
+
+@pytest.fixture
+def channel(node: Node) -> Iterator[Channel]:
+    with Connection((HOST, node.amqp)) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        yield channel
+
+
+def source(pattern: str) -> str:
+    """Returns Rust code without its tests and comments, and with each string on one line."""
+    code = "".join(path.read_text().split("#[cfg(test)]\nmod tests")[0] for path in sorted(CRATES.glob(pattern)))
+    return re.sub(r"(?m)\\\n\s*|^\s*//.*", "", code)
+
+
+def findings(node: Node, check: str, *login: str) -> list[dict[str, Any]]:
+    return [finding for finding in node.api(*login).get("doctor")["findings"] if finding["check"] == check]
+
+
+def commands(finding: dict[str, Any]) -> list[list[str]]:
+    return [shlex.split(line) for line in re.findall(r"`warrenctl ([^`]+)`", finding["remedy"])]
+
+
+def test_every_command_is_accepted(node: Node, tmp_path: Path) -> None:
+    code = source("management/src/api/doctor/*.rs")
+    lines = {re.sub(r"\{.*?\}", "1", line) for line in re.findall(r"`warrenctl ([^`]+)`", code)}
+    built = re.findall(r'\b(?:command|run)\(\s*"([^"]+)"(?:,[^,]+,\s*&\[(.+?)\])?', code)
+    lines |= {f"{verb} -p /" + " name" * len(names.split(",")) for verb, names in built}
+    assert len(lines) > 30, lines
+    rejected = {}
+    # In this order, guest is deleted last.
+    for line in sorted(lines):
+        words = [PLACEHOLDERS.get(word, word) for word in shlex.split(line)]
+        result = warrenctl(node, "--yes", *words, status=None, stdin="guest\n", cwd=tmp_path)
+        if result.returncode == USAGE:
+            rejected[line] = result.stderr
+    assert not rejected
+    for line in re.findall(r"`warren ([^`]+)`", code):
+        run(WARREN, *line.split(), "--help")
+
+
+def test_every_named_section_is_in_the_manual() -> None:
+    named = set(re.findall(r'\\"([^"]+)\\" in the manual', source("*/src/**/*.rs")))
+    headings = {heading for page in CRATES.glob("docs/*/*.md") for heading in re.findall(r"(?m)^#+ (.+)$", page.read_text())}
+    assert len(named) >= 5 and not named - headings
+
+
+@pytest.mark.parametrize(("steps", "user"), [(slice(1), "guest"), (slice(1, None), "NAME")])
+def test_default_credentials_remedy_leaves_a_working_administrator(node: Node, steps: slice, user: str) -> None:
+    [finding] = findings(node, "default-credentials")
+    for command in commands(finding)[steps]:
+        warrenctl(node, "--yes", *command, stdin="chosen\n")
+    assert node.api(user, "chosen").get("whoami")["tags"] == ["administrator"]
+    assert findings(node, "default-credentials", user, "chosen") == []
+    with node.connect(user, "chosen") as connection:
+        connection.channel().queue_declare("q", durable=True)
+
+
+def test_backlog_remedy_keeps_queues_that_catch_failures(node: Node, channel: Channel) -> None:
+    kept = {"by-name", "by-policy", "unrouted"}
+    for queue in (*kept, "unused"):
+        channel.queue_declare(queue)
+    for stream, limit in (("log", {}), ("limited", {"x-max-age": "1h"})):
+        channel.queue_declare(stream, arguments={"x-queue-type": "stream", **limit})
+    channel.queue_declare("DESTINATION", arguments={"x-max-length": 9000, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "by-name"})
+    node.api().put("policies", "/", "p", body={"pattern": "^unused$", "definition": {"dead-letter-exchange": "amq.topic"}})
+    channel.exchange_declare("dead", arguments={"alternate-exchange": "amq.direct"})
+    channel.exchange_bind("dead", "amq.topic", "#")
+    channel.queue_bind("by-policy", "dead")
+    channel.queue_bind("unrouted", "amq.direct")
+    for queue in (*kept, "unused", "log", "limited"):
+        channel.queue_bind(queue, "amq.fanout")
+    channel.confirms([channel.publish("amq.fanout", "") for _ in range(1000)], timeout=TIMEOUT_S)
+
+    def backlogs() -> dict[str, Any]:
+        return {finding["queue"]: finding for finding in findings(node, "queue-without-consumers")}
+
+    eventually(lambda: kept | {"unused"} <= set(backlogs()), TIMEOUT_S, "the backlogs are reported")
+    found = backlogs()
+    assert set(found) == kept | {"unused", "log"} and "max-age" in found["log"]["remedy"]
+    node.api().put("policies", "/", "retention", body={"pattern": "^log$", "definition": {"max-age": "1h"}})
+    for finding in found.values():
+        for command in commands(finding):
+            warrenctl(node, "--yes", *command)
+    eventually(lambda: not backlogs(), TIMEOUT_S, "the findings clear")
+    assert {queue["name"] for queue in node.api().get("queues")} == kept | {"DESTINATION", "log", "limited"}
+    assert channel.exists("DESTINATION").message_count == 3000
+
+
+def test_ignored_arguments_are_explained_until_removed(node: Node, channel: Channel) -> None:
+    for queue in ("a", "b"):
+        channel.queue_declare(queue, arguments={"x-dead-letter-exchnage": "dead"})
+    channel.queue_declare("c", arguments={"message-ttl": 1, "x-max_length": 1, "x-cache-ttl": 1, "x-priority": 1, "x-ha-policy": "all", "team": "shop"})
+    channel.queue_declare("s", arguments={"x-queue-type": "stream", "x-expiry": "exact"})
+    channel.exchange_declare("x", "topic", arguments={"x-hash-on": "h", "alternate-exchang": "y", "team": "shop"})
+    channel.queue_bind("a", "amq.headers", arguments={"x-mtach": "any", "x-region": "eu", "size": 1})
+    channel.consume("a", arguments={"x-priorty": 1})
+    expected = {
+        "'x-dead-letter-exchnage' of queue 'a' and 1 more": "Did you mean 'x-dead-letter-exchange'?",
+        "'message-ttl' of queue 'c'": "Did you mean 'x-message-ttl'?",
+        "'x-max_length' of queue 'c'": "Did you mean 'x-max-length'?",
+        "'x-cache-ttl' of queue 'c'": "It needs 'x-message-deduplication'.",
+        "'x-priority' of queue 'c'": "It applies only to consumers.",
+        "'x-ha-policy' of queue 'c'": "Warren has no such argument.",
+        "'x-expiry' of queue 's'": "Streams do not support it.",
+        "'x-hash-on' of exchange 'x'": "It needs an exchange of type 'x-consistent-hash'.",
+        "'alternate-exchang' of exchange 'x'": "Did you mean 'alternate-exchange'?",
+        "'x-mtach' of a binding to queue 'a'": "Did you mean 'x-match'?",
+        "'x-region' of a binding to queue 'a'": "Headers with this prefix count only if 'x-match' is 'all-with-x' or 'any-with-x'.",
+        "'x-priorty' of a consumer of queue 'a'": "Did you mean 'x-priority'?",
+    }
+    found = findings(node, "argument-ignored")
+    assert {finding["summary"] for finding in found} == {f"Argument {what} in vhost '/' has no effect. {why}" for what, why in expected.items()}
+
+    node.api().put("users", "outsider", body={"password": "secret", "tags": "management"})
+    assert findings(node, "argument-ignored", "outsider", "secret") == []
+
+    channel.queue_delete("b")
+    for command in {tuple(command) for finding in found for command in commands(finding)}:
+        warrenctl(node, "--yes", *command)
+    assert findings(node, "argument-ignored") == []
+
+
+def test_effective_arguments_are_not_reported(node: Node, channel: Channel) -> None:
+    node.api().put("policies", "/", "p", body={"pattern": "^q$", "definition": {"x-message-deduplication": True}})
+    channel.queue_declare("q", arguments={"x-deduplication-header": "h", "x-cache-ttl": 1, "x-queue-version": 2, "x-max-priority": 3})
+    channel.exchange_declare("x", "x-consistent-hash", arguments={"x-hash-on": "h", "x-delayed-exchange": True, "x-alternate-exchange": "amq.fanout"})
+    channel.queue_bind("q", "amq.headers", arguments={"x-match": "any-with-x", "x-region": "eu"})
+    channel.consume("q", arguments={"x-priority": 1})
+    node.api().put("stream", "super-streams", "/", "s", body={"partitions": 2})
+    assert findings(node, "argument-ignored") == []
+
+
+def test_stream_behind_a_delayed_exchange_is_reported_until_unbound(node: Node, channel: Channel) -> None:
+    channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+    channel.exchange_bind("amq.fanout", "later")
+    channel.exchange_bind("later", "amq.fanout")
+    channel.queue_declare("s", arguments={"x-queue-type": "stream"})
+    channel.queue_bind("s", "amq.fanout")
+    assert [finding["queue"] for finding in findings(node, "delay-ignored")] == ["s"]
+    channel.queue_unbind("s", "amq.fanout")
+    assert findings(node, "delay-ignored") == []
