@@ -30,6 +30,9 @@ pub struct TopologyExchange {
     pub alternate: Option<String>,
     /// Messages per second that reach the exchange from any source.
     pub rate: f64,
+    /// The messages in its destination queues that match the filter.
+    #[serde(default)]
+    pub messages: u64,
     /// The number of destinations that match the filter.
     #[serde(rename = "end_count")]
     pub destination_count: usize,
@@ -49,7 +52,7 @@ pub struct TopologyDestination {
     pub bindings: usize,
     /// The first binding keys.
     pub keys: Vec<String>,
-    /// Messages per second that reach the queue from any source.
+    /// Messages per second that reach the destination from any source.
     pub rate: f64,
     /// The messages in the queue.
     pub messages: u64,

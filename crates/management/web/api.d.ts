@@ -111,6 +111,14 @@ export type Message = {
   age_ms: number;
   reason?: string;
 };
+export type DelayedMessage = Message & { id: string; due_ms: number };
+export type StreamMessage = Message & { offset: number; timestamp_ms: number };
+export type StreamPage = {
+  messages: StreamMessage[];
+  first_offset: number;
+  next_offset: number;
+  resume_offset: number;
+};
 export type ReturnResult = BulkResult & Record<"queues" | "missing", Record<string, number>>;
 export type Binding = {
   vhost: string;
@@ -121,6 +129,8 @@ export type Binding = {
   arguments: Fields;
   properties_key: string;
 };
+export type BindingGroup = { group: string; bindings: number; peers: number };
+export type BindingRow = (Binding | BindingGroup) & { rate?: number; messages?: number };
 
 export type Client = Named & { user: string; node: string; state?: string };
 export type Connection = Client &
@@ -567,6 +577,7 @@ export type TopologyExchange = {
   type: string;
   alternate: string | null;
   rate: number;
+  messages: number;
   end_count: number;
   ends: TopologyDestination[];
 };
@@ -581,6 +592,11 @@ export type Upstream = {
   uris: string[];
   state: string;
   error?: string;
+};
+export type Verdict = {
+  state: string;
+  summary: string;
+  findings: Finding[];
 };
 export type WhatIf = {
   node: string;

@@ -346,9 +346,10 @@ def test_of_many_exchanges_the_quieter_are_left_out_and_counted(api, vhost, tab)
     tab.fill(tab.page.locator("aside"), Virtual_host=vhost)
     tab.go("topology")
     drawn, told = tab.main.locator(".box.exchange title"), tab.main.get_by_text("bindings shown")
-    expect(told).to_have_text("40 of 43 bindings shown; 3 less active exchanges hidden")
-    expect(drawn).to_have_count(40)
-    quiet, busy, _ = set(names) - set(drawn.all_text_contents())
+    expect(told).to_have_text("21 of 43 bindings shown; 3 less active exchanges hidden")
+    expect(drawn).to_have_count(21)
+    collapsed = tab.main.get_by_role("group", name="Collapsed exchanges").locator("strong")
+    quiet, busy, _ = set(names) - set(drawn.all_text_contents() + collapsed.all_text_contents())
 
     def is_drawn_with_traffic():
         api.post("exchanges", vhost, busy, "publish", body={"routing_key": "", "properties": {}, "payload": "p", "payload_encoding": "string"})

@@ -1,4 +1,4 @@
-"""Five incidents on three nodes. In each, the management UI must name the cause and the next step."""
+"""Incidents on three nodes. In each, the management UI must name the cause and the next step."""
 
 from __future__ import annotations
 
@@ -63,6 +63,7 @@ def test_two_nodes_down(cluster: Cluster, api: Api, vhost: str, tab: Tab) -> Non
             tab.fill(tab.page.locator("aside"), Virtual_host=name)
             expect(lengths.locator(".figures strong")).to_have_text(expected)
         tab.go("connections")
+        expect(tab.card("Cluster status")).to_contain_text(re.compile("Cluster unavailable.*lost quorum"))
         expect(tab.main.locator(".badge")).to_contain_text("partial: no response from node")
         tab.go("nodes", "node2")
         expect(banner(tab, "node2 is down")).to_contain_text("Start node2 with its data directory")
@@ -71,6 +72,32 @@ def test_two_nodes_down(cluster: Cluster, api: Api, vhost: str, tab: Tab) -> Non
         tab.go("doctor")
         expect(tab.notice("The findings are partial")).to_be_visible()
         tab.shoot("incident-doctor")
+
+
+def test_every_view_shows_a_degraded_cluster(cluster: Cluster, api: Api, tab: Tab, new_tab: Callable[..., Tab]) -> None:
+    api.put("users", "developer", body={"password": "p", "tags": "management"})
+    developer, orphan = new_tab().log_in("developer", "p"), new_tab(3).log_in()
+    status = tab.card("Cluster status")
+    expect(status).to_be_hidden()
+    cluster.kill(3)
+    try:
+        expect(status).to_contain_text(re.compile("Cluster degraded.*node3 is down"))
+        sections = tab.page.locator("nav a").evaluate_all("links => links.map(link => [link.hash.slice(2)])")
+        for address in [*sections, ["queues", "/", "missing"], ["exchanges", "/", "amq.topic"], ["nodes", "node1"]]:
+            tab.go(*address)
+            tab.page.evaluate("scrollTo(0, document.body.scrollHeight)")
+            expect(status.get_by_text("Cluster degraded")).to_be_in_viewport()
+        tab.go("exchanges")
+        tab.shoot("incident-degraded")
+        expect(developer.card("Cluster status")).to_contain_text("Cluster degraded")
+        assert cluster.api(1, "developer", "p").get("cluster", "verdict")["findings"] == []
+        expect(orphan.card("Cluster status")).to_contain_text("Cluster status unknown")
+        status.get_by_role("link").click()
+        expect(banner(tab, "node3 is down")).to_contain_text("Start node3")
+    finally:
+        cluster.heal()
+        cluster.settle()
+    expect(status).to_be_hidden()
 
 
 def test_disk_alarm_returns_after_dismissal(cluster: Cluster, tab: Tab) -> None:
@@ -84,6 +111,7 @@ def test_disk_alarm_returns_after_dismissal(cluster: Cluster, tab: Tab) -> None:
         dismissed = tab.main.get_by_text(re.compile(r"\d+ problems? dismissed"))
         expect(dismissed).to_be_visible()
         expect(tab.main.locator(".notice")).to_have_count(0)
+        expect(tab.card("Cluster status")).to_contain_text("Publishers are blocked")
         count = int(dismissed.inner_text().split()[0])
     expect(dismissed).to_contain_text(f"{count - 1} problem")
     with incidents.disk_alarm(cluster):

@@ -1,14 +1,18 @@
 //! The routes that the management UI needs beyond RabbitMQ's API, and those of its files.
 
-use super::{files, history, move_preview, preview, schemas, session, sign_on, topology, what_if};
+use super::{
+    binding_summary, files, history, move_preview, preview, schemas, session, sign_on, topology,
+    verdict, what_if,
+};
 use crate::auth::rights::AccessRule::{Monitor, PolicymakerInVhost, Public, User, Vhost};
 use crate::route::Consistency::{Linearizable, Local, Unchecked};
-use crate::route::ResponseKind::{Done, One};
+use crate::route::ResponseKind::{Done, List, One};
 use crate::route::query::Query;
-use crate::route::schema::{array, integer, range, text, typed};
+use crate::route::schema::{array, choice, integer, range, text, typed};
 use crate::route::{Route, delete, get, post};
 use axum::Router;
 use std::sync::Arc;
+use warren_api_types::doctor::Verdict;
 use warren_api_types::history::History;
 use warren_api_types::login::{AllowedNames, Session, SignOn, SignOnTokens, Token};
 use warren_api_types::ring::{DrainPreview, MovePreview, WhatIf};
@@ -53,7 +57,20 @@ pub(crate) fn routes() -> Vec<Route> {
             .describe("Predict the moves that rebalancing leaders would cause", One(typed::<MovePreview>)),
         get("/api/topology/{vhost}", topology::get, Vhost, Linearizable)
             .describe("Get the busiest exchanges and their binding destinations", One(typed::<Topology>))
-            .query([Query::text("name", "Substring of a name or binding key")]),
+            .query([
+                Query::text("name", "Substring of a name or binding key"),
+                Query::text("type", "Restrict to exchanges of this type"),
+                Query::flag("active", "Omit objects that have neither traffic nor messages"),
+            ]),
+        get("/api/binding-summary/{vhost}", binding_summary::list, Vhost, Linearizable)
+            .describe("List the bindings of a queue or exchange, with the busiest first and similar names grouped", List(schemas::binding_summary))
+            .query([
+                Query::text("of", "Name of the queue or exchange; the default exchange if omitted"),
+                Query::new("role", || choice(&["source", "destination", "queue"]), "Whether it is the source (default), a destination exchange or a queue"),
+                Query::text("group", "Restrict to the group with this prefix"),
+            ]),
+        get("/api/cluster/verdict", verdict::get, User, Local)
+            .describe("Get the cluster's availability; only monitoring users receive the findings", One(typed::<Verdict>)),
         get("/api/policy-preview/{vhost}", preview::get, PolicymakerInVhost, Linearizable)
             .describe("List the queues and exchanges that a policy would match", One(typed::<PolicyPreview>))
             .query([

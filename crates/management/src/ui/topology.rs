@@ -2,22 +2,22 @@
 //! topology diagram, and the queues that dead-letter to them. Only the busiest are returned, so that
 //! the diagram stays readable; the others are counted.
 
+use super::activity::{Activity, ActivityIndex, rate};
 use crate::api::topology::{bindings, queues};
 use crate::json::arguments;
-use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
+use crate::limits::CHUNK_SIZE;
 use crate::names::NAME_BYTES_MAX;
 use crate::server::extract::{NodeState, PathParams, QueryParams};
 use crate::server::listing::run_blocking;
 use axum::Json;
 use axum::extract::State;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use warren_api_types::topology::{
     DeadLetterSource, Topology, TopologyDestination, TopologyExchange,
 };
 use warren_model::QueueId;
 use warren_model::queue_settings::DeadLetterTarget;
-use warren_node::{MessageStats, Node, QueueCounts};
+use warren_node::{Node, QueueCounts};
 use warren_routing::{BindingCopy, BindingFilter, DELAYED, DELAYED_TYPE, ExchangeView, Table};
 
 const EXCHANGES_MAX: usize = 40;
@@ -28,60 +28,102 @@ const KEYS_MAX: usize = 3;
 /// Maximum number of queues that are returned only because they have a dead-letter exchange.
 const STANDALONE_QUEUES_MAX: usize = 12;
 
+/// The request's conditions on what is drawn.
+struct Filter {
+    /// Part of a name or binding key, in lowercase.
+    text: String,
+    exchange_type: Option<String>,
+    is_active_only: bool,
+}
+
+impl Filter {
+    fn new(parameters: &QueryParams) -> Self {
+        Self {
+            text: parameters.get("name").unwrap_or_default().to_lowercase(),
+            exchange_type: parameters.get("type").map(str::to_owned),
+            is_active_only: parameters.is_true("active"),
+        }
+    }
+
+    fn matches(&self, text: &str) -> bool {
+        self.text.is_empty() || text.to_lowercase().contains(&self.text)
+    }
+
+    fn admits(&self, activity: Activity) -> bool {
+        !self.is_active_only || activity.is_active()
+    }
+
+    fn admits_binding(&self, binding: &BindingCopy, index: &ActivityIndex) -> bool {
+        self.admits(index.of_destination(binding))
+            && (self.matches(&binding.source)
+                || self.matches(&binding.destination)
+                || self.matches(&binding_label(binding)))
+    }
+
+    /// Returns whether a queue is drawn only because it has a dead-letter exchange.
+    fn admits_standalone(&self, source: &DeadLetterSource) -> bool {
+        let (rate, messages) = (source.rate + source.queue_rate, source.messages);
+        self.exchange_type.is_none()
+            && self.admits(Activity { rate, messages })
+            && (self.matches(&source.queue) || self.matches(&source.exchange))
+    }
+}
+
 pub(crate) async fn get(
     State(node): NodeState,
     PathParams(vhost): PathParams<String>,
     parameters: QueryParams,
 ) -> Json<Topology> {
-    let (mut bindings, dead_letter_targets, counts, (published, _)) = tokio::join!(
+    let (mut bindings, dead_letter_targets, (index, counts)) = tokio::join!(
         bindings::collect_bindings(&node, &vhost, BindingFilter::All),
         collect_dead_letter_targets(&node, &vhost),
-        node.admin().queue_counts(None, PEER_TIMEOUT),
-        node.admin().exchange_stats(None, PEER_TIMEOUT),
+        ActivityIndex::collect(&node, &vhost),
     );
-    let search_term = parameters.get("name").unwrap_or_default().to_lowercase();
+    let filter = Filter::new(&parameters);
     let draw = move || {
-        let is_match =
-            |text: &str| search_term.is_empty() || text.to_lowercase().contains(&search_term);
-        let total = bindings.len();
+        let binding_count = bindings.len();
         let (mut exchanges, by_headers) = collect_exchanges(&node, &vhost);
+        if let Some(kind) = &filter.exchange_type {
+            exchanges.retain(|exchange| exchange.kind == *kind);
+        }
         clear_ignored_keys(&mut bindings, &by_headers);
-        bindings.retain(|b| {
-            is_match(&b.source) || is_match(&b.destination) || is_match(&binding_label(b))
-        });
+        bindings.retain(|binding| filter.admits_binding(binding, &index));
         let by_source = bindings.chunk_by(|a, b| a.source == b.source);
         let by_source: BTreeMap<_, _> = by_source.map(|all| (&*all[0].source, all)).collect();
+        let bindings_of = |name: &str| by_source.get(name).copied().unwrap_or_default();
         let dead_letter_exchanges: BTreeSet<&[u8]> = dead_letter_targets
             .iter()
             .map(|(_, target)| &*target.exchange)
             .collect();
         exchanges.retain_mut(|exchange| {
-            let stats = published.get(&(vhost.clone(), exchange.name.clone()));
-            exchange.rate = stats.map_or(0.0, |stats| rate(stats, "publish_in"));
+            let activity = index.of_exchange(&exchange.name);
+            exchange.rate = activity.rate;
+            for same in by_destination(bindings_of(&exchange.name)) {
+                exchange.destination_count += 1;
+                exchange.messages += index.of_destination(&same[0]).messages;
+            }
             // Every virtual host has the standard `amq.*` exchanges, and most of them are unused.
             let is_used = exchange.rate > 0.0
                 || !exchange.name.starts_with("amq.")
                 || dead_letter_exchanges.contains(exchange.name.as_bytes());
-            by_source.contains_key(&*exchange.name) || (is_used && is_match(&exchange.name))
+            exchange.destination_count > 0
+                || (is_used && filter.matches(&exchange.name) && filter.admits(activity))
         });
         let exchange_count = exchanges.len();
-        exchanges.sort_by(|a, b| b.rate.total_cmp(&a.rate));
+        let size = |exchange: &TopologyExchange| (exchange.messages, exchange.destination_count);
+        exchanges.sort_by(|a, b| b.rate.total_cmp(&a.rate).then(size(b).cmp(&size(a))));
         exchanges.truncate(EXCHANGES_MAX);
         for exchange in &mut exchanges {
-            let bindings = by_source.get(&*exchange.name).copied();
-            exchange.destinations =
-                group_destinations(&node, bindings.unwrap_or_default(), &counts);
-            exchange.destination_count = exchange.destinations.len();
-            exchange.destinations.truncate(DESTINATIONS_MAX);
+            exchange.destinations = busiest_destinations(bindings_of(&exchange.name), &index);
         }
         let mut dead_letters =
             dead_letter_sources(&node, &dead_letter_targets, &exchanges, &counts);
-        dead_letters.retain(|s| !s.standalone || is_match(&s.queue) || is_match(&s.exchange));
+        dead_letters.retain(|source| !source.standalone || filter.admits_standalone(source));
         let bound = dead_letters.partition_point(|source| !source.standalone);
         let dead_letter_count = dead_letters.len();
         dead_letters.truncate(bound + STANDALONE_QUEUES_MAX);
         Topology {
-            binding_count: total,
+            binding_count,
             exchange_count,
             exchanges,
             dead_letter_count,
@@ -152,10 +194,6 @@ fn dead_letter_sources(
     sources
 }
 
-fn rate(stats: &MessageStats, name: &str) -> f64 {
-    stats.get(name).map_or(0.0, |rated| rated.rate)
-}
-
 /// Returns a binding's label: its routing key, or its arguments if the key is empty, as on a
 /// headers exchange.
 fn binding_label(binding: &BindingCopy) -> String {
@@ -186,6 +224,7 @@ fn collect_exchanges(node: &Node, vhost: &str) -> (Vec<TopologyExchange>, BTreeS
                 kind: exchange.kind.to_owned(),
                 alternate: alternate_exchange(&table, &exchange),
                 rate: 0.0,
+                messages: 0,
                 destination_count: 0,
                 destinations: Vec::new(),
             });
@@ -226,36 +265,33 @@ fn alternate_exchange(table: &Table, exchange: &ExchangeView<'_>) -> Option<Stri
     alternate_in(exchange.arguments).or_else(|| alternate_in(&policy.definition))
 }
 
-/// Groups one exchange's sorted bindings by destination. Exchanges come first, followed by the
-/// busiest queues.
-fn group_destinations(
-    node: &Arc<Node>,
+/// Groups one exchange's sorted bindings by destination.
+fn by_destination(bindings: &[BindingCopy]) -> impl Iterator<Item = &[BindingCopy]> {
+    bindings.chunk_by(|a, b| a.to_exchange == b.to_exchange && a.destination == b.destination)
+}
+
+/// Summarizes the busiest destinations of one exchange. Among idle ones, exchanges come first.
+fn busiest_destinations(
     bindings: &[BindingCopy],
-    counts: &QueueCounts,
+    index: &ActivityIndex,
 ) -> Vec<TopologyDestination> {
-    let by_destination =
-        bindings.chunk_by(|a, b| a.to_exchange == b.to_exchange && a.destination == b.destination);
-    let summarize = |bindings: &[BindingCopy]| {
-        let first = &bindings[0];
-        let table = node.metadata().table().read();
-        let queue = table.queue(&first.vhost, &first.destination);
-        let queue = queue.filter(|_| !first.to_exchange);
-        let queue_counts = queue.and_then(|queue| counts.queues.get(&queue.id));
-        TopologyDestination {
-            name: first.destination.to_string(),
-            is_exchange: first.to_exchange,
-            bindings: bindings.len(),
-            keys: bindings.iter().take(KEYS_MAX).map(binding_label).collect(),
-            rate: queue_counts.map_or(0.0, |(_, stats)| rate(&stats.messages(), "publish")),
-            messages: queue_counts.map_or(0, |(counts, _)| counts.ready + counts.unacked),
-        }
-    };
-    let mut destinations: Vec<TopologyDestination> = by_destination.map(summarize).collect();
-    destinations.sort_by(|a, b| {
-        let by_kind = b.is_exchange.cmp(&a.is_exchange);
-        by_kind
-            .then(b.rate.total_cmp(&a.rate))
-            .then(b.messages.cmp(&a.messages))
+    let rated = by_destination(bindings).map(|same| (index.of_destination(&same[0]), same));
+    let mut rated: Vec<_> = rated.collect();
+    rated.sort_by(|(a, of_a), (b, of_b)| {
+        let by_kind = of_b[0].to_exchange.cmp(&of_a[0].to_exchange);
+        a.busiest_first(*b).then(by_kind)
     });
-    destinations
+    let summarize = |(activity, same): (Activity, &[BindingCopy])| TopologyDestination {
+        name: same[0].destination.to_string(),
+        is_exchange: same[0].to_exchange,
+        bindings: same.len(),
+        keys: same.iter().take(KEYS_MAX).map(binding_label).collect(),
+        rate: activity.rate,
+        messages: activity.messages,
+    };
+    rated
+        .into_iter()
+        .take(DESTINATIONS_MAX)
+        .map(summarize)
+        .collect()
 }

@@ -91,6 +91,14 @@ export async function get(target, query = {}) {
   return (await send("GET", target + search(query))).json();
 }
 
+/**
+ * Like `get`, for responses that may contain 64-bit integers.
+ * @template T @param {string} target @param {Query} query @returns {Promise<T>}
+ */
+export async function getExactly(target, query) {
+  return parseExactly(await (await send("GET", target + search(query))).text());
+}
+
 /** @param {string} target */
 export async function exists(target) {
   try {
@@ -122,11 +130,19 @@ export async function put(target, body) {
  * Parses JSON without rounding 64-bit integers, such as ids in headers, if the browser supports it.
  * @param {string} text
  */
-export function parseExactly(text) {
+export const parseExactly = (text) =>
+  parseKeeping(text, (value) => Number.isInteger(value) && !Number.isSafeInteger(value));
+
+/**
+ * Parses JSON that will be sent back. Every number keeps its spelling, and thus its AMQP type.
+ * @param {string} text
+ */
+export const parseVerbatim = (text) => parseKeeping(text, (value) => typeof value === "number");
+
+/** @param {string} text @param {(value: unknown) => boolean} keepsSource */
+function parseKeeping(text, keepsSource) {
   /** @type {(key: string, value: unknown, context?: {source: string}) => unknown} */
-  const keep = (_, value, context) => {
-    const isRounded = Number.isInteger(value) && !Number.isSafeInteger(value);
-    return isRounded && context ? Reflect.get(JSON, "rawJSON")(context.source) : value;
-  };
+  const keep = (_, value, context) =>
+    context && keepsSource(value) ? Reflect.get(JSON, "rawJSON")(context.source) : value;
   return JSON.parse(text, keep);
 }

@@ -1,10 +1,12 @@
-// Lists, adds and removes the bindings of a queue or an exchange.
+// Lists, adds and removes the bindings of a queue or an exchange. In a long list, the node puts
+// the busiest first and collapses similar names into groups.
 
-/** @import { Binding, Page, AllowedNames } from "../api.js" */
+/** @import { Binding, BindingGroup, BindingRow, Page, AllowedNames } from "../api.js" */
+/** @import { Content } from "../lib/dom.js" */
 /** @import { View } from "../lib/view.js" */
 import { path, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { exchangeName } from "../lib/format.js";
+import { exchangeName, pluralize } from "../lib/format.js";
 import { destroyButton, openDialog } from "./dialog.js";
 import { input, pairsField, readPairs, select } from "./fields.js";
 import { Listing } from "./listing.js";
@@ -12,9 +14,10 @@ import { badge, button, card, code, exchangeLink, link, pairs } from "./widgets.
 
 /**
  * Returns the names whose permissions determine which Unbind buttons are shown.
- * @param {Page<Binding>} page
+ * @param {Page<BindingRow>} page
  */
-export const namesIn = (page) => page.items.flatMap((b) => [b.source, b.destination]);
+export const namesIn = (page) =>
+  page.items.flatMap((b) => ("group" in b ? [] : [b.source, b.destination]));
 
 export class Bindings {
   /**
@@ -25,30 +28,71 @@ export class Bindings {
     this.vhost = view.names[0];
     this.name = view.names[1];
     this.role = role;
-    /** @type {Listing<Binding>} */
+    /** @type {Listing<BindingRow>} */
     this.listing = new Listing(view, `${role}-`, 20);
   }
 
   load() {
     const { vhost, name, role } = this;
-    if (role === "queue") return this.listing.load(path`queues/${vhost}/${name}/bindings`);
-    return this.listing.load(path`exchanges/${vhost}/${name}/bindings/${role}`);
+    const group = this.listing.queryParam("group");
+    return this.listing.load(path`binding-summary/${vhost}`, { of: name, role, group });
   }
 
-  /** @param {string} title @param {Page<Binding>} page @param {AllowedNames} allowed */
+  /** @param {string} title @param {Page<BindingRow>} page @param {AllowedNames} allowed */
   card(title, page, allowed) {
     const isSource = this.role === "source";
     const binds =
       allowed[isSource ? "read" : "write"].includes(this.name) && this.name !== "amq.default";
-    const body = this.listing.table(page, "bindings", [
-      isSource
-        ? { title: "To", cell: (b) => destination(b.vhost, b) }
-        : { title: "From", cell: (b) => exchangeLink(b.vhost, b.source) },
-      { title: "Routing key", cell: (b) => code(b.routing_key) },
-      { title: "Arguments", cell: (b) => pairs(b.arguments) },
-      { title: "", cell: (b) => unbindButton(b, allowed), end: true },
+    const { listing } = this;
+    const isLong = page.total_count > listing.size;
+    const hasActivity = page.items.some(({ rate }) => rate !== undefined);
+    const body = listing.table(page, "bindings", [
+      { title: isSource ? "To" : "From", cell: (row) => this.#peer(row) },
+      { title: "Routing key", cell: ofBinding((b) => code(b.routing_key)) },
+      { title: "Arguments", cell: ofBinding((b) => pairs(b.arguments)) },
+      hasActivity && isSource && { title: "Messages", count: (row) => row.messages, wide: true },
+      hasActivity && { title: "Incoming", rate: (row) => row.rate, wide: true },
+      { title: "", cell: ofBinding((b) => unbindButton(b, allowed)), end: true },
     ]);
-    return card(title, body, this.listing.pager(page), binds && button("Bind", () => this.#bind()));
+    const group = listing.queryParam("group");
+    const toolbar = h(
+      "div",
+      "toolbar",
+      listing.search("by name, key or argument"),
+      group
+        ? h(
+            "span",
+            "row muted",
+            "Group",
+            code(group),
+            button("Show all", () => listing.setQuery({ group: "" }), "chip"),
+          )
+        : h("span", "muted", `${pluralize(page.total_count, "binding")}, busiest first`),
+    );
+    return card(
+      title,
+      [(isLong || group || listing.queryParam("name")) && toolbar, body],
+      listing.pager(page),
+      binds && button("Bind", () => this.#bind()),
+    );
+  }
+
+  /** @param {BindingRow} row */
+  #peer(row) {
+    if ("group" in row) return this.#groupButton(row);
+    return this.role === "source"
+      ? destination(row.vhost, row)
+      : exchangeLink(row.vhost, row.source);
+  }
+
+  /** @param {BindingGroup} row */
+  #groupButton({ group, bindings, peers }) {
+    const open = button(
+      peers > 1 ? `${group}…` : group,
+      () => this.listing.setQuery({ group }),
+      "group",
+    );
+    return h("span", "row", open, badge(pluralize(bindings, "binding")));
   }
 
   #bind() {
@@ -80,6 +124,13 @@ export class Bindings {
     });
   }
 }
+
+/**
+ * Returns a cell that is empty in the row of a group.
+ * @param {(binding: Binding) => Content} cell
+ */
+const ofBinding = (cell) => (/** @type {BindingRow} */ row) =>
+  "group" in row ? h("span", "row") : cell(row);
 
 /** @param {string} vhost @param {Pick<Binding, "destination" | "destination_type">} of */
 export function destination(vhost, { destination, destination_type: kind }) {

@@ -55,6 +55,7 @@ export function openDialog({ title, body, verb, destroys, isRefused, act, previe
   if (preview) updatePreviewOnInput(form, previewArea, preview);
   document.body.append(dialog);
   dialog.showModal();
+  return form;
 }
 
 /**

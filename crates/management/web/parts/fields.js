@@ -51,7 +51,8 @@ export function checkbox(label, name, checked = false) {
 export function pairsField(label, name, suggested = [], provided = {}) {
   const lines = Object.entries(provided).map(([key, value]) => `${key} = ${JSON.stringify(value)}`);
   const placeholder = "name = value, one per line";
-  const area = h("textarea", { name, rows: 2, spellcheck: "false", placeholder }, lines.join("\n"));
+  const rows = Math.max(2, Math.min(6, lines.length));
+  const area = h("textarea", { name, rows, spellcheck: "false", placeholder }, lines.join("\n"));
   const add = (/** @type {string} */ key) => {
     area.value = `${area.value.trimEnd()}\n${key} = `.trimStart();
     area.focus();

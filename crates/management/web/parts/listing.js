@@ -2,6 +2,7 @@
 // the length of the list.
 
 /** @import { Page } from "../api.js" */
+/** @import { Query } from "../lib/api.js" */
 /** @import { View } from "../lib/view.js" */
 /** @import { Column } from "./table.js" */
 import { ApiError, get, search, send } from "../lib/api.js";
@@ -25,28 +26,29 @@ export class Listing {
   }
 
   /** @param {string} name */
-  #queryParam(name) {
+  queryParam(name) {
     return this.view.query.get(this.prefix + name);
   }
 
   /** @param {Record<string, string>} changes */
-  #setQuery(changes, delayMs = 0) {
+  setQuery(changes, delayMs = 0) {
     const own = Object.entries({ page: "", ...changes }).map(([k, v]) => [this.prefix + k, v]);
     // Put the virtual host in the URL, so that a shared link shows the same list.
     this.view.setQuery({ ...Object.fromEntries(own), scope: scope.get() ?? "" }, delayMs);
   }
 
-  /** @param {string} target @returns {Promise<Page<Row>>} */
-  async load(target) {
-    const [name, page] = [this.#queryParam("name"), this.#queryParam("page")];
+  /** @param {string} target @param {Query} [parameters] @returns {Promise<Page<Row>>} */
+  async load(target, parameters) {
+    const [name, page] = [this.queryParam("name"), this.queryParam("page")];
     try {
       const query = search({
+        ...parameters,
         page: page ?? 1,
         page_size: this.size,
         name,
         use_regex: name?.startsWith("^"),
-        sort: this.#queryParam("sort"),
-        sort_reverse: this.#queryParam("reverse"),
+        sort: this.queryParam("sort"),
+        sort_reverse: this.queryParam("reverse"),
       });
       const response = await send("GET", target + query);
       /** @type {Page<Row>} */
@@ -57,13 +59,13 @@ export class Listing {
       if (!(error instanceof ApiError && error.status === 400)) throw error;
       if (!page) {
         // A partly typed regular expression is often invalid, so show the error inline.
-        const all = await get(target, { page: 1, page_size: 1 });
+        const all = await get(target, { ...parameters, page: 1, page_size: 1 });
         return { ...all, items: [], page_count: 0, errorMessage: error.message };
       }
     }
     // The requested page no longer exists, so return to the first page.
     this.view.query.delete(`${this.prefix}page`);
-    return this.load(target);
+    return this.load(target, parameters);
   }
 
   /**
@@ -72,7 +74,7 @@ export class Listing {
    */
   paginate(rows) {
     const page_count = Math.ceil(rows.length / this.size);
-    const page = Math.max(1, Math.min(page_count, Number(this.#queryParam("page")) || 1));
+    const page = Math.max(1, Math.min(page_count, Number(this.queryParam("page")) || 1));
     const items = rows.slice((page - 1) * this.size, page * this.size);
     return { items, page, page_count, filtered_count: rows.length, total_count: rows.length };
   }
@@ -95,8 +97,8 @@ export class Listing {
       placeholder: `Filter ${subject}`,
       "aria-label": `Filter ${subject}`,
       title: "Part of a name, or a regular expression starting with ^",
-      value: this.#queryParam("name"),
-      oninput: withValue((name) => this.#setQuery({ name }, TYPING_MS)),
+      value: this.queryParam("name"),
+      oninput: withValue((name) => this.setQuery({ name }, TYPING_MS)),
     });
   }
 
@@ -104,9 +106,9 @@ export class Listing {
   table(page, noun, columns) {
     if (page.errorMessage) return h("pre", "failure padded", page.errorMessage);
     return table(page.items, `No ${noun}${page.total_count ? " match" : ""}.`, columns, {
-      by: this.#queryParam("sort") ?? "",
-      reverse: !!this.#queryParam("reverse"),
-      change: (sort, reverse) => this.#setQuery({ sort, reverse: reverse ? "true" : "" }),
+      by: this.queryParam("sort") ?? "",
+      reverse: !!this.queryParam("reverse"),
+      change: (sort, reverse) => this.setQuery({ sort, reverse: reverse ? "true" : "" }),
     });
   }
 
@@ -116,7 +118,7 @@ export class Listing {
     const before = (page - 1) * this.size;
     /** @type {(sign: string, label: string, to: number) => Element} */
     const pageButton = (sign, label, to) => {
-      const onclick = () => this.#setQuery({ page: String(to) });
+      const onclick = () => this.setQuery({ page: String(to) });
       return h(
         "button",
         { "aria-label": label, disabled: to < 1 || to > page_count, onclick },

@@ -18,7 +18,7 @@ const target = (queue, below = "") => path`queues/${queue.vhost}/${queue.name}` 
 /** @param {Queue} queue */
 const describeQueue = (queue) => `queue “${queue.name}” in ${queue.vhost}`;
 /** @param {string} verb @param {BulkResult} result */
-const outcome = (verb, { messages, more }) =>
+export const bulkOutcome = (verb, { messages, more }) =>
   `${verb} ${pluralize(messages, "message")}.${more ? " The operation timed out; repeat it for the remaining messages." : ""}`;
 
 /** @param {Queue} queue @param {AllowedNames} allowed */
@@ -66,11 +66,11 @@ export function parkedActions(queue, allowed) {
       verb: "Discard",
       destroys: true,
       act: async () =>
-        outcome("Discarded", await (await send("DELETE", target(queue, "/parked"))).json()),
+        bulkOutcome("Discarded", await (await send("DELETE", target(queue, "/parked"))).json()),
     });
   return [
     actionButton("Return to the queue", async () =>
-      outcome("Returned", await post(target(queue, "/parked/return"))),
+      bulkOutcome("Returned", await post(target(queue, "/parked/return"))),
     ),
     allowed.write.includes("amq.default") &&
       button("Move messages", () => move(queue, "/parked/move")),
@@ -97,7 +97,7 @@ function move(queue, route) {
     ],
     async act(form) {
       const count = form.count ? Number(form.count) : undefined;
-      return outcome("Moved", await post(target(queue, route), { queue: form.queue, count }));
+      return bulkOutcome("Moved", await post(target(queue, route), { queue: form.queue, count }));
     },
   });
 }
@@ -115,7 +115,7 @@ function returnDeadLetters(queue) {
       select("Reason", "reason", REASONS),
     ],
     preview: async ({ reason }) => returnPreview(await run(reason, true)),
-    act: async ({ reason }) => outcome("Returned", await run(reason, false)),
+    act: async ({ reason }) => bulkOutcome("Returned", await run(reason, false)),
   });
 }
 

@@ -1,6 +1,7 @@
 // The application shell: navigation, the virtual host and theme selectors, and URL routing.
 
 /** @import { AnyView, Section } from "../sections.js" */
+import { StatusBar } from "../cluster/status-bar.js";
 import { h, svg, update, withValue } from "../lib/dom.js";
 import { has, loadSession, logOut, scope, session, vhosts } from "../lib/session.js";
 import { address } from "../lib/view.js";
@@ -12,6 +13,7 @@ const THEMES = ["auto", "light", "dark"];
 
 export class Shell extends HTMLElement {
   #side = h("aside");
+  #status = new StatusBar();
   #main = h("main", { tabindex: -1 });
   #listening = new AbortController();
   /** @type {AnyView | undefined} */
@@ -24,7 +26,8 @@ export class Shell extends HTMLElement {
     addEventListener("visibilitychange", () => document.hidden || this.#refresh(), { signal });
     addEventListener("resize", () => this.#view?.draw(), { signal });
     addEventListener("keydown", (event) => this.#findOnSlash(event), { signal });
-    this.append(this.#side, this.#main, h("div", { class: "toasts", role: "status" }));
+    const content = h("div", "", this.#status, this.#main);
+    this.append(this.#side, content, h("div", { class: "toasts", role: "status" }));
     this.#navigate();
   }
 
@@ -90,6 +93,7 @@ export class Shell extends HTMLElement {
   #redraw() {
     if (!this.isConnected) return;
     this.#drawSide();
+    this.#status.refresh();
     this.#view?.refresh();
   }
 

@@ -9,7 +9,7 @@ import { checkbox, input } from "./fields.js";
 import { table } from "./table.js";
 import { button, card, empty, facts } from "./widgets.js";
 
-const OFFSET_FIELD = { inputmode: "numeric", pattern: "0|[1-9][0-9]*" };
+export const OFFSET_FIELD = { inputmode: "numeric", pattern: "0|[1-9][0-9]*" };
 
 /** @param {RunningStream} stream @param {AllowedNames} allowed */
 export function streamCards(stream, allowed) {

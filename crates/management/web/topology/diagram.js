@@ -96,7 +96,8 @@ function edgeShape(edge, d, [x0, y0], [x, y], share) {
     "edge",
     highlighted && "lit",
     dashed && "dashed",
-    isDead ? "dead-letter" : share > 0 && "flowing",
+    isDead && "dead-letter",
+    share > 0 && "flowing",
   ];
   const key = shortened(label, 16);
   const width = [...key].length * 6.7 + 10;

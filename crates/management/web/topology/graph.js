@@ -3,10 +3,16 @@
 
 /** @import { DeadLetterSource, Destination, Trace, TopologyExchange, Step, Topology, BindingMatch } from "../api.js" */
 import { exchangeName, number, pluralize } from "../lib/format.js";
+import { FOLDED, selectExchanges, UNFOLDED } from "./selection.js";
 
-/** Maximum destinations shown for a collapsed and for an expanded exchange. */
-const [FOLDED, UNFOLDED] = [6, 40];
+/** Maximum queues that a crowded diagram shows only for their dead-letter exchange. */
+const CROWDED_STANDALONE_MAX = 3;
 
+/**
+ * @typedef {object} Expansion The user's choices, as names of exchanges.
+ * @property {Set<string>} opened Drawn although they would be collapsed.
+ * @property {Set<string>} unfolded Drawn with more destinations.
+ */
 /**
  * @typedef {object} Box
  * @property {"exchange" | "queue" | "fold"} kind
@@ -35,19 +41,26 @@ export class Graph {
   boxes = new Map();
   /** Number of bindings that the edges represent. */
   bindings = 0;
+  /** Number of queues whose dead-letter route is drawn. */
+  deadLetterSources = 0;
 
   /**
-   * @param {Topology} topology @param {Trace | undefined} trace @param {Set<string>} unfolded
+   * @param {Topology} topology @param {Trace | undefined} trace @param {Expansion} expansion
    * @param {string[]} missing Alternate and dead-letter exchanges that do not exist.
    */
-  constructor(topology, trace, unfolded, missing) {
+  constructor(topology, trace, { opened, unfolded }, missing) {
     const steps = new Map(trace?.steps.slice(0, UNFOLDED).map((step) => [step.exchange, step]));
     const sources = new Map(topology.exchanges.map((source) => [source.name, source]));
     const diverting = trace?.steps.map(
       ({ via }) => typeof via !== "string" && "alternate_of" in via && via.alternate_of,
     );
-    // The traced route comes first, and is drawn even if the filter would exclude it.
-    for (const name of new Set([...steps.keys(), ...sources.keys()])) {
+    const { drawn, collapsed } = selectExchanges(sources, steps, opened);
+    this.collapsed = collapsed.map((name) => ({
+      name,
+      source: sources.get(name),
+      isTraced: steps.has(name),
+    }));
+    for (const name of drawn) {
       const [source, step] = [sources.get(name), steps.get(name)];
       const from = this.#box("exchange", exchangeName(name));
       from.rate = source?.rate ?? 0;
@@ -65,15 +78,22 @@ export class Graph {
         highlighted: !!diverting?.includes(name),
       });
     }
+    let spareRows = collapsed.length ? CROWDED_STANDALONE_MAX : Infinity;
     for (const source of topology.dead_letters) {
-      if (source.standalone || this.boxes.has(`queue ${source.queue}`))
+      if (this.boxes.has(`queue ${source.queue}`) || (source.standalone && spareRows-- > 0))
         this.#addDeadLetters(source, missing);
+    }
+    // An exchange that appears only as a destination must not look like a dead end.
+    for (const name of collapsed.filter((name) => !opened.has(name))) {
+      const box = this.boxes.get(`exchange ${name}`);
+      if (box) box.note = "collapsed";
     }
   }
 
   /** @param {DeadLetterSource} source @param {string[]} missing */
   #addDeadLetters(source, missing) {
     const { routing_key: key } = source;
+    this.deadLetterSources += 1;
     const queue = this.#box("queue", source.queue);
     queue.rate = source.queue_rate;
     queue.note = withRate(pluralize(source.messages, "message"), queue.rate);
@@ -112,11 +132,14 @@ export class Graph {
     const ranked = [...ends].sort(
       ([a], [b]) => Number(isHighlighted(b)) - Number(isHighlighted(a)),
     );
-    // Select destinations by traffic but sort them by name, so that they stay in position as rates
-    // change.
+    // Active destinations come first, but by name, so that they stay in position as rates change.
+    const isIdle = (/** @type {Destination} */ end) => Number(!end.rate && !end.messages);
     const shown = ranked
       .splice(0, isUnfolded ? UNFOLDED : FOLDED)
-      .sort(([a], [b]) => a.localeCompare(b, "en", { numeric: true }));
+      .sort(
+        ([a, endA], [b, endB]) =>
+          isIdle(endA) - isIdle(endB) || a.localeCompare(b, "en", { numeric: true }),
+      );
     const type = (source ?? step)?.type;
     for (const [id, end] of shown) this.#addDestination(from, type, end, results.get(id) ?? []);
     const hidden = Math.max(source?.end_count ?? 0, ends.size) - shown.length;
@@ -212,7 +235,7 @@ export const isDeadLetter = (edge) => edge.deadLetterRate !== undefined;
 const kindOf = (end) => (end.is_exchange ? "exchange" : "queue");
 
 /** @param {string | undefined} text @param {number} rate */
-const withRate = (text, rate) => `${text}${rate >= 0.05 ? ` · ${number(rate)}/s` : ""}`;
+export const withRate = (text, rate) => `${text}${rate >= 0.05 ? ` · ${number(rate)}/s` : ""}`;
 
 /** @param {BindingMatch[]} results @returns {Destination} */
 function destinationOf(results) {

@@ -26,14 +26,11 @@ export class Layout {
   #order = [];
   height = GAP;
 
-  /** @param {Box[]} boxes */
+  /** @param {Box[]} boxes The boxes, with those first that belong at the top. */
   constructor(boxes) {
-    const ranked = boxes.toSorted(
-      (a, b) => Number(b.highlighted) - Number(a.highlighted) || a.name.localeCompare(b.name),
-    );
-    const roots = ranked.filter((box) => !box.incoming.length);
+    const roots = boxes.filter((box) => !box.incoming.length);
     // A cycle may not be reachable from any root.
-    for (const box of [...roots, ...ranked.filter((box) => box.outgoing.length)]) {
+    for (const box of [...roots, ...boxes.filter((box) => box.outgoing.length)]) {
       if (this.#positions.has(box)) continue;
       this.#walk(box);
       this.height += GAP;

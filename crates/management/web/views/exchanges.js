@@ -1,6 +1,6 @@
 // The exchange list, the exchange detail view and the dialog that declares an exchange.
 
-/** @import { Binding, QueueOrExchange, Page, AllowedNames } from "../api.js" */
+/** @import { BindingRow, QueueOrExchange, Page, AllowedNames } from "../api.js" */
 import { get, path, put, search } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { number, pluralize, rate } from "../lib/format.js";
@@ -26,20 +26,8 @@ import {
   notice,
   pairs,
 } from "../parts/widgets.js";
+import { EXCHANGE_TYPES } from "../topology/exchange-types.js";
 
-const TYPES = [
-  "direct",
-  "topic",
-  "fanout",
-  "headers",
-  "x-consistent-hash",
-  "x-delayed-message",
-  "x-local-random",
-  "x-lvc",
-  "x-modulus-hash",
-  "x-random",
-  "x-recent-history",
-];
 const ARGUMENTS = [
   "alternate-exchange",
   "hash-header",
@@ -86,8 +74,8 @@ export class ExchangesView extends View {
 /**
  * @typedef {object} Data
  * @property {QueueOrExchange} exchange
- * @property {Page<Binding>} from
- * @property {Page<Binding>} to
+ * @property {Page<BindingRow>} from
+ * @property {Page<BindingRow>} to
  * @property {AllowedNames} allowed
  * @property {string[]} missing
  */
@@ -148,6 +136,9 @@ export class ExchangeView extends View {
         facts({
           "Message rate in": `${number(rate(stats, "publish_in"))} per second`,
           "Message rate out": `${number(rate(stats, "publish_out"))} per second`,
+          "Delayed messages":
+            exchange.type === "x-delayed-message" &&
+            "They wait in their destination queues. Open a queue to list or cancel them.",
           Arguments: Object.keys(exchange.arguments).length > 0 && pairs(exchange.arguments),
           "Effective policy definition":
             !!byPolicy && Object.keys(byPolicy).length > 0 && pairs(byPolicy),
@@ -174,7 +165,7 @@ function declare() {
     verb: "Add",
     body: [
       nameField(),
-      h("div", "beside", vhostField(vhostsToDeclareIn()), select("Type", "type", TYPES)),
+      h("div", "beside", vhostField(vhostsToDeclareIn()), select("Type", "type", EXCHANGE_TYPES)),
       h(
         "div",
         "beside",

@@ -5,6 +5,7 @@ import { path, put, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { has, scope, vhosts } from "../lib/session.js";
 import { View } from "../lib/view.js";
+import { addShovel, editShovel, restartShovel } from "../links/shovel-form.js";
 import { actionButton, destroyButton, openDialog } from "../parts/dialog.js";
 import { input, nameField, pairsField, readPairs, vhostField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
@@ -18,7 +19,6 @@ const TONES = new Map([
   ["terminated", "bad"],
   ["error", "bad"],
 ]);
-const SHOVEL_KEYS = ["src-queue", "dest-queue", "dest-exchange", "src-delete-after", "ack-mode"];
 const UPSTREAM_KEYS = ["max-hops", "expires", "message-ttl", "prefetch-count", "ack-mode"];
 
 /** @extends {View<[Page<Shovel>, Page<Upstream>, Page<FederationLink>]>} */
@@ -53,7 +53,7 @@ export class LinksView extends View {
           { title: "To", cell: (s) => end(s.dest_queue ?? s.dest_exchange, s.dest_uri) },
           { title: "Node", cell: (s) => s.node, wide: true },
           { title: "Forwarded", count: (s) => s.forwarded, wide: true },
-          allowed && { title: "", cell: (s) => actions("shovel", "shovels/vhost", s), end: true },
+          allowed && { title: "", cell: shovelActions, end: true },
         ]),
         this.#shovels.pager(shovels),
         allowed && button("Add shovel", addShovel),
@@ -101,7 +101,16 @@ function status(state, failedEnd, reason) {
 
 /** @param {string} [name] @param {string} [uri] */
 function end(name, uri) {
-  return [h("div", "", name ?? ""), uri !== undefined && code(uri)];
+  return [h("div", "", name ?? ""), uri !== undefined && h("small", "", uri)];
+}
+
+/** @param {Shovel} shovel */
+function shovelActions(shovel) {
+  if (!vhosts().includes(shovel.vhost)) return false;
+  const restart = button("Restart", () => restartShovel(shovel));
+  restart.disabled = shovel.state === "paused";
+  const edit = actionButton("Edit", () => editShovel(shovel));
+  return h("div", "actions", edit, restart, actions("shovel", "shovels/vhost", shovel));
 }
 
 /**
@@ -134,30 +143,19 @@ function restartButton({ vhost, id, node }) {
   });
 }
 
-function addShovel() {
-  const uris = [uriField("Source URI", "src-uri"), uriField("Destination URI", "dest-uri")];
-  add("Add shovel", "shovel", uris, SHOVEL_KEYS);
-}
-
 function addUpstream() {
-  add("Add upstream", "federation-upstream", [uriField("URI", "uri")], UPSTREAM_KEYS);
-}
-
-/** @param {string} label @param {string} name */
-function uriField(label, name) {
-  return input(label, name, { required: true, placeholder: "amqp://user:password@host/vhost" });
-}
-
-/** @param {string} title @param {string} component @param {Element[]} uris @param {string[]} keys */
-function add(title, component, uris, keys) {
   openDialog({
-    title,
+    title: "Add upstream",
     verb: "Start",
-    body: [h("div", "beside", nameField(), vhostField()), uris, pairsField("Keys", "keys", keys)],
-    async act({ vhost, name, keys: pairs, ...rest }) {
-      const target = path`parameters/${component}/${vhost}/${name}`;
+    body: [
+      h("div", "beside", nameField(), vhostField()),
+      input("URI", "uri", { required: true, placeholder: "amqp://user:password@host/vhost" }),
+      pairsField("Keys", "keys", UPSTREAM_KEYS),
+    ],
+    async act({ vhost, name, uri, keys }) {
+      const target = path`parameters/federation-upstream/${vhost}/${name}`;
       await ensureNameUnused(target);
-      return put(target, { value: { ...rest, ...readPairs(pairs) } });
+      return put(target, { value: { uri, ...readPairs(keys) } });
     },
   });
 }

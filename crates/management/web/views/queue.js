@@ -1,16 +1,18 @@
 // The queue detail view: message rates, settings, replicas, messages, consumers and bindings.
 
-/** @import { Binding, ChartHistory, Page, AllowedNames, Queue, QuorumStatus, RunningStream } from "../api.js" */
+/** @import { BindingRow, ChartHistory, Page, AllowedNames, Queue, QuorumStatus, RunningStream } from "../api.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, duration, number, rate } from "../lib/format.js";
 import { loadHistory } from "../lib/history.js";
 import { permitted } from "../lib/session.js";
 import { View } from "../lib/view.js";
+import { DelayedMessages } from "../messages/delayed.js";
+import { Messages } from "../messages/head.js";
+import { StreamBrowser } from "../messages/stream-browser.js";
 import { Bindings, namesIn } from "../parts/bindings.js";
 import { consumersCard } from "../parts/consumers.js";
 import { Findings } from "../parts/findings.js";
-import { Messages } from "../parts/messages.js";
 import { messageActions, parkedActions, queueActions } from "../parts/queue-actions.js";
 import {
   deadLetterSetting,
@@ -38,7 +40,7 @@ import {
  * @typedef {object} Data
  * @property {Queue} queue
  * @property {ChartHistory} history
- * @property {Page<Binding>} bindings
+ * @property {Page<BindingRow>} bindings
  * @property {AllowedNames} allowed
  * @property {QuorumStatus | undefined} replicas
  * @property {RunningStream | undefined} stream
@@ -50,11 +52,14 @@ export class QueueView extends View {
   #bindings = new Bindings(this, "queue");
   #ready = new Messages(this, "messages");
   #parked = new Messages(this, "parked");
+  #delayed = new DelayedMessages(this);
+  #stream = new StreamBrowser(this);
   #findings = new Findings(this);
 
   #reloadMessages = () => {
     this.#ready.reload();
     this.#parked.reload();
+    this.#delayed.reload();
   };
 
   connectedCallback() {
@@ -64,6 +69,7 @@ export class QueueView extends View {
 
   disconnectedCallback() {
     removeEventListener("warren-change", this.#reloadMessages);
+    this.#stream.stop();
     super.disconnectedCallback();
   }
 
@@ -81,9 +87,10 @@ export class QueueView extends View {
       missingExchanges(vhost, [deadLetterSetting(queue, "exchange")]),
       queue.type === "stream" ? get(path`streams/${vhost}/${name}`) : undefined,
     ]);
-    // The parked messages card is now hidden. Clear it, so that it cannot reappear with stale
-    // messages.
+    // Clear the cards that are now hidden, so that they cannot reappear with stale messages.
     if (!queue.messages_parked) this.#parked.clear();
+    if (!queue.messages_delayed) this.#delayed.clear();
+    if (!stream || !allowed.read.includes(name)) this.#stream.stop();
     return { queue, history, bindings, allowed, replicas, missing, stream };
   }
 
@@ -114,9 +121,11 @@ export class QueueView extends View {
         settingsCard(queue),
         replicasCard(queue, replicas),
       ),
+      stream && reads && this.#stream.card(stream.first_offset),
       stream && streamCards(stream, allowed),
       !stream && reads && this.#ready.card("Messages", messageActions(queue, allowed)),
-      !stream && !reads && unreadableCard(queue),
+      !reads && unreadableCard(queue),
+      reads && !!queue.messages_delayed && this.#delayed.card(queue),
       reads &&
         !!queue.messages_parked &&
         this.#parked.card("Parked messages", parkedActions(queue, allowed)),
@@ -127,10 +136,11 @@ export class QueueView extends View {
 }
 
 /** @param {Queue} queue */
-function unreadableCard({ exclusive }) {
+function unreadableCard({ exclusive, type }) {
+  const actions = type === "stream" ? "Browsing and tailing" : "Getting, moving and purging";
   const why = exclusive
     ? "Only the connection that declared an exclusive queue can read or change it."
-    : "Getting, moving and purging messages require read permission on this queue.";
+    : `${actions} messages require read permission on this queue.`;
   return card("Messages", empty(why));
 }
 

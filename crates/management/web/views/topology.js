@@ -1,6 +1,7 @@
 // The topology graph of a virtual host, with a trace of how a message would be routed.
 
 /** @import { Trace, Topology } from "../api.js" */
+/** @import { Expansion } from "../topology/graph.js" */
 import { get, path } from "../lib/api.js";
 import { h, withValue } from "../lib/dom.js";
 import { exchangeName, number, plain, pluralize, reason } from "../lib/format.js";
@@ -11,7 +12,9 @@ import { field, input, readPairs, select } from "../parts/fields.js";
 import { missingExchanges } from "../parts/queue-settings.js";
 import { table } from "../parts/table.js";
 import { badge, card, code, empty, heading, notice, pairs } from "../parts/widgets.js";
+import { collapsedExchanges } from "../topology/collapsed.js";
 import { picture } from "../topology/diagram.js";
+import { EXCHANGE_TYPES } from "../topology/exchange-types.js";
 import { Graph, matchesHeaders } from "../topology/graph.js";
 
 const BINDING_ROWS_MAX = 15;
@@ -26,8 +29,8 @@ const BINDING_ROWS_MAX = 15;
 
 /** @extends {View<Data>} */
 export class TopologyView extends View {
-  /** @type {Set<string>} */
-  #unfolded = new Set();
+  /** @type {Expansion} */
+  #expansion = { opened: new Set(), unfolded: new Set() };
 
   connectedCallback() {
     // Put the virtual host in the URL: another user who opens the link may have a different
@@ -39,8 +42,9 @@ export class TopologyView extends View {
   async load() {
     const vhost = this.query.get("vhost");
     if (!vhost) throw new Error("You have no access to any virtual host.");
+    const { name, type, active } = Object.fromEntries(this.query);
     const [topology, trace] = await Promise.all([
-      get(path`topology/${vhost}`, { name: this.query.get("name") }),
+      get(path`topology/${vhost}`, { name, type, active }),
       this.#trace(vhost).catch((error) => ({
         failure: reason(error),
         error: null,
@@ -118,36 +122,56 @@ export class TopologyView extends View {
     );
   }
 
+  #filters() {
+    const label = "Filter by name or key";
+    const onchange = withValue((type) => this.setQuery({ type }));
+    const toggle = () => this.setQuery({ active: this.query.has("active") ? "" : "true" });
+    return h(
+      "div",
+      "toolbar",
+      h("input", {
+        type: "search",
+        placeholder: label,
+        "aria-label": label,
+        ...this.#bound("name"),
+      }),
+      select("Type", "type", [["", "All"], ...EXCHANGE_TYPES], this.query.get("type"), {
+        onchange,
+      }),
+      h(
+        "label",
+        "check",
+        h("input", { type: "checkbox", checked: this.query.has("active"), onchange: toggle }),
+        "Only with traffic or messages",
+      ),
+    );
+  }
+
   /** @param {Data} data */
   #picture({ vhost, topology, trace, missing }) {
-    const graph = new Graph(topology, trace, this.#unfolded, missing);
-    const toggle = (/** @type {string} */ name) => {
-      if (!this.#unfolded.delete(name)) this.#unfolded.add(name);
+    const graph = new Graph(topology, trace, this.#expansion, missing);
+    const { opened, unfolded } = this.#expansion;
+    const toggleIn = (/** @type {Set<string>} */ names) => (/** @type {string} */ name) => {
+      if (!names.delete(name)) names.add(name);
       this.draw();
     };
     const options = {
       vhost,
       availableWidth: this.clientWidth - 4,
       isTraced: !!trace?.steps.length,
-      toggle,
+      toggle: toggleIn(unfolded),
     };
     const drawn = graph.boxes.size > 0 && picture([...graph.boxes.values()], options);
     const isCut = drawn && Number(drawn.getAttribute("width")) > this.clientWidth;
     const quiet = topology.exchange_count - topology.exchanges.length;
-    const omitted = topology.dead_letter_count - topology.dead_letters.length;
-    const label = "Filter by name or key";
+    const omitted = topology.dead_letter_count - graph.deadLetterSources;
     return h(
       "section",
       "card",
       h(
         "header",
         "",
-        h("input", {
-          type: "search",
-          placeholder: label,
-          "aria-label": label,
-          ...this.#bound("name"),
-        }),
+        this.#filters(),
         h(
           "span",
           "muted",
@@ -157,6 +181,7 @@ export class TopologyView extends View {
         ),
         isCut && badge("Scroll sideways for the rest →", "accent"),
       ),
+      collapsedExchanges(graph.collapsed, opened, toggleIn(opened)),
       drawn ? h("div", "scrolls", drawn) : empty("No bindings to show."),
       h(
         "footer",

@@ -1,12 +1,12 @@
-//! Handlers that start, pause, restart and delete shovels and federation links.
+//! Handlers that start, pause, edit, restart and delete shovels and federation links.
 
 use super::authorize;
 use crate::api::propose_change;
-use crate::api::topology::parameters::parameter_json;
+use crate::api::topology::parameters::{check_value_depth, parameter_json};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::limits::PEER_TIMEOUT;
-use crate::server::extract::{NodeState, PathParams};
+use crate::server::extract::{JsonBody, NodeState, PathParams};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -142,13 +142,14 @@ pub(crate) async fn pause(
     stored_value(&node, &key)?;
     // Below this level, everything is paused.
     if node.metadata().table().level() >= FeatureLevel::LINKS {
-        let pause = LinkChange {
-            parameter: key,
-            action: LinkAction::Pause,
-        };
-        propose_change(&node, Command::ChangeLink(Box::new(pause))).await?;
+        propose_change(&node, pause_command(key)).await?;
     }
     Ok(StatusCode::NO_CONTENT)
+}
+
+fn pause_command(parameter: ParameterKey) -> Command {
+    let action = LinkAction::Pause;
+    Command::ChangeLink(Box::new(LinkChange { parameter, action }))
 }
 
 pub(crate) async fn get_shovel(
@@ -157,6 +158,48 @@ pub(crate) async fn get_shovel(
 ) -> Result<Json<Value>, Error> {
     let key = LinkId::shovel(&vhost, &name).parameter();
     Ok(Json(parameter_json((&key, &stored_value(&node, &key)?))))
+}
+
+/// Replaces the definition of an existing shovel. Unlike setting its parameter, this neither starts a
+/// paused shovel nor creates one that has finished.
+///
+/// The request has the whole definition and the caller becomes its author, so an edit inherits no
+/// credentials and no rights.
+pub(crate) async fn edit_shovel(
+    State(node): NodeState,
+    Extension(access): Extension<Access>,
+    PathParams((vhost, name)): PathParams<(String, String)>,
+    body: JsonBody,
+) -> Result<StatusCode, Error> {
+    let key = LinkId::shovel(&vhost, &name).parameter();
+    check_value_depth(&body)?;
+    let value = body.0.get("value");
+    let value = value.ok_or_else(|| Error::bad_request("key_missing: value"))?;
+    check_start(&node, &access, &key, value).await?;
+    let (author, value) = (
+        authorize::author_of(&node, &access).await?,
+        value.to_string(),
+    );
+    let put = AuthoredChange::Parameter(key.clone(), value.clone());
+    authorize::check_limits(&node, &author, &put).await?;
+    stored_value(&node, &key)?;
+    let state = node.metadata().table().read().link_state(&key);
+    let commands = if state.is_some_and(|state| !state.paused) {
+        [
+            put.into(),
+            start(&node, author, key, LinkAction::Start { value }),
+        ]
+    } else {
+        // Pause first, because the new value may be an earlier one that still counts as started.
+        [
+            pause_command(key),
+            authorize::with_author(&node, author, put),
+        ]
+    };
+    for command in commands {
+        propose_change(&node, command).await?;
+    }
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// Deletes a shovel. As in RabbitMQ, it need not exist.

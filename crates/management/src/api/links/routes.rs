@@ -3,7 +3,7 @@
 use super::control::Component;
 use super::status::Selection;
 use super::{control, failures, status};
-use crate::api::topology::schemas::parameter;
+use crate::api::topology::schemas::{new_parameter, parameter};
 use crate::auth::rights::AccessRule::{Monitor, PolicymakerInVhost};
 use crate::route::Consistency::Linearizable;
 use crate::route::ResponseKind::{Check, Done, List, One};
@@ -28,6 +28,9 @@ fn shovel_routes() -> Vec<Route> {
             .with(Selection::Shovels),
         get("/api/shovels/vhost/{vhost}/{name}", control::get_shovel, PolicymakerInVhost, Linearizable)
             .describe("Get the definition of a shovel", One(parameter)),
+        put("/api/shovels/vhost/{vhost}/{name}", control::edit_shovel, PolicymakerInVhost, Linearizable)
+            .describe("Replace the definition of an existing shovel; a paused one stays paused", Done)
+            .body(new_parameter),
         delete("/api/shovels/vhost/{vhost}/{name}", control::delete_shovel, PolicymakerInVhost, Linearizable)
             .describe("Delete a shovel", Done),
         delete("/api/shovels/vhost/{vhost}/{name}/restart", control::restart_shovel, PolicymakerInVhost, Linearizable)

@@ -46,13 +46,18 @@ impl RowSource for BindingRows {
     fn write_rows(&self, items: &[BindingCopy], fields: &mut impl FieldSink) {
         for (item, binding) in items.iter().enumerate() {
             fields.begin_row(item);
-            fields.put("source", || &*binding.source);
-            fields.put("vhost", || &*binding.vhost);
-            put_destination(binding, fields);
-            fields.put("arguments", || arguments::to_json(&binding.arguments));
-            fields.put("properties_key", || rabbitmq_properties_key(binding));
+            put_binding(binding, fields);
         }
     }
+}
+
+/// Writes all fields of a binding.
+pub(crate) fn put_binding(binding: &BindingCopy, fields: &mut impl FieldSink) {
+    fields.put("source", || &*binding.source);
+    fields.put("vhost", || &*binding.vhost);
+    put_destination(binding, fields);
+    fields.put("arguments", || arguments::to_json(&binding.arguments));
+    fields.put("properties_key", || rabbitmq_properties_key(binding));
 }
 
 /// Writes a binding's destination and routing key.
@@ -182,12 +187,16 @@ pub(crate) async fn list_by_source(
     parameters: QueryParams,
 ) -> Result<Response, Error> {
     let (listing, source) = (Listing::new(&parameters)?, exchange_name(&exchange));
-    let bindings = if source.is_empty() {
-        implicit_bindings(&node, &vhost).await
+    listing_response(&listing, bindings_from(&node, &vhost, source).await).await
+}
+
+/// Returns the bindings from an exchange, which are implicit for the default exchange.
+pub(crate) async fn bindings_from(node: &Node, vhost: &str, source: &str) -> Vec<BindingCopy> {
+    if source.is_empty() {
+        implicit_bindings(node, vhost).await
     } else {
-        collect_bindings(&node, &vhost, BindingFilter::From(source)).await
-    };
-    listing_response(&listing, bindings).await
+        collect_bindings(node, vhost, BindingFilter::From(source)).await
+    }
 }
 
 pub(crate) async fn list_to_exchange(
@@ -230,7 +239,7 @@ pub(crate) async fn list_between(
 }
 
 /// Like `bindings_to`, but returns no bindings if an endpoint is missing.
-async fn bindings_or_none(
+pub(crate) async fn bindings_or_none(
     node: &Node,
     vhost: &str,
     source: Option<&str>,

@@ -226,6 +226,15 @@ impl<T> Default for Selection<T> {
 }
 
 impl<T> Selection<T> {
+    /// Selects `items`, which were derived from a list of `total` items.
+    pub(crate) fn of(items: Vec<T>, total: usize) -> Self {
+        Self {
+            filtered: items.len(),
+            items,
+            total,
+        }
+    }
+
     /// Counts an item, and keeps it if it matches the filter.
     pub(crate) fn add(&mut self, item: T, is_match: bool) {
         self.total += 1;

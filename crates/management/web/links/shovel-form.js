@@ -1,0 +1,158 @@
+// The dialogs that add, edit and restart a shovel. An edit changes only the keys whose fields the
+// user has changed, so values that a field cannot represent are kept.
+
+/** @import { Fields, Shovel } from "../api.js" */
+import { parseVerbatim, path, put, send } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { plain } from "../lib/format.js";
+import { openDialog } from "../parts/dialog.js";
+import {
+  field,
+  input,
+  nameField,
+  pairsField,
+  readPairs,
+  valuesOf,
+  vhostField,
+} from "../parts/fields.js";
+import { ensureNameUnused } from "../parts/name-check.js";
+import { MASK, maskPasswords, restorePasswords } from "./passwords.js";
+
+const URI_KEYS = ["src-uri", "dest-uri"];
+/** The keys that have a field of their own. */
+const END_KEY = /^(src|dest)-(uri|queue|exchange|exchange-key)$/;
+const SUGGESTED_KEYS = ["ack-mode", "src-prefetch-count", "reconnect-delay", "src-delete-after"];
+
+export function addShovel() {
+  openDialog({
+    title: "Add shovel",
+    verb: "Start",
+    body: [h("div", "beside", nameField(), vhostField()), ...fields({})],
+    async act({ vhost, name, ...form }) {
+      const target = path`parameters/shovel/${vhost}/${name}`;
+      await ensureNameUnused(target);
+      return put(target, { value: readDefinition(form, {}) });
+    },
+  });
+}
+
+/** @param {Shovel} shovel */
+export async function editShovel(shovel) {
+  const { vhost, name, remaining } = shovel;
+  const target = path`shovels/vhost/${vhost}/${name}`;
+  const load = async () => (await send("GET", target)).text();
+  const loaded = await load();
+  // An import stores any JSON value.
+  const { value } = parseVerbatim(loaded);
+  const stored = value?.constructor === Object ? value : {};
+  const effects = [
+    `Leave ${MASK} in place to keep a password. `,
+    "Saving restarts the shovel, unless it is paused. It then runs with your permissions. ",
+    ...restartWarnings(shovel),
+    typeof remaining === "number" && "Its count of messages to move starts again.",
+  ];
+  const form = openDialog({
+    title: `Edit shovel “${name}” in ${vhost}`,
+    verb: "Save",
+    body: [...fields(stored), h("small", "", effects)],
+    async act(edited) {
+      const changed = changes(readDefinition(initial, stored), readDefinition(edited, stored));
+      if (!Object.keys(changed).length) return "Nothing was changed.";
+      if ((await load()) !== loaded)
+        throw new Error("The shovel has changed since you opened it. Cancel, and edit it again.");
+      return put(target, { value: { ...stored, ...changed } });
+    },
+  });
+  /** @type {Record<string, string>} */
+  const initial = valuesOf(form);
+  return undefined;
+}
+
+/** @param {Shovel} shovel */
+export function restartShovel(shovel) {
+  const { vhost, name } = shovel;
+  openDialog({
+    title: `Restart shovel “${name}” in ${vhost}?`,
+    verb: "Restart",
+    body: h("p", "", "It disconnects from both ends and connects again. ", restartWarnings(shovel)),
+    async act() {
+      await send("DELETE", path`shovels/vhost/${vhost}/${name}/restart`);
+      return `Done: restart “${name}”.`;
+    },
+  });
+}
+
+/** @param {Shovel} shovel */
+const restartWarnings = ({ src_exchange, pending }) => [
+  src_exchange !== undefined &&
+    "A restart deletes its temporary queue, with any messages that wait there. ",
+  pending > 0 &&
+    "Pending messages that it can neither forward nor return to the source are discarded. ",
+];
+
+/** @param {Fields} stored */
+function fields(stored) {
+  const others = Object.entries(stored).filter(
+    ([key, value]) => !END_KEY.test(key) || isEmptyName(key, value),
+  );
+  return [
+    ...endFields("Source", "src", stored),
+    ...endFields("Destination", "dest", stored),
+    pairsField("Other settings", "others", SUGGESTED_KEYS, Object.fromEntries(others)),
+  ];
+}
+
+/**
+ * An empty field omits its key, so an empty name, such as the default exchange's, is shown among
+ * the other settings.
+ * @param {string} key @param {unknown} value
+ */
+const isEmptyName = (key, value) => value === "" && !URI_KEYS.includes(key);
+
+/** @param {string} title @param {string} end @param {Fields} stored */
+function endFields(title, end, stored) {
+  const name = `${end}-uri`;
+  const placeholder = "amqp://user:password@host/vhost, one per line";
+  const attributes = { name, rows: 1, required: true, spellcheck: "false", placeholder };
+  /** @type {(label: string, key: string) => Element} */
+  const text = (label, key) =>
+    input(`${title} ${label}`, `${end}-${key}`, { value: plain(stored[`${end}-${key}`] ?? "") });
+  return [
+    field(
+      `${title} URI`,
+      h("textarea", attributes, urisOf(stored[name]).map(maskPasswords).join("\n")),
+    ),
+    h(
+      "div",
+      "beside",
+      text("queue", "queue"),
+      text("exchange", "exchange"),
+      text("key", "exchange-key"),
+    ),
+  ];
+}
+
+/** @param {unknown} value One URI or a list. */
+const urisOf = (value) => [value ?? []].flat().map(plain);
+
+/** @param {Record<string, string>} form @param {Fields} stored Supplies the masked passwords. */
+function readDefinition({ others, ...ends }, stored) {
+  const filled = Object.entries(ends).filter(([, text]) => text);
+  const definition = { ...readPairs(others), ...Object.fromEntries(filled) };
+  for (const key of URI_KEYS) {
+    const lines = ends[key].split("\n").map((line) => line.trim());
+    const uris = restorePasswords(lines.filter(Boolean), urisOf(stored[key]));
+    definition[key] = uris.length === 1 ? uris[0] : uris;
+  }
+  return definition;
+}
+
+/**
+ * Returns the keys that differ, with `undefined` for those that were removed.
+ * @param {Fields} before @param {Fields} after
+ */
+function changes(before, after) {
+  const keys = Object.keys({ ...before, ...after });
+  const changed = keys.filter((key) => JSON.stringify(before[key]) !== JSON.stringify(after[key]));
+  return Object.fromEntries(changed.map((key) => [key, after[key]]));
+}
