@@ -7,6 +7,7 @@
 //! starts.
 
 mod availability;
+mod cancellations;
 mod committed_entries;
 mod consumer_groups;
 mod deadlines;
@@ -35,6 +36,7 @@ mod streams;
 mod unacked;
 
 pub use availability::Availability;
+pub(crate) use cancellations::Cancellations;
 pub use committed_entries::CommittedEntries;
 pub(crate) use committed_entries::{METADATA_GROUP, first_store_index};
 pub use consumer_groups::ConsumerGroups;
@@ -66,7 +68,7 @@ pub(crate) use streams::{StreamModel, StreamReading};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 34] = [
+pub const ALL: [(&str, &str); 35] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -126,6 +128,10 @@ pub const ALL: [(&str, &str); 34] = [
     (
         Deduplication::NAME,
         "a queue with deduplication holds one message for each confirmed key, and never two for any key",
+    ),
+    (
+        Cancellations::NAME,
+        "a cancelled message never returns, and every other confirmed delayed message stays, under one id",
     ),
     (
         HistoryReplay::NAME,

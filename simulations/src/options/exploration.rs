@@ -4,7 +4,7 @@
 
 use super::Options;
 use super::draws::{drifts, pick};
-use super::seeds::EXPLORED_VHOST_SEEDS;
+use super::seeds::{EXPLORED_CANCEL_SEEDS, EXPLORED_VHOST_SEEDS};
 use crate::faults::{self, Fault, FaultKind};
 use crate::random_operator::{Operation, SCRUB_INTERVAL};
 use crate::workloads::{ConsumeMode, Workload};
@@ -178,6 +178,7 @@ impl Options {
 fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
     let mut all = Workload::ALL.to_vec();
     all.retain(|workload| *workload != Workload::Vhost || EXPLORED_VHOST_SEEDS.contains(&seed));
+    all.retain(|workload| *workload != Workload::Cancel || EXPLORED_CANCEL_SEEDS.contains(&seed));
     let share = *pick(rng, &[0.0, 0.15, 0.3]);
     let mut workloads = vec![Workload::Publish];
     for workload in subset(rng, &all, share) {
@@ -194,7 +195,8 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
             | Workload::History
             | Workload::Shovel
             | Workload::Stream
-            | Workload::Vhost => 1,
+            | Workload::Vhost
+            | Workload::Cancel => 1,
         };
         workloads.extend(std::iter::repeat_n(workload, clients));
     }
@@ -234,7 +236,7 @@ mod tests {
     #[test]
     fn every_lossless_operation_meets_every_workload_and_fault() {
         let mut pairs = BTreeSet::new();
-        for seed in EXPLORED_VHOST_SEEDS.take(2000) {
+        for seed in EXPLORED_CANCEL_SEEDS.take(2000) {
             let options = Options::from_seed(seed, None);
             let workloads = options.workloads.iter().map(|workload| workload.name());
             for other in workloads.chain(options.kinds.iter().map(|kind| kind.name())) {

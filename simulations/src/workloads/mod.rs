@@ -4,6 +4,7 @@
 //! shared, so that clients conflict. State that a failure leaves unknown is never asserted on: a
 //! client stops using a private name if a change to it got no response.
 
+mod cancel;
 mod consume;
 mod consumer_group;
 mod contend;
@@ -61,11 +62,13 @@ pub enum Workload {
     Stream,
     /// Deletes private virtual hosts in batches, while another node replaces them.
     Vhost,
+    /// Publishes delayed messages to a private queue, and lists and cancels them.
+    Cancel,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -80,6 +83,7 @@ impl Workload {
         Self::Shovel,
         Self::Stream,
         Self::Vhost,
+        Self::Cancel,
     ];
 
     /// Returns the name used in output.
@@ -100,6 +104,7 @@ impl Workload {
             Self::Shovel => "shovel",
             Self::Stream => "stream",
             Self::Vhost => "vhost",
+            Self::Cancel => "cancel",
         }
     }
 
@@ -120,7 +125,8 @@ impl Workload {
             | Self::History
             | Self::Shovel
             | Self::Stream
-            | Self::Vhost => true,
+            | Self::Vhost
+            | Self::Cancel => true,
         }
     }
 }
@@ -202,6 +208,7 @@ impl WorkloadContext {
             Workload::Shovel => shovel::run(&mut self).await,
             Workload::Stream => stream::run(&mut self).await,
             Workload::Vhost => vhost::run(&mut self).await,
+            Workload::Cancel => cancel::run(&mut self).await,
         }
         self.oracle.client_done();
     }

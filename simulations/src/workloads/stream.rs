@@ -204,7 +204,7 @@ fn number_of(entry: &[u8]) -> Option<u64> {
 }
 
 /// Picks a node that is running, if there is one, because a task for any other only times out.
-fn running_node(ctx: &mut WorkloadContext) -> usize {
+pub(super) fn running_node(ctx: &mut WorkloadContext) -> usize {
     let mut nodes: Vec<usize> = (ctx.oracle.running().iter().map(|(node, _)| *node)).collect();
     nodes.extend(nodes.is_empty().then_some(0));
     *ctx.pick(&nodes)
