@@ -337,8 +337,8 @@ pub enum Noun {
 mod tests {
     use super::*;
 
-    /// Splits a command line into words as a shell would, stopping at a comment, redirection or
-    /// pipe.
+    /// Splits a command line into words as a shell would, stopping at a comment, redirection,
+    /// pipe or `&&`.
     fn shell_words(line: &str) -> Vec<String> {
         let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
         for c in line.chars() {
@@ -350,7 +350,7 @@ mod tests {
                     word.get_or_insert_default();
                 }
                 None if c.is_whitespace() => words.extend(word.take()),
-                None if word.is_none() && "#<>|".contains(c) => return words,
+                None if word.is_none() && "#<>|&".contains(c) => return words,
                 None => word.get_or_insert_default().push(c),
             }
         }
