@@ -241,6 +241,19 @@ def test_lost_and_regained_quorum_names_nodes_and_queues(cluster: Cluster) -> No
         assert [line for line in each.log.splitlines() if bare_id.search(line)] == []
 
 
+@pytest.mark.suite("scenarios")
+def test_leader_without_quorum_marks_no_node_down(tmp_path: Path) -> None:
+    with Cluster(tmp_path, shards=3) as cluster:
+        number = cluster.leader(1)
+        leader = cluster.nodes[number - 1]
+        cluster.kill(*(other for other in cluster.all() if other != number))
+        logged(leader, "cluster lost quorum")
+        earlier = len(lines_with(leader, "marking node down"))
+        # Longer than a proposal takes to time out.
+        time.sleep(11)
+        assert len(lines_with(leader, "marking node down")) == earlier
+
+
 def test_shards_without_quorum_are_logged_with_their_queues(tmp_path: Path) -> None:
     with Cluster(tmp_path, 5, shards=2) as cluster:
         cluster.settle()
