@@ -20,7 +20,7 @@ import pytest
 
 DIRECTORY = Path(__file__).parent
 STANDARD = "standard"
-SUITES = [STANDARD, "scenarios", "clients", "frameworks", "tools", "rabbitmq", "browser", "providers", "packages", "soak", "timed"]
+SUITES = [STANDARD, "scenarios", "clients", "frameworks", "tools", "rabbitmq", "browser", "providers", "packages", "kubernetes", "soak", "timed"]
 
 #: Patterns for `file::test[parameters]`, relative to this directory. The first match wins.
 PATTERNS: dict[str, list[str]] = {

@@ -23,6 +23,13 @@ const UNPACKED: [&str; 3] = ["rabbitmq-server", "prometheus", "haproxy"];
 const OPENLDAP: [&str; 3] = ["slapd", "libltdl7", "libwrap0"];
 /// RabbitMQ versions that the migration tests migrate from.
 const RABBITMQ_VERSIONS: [&str; 2] = ["3.10.8", crate::bench::rabbitmq::VERSION];
+/// The conda-forge packages of the Kubernetes tests. `control_plane.py` names the same versions.
+const KUBERNETES: [(&str, &str); 4] = [
+    ("kubernetes-helm", "4.2.0"),
+    ("kubernetes-server", "1.34.3"),
+    ("kubernetes-client", "1.34.3"),
+    ("etcd", "3.4.16"),
+];
 
 /// A group of black-box tests. Only `Standard` belongs to the standard tier.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +43,7 @@ pub enum Suite {
     Browser,
     Providers,
     Packages,
+    Kubernetes,
     Soak,
     Timed,
 }
@@ -79,6 +87,11 @@ fn prepare_programs(repository: &Repository, suite: Suite) -> Result<Vec<(&'stat
         Suite::Rabbitmq => {
             for version in RABBITMQ_VERSIONS {
                 system_packages::install_from_conda_forge("rabbitmq-server", version, &directory)?;
+            }
+        }
+        Suite::Kubernetes => {
+            for (package, version) in KUBERNETES {
+                system_packages::install_from_conda_forge(package, version, &directory)?;
             }
         }
         Suite::Packages => {
@@ -185,7 +198,11 @@ fn requirements(suite: Suite) -> Vec<Requirement> {
             Requirement::package("golang-github-rabbitmq-amqp091-go-dev", "the Go client"),
             Requirement::package("amqp-tools", "the C client"),
         ]),
-        Suite::Scenarios | Suite::Frameworks | Suite::Rabbitmq | Suite::Soak => {}
+        Suite::Scenarios
+        | Suite::Frameworks
+        | Suite::Rabbitmq
+        | Suite::Kubernetes
+        | Suite::Soak => {}
         Suite::Tools => required.extend([
             Requirement::program("dpkg-deb", "dpkg", "dpkg, to unpack packages"),
             Requirement::package("liblua5.3-0", "a library of HAProxy"),

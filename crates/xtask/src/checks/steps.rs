@@ -80,6 +80,8 @@ pub enum Step {
     Providers,
     /// Build the Debian package, then install, upgrade and remove it.
     Packages,
+    /// The Helm chart and the plain manifest, on a Kubernetes API server.
+    Kubernetes,
     /// Rolling upgrades from all releases.
     Upgrades,
     /// Install with `cargo install --git` and run the installed server.
@@ -133,7 +135,7 @@ const MOSTLY_IDLE: [Step; 4] = [Step::Blackbox, Step::Cluster, Step::CrashShort,
 
 /// The steps that the full tier adds. They run one at a time, because even idle-priority work
 /// triples the latencies that some of them check.
-pub const FULL_ONLY: [Step; 24] = [
+pub const FULL_ONLY: [Step; 25] = [
     Step::Deny,
     Step::Workflows,
     Step::Doc,
@@ -147,6 +149,7 @@ pub const FULL_ONLY: [Step; 24] = [
     Step::Browser,
     Step::Providers,
     Step::Packages,
+    Step::Kubernetes,
     Step::Upgrades,
     Step::Install,
     Step::PlainCargo,
@@ -201,6 +204,7 @@ impl Step {
             Self::Browser => suite(Suite::Browser),
             Self::Providers => suite(Suite::Providers),
             Self::Packages => suite(Suite::Packages),
+            Self::Kubernetes => suite(Suite::Kubernetes),
             Self::Upgrades => released::check_all_upgrades(repository),
             Self::Install => install::check(repository),
             Self::PlainCargo => cargo::plain_commands(repository),

@@ -1,0 +1,49 @@
+{{/* The name of the objects. The limit leaves room for the suffix of a StatefulSet's revision. */}}
+{{- define "warren.name" -}}
+{{- $name := contains "warren" .Release.Name | ternary .Release.Name (print .Release.Name "-warren") -}}
+{{- .Values.fullnameOverride | default $name | replace "." "-" | trunc 50 | trimAll "-" -}}
+{{- end }}
+
+{{/* A StatefulSet's selector is immutable, so another label here would break every upgrade. */}}
+{{- define "warren.selector" -}}
+app.kubernetes.io/name: {{ include "warren.name" . }}
+{{- end }}
+
+{{- define "warren.labels" -}}
+{{ include "warren.selector" . }}
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
+{{- define "warren.adminSecret" -}}
+{{ .Values.auth.existingSecret | default (print (include "warren.name" .) "-admin") }}
+{{- end }}
+
+{{- define "warren.certificateSecret" -}}
+{{- $suffix := .Values.tls.certManager.enabled | ternary "-peer-tls" "-certificates" -}}
+{{ .Values.tls.existingSecret | default (print (include "warren.name" .) $suffix) }}
+{{- end }}
+
+{{/* Empty if there are no definitions. */}}
+{{- define "warren.definitionsSecret" -}}
+{{- if .Values.definitions.content -}}
+{{ include "warren.name" . }}-definitions
+{{- else -}}
+{{ .Values.definitions.existingSecret }}
+{{- end -}}
+{{- end }}
+
+{{/* The TCP ports for clients, by name. */}}
+{{- define "warren.clientPorts" -}}
+amqp: 5672
+http: 15672
+{{- if .Values.stream.enabled }}
+stream: 5552
+{{- end }}
+{{- if .Values.clientTls.existingSecret }}
+amqps: 5671
+https: 15671
+{{- if .Values.stream.enabled }}
+streams: 5551
+{{- end }}
+{{- end }}
+{{- end }}

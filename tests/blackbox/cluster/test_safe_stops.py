@@ -1,0 +1,112 @@
+"""The preStop hook and the probes of the Kubernetes manifest, on real nodes."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import os
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from pathlib import Path
+from unittest.mock import ANY
+
+import pytest
+import yaml
+from launcher import TIMEOUT_S, Cluster, Node
+from programs import warrenctl
+from targets import HOST, REPOSITORY, eventually
+
+UNAVAILABLE = 69
+MANIFEST = yaml.safe_load_all((REPOSITORY / "cluster-config/kubernetes/warren.yaml").read_text())
+(CONTAINER,) = next(item for item in MANIFEST if item["kind"] == "StatefulSet")["spec"]["template"]["spec"]["containers"]
+PROGRAM, *HOOK = CONTAINER["lifecycle"]["preStop"]["exec"]["command"]
+
+pytestmark = pytest.mark.waiting
+
+
+def run_hook(node: Node) -> Node:
+    assert PROGRAM == "warrenctl" and "the node can be stopped" in warrenctl(node, *HOOK).stderr
+    return node
+
+
+def assert_must_keep_running(node: Node) -> None:
+    warrenctl(node, "check", "node-is-quorum-critical", status=UNAVAILABLE)
+    error = warrenctl(node, "cluster", "prepare-stop", "--timeout", "0", status=UNAVAILABLE).stderr
+    assert "timed out" in error and "quorum" in error
+
+
+def probe(node: Node, name: str) -> int:
+    with contextlib.closing(http.client.HTTPConnection(HOST, node.http, timeout=TIMEOUT_S)) as connection:
+        connection.request("GET", CONTAINER[name]["httpGet"]["path"])
+        return connection.getresponse().status
+
+
+def publish(node: Node, count: int = 1, size: int = 1, replicas: int = 3) -> None:
+    with node.connect() as connection:
+        channel = connection.channel()
+        channel.confirm_delivery()
+        channel.queue_declare("orders", durable=True, arguments={"x-queue-type": "quorum", "x-quorum-initial-group-size": replicas})
+        for _ in range(count):
+            channel.basic_publish("", "orders", os.urandom(size), mandatory=True)
+
+
+def test_lagging_node_is_not_ready_and_delays_next_stop(tmp_path: Path) -> None:
+    with ThreadPoolExecutor() as pool, Cluster(tmp_path, shards=1, far=True) as cluster:
+        assert cluster.relay
+        cluster.settle()
+        first, second, lagging = cluster.nodes
+        run_hook(lagging).stop()
+        # Few enough entries to pass for entries in flight, but they need minutes on the slow link.
+        publish(first, count=32, size=1 << 19)
+        cluster.relay.slow_port = ANY
+        lagging.start()
+        lagging.wait_ready()
+        assert [probe(lagging, name) for name in ("startupProbe", "livenessProbe", "readinessProbe")] == [200, 200, 503]
+        assert_must_keep_running(first)
+        hook = pool.submit(run_hook, second)
+        assert_must_keep_running(first)
+        assert not hook.done() and probe(lagging, "readinessProbe") == 503
+
+        cluster.relay.slow_port = None
+        hook.result(TIMEOUT_S).stop()
+        eventually(lambda: probe(lagging, "readinessProbe") == 200, TIMEOUT_S, "the node is ready")
+        publish(first)
+
+
+def test_simultaneous_stops_take_turns_unless_all_nodes_stop(tmp_path: Path) -> None:
+    with ThreadPoolExecutor() as pool, Cluster(tmp_path, shards=2) as cluster:
+        cluster.settle()
+        survivor, *evicted = cluster.nodes
+        hooks = [pool.submit(run_hook, node) for node in evicted]
+        turns = as_completed(hooks, 2 * TIMEOUT_S)
+        first = next(turns).result()
+        warrenctl(survivor, "check", "node-is-quorum-critical", status=UNAVAILABLE)
+        first.stop()
+        publish(survivor)
+        assert sum(hook.done() for hook in hooks) == 1
+        first.start()
+        next(turns).result().stop()
+        publish(survivor)
+
+        # A hook that has timed out no longer counts as waiting.
+        assert_must_keep_running(first)
+        assert_must_keep_running(survivor)
+        list(pool.map(lambda node: run_hook(node).stop(), [first, survivor], timeout=TIMEOUT_S))
+
+
+@pytest.mark.parametrize("size", [1, pytest.param(2, marks=pytest.mark.suite("scenarios")), pytest.param(3, marks=pytest.mark.suite("scenarios"))])
+def test_hook_does_not_wait_for_redundancy_that_cannot_exist(tmp_path: Path, size: int) -> None:
+    with Cluster(tmp_path, size, shards=1) as cluster:
+        cluster.settle(size)
+        publish(cluster.nodes[0], replicas=1)
+        for node in cluster.nodes:
+            eventually(lambda node=node: probe(node, "readinessProbe") == 200, TIMEOUT_S, "the node is ready")
+            run_hook(node).api().delete("cluster", "stop-turn")
+
+
+@pytest.mark.suite("scenarios")
+def test_unused_turn_expires(tmp_path: Path) -> None:
+    with Cluster(tmp_path, shards=1) as cluster:
+        cluster.settle()
+        run_hook(cluster.nodes[0])
+        assert_must_keep_running(cluster.nodes[1])
+        run_hook(cluster.nodes[1])

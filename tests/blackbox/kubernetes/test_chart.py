@@ -1,0 +1,222 @@
+"""The Helm chart and the plain manifest, on a real API server with real controllers and real nodes."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+from control_plane import CHART, ControlPlane, Object
+from kubelet import ZONES, Kubelet, address
+from targets import REPOSITORY, ApiError
+
+MANIFEST = REPOSITORY / "cluster-config/kubernetes/warren.yaml"
+RELEASED_MANIFEST = REPOSITORY / "tests/released/af6a8a1/kubernetes.yaml"
+#: The operators do not run, and these kinds accept any fields.
+CUSTOM_KINDS = {"ServiceMonitor": "monitoring.coreos.com", "PrometheusRule": "monitoring.coreos.com", "Issuer": "cert-manager.io", "Certificate": "cert-manager.io"}
+
+pytestmark = [pytest.mark.suite("kubernetes"), pytest.mark.timeout(900)]
+
+
+@pytest.fixture(scope="module")
+def shared_plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
+    plane = ControlPlane(tmp_path_factory.mktemp("kubernetes"))
+    with plane.running():
+        for zone in ZONES:
+            plane.request("POST", "/api/v1/nodes", {"metadata": {"name": zone, "labels": {"topology.kubernetes.io/zone": zone}}})
+        schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+        for kind, group in CUSTOM_KINDS.items():
+            plural, version = f"{kind.lower()}s", {"name": "v1", "served": True, "storage": True, "schema": schema}
+            spec = {"group": group, "scope": "Namespaced", "names": {"kind": kind, "plural": plural}, "versions": [version]}
+            plane.request("POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {"metadata": {"name": f"{plural}.{group}"}, "spec": spec})
+        yield plane
+
+
+@pytest.fixture
+def plane(shared_plane: ControlPlane) -> ControlPlane:
+    shared_plane.enter_new_namespace()
+    return shared_plane
+
+
+@pytest.fixture
+def kubelet(plane: ControlPlane, tmp_path: Path) -> Iterator[Kubelet]:
+    if os.geteuid() or subprocess.run(["unshare", "--mount", "--net", "true"]).returncode:
+        pytest.skip("switching to the image's user in new namespaces needs root")
+    kubelet = Kubelet(plane, tmp_path)
+    yield kubelet
+    kubelet.close()
+
+
+def await_rollout(kubelet: Kubelet, replicas: int = 3) -> None:
+    def is_complete() -> bool:
+        stateful = kubelet.plane.get("apps", "statefulsets/warren")
+        status = stateful["status"]
+        is_current = status.get("observedGeneration") == stateful["metadata"]["generation"]
+        are_ready = [pod.is_ready and not pod.termination for pod in kubelet.pods.values()] == [True] * replicas
+        return is_current and are_ready and all(status.get(count) == replicas for count in ("replicas", "readyReplicas", "updatedReplicas"))
+
+    kubelet.run_until(is_complete, "the rollout is complete")
+
+
+def warrenctl(kubelet: Kubelet, command: str, password: str | None = None) -> Any:
+    """Runs a command in the first pod: without a login, or over the network as admin."""
+    login = ["--url", f"http://{address('warren-0')}:15672", "--user", "admin", "--password", password] if password else []
+    result = kubelet.pods["warren-0"].container.execute("warrenctl", "--deadline", "30", "-o", "json", *login, *command.split())
+    assert result.returncode == 0, result.stderr
+    return json.loads(result.stdout or "null")
+
+
+def store_message(kubelet: Kubelet, password: str | None) -> None:
+    warrenctl(kubelet, "queue declare orders --type quorum", password)
+    warrenctl(kubelet, "message publish --queue orders --payload kept", password)
+
+
+def assert_message_is_kept(kubelet: Kubelet, password: str | None) -> None:
+    assert "kept" in json.dumps(warrenctl(kubelet, "message peek orders", password))
+
+
+def follow_instructions(plane: ControlPlane, manifest: Path, folder: Path) -> None:
+    """Runs the commands at the top of a manifest, up to the one that applies it."""
+    (folder / "cluster-config").symlink_to(REPOSITORY / "cluster-config")
+    commands = "\n".join(re.findall(r"^#   (.*)$", manifest.read_text(), re.M))
+    plane.shell(f"{commands.partition('kubectl apply')[0]}kubectl apply -f '{manifest}'", folder)
+
+
+def test_installed_cluster_survives_upgrade_eviction_and_reinstallation(plane: ControlPlane, kubelet: Kubelet) -> None:
+    page = (REPOSITORY / "crates/docs/start/install.md").read_text()
+    install, show_password = re.findall(r"^(?:helm install|kubectl get secret) .*$", page, re.M)
+    plane.shell(install)
+    password, certificates = plane.shell(show_password), plane.secret("warren-certificates")
+    assert len(password) == 32 and "ca.key" not in certificates
+    await_rollout(kubelet)
+    store_message(kubelet, password)
+    assert sorted(member["zone"] for member in warrenctl(kubelet, "ring show")["members"]) == ZONES
+    sockets = subprocess.check_output([*kubelet.network.enter, "ss", "-uan"], text=True)
+    assert all(f"{address('warren-0')}:{port} " in sockets for port in (7671, 7672, 7673))
+
+    # An eviction uses up the disruption budget, but that does not hold back a rollout.
+    kubelet.run_until(lambda: plane.get("policy", "poddisruptionbudgets/warren")["status"]["disruptionsAllowed"], "a pod can be evicted")
+    eviction = {"apiVersion": "policy/v1", "kind": "Eviction"}
+    plane.request("POST", "pods/warren-0/eviction", {**eviction, "metadata": {"name": "warren-0"}})
+    with pytest.raises(ApiError, match="disruption budget"):
+        plane.request("POST", "pods/warren-1/eviction", {**eviction, "metadata": {"name": "warren-1"}})
+    plane.helm("upgrade", {"definitions": {"content": {"vhosts": [{"name": "shop"}]}}})
+    await_rollout(kubelet)
+    assert len(kubelet.survivors) >= 3 and set(kubelet.survivors) == {2}
+    assert warrenctl(kubelet, "vhost show shop", password)["name"] == "shop"
+
+    plane.shell("helm uninstall warren")
+    kubelet.run_until(lambda: not kubelet.pods, "all pods have stopped")
+    plane.shell(install)
+    await_rollout(kubelet)
+    assert (plane.shell(show_password), plane.secret("warren-certificates")) == (password, certificates)
+    assert_message_is_kept(kubelet, password)
+
+
+def test_scaling_restarts_no_pod_and_removes_only_drained_nodes(plane: ControlPlane, kubelet: Kubelet) -> None:
+    plane.helm("install", {"replicas": 1})
+    await_rollout(kubelet, 1)
+    store_message(kubelet, None)
+    plane.helm("upgrade", {"replicas": 5})
+    await_rollout(kubelet, 5)
+    assert "cluster drain warren-4" in plane.helm("upgrade", {"replicas": 3, "drainedNodes": ["warren-3"]}, status=1)
+    removed = ["warren-3", "warren-4"]
+    for node in removed:
+        warrenctl(kubelet, f"cluster drain {node} --wait --yes")
+    notes = plane.helm("upgrade", {"replicas": 3, "drainedNodes": removed})
+    await_rollout(kubelet)
+    for command in re.findall(r"-- warrenctl (.*)", notes):
+        warrenctl(kubelet, command)
+    assert len(kubelet.survivors) == len(removed) and len(warrenctl(kubelet, "node list")) == 3
+    assert_message_is_kept(kubelet, None)
+
+
+def test_nodes_run_with_cert_manager_client_tls_streams_and_settings(plane: ControlPlane, kubelet: Kubelet, tmp_path: Path) -> None:
+    password, config = "\"a'$(b)\\:{{c}}", {"limits": {"message_bytes_max": 33554432, "memory_watermark": 0.5, "loopback_users": ['a"<b>']}}
+    values = {"tls": {"certManager": {"enabled": True}}, "clientTls": {"existingSecret": "warren-peer-tls"}, "stream": {"enabled": True}}
+    plane.helm("install", values | {"config": config, "auth": {"password": password}})
+    assert tomllib.loads(plane.request("GET", "configmaps/warren")["data"]["warren.toml"])["limits"] == config["limits"]
+    # Issue the certificate in place of cert-manager.
+    wanted = plane.get("cert-manager.io", "certificates/warren-peer-tls")["spec"]
+    assert plane.get("cert-manager.io", f"issuers/{wanted['issuerRef']['name']}") and {"server auth", "client auth"} <= set(wanted["usages"])
+    create = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
+    extensions = f"-addext basicConstraints=CA:FALSE -addext extendedKeyUsage=serverAuth,clientAuth -addext subjectAltName=DNS:{',DNS:'.join(wanted['dnsNames'])}"
+    script = f"""{create} -subj /CN=CA -keyout ca.key -out ca.crt
+        {create} -subj /CN={wanted["commonName"]} -CA ca.crt -CAkey ca.key -keyout tls.key -out tls.crt {extensions}
+        kubectl create secret generic {wanted["secretName"]} --from-file=ca.crt,tls.crt,tls.key"""
+    plane.shell(script, tmp_path)
+    await_rollout(kubelet)
+    ports = [port["port"] for port in plane.request("GET", "services/warren")["spec"]["ports"]]
+    assert sorted(ports) == [5551, 5552, 5671, 5672, 15671, 15672]
+    for port in ports:
+        assert warrenctl(kubelet, f"check port-listener {port}", password)["status"] == "ok"
+
+
+def test_plain_manifest_is_generated_from_chart(plane: ControlPlane) -> None:
+    assert plane.shell("cluster-config/kubernetes/generate") == MANIFEST.read_text()
+    assert "kind: Secret" not in MANIFEST.read_text()
+
+
+def test_plain_manifest_creates_administrator(plane: ControlPlane, kubelet: Kubelet, tmp_path: Path) -> None:
+    follow_instructions(plane, MANIFEST, tmp_path)
+    await_rollout(kubelet)
+    store_message(kubelet, "SECRET")
+    assert_message_is_kept(kubelet, "SECRET")
+
+
+def test_plain_manifest_replaces_released_one(plane: ControlPlane, kubelet: Kubelet, tmp_path: Path) -> None:
+    follow_instructions(plane, RELEASED_MANIFEST, tmp_path)
+    await_rollout(kubelet)
+    store_message(kubelet, None)
+    plane.shell(f"kubectl apply -f '{MANIFEST}'")
+    await_rollout(kubelet)
+    assert kubelet.survivors == [2, 2, 2]
+    assert_message_is_kept(kubelet, None)
+    assert "set tls.existingSecret" in plane.helm("install", {}, "--take-ownership", status=1)
+
+
+def test_packaged_chart_monitors_only_its_own_release(plane: ControlPlane, tmp_path: Path) -> None:
+    plane.helm("install", {}, release="other")
+    script = f"""helm lint --strict '{CHART}'
+        helm package '{CHART}' --version 1.2.3 --app-version 1.2.3
+        helm install warren warren-1.2.3.tgz --set serviceMonitor.enabled=true,serviceMonitor.queues=true,alerts.enabled=true"""
+    plane.shell(script, tmp_path)
+    assert plane.get("apps", "statefulsets/warren")["spec"]["template"]["spec"]["containers"][0]["image"] == "warren:1.2.3"
+    alerts = yaml.safe_load((REPOSITORY / "cluster-config/monitoring/alerts.yml").read_text())
+    assert plane.get("monitoring.coreos.com", "prometheusrules/warren")["spec"] == alerts
+    monitor = plane.get("monitoring.coreos.com", "servicemonitors/warren")["spec"]
+    selector = ",".join(map("=".join, monitor["selector"]["matchLabels"].items()))
+    (service,) = plane.request("GET", f"services?labelSelector={selector}")["items"]
+    ports = {port["name"]: port["port"] for port in service["spec"]["ports"]}
+    assert [(ports[endpoint["port"]], endpoint["path"]) for endpoint in monitor["endpoints"]] == [(15672, "/metrics"), (15672, "/metrics/detailed")]
+
+
+def test_upgrade_refuses_new_password_and_new_ca(plane: ControlPlane) -> None:
+    plane.helm("install", {})
+    assert "only to a new cluster" in plane.helm("upgrade", {"auth": {"password": "other"}}, status=1)
+    cert_manager = {"tls": {"certManager": {"enabled": True}}}
+    assert "replicas=0 first" in plane.helm("upgrade", cert_manager, status=1)
+    plane.helm("upgrade", {"replicas": 0})
+    plane.helm("upgrade", cert_manager)
+
+
+@pytest.mark.parametrize(
+    ("values", "error"),
+    [
+        ({"replicaCount": 3}, "replicaCount"),
+        ({"replicas": -1}, "/replicas"),
+        ({"firstThreadPort": 7671}, "/firstThreadPort"),
+        ({"config": {"amqp": {"listen": "127.0.0.1:1"}}}, "manages config.amqp.listen"),
+        ({"definitions": {"content": "[]"}}, "JSON object"),
+        ({"tls": {"existingSecret": "mine", "certManager": {"enabled": True}}}, "only one of"),
+    ],
+)
+def test_invalid_values_are_refused(plane: ControlPlane, values: Object, error: str) -> None:
+    assert error in plane.helm("install", values, status=1)
