@@ -1,7 +1,8 @@
 //! The operations that add, restart, replace and remove nodes.
 
-use super::{COMMAND_TIMEOUT, Operator};
+use super::{COMMAND_TIMEOUT, HOST, Operator};
 use crate::faults::{FaultKind, MIN_BACKUP_AGE, STOP_ALLOWANCE};
+use crate::node_task::run_on_within;
 use crate::options::{node_name, pick};
 use crate::roster::zone_name;
 use rand::Rng as _;
@@ -29,9 +30,24 @@ impl Operator {
 
     pub(super) async fn restart(&mut self, node: usize, action: &str) -> Option<()> {
         self.announce(format_args!("{action} {}", node_name(node)));
+        self.request_stop_turn(node).await;
         self.cluster.roster().nodes[node].level = FeatureLevel::NEWEST;
         self.inject(FaultKind::Stop, node, STOP_ALLOWANCE).await;
         self.await_routing(node).await
+    }
+
+    /// Runs a preStop hook that times out after one request, so that unsafe stops still occur.
+    async fn request_stop_turn(&self, node: usize) {
+        let level = self.cluster.roster().nodes[node].level;
+        if level < FeatureLevel::NEWEST || !self.oracle.routes(node) {
+            return;
+        }
+        let request =
+            |via: Arc<Node>| async move { via.placement().request_stop_turn().await.err() };
+        if let Some(refusal) = run_on_within(&self.cluster, node, COMMAND_TIMEOUT, request).await {
+            let text = format_args!("{} responds: {refusal}", node_name(node));
+            self.oracle.record(HOST, text);
+        }
     }
 
     pub(super) async fn change_zone(&mut self, node: usize) -> Option<()> {
