@@ -43,7 +43,7 @@ pub(crate) fn stream_page() -> Schema {
         .explained("first_offset", count(), "The offset of the stream's oldest message")
         .explained("next_offset", count(), "The offset that the stream's next message will get")
         .explained("resume_offset", count(), "The offset at which the next page starts")
-        .named("StreamPage")
+        .named("StreamMessages")
 }
 
 #[rustfmt::skip]
