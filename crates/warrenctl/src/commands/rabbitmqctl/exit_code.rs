@@ -19,9 +19,8 @@ pub fn rabbitmq_exit_code(verb: &str, failure: &Failure) -> u8 {
         ("delete_queue", Failure::Data(_)) => EX_USAGE,
         ("await_online_nodes", Failure::Unavailable(_)) => EX_SOFTWARE,
         ("await_startup" | "wait", Failure::Unavailable(_)) if says("timed out") => EX_TEMPFAIL,
-        (_, Failure::Unavailable(_)) if verb != "ping" && says("did not respond within") => {
-            EX_TEMPFAIL
-        }
+        ("ping" | "await_online_quorum_plus_one", Failure::Unavailable(_)) => EX_UNAVAILABLE,
+        (_, Failure::Unavailable(_)) if says("did not respond within") => EX_TEMPFAIL,
         // Setup scripts delete guest each time that they run.
         ("delete_user", Failure::Data(_)) if lacks_user => 0,
         (_, Failure::Data(_)) if lacks_user => EX_NOUSER,
