@@ -121,8 +121,11 @@ def test_ignored_arguments_are_explained_until_removed(node: Node, channel: Chan
     channel.queue_declare("s", arguments={"x-queue-type": "stream", "x-expiry": "exact"})
     channel.exchange_declare("x", "topic", arguments={"x-hash-on": "h", "alternate-exchang": "y", "team": "shop"})
     channel.queue_bind("a", "amq.headers", arguments={"x-mtach": "any", "x-region": "eu", "size": 1})
-    channel.consume("a", arguments={"x-priorty": 1})
+    channel.consume("a", "tag", arguments={"x-priorty": 1})
+    channel.qos(1)
+    channel.consume("s", arguments={"x-stream-offset": "first", "x-consumer-timeout": 1000})
     expected = {
+        "'x-consumer-timeout' of a consumer of queue 's'": "Streams do not support it.",
         "'x-dead-letter-exchnage' of queue 'a' and 1 more": "Did you mean 'x-dead-letter-exchange'?",
         "'message-ttl' of queue 'c'": "Did you mean 'x-message-ttl'?",
         "'x-max_length' of queue 'c'": "Did you mean 'x-max-length'?",
@@ -142,7 +145,10 @@ def test_ignored_arguments_are_explained_until_removed(node: Node, channel: Chan
     node.api().put("users", "outsider", body={"password": "secret", "tags": "management"})
     assert findings(node, "argument-ignored", "outsider", "secret") == []
 
-    channel.queue_delete("b")
+    assert not any(commands(finding) for finding in found if finding.get("queue") == "s"), "no remedy deletes a stream"
+    channel.cancel("tag")
+    for queue in ("b", "s"):
+        channel.queue_delete(queue)
     for command in {tuple(command) for finding in found for command in commands(finding)}:
         warrenctl(node, "--yes", *command)
     assert findings(node, "argument-ignored") == []

@@ -82,9 +82,9 @@ impl IgnoredArguments {
     fn add_consumers_of(&mut self, node: &Node, connection: &ConnectionInfo) {
         let consumers = connection.live.iter().flat_map(|live| &live.consumers);
         for consumer in consumers.filter(|consumer| !consumer.arguments.is_empty()) {
-            let ignored = ignored_arguments::of_consumer(&consumer.arguments);
             let table = node.metadata().table().read();
             if let Some(queue) = table.queue_by_id(QueueId(consumer.queue)) {
+                let ignored = ignored_arguments::of_consumer(queue.kind, &consumer.arguments);
                 self.add(queue.vhost, ignored, || {
                     Destination::Queue(queue.name.into())
                 });
@@ -109,9 +109,11 @@ impl IgnoredArguments {
         }
     }
 
-    pub(super) async fn report(self, findings: &mut Findings) {
+    pub(super) async fn report(self, node: &Node, findings: &mut Findings) {
         for ((vhost, argument), objects) in self.0 {
-            if let Some(finding) = ignored_argument(&vhost, &argument, &objects) {
+            let finding =
+                ignored_argument(&node.metadata().table().read(), &vhost, &argument, &objects);
+            if let Some(finding) = finding {
                 findings.add(finding.with_weight(objects.count));
             }
             tokio::task::consume_budget().await;
@@ -119,19 +121,34 @@ impl IgnoredArguments {
     }
 }
 
-fn ignored_argument(vhost: &str, argument: &IgnoredArgument, objects: &Objects) -> Option<Finding> {
+fn ignored_argument(
+    table: &Table,
+    vhost: &str,
+    argument: &IgnoredArgument,
+    objects: &Objects,
+) -> Option<Finding> {
     let explanation = argument.explain()?;
     let (noun, name) = match &objects.first {
         Destination::Queue(name) => ("queue", name),
         Destination::Exchange(name) => ("exchange", name),
     };
+    let is_stream = table
+        .queue(vhost, name)
+        .is_some_and(|queue| queue.kind == STREAM);
     let (relation, step) = match argument.kind {
+        // A stream cannot be drained, so deleting it would lose its messages.
+        ObjectKind::Queue if is_stream => (
+            "",
+            "Arguments cannot change, so that applies only to a new stream. A policy can set the \
+             retention of this one."
+                .to_owned(),
+        ),
         ObjectKind::Queue => (
             "",
             format!(
                 "Arguments cannot change, so drain the queue, delete it with {}, and declare and bind \
              it again. A policy can supply most settings until then.",
-                command("queue delete --if-empty", vhost, &[name])
+                command("queue delete --if-empty --if-unused", vhost, &[name])
             ),
         ),
         ObjectKind::Exchange => (
@@ -153,7 +170,10 @@ fn ignored_argument(vhost: &str, argument: &IgnoredArgument, objects: &Objects) 
         argument.name,
         describe_referrers(noun, name, objects.count)
     );
-    let remedy = format!("Correct or remove the argument in the application. {step}");
+    let remedy = format!(
+        "Correct or remove the argument in the application. {step} If it does no harm, pass \
+         `--ignore argument-ignored` to the doctor."
+    );
     let finding = Finding::warning(Check::ArgumentIgnored, summary, remedy);
     Some(match &objects.first {
         Destination::Queue(_) => finding.on_queue(vhost, name),

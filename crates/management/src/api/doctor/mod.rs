@@ -111,7 +111,7 @@ pub(crate) async fn get(
     }
     ignored.add_bindings(&node, &vhosts).await;
     ignored.add_consumers(&node, &connections, &vhosts).await;
-    ignored.report(&mut findings).await;
+    ignored.report(&node, &mut findings).await;
     queues::check_traffic(&node, &counts, &fallbacks, &mut findings).await;
 
     let partial = cluster.down().next().is_some()

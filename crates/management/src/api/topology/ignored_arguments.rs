@@ -98,6 +98,8 @@ enum Cause {
     Other(&'static str),
 }
 
+const NOT_FOR_STREAMS: Cause = Cause::Other("Streams do not support it.");
+
 /// Examines a queue. Without `settings`, assumes that policies supply whatever an argument needs.
 pub(crate) fn of_queue(raw: &[u8], settings: Option<&QueueSettings>) -> Vec<IgnoredArgument> {
     let arguments = FieldTable::parse(raw).unwrap_or_default();
@@ -115,9 +117,7 @@ pub(crate) fn of_queue(raw: &[u8], settings: Option<&QueueSettings>) -> Vec<Igno
         }
         _ if !QUEUE_ARGUMENTS.iter().any(|known| known == name) => Some(Cause::Unknown),
         FILTER_SIZE => Some(Cause::Other("Filters are exact, so it is not needed.")),
-        _ if is_stream && !STREAM_ARGUMENTS.contains(&name) => {
-            Some(Cause::Other("Streams do not support it."))
-        }
+        _ if is_stream && !STREAM_ARGUMENTS.contains(&name) => Some(NOT_FOR_STREAMS),
         "x-queue-version" if value.as_integer() != Some(QUEUE_VERSION.into()) => unsupported,
         DEDUPLICATION if !matches!(value, Value::Bool(_)) => unsupported,
         "x-cache-size" | "x-cache-ttl" if value.as_integer().is_none_or(|n| n <= 0) => unsupported,
@@ -174,10 +174,13 @@ pub(crate) fn of_binding(kind: &str, source_arguments: &[u8], raw: &[u8]) -> Vec
     })
 }
 
-/// Examines a consumer.
-pub(crate) fn of_consumer(raw: &[u8]) -> Vec<IgnoredArgument> {
+/// Examines a consumer of a queue of the given type.
+pub(crate) fn of_consumer(kind: &str, raw: &[u8]) -> Vec<IgnoredArgument> {
     let arguments = FieldTable::parse(raw).unwrap_or_default();
     collect(ObjectKind::Consumer, arguments, |name, _| {
+        if kind == STREAM && name == "x-consumer-timeout" {
+            return Some(NOT_FOR_STREAMS);
+        }
         (name.starts_with("x-") && !CONSUMER_ARGUMENTS.contains(&name)).then_some(Cause::Unknown)
     })
 }
