@@ -183,7 +183,7 @@ impl Arguments {
 /// The node to connect to and the credentials to use.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ConnectionOptions {
-    /// HTTP address of a node, or a list: A,B,C [default: http://127.0.0.1:15672].
+    /// HTTP address of a node, or a list: A,B [default: http://127.0.0.1:15672].
     #[arg(long, global = true, env = "WARREN_URL")]
     pub url: Option<String>,
     /// User name [default: guest].
