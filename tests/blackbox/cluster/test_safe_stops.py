@@ -7,7 +7,6 @@ import http.client
 import os
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
-from unittest.mock import ANY
 
 import pytest
 import yaml
@@ -50,14 +49,13 @@ def publish(node: Node, count: int = 1, size: int = 1, replicas: int = 3) -> Non
 
 
 def test_lagging_node_is_not_ready_and_delays_next_stop(tmp_path: Path) -> None:
-    with ThreadPoolExecutor() as pool, Cluster(tmp_path, shards=1, far=True) as cluster:
-        assert cluster.relay
+    with ThreadPoolExecutor() as pool, Cluster(tmp_path, shards=1) as cluster:
         cluster.settle()
         first, second, lagging = cluster.nodes
         run_hook(lagging).stop()
-        # Few enough entries to pass for entries in flight, but they need minutes on the slow link.
-        publish(first, count=32, size=1 << 19)
-        cluster.relay.slow_port = ANY
+        publish(first, count=40, size=2 << 20)
+        # Below its disk watermark, a returning replica does not store a large backlog.
+        lagging.config["limits.disk_free_bytes_min"] = "1000TB"
         lagging.start()
         lagging.wait_ready()
         assert [probe(lagging, name) for name in ("startupProbe", "livenessProbe", "readinessProbe")] == [200, 200, 503]
@@ -66,7 +64,7 @@ def test_lagging_node_is_not_ready_and_delays_next_stop(tmp_path: Path) -> None:
         assert_must_keep_running(first)
         assert not hook.done() and probe(lagging, "readinessProbe") == 503
 
-        cluster.relay.slow_port = None
+        lagging.api().put("nodes", lagging.name, "watermarks", body={"disk_free": {"bytes": 1}})
         hook.result(TIMEOUT_S).stop()
         eventually(lambda: probe(lagging, "readinessProbe") == 200, TIMEOUT_S, "the node is ready")
         publish(first)
@@ -110,3 +108,20 @@ def test_unused_turn_expires(tmp_path: Path) -> None:
         run_hook(cluster.nodes[0])
         assert_must_keep_running(cluster.nodes[1])
         run_hook(cluster.nodes[1])
+
+
+@pytest.mark.suite("scenarios")
+def test_rollout_under_load_fails_no_publish(tmp_path: Path) -> None:
+    def roll(nodes: list[Node]) -> None:
+        for node in nodes:
+            run_hook(node).stop()
+            node.start()
+        eventually(lambda: all(probe(node, "readinessProbe") == 200 for node in nodes), TIMEOUT_S, "the nodes are ready")
+
+    with ThreadPoolExecutor() as pool, Cluster(tmp_path, shards=2) as cluster:
+        cluster.settle()
+        publish(cluster.nodes[0])
+        rollout = pool.submit(roll, cluster.nodes[1:] * 2)
+        while not rollout.done():
+            publish(cluster.nodes[0], count=500, size=1000)
+        rollout.result()
