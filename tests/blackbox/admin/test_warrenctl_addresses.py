@@ -64,6 +64,12 @@ def test_change_with_unknown_outcome_is_not_repeated(outcome):
         assert outcome or "may have taken effect" in error
 
 
+def test_failover_does_not_drop_tls_implicitly():
+    with fake_node() as first, fake_node() as second:
+        url = f"https://{HOST}:{first.server_port},{HOST}:{second.server_port}"
+        assert "scheme on every address" in warrenctl(None, "--url", url, "queue", "list", status=78).stderr
+
+
 def test_health_check_needs_a_single_address():
     with fake_node(503) as first, fake_node() as second:
         url = f"{HOST}:{first.server_port},{HOST}:{second.server_port}"

@@ -32,6 +32,13 @@ impl Addresses {
                 Some(_) | None => all.push(part.to_owned()),
             }
         }
+        // An address without a scheme means HTTP, so a failover would send the password unencrypted.
+        let has_tls = all.iter().any(|address| address.starts_with("https:"));
+        if has_tls && all.iter().any(|address| !address.contains("://")) {
+            return Err(Failure::Config(
+                "a list with an https address needs the scheme on every address; use https://A,https://B in --url or WARREN_URL".to_owned(),
+            ));
+        }
         let all: Result<_, _> = all.iter().map(|address| base_url(address)).collect();
         Ok(Self::new(all?))
     }
@@ -113,7 +120,7 @@ mod tests {
                 .ok()
                 .map(|parsed| parsed.all.join(" "))
         };
-        for list in ["a:1, https://b:2/", "http://u:x,y@a:1,https://b:2"] {
+        for list in ["http://a:1, https://b:2/", "http://u:x,y@a:1,https://b:2"] {
             assert_eq!(parse(list).as_deref(), Some("http://a:1 https://b:2"));
         }
         assert_eq!(parse("a:1,"), None);
