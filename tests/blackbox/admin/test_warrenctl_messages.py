@@ -1,5 +1,7 @@
 """`warrenctl message publish` and `message consume`, common option names, and tables with wide characters."""
 
+import base64
+import http.client
 import json
 import secrets
 import select
@@ -132,6 +134,47 @@ def test_receipt_works_once_for_its_user_and_sessions_are_limited(node, ch, queu
     assert (consume(other), consume(guest, close=True)) == (503, None)
     assert {consume(other, receipt=receipt, close=True) for receipt in receipts} == {None}
     assert ch.bodies(queue) == bodies[1:]
+
+
+def test_failed_consume_request_is_not_a_failed_delivery(node, ch, queue):
+    bodies = fill(ch, queue, 3)
+    receipt = node.api().post("queues", "/", queue, "consume", body={"count": 3})["receipt"]
+    with pytest.raises(ApiError, match="exceeds"):
+        node.api().post("queues", "/", queue, "consume", body={"receipt": receipt, "acknowledge": 4})
+    eventually(lambda: node.api().get("queues", "/", queue)["messages_unacknowledged"] == 0, TIMEOUT_S)
+    assert ch.bodies(queue) == bodies
+
+
+@pytest.mark.suite("scenarios")
+def test_abandoned_consume_request_is_not_a_failed_delivery(node, ch, queue):
+    fill(ch, queue, 1000)
+    client = http.client.HTTPConnection(HOST, node.http)
+    headers = {"Authorization": b"Basic " + base64.b64encode(b"guest:guest"), "Content-Type": "application/json"}
+    client.request("POST", f"/api/queues/%2F/{queue}/consume", '{"count": 1000}', headers)
+    # No pause, so that the request is still running. If it has finished, its session expires instead.
+    assert any(ch.exists(queue).message_count < 1000 for _ in range(100_000))
+    client.close()
+    eventually(lambda: node.api().get("queues", "/", queue)["messages_unacknowledged"] == 0, TIMEOUT_S)
+    assert ch.exists(queue).message_count == 1000
+
+
+def test_consumed_message_is_restored_exactly(node, ch, queue, tmp_path):
+    for _ in range(2):
+        assert ch.routed("", queue, b"body", headers={"signature": b"\xff\x00\xfe"})
+    (tmp_path / "out").write_text(warrenctl(node, "message", "consume", queue, "--count", "1", "-o", "json").stdout)
+    warrenctl(node, "message", "import", tmp_path / "out")
+    original, restored = ch.get(queue), ch.get(queue)
+    assert (restored.body, restored.headers["signature"]) == (original.body, original.headers["signature"])
+
+
+def test_decoded_headers_count_towards_the_size_of_a_response(node, ch, queue):
+    # Each element takes one byte in the queue, and 72 as a JSON value.
+    for _ in range(8):
+        assert ch.routed("", queue, b"", headers={"list": [None] * 60_000})
+    peeked = len(node.api().get("queues", "/", queue, "messages"))
+    response = node.api().post("queues", "/", queue, "consume", body={"count": 8})
+    node.api().post("queues", "/", queue, "consume", body={"receipt": response["receipt"], "close": True})
+    assert (peeked, len(response["messages"])) == (4, 4)
 
 
 def test_commands_share_option_names(node, queue):

@@ -41,6 +41,20 @@ pub(crate) fn parsed_size(text: &str) -> usize {
     size
 }
 
+/// Returns the approximate heap size of a value.
+pub(crate) fn heap_size(value: &Value) -> usize {
+    let item = |value| VALUE_BYTES + heap_size(value);
+    match value {
+        Value::Array(items) => items.iter().map(item).sum(),
+        Value::Object(fields) => fields
+            .iter()
+            .map(|(key, value)| ENTRY_BYTES + key.len() + item(value))
+            .sum(),
+        Value::String(text) => STRING_BYTES + text.len(),
+        Value::Null | Value::Bool(_) | Value::Number(_) => 0,
+    }
+}
+
 /// Returns the number of arrays and objects that enclose the most deeply nested part of `value`.
 pub(crate) fn nesting_depth(value: &Value) -> usize {
     let deepest_child = match value {

@@ -39,14 +39,23 @@ pub(crate) struct LocalClient {
     incoming: BytesMut,
     decoder: Decoder,
     deadline: Instant,
+    state: SessionState,
+}
+
+/// The state in which the last operation left the session.
+enum SessionState {
+    Idle,
+    /// The operation was cancelled or timed out.
+    AwaitingReply,
+    Closed,
 }
 
 /// A message returned by `basic.get`.
 #[derive(Debug)]
 pub(crate) struct FetchedMessage {
     pub(crate) redelivered: bool,
-    pub(crate) exchange: String,
-    pub(crate) routing_key: String,
+    pub(crate) exchange: Vec<u8>,
+    pub(crate) routing_key: Vec<u8>,
     /// Number of messages remaining in the queue.
     pub(crate) message_count: u32,
     /// The encoded property list, starting at the property flags.
@@ -122,6 +131,7 @@ impl LocalClient {
             incoming: BytesMut::new(),
             decoder: Decoder::strict(),
             deadline: Instant::now() + SESSION_TIMEOUT,
+            state: SessionState::Idle,
         };
         while let Some((bytes, reply)) = handshake.step() {
             client.write(&bytes).await?;
@@ -171,8 +181,8 @@ impl LocalClient {
         let message = &got.message;
         Ok(Some(FetchedMessage {
             redelivered: got.redelivered,
-            exchange: String::from_utf8_lossy(&message.exchange).into(),
-            routing_key: String::from_utf8_lossy(&message.key).into(),
+            exchange: message.exchange.to_vec(),
+            routing_key: message.key.to_vec(),
             message_count: got.remaining,
             properties: Bytes::copy_from_slice(&message.properties),
             body: got.message.body.into(),
@@ -239,6 +249,20 @@ impl LocalClient {
         self.call(delete).await
     }
 
+    /// Requeues all fetched messages and closes the session, even if its last operation was cancelled.
+    /// Dropping the client requeues them too, but counts towards their delivery limit.
+    pub(crate) async fn requeue_and_close(mut self, queue: &str) {
+        self.renew_deadline();
+        let is_usable = match self.state {
+            SessionState::Idle => true,
+            SessionState::AwaitingReply => self.next_event("a reply").await.is_ok(),
+            SessionState::Closed => false,
+        };
+        if is_usable && self.settle_all(queue, SettleMode::Requeue).await.is_ok() {
+            self.close().await;
+        }
+    }
+
     /// Closes the session gracefully. Completed operations remain in effect even if closing fails.
     pub(crate) async fn close(mut self) {
         if let Err(error) = self.call(request::close()).await {
@@ -279,6 +303,11 @@ impl LocalClient {
     async fn next_event(&mut self, expected: &str) -> Result<Event, Error> {
         loop {
             let decoded = self.decoder.next_event(&mut self.incoming, 0);
+            self.state = match decoded {
+                Ok(Some(_)) => SessionState::Idle,
+                Ok(None) => SessionState::AwaitingReply,
+                Err(_) => SessionState::Closed,
+            };
             if let Some(event) = decoded.map_err(close_error)? {
                 return Ok(event);
             }

@@ -2,14 +2,16 @@
 //!
 //! A get settles its messages before the client has them. This route instead keeps its AMQP session
 //! between requests, so that messages stay unacknowledged until a later request acknowledges them.
-//! However the session ends, the others are requeued.
+//! However the session ends, the others are requeued. That does not count as a failed delivery,
+//! because the client may never have seen them.
 //!
 //! Each response has a *receipt*, with which the same user continues the session on the same node. A
 //! receipt works once, so a repeated request cannot acknowledge messages that nobody has seen.
 
-use super::amqp::{LocalClient, SettleMode};
+use super::amqp::{FetchedMessage, LocalClient, SettleMode};
 use super::browse::find_queue;
 use super::page::COUNT_MAX;
+use super::transfer::exact_fields;
 use super::{fetch, message_json, optional_u64};
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
@@ -24,7 +26,8 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::AbortHandle;
+use tokio::runtime::Handle;
+use tokio::task::{AbortHandle, JoinHandle};
 
 /// A session ends after this time without a request.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,7 +49,9 @@ struct SessionKey {
 }
 
 struct Session {
-    client: LocalClient,
+    /// `None` once the session is closing.
+    client: Option<LocalClient>,
+    queue: String,
     /// The delivery tag of the last acknowledged message.
     acknowledged: u64,
     unacknowledged: u64,
@@ -78,7 +83,8 @@ pub(crate) async fn consume(
     let mut session = if key.receipt.is_empty() {
         idle.check_limits(&key.user)?;
         Session {
-            client: LocalClient::open(&node, &login, &key.vhost).await?,
+            client: Some(LocalClient::open(&node, &login, &key.vhost).await?),
+            queue: key.queue.clone(),
             acknowledged: 0,
             unacknowledged: 0,
         }
@@ -87,17 +93,31 @@ pub(crate) async fn consume(
     };
     session.acknowledge(&key.queue, acknowledged).await?;
     if closes {
-        session.close(&key.queue).await;
+        if let Some(closing) = session.close() {
+            // The task fails only if the node is stopping.
+            let _ = closing.await;
+        }
         return Ok(Json(json!({"messages": []})));
     }
     let count = count.min(u64::from(COUNT_MAX) - session.unacknowledged);
-    let format = |fetched| message_json(fetched, false, None);
-    session.client.renew_deadline();
-    let (rows, _memory) = fetch(&mut session.client, &key.queue, count, &bounds, format).await?;
+    let format = |fetched| importable_row(fetched, &key);
+    let (rows, _memory) = fetch(session.client()?, &key.queue, count, &bounds, format).await?;
     session.unacknowledged += rows.len() as u64;
     let mut response = json!({"receipt": idle.keep(key, session)});
     response["messages"] = rows.into();
     Ok(Json(response))
+}
+
+/// Formats a message so that an import can restore it, because the row may become its only copy.
+fn importable_row(fetched: FetchedMessage, key: &SessionKey) -> Value {
+    let exact = exact_fields(&fetched.exchange, &fetched.routing_key, &fetched.properties);
+    let mut row = message_json(fetched, false, None);
+    row["vhost"] = key.vhost.as_str().into();
+    row["queue"] = key.queue.as_str().into();
+    for (name, value) in exact {
+        row[name] = value;
+    }
+    row
 }
 
 impl Session {
@@ -110,21 +130,32 @@ impl Session {
             Error::bad_request("acknowledge exceeds the number of unacknowledged messages")
         })?;
         self.acknowledged += count;
-        self.client.renew_deadline();
-        (self
-            .client
-            .settle_up_to(queue, self.acknowledged, SettleMode::Ack))
-        .await
+        let tag = self.acknowledged;
+        self.client()?
+            .settle_up_to(queue, tag, SettleMode::Ack)
+            .await
     }
 
-    async fn close(mut self, queue: &str) {
-        self.client.renew_deadline();
-        // The end of the session requeues the messages too, but counts towards their delivery limit.
-        if self.unacknowledged == 0
-            || (self.client.settle_all(queue, SettleMode::Requeue).await).is_ok()
-        {
-            self.client.close().await;
-        }
+    /// Returns the client, with a new deadline.
+    fn client(&mut self) -> Result<&mut LocalClient, Error> {
+        let ended = || Error::unavailable("the session has ended");
+        let client = self.client.as_mut().ok_or_else(ended)?;
+        client.renew_deadline();
+        Ok(client)
+    }
+
+    /// Requeues the unacknowledged messages, in a task that outlives a cancelled request.
+    fn close(&mut self) -> Option<JoinHandle<()>> {
+        let (client, queue) = (self.client.take()?, std::mem::take(&mut self.queue));
+        let closing = async move { client.requeue_and_close(&queue).await };
+        Some(Handle::try_current().ok()?.spawn(closing))
+    }
+}
+
+/// A session is dropped when it expires, its request fails or its client disconnects.
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.close();
     }
 }
 
@@ -160,10 +191,7 @@ impl IdleSessions {
         let (all, expiring) = (Arc::downgrade(&self.0), key.clone());
         let expiry = tokio::spawn(async move {
             tokio::time::sleep(IDLE_TIMEOUT).await;
-            let expired = all.upgrade().and_then(|all| all.lock().remove(&expiring));
-            if let Some((session, _)) = expired {
-                session.close(&expiring.queue).await;
-            }
+            drop(all.upgrade().and_then(|all| all.lock().remove(&expiring)));
         });
         self.0.lock().insert(key, (session, expiry.abort_handle()));
         receipt

@@ -22,7 +22,7 @@ use crate::api::messages::amqp::{FetchedMessage, LocalClient, SESSION_TIMEOUT, S
 use crate::api::topology::queues;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
-use crate::json::properties;
+use crate::json::{footprint, properties};
 use crate::names::{check_name, exchange_name};
 use crate::server::bounds::ResourceLimits;
 use crate::server::extract::{JsonBody, NodeState, PathParams};
@@ -37,7 +37,7 @@ use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use warren_node::{Node, OutgoingMessage, PublishError};
 
-/// A request stops fetching messages once their bodies total this many bytes.
+/// A request stops fetching messages once their bodies and decoded properties total this many bytes.
 pub(crate) const FETCH_BYTES_MAX: usize = 16 << 20;
 /// The part of the session timeout that is reserved for settling the fetched messages.
 const SETTLE_TIME_RESERVE: Duration = Duration::from_secs(2);
@@ -196,8 +196,8 @@ pub(crate) fn message_json(
     json!({
         "payload_bytes": payload_bytes,
         "redelivered": redelivered,
-        "exchange": exchange,
-        "routing_key": routing_key,
+        "exchange": String::from_utf8_lossy(&exchange),
+        "routing_key": String::from_utf8_lossy(&routing_key),
         "message_count": message_count,
         "properties": properties::to_json(&properties),
         "payload": payload,
@@ -264,14 +264,15 @@ async fn fetch(
         let Some(fetched) = client.get(queue).await? else {
             break;
         };
-        let size = fetched.body.len();
+        let (body_bytes, row) = (fetched.body.len(), format(fetched));
+        let size = body_bytes + footprint::heap_size(&row["properties"]);
         let permit = bounds.reserve_memory(size);
         if let (Err(error), true) = (&permit, rows.is_empty()) {
             // Ending the session requeues the message.
             return Err(error.clone());
         }
         bytes += size;
-        rows.push(format(fetched));
+        rows.push(row);
         match permit {
             Ok(permit) => memory.merge(permit),
             // The memory limit is reached, so respond with the messages fetched so far.
@@ -358,7 +359,7 @@ mod tests {
         let render = |bytes: &[u8], change: fn(&mut Value)| {
             let fetched = FetchedMessage {
                 redelivered: false,
-                exchange: String::new(),
+                exchange: Vec::new(),
                 routing_key: "k".into(),
                 message_count: 0,
                 properties: Bytes::from_static(&[0, 0]),

@@ -3,6 +3,7 @@
 use super::amqp::FetchedMessage;
 use super::{FETCH_BYTES_MAX, message_json};
 use crate::error::Error;
+use crate::json::footprint;
 use crate::server::bounds::ResourceLimits;
 use crate::server::extract::QueryParams;
 use bytes::Bytes;
@@ -49,19 +50,29 @@ impl MessagePage {
         self.rows.len() < self.count as usize && self.bytes < FETCH_BYTES_MAX
     }
 
-    /// Adds a message in the form that a consumer would receive, with further `fields`.
+    /// Adds a message in the form that a consumer would receive, with further `fields`. A full page
+    /// ignores it.
     pub(super) fn push(
         &mut self,
         record: &[u8],
         fields: impl IntoIterator<Item = (&'static str, Value)>,
     ) -> Result<(), Error> {
-        self.memory.merge(self.bounds.reserve_memory(record.len())?);
-        self.bytes += record.len();
+        if !self.has_room() {
+            return Ok(());
+        }
+        self.charge(record.len())?;
         if let Some(Value::Object(mut row)) = record_json(record, self.truncate) {
+            self.charge(row.get("properties").map_or(0, footprint::heap_size))?;
             row.remove("message_count");
             row.extend(fields.into_iter().map(|(name, value)| (name.into(), value)));
             self.rows.push(row.into());
         }
+        Ok(())
+    }
+
+    fn charge(&mut self, bytes: usize) -> Result<(), Error> {
+        self.memory.merge(self.bounds.reserve_memory(bytes)?);
+        self.bytes += bytes;
         Ok(())
     }
 }
@@ -71,8 +82,8 @@ fn record_json(record: &[u8], truncate: Option<usize>) -> Option<Value> {
     let message = Message::read(as_delivered.as_deref().unwrap_or(record), 0).ok()?;
     let fetched = FetchedMessage {
         redelivered: false,
-        exchange: String::from_utf8_lossy(message.exchange).into(),
-        routing_key: String::from_utf8_lossy(message.routing_key).into(),
+        exchange: message.exchange.to_vec(),
+        routing_key: message.routing_key.to_vec(),
         message_count: 0,
         properties: Bytes::copy_from_slice(message.properties),
         body: message.body.to_vec(),

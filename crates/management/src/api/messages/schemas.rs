@@ -48,8 +48,15 @@ pub(crate) fn stream_page() -> Schema {
 
 #[rustfmt::skip]
 pub(crate) fn consumed() -> Schema {
+    let message = content()
+        .field("message_count", integer())
+        .field("vhost queue", text())
+        .explained("properties_base64", text(), "The exact bytes, if JSON would change them")
+        .field("exchange_base64 routing_key_base64", text())
+        .required(&format!("{CONTENT} message_count vhost queue"))
+        .named("ConsumedMessage");
     object()
-        .field("messages", array(message()))
+        .field("messages", array(message))
         .explained("receipt", text(), "Continues the session once, on this node, within 30 s")
         .required("messages")
         .named("Consumed")

@@ -41,30 +41,39 @@ pub fn export_message(
         Some(text) => (text.to_owned(), "string"),
         None => (STANDARD.encode(message.body), "base64"),
     };
-    let fields = properties::to_json(message.properties);
-    // Go through text, in which floating-point numbers may change slightly.
-    let parsed = serde_json::from_str(&fields.to_string()).ok();
-    let encoded = parsed.and_then(|fields| properties::encode(&fields).ok());
     let mut row = json!({
-        "vhost": vhost, "queue": queue, "properties": fields,
+        "vhost": vhost, "queue": queue, "properties": properties::to_json(message.properties),
         "payload": payload, "payload_encoding": encoding,
+        "exchange": String::from_utf8_lossy(message.exchange),
+        "routing_key": String::from_utf8_lossy(message.routing_key),
     });
-    if encoded.as_deref() != Some(message.properties) {
-        row["properties_base64"] = STANDARD.encode(message.properties).into();
-    }
-    for (key, name) in [
-        ("exchange", message.exchange),
-        ("routing_key", message.routing_key),
-    ] {
-        row[key] = String::from_utf8_lossy(name).into();
-        if str::from_utf8(name).is_err() {
-            row[format!("{key}_base64")] = STANDARD.encode(name).into();
-        }
+    for (name, value) in exact_fields(message.exchange, message.routing_key, message.properties) {
+        row[name] = value;
     }
     if let Some(due_ms) = stored.due_ms {
         row["deliver_at_ms"] = due_ms.into();
     }
     Ok(row)
+}
+
+/// Returns the `_base64` fields for the parts of a message that JSON would change.
+pub(super) fn exact_fields(exchange: &[u8], key: &[u8], list: &[u8]) -> Vec<(&'static str, Value)> {
+    // Go through text, in which floating-point numbers may change slightly.
+    let parsed = serde_json::from_str(&properties::to_json(list).to_string()).ok();
+    let encoded = parsed.and_then(|fields| properties::encode(&fields).ok());
+    let parts = [
+        ("properties_base64", list, encoded.as_deref() != Some(list)),
+        (
+            "exchange_base64",
+            exchange,
+            str::from_utf8(exchange).is_err(),
+        ),
+        ("routing_key_base64", key, str::from_utf8(key).is_err()),
+    ];
+    let changed = parts.into_iter().filter(|(.., is_changed)| *is_changed);
+    changed
+        .map(|(name, bytes, _)| (name, STANDARD.encode(bytes).into()))
+        .collect()
 }
 
 /// Appends exported messages to a queue. Responds once the queue has accepted all of them.

@@ -20,7 +20,7 @@ use crate::commands::listing::VhostResource;
 use crate::failure::Failure;
 use crate::output::{self, handoff};
 
-/// Everything that is needed to publish the message again.
+/// The columns of the default format and of CSV. Only JSON has all that an import needs.
 const COLUMNS: [&str; 6] = [
     "exchange",
     "routing_key",
@@ -29,7 +29,15 @@ const COLUMNS: [&str; 6] = [
     "payload_encoding",
     "payload",
 ];
-const OTHER_COLUMNS: [&str; 2] = ["payload_bytes", "message_count"];
+const OTHER_COLUMNS: [&str; 7] = [
+    "payload_bytes",
+    "message_count",
+    "vhost",
+    "queue",
+    "properties_base64",
+    "exchange_base64",
+    "routing_key_base64",
+];
 /// Maximum messages per request.
 const BATCH_MAX: u64 = 100;
 /// The longest time between two requests. The node ends a session after 30 s.

@@ -21,7 +21,7 @@ const BATCH_BYTES_MAX: usize = 512 << 10;
 /// Arguments of `message import`.
 #[derive(Debug, clap::Args)]
 pub struct Import {
-    /// The file messages.jsonl that `warren export` wrote.
+    /// The file that `warren export` or `message consume -o json` wrote.
     file: PathBuf,
     /// Skip the first LINES messages, to resume an import that failed.
     #[arg(long, value_name = "LINES", default_value_t = 0)]
