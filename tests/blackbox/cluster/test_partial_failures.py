@@ -9,6 +9,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 
 import pytest
@@ -311,6 +312,30 @@ def test_node_catches_up_through_a_slow_network(tmp_path: Path) -> None:
         slow_down_far_node(cluster, leader, padded_exchanges=10)
         eventually(cluster.nodes[2].healthy, 2 * FAILOVER, "the far node is ready")
         assert cluster.api(3).get("exchanges", "/", "e9")["name"] == "e9"
+
+
+@pytest.mark.parametrize("far_node_leads", [False, True], ids=["append", "proposal"])
+def test_large_import_on_a_slow_network_costs_no_lease(tmp_path: Path, far_node_leads: bool) -> None:
+    with Cluster(tmp_path, 2, shards=2, far=True) as cluster:
+        assert cluster.relay
+        cluster.settle(2)
+
+        def has_leader() -> bool:
+            leader = cluster.leader(1)
+            if (leader == 2) == far_node_leads:
+                return True
+            cluster.nodes[leader - 1].stop(signal.SIGTERM)
+            cluster.start(leader)
+            return False
+
+        eventually(has_leader, 4 * FAILOVER, "the intended node leads")
+        cluster.settle(2)
+        with ThreadPoolExecutor() as pool:
+            imported = pool.submit(slow_down_far_node, cluster, 1, padded_exchanges=10)
+            while not wait([imported], timeout=0.1).done:
+                assert all(node.healthy() for node in cluster.nodes)
+            imported.result()
+        assert cluster.api(2).get("exchanges", "/", "e9")["name"] == "e9"
 
 
 def test_drain_during_a_broken_link_keeps_a_connected_majority(tmp_path: Path) -> None:

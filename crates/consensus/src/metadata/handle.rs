@@ -38,6 +38,7 @@ use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order;
 use crate::raft::log::RaftLog;
 use crate::raft::messages::{LeaderHint, Reply, Request};
+use crate::raft::metadata_backlog::bulk_head;
 use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::{ReplySender, Wire, WireSlot};
 use crate::raft::{CallbackResponder, LeaderId, Payload, Spawner, WriteResult};
@@ -468,7 +469,13 @@ impl Metadata {
         self.core.handle_message(from, class, &frame);
     }
 
-    /// Handles a request on the `Raft` or `Control` traffic class.
+    /// Returns whether a request on the `Shard` traffic class is for the metadata group.
+    pub fn is_bulk_request(&self, frame: &Frame) -> bool {
+        bulk_head(TrafficClass::Shard, frame).is_some()
+    }
+
+    /// Handles a request on the `Raft` or `Control` traffic class, or a
+    /// [bulk request](Self::is_bulk_request).
     pub fn on_request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
         self.serve(from, class, frame, ReplySender::Transport(reply));
     }
@@ -480,7 +487,8 @@ impl Metadata {
         frame: Frame,
         reply_to: ReplySender,
     ) {
-        match Request::decode(&frame.head, self.core.config.max_level) {
+        let head = bulk_head(class, &frame).unwrap_or(&frame.head);
+        match Request::decode(head, self.core.config.max_level) {
             Ok(request) => self
                 .core
                 .handle_request(from, request, frame.bulk, reply_to),

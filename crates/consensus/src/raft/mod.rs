@@ -12,6 +12,7 @@ pub(crate) mod heartbeat_schedule;
 pub(crate) mod in_order;
 pub(crate) mod log;
 pub(crate) mod messages;
+pub(crate) mod metadata_backlog;
 pub(crate) mod network;
 pub(crate) mod position;
 mod runtime;

@@ -236,8 +236,16 @@ impl GroupConnection {
     ) -> impl Future<Output = Result<Reply, RaftRpcError>> + Send + use<> {
         let GroupNetwork { wire, config, .. } = &self.network;
         let target = (self.to, config.group);
-        let sent = (config.group.encode_head(request, format))
-            .map(|head| wire.request_for_group(target, class, Frame { head, bulk }, timeout));
+        let replicates_metadata = config.group == GroupId::Metadata
+            && !self.is_for_heartbeats
+            && matches!(request, Request::Append { .. } | Request::Snapshot { .. });
+        let sent = config.group.encode_head(request, format).map(|head| {
+            let frame = Frame { head, bulk };
+            match replicates_metadata {
+                true => wire.request_with_metadata(self.to, class, frame, timeout),
+                false => wire.request_for_group(target, class, frame, timeout),
+            }
+        });
         async move {
             match Reply::decode(&sent?.await?.head)? {
                 Reply::Failed(reason) => Err(RaftRpcError::Failed(reason)),

@@ -12,6 +12,7 @@ use warren_transport::{Frame, PeerAddress, ReplyTo, RequestError, TrafficClass, 
 
 use crate::raft::flow_control::PeerWindow;
 use crate::raft::messages::{GroupId, Reply};
+use crate::raft::metadata_backlog::MetadataBacklog;
 
 /// The transport operations that this crate uses. Tests substitute a simulated network.
 pub(crate) trait Wire: Send + Sync + 'static {
@@ -57,6 +58,7 @@ pub(crate) trait Wire: Send + Sync + 'static {
 pub(crate) struct WireSlot {
     wire: RwLock<Option<Arc<dyn Wire>>>,
     windows: Mutex<BTreeMap<NodeId, PeerWindow>>,
+    backlogs: Mutex<BTreeMap<NodeId, MetadataBacklog>>,
 }
 
 impl WireSlot {
@@ -92,6 +94,27 @@ impl WireSlot {
             Some(wire) => wire.request(to, class, frame, timeout),
             None => Box::pin(std::future::ready(Err(RequestError::Unreachable))),
         }
+    }
+
+    /// Like [`Self::request`], for an append, proposals or a snapshot part of the metadata group.
+    /// It leaves the `urgent` class if it would delay heartbeats and leases there.
+    pub(crate) fn request_with_metadata(
+        &self,
+        to: NodeId,
+        urgent: TrafficClass,
+        frame: Frame,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Frame, RequestError>> {
+        let level = self.get().and_then(|wire| wire.peer_level(to));
+        let allows_bulk = level >= Some(FeatureLevel::NODE_CONDITIONS);
+        let backlog = self.backlogs.lock().entry(to).or_default().clone();
+        let in_flight = backlog.add(frame.head.len() + frame.bulk.len(), allows_bulk);
+        let (class, frame) = in_flight.route(urgent, frame);
+        let reply = self.request(to, class, frame, timeout + in_flight.extra_timeout);
+        Box::pin(async move {
+            let _in_flight = in_flight;
+            reply.await
+        })
     }
 
     /// Like [`Self::request`], but a shard's bulk traffic stays on the shard's threads.

@@ -323,6 +323,9 @@ impl Handler for NodeCallbacks {
                 .cluster
                 .metadata()
                 .on_request(from, class, frame, reply),
+            TrafficClass::Shard if node.metadata().is_bulk_request(&frame) => {
+                node.metadata().on_request(from, class, frame, reply)
+            }
             TrafficClass::Shard | TrafficClass::ShardHeartbeat => {
                 node.shards.on_request(from, class, frame, reply)
             }

@@ -333,7 +333,7 @@ impl MetadataCore {
         };
         // The leader withholds results for as long as an unresponsive node may hold a lease.
         let timeout = self.config.lease * 2 + Duration::from_secs(1);
-        let reply = self.wire.request(
+        let reply = self.wire.request_with_metadata(
             leader,
             TrafficClass::Control,
             Frame {
