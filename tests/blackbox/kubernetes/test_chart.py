@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 import yaml
-from control_plane import CHART, ControlPlane, Object
+from control_plane import CHART, TIMEOUT_S, ControlPlane, Object
 from kubelet import ZONES, Kubelet, address
-from targets import REPOSITORY, ApiError
+from targets import REPOSITORY, ApiError, eventually
 
 MANIFEST = REPOSITORY / "cluster-config/kubernetes/warren.yaml"
 RELEASED_MANIFEST = REPOSITORY / "tests/released/af6a8a1/kubernetes.yaml"
@@ -205,6 +205,18 @@ def test_upgrade_refuses_new_password_and_new_ca(plane: ControlPlane) -> None:
     assert "replicas=0 first" in plane.helm("upgrade", cert_manager, status=1)
     plane.helm("upgrade", {"replicas": 0})
     plane.helm("upgrade", cert_manager)
+
+
+def test_stopped_cluster_cannot_return_with_fewer_nodes(plane: ControlPlane) -> None:
+    plane.helm("install", {"replicas": 4})
+    eventually(lambda: plane.request("GET", "persistentvolumeclaims/data-warren-3"), TIMEOUT_S, "the volumes are claimed")
+    plane.helm("upgrade", {"replicas": 0})
+    assert "leaves out the node warren-3" in plane.helm("upgrade", {"replicas": 3}, status=1)
+    plane.shell("helm uninstall warren")
+    assert "leaves out the node warren-3" in plane.helm("install", {}, status=1)
+    plane.helm("install", {"drainedNodes": ["warren-3"]})
+    assert "drainedNodes=[]" in plane.helm("upgrade", {"replicas": 4}, "--reuse-values", status=1)
+    plane.helm("upgrade", {"replicas": 4}, "--reuse-values", "--set-json", "drainedNodes=[]")
 
 
 @pytest.mark.parametrize(

@@ -20,7 +20,27 @@
 {{- end }}
 {{- end }}
 
+{{- /* An entry that was left over would let the next scale-down pass unchecked. */}}
+{{- $nodes := list }}
+{{- range until (int .Values.replicas) }}
+{{- $node := printf "%s-%d" $name . }}
+{{- $nodes = append $nodes $node }}
+{{- if has $node $.Values.drainedNodes }}
+{{- fail (printf "replicas includes the node %s; remove it from drainedNodes, for example with --set-json 'drainedNodes=[]'" $node) }}
+{{- end }}
+{{- end }}
+
+{{- /* Only the volumes show the size of a cluster that was stopped or uninstalled. */}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
+{{- if and .Values.replicas (not (dig "spec" "replicas" 0 $running)) }}
+{{- range (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "").items }}
+{{- $node := trimPrefix "data-" .metadata.name }}
+{{- if and (regexMatch (printf "^data-%s-[0-9]+$" $name) .metadata.name) (not (has $node (concat $nodes $.Values.drainedNodes))) }}
+{{- fail (printf "this leaves out the node %s, whose volume exists; raise replicas, or add the node to drainedNodes if it was drained" $node) }}
+{{- end }}
+{{- end }}
+{{- end }}
+
 {{- if and $running .Values.replicas }}
 {{- range untilStep (int .Values.replicas) (int $running.spec.replicas) 1 }}
 {{- $node := printf "%s-%d" $name . }}
