@@ -12,7 +12,7 @@ from launcher import Cluster, lines_with
 def test_messages_are_replicated_although_batches_are_dropped(tmp_path: Path, offload: bool) -> None:
     with Cluster(tmp_path, 2, {"cluster.segmentation_offload": offload}, shards=2, far=True) as cluster:
         assert cluster.relay
-        cluster.settle()
+        cluster.settle(replicas=2)
         with Connection(cluster.amqp(1), timeout=30) as connection:
             channel = connection.channel()
             channel.queue_declare("orders", durable=True)
