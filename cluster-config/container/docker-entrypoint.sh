@@ -9,16 +9,34 @@ elif [ $# -gt 0 ] && type -P -- "$1" >/dev/null; then
     exec "$@"
 fi
 
+configures() {
+    grep -Eqs "^[^#]*$1" "${WARREN_CONFIG:-}"
+}
+
+# A mounted warren.toml replaces the image's, which names this directory.
+if [ -z "${WARREN_RABBITMQ_CONFIG_DIR:-}" ] && ! configures config_dir; then
+    for file in /etc/rabbitmq/{rabbitmq.conf,enabled_plugins,conf.d/*.conf}; do
+        if [ -e "$file" ]; then
+            export WARREN_RABBITMQ_CONFIG_DIR=/etc/rabbitmq
+        fi
+    done
+fi
+
 # A service written for RabbitMQ mounts its volume at RabbitMQ's path. Data in the default directory
 # would then be lost with the container. A directory that was chosen or is in use stays.
-default=/var/lib/warren
-if [ -z "${WARREN_NODE_DATA_DIR:-}" ] && [ ! -e $default/node-name ] && [ ! -e $default/CURRENT ] &&
-    grep -qsx "data_dir = \"$default\"" "${WARREN_CONFIG:-}"; then
-    for volume in /var/lib/rabbitmq/mnesia /var/lib/rabbitmq; do
-        if grep -q "^[^ ]* $volume " /proc/self/mounts; then
+default=
+if ! configures data_dir; then
+    default=$PWD/warren-data
+elif configures "data_dir *= *[\"']/var/lib/warren/?[\"']"; then
+    default=/var/lib/warren
+fi
+if [ -n "$default" ] && [ -z "${WARREN_NODE_DATA_DIR:-}" ] && [ ! -e "$default/node-name" ] && [ ! -e "$default/CURRENT" ]; then
+    for volume in /var/lib/rabbitmq/mnesia/*@* /var/lib/rabbitmq/mnesia /var/lib/rabbitmq; do
+        if grep -qF " $volume " /proc/self/mounts; then
             export WARREN_NODE_DATA_DIR=$volume/warren
             # Commands that run beside the node do not inherit the variable.
-            ln -sf "$WARREN_NODE_DATA_DIR/local.sock" $default/local.sock
+            [ -d "$default" ] || install -d -m 700 "$default"
+            ln -sf "$WARREN_NODE_DATA_DIR/local.sock" "$default/local.sock"
             break
         fi
     done

@@ -161,6 +161,21 @@ def test_command_written_for_rabbitmq_enables_plugin_and_starts_node(image: Imag
         assert result.returncode == 0, result
 
 
+@pytest.mark.parametrize("volume", ["/var/lib/rabbitmq", "/var/lib/rabbitmq/mnesia/rabbit@broker"])
+def test_mounted_configuration_keeps_rabbitmqs_files_and_volume(image: Image, new_container: NewContainer, tmp_path: Path, volume: str) -> None:
+    (image.root / volume.lstrip("/")).mkdir(exist_ok=True)
+    volumes = {"anonymous": "/var/lib/warren", "data": volume, "etc": "/etc/rabbitmq", "own": "/etc/warren"}
+    mounts = [(image.create_volume(tmp_path / name, "/var/lib/warren"), target, "rw") for name, target in volumes.items()]
+    for name, text in {"own/warren.toml": "cluster.shards = 1", "etc/rabbitmq.conf": "default_user = shop\ndefault_pass = secret"}.items():
+        (tmp_path / name).write_text(text)
+        (tmp_path / name).chmod(0o644)
+    container = new_container("broker", mounts, {})
+    container.start()
+    wait_healthy(container)
+    assert (tmp_path / "data/warren/node-name").exists()
+    assert "shop" in container.execute("rabbitmqctl", "-l", "--erlang-cookie", "c", "list_users").stdout
+
+
 def test_development_target_serves_remote_guest_after_startup_line(network: Network, tmp_path: Path) -> None:
     image = Image(tmp_path / "image", "development")
     data = image.create_volume(tmp_path / "data", "/var/lib/warren")

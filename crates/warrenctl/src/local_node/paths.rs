@@ -6,11 +6,17 @@ use crate::text;
 
 /// The configuration of the packages and the image.
 const INSTALLED_CONFIG: &str = "/etc/warren/warren.toml";
+/// The server's default data directory, in the working directory of the packages and the image.
+const INSTALLED_DATA_DIR: &str = "/var/lib/warren/warren-data";
 
-/// Returns the configured data directory. The server's default is not considered: it is relative,
-/// so the working directory would decide which broker gets a command.
+/// Returns the node's data directory. The server's default is relative, so it counts only for the
+/// installed configuration: the working directory must not decide which broker gets a command.
 pub fn data_dir() -> Option<PathBuf> {
-    setting("node", "data_dir")
+    let is_installed =
+        variable("WARREN_CONFIG").is_none_or(|path| path.as_os_str() == INSTALLED_CONFIG);
+    let default =
+        || Some(PathBuf::from(INSTALLED_DATA_DIR)).filter(|dir| is_installed && dir.is_dir());
+    setting("node", "data_dir").or_else(default)
 }
 
 /// Returns the `enabled_plugins` file that the node reads, which need not exist.

@@ -32,6 +32,12 @@ pub struct Options {
     /// Request timeout, like --deadline; for commands that wait, the total time.
     #[arg(long, short, value_name = "SECONDS", value_parser = crate::cli::seconds)]
     pub timeout: Option<Duration>,
+    /// Needed only to reach an Erlang node.
+    #[arg(long, short, hide = true)]
+    longnames: bool,
+    /// Needed only to reach an Erlang node.
+    #[arg(long, hide = true)]
+    erlang_cookie: Option<String>,
     /// Whether `--output` was given on the command line.
     #[arg(skip)]
     has_output_flag: bool,
@@ -112,6 +118,8 @@ impl Options {
             no_table_headers: self.no_table_headers || before.no_table_headers,
             node: self.node.or(before.node),
             timeout: self.timeout.or(before.timeout),
+            longnames: self.longnames || before.longnames,
+            erlang_cookie: self.erlang_cookie.or(before.erlang_cookie),
             has_output_flag: self.has_output_flag || before.has_output_flag,
         }
     }
@@ -122,6 +130,8 @@ impl Options {
             || self.no_table_headers
             || self.node.is_some()
             || self.timeout.is_some()
+            || self.longnames
+            || self.erlang_cookie.is_some()
     }
 
     /// Returns a copy of `context` with these options applied and confirmation prompts disabled.
