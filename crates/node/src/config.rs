@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use warren_auth::AuthSettings;
+use warren_model::QueueSettings;
 use warren_model::command::PasswordHashing;
 use warren_model::ring::NodeProfile;
 use warren_model::{FeatureLevel, NodeId};
+use warren_routing::{QueueView, Table};
 use warren_session::Limits;
 use warren_transport::{PeerAddress, RoundTripMax, ShardThreads, Tls};
 
@@ -140,6 +142,10 @@ pub struct Settings {
     pub unroutable_wait: Duration,
     /// The prefetch count of a quorum queue's consumers that set no limit. 0 means unlimited.
     pub quorum_default_prefetch: u32,
+    /// The consumer timeout of queues that have none of their own.
+    pub consumer_timeout_ms: Option<u64>,
+    /// The default queue type of virtual hosts that have none of their own.
+    pub default_queue_type: &'static str,
     /// Memory available to the process, in bytes.
     pub memory_bytes: u64,
     /// Memory that messages may occupy on this node before publishers are blocked.
@@ -173,6 +179,8 @@ pub struct Settings {
     /// Maximum objects of each kind in per-object metrics; 0 disables them. If it is unset, a
     /// default applies and metrics omit the causes of failed links.
     pub metrics_objects_max: Option<usize>,
+    /// Whether metrics need a user with the monitoring tag.
+    pub metrics_require_login: bool,
     /// A path such as `/warren` under which the HTTP listeners also serve every route, or empty.
     pub http_path_prefix: String,
     /// How long a consumer may leave its oldest delivery unsettled before a warning is logged. Zero
@@ -294,12 +302,28 @@ impl Default for ShardLogLimits {
     }
 }
 
+impl Settings {
+    /// Returns a queue's settings, completed with this node's defaults.
+    pub fn of_queue(&self, table: &Table, queue: &QueueView<'_>) -> QueueSettings {
+        let mut settings = table.queue_settings(queue);
+        settings.default_prefetch =
+            Some(self.quorum_default_prefetch).filter(|prefetch| settings.quorum && *prefetch > 0);
+        if settings.stream.is_none() {
+            settings.consumer_timeout_ms =
+                settings.consumer_timeout_ms.or(self.consumer_timeout_ms);
+        }
+        settings
+    }
+}
+
 impl Default for Settings {
     fn default() -> Self {
         Self {
             limits: Limits::default(),
             unroutable_wait: Duration::from_secs(5),
             quorum_default_prefetch: 2000,
+            consumer_timeout_ms: None,
+            default_queue_type: "classic",
             memory_bytes: 2 << 30,
             memory_limit_bytes: 1 << 30,
             evictable_bytes_max: u64::MAX,
@@ -314,6 +338,7 @@ impl Default for Settings {
             stamp_routing_node: Stamping::Off,
             links: warren_links::Settings::default(),
             metrics_objects_max: None,
+            metrics_require_login: false,
             http_path_prefix: String::new(),
             stuck_consumer_after: Duration::from_secs(60),
             snapshot_bytes_per_second: 100 << 20,

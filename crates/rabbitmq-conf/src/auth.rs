@@ -8,6 +8,7 @@ use toml::{Table, Value};
 use crate::Error;
 use crate::convert::Conversion;
 use crate::parse::Setting;
+use crate::restrictions::Restriction;
 
 /// How a setting becomes a key.
 #[derive(Clone, Copy)]
@@ -136,6 +137,7 @@ impl Conversion {
         let cached = self.settings.take_under("auth_cache.cached_backend");
         // For each position, the backends for authentication and for authorization.
         let mut entries = BTreeMap::<u64, [Option<&str>; 2]>::new();
+        let mut unsupported = Vec::new();
         for setting in self.settings.take_under("auth_backends") {
             let position = setting.key.split('.').nth(1).and_then(|n| n.parse().ok());
             let is_cache = setting.value.trim_start_matches("rabbit_auth_backend_") == "cache";
@@ -147,10 +149,7 @@ impl Conversion {
             let names: Option<Vec<_>> = sources.iter().map(|s| backend_name(&s.value)).collect();
             let (Some(position), Some(names)) = (position, names.filter(|all| !all.is_empty()))
             else {
-                self.skip(
-                    setting,
-                    "Warren has the backends internal, oauth2, ldap and http",
-                );
+                unsupported.push(setting);
                 continue;
             };
             let entry = entries.entry(position).or_default();
@@ -173,6 +172,9 @@ impl Conversion {
                 permissions_from.insert(name.to_owned(), other.into());
             }
         }
+        for setting in unsupported {
+            self.skip_backend(setting, !backends.is_empty());
+        }
         if used.iter().any(|name| *name != "internal") {
             self.set("auth.backends", backends);
         }
@@ -180,6 +182,21 @@ impl Conversion {
             self.set("auth.permissions_from", permissions_from);
         }
         used
+    }
+
+    /// Skips a backend that Warren lacks. That is safe only if it is one of several ways to log in.
+    fn skip_backend(&mut self, setting: Setting, has_others: bool) {
+        if !has_others || setting.key.ends_with(".authz") {
+            self.restrictions.push(Restriction {
+                setting: setting.clone(),
+                consequence: "another backend would admit users in its place",
+                replacement: Some("auth.backends"),
+            });
+        }
+        self.skip(
+            setting,
+            "Warren has the backends internal, oauth2, ldap and http",
+        );
     }
 
     fn convert_oauth2(&mut self) -> Result<Table, Error> {
@@ -337,7 +354,7 @@ impl Conversion {
         Ok(section)
     }
 
-    fn take_flag(&mut self, key: &str) -> Result<Option<bool>, Error> {
+    pub(crate) fn take_flag(&mut self, key: &str) -> Result<Option<bool>, Error> {
         self.settings
             .take(key)
             .map(|setting| setting.flag())

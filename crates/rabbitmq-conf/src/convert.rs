@@ -6,6 +6,7 @@ use toml::{Table, Value};
 
 use crate::parse::{Setting, Settings};
 use crate::reasons;
+use crate::restrictions::Restriction;
 use crate::{Error, Plugins, Variables};
 use warren_model::units::Quantity;
 
@@ -52,6 +53,8 @@ const LOG_OUTPUTS: [&str; 3] = ["log.console", "log.default", "log.file"];
 
 const NO_SETTINGS: &str = "The input has no settings, so the result has only RabbitMQ's listeners.";
 const ERLANG_TERMS: &str = "RABBITMQ_SERVER_ADDITIONAL_ERL_ARGS has lists, tuples or flags of the Erlang runtime, which are ignored.";
+const LOCAL_GUEST: &str =
+    "The default password works only from localhost, unless loopback_users.guest is false.";
 const DOUBLE_QUOTES: &str =
     "Check the values that have double quotes: as in RabbitMQ, the quotes are part of the value.";
 
@@ -67,6 +70,8 @@ pub struct Conversion {
     unresolved: Option<Setting>,
     /// The setting by which RabbitMQ would find other nodes, if it cannot be converted.
     pub(crate) discovery: Option<Setting>,
+    /// The settings that keep clients out, and that were not converted.
+    pub(crate) restrictions: Vec<Restriction>,
     config: Table,
     /// Settings that ask for what Warren does anyway.
     unnecessary: Vec<Setting>,
@@ -116,6 +121,8 @@ impl Conversion {
         conversion.convert_auth()?;
         conversion.convert_log()?;
         conversion.convert_interceptors();
+        conversion.convert_queue_defaults()?;
+        conversion.find_restrictions();
         for setting in std::mem::take(&mut conversion.settings.remaining) {
             if reasons::is_unnecessary(&setting) {
                 conversion.unnecessary.push(setting);
@@ -238,6 +245,32 @@ impl Conversion {
         Ok(())
     }
 
+    fn convert_queue_defaults(&mut self) -> Result<(), Error> {
+        if let Some(setting) = self.settings.take("consumer_timeout") {
+            let timeout_ms = match setting.value.as_str() {
+                // Erlang arguments disable the timeout with an atom.
+                "undefined" | "false" | "infinity" => Some(0),
+                number => number.parse::<i64>().ok().filter(|number| *number >= 0),
+            };
+            let timeout_ms =
+                timeout_ms.ok_or_else(|| setting.invalid("a number of milliseconds"))?;
+            self.set("limits.consumer_timeout_ms", timeout_ms);
+        }
+        if let Some(setting) = self.settings.take("default_queue_type") {
+            match setting
+                .value
+                .trim_start_matches("rabbit_")
+                .trim_end_matches("_queue")
+            {
+                kind @ ("classic" | "quorum" | "stream") => {
+                    self.set("limits.default_queue_type", kind)
+                }
+                _ => self.skip(setting, "the types are classic, quorum and stream"),
+            }
+        }
+        Ok(())
+    }
+
     fn convert_watermarks(&mut self) -> Result<(), Error> {
         const MEMORY: &str = "limits.memory_watermark";
         const ALWAYS_BLOCKED: &str = "limits.memory_watermark must be above 0; to block publishers, run `warrenctl set_vm_memory_high_watermark 0`";
@@ -291,6 +324,10 @@ impl Conversion {
             users.clear();
         }
         if !settings.is_empty() {
+            if self.exposes_default_password(&settings) {
+                users.push("guest".to_owned());
+                self.notes.push(LOCAL_GUEST);
+            }
             self.set("limits.loopback_users", users);
         }
         let is_demo = |s: &Setting| s.is_under("auth_mechanisms") && s.value == "RABBIT-CR-DEMO";
@@ -298,6 +335,19 @@ impl Conversion {
             self.set("limits.rabbit_cr_demo", true);
         }
         Ok(())
+    }
+
+    /// Whether `loopback_users` would let the default password work remotely, although it names
+    /// only other users.
+    fn exposes_default_password(&self, loopback_users: &[Setting]) -> bool {
+        let user = self.get("default.user").and_then(Value::as_str);
+        let is_of_other_user = |setting: &Setting| {
+            (setting.key.split_once('.'))
+                .is_some_and(|(_, name)| name != "guest" && Some(name) != user)
+        };
+        self.get("default.password").is_none()
+            && self.get("default.implicit_user").is_none()
+            && loopback_users.iter().all(is_of_other_user)
     }
 
     fn convert_log(&mut self) -> Result<(), Error> {

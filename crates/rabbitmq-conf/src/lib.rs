@@ -18,6 +18,7 @@ mod network;
 mod parse;
 mod plugins;
 mod reasons;
+mod restrictions;
 
 pub use convert::Conversion;
 pub use environment::Variables;

@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use crate::convert::Conversion;
 use crate::parse::Setting;
-use crate::{Error, plugins, reasons};
+use crate::{Error, Plugins, plugins, reasons};
 
 const ANY_ADDRESS: &str = "0.0.0.0";
 const PEER_PORT: u16 = 7671;
@@ -19,6 +19,7 @@ const TLS_PREFIXES: [&str; 4] = [
     "management.listener.ssl_opts",
     "prometheus.ssl",
 ];
+const METRICS_LOGIN: &str = "prometheus.authentication.enabled";
 const NO_CERTIFICATE: &str = "a TLS listener needs a certfile";
 
 impl Conversion {
@@ -111,6 +112,9 @@ impl Conversion {
     }
 
     fn convert_amqp_listeners(&mut self, has_tls: bool) -> Result<(), Error> {
+        if self.take_flag("proxy_protocol")? == Some(true) {
+            self.set("amqp.trusted_proxies", vec!["0.0.0.0/0", "::/0"]);
+        }
         let has_default = !self.settings.has_under("listeners.tcp");
         let is_unix = |s: &Setting| s.is_under("listeners") && s.value.contains(":/");
         for setting in self.settings.take_if(is_unix) {
@@ -192,8 +196,10 @@ impl Conversion {
             list.extend(address.filter(|address| !list.contains(address)));
         }
         if plain.is_empty() {
-            // With only an HTTPS listener, RabbitMQ serves no plain HTTP. Warren keeps it local.
-            let host = if tls.is_empty() {
+            // RabbitMQ serves no plain HTTP with only an HTTPS listener, or without its plugin.
+            // Warren keeps it local.
+            let has_plugin = self.plugins.as_ref().is_none_or(Plugins::has_management);
+            let host = if tls.is_empty() && has_plugin {
                 ANY_ADDRESS
             } else {
                 "127.0.0.1"
@@ -212,14 +218,14 @@ impl Conversion {
     }
 
     fn convert_metrics_listeners(&mut self, has_tls: bool) -> Result<(), Error> {
+        // The HTTP listeners serve metrics too, so this applies even without the plugin.
+        if let Some(setting) = self.settings.get(METRICS_LOGIN) {
+            self.set("metrics.require_login", setting.flag()?);
+        }
         if !self.settings.has_prometheus && !self.uses_plugin(plugins::PROMETHEUS, "prometheus") {
             return Ok(());
         }
-        if let Some(setting) = self.settings.take("prometheus.authentication.enabled")
-            && setting.flag()?
-        {
-            self.skip(setting, "Warren's metrics need no login, on metrics.listen or on http.listen; restrict them in a proxy");
-        }
+        self.settings.take(METRICS_LOGIN);
         let has_default = !self.settings.has_under("prometheus.ssl");
         let is_disabled = self.settings.take("prometheus.tcp.listener").is_some();
         let plain = self.take_http_address("prometheus.tcp", 15692, true)?;

@@ -107,6 +107,12 @@ impl Plugins {
         names.iter().any(|name| self.0.contains(*name))
     }
 
+    /// Whether the management plugin is enabled, or one that depends on it.
+    pub(crate) fn has_management(&self) -> bool {
+        self.0.iter().any(|name| name.ends_with("_management"))
+            || self.has_any(&["rabbitmq_top", "rabbitmq_tracing"])
+    }
+
     pub(crate) fn unsupported(&self) -> impl Iterator<Item = &String> {
         (self.0.iter()).filter(|name| !Self::supported().any(|known| known == *name))
     }

@@ -16,14 +16,12 @@ const UNNECESSARY: &[(&str, &[&str])] = &[
             "rabbit_peer_discovery_classic_config",
         ],
     ),
-    ("default_queue_type", &["classic"]),
     ("definitions.import_backend", &["local_filesystem"]),
     ("definitions.skip_if_unchanged", &["true"]),
     ("log.console", &["true"]),
     ("log.file", &["false"]),
     ("prometheus.path", &["/metrics"]),
     ("prometheus.return_per_object_metrics", &["false"]),
-    ("proxy_protocol", &["false"]),
     ("reverse_dns_lookups", &["false"]),
     ("ssl_options", &["none"]),
     ("tcp_listen_options.nodelay", &["true"]),
@@ -31,14 +29,6 @@ const UNNECESSARY: &[(&str, &[&str])] = &[
 
 /// The beginnings of keys, and why those keys have no equivalent. The first match counts.
 const REASONS: &[(&[&str], &str)] = &[
-    (
-        &["consumer_timeout"],
-        "there is no default timeout; set consumer-timeout in a policy",
-    ),
-    (
-        &["default_queue_type"],
-        "set it for each virtual host: `warrenctl vhost declare NAME --default-queue-type TYPE`",
-    ),
     (
         &["queue_leader_locator", "queue_master_locator"],
         "set queue-leader-locator in a policy",
@@ -166,10 +156,6 @@ const REASONS: &[(&[&str], &str)] = &[
     (
         &["management.cors"],
         "Warren sends no CORS headers; add them in a proxy",
-    ),
-    (
-        &["proxy_protocol"],
-        "list the proxies' addresses in amqp.trusted_proxies",
     ),
     (&["management."], "the HTTP API has no such option"),
     (

@@ -142,6 +142,8 @@ pub(crate) fn node_config(
             },
             unroutable_wait: Duration::from_millis(limits.unroutable_wait_ms),
             quorum_default_prefetch: limits.quorum_default_prefetch,
+            consumer_timeout_ms: Some(limits.consumer_timeout_ms).filter(|ms| *ms > 0),
+            default_queue_type: limits.default_queue_type.name(),
             snapshot_bytes_per_second: limits.snapshot_bytes_per_second,
             scrub_interval: (limits.scrub_interval_s > 0)
                 .then(|| Duration::from_secs(limits.scrub_interval_s.into())),
@@ -166,6 +168,7 @@ pub(crate) fn node_config(
             stamp_routing_node: file.interceptors.routing_node,
             links: file.links.settings(file.sources.dir()),
             metrics_objects_max: file.http.metrics_objects_max,
+            metrics_require_login: file.metrics.require_login,
             http_path_prefix: file.http.path_prefix.as_str().to_owned(),
             stuck_consumer_after: Duration::from_secs(file.log.stuck_consumer_s.into()),
             ring: RingConfig {

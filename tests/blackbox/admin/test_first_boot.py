@@ -70,6 +70,13 @@ def test_password_that_nobody_chose_works_only_locally(tmp_path: Path) -> None:
     server.environment.clear()
     with server, server.connect("alice", "guest"):
         assert not remote_login(server, "alice", "guest")
+        # A link would log in from this host on behalf of its author.
+        api = server.api("alice", "guest")
+        api.put("users", "bob", body={"password": "b", "tags": "policymaker"})
+        api.put("permissions", "/", "bob", body=dict.fromkeys(["configure", "write", "read"], ".*"))
+        shovel = {"src-uri": f"amqp://alice:guest@{HOST}:{server.amqp}", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b"}
+        result = warrenctl(server, "--user", "bob", "--password", "b", "set_parameter", "shovel", "s", json.dumps(shovel), status=None)
+        assert "loopback_users" in result.stderr
         server.api("alice", "guest").put("users", "alice", body={"password": "guest", "tags": "administrator"})
         assert remote_login(server, "alice", "guest")
 

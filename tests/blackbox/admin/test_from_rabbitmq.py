@@ -79,7 +79,6 @@ def test_converted_file_runs_node(tmp_path: Path) -> None:
         "listeners.tcp.local": "Unix",
         "frame_max": "8192",
         "vm_memory_high_watermark.relative": "takes precedence",
-        "consumer_timeout": "policy",
         "cluster_partition_handling": "Raft",
         "auth_ldap.dn_lookup_bind.password": "does not use this backend",
         "cluster_name": "WARREN_CLUSTER_NAME",
@@ -118,11 +117,14 @@ def test_password_from_variable_never_becomes_guest(tmp_path: Path) -> None:
 def test_enabled_plugins_decide_listeners(tmp_path: Path) -> None:
     (tmp_path / "r.conf").write_text("prometheus.tcp.port = 9419\nloopback_users.a = a\nloopback_users.b = true")
     config, _ = convert(tmp_path, "r.conf")
-    assert (config["metrics"], config.get("stream"), config["limits"]) == ({"listen": ["0.0.0.0:9419"]}, None, {"loopback_users": ["b"]})
+    assert (config["metrics"], config.get("stream"), config["limits"]) == ({"listen": ["0.0.0.0:9419"]}, None, {"loopback_users": ["b", "guest"]})
     (tmp_path / "enabled_plugins").write_text("[rabbitmq_stream_management].")
     config, reasons = convert(tmp_path, "r.conf")
     assert (config.get("metrics"), config["stream"]) == (None, {"listen": ["0.0.0.0:5552", "[::]:5552"]})
     assert "rabbitmq_prometheus" in reasons["prometheus.tcp.port"]
+    assert config["http"] == {"listen": ["0.0.0.0:15672"]}
+    (tmp_path / "enabled_plugins").write_text("[rabbitmq_management_agent].")
+    assert convert(tmp_path, "r.conf")[0]["http"] == {"listen": ["127.0.0.1:15672"]}
 
 
 def test_tls_and_node_list_pass_check(tmp_path: Path) -> None:

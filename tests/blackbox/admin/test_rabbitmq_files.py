@@ -14,7 +14,7 @@ from launcher import Node, lines_with
 from ports import free_ports
 from programs import WARREN, run, warrenctl
 from stream_client import StreamClient
-from targets import HOST
+from targets import HOST, eventually
 
 
 def node_with(folder: Path, files: dict[str, str], **environment: str) -> Node:
@@ -79,6 +79,10 @@ def test_empty_directory_gives_metrics_port(tmp_path: Path) -> None:
         ("default_pass = encrypted:AAAA", "set WARREN_DEFAULT_PASSWORD", {"WARREN_DEFAULT_PASSWORD": "s"}),
         ("default_permissions.read = (", "default.read", {"WARREN_DEFAULT_READ": "^a"}),
         ("cluster_formation.peer_discovery_backend = k8s", "each node would run alone", {"WARREN_CLUSTER_PEERS": "[]"}),
+        ("auth_backends.1 = amqp", "would admit users", {"WARREN_AUTH_BACKENDS": "internal"}),
+        ("auth_backends.1.authn = internal\nauth_backends.1.authz = ip_range", "would admit users", {"WARREN_AUTH_BACKENDS": "internal"}),
+        ("http_dispatch.auth_backends.1 = ldap", "backends of AMQP clients", {"WARREN_AUTH_BACKENDS": "internal"}),
+        ("management.disable_basic_auth = true", "would accept passwords", {"WARREN_AUTH_DISABLE_BASIC_AUTH": "false"}),
     ],
 )
 def test_setting_that_is_unsafe_to_ignore_is_refused(tmp_path: Path, text: str, words: str, remedy: dict[str, str]) -> None:
@@ -86,6 +90,56 @@ def test_setting_that_is_unsafe_to_ignore_is_refused(tmp_path: Path, text: str, 
     assert words in node.run("--check", status=78).stderr
     node.environment |= remedy
     node.run("--check")
+
+
+@pytest.mark.parametrize(
+    "text, words, relaxed",
+    [
+        ("auth_mechanisms.1 = EXTERNAL", "with a password", "auth_mechanisms.2 = PLAIN"),
+        ("ssl_options.crl_check = peer", "revoked", "ssl_options.crl_check = false"),
+        (
+            "management.ssl.port = 15671\nmanagement.ssl.verify = verify_peer\nmanagement.ssl.fail_if_no_peer_cert = true",
+            "need no certificate",
+            "ssl_options.fail_if_no_peer_cert = true",
+        ),
+    ],
+)
+def test_certificate_rule_that_cannot_be_enforced_is_refused(tmp_path: Path, text: str, words: str, relaxed: str) -> None:
+    warrenctl(None, "cert", "generate", "a", "--folder", ".", cwd=tmp_path)
+    tls = "".join(f"ssl_options.{line}\n" for line in ["certfile = a.pem", "keyfile = a.key", "cacertfile = ca.pem", "verify = verify_peer"])
+    assert words in node_with(tmp_path, {"rabbitmq.conf": tls + text}).run("--check", status=78).stderr
+    node_with(tmp_path, {"conf.d/later.conf": relaxed}).run("--check")
+
+
+def test_metrics_login_and_proxy_protocol_apply(tmp_path: Path) -> None:
+    (metrics,) = free_ports(1)
+    text = f"prometheus.authentication.enabled = true\nprometheus.tcp.ip = {HOST}\nprometheus.tcp.port = {metrics}\nproxy_protocol = true"
+    with node_with(tmp_path, {"rabbitmq.conf": text, "enabled_plugins": "[rabbitmq_prometheus]."}) as node:
+        node.api().put("users", "app", body={"password": "app", "tags": "management"})
+        for url in [f"http://{HOST}:{port}/metrics{path}" for port in (metrics, node.http) for path in ("", "/per-object", "/detailed")]:
+            assert [requests.get(url, auth=login, timeout=30).status_code for login in (None, ("app", "app"), ("guest", "guest"))] == [401, 401, 200]
+        with socket.create_connection((HOST, node.amqp), 30) as client:
+            client.sendall(b"PROXY TCP4 192.0.2.7 192.0.2.1 4000 5672\r\nAMQP\0\0\x09\x01")
+            assert client.recv(1) == b"\x01", "a method frame"
+
+
+def test_default_queue_type_and_consumer_timeout_apply(tmp_path: Path) -> None:
+    with node_with(tmp_path, {"rabbitmq.conf": "default_queue_type = quorum\nconsumer_timeout = 200"}) as node, node.connect() as connection:
+        api, channel = node.api(), connection.channel()
+        channel.queue_declare("typed", durable=True, arguments={"x-queue-type": "classic"})
+        vhosts = [{"name": "plain"}, {"name": "own", "default_queue_type": "classic"}]
+        for _ in range(2):
+            channel.queue_declare("amqp", durable=True)
+            channel.queue_declare("typed", durable=True)
+            channel.queue_declare("exclusive", exclusive=True)
+            api.put("queues", "/", "http", body={"durable": True})
+            api.post("definitions", body={"vhosts": vhosts, "queues": [{"name": name, "vhost": name} for name in ("plain", "own")]})
+        assert {queue["name"] for queue in api.get("queues") if queue["type"] == "quorum"} == {"amqp", "http", "plain"}
+        assert api.get("overview")["default_queue_type"] == api.get("vhosts", "/")["default_queue_type"] == "quorum"
+        channel.basic_consume("amqp", lambda *_: None)
+        assert [consumer["consumer_timeout"] for consumer in api.get("consumers")] == [200]
+        channel.basic_publish("", "amqp", b"")
+        eventually(lambda: connection.process_data_events(0.1) or not channel.consumer_tags, 30)
 
 
 @pytest.mark.parametrize("prefix, users", [("RABBITMQ", ["alice"]), ("WARREN", ["alice", "bob"])])

@@ -11,6 +11,7 @@ mod cross_site;
 mod samples;
 
 use crate::api::{self, doctor};
+use crate::auth::rights::AccessRule;
 use crate::error::Error;
 use crate::json::growth::GrowthTracker;
 use crate::json::samples::SampleStore;
@@ -69,7 +70,14 @@ fn add_routes(
 ) -> Router {
     let bounds = ResourceLimits::new();
     let mut operations = Vec::new();
-    for Route { operation, handler } in routes {
+    for Route {
+        mut operation,
+        handler,
+    } in routes
+    {
+        if node.settings().metrics_require_login && operation.path.starts_with("/metrics") {
+            operation.access = AccessRule::Monitor;
+        }
         let operation = Arc::new(operation);
         let handler = with_budget(handler, operation.budget, &node, &bounds);
         router = router.route(operation.path, with_middleware(handler, &operation, &node));

@@ -32,9 +32,7 @@ impl LeaderEnv for WorkerEnvironment<'_> {
         let view = table
             .queue_by_id(queue)
             .filter(|view| view.place == self.group.location(self.handles))?;
-        let mut settings = table.queue_settings(&view);
-        settings.default_prefetch = Some(self.handles.cluster.settings().quorum_default_prefetch)
-            .filter(|prefetch| settings.quorum && *prefetch > 0);
+        let settings = self.handles.cluster.settings().of_queue(&table, &view);
         Some(QueueDefinition {
             vhost: view.vhost.into(),
             name: view.name.into(),

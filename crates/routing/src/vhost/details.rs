@@ -109,11 +109,27 @@ impl Table {
     ) -> Option<&str> {
         let details = self.vhost_details(vhost)?;
         let kind = details.default_queue_type.as_deref()?;
-        let [durable, exclusive, auto_delete] = flags;
-        let allowed = queue_arguments::type_allows_flags(kind, durable, exclusive, auto_delete);
-        // Malformed arguments are refused elsewhere.
-        let is_untyped = arguments::parse(arguments).is_ok_and(|table| table.get(TYPE).is_none());
-        (allowed && is_untyped).then_some(kind)
+        accepts_default(kind, flags, arguments).then_some(kind)
+    }
+
+    /// Adds the default type of a node's configuration, unless the virtual host has a default or
+    /// the queue exists with another type. Nodes may differ, so this precedes the proposal.
+    pub fn add_node_default_type(&self, declare: &mut DeclareQueue, kind: &str) {
+        let flags = [declare.durable, declare.exclusive, declare.auto_delete];
+        let has_kind = |queue: QueueView<'_>| {
+            let stored = FieldTable::parse(queue.arguments).unwrap_or_default();
+            matches!(stored.get(TYPE), Some(Value::LongStr(name)) if name == kind.as_bytes())
+        };
+        if kind != DEFAULT_TYPE
+            && accepts_default(kind, flags, &declare.arguments)
+            && (self.vhost_details(&declare.vhost))
+                .is_none_or(|details| details.default_queue_type.is_none())
+            && self
+                .queue(&declare.vhost, &declare.name)
+                .is_none_or(has_kind)
+        {
+            declare.arguments = with_type(&declare.arguments, kind);
+        }
     }
 
     /// Returns arguments with which the queue can be redeclared. Adds an explicit type if the
@@ -127,6 +143,14 @@ impl Table {
             Some(_) | None => Cow::Borrowed(queue.arguments),
         }
     }
+}
+
+/// Returns whether a declaration names no type, and its flags allow `kind`.
+fn accepts_default(kind: &str, flags: [bool; 3], arguments: &[u8]) -> bool {
+    let [durable, exclusive, auto_delete] = flags;
+    // Malformed arguments are refused elsewhere.
+    let is_untyped = arguments::parse(arguments).is_ok_and(|table| table.get(TYPE).is_none());
+    is_untyped && queue_arguments::type_allows_flags(kind, durable, exclusive, auto_delete)
 }
 
 fn with_type(raw: &[u8], kind: &str) -> Vec<u8> {

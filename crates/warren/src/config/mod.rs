@@ -252,6 +252,8 @@ pub struct MetricsSection {
     pub listen: ListenAddresses,
     /// TCP addresses for HTTPS.
     pub tls_listen: ListenAddresses,
+    /// Whether metrics need a user with the monitoring tag, also on the HTTP listeners.
+    pub require_login: bool,
 }
 
 /// `[cluster]`
@@ -448,6 +450,11 @@ pub struct LimitsSection {
     pub unroutable_wait_ms: u64,
     /// The prefetch count of a quorum queue's consumers that set no limit; 0 means unlimited.
     pub quorum_default_prefetch: u32,
+    /// The consumer timeout of queues that have none of their own; 0 means unlimited.
+    #[serde(deserialize_with = "units::milliseconds")]
+    pub consumer_timeout_ms: u64,
+    /// The default queue type of virtual hosts that have none of their own.
+    pub default_queue_type: QueueType,
     /// Rate limit for all snapshots that this node sends to lagging replicas; 0 means unlimited.
     #[serde(deserialize_with = "units::bytes")]
     pub snapshot_bytes_per_second: u64,
@@ -477,11 +484,36 @@ impl Default for LimitsSection {
             disk_free_bytes_min: Amount::Bytes(50_000_000),
             unroutable_wait_ms: 5_000,
             quorum_default_prefetch: 2000,
+            consumer_timeout_ms: 0,
+            default_queue_type: QueueType::Classic,
             snapshot_bytes_per_second: 100 << 20,
             scrub_interval_s: 24 * 3600,
             scrub_bytes_per_second: 4 << 20,
             loopback_users: vec!["guest".into()],
             login_failures_per_minute: 60,
+        }
+    }
+}
+
+/// `limits.default_queue_type`
+#[derive(Clone, Copy, Debug, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum QueueType {
+    /// A classic queue.
+    Classic,
+    /// A quorum queue.
+    Quorum,
+    /// A stream.
+    Stream,
+}
+
+impl QueueType {
+    /// Returns the value of `x-queue-type`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Classic => "classic",
+            Self::Quorum => "quorum",
+            Self::Stream => "stream",
         }
     }
 }

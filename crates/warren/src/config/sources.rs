@@ -110,6 +110,9 @@ impl Sources {
         if !self.has_own_peers() {
             files.conversion.check_discovery()?;
         }
+        files
+            .conversion
+            .check_restrictions(|key| self.is_own(key))?;
         self.rabbitmq_files = files.paths;
         Ok(files.conversion.to_toml())
     }

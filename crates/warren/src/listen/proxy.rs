@@ -59,11 +59,18 @@ impl TrustedProxies {
         socket: Endpoints,
     ) -> Result<Endpoints, ProxyError> {
         let address = socket.peer.ip().to_canonical();
-        if !self.0.iter().any(|network| network.contains(&address)) {
+        let networks = self.0.iter().filter(|network| network.contains(&address));
+        let Some(prefix_len) = networks.map(IpNet::prefix_len).max() else {
+            return Ok(socket);
+        };
+        let header = tokio::time::timeout(HEADER_TIMEOUT, read_header(stream, socket));
+        let client = header.await.map_err(|_| ProxyError::Timeout)??;
+        // If every host may send a header, any client could otherwise log in as a loopback user.
+        let is_any_host = prefix_len == 0 && !address.is_loopback();
+        if is_any_host && client.peer.ip().to_canonical().is_loopback() {
             return Ok(socket);
         }
-        let header = tokio::time::timeout(HEADER_TIMEOUT, read_header(stream, socket));
-        header.await.map_err(|_| ProxyError::Timeout)?
+        Ok(client)
     }
 }
 
@@ -216,6 +223,23 @@ mod tests {
     fn v2(command: u8, family: u8, body: &[u8]) -> Vec<u8> {
         let length = u16::try_from(body.len()).unwrap().to_be_bytes();
         [&V2_SIGNATURE[..], &[command, family], &length, body].concat()
+    }
+
+    #[tokio::test]
+    async fn unnamed_remote_proxy_cannot_report_loopback_client() {
+        let trusted: TrustedProxies = serde_json::from_str(r#"["0.0.0.0/0", "10.0.0.1"]"#).unwrap();
+        for (from, is_local) in [
+            ("10.0.0.2:9", false),
+            ("10.0.0.1:9", true),
+            ("127.0.0.1:9", true),
+        ] {
+            let peer = from.parse().unwrap();
+            let mut header = &b"PROXY TCP4 127.0.0.1 127.0.0.1 7 256\r\n"[..];
+            let client = trusted
+                .resolve(&mut header, Endpoints { peer, local: peer })
+                .await;
+            assert_eq!(client.unwrap().peer.ip().is_loopback(), is_local, "{from}");
+        }
     }
 
     #[tokio::test]

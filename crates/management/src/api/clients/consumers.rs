@@ -54,7 +54,7 @@ pub(crate) fn of_queue(
             };
             let consumers = conn.info.live.iter().flat_map(|live| &live.consumers);
             let of_queue = consumers.filter(|c| c.queue == queue.0);
-            rows.extend(of_queue.filter_map(|c| consumer_json(&conn, c, &table)));
+            rows.extend(of_queue.filter_map(|c| consumer_json(node, &conn, c, &table)));
         }
     }
     rows
@@ -71,13 +71,14 @@ pub(super) async fn consumer_rows(
     let mut rows = Vec::new();
     for conn in &all {
         let consumers = conn.info.live.iter().flat_map(|live| &live.consumers);
-        rows.extend(consumers.filter_map(|c| consumer_json(conn, c, &table)));
+        rows.extend(consumers.filter_map(|c| consumer_json(node, conn, c, &table)));
     }
     (rows, headers)
 }
 
 /// Returns `None` if the queue has been deleted, since its consumers are about to be cancelled.
 fn consumer_json(
+    node: &Node,
     conn: &NodeConnection,
     consumer: &ConsumerInfo,
     table: &warren_routing::Table,
@@ -92,7 +93,7 @@ fn consumer_json(
         "prefetch_count": consumer.prefetch,
         "arguments": crate::json::arguments::to_json(&consumer.arguments),
         // 0 means no timeout.
-        "consumer_timeout": consumer.timeout_ms.or_else(|| table.queue_settings(&queue).consumer_timeout_ms).unwrap_or(0),
+        "consumer_timeout": consumer.timeout_ms.or_else(|| node.settings().of_queue(table, &queue).consumer_timeout_ms).unwrap_or(0),
         "active": consumer.active && consumer.single_active != Some(false),
         "activity_status": match (consumer.active, consumer.single_active) {
             (false, _) => "suspected_down",

@@ -6,7 +6,6 @@ use crate::api::cluster::nodes;
 use crate::api::cluster::totals::QueueTotals;
 use crate::api::links::failures;
 use crate::api::propose_change;
-use crate::api::topology::vhosts::DEFAULT_QUEUE_TYPE;
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::json::growth::{GrowthTracker, RateScope};
@@ -71,7 +70,7 @@ pub(crate) async fn overview(
         "enable_queue_totals": false,
         "sample_retention_policies": {"global": retention, "basic": retention, "detailed": retention},
         "statistics_db_event_queue": 0,
-        "default_queue_type": DEFAULT_QUEUE_TYPE,
+        "default_queue_type": node.settings().default_queue_type,
         "message_bytes_max": node.config().settings.limits.message_max,
         "is_op_policy_updating_enabled": true,
         "cluster_tags": {},

@@ -48,6 +48,8 @@ enum SkipDecision {
 #[derive(Default)]
 struct ImportedObjects {
     vhosts: HashSet<String>,
+    /// The virtual hosts that get a default queue type.
+    typed_vhosts: HashSet<String>,
     /// Exchange names by virtual host.
     exchanges: HashMap<String, HashSet<String>>,
     queues: HashMap<String, HashSet<String>>,
@@ -120,6 +122,7 @@ pub(super) async fn skip_definitions(node: &Node, definitions: &mut Definitions)
                 if let Some(note) = translate(&table, &mut definition) {
                     definitions.dropped.push((definition.to_string(), note));
                 }
+                imported.add_default_type(node, &table, &mut definition);
                 match imported.decide(&table, &definition) {
                     SkipDecision::Keep => kept.push(definition),
                     SkipDecision::BuiltIn => {}
@@ -148,6 +151,19 @@ fn translate(table: &Table, definition: &mut Definition) -> Option<String> {
 }
 
 impl ImportedObjects {
+    /// Gives a queue the node's default type, unless the import has given its virtual host one.
+    fn add_default_type(&mut self, node: &Node, table: &Table, definition: &mut Definition) {
+        if let Definition::VhostDetails { vhost, details } = definition
+            && details.default_queue_type.is_some()
+        {
+            self.typed_vhosts.insert(vhost.clone());
+        } else if let Definition::Queue(queue) = definition
+            && !self.typed_vhosts.contains(&queue.vhost)
+        {
+            table.add_node_default_type(queue, node.settings().default_queue_type);
+        }
+    }
+
     fn decide(&mut self, table: &Table, definition: &Definition) -> SkipDecision {
         let (vhost, name) = if let Definition::Vhost { name } = definition {
             self.vhosts.insert(name.clone());

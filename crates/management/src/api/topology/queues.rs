@@ -471,7 +471,11 @@ pub(crate) async fn put(
     };
     // The location is a placeholder; these checks ignore it.
     let mut declared = queue.to_declaration(QueueLocation::Shard(ShardId(0)), node.own_session());
-    (node.metadata().table().read()).translate_queue(&mut declared);
+    {
+        let table = node.metadata().table().read();
+        table.translate_queue(&mut declared);
+        table.add_node_default_type(&mut declared, node.settings().default_queue_type);
+    }
     queue.arguments.clone_from(&declared.arguments);
     let command = Command::DeclareQueue(declared.clone());
     node.access()

@@ -23,8 +23,6 @@ use warren_node::audit::Actor;
 use warren_node::{Node, NodeResponses, VhostTotals};
 use warren_routing::{Table, queue_types, tracing_key};
 
-/// The queue type used if a virtual host sets no default.
-pub(crate) const DEFAULT_QUEUE_TYPE: &str = "classic";
 /// The value that older RabbitMQ releases use for an unset default queue type.
 pub(crate) const UNSET: &str = "undefined";
 /// RabbitMQ 3.11's name for `default_queue_type`, which some clients still send.
@@ -87,12 +85,12 @@ pub(crate) fn parse_tracing(
     )
 }
 
-fn vhost_json(table: &Table, name: &str) -> Value {
+fn vhost_json(table: &Table, name: &str, node_queue_type: &str) -> Value {
     let metadata_fields = table.vhost_details(name).cloned().unwrap_or_default();
     let default = metadata_fields
         .default_queue_type
         .as_deref()
-        .unwrap_or(DEFAULT_QUEUE_TYPE);
+        .unwrap_or(node_queue_type);
     let is_protected = is_protected(table, name);
     let mut row = json!({
         "name": name,
@@ -114,6 +112,8 @@ struct VhostStats {
     totals: BTreeMap<String, VhostTotals>,
     reports: NodeResponses<()>,
     growth: GrowthTracker,
+    /// The queue type used if a virtual host sets no default.
+    node_queue_type: &'static str,
 }
 
 impl VhostStats {
@@ -123,12 +123,13 @@ impl VhostStats {
             totals,
             reports,
             growth,
+            node_queue_type: node.settings().default_queue_type,
         }
     }
 
     /// Formats a virtual host with its totals. Every running node runs every virtual host.
     fn vhost_with_totals_json(&self, table: &Table, name: &str) -> Value {
-        let mut row = vhost_json(table, name);
+        let mut row = vhost_json(table, name, self.node_queue_type);
         let totals = self.totals.get(name).cloned().unwrap_or_default();
         let states = table.nodes().map(|member| {
             let is_running = self.reports.has_responded(member.id);

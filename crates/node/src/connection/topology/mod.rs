@@ -28,6 +28,7 @@ impl Topology for ClientIdentity {
     fn translate_queue(&self, command: &mut DeclareQueue) {
         let table = self.handles.cluster.metadata().table().read();
         table.translate_queue(command);
+        table.add_node_default_type(command, self.handles.cluster.settings().default_queue_type);
     }
 
     fn check_exchange(&self, command: &DeclareExchange) -> DeclareCheck {

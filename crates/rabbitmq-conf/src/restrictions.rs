@@ -1,0 +1,98 @@
+//! Finds the settings that keep clients out of RabbitMQ and that Warren cannot enforce.
+//!
+//! A node that only warned about them would admit those clients, so it refuses to start.
+
+use crate::Error;
+use crate::convert::Conversion;
+use crate::parse::Setting;
+
+/// A setting without which more clients are admitted.
+pub(crate) struct Restriction {
+    pub(crate) setting: Setting,
+    /// What happens without the setting.
+    pub(crate) consequence: &'static str,
+    /// Warren's key with which the operator decides the same matter, if there is one.
+    pub(crate) replacement: Option<&'static str>,
+}
+
+impl Conversion {
+    /// Checks that the result admits no client that RabbitMQ refuses. `is_own` tells whether
+    /// Warren's own configuration sets a key.
+    ///
+    /// # Errors
+    /// Names the first setting that was not converted and is not replaced.
+    pub fn check_restrictions(&self, is_own: impl Fn(&str) -> bool) -> Result<(), Error> {
+        let mut all = self.restrictions.iter();
+        let Some(lost) = all.find(|each| !each.replacement.is_some_and(&is_own)) else {
+            return Ok(());
+        };
+        let alternative = lost.replacement.map(|key| format!(", or set {key}"));
+        let problem = format!(
+            "{} cannot be converted, so {}; remove the setting to accept that{}",
+            lost.setting.key,
+            lost.consequence,
+            alternative.unwrap_or_default()
+        );
+        Err(Error::invalid(&lost.setting.location, problem))
+    }
+
+    /// Records the restrictions among the settings that no conversion has taken.
+    pub(crate) fn find_restrictions(&mut self) {
+        let remaining = self.settings.remaining.iter();
+        let found: Vec<_> = remaining.filter_map(|s| self.restriction_of(s)).collect();
+        self.restrictions.extend(found);
+    }
+
+    fn restriction_of(&self, setting: &Setting) -> Option<Restriction> {
+        let verify = self.get("client_tls.verify").and_then(|mode| mode.as_str());
+        let is_on = !matches!(setting.flag(), Ok(false));
+        let (consequence, replacement) = match setting.key.as_str() {
+            "ssl_options.crl_check" if is_on && verify.is_some_and(|mode| mode != "none") => {
+                ("revoked certificates would be accepted", None)
+            }
+            "management.disable_basic_auth" if is_on => (
+                "the HTTP API would accept passwords",
+                Some("auth.disable_basic_auth"),
+            ),
+            _ if setting.is_under("http_dispatch.auth_backends") => (
+                "the HTTP API would use the backends of AMQP clients",
+                Some("auth.backends"),
+            ),
+            _ if setting.is_under("auth_mechanisms") && !self.offers_passwords() => {
+                ("clients could log in with a password", None)
+            }
+            key if is_on && verify != Some("required") && self.requires_https_certificate(key) => (
+                "HTTPS clients would need no certificate",
+                Some("client_tls.verify"),
+            ),
+            _ => return None,
+        };
+        Some(Restriction {
+            setting: setting.clone(),
+            consequence,
+            replacement,
+        })
+    }
+
+    fn offers_passwords(&self) -> bool {
+        let mut remaining = self.settings.remaining.iter();
+        remaining.any(|s| {
+            s.is_under("auth_mechanisms") && s.value.to_ascii_uppercase().ends_with("PLAIN")
+        })
+    }
+
+    /// Whether `key` is the flag with which an HTTPS listener requires a client certificate.
+    fn requires_https_certificate(&self, key: &str) -> bool {
+        let Some(prefix) = key.strip_suffix(".fail_if_no_peer_cert") else {
+            return false;
+        };
+        let listener = match prefix {
+            "management.ssl" | "management.listener.ssl_opts" => "http.tls_listen",
+            "prometheus.ssl" => "metrics.tls_listen",
+            _ => return false,
+        };
+        let verify = self.settings.get(&format!("{prefix}.verify"));
+        self.get(listener).is_some()
+            && verify.is_some_and(|s| s.value.eq_ignore_ascii_case("verify_peer"))
+    }
+}
