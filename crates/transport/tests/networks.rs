@@ -25,11 +25,20 @@ struct Faults {
     addresses: Vec<SocketAddr>,
     /// The local address whose packets are dropped.
     stale_source: Option<SocketAddr>,
+    misdirected: Option<NatEntry>,
     drops_batches: bool,
     /// The batches of established connections, whether delivered or not.
     batches: usize,
     bound_sockets: usize,
     open_sockets: usize,
+}
+
+/// Sends all packets of `source` to `actual`, whose replies appear to come from `dialled`.
+#[derive(Clone, Copy, Debug)]
+struct NatEntry {
+    source: SocketAddr,
+    dialled: SocketAddr,
+    actual: SocketAddr,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -62,6 +71,13 @@ struct FaultySocket {
     faults: Arc<Mutex<Faults>>,
 }
 
+impl FaultySocket {
+    fn nat_entry(&self) -> Option<NatEntry> {
+        let entry = self.faults.lock().misdirected;
+        entry.filter(|entry| entry.source == self.local_addr().unwrap())
+    }
+}
+
 impl Drop for FaultySocket {
     fn drop(&mut self) {
         self.faults.lock().open_sockets -= 1;
@@ -70,6 +86,9 @@ impl Drop for FaultySocket {
 
 impl AsyncUdpSocket for FaultySocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let destination = self
+            .nat_entry()
+            .map_or(transmit.destination, |entry| entry.actual);
         let mut faults = self.faults.lock();
         let is_batch = transmit.segment_size.is_some();
         let has_short_header = transmit.contents[0] < 0x80;
@@ -81,6 +100,7 @@ impl AsyncUdpSocket for FaultySocket {
         let size = transmit.segment_size.unwrap_or(usize::MAX);
         transmit.contents.chunks(size).try_for_each(|contents| {
             self.inner.try_send(&Transmit {
+                destination,
                 contents,
                 segment_size: None,
                 ..*transmit
@@ -94,7 +114,13 @@ impl AsyncUdpSocket for FaultySocket {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        self.inner.poll_recv(cx, buffers, metas)
+        let received = self.inner.poll_recv(cx, buffers, metas);
+        if let Some(entry) = self.nat_entry() {
+            for meta in metas {
+                meta.addr = entry.dialled;
+            }
+        }
+        received
     }
 
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
@@ -196,6 +222,20 @@ async fn redial_avoids_a_stale_flow_and_releases_its_port() {
         b.is_linked(&a) && network.0.lock().open_sockets == 2
     })
     .await;
+}
+
+#[tokio::test]
+async fn redial_avoids_a_stale_flow_that_leads_to_another_node() {
+    let (ca, network) = (Ca::new(), FaultyNetwork::default());
+    let other = Node::start(config(ca.tls("another"), "another", 3, vec![])).await;
+    let (a, b) = network.start(&ca, |_| ()).await;
+    network.0.lock().misdirected = Some(NatEntry {
+        source: b.transport.local_address(),
+        dialled: a.transport.local_address(),
+        actual: other.transport.local_address(),
+    });
+    link(&a, &b).await;
+    assert!(!b.is_linked(&other));
 }
 
 #[tokio::test]

@@ -91,9 +91,26 @@ pub(crate) async fn dial(
     failures: usize,
 ) -> Result<(), Disconnect> {
     let targets = paths::resolve(&*inner.network, inner.local, address).await?;
+    let (targets, is_redial) = (paths::select(targets, failures), failures > 0);
+    let path = paths::find(inner, &targets, is_redial);
+    match dial_over(inner, path, name, purpose).await {
+        // A stale NAT entry may lead to another node, which has taken over the peer's old address.
+        Err(refusal @ Disconnect::Refused(_)) if is_redial => {
+            let path = paths::connect_as_new_flow(inner, &targets);
+            dial_over(inner, path, name, purpose).await.or(Err(refusal))
+        }
+        result => result,
+    }
+}
+
+async fn dial_over(
+    inner: &Arc<TransportState>,
+    path: impl Future<Output = Result<Path, Disconnect>>,
+    name: &str,
+    purpose: Purpose,
+) -> Result<(), Disconnect> {
     let handshake = async {
-        let path = paths::find(inner, targets, failures).await?;
-        let established = open(inner, &path, name, purpose).await?;
+        let established = open(inner, &path.await?, name, purpose).await?;
         inner.establish(established, true).await
     };
     match with_timeout(inner, handshake).await {

@@ -50,24 +50,33 @@ pub(crate) async fn resolve(
     Ok(targets)
 }
 
-/// Connects to any of `targets`, after `failures` dials of the same name have failed in a row.
-pub(crate) async fn find(
-    inner: &TransportState,
-    mut targets: Vec<SocketAddr>,
-    failures: usize,
-) -> Result<Path, Disconnect> {
+/// Returns the addresses to try after `failures` dials of the same name have failed in a row.
+pub(crate) fn select(mut targets: Vec<SocketAddr>, failures: usize) -> Vec<SocketAddr> {
     // Each address gets its turn to be first, because one that responds may be another node's.
     let first = failures.checked_rem(targets.len()).unwrap_or(0);
     targets.rotate_left(first);
     targets.truncate(TARGETS_MAX);
-    let from_cluster_port = connect_to_any(inner, &inner.endpoint, &targets);
-    if failures == 0 {
+    targets
+}
+
+/// Connects to any of `targets`, from the cluster port if possible.
+pub(crate) async fn find(
+    inner: &TransportState,
+    targets: &[SocketAddr],
+    is_redial: bool,
+) -> Result<Path, Disconnect> {
+    let from_cluster_port = connect_to_any(inner, &inner.endpoint, targets);
+    if !is_redial {
         return from_cluster_port.await;
     }
+    let from_new_port = async {
+        sleep(STAGGER).await;
+        connect_as_new_flow(inner, targets).await
+    };
     let new_flow = tokio::select! {
         biased;
         result = from_cluster_port => return result,
-        Some(path) = connect_as_new_flow(inner, &targets) => path,
+        Ok(path) = from_new_port => path,
     };
     // The peer may simply have started just now. The cluster port is better, because the next
     // process on it resets the connection at once, and because it accepts stall notices.
@@ -76,8 +85,11 @@ pub(crate) async fn find(
     Ok(preferred.ok().and_then(Result::ok).unwrap_or(new_flow))
 }
 
-async fn connect_as_new_flow(inner: &TransportState, targets: &[SocketAddr]) -> Option<Path> {
-    sleep(STAGGER).await;
+/// Connects to any of `targets` from a port that the system chooses.
+pub(crate) async fn connect_as_new_flow(
+    inner: &TransportState,
+    targets: &[SocketAddr],
+) -> Result<Path, Disconnect> {
     let mut address = inner.local;
     address.set_port(0);
     let role = EndpointRole::Redial(inner.redials.fetch_add(1, Ordering::Relaxed));
@@ -85,8 +97,8 @@ async fn connect_as_new_flow(inner: &TransportState, targets: &[SocketAddr]) -> 
     // quinn closes the socket when its last connection ends.
     let endpoint = (quic::bind(config, &*inner.network, offload, address, role).await)
         .inspect_err(|error| tracing::debug!(%error, "failed to bind a port for a redial"))
-        .ok()?;
-    connect_to_any(inner, &endpoint, targets).await.ok()
+        .map_err(|error| Disconnect::Lost(error.to_string()))?;
+    connect_to_any(inner, &endpoint, targets).await
 }
 
 /// Returns the first connection that succeeds. Otherwise it prefers a refusal to other errors.
