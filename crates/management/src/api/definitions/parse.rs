@@ -61,6 +61,9 @@ pub(super) struct Definitions {
     pub(super) passwords: Vec<(usize, String)>,
     /// Objects that were skipped completely or in part, each with a note for the report.
     pub(super) dropped: Vec<(String, String)>,
+    /// Whether RabbitMQ or Warren exported the file. Its objects ignored any of LavinMQ's spellings
+    /// that have no translation beside them.
+    pub(super) is_native_export: bool,
 }
 
 struct ImportParser<'a> {
@@ -95,7 +98,11 @@ pub(super) fn parse_definitions(
             parser.record_unsupported(name);
         }
     }
+    let has = |field: &str| parser.lists.contains_key(field);
+    let is_native_export =
+        (has("rabbit_version") || has("rabbitmq_version")) && !has("lavinmq_version");
     let mut definitions = Definitions {
+        is_native_export,
         dropped: skip_unsupported_fields(&node.metadata().table().read(), &mut parser.lists),
         ..Definitions::default()
     };

@@ -112,6 +112,7 @@ pub(super) fn skip_unsupported_fields(
 /// `definitions.dropped`.
 pub(super) async fn skip_definitions(node: &Node, definitions: &mut Definitions) {
     let mut imported = ImportedObjects::default();
+    let is_native_export = definitions.is_native_export;
     // Users precede all skippable definitions, so the indexes in `passwords` stay valid.
     let mut kept = Vec::with_capacity(definitions.all.len());
     let mut rest = std::mem::take(&mut definitions.all).into_iter().peekable();
@@ -119,7 +120,7 @@ pub(super) async fn skip_definitions(node: &Node, definitions: &mut Definitions)
         {
             let table = node.metadata().table().read();
             for mut definition in rest.by_ref().take(CHUNK_SIZE) {
-                if let Some(note) = translate(&table, &mut definition) {
+                if let Some(note) = translate(&table, &mut definition, is_native_export) {
                     definitions.dropped.push((definition.to_string(), note));
                 }
                 imported.add_default_type(node, &table, &mut definition);
@@ -139,10 +140,19 @@ pub(super) async fn skip_definitions(node: &Node, definitions: &mut Definitions)
 
 /// Translates LavinMQ's spellings. Returns a note if a declaration of the exchange would be refused.
 /// An import keeps it, because an export of a cluster that has such an exchange must be restorable.
-fn translate(table: &Table, definition: &mut Definition) -> Option<String> {
-    if let Definition::Queue(queue) = definition {
+///
+/// A restore or a migration must not start to drop, delay or reroute messages, so a native export is
+/// translated only to match an exchange that a client has already declared.
+fn translate(table: &Table, definition: &mut Definition, is_native_export: bool) -> Option<String> {
+    if let Definition::Queue(queue) = definition
+        && !is_native_export
+    {
         table.translate_queue(queue);
-    } else if let Definition::Exchange(exchange) = definition {
+    } else if let Definition::Exchange(exchange) = definition
+        && (!is_native_export
+            || exchange.kind == warren_routing::DELAYED_ALIAS
+            || table.exchange(&exchange.vhost, &exchange.name).is_some())
+    {
         table.translate_exchange(exchange);
         let refusal = table.check_supported_exchange(exchange).err()?;
         return Some(format!("argument ignored: {}", refusal.text));

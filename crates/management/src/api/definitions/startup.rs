@@ -133,7 +133,7 @@ impl DefinitionsFile {
         let lists = self
             .lists
             .iter()
-            .filter(|(name, _)| transient::LISTS.contains(&name.as_str()));
+            .filter(|(name, value)| value.is_string() || transient::LISTS.contains(&name.as_str()));
         let body = JsonBody(
             lists
                 .map(|(name, list)| (name.clone(), list.clone()))
@@ -145,6 +145,7 @@ impl DefinitionsFile {
         for (vhost, all) in transient::find_missing(node, &listed.all).await {
             let mut missing = Definitions {
                 all,
+                is_native_export: listed.is_native_export,
                 ..Definitions::default()
             };
             skip_definitions(node, &mut missing).await;
