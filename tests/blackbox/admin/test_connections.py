@@ -195,6 +195,8 @@ def test_queues_name_their_owner_and_sole_consumer(cluster, eventually):
         page = "queues?page=1&name=held-"
         assert holders(cluster[3].get(f"{page}&columns={','.join(fields)}").json["items"]) == expected
         assert holders(cluster[3].get(page).json["items"]) == [expected[0], [None] * 3, expected[2]]
+        # This page asks only the owner's connection.
+        assert holders(cluster[3].get(f"{page}owned").json["items"]) == expected[:1]
 
 
 def test_management_version_is_the_rabbitmq_version(cluster):

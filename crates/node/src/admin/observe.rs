@@ -12,12 +12,12 @@ use crate::placement::refills::Refill;
 use crate::stats::meter::{MessageStats, add_stats};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{NodeId, ShardId};
+use warren_model::{NodeId, SessionId, ShardId};
 use warren_routing::Table;
 use warren_transport::{Frame, ReplyTo};
 
@@ -46,12 +46,38 @@ impl Admin {
         detail: ConnectionDetail,
         timeout: Duration,
     ) -> NodeResponses<Vec<ConnectionInfo>> {
+        self.connections_including(None, detail, timeout).await
+    }
+
+    /// Like [`Self::connections`], but may omit the connections other than `sessions`, if given.
+    pub async fn connections_including(
+        &self,
+        sessions: Option<&[SessionId]>,
+        detail: ConnectionDetail,
+        timeout: Duration,
+    ) -> NodeResponses<Vec<ConnectionInfo>> {
         let until = Instant::now() + timeout;
         self.cluster
             .request_all(|node| async move {
+                let only = sessions.map(|sessions| {
+                    let on_node = sessions.iter().filter(|session| session.node == node);
+                    on_node
+                        .map(|session| session.number)
+                        .collect::<BTreeSet<_>>()
+                });
+                // A selection must fit in a page that is not full, so that no other page follows.
+                let only = only.filter(|numbers| numbers.len() < CONNECTIONS_PER_PAGE);
+                if only.as_ref().is_some_and(BTreeSet::is_empty) {
+                    return Some(Vec::new());
+                }
                 let (mut all, mut after) = (Vec::new(), 0);
                 loop {
-                    let request = AdminRequest::Connections { after, detail };
+                    let only = only.clone();
+                    let request = AdminRequest::Connections {
+                        after,
+                        detail,
+                        only,
+                    };
                     let page: ConnectionPage =
                         self.cluster.admin_request(node, &request, until).await?;
                     all.extend(page.items);
@@ -195,11 +221,24 @@ pub(crate) async fn execute_request(
     request: serde_json::Value,
 ) -> Option<Vec<u8>> {
     match serde_json::from_value(request).ok()? {
-        AdminRequest::Connections { after, detail } => {
-            let items = admin
-                .registry
-                .describe(after, CONNECTIONS_PER_PAGE, detail, STATUS_TIMEOUT)
-                .await;
+        AdminRequest::Connections {
+            after,
+            detail,
+            only,
+        } => {
+            let registry = &admin.registry;
+            let items = match only {
+                Some(numbers) => {
+                    registry
+                        .describe_only(numbers, detail, STATUS_TIMEOUT)
+                        .await
+                }
+                None => {
+                    registry
+                        .describe(after, CONNECTIONS_PER_PAGE, detail, STATUS_TIMEOUT)
+                        .await
+                }
+            };
             let more = (items.len() == CONNECTIONS_PER_PAGE)
                 .then(|| items.last().map(|c| c.number))
                 .flatten();
@@ -345,7 +384,8 @@ mod tests {
             request(r#"{"ask": "connections", "after": 3, "colour": "red"}"#),
             Ok(AdminRequest::Connections {
                 after: 3,
-                detail: ConnectionDetail::Connections
+                detail: ConnectionDetail::Connections,
+                only: None
             })
         ));
         assert!(request(r#"{"ask": "weather"}"#).is_err());

@@ -31,6 +31,9 @@ pub(crate) enum AdminRequest {
         after: u64,
         #[serde(default)]
         detail: ConnectionDetail,
+        /// The numbers of the only connections to list. An older release lists all.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        only: Option<BTreeSet<u64>>,
     },
     Node,
     /// Publish counts of the exchanges that sort after `after`, or of the single exchange `only`.

@@ -197,6 +197,31 @@ impl Registry {
                 .map(|(_, k)| k.clone())
                 .collect()
         };
+        Self::describe_entries(&chosen, detail, timeout).await
+    }
+
+    /// Like [`Self::describe`], for those of the numbered connections that are open.
+    pub(crate) async fn describe_only(
+        &self,
+        numbers: impl IntoIterator<Item = u64>,
+        detail: ConnectionDetail,
+        timeout: Duration,
+    ) -> Vec<ConnectionInfo> {
+        let chosen: Vec<Arc<RegistryEntry>> = {
+            let all = self.all.read();
+            numbers
+                .into_iter()
+                .filter_map(|number| all.get(&number).cloned())
+                .collect()
+        };
+        Self::describe_entries(&chosen, detail, timeout).await
+    }
+
+    async fn describe_entries(
+        chosen: &[Arc<RegistryEntry>],
+        detail: ConnectionDetail,
+        timeout: Duration,
+    ) -> Vec<ConnectionInfo> {
         let until = Instant::now() + timeout;
         let request_status = |entry: &Arc<RegistryEntry>| {
             let (sender, receiver) = oneshot::channel();

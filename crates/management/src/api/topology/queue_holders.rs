@@ -1,8 +1,8 @@
 //! The fields that name the client with sole use of a queue: the connection that owns it, and its
 //! exclusive or single active consumer.
 //!
-//! Cost: only the clients' nodes know these, so all nodes must list their connections. A listing
-//! asks them only for exclusive and single active consumer queues, or if it selects such a column.
+//! Cost: only the clients' nodes know these. A listing asks the owners of its exclusive queues. It
+//! asks all connections only if it has a single active consumer queue, or selects such a column.
 
 use crate::api::clients::connections::host_and_port;
 use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
@@ -10,7 +10,7 @@ use crate::server::listing::FieldSink;
 use serde_json::json;
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use warren_model::{NodeId, QueueId};
+use warren_model::{NodeId, QueueId, SessionId};
 use warren_node::{ConnectionDetail, ConnectionInfo, Node, NodeResponses};
 use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::QueueView;
@@ -39,11 +39,18 @@ impl QueueHolders {
                 .any(|field| column.starts_with(field))
         };
         let is_selected = columns.iter().any(is_field);
-        let is_needed = is_selected || columns.is_empty() && any_is_for_one_client(node, ids).await;
-        if !is_needed {
+        let sessions = if is_selected {
+            None
+        } else if columns.is_empty() {
+            possible_holders(node, ids).await
+        } else {
             return Self::default();
-        }
-        let reports = (node.admin()).connections(ConnectionDetail::Consumers, PEER_TIMEOUT);
+        };
+        let reports = (node.admin()).connections_including(
+            sessions.as_deref(),
+            ConnectionDetail::Consumers,
+            PEER_TIMEOUT,
+        );
         Self {
             covers_all_queues: is_selected,
             ..Self::of_all_queues(&reports.await)
@@ -93,18 +100,20 @@ impl QueueHolders {
     }
 }
 
-async fn any_is_for_one_client(node: &Node, ids: &[QueueId]) -> bool {
+/// Returns the sessions that can hold the queues, or `None` if any session can.
+async fn possible_holders(node: &Node, ids: &[QueueId]) -> Option<Vec<SessionId>> {
+    let mut owners = Vec::new();
     for chunk in ids.chunks(CHUNK_SIZE) {
         {
             let table = node.metadata().table().read();
-            let mut queues = chunk.iter().filter_map(|id| table.queue_by_id(*id));
-            if queues.any(|queue| is_for_one_client(&queue)) {
-                return true;
+            let queues = chunk.iter().filter_map(|id| table.queue_by_id(*id));
+            for queue in queues.filter(is_for_one_client) {
+                owners.push(queue.exclusive?);
             }
         }
         tokio::task::yield_now().await;
     }
-    false
+    Some(owners)
 }
 
 fn is_for_one_client(queue: &QueueView<'_>) -> bool {
