@@ -93,8 +93,10 @@ impl Publisher {
         let cc_keys = cc_keys::from_headers(properties.headers.unwrap_or_default())?;
         self.resolve_route(publishing_user, message, &cc_keys, &mut hops)?;
         let flags = self.flags(&hops, &properties)?;
+        // Only a dead letter can return. Check that first, because each key lookup locks the table.
         let may_be_returning = publishing_user.principal.is_link()
             && (properties.headers)
+                .filter(|headers| headers.get("x-death").is_some())
                 .is_some_and(|headers| hops.iter().any(|hop| self.has_key_for(hop, headers)));
         self.settle_before_keyed_publish(&hops, properties.headers.unwrap_or_default());
         self.trace_publish(publishing_user, message, &hops);
