@@ -119,6 +119,7 @@ def test_ignored_arguments_are_explained_until_removed(node: Node, channel: Chan
         channel.queue_declare(queue, arguments={"x-dead-letter-exchnage": "dead"})
     channel.queue_declare("c", arguments={"message-ttl": 1, "x-max_length": 1, "x-cache-ttl": 1, "x-priority": 1, "x-ha-policy": "all", "team": "shop"})
     channel.queue_declare("s", arguments={"x-queue-type": "stream", "x-expiry": "exact"})
+    channel.queue_declare("d", arguments={"x-queue-type": "quorum", "x-overflow": "reject-publish", "x-dead-letter-strategy": "at-least-once"})
     channel.exchange_declare("x", "topic", arguments={"x-hash-on": "h", "alternate-exchang": "y", "team": "shop"})
     channel.queue_bind("a", "amq.headers", arguments={"x-mtach": "any", "x-region": "eu", "size": 1})
     channel.consume("a", "tag", arguments={"x-priorty": 1})
@@ -132,6 +133,8 @@ def test_ignored_arguments_are_explained_until_removed(node: Node, channel: Chan
         "'x-cache-ttl' of queue 'c'": "It needs 'x-message-deduplication'.",
         "'x-priority' of queue 'c'": "It applies only to consumers.",
         "'x-ha-policy' of queue 'c'": "Warren has no such argument.",
+        "'x-overflow' of queue 'd'": "It needs 'x-max-length' or 'x-max-length-bytes'.",
+        "'x-dead-letter-strategy' of queue 'd'": "It needs 'x-dead-letter-exchange'.",
         "'x-expiry' of queue 's'": "Streams do not support it.",
         "'x-hash-on' of exchange 'x'": "It needs an exchange of type 'x-consistent-hash'.",
         "'alternate-exchang' of exchange 'x'": "Did you mean 'alternate-exchange'?",

@@ -106,6 +106,8 @@ pub(crate) fn of_queue(raw: &[u8], settings: Option<&QueueSettings>) -> Vec<Igno
     let is_stream = text(arguments, "x-queue-type") == Some(STREAM.as_bytes());
     let lacks_deduplication = settings.is_some_and(|all| all.deduplication.is_none());
     let lacks_retries = settings.is_some_and(|all| all.retry.is_none());
+    let lacks_dead_letters = settings.is_some_and(|all| all.dead_letters.is_none());
+    let lacks_limit = settings.is_some_and(|all| all.length_max.or(all.bytes_max).is_none());
     let unsupported = Some(Cause::Other("Its value is not supported."));
     collect(ObjectKind::Queue, arguments, |name, value| match name {
         // Without the prefix it is application metadata, unless only the prefix is missing.
@@ -131,6 +133,15 @@ pub(crate) fn of_queue(raw: &[u8], settings: Option<&QueueSettings>) -> Vec<Igno
             if lacks_retries =>
         {
             Some(Cause::Needs("x-delayed-retry-type"))
+        }
+        "x-dead-letter-strategy" if lacks_dead_letters => {
+            Some(Cause::Needs("x-dead-letter-exchange"))
+        }
+        // RabbitMQ requires this argument for at-least-once dead-lettering, even without a limit.
+        "x-overflow" if lacks_limit && settings.and_then(QueueSettings::strategy).is_none() => {
+            Some(Cause::Other(
+                "It needs 'x-max-length' or 'x-max-length-bytes'.",
+            ))
         }
         _ => untranslated(arguments, name, value),
     })
