@@ -19,7 +19,8 @@ scrape_configs:
           - 127.0.0.1:15673
           - 127.0.0.1:15674
 
-  # Per-queue metrics. Each node reports up to http.metrics_objects_max queues.
+  # Per-queue metrics. Each node reports up to http.metrics_objects_max queues. From another host,
+  # scrape the metrics.listen addresses, or add basic_auth for a user with the monitoring tag.
   # - job_name: warren-queues
   #   metrics_path: /metrics/per-object
   #   scrape_interval: 60s

@@ -72,7 +72,7 @@ pub async fn serve_with<S, F>(
     recorder.spawn(async move { recorded.admin().record_history().await });
     let sockets = node.sockets().clone();
     let prefix: Arc<str> = node.settings().http_path_prefix.as_str().into();
-    let api = routes.router(node);
+    let api = routes.router(node).layer(axum::Extension(routes));
     let connection_slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let login_slots = Arc::new(Semaphore::new(LOGINS_MAX));
     let mut connections = JoinSet::new();

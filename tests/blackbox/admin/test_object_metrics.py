@@ -58,6 +58,33 @@ def fill(node, vhost, queues):
                 channel.basic_publish("", name, b"body")
 
 
+def test_http_port_hides_names_from_remote_clients_unless_a_limit_is_set(tmp_path):
+    proxy = "127.0.0.2"
+    node = Node(tmp_path, {"http.trusted_proxies": [proxy]})
+    metrics = listen(node, "metrics.listen")
+
+    def statuses(port, header="Accept: */*", *, remote=False):
+        """A remote client is one for which the local proxy names a documentation address."""
+        found, prefix = set(), "PROXY TCP4 192.0.2.7 192.0.2.1 4000 80\r\n" if remote else ""
+        for route in ("per-object", "detailed"):
+            with socket.create_connection((HOST, port), TIMEOUT_S, (proxy if remote else HOST, 0)) as client:
+                client.sendall(f"{prefix}GET /metrics/{route} HTTP/1.0\r\n{header}\r\n\r\n".encode())
+                found.add(int(client.makefile("rb").readline().split()[1]))
+        return found
+
+    with node:
+        assert statuses(node.http) == {200}
+        assert statuses(node.http, remote=True) == {401}
+        assert [statuses(port, "X-Forwarded-For: 192.0.2.7") for port in (node.http, metrics)] == [{401}, {200}]
+        for tag, status in (("management", 401), ("monitoring", 200)):
+            node.api().put("users", tag, body={"password": "secret", "tags": tag})
+            login = f"Authorization: {node.api(tag, 'secret').authorization}"
+            assert statuses(node.http, login) == statuses(node.http, login, remote=True) == {status}
+    node.config["http.metrics_objects_max"] = 10
+    with node:
+        assert statuses(node.http, remote=True) == {200}
+
+
 def test_parameters_select_families_and_queues(node):
     fill(node, "a", {"orders": 2, 'un"used': 0})
     fill(node, "b", {"mail": 1})

@@ -224,7 +224,7 @@ def test_no_operation_is_open_to_who_may_not(cluster, document):
     who = [(None, None), ("fuzzer", "wrong"), ("fuzzed", None), ("nobody", "x"), ("guest\x00", "guest"), ("", "")]
     for number, (method, path, operation) in enumerate(operations(document)):
         target = filled(path, "%2F")
-        open_to_all = operation.get("security") == []
+        open_to_all = operation.get("security") == [] or {} in operation.get("security", [])
         for user, password in who if number < 10 else who[:3]:
             status, text = client.send(method, target, b"{}" if method in ("PUT", "POST") else None, user=user, password=password)
             assert open_to_all and status in (200, 404, 503) or status == 401, (status, method, path, user, text[:200])

@@ -26,8 +26,6 @@ SECRET = "hush"
 OWN, VICTIM, MISSING = "tenant", "victim", "absent"
 #: The default virtual host is a victim too, because routes and URIs fall back to it.
 OTHERS = [VICTIM, "/"]
-#: These name the objects of all virtual hosts without a login, unless `http.metrics_objects_max` is 0.
-PUBLIC_METRICS = {"/metrics/per-object", "/metrics/detailed"}
 
 PATH_VALUES = {
     "queue": ["known", "known-stream"],
@@ -268,8 +266,6 @@ def test_no_route_reaches_another_vhost(broker):
             return response.status, response.read().decode()
 
     for template, method, operation in operations(broker.admin.get("openapi.json")):
-        if template in PUBLIC_METRICS:
-            continue
         names, body = re.findall(r"\{(.*?)\}", template), body_of(operation)
         choices = values | {"name": [*connections, f"{connections[0]} (1)"]} if re.search("connections|channels", template) else values
         for chosen in itertools.product(*(choices[name] for name in names)):

@@ -13,6 +13,10 @@ http:
   {{- if $hasClientTls }}
   tls_listen: 0.0.0.0:15671
   {{- end }}
+{{- if and .Values.serviceMonitor.enabled .Values.serviceMonitor.queues }}
+metrics:
+  listen: 0.0.0.0:15692
+{{- end }}
 {{- if .Values.stream.enabled }}
 stream:
   listen: 0.0.0.0:5552

@@ -22,7 +22,8 @@ spec:
       relabelings:
         - &instance {action: replace, sourceLabels: [__meta_kubernetes_namespace, __meta_kubernetes_pod_name], separator: /, targetLabel: instance}
     {{- if .Values.serviceMonitor.queues }}
-    - port: http
+    # The HTTP port requires a login for this route.
+    - port: metrics
       path: /metrics/detailed
       params: {family: [queue_coarse_metrics, queue_metrics]}
       interval: {{ .Values.serviceMonitor.interval }}

@@ -15,6 +15,9 @@ spec:
   ports:
     - {name: links, port: 7671, protocol: UDP}
     - {name: http, port: 15672}
+    {{- if and .Values.serviceMonitor.enabled .Values.serviceMonitor.queues }}
+    - {name: metrics, port: 15692}
+    {{- end }}
 ---
 # Client endpoint. Routes to any ready node.
 apiVersion: v1

@@ -25,6 +25,8 @@ use warren_routing::Table;
 pub(crate) enum AccessRule {
     /// No authentication is required.
     Public,
+    /// Like `Monitor`, but public where tenants cannot call it or the operator has chosen that.
+    ObjectMetrics,
     /// Any API user. The handler filters the response for each user.
     User,
     /// Users tagged `monitoring` or `administrator`.
@@ -50,6 +52,9 @@ impl AccessRule {
     pub(crate) fn description(self) -> &'static str {
         match self {
             Self::Public => "Requires no authentication.",
+            Self::ObjectMetrics => {
+                "Requires the monitoring or administrator tag, except on the metrics listener, for anonymous requests from loopback, or if http.metrics_objects_max is set."
+            }
             Self::User => "Requires the management, policymaker, monitoring or administrator tag.",
             Self::Monitor => "Requires the monitoring or administrator tag.",
             Self::Policymaker => "Requires the policymaker or administrator tag.",
@@ -75,7 +80,7 @@ impl AccessRule {
     pub(crate) fn check_tags(self, access: &Access, user: Option<&str>) -> Result<(), Error> {
         match (self, user) {
             (Self::Public | Self::User | Self::Vhost | Self::VhostOrMonitor, _) => Ok(()),
-            (Self::Monitor, _) => access.require_monitor(),
+            (Self::Monitor | Self::ObjectMetrics, _) => access.require_monitor(),
             (Self::Policymaker | Self::PolicymakerInVhost, _) => access.require_policymaker(),
             (Self::Administrator, _) => access.require_administrator(),
             (Self::SelfOrMonitor, Some(user)) => access.require_self_or_monitor(user),
@@ -99,6 +104,7 @@ impl AccessRule {
             // These rules must not require the virtual host to exist: the request may be creating
             // it.
             Self::Public
+            | Self::ObjectMetrics
             | Self::User
             | Self::Monitor
             | Self::Policymaker

@@ -1,7 +1,7 @@
 //! Prometheus metrics of this node. They use RabbitMQ's names where the meaning matches, and the
 //! prefix `warren_` otherwise.
 //!
-//! As in RabbitMQ, the routes need no authentication, and a cluster-wide value is the sum over all
+//! As in RabbitMQ, `/metrics` needs no authentication, and a cluster-wide value is the sum over all
 //! nodes: each node counts its own clients and the queues that it leads. [`objects`] reports
 //! queues and other objects individually.
 //!

@@ -1,7 +1,7 @@
 //! The routes for Prometheus.
 
 use super::objects;
-use crate::auth::rights::AccessRule::Public;
+use crate::auth::rights::AccessRule::{ObjectMetrics, Public};
 use crate::route::Consistency::Local;
 use crate::route::ResponseKind::Metrics;
 use crate::route::query::Query;
@@ -13,9 +13,9 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         get("/metrics", super::aggregated, Public, Local)
             .describe("Get this node's Prometheus metrics", Metrics),
-        get("/metrics/per-object", objects::per_object, Public, Local)
+        get("/metrics/per-object", objects::per_object, ObjectMetrics, Local)
             .describe("Get per-queue metrics of this node, up to http.metrics_objects_max queues", Metrics),
-        get("/metrics/detailed", objects::detailed, Public, Local)
+        get("/metrics/detailed", objects::detailed, ObjectMetrics, Local)
             .describe("Get the requested families of this node's per-object metrics", Metrics)
             .query([
                 Query::text("family", "A family of metrics, such as queue_coarse_metrics; may be repeated"),

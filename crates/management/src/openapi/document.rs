@@ -109,6 +109,10 @@ impl Builder {
             true => object["security"] = json!([]),
             false => object["responses"]["401"] = json!({"$ref": "#/components/responses/Refused"}),
         }
+        if operation.access == AccessRule::ObjectMetrics {
+            // The empty requirement makes the login optional.
+            object["security"] = json!([{}, {"basic": []}, {"token": []}]);
+        }
         // Health checks define their own 503 response, which takes precedence over this default.
         object["responses"]["default"] = json!({"$ref": "#/components/responses/Error"});
         let parameters = self.parameters(operation);

@@ -7,6 +7,7 @@
 //! An authorization backend is asked only about the virtual hosts that a request needs: the one in
 //! its path, and those about which `ask_backend_on_demand` finds that a handler wanted to know.
 
+use super::Routes;
 use crate::auth::access::{self, Access};
 use crate::auth::rights::AccessRule;
 use crate::error::Error;
@@ -14,9 +15,10 @@ use crate::route::Operation;
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::rejection::RawPathParamsRejection;
-use axum::extract::{RawPathParams, Request, State};
+use axum::extract::{ConnectInfo, RawPathParams, Request, State};
 use axum::middleware::Next;
 use axum::response::Response;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use warren_node::Node;
 
@@ -38,7 +40,9 @@ pub(crate) async fn authorize_user(
     next: Next,
 ) -> Response {
     let rule = operation.access;
-    if rule == AccessRule::Public {
+    if rule == AccessRule::Public
+        || rule == AccessRule::ObjectMetrics && is_open_scrape(&node, &request)
+    {
         return next.run(request).await;
     }
     // `authorize_vhost` rejects invalid path parameters later.
@@ -48,6 +52,20 @@ pub(crate) async fn authorize_user(
         .and_then(|params| path_param(params, "user"));
     let authorize = |access: &Access| rule.check_tags(access, user);
     access::authenticate_request(&node, authorize, request, next).await
+}
+
+/// Returns whether a request for per-object metrics needs no login. They name the objects of all
+/// virtual hosts, and tenants can reach the HTTP port.
+fn is_open_scrape(node: &Node, request: &Request) -> bool {
+    let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
+    let is_loopback = peer.is_some_and(|peer| peer.ip().to_canonical().is_loopback());
+    // A reverse proxy on this host connects from loopback on behalf of remote clients.
+    let names_client = ["authorization", "forwarded", "x-forwarded-for", "x-real-ip"]
+        .into_iter()
+        .any(|name| request.headers().contains_key(name));
+    request.extensions().get::<Routes>() == Some(&Routes::Metrics)
+        || node.settings().metrics_objects_max.is_some()
+        || is_loopback && !names_client
 }
 
 /// Middleware that checks the user's access to the virtual host in the path, if there is one.

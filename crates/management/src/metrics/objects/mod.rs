@@ -1,6 +1,6 @@
 //! The routes that report individual objects: `/metrics/per-object` and `/metrics/detailed`.
 //!
-//! They need no login, so their cost is bounded. Few scrapes run at once, each keeps the values of
+//! They can be public, so their cost is bounded. Few scrapes run at once, each keeps the values of
 //! at most `http.metrics_objects_max` objects of a kind, and the text is produced only as fast as
 //! the client reads it. Choosing the queues takes one pass over their names, on a blocking thread.
 
