@@ -39,13 +39,13 @@ def probe(node: Node, name: str) -> int:
         return connection.getresponse().status
 
 
-def publish(node: Node, count: int = 1, size: int = 1, replicas: int = 3) -> None:
+def publish(node: Node, count: int = 1, size: int = 1, replicas: int = 3, queue: str = "orders") -> None:
     with node.connect() as connection:
         channel = connection.channel()
         channel.confirm_delivery()
-        channel.queue_declare("orders", durable=True, arguments={"x-queue-type": "quorum", "x-quorum-initial-group-size": replicas})
+        channel.queue_declare(queue, durable=True, arguments={"x-queue-type": "quorum", "x-quorum-initial-group-size": replicas})
         for _ in range(count):
-            channel.basic_publish("", "orders", os.urandom(size), mandatory=True)
+            channel.basic_publish("", queue, os.urandom(size), mandatory=True)
 
 
 def test_lagging_node_is_not_ready_and_delays_next_stop(tmp_path: Path) -> None:
@@ -99,6 +99,27 @@ def test_hook_does_not_wait_for_redundancy_that_cannot_exist(tmp_path: Path, siz
         for node in cluster.nodes:
             eventually(lambda node=node: probe(node, "readinessProbe") == 200, TIMEOUT_S, "the node is ready")
             run_hook(node).api().delete("cluster", "stop-turn")
+
+
+@pytest.mark.suite("scenarios")
+def test_full_restart_during_blocked_drain_leaves_a_ready_node(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 2, {"cluster.replicas": 1}, shards=2) as cluster:
+        cluster.settle(replicas=1)
+        staying, drained = cluster.nodes
+        for queue in range(8):
+            publish(staying, count=15, size=2 << 20, replicas=1, queue=f"orders-{queue}")
+        staying.stop()
+        # Below its disk watermark, a node does not store the backlog of a new replica.
+        staying.config["limits.disk_free_bytes_min"] = "1000TB"
+        staying.start()
+        staying.wait_ready()
+        warrenctl(staying, "cluster", "drain", drained.name, "--yes")
+        for step in (Node.stop, Node.start):
+            for node in cluster.nodes:
+                step(node)
+        staying.wait_ready()
+        eventually(lambda: probe(staying, "readinessProbe") == 200, TIMEOUT_S, "the node is ready")
+        assert staying.api().get("ring")["moves"]
 
 
 @pytest.mark.suite("scenarios")

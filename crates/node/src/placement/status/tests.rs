@@ -4,6 +4,7 @@ use super::loss::NotLost;
 use super::report::{Condition, LeaderReport, NodeReport, ReplicaReport};
 use super::shard::{Evidence, ReplicaState, ShardHealth, ShardRecord, ShardState};
 use super::survey::PeerReport;
+use crate::placement::catch_up::awaited_shards;
 use crate::placement::quorum_critical::QuorumReport;
 use crate::placement::stop_turn::{StopIntent, delays_stop};
 use warren_model::ring::{RecoveryEpoch, ShardRecovery};
@@ -144,6 +145,22 @@ fn replica_that_lacks_one_entry_delays_other_stops() {
         nodes.map(|node| health.is_behind(node)),
         [false, true, false].map(Some)
     );
+}
+
+#[test]
+fn new_replica_delays_readiness_unless_every_node_receives_one() {
+    let moving = [[2, 3, 4], [1, 3, 4], [1, 2, 4]].map(|voters| {
+        let mut scene = Scene::new(&voters);
+        scene.lead(voters[0], &voters);
+        scene.record.placed = [1, 2, 3].map(NodeId).to_vec();
+        scene.health()
+    });
+    let verdicts = |shards| -> Vec<_> {
+        let awaited = awaited_shards(shards, NodeId(1));
+        awaited.map(|shard| shard.is_behind(NodeId(1))).collect()
+    };
+    assert_eq!(verdicts(&moving[..2]), [Some(true), Some(false)]);
+    assert_eq!(verdicts(&moving[..]), [Some(false), Some(false)]);
 }
 
 #[test]
