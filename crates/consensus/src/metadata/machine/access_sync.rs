@@ -63,14 +63,14 @@ impl AccessSync {
         }
     }
 
-    /// Returns whether a node's address has changed. The first one of a node is also in the log's
-    /// membership, which needs no quorum to be read.
+    /// Returns whether a node has joined or moved. The log also names a new node, but if those entries
+    /// are damaged, only the stored state shows that there is a peer to repair them.
     pub(super) fn update_addresses(&self, table: &Table) -> bool {
         let mut addresses = self.addresses.lock();
         let mut has_changed = false;
         for node in table.nodes() {
             let old = addresses.insert(node.name.clone(), node.address.clone());
-            has_changed |= old.is_some_and(|old| old != node.address);
+            has_changed |= old.as_ref() != Some(&node.address);
         }
         has_changed
     }
