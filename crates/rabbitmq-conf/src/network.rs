@@ -113,7 +113,7 @@ impl Conversion {
 
     fn convert_amqp_listeners(&mut self, has_tls: bool) -> Result<(), Error> {
         if self.take_flag("proxy_protocol")? == Some(true) {
-            self.set("amqp.trusted_proxies", vec!["0.0.0.0/0", "::/0"]);
+            self.set("amqp.trusted_proxies", vec!["any"]);
         }
         let has_default = !self.settings.has_under("listeners.tcp");
         let is_unix = |s: &Setting| s.is_under("listeners") && s.value.contains(":/");

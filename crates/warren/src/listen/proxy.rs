@@ -21,7 +21,11 @@ const V2_ADDRESS_BYTES_MAX: usize = 36;
 
 /// The networks whose connections come from a proxy.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TrustedProxies(Vec<IpNet>);
+pub struct TrustedProxies {
+    networks: Vec<IpNet>,
+    /// Whether all other hosts send a header too, as with RabbitMQ's `proxy_protocol`.
+    has_any: bool,
+}
 
 /// Why a proxy's connection was refused.
 #[derive(Debug, thiserror::Error)]
@@ -59,14 +63,17 @@ impl TrustedProxies {
         socket: Endpoints,
     ) -> Result<Endpoints, ProxyError> {
         let address = socket.peer.ip().to_canonical();
-        let networks = self.0.iter().filter(|network| network.contains(&address));
-        let Some(prefix_len) = networks.map(IpNet::prefix_len).max() else {
+        let is_listed = self
+            .networks
+            .iter()
+            .any(|network| network.contains(&address));
+        if !is_listed && !self.has_any {
             return Ok(socket);
-        };
+        }
         let header = tokio::time::timeout(HEADER_TIMEOUT, read_header(stream, socket));
         let client = header.await.map_err(|_| ProxyError::Timeout)??;
         // If every host may send a header, any client could otherwise log in as a loopback user.
-        let is_any_host = prefix_len == 0 && !address.is_loopback();
+        let is_any_host = !is_listed && !address.is_loopback();
         if is_any_host && client.peer.ip().to_canonical().is_loopback() {
             return Ok(socket);
         }
@@ -84,8 +91,12 @@ impl<'de> Deserialize<'de> for TrustedProxies {
                 ))
             })
         };
-        let networks = Vec::<String>::deserialize(deserializer)?.into_iter();
-        networks.map(parse).collect::<Result<_, _>>().map(Self)
+        let entries = Vec::<String>::deserialize(deserializer)?.into_iter();
+        let (any, networks): (Vec<_>, Vec<_>) = entries.partition(|entry| entry == "any");
+        Ok(Self {
+            networks: networks.into_iter().map(parse).collect::<Result<_, _>>()?,
+            has_any: !any.is_empty(),
+        })
     }
 }
 
@@ -227,10 +238,12 @@ mod tests {
 
     #[tokio::test]
     async fn unnamed_remote_proxy_cannot_report_loopback_client() {
-        let trusted: TrustedProxies = serde_json::from_str(r#"["0.0.0.0/0", "10.0.0.1"]"#).unwrap();
+        let trusted: TrustedProxies =
+            serde_json::from_str(r#"["any", "10.0.0.1", "::/0"]"#).unwrap();
         for (from, is_local) in [
             ("10.0.0.2:9", false),
             ("10.0.0.1:9", true),
+            ("[2001:db8::1]:9", true),
             ("127.0.0.1:9", true),
         ] {
             let peer = from.parse().unwrap();
