@@ -9,8 +9,20 @@ elif [ $# -gt 0 ] && type -P -- "$1" >/dev/null; then
     exec "$@"
 fi
 
+# Options override the variables.
+config=${WARREN_CONFIG:-} data_dir=${WARREN_NODE_DATA_DIR:-} previous=
+for word; do
+    for option in "$previous=$word" "$word"; do
+        case $option in
+            --config=*) config=${option#*=} ;;
+            --data-dir=*) data_dir=${option#*=} ;;
+        esac
+    done
+    previous=${word/*=*/}
+done
+
 configures() {
-    grep -Eqs "^[^#]*$1" "${WARREN_CONFIG:-}"
+    grep -Eqs "^[^#]*$1" "$config"
 }
 
 # A mounted warren.toml replaces the image's, which names this directory.
@@ -30,7 +42,7 @@ if ! configures data_dir; then
 elif configures "data_dir *= *[\"']/var/lib/warren/?[\"']"; then
     default=/var/lib/warren
 fi
-if [ -n "$default" ] && [ -z "${WARREN_NODE_DATA_DIR:-}" ] && [ ! -e "$default/node-name" ] && [ ! -e "$default/CURRENT" ]; then
+if [ -n "$default" ] && [ -z "$data_dir" ] && [ ! -e "$default/node-name" ] && [ ! -e "$default/CURRENT" ]; then
     for volume in /var/lib/rabbitmq/mnesia/*@* /var/lib/rabbitmq/mnesia /var/lib/rabbitmq; do
         if grep -qF " $volume " /proc/self/mounts; then
             export WARREN_NODE_DATA_DIR=$volume/warren

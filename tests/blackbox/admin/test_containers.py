@@ -176,6 +176,17 @@ def test_mounted_configuration_keeps_rabbitmqs_files_and_volume(image: Image, ne
     assert "shop" in container.execute("rabbitmqctl", "-l", "--erlang-cookie", "c", "list_users").stdout
 
 
+def test_data_directory_of_a_file_in_the_arguments_stays(image: Image, new_container: NewContainer, tmp_path: Path) -> None:
+    volumes = {"anonymous": "/var/lib/warren", "data": "/var/lib/rabbitmq"}
+    mounts = [(image.create_volume(tmp_path / name, "/var/lib/warren"), target, "rw") for name, target in volumes.items()]
+    (tmp_path / "data/own.toml").write_text('cluster.shards = 1\nnode.data_dir = "/var/lib/rabbitmq/chosen"')
+    (tmp_path / "data/own.toml").chmod(0o644)
+    container = new_container("broker", mounts, {})
+    container.start("--config", "/var/lib/rabbitmq/own.toml")
+    wait_healthy(container)
+    assert (tmp_path / "data/chosen/node-name").exists()
+
+
 def test_development_target_serves_remote_guest_after_startup_line(network: Network, tmp_path: Path) -> None:
     image = Image(tmp_path / "image", "development")
     data = image.create_volume(tmp_path / "data", "/var/lib/warren")
