@@ -369,7 +369,7 @@ impl Conversion {
     }
 }
 
-fn backend_name(value: &str) -> Option<&'static str> {
+pub(crate) fn backend_name(value: &str) -> Option<&'static str> {
     match value.trim_start_matches("rabbit_auth_backend_") {
         "internal" => Some("internal"),
         "oauth" | "oauth2" => Some("oauth2"),

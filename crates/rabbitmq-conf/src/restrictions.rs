@@ -3,6 +3,7 @@
 //! A node that only warned about them would admit those clients, so it refuses to start.
 
 use crate::Error;
+use crate::auth::backend_name;
 use crate::convert::Conversion;
 use crate::parse::Setting;
 
@@ -54,10 +55,14 @@ impl Conversion {
                 "the HTTP API would accept passwords",
                 Some("auth.disable_basic_auth"),
             ),
-            _ if setting.is_under("http_dispatch.auth_backends") => (
-                "the HTTP API would use the backends of AMQP clients",
-                Some("auth.backends"),
-            ),
+            _ if setting.is_under("http_dispatch.auth_backends")
+                && !self.is_sole_backend(setting) =>
+            {
+                (
+                    "the HTTP API would use the backends of AMQP clients",
+                    Some("auth.backends"),
+                )
+            }
             _ if setting.is_under("auth_mechanisms") && !self.offers_passwords() => {
                 ("clients could log in with a password", None)
             }
@@ -72,6 +77,11 @@ impl Conversion {
             consequence,
             replacement,
         })
+    }
+
+    /// Whether the setting names the internal backend, and AMQP clients use no other.
+    fn is_sole_backend(&self, setting: &Setting) -> bool {
+        backend_name(&setting.value) == Some("internal") && self.get("auth.backends").is_none()
     }
 
     fn offers_passwords(&self) -> bool {

@@ -111,6 +111,12 @@ def test_certificate_rule_that_cannot_be_enforced_is_refused(tmp_path: Path, tex
     node_with(tmp_path, {"conf.d/later.conf": relaxed}).run("--check")
 
 
+def test_http_backend_is_accepted_if_amqp_has_no_other(tmp_path: Path) -> None:
+    node_with(tmp_path, {"rabbitmq.conf": "http_dispatch.auth_backends.1 = internal"}).run("--check")
+    node = node_with(tmp_path, {"conf.d/ldap.conf": "auth_backends.1 = ldap"})
+    assert "backends of AMQP clients" in node.run("--check", status=78).stderr
+
+
 def test_metrics_login_and_proxy_protocol_apply(tmp_path: Path) -> None:
     (metrics,) = free_ports(1)
     text = f"prometheus.authentication.enabled = true\nprometheus.tcp.ip = {HOST}\nprometheus.tcp.port = {metrics}\nproxy_protocol = true"
