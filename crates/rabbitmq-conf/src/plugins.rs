@@ -109,8 +109,13 @@ impl Plugins {
 
     /// Whether the management plugin is enabled, or one that depends on it.
     pub(crate) fn has_management(&self) -> bool {
-        self.0.iter().any(|name| name.ends_with("_management"))
-            || self.has_any(&["rabbitmq_top", "rabbitmq_tracing"])
+        self.0.iter().any(|name| Self::opens_http(name))
+    }
+
+    /// Whether the plugin makes the HTTP listener default to all interfaces.
+    #[must_use]
+    pub fn opens_http(name: &str) -> bool {
+        name.ends_with("_management") || ["rabbitmq_top", "rabbitmq_tracing"].contains(&name)
     }
 
     pub(crate) fn unsupported(&self) -> impl Iterator<Item = &String> {

@@ -149,7 +149,7 @@ CASES = {
     "check_running": Case(**ALONE), "check_local_alarms": Case(), "await_online_nodes": Case("2"), "set_permissions_globally": Case("one .* .* .*"),
     "version": Case(**ALONE), "hash_password": Case("x", **ALONE), "report": Case(), "check_port_connectivity": Case(), "check_if_node_is_quorum_critical": Case(code=UNAVAILABLE),
     "set_vm_memory_high_watermark": Case("0.6"), "set_disk_free_limit": Case("50MB"), "environment": Case(**ELSEWHERE), "trace_on": Case("-p complete"), "trace_off": Case("-p complete"),
-    "node_health_check": Case(**ALONE), "is_running": Case(**ALONE), "wait": Case(**ALONE), "server_version": Case(**ALONE), "check_alarms": Case(), "check_virtual_hosts": Case(),
+    "node_health_check": Case(**ALONE), "is_running": Case(**ALONE), "is_booting": Case(**ALONE), "wait": Case(**ALONE), "server_version": Case(**ALONE), "check_alarms": Case(), "check_virtual_hosts": Case(),
     "check_port_listener": Case("1", UNAVAILABLE), "check_protocol_listener": Case("amqp"), "check_certificate_expiration": Case("--within 0"),
     "check_if_metadata_store_is_initialized": Case(), "check_if_metadata_store_is_initialized_with_data": Case(), "check_for_quorum_queues_without_an_elected_leader": Case(),
     "has_reached_target_cluster_size": Case(code=UNAVAILABLE, nobody=OK), "await_online_quorum_plus_one": Case("-t 1", UNAVAILABLE),
@@ -158,7 +158,7 @@ CASES = {
     "add_super_stream": Case(f"kept.s {IN}", DATA), "delete_super_stream": Case("gone", **NONE), "stream_status": Case(f"s {IN}"), "list_stream_tracking": Case(f"s {IN}"),
     "list_stream_connections": Case(), "list_stream_publishers": Case(), "list_stream_consumers": Case(), "list_stream_consumer_groups": Case(),
     "list_stream_group_consumers": Case("--stream s --reference gone", **NONE),
-    "list": Case(), "is_enabled": Case("rabbitmq_shovel"), "enable": Case("rabbitmq_shovel"), "disable": Case("rabbitmq_mqtt"),
+    "list": Case(), "is_enabled": Case("rabbitmq_shovel"), "enable": Case("rabbitmq_shovel"), "disable": Case("rabbitmq_mqtt"), "set": Case("rabbitmq_mqtt", DATA),
     "trace": Case(f"--duration 0.1 {IN}"),
 }
 

@@ -113,6 +113,12 @@ def test_socket_refuses_other_system_user_even_if_modes_allow_it(node: Node) -> 
         (["ping"], 0, "Ping succeeded"),
         (["-n", "rabbit@localhost", "node_health_check"], 0, "ok"),
         (["is_running", "--formatter", "json"], 0, "true"),
+        (["is_booting", "--formatter", "json"], 0, "false"),
+        (["status", "--unit", "MB"], 0, " 50.0000 mb"),
+        (["status", "--unit", "bytes"], 0, " 50000000 bytes"),
+        (["status", "--unit", "2"], 64, "expected a unit"),
+        (["check_port_connectivity", "--address", HOST], 0, "is reachable"),
+        (["check_port_connectivity", "--address", "127.0.0.2"], 69, "unreachable"),
         (["check_virtual_hosts"], 0, "ok"),
         (["check_port_listener", "1"], 69, "No active listener"),
         (["check_protocol_listener", "amqp/ssl"], 0, "ok"),
@@ -198,6 +204,28 @@ def test_plugin_commands_succeed_only_if_state_holds(node: Node, tmp_path: Path)
     assert file.read_text() == "[rabbitmq_prometheus].\n"
 
 
+def test_plugin_commands_record_management_and_replace_the_list(node: Node, tmp_path: Path) -> None:
+    file = tmp_path / "enabled_plugins"
+    file.write_text("[].")
+
+    def after(command: str, status: int = 0) -> str:
+        tool(node, *command.split(), status=status, RABBITMQ_ENABLED_PLUGINS_FILE=str(file))
+        return file.read_text().strip()
+
+    # The running node serves HTTP only on loopback, and has a stream listener.
+    assert after("enable rabbitmq_management", 69) == "[rabbitmq_management]."
+    assert {"rabbitmq_stream", "rabbitmq_prometheus"} < set(after("enable --all --offline").strip("[].").split(","))
+    assert after("set rabbitmq_stream rabbitmq_management") == after("set rabbitmq_mqtt", 65) == "[rabbitmq_management,rabbitmq_stream]."
+    assert after("set", 69) == "[]."
+    warrenctl(node, "set", status=64)
+
+
+def test_shutdown_without_waiting_stops_node(tmp_path: Path) -> None:
+    with Node(tmp_path, {"node.data_dir": tmp_path / "data"}) as node:
+        assert "is stopping" in tool(node, "shutdown", "--no-wait").stderr
+        assert node.process.wait(60) == 0
+
+
 def test_drain_refuses_clients_until_revive_or_restart(node: Node) -> None:
     connection = node.connect(*LOGIN)
     tool(node, "suspend_listeners")
@@ -241,6 +269,7 @@ def test_node_without_quorum_is_alive_but_not_running(tmp_path: Path) -> None:
         first.start()
         eventually(lambda: tool(first, "ping", status=None).returncode == 0, 60)
         tool(first, "status")
+        assert json.loads(tool(first, "is_booting", "--formatter", "json").stdout)["result"]
         assert {check: tool(first, check, status=None).returncode for check in checks} == dict.fromkeys(checks, 69)
         second.start()
         eventually(lambda: all(tool(first, check, status=None).returncode == 0 for check in checks), 60)

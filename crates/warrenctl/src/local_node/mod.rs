@@ -8,6 +8,7 @@ mod transport;
 
 use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Shutdown, SocketAddr, TcpStream};
+use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -89,9 +90,18 @@ impl LocalNode {
         &self.agent
     }
 
-    /// Stops the node, and waits until its process has exited.
-    pub fn stop(&self, timeout: Duration) -> Result<(), Failure> {
-        match self.request(&LocalRequest::Stop, timeout) {
+    /// Stops the node. If `waits`, returns only once its process has exited.
+    pub fn stop(&self, waits: bool, timeout: Duration) -> Result<(), Failure> {
+        // The node responds immediately, and keeps the socket open until it exits.
+        let response = if waits {
+            self.request(&LocalRequest::Stop, timeout)
+        } else {
+            self.send(&LocalRequest::Stop, timeout).and_then(|stream| {
+                let mut reader = serde_json::Deserializer::from_reader(stream);
+                Ok(serde::Deserialize::deserialize(&mut reader)?)
+            })
+        };
+        match response {
             Ok(LocalResponse::Done(_)) => Ok(()),
             Ok(LocalResponse::Refused(_) | LocalResponse::Description(_)) => Err(
                 Failure::Software(format!("{self} refused to stop; see its log")),
@@ -101,13 +111,17 @@ impl LocalNode {
     }
 
     fn request(&self, request: &LocalRequest, timeout: Duration) -> io::Result<LocalResponse> {
+        let mut text = Vec::new();
+        self.send(request, timeout)?.read_to_end(&mut text)?;
+        Ok(serde_json::from_slice(&text)?)
+    }
+
+    fn send(&self, request: &LocalRequest, timeout: Duration) -> io::Result<UnixStream> {
         let mut stream = transport::connect(&self.data_dir)?;
         stream.set_read_timeout(Some(timeout))?;
         stream.write_all(&serde_json::to_vec(request)?)?;
         stream.shutdown(Shutdown::Write)?;
-        let mut text = Vec::new();
-        stream.read_to_end(&mut text)?;
-        Ok(serde_json::from_slice(&text)?)
+        Ok(stream)
     }
 
     /// Converts the error of a request on the socket.

@@ -22,6 +22,16 @@ pub use table::Table;
 /// The width at which sentences are wrapped.
 const PROSE_WIDTH: usize = 100;
 
+/// The fields of a node that count bytes.
+pub const SIZE_FIELDS: [&str; 6] = [
+    "mem_used",
+    "mem_limit",
+    "queued_bytes",
+    "queued_bytes_limit",
+    "disk_free",
+    "disk_free_limit",
+];
+
 /// Set once a write to standard output has failed with a broken pipe.
 static STDOUT_CLOSED: AtomicBool = AtomicBool::new(false);
 
@@ -61,11 +71,7 @@ pub fn to_rows(rows: &[impl Serialize]) -> Vec<Value> {
 fn cell_with_units(name: &str, value: &Value) -> String {
     match (name, value.as_u64()) {
         ("uptime", Some(ms)) => format_duration(ms),
-        (
-            "mem_used" | "mem_limit" | "queued_bytes" | "queued_bytes_limit" | "disk_free"
-            | "disk_free_limit",
-            Some(bytes),
-        ) => format_size(bytes),
+        (_, Some(bytes)) if SIZE_FIELDS.contains(&name) => format_size(bytes),
         _ => cell(value),
     }
 }

@@ -9,8 +9,8 @@ impl Command {
         use Command::*;
         matches!(
             self,
-            Probe(_) | Lifecycle(_) | Plugins(_) | Status | Ping | CheckRunning | CheckLocalAlarms
-            | CheckPortConnectivity | CheckIfNodeIsQuorumCritical | AwaitStartup
+            Probe(_) | Lifecycle(_) | Plugins(_) | Status(_) | Ping | CheckRunning | CheckLocalAlarms
+            | CheckPortConnectivity { .. } | CheckIfNodeIsQuorumCritical | AwaitStartup
             | SetVmMemoryHighWatermark(_) | SetDiskFreeLimit(_)
         )
     }
@@ -30,7 +30,7 @@ impl Command {
                 | ListStreamGroupConsumers { .. } | ListStreamTracking(_)) => true,
             Lifecycle(Drain | SuspendListeners | ResumeListeners | Rebalance { .. }
                 | Shutdown { .. } | SetLogLevel { .. })
-            | Plugins(Enable(_) | Disable(_))
+            | Plugins(Enable(_) | Disable(_) | Set(_))
             | Streams(AddSuperStream(_) | DeleteSuperStream(_)) => false,
             ListQueues(_) | ListExchanges(_) | ListBindings(_) | ListConnections(_)
             | ListChannels(_) | ListConsumers(_) | ListVhosts(_) | ListUsers
@@ -39,8 +39,8 @@ impl Command {
             | ListVhostLimits(_) | ListUserLimits(_) | ListParameters(_)
             | ShovelStatus(_) | FederationStatus(_) | ListGlobalParameters
             | QuorumStatus(_) | ClusterStatus | AwaitStartup | AwaitOnlineNodes(_)
-            | ListFeatureFlags | Status | Ping | CheckRunning | CheckLocalAlarms
-            | Report | CheckPortConnectivity | CheckIfNodeIsQuorumCritical => true,
+            | ListFeatureFlags | Status(_) | Ping | CheckRunning | CheckLocalAlarms
+            | Report | CheckPortConnectivity { .. } | CheckIfNodeIsQuorumCritical => true,
             AddUser(_) | DeleteUser(_) | ChangePassword(_) | AuthenticateUser(_)
             | ClearPassword(_) | SetUserTags(_) | AddVhost(_) | UpdateVhostMetadata(_)
             | DeleteVhost(_) | SetPermissions(_) | SetPermissionsGlobally(_)

@@ -242,7 +242,7 @@ pub enum Command {
     Reset,
     /// Show the node's status.
     #[command(after_help = "Example: warrenctl status")]
-    Status,
+    Status(super::size_unit::UnitOption),
     /// Check that the node is reachable and serving clients.
     #[command(after_help = "Example: warrenctl ping")]
     Ping,
@@ -263,7 +263,11 @@ pub enum Command {
     HashPassword(Secret),
     /// Check that the node's ports are reachable from this host.
     #[command(after_help = "Example: warrenctl check_port_connectivity")]
-    CheckPortConnectivity,
+    CheckPortConnectivity {
+        /// Connect to this IP address instead of each listener's own.
+        #[arg(long)]
+        address: Option<std::net::IpAddr>,
+    },
     /// Check whether stopping the node would cause a loss of quorum, as rabbitmq-queues does.
     #[command(after_help = "Example: warrenctl check_if_node_is_quorum_critical")]
     #[command(alias = "check_if_node_is_mirror_sync_critical")]

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::command::{AllColumns, Columns, Queues, Vhost};
+use super::size_unit::UnitOption;
 use super::{Command, Context, Options, listing, probes, run};
 use crate::failure::Failure;
 use crate::output;
@@ -23,7 +24,7 @@ pub fn report(context: &Context, options: &Options) -> Result<(), Failure> {
         output::write(&format!("\n# {title}\n"))?;
         run(context, command, options)
     };
-    print("status", &Command::Status)?;
+    print("status", &Command::Status(UnitOption::default()))?;
     print("cluster_status", &Command::ClusterStatus)?;
     print("list_connections", &Command::ListConnections(all()))?;
     print("list_channels", &Command::ListChannels(all()))?;
@@ -62,9 +63,14 @@ pub fn report(context: &Context, options: &Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Connects from this host to each of the node's TCP listeners.
-pub fn check_ports(context: &Context) -> Result<(), Failure> {
-    let listeners = probes::own_listeners(context)?;
+/// Connects from this host to each of the node's TCP listeners, at `address` if one is given.
+pub fn check_ports(context: &Context, address: Option<IpAddr>) -> Result<(), Failure> {
+    let mut listeners = probes::own_listeners(context)?;
+    if let Some(address) = address {
+        for listener in &mut listeners {
+            listener["ip_address"] = address.to_string().into();
+        }
+    }
     if listeners.is_empty() {
         return Err(Failure::Unhealthy(
             "the node reports no listeners: it has not joined a cluster, or is marked down"

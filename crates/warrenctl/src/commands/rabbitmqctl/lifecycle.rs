@@ -61,8 +61,14 @@ pub enum Lifecycle {
     /// Stop the node on this machine, and wait until its process has exited.
     #[command(after_help = "Example: warrenctl shutdown", visible_alias = "stop")]
     Shutdown {
-        /// Not read: the command always waits for the process.
+        /// Not read: the node itself is asked.
         pid_file: Option<PathBuf>,
+        /// Wait for the exit, which is the default.
+        #[arg(long, overrides_with = "no_wait")]
+        wait: bool,
+        /// Return as soon as the node has accepted the request.
+        #[arg(long = "no-wait")]
+        no_wait: bool,
     },
     /// Set the node's log level until its next restart.
     #[command(after_help = "Example: warrenctl set_log_level debug")]
@@ -90,9 +96,16 @@ pub fn run(context: &Context, command: &Lifecycle, options: &Options) -> Result<
             let done = "moving leaderships to the preferred nodes";
             context.send_change(Method::Post, "/api/rebalance/queues", None, done)
         }
-        Lifecycle::Shutdown { pid_file } => {
-            shutdown(context, pid_file.as_deref(), timeout(STOP_TIMEOUT))
-        }
+        Lifecycle::Shutdown {
+            pid_file,
+            no_wait,
+            wait: _,
+        } => shutdown(
+            context,
+            pid_file.as_deref(),
+            !no_wait,
+            timeout(STOP_TIMEOUT),
+        ),
         Lifecycle::SetLogLevel { level } => {
             let path = format!(
                 "/api/nodes/{}/log-level",
@@ -142,7 +155,12 @@ fn drain(context: &Context) -> Result<(), Failure> {
     Ok(())
 }
 
-fn shutdown(context: &Context, pid_file: Option<&Path>, timeout: Duration) -> Result<(), Failure> {
+fn shutdown(
+    context: &Context,
+    pid_file: Option<&Path>,
+    waits: bool,
+    timeout: Duration,
+) -> Result<(), Failure> {
     // `stop node2` must not stop this node.
     if let Some(word) = pid_file.filter(|path| path.components().count() == 1) {
         let word = word.display();
@@ -153,7 +171,11 @@ fn shutdown(context: &Context, pid_file: Option<&Path>, timeout: Duration) -> Re
     let node = context.client.local_node().ok_or_else(|| {
         Failure::Usage("only the local socket can stop a node; run `rabbitmqctl shutdown` beside it without a login, or send it SIGTERM".to_owned())
     })?;
-    node.stop(timeout)?;
-    context.print_status("the node has stopped");
+    node.stop(waits, timeout)?;
+    context.print_status(if waits {
+        "the node has stopped"
+    } else {
+        "the node is stopping"
+    });
     Ok(())
 }

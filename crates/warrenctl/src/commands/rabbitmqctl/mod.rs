@@ -16,6 +16,7 @@ mod lifecycle;
 mod options;
 mod plugins;
 mod probes;
+mod size_unit;
 mod spellings;
 mod streams;
 mod watermarks;
@@ -302,7 +303,7 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         Command::Reset => unsupported(
             "to reset a node, run `warrenctl cluster drain NODE --wait`, stop it, run `warrenctl cluster forget NODE`, then delete its data directory",
         ),
-        Command::Status => status(context),
+        Command::Status(unit) => status(context, unit),
         Command::CheckLocalAlarms => check::run(context, &check::Options::named("local-alarms")),
         Command::Probe(probe) => probes::run(context, probe),
         Command::Lifecycle(command) => lifecycle::run(context, command, options),
@@ -316,7 +317,7 @@ pub fn run(context: &Context, command: &Command, options: &Options) -> Result<()
         Command::CheckIfNodeIsQuorumCritical => {
             check::run(context, &check::Options::named("node-is-quorum-critical"))
         }
-        Command::CheckPortConnectivity => diagnostics::check_ports(context),
+        Command::CheckPortConnectivity { address } => diagnostics::check_ports(context, *address),
         Command::Report => diagnostics::report(context, options),
         Command::Version => output::write(concat!(env!("CARGO_PKG_VERSION"), "\n")),
         Command::HashPassword(Secret { secret }) => {
@@ -439,7 +440,7 @@ fn authenticate(context: &Context, login: &Login) -> Result<(), Failure> {
 }
 
 /// Prints the selected node's status, with its versions and the cluster name.
-fn status(context: &Context) -> Result<(), Failure> {
+fn status(context: &Context, unit: &size_unit::UnitOption) -> Result<(), Failure> {
     let overview = context.client.get("/api/overview", &[])?;
     let node = overview["node"].as_str().unwrap_or_default();
     let path = format!("/api/nodes/{}", segment(node));
@@ -456,7 +457,7 @@ fn status(context: &Context) -> Result<(), Failure> {
         let version = output::cell(&response["rabbitmq_version"]);
         format!(
             "RabbitMQ version: {version}\n{}",
-            output::format_tree(&response)
+            output::format_tree(&unit.convert(response.clone()))
         )
     })
 }

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
+use std::net::IpAddr;
 
 use clap::{Args, Subcommand};
 use regex::Regex;
@@ -15,6 +16,7 @@ use warren_rabbitmq_conf::Plugins as PluginSet;
 use super::{Context, probes};
 use crate::failure::Failure;
 use crate::local_node::paths;
+use crate::tool_name::is_rabbitmq_tool;
 
 /// What a missing `enabled_plugins` stands for.
 const DEFAULTS: [&str; 2] = ["rabbitmq_management", "rabbitmq_prometheus"];
@@ -31,10 +33,13 @@ pub enum Plugins {
     IsEnabled(Selection),
     /// Turn on the features of RabbitMQ plugins.
     #[command(after_help = "Example: warrenctl enable --offline rabbitmq_stream")]
-    Enable(Selection),
+    Enable(Enable),
     /// Turn off the listeners of RabbitMQ plugins.
     #[command(after_help = "Example: warrenctl disable --offline rabbitmq_prometheus")]
     Disable(Selection),
+    /// Turn on the features of RabbitMQ plugins, and turn off the listeners of all others.
+    #[command(after_help = "Example: warrenctl set --offline rabbitmq_management rabbitmq_stream")]
+    Set(Set),
 }
 
 /// Arguments of `list`.
@@ -57,6 +62,35 @@ pub struct Selection {
     /// Plugin names.
     #[arg(required = true)]
     names: Vec<String>,
+    #[command(flatten)]
+    mode: Mode,
+}
+
+/// Arguments of `enable`.
+#[derive(Debug, Args)]
+pub struct Enable {
+    /// Plugin names.
+    #[arg(required_unless_present = "all")]
+    names: Vec<String>,
+    /// Enable every plugin that `list` shows.
+    #[arg(long, conflicts_with = "names")]
+    all: bool,
+    #[command(flatten)]
+    mode: Mode,
+}
+
+/// Arguments of `set`.
+#[derive(Debug, Args)]
+pub struct Set {
+    /// Plugin names.
+    names: Vec<String>,
+    #[command(flatten)]
+    mode: Mode,
+}
+
+/// Whether a command contacts the node.
+#[derive(Debug, Args)]
+struct Mode {
     /// Use only the enabled_plugins file, without contacting the node.
     #[arg(long)]
     offline: bool,
@@ -65,11 +99,21 @@ pub struct Selection {
     online: bool,
 }
 
+/// What a command does with the plugins that it names.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Change {
+    Enable,
+    Disable,
+    EnableOnly,
+}
+
 /// The listeners that are configured, and those that are open.
 struct State {
     configured: BTreeSet<String>,
     /// The protocols of the node's listeners, if it has responded.
     protocols: Option<Vec<String>>,
+    /// Whether the node serves HTTP to other hosts, if it has responded.
+    has_remote_http: Option<bool>,
 }
 
 /// Runs one of these commands.
@@ -77,15 +121,26 @@ pub fn run(context: &Context, command: &Plugins) -> Result<(), Failure> {
     match command {
         Plugins::List(options) => list(context, options),
         Plugins::IsEnabled(selection) => {
-            let state = State::read(context, selection.offline, !selection.offline)?;
+            let state = State::read(context, selection.mode.offline, !selection.mode.offline)?;
             if let Some(name) = selection.names.iter().find(|name| !state.is_on(name)) {
                 return Err(Failure::Unhealthy(format!("plugin {name} is not enabled")));
             }
             context.print_status(&format!("enabled: {}", selection.names.join(", ")));
             Ok(())
         }
-        Plugins::Enable(selection) => change(context, selection, true),
-        Plugins::Disable(selection) => change(context, selection, false),
+        Plugins::Enable(Enable {
+            all: true, mode, ..
+        }) => {
+            let names = Vec::from_iter(PluginSet::supported().map(String::from));
+            apply(context, Change::Enable, &names, mode)
+        }
+        Plugins::Enable(Enable { names, mode, .. }) => apply(context, Change::Enable, names, mode),
+        Plugins::Disable(Selection { names, mode }) => apply(context, Change::Disable, names, mode),
+        // Somebody who types `warrenctl set` expects help, not an empty file.
+        Plugins::Set(Set { names, .. }) if names.is_empty() && !is_rabbitmq_tool() => Err(
+            Failure::Usage("name the plugins to keep; see `warrenctl set --help`".to_owned()),
+        ),
+        Plugins::Set(Set { names, mode }) => apply(context, Change::EnableOnly, names, mode),
     }
 }
 
@@ -111,14 +166,27 @@ fn list(context: &Context, options: &List) -> Result<(), Failure> {
     context.print_text(&json!({"plugins": rows}), || text)
 }
 
-fn change(context: &Context, selection: &Selection, is_wanted: bool) -> Result<(), Failure> {
-    let mut state = State::read(context, selection.offline, selection.online)?;
-    let before = state.configured.clone();
-    for name in &selection.names {
+fn apply(context: &Context, change: Change, names: &[String], mode: &Mode) -> Result<(), Failure> {
+    let mut state = State::read(context, mode.offline, mode.online)?;
+    let (before, is_wanted) = (state.configured.clone(), change != Change::Disable);
+    let mut is_pending = names
+        .iter()
+        .any(|name| state.is_running(name) == Some(!is_wanted));
+    if change == Change::EnableOnly {
+        state.configured.clear();
+        is_pending |= PluginSet::supported().any(|other| {
+            let is_kept = names
+                .iter()
+                .any(|name| protocol_of(name) == protocol_of(other));
+            !is_kept && !is_always_on(other) && state.is_running(other) == Some(true)
+        });
+    }
+    for name in names {
         state.configure(name, is_wanted)?;
     }
-    let is_pending =
-        (selection.names.iter()).any(|name| state.is_running(name) == Some(!is_wanted));
+    let had_http = opens_http(&before);
+    is_pending |=
+        opens_http(&state.configured) != had_http && state.has_remote_http == Some(had_http);
     if state.configured != before || is_pending {
         write_file(&state.configured)?;
     }
@@ -126,7 +194,7 @@ fn change(context: &Context, selection: &Selection, is_wanted: bool) -> Result<(
         return Err(Failure::Unavailable("enabled_plugins has the change, but listeners open and close only when the node starts; restart it".to_owned()));
     }
     let verb = if is_wanted { "enabled" } else { "disabled" };
-    context.print_status(&format!("{verb}: {}", selection.names.join(", ")));
+    context.print_status(&format!("{verb}: {}", names.join(", ")));
     Ok(())
 }
 
@@ -141,6 +209,7 @@ impl State {
         };
         let protocol = |listener: &serde_json::Value| listener["protocol"].to_string();
         Ok(Self {
+            has_remote_http: listeners.as_ref().map(|all| all.iter().any(is_remote_http)),
             configured: read_file()?,
             protocols: listeners.map(|all| all.iter().map(protocol).collect()),
         })
@@ -148,7 +217,14 @@ impl State {
 
     fn configure(&mut self, name: &str, is_wanted: bool) -> Result<(), Failure> {
         match (is_always_on(name), protocol_of(name), is_wanted) {
-            (true, _, true) => {}
+            (true, _, true) => {
+                if PluginSet::opens_http(name)
+                    && !opens_http(&self.configured)
+                    && paths::enabled_plugins().is_some()
+                {
+                    self.configured.insert(name.to_owned());
+                }
+            }
             (true, _, false) => {
                 return Err(Failure::Data(format!(
                     "the features of {name} are built in and cannot be disabled"
@@ -196,6 +272,16 @@ impl State {
         let has_listener = protocol_of(name).is_some_and(|part| open.any(|p| p.contains(part)));
         Some(has_listener || is_always_on(name))
     }
+}
+
+fn opens_http(names: &BTreeSet<String>) -> bool {
+    names.iter().any(|name| PluginSet::opens_http(name))
+}
+
+fn is_remote_http(listener: &serde_json::Value) -> bool {
+    let address = listener["ip_address"].as_str().unwrap_or_default();
+    matches!(listener["protocol"].as_str(), Some("http" | "https"))
+        && !address.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
 }
 
 fn is_always_on(name: &str) -> bool {

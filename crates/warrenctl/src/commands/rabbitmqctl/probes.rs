@@ -77,6 +77,9 @@ pub enum Probe {
     /// Print whether the node has started and has a quorum.
     #[command(after_help = "Example: warrenctl is_running")]
     IsRunning,
+    /// Print whether the node is still starting or waiting for a quorum.
+    #[command(after_help = "Example: warrenctl is_booting")]
+    IsBooting,
     /// List the memory and disk alarms of all nodes.
     #[command(after_help = "Example: warrenctl alarms")]
     Alarms,
@@ -131,12 +134,13 @@ pub fn run(context: &Context, probe: &Probe) -> Result<(), Failure> {
             ))
         }
         Probe::HasReachedTargetClusterSize => check("reached-target-cluster-size"),
-        Probe::IsRunning => {
+        Probe::IsRunning | Probe::IsBooting => {
             let reason = why_not_running(context)?;
             let message = reason
                 .as_deref()
                 .unwrap_or("the node is fully booted and running");
-            let result = json!({"result": reason.is_none(), "message": message});
+            let is_true = reason.is_none() == matches!(probe, Probe::IsRunning);
+            let result = json!({"result": is_true, "message": message});
             context.print_text(&result, || format!("{message}\n"))
         }
         Probe::Alarms => alarms(context),
