@@ -61,6 +61,6 @@ impl LocalApi {
             .is_some_and(|user| user.tags.iter().any(|tag| tag == "administrator"));
         accepts_internal_users
             && is_administrator
-            && has_default_password(&self.node, &self.default_password).await
+            && has_default_password(&self.node, "guest", &self.default_password).await
     }
 }

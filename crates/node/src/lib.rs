@@ -132,7 +132,7 @@ pub use stats::unroutable::UnroutableMessages;
 pub use streams::super_streams;
 pub use warren_consensus::{ElectionLog, LogPosition, RollbackStatus, ShardStatus};
 pub use warren_model::command::PasswordHashing;
-pub use warren_passwords::{check_argon2id, verify_password};
+pub use warren_passwords::{check_argon2id, is_unchosen, verify_password};
 pub use warren_queue::MessageCounts;
 pub use warren_session::Limits;
 pub use warren_storage::StorageStats;

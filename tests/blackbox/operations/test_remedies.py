@@ -55,7 +55,6 @@ def test_every_command_is_accepted(node: Node, tmp_path: Path) -> None:
     lines |= {f"{verb} -p /" + " name" * len(names.split(",")) for verb, names in built}
     assert len(lines) > 30, lines
     rejected = {}
-    # In this order, guest is deleted last.
     for line in sorted(lines):
         words = [PLACEHOLDERS.get(word, word) for word in shlex.split(line)]
         result = warrenctl(node, "--yes", *words, status=None, stdin="guest\n", cwd=tmp_path)
@@ -70,6 +69,15 @@ def test_every_named_section_is_in_the_manual() -> None:
     named = set(re.findall(r'\\"([^"]+)\\" in the manual', source("*/src/**/*.rs")))
     headings = {heading for page in CRATES.glob("docs/*/*.md") for heading in re.findall(r"(?m)^#+ (.+)$", page.read_text())}
     assert len(named) >= 5 and not named - headings
+
+
+@pytest.mark.parametrize(("config", "severity"), [({}, "warning"), ({"limits.loopback_users": []}, "error"), ({"default.password": "guest"}, "error")])
+def test_default_password_of_first_user_is_reported_until_changed(tmp_path: Path, config: dict[str, Any], severity: str) -> None:
+    with Node(tmp_path, {"default.user": "the shop"} | config) as node:
+        [finding] = findings(node, "default-credentials", "the shop", "guest")
+        assert finding["severity"] == severity
+        warrenctl(node, "--user", "the shop", *commands(finding)[0], stdin="chosen\n")
+        assert findings(node, "default-credentials", "the shop", "chosen") == []
 
 
 @pytest.mark.parametrize(("steps", "user"), [(slice(1), "guest"), (slice(1, None), "NAME")])
