@@ -116,7 +116,16 @@ impl ReplyTo {
         Self(Some(ReplyRoute::Loopback(requester)))
     }
 
-    /// Sends the reply on the request's stream. The reply is lost if the link has gone down.
+    /// Makes the reply take the stream of `reply_class` instead of the request's.
+    #[must_use]
+    pub fn with_class(mut self, reply_class: TrafficClass) -> Self {
+        if let Some(ReplyRoute::Link { class, .. }) = &mut self.0 {
+            *class = reply_class;
+        }
+        self
+    }
+
+    /// Sends the reply, by default on the request's stream. It is lost if the link has gone down.
     pub fn send(mut self, frame: Frame) {
         match self.0.take() {
             Some(ReplyRoute::Link { link, class, id }) => link.reply(class, id, frame),

@@ -338,6 +338,25 @@ def test_large_import_on_a_slow_network_costs_no_lease(tmp_path: Path, far_node_
         assert cluster.api(2).get("exchanges", "/", "e9")["name"] == "e9"
 
 
+def test_small_import_overtakes_replication_on_a_slow_network(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The far node has no thread links, so its shards share a connection with the metadata group."""
+    monkeypatch.setattr("relay.SLOW_BYTES_PER_S", 1_000_000)
+    with Cluster(tmp_path, far=True) as cluster:
+        assert cluster.relay
+        leader = prepare_far_follower(cluster)
+        node = cluster.nodes[leader - 1]
+        queues = [queue["name"] for queue in node.api().get("queues") if node.name in queue["node"]]
+        cluster.relay.slow_port = node.quic
+        with node.connect() as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            for number in range(24):
+                channel.basic_publish("", queues[number % len(queues)], os.urandom(1 << 20))
+        slow_down_far_node(cluster, leader, padded_exchanges=4)
+        assert "lags behind the metadata log" not in node.log
+        assert cluster.api(3).get("exchanges", "/", "e3")["name"] == "e3"
+
+
 def test_drain_during_a_broken_link_keeps_a_connected_majority(tmp_path: Path) -> None:
     with Cluster(tmp_path, far=True) as cluster:
         assert cluster.relay

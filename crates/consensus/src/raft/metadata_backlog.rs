@@ -5,6 +5,9 @@
 //! down. Beyond [`URGENT_BYTES_MAX`] in flight to a peer, these requests therefore take the bulk class
 //! of the shards, with a prefix that identifies them.
 //!
+//! Without thread links, that class may hold seconds of the shards' replication. A node that received
+//! a change so late would be marked down too, so the limit grows with the bytes that are queued there.
+//!
 //! Later requests follow on that class until it is empty, so that they do not overtake. The first
 //! one can overtake a lost packet of an urgent class. The peer then reports a gap, and it is resent.
 
@@ -15,13 +18,17 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use warren_transport::{Frame, TrafficClass};
 
+use crate::raft::flow_control::WINDOW_BYTES;
+
 /// About 10 ms at 100 Mbit/s.
 const URGENT_BYTES_MAX: usize = 128 << 10;
+/// A change may be about this many times as late as a heartbeat before a node counts as failed.
+const TOLERANCE_RATIO: usize = 4;
 /// Precedes the head of a request on the bulk class. No request to a shard has this prefix.
 const PREFIX: &[u8] = &[0xff, 0xff, 4];
 /// The slowest transfer that timeouts allow for. A resent request only waits behind its first copy,
 /// and a lost link fails it at once.
-const BYTES_PER_MS_MIN: usize = 256;
+const BYTES_PER_MS_MIN: usize = 16;
 const EXTRA_TIMEOUT_MAX: Duration = Duration::from_secs(30);
 
 /// The appends, proposals and snapshot parts that are in flight to one peer. Clones share them.
@@ -44,12 +51,16 @@ pub(super) struct InFlight {
 }
 
 impl MetadataBacklog {
-    /// Adds a request of `bytes`. Only peers that support feature level 9 allow the bulk class.
-    pub(super) fn add(&self, bytes: usize, allows_bulk: bool) -> InFlight {
+    /// Adds a request of `bytes`. `bulk_queued` is the number of bytes that wait on the bulk class,
+    /// or `None` if the peer accepts no metadata there.
+    pub(super) fn add(&self, bytes: usize, bulk_queued: Option<usize>) -> InFlight {
         let mut totals = self.0.lock();
         totals.bytes += bytes;
         let excess = totals.bytes.saturating_sub(URGENT_BYTES_MAX);
-        let is_bulk = allows_bulk && (excess > 0 || totals.bulk_requests > 0);
+        let is_bulk = bulk_queued.is_some_and(|queued| {
+            let allowance = queued.min(WINDOW_BYTES as usize) / TOLERANCE_RATIO;
+            excess > allowance || totals.bulk_requests > 0
+        });
         totals.bulk_requests += usize::from(is_bulk);
         let transfer = Duration::from_millis((excess / BYTES_PER_MS_MIN) as u64);
         InFlight {
@@ -92,17 +103,26 @@ mod tests {
     #[test]
     fn requests_follow_a_large_one_until_the_bulk_class_is_empty() {
         let backlog = MetadataBacklog::default();
-        let [small, large, later] = [9, URGENT_BYTES_MAX, 9].map(|bytes| backlog.add(bytes, true));
+        let [small, large, later] =
+            [9, URGENT_BYTES_MAX, 9].map(|bytes| backlog.add(bytes, Some(0)));
         assert!(!small.is_bulk && large.is_bulk && later.is_bulk);
         drop((small, large));
-        assert!(backlog.add(9, true).is_bulk);
+        assert!(backlog.add(9, Some(0)).is_bulk);
         drop(later);
-        assert!(!backlog.add(9, true).is_bulk);
+        assert!(!backlog.add(9, Some(0)).is_bulk);
+    }
+
+    #[test]
+    fn request_does_not_wait_behind_a_much_longer_queue() {
+        let is_bulk = |bytes, queued| MetadataBacklog::default().add(bytes, Some(queued)).is_bulk;
+        assert!(is_bulk(1 << 20, 1 << 20));
+        assert!(!is_bulk(1 << 20, 16 << 20));
+        assert!(is_bulk(25 << 20, 500 << 20));
     }
 
     #[test]
     fn older_peer_gets_the_urgent_class_with_a_longer_timeout() {
-        let request = MetadataBacklog::default().add(URGENT_BYTES_MAX + 256_000, false);
+        let request = MetadataBacklog::default().add(URGENT_BYTES_MAX + 16_000, None);
         let unchanged = (TrafficClass::Raft, Frame::from_head("append"));
         assert_eq!(request.route(unchanged.0, unchanged.1.clone()), unchanged);
         assert_eq!(request.extra_timeout, Duration::from_secs(1));

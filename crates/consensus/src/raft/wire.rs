@@ -40,6 +40,10 @@ pub(crate) trait Wire: Send + Sync + 'static {
     fn round_trip(&self, node: NodeId) -> Option<Duration>;
     /// Whether a link to the node is up.
     fn is_linked(&self, to: NodeId) -> bool;
+    /// Returns the bytes that a [request](Self::request) on `class` would wait behind.
+    fn queued_bytes(&self, _to: NodeId, _class: TrafficClass) -> usize {
+        0
+    }
     /// Records that the heartbeat task has served every peer since the given time.
     fn record_tick(&self, _at: Instant) {}
     /// Whether a node, which may be this one, has just reported that its heartbeat task stalls.
@@ -105,10 +109,11 @@ impl WireSlot {
         frame: Frame,
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Frame, RequestError>> {
-        let level = self.get().and_then(|wire| wire.peer_level(to));
-        let allows_bulk = level >= Some(FeatureLevel::NODE_CONDITIONS);
+        let bulk_queued = (self.get())
+            .filter(|wire| wire.peer_level(to) >= Some(FeatureLevel::NODE_CONDITIONS))
+            .map(|wire| wire.queued_bytes(to, TrafficClass::Shard));
         let backlog = self.backlogs.lock().entry(to).or_default().clone();
-        let in_flight = backlog.add(frame.head.len() + frame.bulk.len(), allows_bulk);
+        let in_flight = backlog.add(frame.head.len() + frame.bulk.len(), bulk_queued);
         let (class, frame) = in_flight.route(urgent, frame);
         let reply = self.request(to, class, frame, timeout + in_flight.extra_timeout);
         Box::pin(async move {
@@ -174,6 +179,10 @@ impl Wire for Transport {
 
     fn is_linked(&self, to: NodeId) -> bool {
         Transport::is_linked(self, to)
+    }
+
+    fn queued_bytes(&self, to: NodeId, class: TrafficClass) -> usize {
+        Transport::queued_bytes(self, to, class)
     }
 
     fn record_tick(&self, at: Instant) {

@@ -324,6 +324,8 @@ impl Handler for NodeCallbacks {
                 .metadata()
                 .on_request(from, class, frame, reply),
             TrafficClass::Shard if node.metadata().is_bulk_request(&frame) => {
+                // The reply must not wait behind the replication of this node's shards.
+                let reply = reply.with_class(TrafficClass::Control);
                 node.metadata().on_request(from, class, frame, reply)
             }
             TrafficClass::Shard | TrafficClass::ShardHeartbeat => {
