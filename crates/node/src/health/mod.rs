@@ -13,6 +13,7 @@
 //! Nothing is sent while nothing changes.
 
 pub(crate) mod disk;
+pub(crate) mod fitness;
 mod hold_down;
 mod links;
 mod threads;
@@ -22,6 +23,7 @@ use crate::cluster::Cluster;
 use crate::cluster::broadcast::StateBroadcaster;
 use crate::cluster::wire::{NodeCondition, NodeMessage};
 use disk::{DiskMonitor, DiskReport};
+use fitness::Fitness;
 use hold_down::HoldDown;
 use links::LinkMonitor;
 use parking_lot::Mutex;
@@ -201,9 +203,9 @@ impl Health {
         peers.get(&peer).is_some_and(|peer| peer.has_broken_link)
     }
 
-    /// Whether a peer has reported that it should not be given any leadership.
-    pub(crate) fn refuses_leadership(&self, node: NodeId) -> bool {
-        (self.peers.lock().get(&node)).is_some_and(|peer| !peer.accepts_leadership)
+    /// Returns whether a peer would keep a shard's leadership, according to the peers' reports.
+    pub(crate) fn fitness_to_lead(&self, node: NodeId) -> Fitness {
+        Fitness::of(node, &self.peers.lock())
     }
 
     /// Whether `from`, which may be this node, reports that its link to `to` is broken.

@@ -19,6 +19,7 @@
 use crate::cluster::directory::assignment::preferred_leader;
 use crate::cluster::round_trips;
 use crate::cluster::wire::{LastLogIndex, NodeMessage};
+use crate::health::fitness::Fitness;
 use crate::placement::PlacementView;
 use crate::placement::hand_over;
 use crate::placement::planner::Planner;
@@ -44,7 +45,7 @@ const CAUGHT_UP_ACK_AGE_MAX: Duration = Duration::from_secs(2);
 /// How long a shard is skipped after a failed operation.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(2);
 /// How long a node that must not lead waits before transferring a shard again to a replica that did
-/// not keep the leadership.
+/// not keep the leadership, unless that replica's node is known to be fit.
 const EVACUATION_BACKOFF: Duration = Duration::from_secs(10);
 
 /// Performs this node's share of shard placement.
@@ -396,11 +397,16 @@ impl Placer {
     async fn evacuate(&mut self, shard: ShardId, status: &ShardStatus, reason: &str) -> bool {
         let linked = self.placement.cluster.linked_peers();
         let is_eligible = |node: &NodeId| {
+            let backoff = match self.placement.health.fitness_to_lead(*node) {
+                // Such a node did not hand the shard back, but lost an election.
+                Fitness::Fit => FAILURE_BACKOFF,
+                Fitness::Doubtful => EVACUATION_BACKOFF,
+                Fitness::Unfit => return false,
+            };
             let left = self.evacuated_to.get(&(shard, *node));
             linked.contains(node)
                 && has_caught_up(status, *node)
-                && !self.placement.health.refuses_leadership(*node)
-                && left.is_none_or(|left| left.elapsed() > EVACUATION_BACKOFF)
+                && left.is_none_or(|left| left.elapsed() > backoff)
         };
         let Some(to) = status.voters.iter().copied().find(is_eligible) else {
             return false;
