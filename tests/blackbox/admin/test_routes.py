@@ -100,7 +100,7 @@ CHANGES = [
     ("DELETE", "users/guest/connections", None), ("DELETE", "bindings/%2F/e/amq.topic/q/w/k", None), ("PUT", "queues/quorum/%2F/w/leader", {"node": "node1"}),
     ("POST", "queues/%2F/w/actions", {"action": "sync"}), ("POST", "rebalance/queues", None),
     ("PUT", "ring/settings/replicas", {"value": 3}), ("PUT", "ring/pins/0", {"node": "node1"}), ("DELETE", "ring/pins/0", None),
-    ("PUT", "listeners/suspension", None), ("DELETE", "listeners/suspension", None),
+    ("PUT", "listeners/suspension", None), ("DELETE", "listeners/suspension", None), ("POST", "cluster/stop-turn", None), ("DELETE", "cluster/stop-turn", None),
     ("DELETE", "ring/shards/0", None), ("POST", "ring/shards/0/recovery", None),
     ("POST", "cluster/drain/node1", None), ("POST", "cluster/revive/node1", None), ("POST", "cluster/forget/node1", None),
     ("POST", "queues/quorum/replicas/on/node1/grow", None), ("DELETE", "queues/quorum/replicas/on/node1/shrink", None),
