@@ -267,6 +267,7 @@ def test_queues_are_found_and_sorted_by_keyboard(tab):
 def test_a_list_has_no_dead_end(api, vhost, tab):
     api.post("definitions", vhost, body=shop.definitions({"fan": "direct"}, [("fan", "q", f"key-{n:02}", {}) for n in range(21)]))
     tab.go("exchanges", vhost, "fan")
+    tab.press("q")  # Opens the group of the 21 bindings.
     for turn, rows in (("Next page", 1), ("Previous page", 20), ("Next page", 1)):
         tab.press(turn)
         expect(tab.rows()).to_have_count(rows)
