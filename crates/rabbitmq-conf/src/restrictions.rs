@@ -10,7 +10,7 @@ use crate::parse::Setting;
 /// A setting without which more clients are admitted.
 pub(crate) struct Restriction {
     pub(crate) setting: Setting,
-    /// What happens without the setting.
+    /// The consequence of ignoring the setting.
     pub(crate) consequence: &'static str,
     /// Warren's key with which the operator decides the same matter, if there is one.
     pub(crate) replacement: Option<&'static str>,

@@ -119,7 +119,7 @@ impl PlacementView {
 }
 
 fn decide(me: NodeId, voters: &[NodeId], survey: &ShardSurvey) -> Result<(), StopRefusal> {
-    // The whole cluster is being shut down. Its last majority would wait in vain.
+    // The whole cluster is being shut down. Its last majority would never get a turn.
     if survey.are_all_stopping {
         return Ok(());
     }

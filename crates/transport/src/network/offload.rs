@@ -76,7 +76,7 @@ impl Offload {
     }
 }
 
-/// What a path does with batches.
+/// The result of testing a path with batches.
 #[derive(Clone, Copy)]
 enum Batches {
     Delivered,

@@ -57,8 +57,9 @@ impl AccessSync {
         };
         let changes_members =
             |event: &TableEvent| matches!(event, TableEvent::MembersChanged { .. });
-        let has_moved = events.iter().any(changes_members) && self.update_addresses(&table.read());
-        if has_moved || events.iter().any(changes_access) {
+        let has_new_address =
+            events.iter().any(changes_members) && self.update_addresses(&table.read());
+        if has_new_address || events.iter().any(changes_access) {
             self.is_due.store(true, Ordering::Release);
         }
     }

@@ -1,4 +1,4 @@
-//! What a scrape asks for: RabbitMQ's `family`, `vhost` and `queue` parameters.
+//! The filters of a scrape: RabbitMQ's `family`, `vhost` and `queue` parameters.
 
 use crate::error::Error;
 use crate::server::extract::QueryParams;
