@@ -71,6 +71,14 @@ impl FeatureLevel {
     pub const SHARED_BODIES: FeatureLevel = FeatureLevel(9);
     /// A node that supports this level accepts striped messages, whatever the cluster's level.
     pub const STRIPING: FeatureLevel = FeatureLevel(9);
+    /// Enables message groups, and the requests that inspect them.
+    pub const MESSAGE_GROUPS: FeatureLevel = FeatureLevel(9);
+    /// Enables the history of routing changes, and undoing them.
+    pub const ROUTING_HISTORY: FeatureLevel = FeatureLevel(9);
+    /// Enables online backups, and restoring them through the shard logs.
+    pub const BACKUPS: FeatureLevel = FeatureLevel(9);
+    /// Shard logs record where a queue's dead letters go, so that they outlive the queue.
+    pub const DEAD_LETTER_SOURCES: FeatureLevel = FeatureLevel(9);
     /// Enables direct reply-to between nodes.
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
     /// Enables [`Command::Ring`], and with it bounded loads, zones, pins and shard growth.
