@@ -159,9 +159,12 @@ impl Publisher {
     }
 
     /// Returns whether a message has the header in which the hop's queue looks for deduplication keys.
-    pub(super) fn has_key_for(&self, hop: &Hop, headers: warren_protocol::Table<'_>) -> bool {
-        let table = self.handles.cluster.metadata().table().read();
-        headers.get(table.deduplication_header(hop.queue)).is_some()
+    pub(super) fn has_key_for(&mut self, hop: &Hop, headers: warren_protocol::Table<'_>) -> bool {
+        let table = self.handles.cluster.metadata().table();
+        let look_up = || table.read().deduplication_header(hop.queue).into();
+        headers
+            .get(self.cache.key_header(hop.queue, look_up))
+            .is_some()
     }
 
     fn flush_to_worker(&mut self, index: usize, address: WorkerAddress) {

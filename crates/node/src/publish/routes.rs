@@ -12,7 +12,7 @@
 //! any other hit takes a hash and a comparison. Hits do not allocate.
 
 use crate::stats::traffic::OnwardCount;
-use hashbrown::{DefaultHashBuilder, HashTable};
+use hashbrown::{DefaultHashBuilder, HashMap, HashTable};
 use smallvec::SmallVec;
 use std::hash::BuildHasher;
 use warren_model::QueueId;
@@ -31,6 +31,8 @@ const REJECTED_MAX: usize = ROUTES_MAX;
 const HOPS_MAX: usize = 64 * 1024;
 /// Routes with more bytes of `CC` and `BCC` keys than this are not cached.
 const CC_KEYS_BYTES_MAX: usize = 512;
+/// Maximum number of queues whose deduplication headers are cached.
+const KEY_HEADERS_MAX: usize = 4096;
 
 /// The inputs that determine a cacheable route. Routes that depend on other parts of the message
 /// are not cached.
@@ -119,7 +121,9 @@ pub(super) struct RouteCache {
     last: usize,
     /// Total number of hops in all cached routes.
     hops: usize,
-    /// Total size of the keys of all cached routes.
+    /// The deduplication headers of destinations. Most publishers need none, so they are added on use.
+    key_headers: HashMap<QueueId, Box<str>>,
+    /// Total size of those headers and of the keys of all cached routes.
     key_bytes: usize,
     /// The number of cached routes that have had a hit.
     reused: usize,
@@ -131,7 +135,7 @@ impl RouteCache {
     /// Returns the approximate memory that the cache takes.
     pub(super) fn bytes(&self) -> usize {
         let entries = self.routes.capacity() * (size_of::<CacheEntry>() + 2 * size_of::<u32>());
-        entries + self.key_bytes + self.hops * size_of::<Hop>()
+        entries + self.key_headers.allocation_size() + self.key_bytes + self.hops * size_of::<Hop>()
     }
 
     /// Returns the cached route for a publish. Clears the cache if the routing table version has
@@ -193,6 +197,23 @@ impl RouteCache {
         });
     }
 
+    /// Returns the deduplication header of a destination. `look_up` reads it from the routing table.
+    pub(super) fn key_header(
+        &mut self,
+        queue: QueueId,
+        look_up: impl FnOnce() -> Box<str>,
+    ) -> &str {
+        if self.key_headers.len() > KEY_HEADERS_MAX {
+            let sizes = self.key_headers.drain().map(|(_, header)| header.len());
+            self.key_bytes -= sizes.sum::<usize>();
+        }
+        self.key_headers.entry(queue).or_insert_with(|| {
+            let header = look_up();
+            self.key_bytes += header.len();
+            header
+        })
+    }
+
     fn has_room(&self) -> bool {
         let routes_max = (self.reused * ROUTES_PER_REUSED).clamp(ROUTES_MIN, ROUTES_MAX);
         self.routes.len() < routes_max && self.hops < HOPS_MAX
@@ -202,6 +223,7 @@ impl RouteCache {
         self.version = version;
         self.routes.clear();
         self.index.clear();
+        self.key_headers.clear();
         self.last = 0;
         self.hops = 0;
         self.key_bytes = 0;
@@ -297,6 +319,15 @@ mod tests {
         misses(&mut cache, 0..1000);
         let missed = misses(&mut cache, std::iter::repeat_n(5000, 3 * REJECTED_MAX));
         assert!(missed <= REJECTED_MAX, "{missed}");
+    }
+
+    #[test]
+    fn key_header_is_cached_until_table_version_changes() {
+        let mut cache = RouteCache::default();
+        for (version, in_table, expected) in [(1, "a", "a"), (1, "b", "a"), (2, "b", "b")] {
+            cache.find(version, key_of(b"", b""));
+            assert_eq!(cache.key_header(QueueId(1), || in_table.into()), expected);
+        }
     }
 
     #[test]

@@ -93,7 +93,7 @@ impl Publisher {
         let cc_keys = cc_keys::from_headers(properties.headers.unwrap_or_default())?;
         self.resolve_route(publishing_user, message, &cc_keys, &mut hops)?;
         let flags = self.flags(&hops, &properties)?;
-        // Only a dead letter can return. Check that first, because each key lookup locks the table.
+        // Only a dead letter can return.
         let may_be_returning = publishing_user.principal.is_link()
             && (properties.headers)
                 .filter(|headers| headers.get("x-death").is_some())
