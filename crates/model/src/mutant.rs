@@ -69,6 +69,7 @@ mutants! {
     RefusedButSent "refused-but-sent" "publishes that a leader may have accepted are refused",
     AllConsumersActive "all-consumers-active" "a queue with a single active consumer delivers to all of them",
     DeadLetterSettledEarly "dead-letter-settled-early" "a dead letter leaves its queue before its targets have confirmed it",
+    DeadLetterSourceForgotten "dead-letter-source-forgotten" "a new leader drops the pending dead letters of a deleted queue",
     DeathsForgotten "deaths-forgotten" "a new leader delivers messages that were being dead-lettered",
     ExpiresEarly "expires-early" "a message expires after half of its TTL",
     WallClockTrusted "wall-clock-trusted" "a node follows its own wall clock although the majority disagrees",

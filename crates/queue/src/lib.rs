@@ -42,6 +42,7 @@ pub use queue::{
 };
 pub use replica::{index, lossy_replay, refusals, removed, shard, stand_in};
 pub use stats::MessageCounts;
+pub use types::dead_letter_source::DeadLetterSource;
 pub use types::horizon::DeliveryHorizon;
 pub use types::keys::KeyUpdate;
 pub use types::refused_items::RefusedItems;

@@ -2,6 +2,7 @@
 
 pub(crate) mod churn;
 pub(crate) mod connection;
+pub(crate) mod deleted_queues;
 pub(crate) mod keys;
 pub(crate) mod latency;
 pub(crate) mod meter;
@@ -14,6 +15,7 @@ pub(crate) mod traffic;
 pub(crate) mod unroutable;
 
 use churn::Churn;
+use deleted_queues::DeletedQueueStats;
 use keys::KeyCounters;
 use latency::{CommitLatency, Latency};
 use meter::{MessageStats, Meter};
@@ -32,6 +34,8 @@ use warren_stream_protocol::ErrorCounts;
 pub struct Counters {
     pub(crate) churn: Churn,
     pub(crate) commits: Arc<CommitLatency>,
+    /// The dead letters of deleted queues.
+    pub deleted_queues: DeletedQueueStats,
     /// The memory and evictions of deduplication and last-value keys.
     pub keys: KeyCounters,
     pub(crate) repairs: RepairStats,
@@ -57,6 +61,7 @@ impl Counters {
         Self {
             churn: Churn::new(now),
             commits: Arc::default(),
+            deleted_queues: DeletedQueueStats::default(),
             keys: KeyCounters::default(),
             repairs: RepairStats::default(),
             traffic: ExchangeTraffic::default(),

@@ -10,6 +10,7 @@
 //! - Dead letters do not fill an in-memory queue on a node that has a memory alarm. They wait in
 //!   their source queue, unless that queue is itself using scarce memory. The target still gets as
 //!   many as its consumers take, because the waiting dead letters may themselves hold the alarm.
+//! - A deleted queue's dead letters never reach a later virtual host with the same name.
 //! - The leader bounds the number of dead letters in flight.
 //! - The task ends with its leader. The next leader resends the messages that the log marks as
 //!   dead-lettering.
@@ -43,9 +44,44 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const ALARM_TARGET_BYTES: u64 = 256 << 10;
 /// How long the size of such a queue is awaited. Dead letters for other targets wait meanwhile.
 const MEASURE_TIMEOUT: Duration = Duration::from_millis(500);
+/// Maximum queues that are searched for one that identifies the virtual host of a deleted queue.
+const VHOST_SCAN_MAX: usize = 4096;
 
 /// The worker's handle to the forwarding task.
-pub(super) struct DeadLetterForwarder(mpsc::UnboundedSender<DeadLetterBatch>);
+pub(super) struct DeadLetterForwarder(mpsc::UnboundedSender<ForwarderRequest>);
+
+enum ForwarderRequest {
+    Send(DeadLetterBatch),
+    Abandon(QueueId),
+}
+
+/// Tells the virtual host of a batch from a later one with the same name. A virtual host has no id,
+/// but it is the same as long as it has a queue that existed together with the batch's source.
+struct VhostIdentity {
+    table_index: u64,
+    /// The source or another such queue.
+    old_queue: Option<QueueId>,
+}
+
+impl VhostIdentity {
+    fn of(batch: &DeadLetterBatch, table: &Table) -> Self {
+        let old_queue = table.queue_by_id(batch.queue).or_else(|| {
+            let mut queues = table
+                .queues_after(&batch.definition.vhost, "")
+                .take(VHOST_SCAN_MAX);
+            queues.find(|queue| queue.id.created_at() <= batch.table_index)
+        });
+        Self {
+            table_index: batch.table_index,
+            old_queue: old_queue.map(|queue| queue.id),
+        }
+    }
+
+    fn contains(&self, route: &Route, table: &Table) -> bool {
+        (route.queues.iter()).any(|target| target.id.created_at() <= self.table_index)
+            || (self.old_queue).is_some_and(|id| table.queue_by_id(id).is_some())
+    }
+}
 
 /// A target queue and a dead letter's sequence number.
 type ForwardTag = (QueueRef, u64);
@@ -215,7 +251,8 @@ impl DeadLetterForwarder {
                 tokio::select! {
                     biased;
                     more = letters.recv() => match more {
-                        Some(more) => task.unrouted.push_back(more),
+                        Some(ForwarderRequest::Send(more)) => task.unrouted.push_back(more),
+                        Some(ForwarderRequest::Abandon(queue)) => task.abandon(queue),
                         None => return,
                     },
                     Some(outcomes) = outcomes.recv() => task.handle_outcomes(outcomes),
@@ -243,20 +280,36 @@ impl DeadLetterForwarder {
 
     pub(super) fn send(&self, letters: DeadLetterBatch) {
         // The task outlives this sender unless the runtime is shutting down.
-        let _ = self.0.send(letters);
+        let _ = self.0.send(ForwarderRequest::Send(letters));
+    }
+
+    /// Drops the dead letters of a deleted queue that has given them up.
+    pub(super) fn abandon(&self, queue: QueueId) {
+        let _ = self.0.send(ForwarderRequest::Abandon(queue));
     }
 }
 
 impl ForwarderTask {
+    fn abandon(&mut self, queue: QueueId) {
+        self.unrouted.retain(|batch| batch.queue != queue);
+        self.letters.retain(|_, letter| letter.queue != queue);
+        for backlog in self.backlogs.values_mut() {
+            (backlog.unsent).retain(|number| self.letters.contains_key(number));
+        }
+    }
+
     fn route_all(&mut self) {
         let handles = self.handles.clone();
         while handles.cluster.metadata().may_route()
-            && let Some(DeadLetterBatch {
+            && let Some(batch) = self.unrouted.pop_front()
+        {
+            let vhost = VhostIdentity::of(&batch, &handles.cluster.metadata().table().read());
+            let DeadLetterBatch {
                 queue,
                 definition,
+                table_index,
                 mut letters,
-            }) = self.unrouted.pop_front()
-        {
+            } = batch;
             let time_s = handles.cluster.clock.now_ms() / 1000;
             if mutant!(DeadLettersReordered) {
                 letters.reverse();
@@ -265,7 +318,8 @@ impl ForwarderTask {
             let mut letters = letters.into_iter();
             while let Some(letter) = letters.next() {
                 let table = handles.cluster.metadata().table().read();
-                let routed = self.route(&table, &definition, &letter, time_s, &mut traffic);
+                let routed =
+                    self.route(&table, (&definition, &vhost), &letter, time_s, &mut traffic);
                 let histories = self.route.histories().iter().filter(|_| routed.is_ok());
                 let begin_write = |id: &QueueId| (*id, handles.publish.histories.begin_write(*id));
                 let history_writes = histories.map(begin_write).collect();
@@ -288,6 +342,7 @@ impl ForwarderTask {
                         self.unrouted.push_front(DeadLetterBatch {
                             queue,
                             definition,
+                            table_index,
                             letters,
                         });
                         let _ = traffic.flush(Instant::now());
@@ -310,7 +365,7 @@ impl ForwarderTask {
     fn route(
         &mut self,
         table: &Table,
-        from: &QueueDefinition,
+        (from, vhost): (&QueueDefinition, &VhostIdentity),
         dead: &DeadLetter,
         time_s: u64,
         traffic: &mut SessionTraffic,
@@ -334,6 +389,9 @@ impl ForwarderTask {
             (&letter.record, &letter.keys),
             &mut self.route,
         )?;
+        if !vhost.contains(&self.route, table) {
+            return Err(DeadLetterOutcome::Unroutable.into());
+        }
         let meters = &self.handles.counters.traffic;
         let exchange = traffic.exchange_index(meters, &from.vhost, &to.exchange);
         traffic.count(exchange, self.route.queues.len());
@@ -448,13 +506,13 @@ impl ForwarderTask {
 
     fn handle_outcomes(&mut self, outcomes: Vec<(ForwardTag, internal::PublishResult)>) {
         for ((target, number), outcome) in outcomes {
-            let (Some(backlog), Some(letter)) = (
-                self.backlogs.get_mut(&target),
-                self.letters.get_mut(&number),
-            ) else {
+            let Some(backlog) = self.backlogs.get_mut(&target) else {
                 continue;
             };
             backlog.sent -= 1;
+            let Some(letter) = self.letters.get_mut(&number) else {
+                continue;
+            };
             if outcome == internal::PublishResult::Accepted {
                 letter.result = DeadLetterOutcome::Confirmed;
             } else if !letter.is_at_most_once && letter.still_routes_to(target.id, &self.handles) {

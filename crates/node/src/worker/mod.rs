@@ -18,6 +18,7 @@
 mod checksums;
 mod dead_letters;
 mod deferred;
+mod deleted_queues;
 mod deleting;
 mod dispatch;
 mod environment;
@@ -117,6 +118,8 @@ pub(crate) struct Worker {
     memory: WorkerMemory,
     keys: WorkerKeys,
     reports: VecDeque<PendingReport>,
+    /// When deleted queues were last reported, while there are any.
+    deleted_queues_reported_at: Option<Duration>,
     /// In-flight deletions of unused queues, keyed by the session whose release triggered them.
     deletions: BTreeMap<SessionId, Vec<JoinHandle<()>>>,
 }
@@ -142,6 +145,7 @@ impl Worker {
             memory: WorkerMemory::default(),
             keys: WorkerKeys::default(),
             reports: VecDeque::new(),
+            deleted_queues_reported_at: None,
             deletions: BTreeMap::new(),
         };
         let mut messages = Vec::with_capacity(BATCH_MAX);
@@ -425,14 +429,8 @@ impl Worker {
                 self.read_stream(shard, read);
             }
         }
-        for (queue, messages) in std::mem::take(&mut self.out.lost_dead_letters) {
-            let (vhost, queue) = (&*queue.vhost, &*queue.name);
-            tracing::error!(
-                vhost,
-                queue,
-                messages,
-                "dropped the damaged dead letters of a deleted queue, because no intact copy was reachable; check the disk"
-            );
+        for lost in std::mem::take(&mut self.out.lost_dead_letters) {
+            self.handle_lost_dead_letters(group, &lost);
         }
         if !self.out.unreadable.is_empty() {
             let (shard, lost) = (group.shard(), std::mem::take(&mut self.out.unreadable));
@@ -486,6 +484,7 @@ impl Worker {
         self.review_indexes();
         self.report_memory(memory);
         self.report_keys();
+        self.report_deleted_queues();
         let delays = [tick_delay, self.tick_repairs(), scan_delay, next];
         delays.into_iter().flatten().min()
     }

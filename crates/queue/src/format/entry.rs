@@ -37,6 +37,9 @@
 //! from feature level 8:
 //! keys      16 queue (8) update                      see `KeyUpdate`
 //! stream    24 queue (8) change                      see `StreamChange`
+//!
+//! from feature level 9:
+//! source    17 queue (8) source                      see `DeadLetterSource`
 //! ```
 //!
 //! The runs of a queue are in arrival order. A record is written once, however many queues of the shard receive
@@ -49,11 +52,13 @@
 use crate::codec::{ByteReader, put_consumer, put_session, put_u32, put_u64};
 use crate::stream::StreamChange;
 use crate::types::cause::ChangeCause;
+use crate::types::dead_letter_source::DeadLetterSource;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::horizon::DeliveryHorizon;
 use crate::types::keys::KeyUpdate;
 use crate::types::refused_items::RefusedItems;
 use bytes::Bytes;
+use std::sync::Arc;
 use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId};
 
 /// The entry format version.
@@ -74,6 +79,7 @@ const CAUSE: u8 = 13;
 const UNUSED: u8 = 14;
 const HORIZON: u8 = 15;
 const KEYS: u8 = 16;
+const DEAD_LETTER_SOURCE: u8 = 17;
 const STREAM: u8 = 24;
 /// Size of a batch header, excluding the op code.
 const BATCH_HEADER_BYTES: usize = 24 + 8 + 4 * 4;
@@ -149,6 +155,8 @@ pub enum EntryOp<'a> {
     Stream(QueueId, StreamChange),
     /// Keys of the queue's messages were added or have expired.
     Keys(QueueId, KeyUpdate),
+    /// Says where the queue's dead letters go, in case it is deleted.
+    DeadLetterSource(QueueId, Arc<DeadLetterSource>),
 }
 
 /// A borrowed view of a batch within an entry.
@@ -395,6 +403,13 @@ impl EntryBuilder {
         update.encode(bytes);
     }
 
+    /// Records where a queue's dead letters go.
+    pub fn dead_letter_source(&mut self, queue: QueueId, source: &DeadLetterSource) {
+        let bytes = self.op(DEAD_LETTER_SOURCE);
+        put_u64(bytes, queue.0);
+        source.encode(bytes);
+    }
+
     /// Returns the encoded entry and resets the builder.
     pub fn take(&mut self) -> Bytes {
         std::mem::take(self).bytes.into()
@@ -545,6 +560,10 @@ impl<'a> EntryReader<'a> {
             [KEYS] => EntryOp::Keys(
                 QueueId(self.read(ByteReader::u64)?),
                 self.read(KeyUpdate::decode)?,
+            ),
+            [DEAD_LETTER_SOURCE] => EntryOp::DeadLetterSource(
+                QueueId(self.read(ByteReader::u64)?),
+                self.read(DeadLetterSource::decode)?.into(),
             ),
             _ => return Err(bad),
         })

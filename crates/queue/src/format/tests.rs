@@ -11,6 +11,7 @@ use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use crate::types::refused_items::RefusedItems;
 use bytes::Bytes;
 use rkyv::rancor::Error;
+use warren_model::queue_settings::{DeadLetterStrategy, DeadLetterTarget};
 use warren_model::{
     ConsumerId, ConsumerOptions, FeatureLevel, Incarnation, NodeId, QueueId, SessionId, Settlement,
     ShardId, Subscription,
@@ -396,6 +397,33 @@ fn remaining_wire_messages() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+fn dead_letter_source_formats() -> [(&'static str, Vec<u8>); 2] {
+    let source = crate::DeadLetterSource {
+        vhost: "/".into(),
+        queue: "q".into(),
+        target: Some(DeadLetterTarget {
+            exchange: "x".into(),
+            routing_key: Some("k".into()),
+            strategy: Some(DeadLetterStrategy::AtLeastOnce),
+        }),
+        table_index: 5,
+    };
+    let (mut entry, mut shard) = (EntryBuilder::default(), ShardState::default());
+    entry.dead_letter_source(QUEUE, &source);
+    let entry = entry.take();
+    for end in 2..=entry.len() {
+        let applied = shard.apply(1, &entry[..end], &mut |_| ());
+        assert_eq!(applied.is_ok(), end == entry.len());
+    }
+    let index = shard.queue(QUEUE).unwrap().encode(FeatureLevel(9));
+    let decoded = QueueIndex::decode(&index).unwrap();
+    assert_eq!(decoded.dead_letter_source(), Some(&source.into()));
+    [
+        ("entry-source-9", entry.to_vec()),
+        ("index-source-9", index),
+    ]
+}
+
 #[test]
 fn formats_match_golden_bytes() {
     let hex = |bytes: Vec<u8>| {
@@ -407,7 +435,8 @@ fn formats_match_golden_bytes() {
     let formats = stored_formats()
         .into_iter()
         .chain(wire_messages())
-        .chain(remaining_wire_messages());
+        .chain(remaining_wire_messages())
+        .chain(dead_letter_source_formats());
     let actual: String = formats
         .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
         .collect();

@@ -138,6 +138,7 @@ impl QueueLeader {
             }
             DeferredAction::IdleTimerReset(queue) => self.idle_reset_applied(queue, step),
             DeferredAction::StreamQuery(query) => self.answer_stream_query(query, step),
+            DeferredAction::PurgeDeleted(queue) => self.purge_deleted(queue, step),
             DeferredAction::HandOver => step.out.may_hand_over = true,
             DeferredAction::Delete(request) => self.delete_requested(request, step),
         }

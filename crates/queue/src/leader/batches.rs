@@ -330,6 +330,9 @@ impl QueueLeader {
                         .extend((admission == Admission::Refused).then_some(n));
                 }
             }
+            if let Some(term) = &mut self.term {
+                served.log_dead_letter_source(id, &mut term.proposals, step);
+            }
             admitted.state_changes.extend(
                 served
                     .queue

@@ -67,6 +67,7 @@ impl ServedQueue {
             had_consumers: _,
             key_bytes: _,
             // These apply only to an open queue.
+            dead_letter_source: _,
             is_dirty: _,
             review_at: _,
             is_under_review: _,

@@ -4,6 +4,7 @@
 //! The queue worker establishes that a message is lost. The removal is an ordinary log operation,
 //! so all replicas apply it alike. In a stream it leaves a gap, which readers skip.
 
+use super::context::QueueContext;
 use super::{QueueLeader, StepContext};
 use crate::queue::{HeldMessages, QueueChange};
 use crate::types::cause::ChangeCause;
@@ -23,7 +24,9 @@ impl QueueLeader {
 
     /// Returns a message's record and arrival time, if its queue has them in memory.
     pub fn cached_record(&mut self, queue: QueueId, position: u64) -> Option<(Bytes, u64)> {
-        self.queues.get_mut(&queue)?.queue.cached_record(position)
+        self.open_or_deleted_queue(queue)?
+            .queue
+            .cached_record(position)
     }
 
     /// Returns those of a queue's `positions` that [`Self::quarantine`] would remove now.
@@ -37,12 +40,14 @@ impl QueueLeader {
         // Until consumers have reattached, a message that counts as ready may be unacked.
         let may_remove = step.now.level >= FeatureLevel::MESSAGE_REPAIR && self.can_deliver();
         let index = step.state.queue(queue);
-        let Some(index) = index.filter(|_| may_remove && self.open(queue, step)) else {
+        let is_deleted = self.deleted_queues.contains_key(&queue);
+        let Some(index) = index.filter(|_| may_remove && (is_deleted || self.open(queue, step)))
+        else {
             return BTreeSet::new();
         };
         let live = positions.iter().filter(|at| index.find(**at).is_some());
         let live = live.copied().collect();
-        match self.queues.get_mut(&queue) {
+        match self.open_or_deleted_queue(queue) {
             Some(served) if index.stream().is_none() => served.queue.blocked_among(&live, held),
             Some(_) | None => live,
         }
@@ -57,6 +62,13 @@ impl QueueLeader {
         step: &mut StepContext<'_>,
     ) -> BTreeSet<u64> {
         let removable = self.removable_among(queue, positions, held, step);
+        let term = self.term();
+        if let Some(deleted) = self.deleted_queues.get_mut(&queue) {
+            let context = &mut QueueContext::new(queue, term, step);
+            let removed = deleted.served.queue.quarantine(&removable, held, context);
+            self.flush_dead_letters(queue, step);
+            return removed;
+        }
         if step.state.stream(queue).is_none() {
             let removed = self.with_queue(queue, step, |served, context| {
                 served.queue.quarantine(&removable, held, context)

@@ -9,26 +9,9 @@
 //! Invariant: a blocked queue always has a deletion in flight that will reopen or remove it, even if
 //! the requesting session has ended.
 
-use super::context::QueueContext;
 use super::{QueueDefinition, QueueLeader, ServedQueue, StepContext};
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
-use crate::queue::{SendStop, UNREADABLE_RETRY_MS};
-use std::time::Duration;
 use warren_model::{QueueId, SessionId};
-
-/// How long a deleted queue waits for the repair of its dead letters. It keeps its disk space
-/// meanwhile, and no repair comes if every replica has lost a message.
-const REPAIR_WAIT: Duration = Duration::from_secs(60);
-
-/// A deleted queue whose remaining dead letters wait for a disk read or a repair.
-#[derive(Debug)]
-pub(super) struct DeletedQueue {
-    pub(super) served: Box<ServedQueue>,
-    /// When the queue stops waiting for repairs, in monotonic time.
-    deadline: Duration,
-    /// The number of unreadable dead letters that it has given up.
-    skipped: u64,
-}
 
 /// A queue deletion to propose to the metadata log.
 #[derive(Debug)]
@@ -66,15 +49,15 @@ impl QueueLeader {
         if self.deleted_queues.contains_key(&id) {
             return;
         }
+        self.open_deleted(id, step);
         self.with_queue(id, step, |served, context| served.queue.delete(context));
         if let Some(term) = &mut self.term {
             term.intake.may_resume = true;
         }
         let Some(mut served) = self.queues.remove(&id) else {
-            return self.drop_index(id, None, step);
+            return self.drop_queue(id, None, step);
         };
         self.schedule.remove(id, served.review_at.take());
-        self.memory = self.memory - served.memory;
         self.key_bytes -= served.key_bytes;
         if let Some(wake_ms) = served.wake_ms.take() {
             self.timers.remove(&(wake_ms, id));
@@ -83,50 +66,22 @@ impl QueueLeader {
             let response = request.kind.response_for_deleted_queue();
             (step.out.outbox).respond(request.session, request.id, response);
         }
-        let deleted = DeletedQueue {
-            served,
-            deadline: step.now.monotonic + REPAIR_WAIT,
-            skipped: 0,
-        };
-        self.deleted_queues.insert(id, deleted);
-        self.flush_dead_letters(id, step);
+        self.keep_deleted(id, served, step);
     }
 
-    /// Sends a deleted queue's remaining dead letters, then drops its index. The messages must stay
-    /// on disk until then.
-    pub(super) fn flush_dead_letters(&mut self, id: QueueId, step: &mut StepContext<'_>) {
-        let Some(mut deleted) = self.deleted_queues.remove(&id) else {
-            return;
-        };
-        let (served, now) = (&mut deleted.served, step.now);
-        if let Some(wake_ms) = served.wake_ms.take() {
-            self.timers.remove(&(wake_ms, id));
-        }
-        let mut context = QueueContext::new(id, self.term(), step);
-        let mut stop = served.queue.flush_dead_letters(&mut context);
-        while stop == SendStop::Unreadable && now.monotonic >= deleted.deadline {
-            served.queue.skip_dead_letter();
-            deleted.skipped += 1;
-            stop = served.queue.flush_dead_letters(&mut context);
-        }
-        context.finish(served);
-        match stop {
-            SendStop::Done => {
-                let lost =
-                    (deleted.skipped > 0).then(|| (served.definition.clone(), deleted.skipped));
-                step.out.lost_dead_letters.extend(lost);
-                return self.drop_index(id, Some(served), step);
-            }
-            SendStop::Reading => self.reads.enqueue(id),
-            SendStop::Unreadable => {
-                let wake_ms = served.wake_ms.insert(now.wall_ms + UNREADABLE_RETRY_MS);
-                self.timers.insert((*wake_ms, id));
+    /// Releases what is left of a deleted queue, on all replicas.
+    pub(super) fn drop_queue(
+        &mut self,
+        id: QueueId,
+        served: Option<&ServedQueue>,
+        step: &StepContext<'_>,
+    ) {
+        if let Some(served) = served {
+            self.memory = self.memory - served.memory;
+            if let Some(wake_ms) = served.wake_ms {
+                self.timers.remove(&(wake_ms, id));
             }
         }
-        self.deleted_queues.insert(id, deleted);
-    }
-
-    fn drop_index(&mut self, id: QueueId, served: Option<&ServedQueue>, step: &StepContext<'_>) {
         let has_pending_index = |served: &ServedQueue| {
             served.was_consumed_from
                 || served.stream.is_some()

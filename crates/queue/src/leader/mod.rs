@@ -30,6 +30,7 @@ mod closed;
 mod consumer_recovery;
 mod context;
 mod damage;
+mod deleted;
 mod deletion;
 mod idle;
 mod keys;
@@ -48,6 +49,7 @@ mod totals;
 mod waiting;
 
 pub use consumer_recovery::ConsumerRecovery;
+pub use deleted::{LossCause, LostDeadLetters};
 pub use deletion::{DeletionReason, QueueDeletion};
 pub use outbox::Outbox;
 pub use reads::{DiskRead, DiskReadResult, RecordSource, RecordStorage};
@@ -60,7 +62,7 @@ use crate::stats::{FlowStats, MessageCounts};
 use activity::ActivitySchedule;
 use closed::ClosedQueue;
 use context::QueueContext;
-use deletion::DeletedQueue;
+use deleted::{DELETED_QUEUE_BYTES, DeletedQueue};
 use reads::ReadScheduler;
 use served::ServedQueue;
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,7 +109,9 @@ impl QueueLeader {
 
     /// Returns the queues' memory use at the end of the last iteration.
     pub fn memory(&self) -> MemoryUse {
-        self.memory + MemoryUse::of_records(self.shared_blocks.bytes(), self.term.is_some())
+        let mut memory = self.memory;
+        memory.required += self.deleted_queues.len() as u64 * DELETED_QUEUE_BYTES;
+        memory + MemoryUse::of_records(self.shared_blocks.bytes(), self.term.is_some())
     }
 
     /// Sets the cache limit of all queues. [`Self::reclaim_memory`] evicts what exceeds it.
@@ -217,6 +221,7 @@ impl QueueLeader {
             if !served.queue.awaited().is_empty() {
                 self.reads.enqueue(id);
             }
+            served.log_dead_letter_source(id, &mut term.proposals, step);
             for change in served.queue.take_changes() {
                 term.proposals.add_change(id, change, step.now.level);
             }
@@ -275,6 +280,7 @@ impl QueueLeader {
                     .complete_dead_letter(*position, *outcome, now_ms);
             }
         });
+        self.complete_deleted(queue, outcomes, step);
     }
 
     /// Returns a queue's counts and statistics, or `None` if it is empty and has not been used in

@@ -36,6 +36,8 @@ pub(super) enum DeferredAction {
     HandOver,
     /// Deletes a closed queue if the request's conditions hold.
     Delete(QueueRequest),
+    /// Removes all but the dead letters from a deleted queue.
+    PurgeDeleted(QueueId),
     /// Lets a queue respond again, now that the reset of its idle time is in the log.
     IdleTimerReset(QueueId),
     /// Responds to a query about a stream.

@@ -234,7 +234,7 @@ impl QueueLeader {
         step.out.wasted_bytes += result.wasted_bytes(taken).max(result.reread_bytes);
     }
 
-    fn open_or_deleted_queue(&mut self, id: QueueId) -> Option<&mut ServedQueue> {
+    pub(super) fn open_or_deleted_queue(&mut self, id: QueueId) -> Option<&mut ServedQueue> {
         match self.queues.get_mut(&id) {
             Some(served) => Some(served),
             None => Some(&mut self.deleted_queues.get_mut(&id)?.served),

@@ -12,6 +12,7 @@ use crate::protocol::QueueResponse;
 use crate::queue::{HeadLookup, MemoryUse, Queue, QueueEnv, ServiceMode};
 use crate::replica::index::{ExtentLocation, QueueIndex};
 use crate::stats::{FlowMeter, FlowStats, MessageCounts, QueueGauges, QueueSums};
+use crate::types::dead_letter_source::DeadLetterSource;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,6 +22,8 @@ use warren_model::{ConsumerId, ConsumerOptions, Credit, FeatureLevel, QueueId, Q
 pub(super) struct ServedQueue {
     pub(super) queue: Queue,
     pub(super) definition: QueueDefinition,
+    /// The last source that was logged for the queue's dead letters, once it has any.
+    pub(super) dead_letter_source: Option<Arc<DeadLetterSource>>,
     /// Set if the queue is a stream. `queue` then stays empty.
     pub(super) stream: Option<Box<ServedStream>>,
     /// Deletions in flight. The queue is closed to publishes while there are any.
@@ -101,6 +104,7 @@ impl ServedQueue {
         Self {
             queue,
             definition,
+            dead_letter_source: None,
             stream: None,
             deletions: 0,
             waiting: WaitingRequests::default(),

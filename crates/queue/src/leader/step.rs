@@ -1,7 +1,7 @@
 //! The interface between a leader and the queue worker that drives it: the context passed to each
 //! call, and the output that the worker must process afterwards.
 
-use super::{Outbox, QueueDeletion, RecordSource};
+use super::{LostDeadLetters, Outbox, QueueDeletion, RecordSource};
 use crate::queue::DeadLetter;
 use crate::replica::shard::ShardState;
 use crate::stream_read::{RecentEntries, StreamRead};
@@ -60,6 +60,11 @@ pub trait LeaderEnv: RecentEntries {
     /// linked nor this node.
     fn peer_activity(&self, node: NodeId) -> Option<u64>;
 
+    /// Whether the routing table has the queue.
+    fn has_queue(&self, queue: QueueId) -> bool {
+        self.definition(queue).is_some()
+    }
+
     /// Whether all nodes have enough free disk space for streams to grow.
     fn streams_may_grow(&self) -> bool {
         true
@@ -104,8 +109,8 @@ pub struct LeaderOutput {
     pub wasted_bytes: u64,
     /// Sources of live messages that could not be read from disk.
     pub unreadable: Vec<RecordSource>,
-    /// Deleted queues that could not read some of their dead letters, each with their number.
-    pub lost_dead_letters: Vec<(QueueDefinition, u64)>,
+    /// Dead letters that deleted queues have given up.
+    pub lost_dead_letters: Vec<LostDeadLetters>,
     /// Reads of streams to perform and respond to.
     pub stream_reads: Vec<StreamRead>,
 }
@@ -117,6 +122,8 @@ pub struct DeadLetterBatch {
     pub queue: QueueId,
     /// The queue's name and settings, which determine the dead-letter target.
     pub definition: QueueDefinition,
+    /// See [`crate::DeadLetterSource::table_index`].
+    pub table_index: u64,
     /// The messages.
     pub letters: Vec<DeadLetter>,
 }

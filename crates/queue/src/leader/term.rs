@@ -33,8 +33,8 @@ pub(super) struct ShardTerm {
     /// For each queue, the position before which an earlier leader may have delivered messages.
     /// Sorted by id.
     inherited: Vec<(QueueId, u64)>,
-    /// The queues that [`QueueLeader::open_queues_with_dead_letters`] has yet to open.
-    with_dead_letters: Vec<QueueId>,
+    /// The queues that had pending dead letters at the election, until their deletion is handled.
+    pub(super) with_dead_letters: BTreeSet<QueueId>,
     /// Queues that have had consumers and may have none now. They are checked for auto-delete once
     /// the leader can deliver.
     pub(super) auto_delete_candidates: BTreeSet<QueueId>,
@@ -72,7 +72,7 @@ impl QueueLeader {
         recovery: ConsumerRecovery,
     ) -> Self {
         let (mut inherited, mut candidates) = (Vec::new(), Vec::new());
-        let mut with_dead_letters = Vec::new();
+        let mut with_dead_letters = BTreeSet::new();
         for (id, index) in state.queues() {
             with_dead_letters.extend(index.states().has_dead_letters().then_some(id));
             let position = index.delivered_to().min(index.next());
@@ -102,12 +102,11 @@ impl QueueLeader {
         }
     }
 
-    /// Opens the queues that had pending dead letters at the election. Call it before any
-    /// [`QueueLeader::queue_deleted`] that follows a later change of the routing table: only an open
-    /// queue knows its dead-letter exchange once its definition is gone.
+    /// Opens the queues that had pending dead letters at the election. Below feature level 9, only
+    /// an open queue knows its dead-letter exchange once its definition is gone.
     pub fn open_queues_with_dead_letters(&mut self, step: &mut StepContext<'_>) {
-        let Some(term) = &mut self.term else { return };
-        for id in std::mem::take(&mut term.with_dead_letters) {
+        let Some(term) = &self.term else { return };
+        for id in term.with_dead_letters.clone() {
             self.open(id, step);
         }
     }

@@ -8,7 +8,7 @@
 //! still dead-lettering, so each arrives at least once.
 
 use super::lookup::LookupMiss;
-use super::{Queue, QueueEnv};
+use super::{Queue, QueueEnv, RecordBuffer};
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use bytes::Bytes;
@@ -24,7 +24,7 @@ pub const PARKED_MAX: usize = 100_000;
 const PARKED_BYTES_MAX: u64 = 16 << 20;
 /// Maximum record bytes of in-flight dead letters per queue.
 const WINDOW_BYTES: u64 = 2 << 20;
-/// The larger window for a deleted queue, which cannot send the remainder later.
+/// The larger window for a deleted unreplicated queue, which drops the remainder to free its memory.
 const FINAL_WINDOW_BYTES: u64 = 64 << 20;
 /// Bytes charged to the window for each dead letter, in addition to its record.
 const DEAD_LETTER_OVERHEAD: u32 = 256;
@@ -279,8 +279,8 @@ impl Queue {
         }
     }
 
-    pub(super) fn send_dead_letters(&mut self, context: &mut impl QueueEnv) {
-        self.send_within(WINDOW_BYTES.min(self.cache_limit.bytes()), context);
+    pub(super) fn send_dead_letters(&mut self, context: &mut impl QueueEnv) -> SendStop {
+        self.send_within(WINDOW_BYTES.min(self.cache_limit.bytes()), context)
     }
 
     /// Sends dead letters until the window is full.
@@ -384,28 +384,68 @@ impl Queue {
     }
 
     /// Cancels all consumers because the queue is deleted, and returns the number of ready
-    /// messages. Call [`Queue::flush_dead_letters`] next.
+    /// messages.
     pub(crate) fn delete(&mut self, context: &mut impl QueueEnv) -> u64 {
         for id in self.consumers.ids() {
             context.cancelled(id);
         }
-        if let Some(dead) = &mut self.dead_letters {
-            // No leader can deliver these messages any more, so they need not wait for the log.
-            let unlogged = std::mem::take(&mut dead.unlogged).into_iter();
-            for (position, number, reason) in unlogged.filter(|(at, ..)| *at < self.next) {
-                dead.queue_for_sending(position..position + 1, number, reason);
-            }
-        }
+        self.release_unlogged(self.next);
         self.ready.len()
     }
 
-    /// Sends a deleted queue's remaining dead letters.
-    pub(crate) fn flush_dead_letters(&mut self, context: &mut impl QueueEnv) -> SendStop {
-        self.send_within(FINAL_WINDOW_BYTES, context)
+    /// Lets a deleted queue send the dead letters before `next`, the end of its index. No leader can
+    /// deliver them any more, so they need not wait until their state is in the log.
+    pub(crate) fn release_unlogged(&mut self, next: u64) {
+        self.next = next;
+        let Some(dead) = &mut self.dead_letters else {
+            return;
+        };
+        while let Some((position, number, reason)) =
+            dead.unlogged.pop_front_if(|(at, ..)| *at < next)
+        {
+            dead.queue_for_sending(position..position + 1, number, reason);
+        }
     }
 
-    /// Gives up the dead letter at which a deleted queue has stopped.
+    /// Forgets a deleted queue's consumers, keys and other messages, without logging that.
+    pub(crate) fn keep_only_dead_letters(&mut self) {
+        self.dead_letter_state().parked.clear();
+        let queue = std::mem::take(self);
+        *self = Self {
+            // Reads must still follow the order of the store.
+            has_delays: queue.is_scattered(),
+            next: queue.next,
+            records: queue.records,
+            dead_letters: queue.dead_letters,
+            replicated: queue.replicated,
+            ..Self::new(queue.settings)
+        };
+    }
+
+    /// Sends the last dead letters of a deleted unreplicated queue. Returns how many did not fit.
+    pub(crate) fn send_final_window(&mut self, context: &mut impl QueueEnv) -> u64 {
+        self.send_within(FINAL_WINDOW_BYTES, context);
+        self.records = RecordBuffer::default();
+        let dead = self.dead_letter_state();
+        dead.unsent.clear();
+        let sent = dead.in_flight.len() as u64;
+        std::mem::replace(&mut dead.dead_lettering, sent) - sent
+    }
+
+    /// Sends a deleted queue's next dead letters. This takes the place of its tick.
+    pub(crate) fn flush_dead_letters(&mut self, context: &mut impl QueueEnv) -> SendStop {
+        let stop = self.send_dead_letters(context);
+        self.evict_idle_records(context.now_ms());
+        stop
+    }
+
+    /// Gives up the unreadable dead letter at which a deleted queue has stopped.
     pub(crate) fn skip_dead_letter(&mut self) {
-        self.dead_letter_state().pop_unsent();
+        let dead = self.dead_letter_state();
+        if let Some((position, _)) = dead.next_unsent() {
+            dead.pop_unsent();
+            dead.dead_lettering -= 1;
+            self.remove(position, ChangeCause::Damaged);
+        }
     }
 }

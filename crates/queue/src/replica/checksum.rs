@@ -49,6 +49,9 @@ impl Checksum {
             index.is_paused().into(),
             index.keys().map_or(0, KeyIndex::len),
         ]);
+        if let Some(source) = index.dead_letter_source() {
+            self.add([source.table_index]);
+        }
         if let Some(stream) = index.stream() {
             self.add([stream.first_offset(), stream.next_offset()]);
             self.add(stream.tracked_names());

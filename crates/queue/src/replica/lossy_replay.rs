@@ -190,6 +190,7 @@ impl ExactEnds {
             | EntryOp::Active(..)
             | EntryOp::Cause(_)
             | EntryOp::Unused(..)
+            | EntryOp::DeadLetterSource(..)
             | EntryOp::Horizon(..) => ops.push(op),
         }
     }

@@ -308,6 +308,9 @@ impl ShardState {
                     effects(ApplyEffect::StreamChanged(queue, 0));
                 }
                 EntryOp::Keys(queue, update) => self.update_keys(queue, &update),
+                EntryOp::DeadLetterSource(queue, source) => {
+                    (self.queues.get_or_create(queue)).set_dead_letter_source(source)
+                }
                 EntryOp::Cause(next) => cause = Some(next),
                 EntryOp::Unused(queue, ms) => self.queues.get_or_create(queue).set_unused_ms(ms),
                 EntryOp::Time(time) => at_ms = time,

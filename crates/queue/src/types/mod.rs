@@ -1,6 +1,7 @@
 //! The values that log entries, replicas and the leader share, with their stored formats.
 
 pub mod cause;
+pub(crate) mod dead_letter_source;
 pub mod delivery_state;
 pub(crate) mod horizon;
 pub(crate) mod keys;

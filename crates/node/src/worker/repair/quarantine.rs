@@ -154,7 +154,12 @@ impl Worker {
         let table = self.handles.cluster.metadata().table().read();
         let view = table.queue_by_id(queue);
         let names = view.map(|view| (view.vhost.to_owned(), view.name.to_owned()));
-        let (vhost, queue) = names.unwrap_or_default();
+        let names_of_deleted = || {
+            let index = (self.replicas.values()).find_map(|replica| replica.state.queue(queue))?;
+            let source = index.dead_letter_source()?;
+            Some((source.vhost.to_string(), source.queue.to_string()))
+        };
+        let (vhost, queue) = names.or_else(names_of_deleted).unwrap_or_default();
         QuarantinedMessages {
             vhost,
             queue,

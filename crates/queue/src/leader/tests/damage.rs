@@ -121,7 +121,7 @@ fn deleted_queue_waits_a_limited_time_for_repair_of_its_dead_letters() {
         rig.env.is_corrupt = false;
         rig.advance(2000);
         assert_eq!(rig.forward(DeadLetterOutcome::Confirmed).len(), expected);
-        let lost = rig.out.lost_dead_letters.iter().map(|(_, count)| count);
+        let lost = rig.out.lost_dead_letters.iter().map(|lost| lost.messages);
         assert_eq!(lost.sum::<u64>(), 2 - expected as u64);
         assert!(rig.state.queue(QUEUE).is_none());
     }

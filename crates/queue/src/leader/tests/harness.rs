@@ -49,6 +49,7 @@ pub(super) struct TestEnv {
     pub(super) is_disk_full: bool,
     /// Whether the routing table has yet to apply the queue's declaration.
     is_table_stale: bool,
+    pub(super) is_deleted: bool,
     /// Whether all entries are cached in memory. Otherwise none is, and every read goes to the
     /// disk.
     pub(super) is_warm: bool,
@@ -104,7 +105,7 @@ impl RecentEntries for TestEnv {
 
 impl LeaderEnv for TestEnv {
     fn definition(&self, queue: QueueId) -> Option<QueueDefinition> {
-        (queue == QUEUE && !self.is_table_stale).then(|| QueueDefinition {
+        (queue == QUEUE && !self.is_table_stale && !self.is_deleted).then(|| QueueDefinition {
             vhost: "/".into(),
             name: "q".into(),
             auto_delete: self.auto_delete,

@@ -5,6 +5,7 @@ mod clocks;
 mod damage;
 mod deduplication;
 mod delayed;
+mod deleted;
 mod failover;
 mod growth;
 mod harness;

@@ -20,6 +20,7 @@ fn each_mutant_fails_a_test() {
         AnswersTooEarly,
         ConfirmBeforeCommit,
         DeadLetterSettledEarly,
+        DeadLetterSourceForgotten,
         DeathsForgotten,
         DelaysForgotten,
         ExpiresEarly,

@@ -15,6 +15,8 @@
 //! version 7   7 journal bytes (8) position (8), then an index of an earlier version, without the
 //!               keys and the messages before the position; used from feature level 9, and only in
 //!               checkpoints, if the index has a journal
+//! version 8   8 dead-letter source, then an index of version 1 to 5; it follows the prefix 6 or 7,
+//!               and is used only if the queue has had dead letters at feature level 9
 //! version 16  16 stream index, then an index of an earlier version; used only for streams
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
 //!               has gaps (1) [bitmap of removed messages]
@@ -28,6 +30,7 @@ use super::journal::Journal;
 use super::{DeliveryHorizon, Extent, ExtentLocation, ExtentSummary, QueueIndex};
 use crate::codec::{ByteReader, put_consumer, put_u32, put_u64};
 use crate::stream::StreamIndex;
+use crate::types::dead_letter_source::DeadLetterSource;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::delivery_state::DeliveryStateMap;
 use crate::types::keys::KeyIndex;
@@ -44,6 +47,8 @@ const WITH_STREAM: u8 = 16;
 const WITH_KEYS: u8 = 6;
 /// The version that prefixes an index with the extent of its journal.
 const WITH_JOURNAL: u8 = 7;
+/// The version that prefixes an index with the source of its dead letters.
+const WITH_SOURCE: u8 = 8;
 
 impl QueueIndex {
     /// Encodes the index in a format that a cluster at `level` can read.
@@ -76,6 +81,10 @@ impl QueueIndex {
         } else if let Some(keys) = &self.keys {
             out.push(WITH_KEYS);
             keys.encode(&mut out);
+        }
+        if let Some(source) = &self.dead_letter_source {
+            out.push(WITH_SOURCE);
+            source.encode(&mut out);
         }
         if !self.horizon.is_unbounded() {
             out.push(WITH_HORIZON);
@@ -152,6 +161,10 @@ impl QueueIndex {
             [WITH_KEYS] => (Some(Box::new(KeyIndex::decode(&mut read)?)), read.take()?),
             version => (None, version),
         };
+        let (source, version) = match version {
+            [WITH_SOURCE] => (Some(DeadLetterSource::decode(&mut read)?), read.take()?),
+            version => (None, version),
+        };
         let (horizon, [version]) = match version {
             [WITH_HORIZON] => (DeliveryHorizon::decode(&mut read)?, read.take()?),
             version => (DeliveryHorizon::default(), version),
@@ -168,6 +181,7 @@ impl QueueIndex {
             horizon,
             stream,
             keys,
+            dead_letter_source: source.map(Into::into),
             needs_v2: is_v2,
             unused_ms,
             dirty: false,

@@ -24,12 +24,14 @@ pub use usage::IndexUsage;
 
 use crate::stream::StreamIndex;
 use crate::types::FIRST_POSITION;
+use crate::types::dead_letter_source::DeadLetterSource;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::delivery_state::DeliveryStateMap;
 use crate::types::horizon::DeliveryHorizon;
 use crate::types::keys::{KeyIndex, KeyUpdate};
 use journal::Journal;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use warren_model::ConsumerId;
 
 /// The `delivered_to` value of a queue that has had a consumer: any current or future message may
@@ -62,6 +64,7 @@ pub struct QueueIndex {
     active: Option<ConsumerId>,
     unused_ms: u64,
     stream: Option<Box<StreamIndex>>,
+    dead_letter_source: Option<Arc<DeadLetterSource>>,
     /// Set if the last checkpoint stored a journal. Every change to a key or to a stored message
     /// must be recorded in it.
     journal: Option<Box<Journal>>,
@@ -90,6 +93,7 @@ impl Default for QueueIndex {
             active: None,
             unused_ms: 0,
             stream: None,
+            dead_letter_source: None,
             journal: None,
             needs_v2: false,
             dirty: true,
@@ -350,6 +354,15 @@ impl QueueIndex {
     /// Records a new delivery horizon.
     pub fn set_horizon(&mut self, horizon: DeliveryHorizon) {
         (self.dirty, self.horizon) = (true, horizon);
+    }
+
+    /// Returns where the queue's dead letters went when it last had any.
+    pub fn dead_letter_source(&self) -> Option<&Arc<DeadLetterSource>> {
+        self.dead_letter_source.as_ref()
+    }
+
+    pub(crate) fn set_dead_letter_source(&mut self, source: Arc<DeadLetterSource>) {
+        (self.dirty, self.dead_letter_source) = (true, Some(source));
     }
 
     /// Returns the keys of the queue's messages, if there are any.

@@ -71,6 +71,13 @@ impl DeliveryStateMap {
         fields.any(|fields| matches!(fields.phase, DeliveryPhase::DeadLettering(_)))
     }
 
+    /// Returns the positions of the messages that wait for their dead-letter targets, in order.
+    pub(crate) fn dead_letters(&self) -> impl Iterator<Item = u64> {
+        self.iter().filter_map(|(position, state)| {
+            matches!(state.phase, DeliveryPhase::DeadLettering(_)).then_some(position)
+        })
+    }
+
     /// Returns a message's delivery state, if it has one.
     #[inline]
     pub fn get(&self, position: u64) -> Option<DeliveryState> {
