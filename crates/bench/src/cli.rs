@@ -38,6 +38,8 @@ pub enum Command {
     Declare(DeclareOptions),
     /// Measure throughput of a queue with a TTL, length limit, priorities or dead-lettering.
     Rules(RulesOptions),
+    /// Measure deliveries to many consumers that must get each key in order.
+    Groups(GroupsOptions),
     /// Measure RPC round trips over direct reply-to.
     Calls(CallsOptions),
     /// Measure publishing to a stream over the stream protocol, or replaying it.
@@ -199,6 +201,36 @@ pub struct RulesOptions {
     /// Duration of the measurement.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
+}
+
+/// Arguments of `warren-bench groups`.
+#[derive(Debug, Clone, Args)]
+pub struct GroupsOptions {
+    /// The brokers.
+    #[command(flatten)]
+    pub urls: Urls,
+    /// Number of keys, which the messages use in turn.
+    #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    pub keys: u64,
+    /// Number of consuming connections.
+    #[arg(long, default_value_t = 16, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    pub consumers: u16,
+    /// Body size in bytes, at least 16.
+    #[arg(long, default_value_t = 1024, value_parser = clap::value_parser!(u32).range(16..=16_384))]
+    pub size: u32,
+    /// First publish COUNT messages with another key, whose first is never acknowledged.
+    #[arg(long, value_name = "COUNT", default_value_t = 0, value_parser = clap::value_parser!(u64).range(0..=1_000_000))]
+    pub blocked: u64,
+    /// Use a consistent-hash exchange and a queue per consumer, as for a broker without message
+    /// groups.
+    #[arg(long)]
+    pub partitioned: bool,
+    /// Duration of the measurement.
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=3600))]
+    pub seconds: u32,
+    /// Warm-up time before the measurement.
+    #[arg(long, value_name = "SECONDS", default_value_t = 1, value_parser = clap::value_parser!(u32).range(0..=600))]
+    pub warmup: u32,
 }
 
 /// Arguments of `warren-bench calls`.

@@ -5,8 +5,8 @@
 //! each have a connection and a thread. When the remaining deliveries have arrived, [`verify`]
 //! checks them against the publishes, and [`report`] prints a summary line and a line of JSON.
 //!
-//! The other workloads measure declarations, queue features, RPC, streams and idle CPU use, or run
-//! named command lines of this program against two brokers alternately.
+//! The other workloads measure declarations, queue features, message groups, RPC, streams and idle
+//! CPU use, or run named command lines of this program against two brokers alternately.
 //!
 //! The only workspace crates it depends on are `warren-client` and `warren-protocol`, so it works
 //! with any broker.
@@ -46,7 +46,7 @@ use std::process::ExitCode;
 use clap::Parser as _;
 
 use cli::{Cli, Command};
-use workloads::{compare, declare, idle, load, queue_features, rpc, stream};
+use workloads::{compare, declare, groups, idle, load, queue_features, rpc, stream};
 
 /// Exit code for lost confirmed messages.
 const EXIT_LOST: u8 = 1;
@@ -64,6 +64,7 @@ fn main() -> ExitCode {
             0
         }),
         Command::Rules(options) => queue_features::run(&options).map(print_rate),
+        Command::Groups(options) => groups::run(&options).map(print_rate),
         Command::Calls(options) => rpc::run(&options).map(print_rate),
         Command::Stream(options) => stream::run(&options).map(print_rate),
         Command::Idle(options) => idle::run(&options).map(|cores| {

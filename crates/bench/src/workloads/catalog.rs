@@ -32,6 +32,7 @@ pub const MANUAL: &[Workload] = &[
     workload("replicated-1k-spread", "Six quorum queues, clients on all nodes, 1 KiB", Several, &[Confirms], replicated!("balanced", "--multi-ack --size 1024 --queues 6 --producers 6 --consumers 6")),
     workload("replicated-fanout-10", "Fanout to ten quorum queues, 1 KiB", First, &[Deliveries], replicated!("balanced", "--multi-ack --size 1024 --exchange-type fanout --queues 10 --consumers 10")),
     workload("replicated-topic-10k", "Topic, 10,000 bindings to ten quorum queues, 1 KiB", First, &[Confirms], replicated!("balanced", "--multi-ack --size 1024 --exchange-type topic --bindings 10000 --queues 10 --consumers 10")),
+    workload("ordered-1k-keys", "1,000 keys in order, 16 consumers, 1 KiB", All, &[Deliveries], "groups"),
     workload("latency-200", "Quorum queue at 200 messages/s", First, LATENCY, replicated!("client-local", "--size 1024 --rate 200")),
     workload("latency-2000", "Quorum queue at 2,000 messages/s", First, LATENCY, replicated!("client-local", "--size 1024 --rate 2000")),
     workload("declare-quorum-queues", "Quorum queues, one at a time", First, &[Declarations], "declare queues --queue-type quorum --count 300"),
@@ -130,6 +131,7 @@ mod tests {
                 Command::Idle(_) => assert_eq!(workload.figures, [Cpu]),
                 Command::Declare(_)
                 | Command::Rules(_)
+                | Command::Groups(_)
                 | Command::Calls(_)
                 | Command::Stream(_) => {
                     assert!(matches!(workload.figures, [rate] if !rate.is_cost()));

@@ -4,6 +4,7 @@
 pub mod catalog;
 pub mod compare;
 pub mod declare;
+pub mod groups;
 pub mod idle;
 pub mod load;
 pub mod queue_features;
@@ -165,6 +166,11 @@ impl Workload {
             Command::Rules(mut options) => {
                 (options.urls.url, options.seconds) = (urls, settings.seconds);
                 queue_features::run(&options)?
+            }
+            Command::Groups(mut options) => {
+                (options.urls.url, options.seconds) = (urls, settings.seconds);
+                options.warmup = settings.warmup;
+                groups::run(&options)?
             }
             Command::Calls(mut options) => {
                 (options.urls.url, options.seconds) = (urls, settings.seconds);

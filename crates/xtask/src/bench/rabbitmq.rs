@@ -1,6 +1,7 @@
 //! Finds or installs RabbitMQ, and starts its nodes for a benchmark.
 //!
-//! The nodes have default settings, with the management and stream plugins. They use their own port
+//! The nodes have default settings, with the management, stream and consistent-hash plugins.
+//! They use their own port
 //! mapper, cookie and files, so they cannot affect another RabbitMQ on this machine.
 
 use std::fs;
@@ -94,7 +95,7 @@ impl Installation {
         write_cookie(&home).context("failed to write the Erlang cookie")?;
         fs::write(
             home.join("plugins"),
-            "[rabbitmq_management,rabbitmq_stream].",
+            "[rabbitmq_management,rabbitmq_stream,rabbitmq_consistent_hash_exchange].",
         )?;
         ports::ensure_tcp_free(&[PORT_MAPPER_PORT])?;
         processes.spawn(

@@ -8,8 +8,13 @@ use crate::bench::rabbitmq::Installation;
 use crate::repository::Repository;
 use crate::run;
 
-/// These workloads measure CPU use, latency and a rate, and use both protocols.
-const WORKLOADS: [&str; 3] = ["latency-200", "replicated-1k-remote", "stream-replay-100"];
+/// These workloads measure CPU use, latency and a rate, and use both protocols and the plugins.
+const WORKLOADS: [&str; 4] = [
+    "latency-200",
+    "ordered-1k-keys",
+    "replicated-1k-remote",
+    "stream-replay-100",
+];
 
 /// Checks that both clusters start, that the workloads succeed, and that the results are written.
 pub fn check(repository: &Repository) -> Result<()> {
