@@ -121,6 +121,7 @@ pub use stats::Counters;
 pub use stats::connection::{
     ChannelInfo, ConnectionStatus, ConsumerInfo, StreamConsumerInfo, StreamPublisherInfo,
 };
+pub use stats::deleted_queues::StuckDeadLetters;
 pub use stats::latency::Latency;
 pub use stats::meter::{CountAndRate, MessageStats, RateWindow, add_stats};
 pub use stats::protocol::ClientProtocol;

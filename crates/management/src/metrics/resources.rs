@@ -78,6 +78,15 @@ pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
     out.gauge("warren_key_bytes", help, keys.bytes());
     let help = "Deduplication and last-value keys that were evicted for lack of memory";
     out.counter("warren_keys_evicted_total", help, keys.evicted());
+    let deleted = &node.counters().deleted_queues;
+    let help = "Dead letters of deleted queues that wait for their targets";
+    out.gauge("warren_deleted_queue_dead_letters", help, deleted.pending());
+    let help = "Dead letters that deleted queues have given up";
+    out.counter(
+        "warren_deleted_queue_dead_letters_lost_total",
+        help,
+        deleted.lost(),
+    );
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let started = now.map_or(0.0, |now| now.as_secs_f64()) - process.uptime_ms as f64 / 1e3;
     out.gauge(

@@ -8,6 +8,7 @@ use crate::config::ProcessFiles;
 use crate::health::HealthReport;
 use crate::placement::lag::ReplicaLag;
 use crate::placement::moves::ReplicaMove;
+use crate::stats::deleted_queues::StuckDeadLetters;
 use crate::stats::meter::MessageStats;
 use crate::stats::unroutable::UnroutableMessages;
 use serde::{Deserialize, Serialize};
@@ -77,6 +78,8 @@ pub struct NodeInfo {
     pub replica_lags: Option<Vec<ReplicaLag>>,
     /// Exchanges to which the node's clients recently published unroutable messages.
     pub unroutable: Vec<UnroutableMessages>,
+    /// The largest deleted queues whose dead letters make no progress.
+    pub stuck_dead_letters: Vec<StuckDeadLetters>,
     /// Corrupt, differing and quarantined data.
     pub integrity: IntegrityReport,
     /// Warren version.
@@ -222,6 +225,7 @@ impl Admin {
             shards_led: self.cluster.leaders().led_by(self.cluster.id()).len() as u64,
             replica_moves: self.placement.replica_moves(),
             replica_lags: Some(self.placement.replica_lags()),
+            stuck_dead_letters: self.counters.deleted_queues.stuck(),
             unroutable: self.counters.unroutable.recent(Instant::now()),
             integrity: self.integrity(),
             version: env!("CARGO_PKG_VERSION").to_owned(),

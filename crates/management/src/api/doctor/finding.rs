@@ -51,6 +51,7 @@ pub(super) enum Check {
     ArgumentIgnored,
     DelayIgnored,
     MessagesParked,
+    DeadLettersStuck,
     QueueWithoutConsumers,
     QueuePaused,
     NodeDrained,

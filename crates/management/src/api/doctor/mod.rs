@@ -17,6 +17,7 @@ mod arguments;
 mod clocks;
 mod cluster;
 pub(crate) mod credentials;
+mod deleted_queues;
 mod finding;
 mod integrity;
 mod links;
@@ -98,6 +99,9 @@ pub(crate) async fn get(
     resources::check(&cluster, SystemTime::now(), &mut findings);
     clocks::check(&cluster, &mut findings);
     links::check(&failed_links, &vhosts, &mut findings);
+    if access.is_monitor() {
+        deleted_queues::check(&cluster, &vhosts, &mut findings);
+    }
     if access.is_administrator() {
         credentials::check(&node, &doctor.default_password, &mut findings).await;
     }
