@@ -24,6 +24,7 @@ use crate::workloads::shovel::ShovelScenario;
 use crate::workloads::{ConsumeMode, Workload};
 use std::fmt;
 use std::time::Duration;
+use warren_model::FeatureLevel;
 use warren_node::{Settings, ShardLogLimits};
 use warren_transport::RoundTripMax;
 
@@ -82,6 +83,17 @@ impl Options {
             seed if LONG_KILL_SEEDS.contains(&seed) => 100,
             LOST_NODE_SEEDS.. => 3,
             ..LOST_NODE_SEEDS => 0,
+        }
+    }
+
+    /// Returns the weight of the scenario that deletes a queue with pending dead letters.
+    pub(crate) fn deleted_source_weight(&self) -> usize {
+        let is_supported = (self.exploration.as_ref())
+            .is_some_and(|run| run.level >= FeatureLevel::DEAD_LETTER_SOURCES);
+        match self.seed {
+            seed if DELETED_SOURCE_SEEDS.contains(&seed) => 100,
+            seed if EXPLORED_DELETED_SOURCE_SEEDS.contains(&seed) && is_supported => 4,
+            _ => 0,
         }
     }
 

@@ -22,6 +22,10 @@ pub const SETTINGS_SEEDS: u64 = 7_000_000;
 pub(super) const LOST_NODE_SEEDS: u64 = 7_500_000;
 /// Seeds of that family that keep killed nodes down until they are marked down.
 pub(super) const LONG_KILL_SEEDS: Range<u64> = 7_600_000..7_700_000;
+/// Seeds of that family that mostly delete queues with pending dead letters.
+pub(super) const DELETED_SOURCE_SEEDS: Range<u64> = 7_700_000..7_800_000;
+/// Seeds of the main family that may do so.
+pub(super) const EXPLORED_DELETED_SOURCE_SEEDS: Range<u64> = 20_700_000..21_000_000;
 /// First seed of the family of short runs with five voters per shard.
 pub const VOTER_SEEDS: u64 = 8_000_000;
 /// First seed of the family in which log reads miss committed entries.

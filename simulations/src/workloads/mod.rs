@@ -157,6 +157,7 @@ pub(crate) struct WorkloadContext {
     processing_times_ms: Vec<u64>,
     one_queue: bool,
     lost_node_weight: usize,
+    deleted_source_weight: usize,
     shovel_scenario: shovel::ShovelScenario,
     /// Generator for choices that were added later, so that existing seeds keep their meaning.
     extra_rng: StdRng,
@@ -183,6 +184,7 @@ impl WorkloadContext {
             processing_times_ms: options.processing_times_ms.clone(),
             one_queue: options.one_queue,
             lost_node_weight: options.lost_node_weight(),
+            deleted_source_weight: options.deleted_source_weight(),
             shovel_scenario: options.shovel_scenario(client),
             extra_rng: StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(24)),
         }

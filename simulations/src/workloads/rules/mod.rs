@@ -6,6 +6,7 @@
 
 mod cases;
 mod consumers;
+mod deleted_source;
 mod lost_node;
 mod queue_expiry;
 mod replies;
@@ -37,6 +38,7 @@ enum ScenarioKind {
     Unused,
     DirectReply,
     DisconnectedTimeout,
+    DeletedSource,
 }
 
 /// One execution of a scenario.
@@ -54,6 +56,10 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
     kinds.extend(std::iter::repeat_n(
         DisconnectedTimeout,
         ctx.lost_node_weight,
+    ));
+    kinds.extend(std::iter::repeat_n(
+        DeletedSource,
+        ctx.deleted_source_weight,
     ));
     let mut round = 0;
     while !ctx.oracle.is_stopping() {
@@ -75,6 +81,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
             ConsumerTimeout => consumers::timeout(&scenario, ctx).await,
             DelayedRetry => consumers::delayed_retry(&scenario, ctx).await,
             Unused => queue_expiry::run(&scenario, ctx).await,
+            DeletedSource => deleted_source::run(&scenario, ctx).await,
             DirectReply => replies::run(&scenario, ctx).await,
             DisconnectedTimeout => lost_node::run(&scenario, ctx).await,
         };
