@@ -206,6 +206,15 @@ def dead_letters(driver: Driver) -> None:
     driver.flood("", "q")
 
 
+@workload("Dead letters", may_block=True)
+def deleted_queues_with_dead_letters(driver: Driver) -> None:
+    driver.declare("target", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    for name in names(8):
+        driver.declare(name, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "target"})
+        driver.flood("", name, total=LOAD // 8)
+        driver.control.queue_delete(name)
+
+
 @workload("Deduplication", "x-message-deduplication", "x-deduplication-header", "x-deduplicate-by", "x-cache-*")
 def deduplication_keys(driver: Driver) -> None:
     channel = driver.channel()
