@@ -24,6 +24,7 @@ pub mod local;
 pub mod login;
 pub mod migration;
 pub mod queues;
+pub mod restore;
 pub mod ring;
 pub mod routing;
 pub mod topology;

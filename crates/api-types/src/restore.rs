@@ -1,0 +1,44 @@
+//! The responses of the routes that restore a backup.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+/// The queues that a restore loads.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, PartialEq, Eq, Debug)]
+pub struct RestoreTargets {
+    /// The cluster's time, in milliseconds since the Unix epoch.
+    pub now_ms: u64,
+    /// The cluster's feature level.
+    pub feature_level: u32,
+    /// One row for each queue of the request, in the same order.
+    pub queues: Vec<RestoreTarget>,
+}
+
+/// A queue, a stream or an exchange's history that a restore loads.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, PartialEq, Eq, Debug)]
+pub struct RestoreTarget {
+    /// How far this restore has come with it.
+    pub state: RestoreState,
+    /// The backup's messages before this position have been loaded.
+    pub next_position: u64,
+    /// The number of those messages.
+    pub messages: u64,
+    /// Why it cannot be loaded, such as "has 3 messages".
+    pub conflict: Option<String>,
+    /// The message TTL of a queue, or the maximum age of a stream, in milliseconds.
+    pub ttl_ms: Option<u64>,
+}
+
+/// The progress of one restore with one queue.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, PartialEq, Eq, Debug)]
+#[serde(rename_all = "snake_case")]
+pub enum RestoreState {
+    /// The queue does not exist.
+    Missing,
+    /// The queue has no record of this restore.
+    Untouched,
+    /// The queue accepts messages from this restore.
+    Loading,
+    /// The queue is in service, but the restore has not ended.
+    Loaded,
+}

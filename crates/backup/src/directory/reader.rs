@@ -1,0 +1,153 @@
+//! Reads the files of a backup, and compares them with the manifest.
+
+use super::ReadError;
+use super::file_name::FileName;
+use super::manifest::{FileSummary, Manifest};
+use crate::definitions::{RowSink, read_rows};
+use crate::{Frame, FrameDecoder, List, Row, Scope};
+use std::fs::File;
+use std::io::{self, ErrorKind, Read as _};
+use std::path::{Path, PathBuf};
+
+const READ_BYTES: u64 = 256 << 10;
+/// A manifest takes about 150 bytes for each file.
+const MANIFEST_BYTES_MAX: u64 = 16 << 20;
+
+/// A backup whose manifest is intact.
+#[derive(Debug)]
+pub struct Backup {
+    directory: PathBuf,
+    manifest: Manifest,
+}
+
+impl Backup {
+    /// Reads the manifest, and checks that each file has its size. [`Self::verify`] checks the rest.
+    pub fn open(directory: &Path) -> Result<Self, ReadError> {
+        let path = FileName::Manifest.path(directory);
+        if regular_file_size(&path)? > MANIFEST_BYTES_MAX {
+            return Err(ReadError::Damaged(
+                path,
+                "it is too large for a manifest".to_owned(),
+            ));
+        }
+        let bytes = std::fs::read(&path).map_err(|error| ReadError::Io(path.clone(), error))?;
+        let backup = Self {
+            directory: directory.to_owned(),
+            manifest: Manifest::parse(&bytes, &path)?,
+        };
+        for (name, file) in &backup.manifest.files {
+            let size = regular_file_size(&name.path(directory))?;
+            if size != file.bytes {
+                return Err(backup.damaged(
+                    *name,
+                    format!("it has {size} bytes instead of {}", file.bytes),
+                ));
+            }
+        }
+        Ok(backup)
+    }
+
+    /// Returns the manifest.
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
+    }
+
+    /// Passes each definition in `scope` to `visit`.
+    pub fn read_definitions<E: From<ReadError>>(
+        &self,
+        scope: &Scope,
+        visit: &mut dyn FnMut(List, Row) -> Result<(), E>,
+    ) -> Result<(), E> {
+        const NAME: FileName = FileName::Definitions;
+        // Rows have no checksums of their own.
+        self.read_file::<ReadError>(NAME, &mut |_| Ok(()))?;
+        let read = |visit: RowSink<'_, E>| {
+            read_rows(self.open_file(NAME)?, visit).map_err(|error| self.damaged(NAME, error))?
+        };
+        scope.select(read, visit)
+    }
+
+    /// Passes the `Message` frames to `visit` in order, and then the `Keys` and `Tracking` frames.
+    pub fn read_contents<E: From<ReadError>>(
+        &self,
+        visit: &mut dyn FnMut(Frame) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.content_files()
+            .try_for_each(|name| self.read_frames(name, visit))
+    }
+
+    pub(super) fn content_files(&self) -> impl Iterator<Item = FileName> {
+        (self.manifest.files.range(FileName::Messages(0)..)).map(|(name, _)| *name)
+    }
+
+    pub(super) fn read_frames<E: From<ReadError>>(
+        &self,
+        name: FileName,
+        visit: &mut dyn FnMut(Frame) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (mut decoder, damaged) = (FrameDecoder::default(), |error| self.damaged(name, error));
+        self.read_file::<E>(name, &mut |bytes| {
+            decoder.push(bytes);
+            while let Some(frame) = decoder.next_frame().map_err(damaged)? {
+                visit(frame)?;
+            }
+            Ok(())
+        })?;
+        Ok(decoder.finish().map_err(damaged)?)
+    }
+
+    /// Passes a file to `visit` in pieces, and then checks its checksum.
+    fn read_file<E: From<ReadError>>(
+        &self,
+        name: FileName,
+        visit: &mut dyn FnMut(&[u8]) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let (file, mut hash, mut piece) =
+            (self.open_file(name)?, blake3::Hasher::new(), Vec::new());
+        let unreadable = |error| self.unreadable(name, error);
+        while (&file)
+            .take(READ_BYTES)
+            .read_to_end(&mut piece)
+            .map_err(unreadable)?
+            > 0
+        {
+            hash.update(&piece);
+            visit(&piece)?;
+            piece.clear();
+        }
+        if self.manifest.files.get(&name) != Some(&FileSummary::of(&hash)) {
+            return Err(self
+                .damaged(name, "its checksum differs from the manifest")
+                .into());
+        }
+        Ok(())
+    }
+
+    fn open_file(&self, name: FileName) -> Result<File, ReadError> {
+        File::open(name.path(&self.directory)).map_err(|error| self.unreadable(name, error))
+    }
+
+    fn unreadable(&self, name: FileName, error: io::Error) -> ReadError {
+        ReadError::Io(name.path(&self.directory), error)
+    }
+
+    pub(super) fn damaged(&self, name: FileName, cause: impl ToString) -> ReadError {
+        ReadError::Damaged(name.path(&self.directory), cause.to_string())
+    }
+}
+
+/// Refuses pipes and devices, whose reads may never end.
+fn regular_file_size(path: &Path) -> Result<u64, ReadError> {
+    let path = path.to_owned();
+    match path.metadata() {
+        Ok(metadata) if metadata.is_file() => Ok(metadata.len()),
+        Ok(_) => Err(ReadError::Damaged(
+            path,
+            "it is not a regular file".to_owned(),
+        )),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+            Err(ReadError::Missing(path))
+        }
+        Err(error) => Err(ReadError::Io(path, error)),
+    }
+}

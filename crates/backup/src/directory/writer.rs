@@ -1,0 +1,198 @@
+//! Sorts the frames of a backup into files that only their owner can read.
+
+use super::WriteError;
+use super::file_name::FileName;
+use super::manifest::{FileSummary, Manifest};
+use crate::definitions::{RowSink, read_rows};
+use crate::{BackupHeader, FORMAT_VERSION, Frame, Scope};
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, File};
+use std::io::{self, Seek as _, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+
+const BUFFER_BYTES: usize = 1 << 20;
+/// Files are synced after this many bytes. One large sync would stall a node that shares the disk.
+const SYNC_BYTES: usize = 16 << 20;
+
+/// Writes a backup to an existing directory. It overwrites no file.
+pub struct BackupWriter {
+    directory: PathBuf,
+    manifest: Manifest,
+    /// The hash of each file that has been created.
+    files: BTreeMap<FileName, blake3::Hasher>,
+    section: u32,
+    /// The file that `buffer` belongs to.
+    current: FileName,
+    buffer: Vec<u8>,
+    unsynced: BTreeSet<FileName>,
+    unsynced_bytes: usize,
+}
+
+impl BackupWriter {
+    /// Starts a backup. Definitions outside `scope` are left out of it.
+    pub fn new(directory: &Path, header: BackupHeader, scope: Scope) -> Self {
+        Self {
+            directory: directory.to_owned(),
+            manifest: Manifest {
+                format: FORMAT_VERSION,
+                created_ms: header.created_ms,
+                cluster: header.cluster,
+                feature_level: header.feature_level,
+                scope,
+                queues: 0,
+                messages: 0,
+                non_durable_queues: header.non_durable_queues,
+                exclusive_queues: header.exclusive_queues,
+                deleted_queues: header.deleted_queues,
+                files: BTreeMap::new(),
+                checksum: String::new(),
+            },
+            files: BTreeMap::new(),
+            section: 0,
+            current: FileName::Definitions,
+            buffer: Vec::new(),
+            unsynced: BTreeSet::new(),
+            unsynced_bytes: 0,
+        }
+    }
+
+    /// Returns the number of messages so far.
+    pub fn messages(&self) -> u64 {
+        self.manifest.messages
+    }
+
+    /// Adds one of the frames between `Begin` and `End`.
+    pub fn write(&mut self, frame: &Frame) -> Result<(), WriteError> {
+        match frame {
+            Frame::Definitions(text) => self
+                .buffer_for(FileName::Definitions)?
+                .extend_from_slice(text),
+            Frame::Queue(_) => {
+                self.manifest.queues += 1;
+                frame.encode(self.buffer_for(FileName::Queues)?);
+            }
+            Frame::Section(number) => self.section = *number,
+            Frame::Message(message) => {
+                self.manifest.messages += message.placements.len() as u64;
+                frame.encode(self.buffer_for(FileName::Messages(self.section))?);
+            }
+            Frame::Keys(..) | Frame::Tracking(..) => {
+                frame.encode(self.buffer_for(FileName::State)?)
+            }
+            Frame::Heartbeat => {}
+            Frame::Begin(_) | Frame::End { .. } | Frame::Failed { .. } => {
+                return Err(WriteError::Invalid("a frame is out of place".to_owned()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Completes the backup. The manifest is written once all other files are durable.
+    pub fn finish(&mut self) -> Result<(), WriteError> {
+        if self.manifest.scope != Scope::default() {
+            self.narrow_definitions()?;
+        }
+        for name in FileName::REQUIRED {
+            self.buffer_for(name)?;
+        }
+        self.sync()?;
+        let files = self.files.iter();
+        self.manifest.files = files
+            .map(|(name, hash)| (*name, FileSummary::of(hash)))
+            .collect();
+        let text = self.manifest.seal();
+        self.buffer_for(FileName::Manifest)?.extend(text.bytes());
+        self.sync()
+    }
+
+    /// Makes everything durable that has been written.
+    pub fn sync(&mut self) -> Result<(), WriteError> {
+        self.flush()?;
+        self.unsynced_bytes = 0;
+        let files = std::mem::take(&mut self.unsynced).into_iter();
+        for path in files
+            .map(|name| name.path(&self.directory))
+            .chain([self.directory.clone()])
+        {
+            let synced = File::open(&path).and_then(|file| file.sync_all());
+            synced.map_err(|error| WriteError::Io(path, error))?;
+        }
+        Ok(())
+    }
+
+    /// Removes the files that this writer has created.
+    pub fn discard(self) -> Result<(), WriteError> {
+        self.files.keys().try_for_each(|name| {
+            let path = name.path(&self.directory);
+            fs::remove_file(&path).map_err(|error| WriteError::Io(path, error))
+        })
+    }
+
+    /// Rewrites the definitions with only the rows in the backup's scope.
+    fn narrow_definitions(&mut self) -> Result<(), WriteError> {
+        const NAME: FileName = FileName::Definitions;
+        self.flush()?;
+        let path = NAME.path(&self.directory);
+        let failed = |error| WriteError::Io(path.clone(), error);
+        let all = File::open(&path).map_err(failed)?;
+        fs::remove_file(&path).map_err(failed)?;
+        self.files.remove(&NAME);
+        let read = |visit: RowSink<'_, WriteError>| {
+            (&all).rewind().map_err(failed)?;
+            read_rows(&all, visit).map_err(|error| WriteError::Invalid(error.to_string()))?
+        };
+        // The version marks an export, whose arguments an import does not translate.
+        self.buffer_for(NAME)?
+            .extend(br#"{"rabbit_version":"","users":["#);
+        let mut open_list = None;
+        self.manifest.scope.clone().select(read, &mut |list, row| {
+            let separator = match open_list.replace(list) == Some(list) {
+                true => ",".to_owned(),
+                false => format!("],{}:[", serde_json::json!(list)),
+            };
+            self.buffer_for(NAME)?
+                .extend(separator.bytes().chain(row.json.get().bytes()));
+            Ok(())
+        })?;
+        self.buffer_for(NAME)?.extend(b"]}");
+        Ok(())
+    }
+
+    /// Returns the buffer whose contents are appended to the file `name`.
+    fn buffer_for(&mut self, name: FileName) -> Result<&mut Vec<u8>, WriteError> {
+        if self.unsynced_bytes >= SYNC_BYTES {
+            self.sync()?;
+        }
+        if name != self.current || self.buffer.len() >= BUFFER_BYTES {
+            self.flush()?;
+            self.current = name;
+        }
+        Ok(&mut self.buffer)
+    }
+
+    fn flush(&mut self) -> Result<(), WriteError> {
+        let path = self.current.path(&self.directory);
+        self.append_buffer(&path)
+            .map_err(|error| WriteError::Io(path, error))
+    }
+
+    /// Opens the file for each write, because there may be more sections than file descriptors.
+    fn append_buffer(&mut self, path: &Path) -> io::Result<()> {
+        let is_new = !self.files.contains_key(&self.current);
+        let mut file = File::options()
+            .append(true)
+            .create_new(is_new)
+            .mode(0o600)
+            .open(path)?;
+        self.files
+            .entry(self.current)
+            .or_default()
+            .update(&self.buffer);
+        file.write_all(&self.buffer)?;
+        self.unsynced.insert(self.current);
+        self.unsynced_bytes += self.buffer.len();
+        self.buffer.clear();
+        Ok(())
+    }
+}

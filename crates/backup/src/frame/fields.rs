@@ -1,0 +1,229 @@
+//! The encoding of the values within frames. Integers are little endian.
+//!
+//! ```text
+//! flag        0 or 1 (1)
+//! list, text  count (4) element*
+//! placement   queue (8) position (8) present (1) [state] [key] [offset (8)]
+//! state       phase (1) reason (1) at (8) returns (4) failures (4)
+//! key         hash (16) expires (8)
+//! kind        0 queue | 1 stream: start (8) first (8) next (8) | 2 history
+//! ```
+//!
+//! `present` has one bit for each optional field, lowest bit first. Other structs are their fields,
+//! in the order of `struct_fields!`.
+
+use super::{
+    BackupHeader, DetachedKey, Key, MessageState, Phase, Placement, PublisherSequence, QueueInfo,
+    QueueKind, QueueNumber, Reason, StreamNames, StreamOffsets,
+};
+
+/// A value with exactly one encoding.
+pub(super) trait Field: Sized {
+    fn put(&self, out: &mut Vec<u8>);
+
+    /// Removes a value from the start of `input`. Returns `None` if it is truncated or invalid.
+    fn take(input: &mut &[u8]) -> Option<Self>;
+}
+
+macro_rules! integer_fields {
+    ($($integer:ty),*) => {$(
+        impl Field for $integer {
+            fn put(&self, out: &mut Vec<u8>) {
+                self.to_le_bytes().put(out);
+            }
+
+            fn take(input: &mut &[u8]) -> Option<Self> {
+                Field::take(input).map(Self::from_le_bytes)
+            }
+        }
+    )*};
+}
+
+macro_rules! struct_fields {
+    ($($name:ident { $($field:ident),* })*) => {$(
+        impl Field for $name {
+            fn put(&self, out: &mut Vec<u8>) {
+                $(self.$field.put(out);)*
+            }
+
+            fn take(input: &mut &[u8]) -> Option<Self> {
+                Some(Self { $($field: Field::take(input)?),* })
+            }
+        }
+    )*};
+}
+
+integer_fields!(u8, u32, u64);
+
+struct_fields! {
+    BackupHeader {
+        created_ms, cluster, feature_level, non_durable_queues, exclusive_queues, deleted_queues,
+        expected_messages
+    }
+    QueueInfo { number, vhost, name, kind, is_paused }
+    StreamOffsets { start, first, next }
+    MessageState { phase, at, returns, failures }
+    Key { hash, expires_ms }
+    DetachedKey { key, position }
+    StreamNames { offsets, publishers }
+    PublisherSequence { reference, sequence, offset }
+}
+
+impl<const N: usize> Field for [u8; N] {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(self);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        input.split_off(..N)?.try_into().ok()
+    }
+}
+
+impl Field for bool {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(*self));
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        [false, true].get(usize::from(u8::take(input)?)).copied()
+    }
+}
+
+/// The maximum number of elements of a list. A decoded element is larger than its encoding, so the
+/// size of a frame is not a sufficient bound.
+const ELEMENTS_MAX: u32 = 1 << 21;
+
+impl<T: Field> Field for Vec<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.len() as u32).put(out);
+        self.iter().for_each(|element| element.put(out));
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let count = u32::take(input).filter(|count| *count <= ELEMENTS_MAX)?;
+        // The count is not trusted with an allocation. Most lists have one element.
+        let mut elements = Self::with_capacity(count.min(1) as usize);
+        for _ in 0..count {
+            elements.push(T::take(input)?);
+        }
+        Some(elements)
+    }
+}
+
+impl Field for String {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.len() as u32).put(out);
+        out.extend_from_slice(self.as_bytes());
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        Self::from_utf8(Field::take(input)?).ok()
+    }
+}
+
+impl<A: Field, B: Field> Field for (A, B) {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+        self.1.put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        Some((A::take(input)?, B::take(input)?))
+    }
+}
+
+impl Field for QueueNumber {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        u64::take(input).map(Self)
+    }
+}
+
+impl Field for QueueKind {
+    fn put(&self, out: &mut Vec<u8>) {
+        match *self {
+            Self::Queue => out.push(0),
+            Self::Stream(offsets) => (1u8, offsets).put(out),
+            Self::History => out.push(2),
+        }
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let is_ordered = |at: &StreamOffsets| at.start <= at.first && at.first <= at.next;
+        match u8::take(input)? {
+            0 => Some(Self::Queue),
+            1 => StreamOffsets::take(input)
+                .filter(is_ordered)
+                .map(Self::Stream),
+            2 => Some(Self::History),
+            _ => None,
+        }
+    }
+}
+
+/// The reasons, indexed by their codes.
+const REASONS: [Reason; 4] = [
+    Reason::Rejected,
+    Reason::Expired,
+    Reason::Maxlen,
+    Reason::DeliveryLimit,
+];
+
+impl Field for Phase {
+    fn put(&self, out: &mut Vec<u8>) {
+        out.extend_from_slice(&match *self {
+            Self::Ready => [0, 0],
+            Self::Delayed => [1, 0],
+            Self::DeadLettering(reason) => [2, reason as u8],
+            Self::Parked(reason) => [3, reason as u8],
+        });
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let reason = |code: u8| REASONS.get(usize::from(code)).copied();
+        match <[u8; 2]>::take(input)? {
+            [0, 0] => Some(Self::Ready),
+            [1, 0] => Some(Self::Delayed),
+            [2, code] => reason(code).map(Self::DeadLettering),
+            [3, code] => reason(code).map(Self::Parked),
+            _ => None,
+        }
+    }
+}
+
+impl Field for Placement {
+    fn put(&self, out: &mut Vec<u8>) {
+        (self.queue, self.position).put(out);
+        out.push(
+            u8::from(self.state.is_some())
+                | u8::from(self.key.is_some()) << 1
+                | u8::from(self.offset.is_some()) << 2,
+        );
+        self.state.iter().for_each(|state| state.put(out));
+        self.key.iter().for_each(|key| key.put(out));
+        self.offset.iter().for_each(|offset| offset.put(out));
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let queue = Field::take(input)?;
+        let position = u64::take(input).filter(|position| *position < u64::MAX)?;
+        let present = u8::take(input).filter(|bits| *bits < 8)?;
+        Some(Self {
+            queue,
+            position,
+            state: take_if(present & 1 != 0, input)?,
+            key: take_if(present & 2 != 0, input)?,
+            offset: take_if(present & 4 != 0, input)?,
+        })
+    }
+}
+
+fn take_if<T: Field>(is_present: bool, input: &mut &[u8]) -> Option<Option<T>> {
+    match is_present {
+        true => T::take(input).map(Some),
+        false => Some(None),
+    }
+}
