@@ -21,8 +21,7 @@ pub enum TrafficClass {
     Raft,
     /// Commands, queries, leases and flow control, which are small and latency-sensitive.
     Control,
-    /// Publishes sent to queue leaders. Has the lowest priority, so that the cluster delivers
-    /// existing messages before it admits more.
+    /// Publishes sent to queue leaders.
     Publish,
     /// Deliveries sent to consumers.
     Delivery,
@@ -84,22 +83,14 @@ impl TrafficClass {
     }
 
     /// Returns the QUIC stream priority. A packet is filled from the highest-priority streams that
-    /// have data.
+    /// have data. The bulk classes take turns, because a peer that catches up on a log would otherwise
+    /// get no publish, delivery or status request until it has finished.
     pub(crate) fn priority(self) -> i32 {
         match self {
             TrafficClass::Raft => 4,
             TrafficClass::ShardHeartbeat | TrafficClass::Control => 3,
-            TrafficClass::Shard => 2,
-            TrafficClass::Delivery => 1,
-            TrafficClass::Publish => 0,
+            TrafficClass::Shard | TrafficClass::Delivery | TrafficClass::Publish => 2,
         }
-    }
-
-    /// Returns the priority on a thread link, where striped messages take turns with replication.
-    /// A striped message that waited for a replica to catch up would delay all later messages of its
-    /// class, on every link.
-    pub(crate) fn priority_on_thread_link(self) -> i32 {
-        self.priority().max(TrafficClass::Shard.priority())
     }
 }
 
@@ -373,8 +364,8 @@ mod tests {
     }
 
     #[test]
-    fn striped_classes_share_thread_link_with_replication_below_queries() {
-        let priority = TrafficClass::priority_on_thread_link;
+    fn messages_take_turns_with_replication_below_queries() {
+        let priority = TrafficClass::priority;
         for class in [TrafficClass::Publish, TrafficClass::Delivery] {
             assert_eq!(priority(class), priority(TrafficClass::Shard));
             assert!(priority(class) < priority(TrafficClass::Control));

@@ -173,10 +173,6 @@ impl Link {
     ) -> String {
         let mut tasks = JoinSet::new();
         for (class, (send, recv)) in TrafficClass::ALL.into_iter().zip(streams) {
-            if self.arrival == Arrival::ThreadLink {
-                // This fails only if the stream is closed, which its writer notices.
-                let _ = send.set_priority(class.priority_on_thread_link());
-            }
             let (link, handler) = (self.clone(), handler.clone());
             tasks.spawn(async move { link.read_stream(class, recv, &*handler).await });
             let link = self.clone();
