@@ -46,7 +46,7 @@ pub struct ClusterMember {
     pub amqp: Option<String>,
     /// The address of the HTTP listener.
     pub http: Option<String>,
-    /// Whether the node responded.
+    /// Whether the node responded, or is known to run and is not marked down.
     pub up: bool,
     /// Whether the node accepts clients. Older releases omit it.
     #[serde(skip_serializing_if = "Option::is_none")]

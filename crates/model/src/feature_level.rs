@@ -87,6 +87,9 @@ impl FeatureLevel {
     pub const MEMBER_CLAIMS: FeatureLevel = FeatureLevel(9);
     /// Enables [`crate::ring::RingCommand::MarkAbsent`] and its record.
     pub const ABSENT_NODES: FeatureLevel = FeatureLevel(9);
+    /// Enables [`crate::ring::RingCommand::SetLagging`] and its record, busy notices, and a lagging
+    /// node's request for its standing.
+    pub const LAGGING_NODES: FeatureLevel = FeatureLevel(9);
     /// Enables the reports in which nodes describe their disks and links to each other, and the
     /// record with which a node probes its idle disk.
     pub const NODE_CONDITIONS: FeatureLevel = FeatureLevel(9);

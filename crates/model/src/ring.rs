@@ -75,6 +75,16 @@ pub enum RingCommand {
         /// The epoch in which the survivor leads.
         epoch: RecoveryEpoch,
     },
+    /// Records whether a member lags behind the metadata log. Setting the mark moves its links to other
+    /// nodes. Has no effect unless `incarnation` is up, and the mark ends with that incarnation.
+    SetLagging {
+        /// The node.
+        node: NodeId,
+        /// Its current incarnation.
+        incarnation: Incarnation,
+        /// Whether to set the mark or to remove it.
+        is_lagging: bool,
+    },
 }
 
 impl RingCommand {
@@ -89,6 +99,7 @@ impl RingCommand {
             | Self::Pin { .. }
             | Self::Retire(_) => FeatureLevel::BALANCED_PLACEMENT,
             Self::MarkAbsent { .. } => FeatureLevel::ABSENT_NODES,
+            Self::SetLagging { .. } => FeatureLevel::LAGGING_NODES,
             Self::BeginRecovery { .. } | Self::FinishRecovery { .. } => {
                 FeatureLevel::SHARD_RECOVERY
             }

@@ -9,6 +9,7 @@
 //! The client gets its reply once every node that may route has applied it.
 
 mod first_start;
+mod lag_watch;
 mod lifecycle;
 pub(crate) mod lost_shards;
 mod readiness;

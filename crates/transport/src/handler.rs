@@ -64,6 +64,17 @@ pub trait Handler: Send + Sync + 'static {
         let _ = peer;
     }
 
+    /// Returns whether the main runtime is in a computation that will end by itself. Called on the
+    /// standby thread while that runtime stalls, so it must take no lock.
+    fn is_busy(&self) -> bool {
+        false
+    }
+
+    /// Called about twice per second while a peer [is busy](Self::is_busy). Its link may be down.
+    fn peer_busy(&self, peer: &Hello) {
+        let _ = peer;
+    }
+
     /// Returns the state to report to a probe.
     fn service_state(&self) -> ServiceState {
         ServiceState::Waiting

@@ -6,6 +6,9 @@
 //!
 //! A notice is only a hint that delays elections, so a lost or late one is harmless. The notices are
 //! rate-limited, so a lasting stall delays a failover by about half a second.
+//!
+//! If the handler knows that the runtime is only busy, the thread also sends [`Purpose::BusyNotice`] for
+//! as long as that lasts. These notices delay no election, but keep the node from being marked down.
 
 use crate::handshake::hello::LinkOptions;
 use crate::handshake::{Purpose, paths};
@@ -31,6 +34,8 @@ const VALID_INTERVALS: u32 = 3;
 const BURST: u32 = 5;
 /// The number of intervals in which one further notice is earned.
 const REFILL_INTERVALS: u32 = 10;
+/// The number of intervals between two busy notices.
+const BUSY_INTERVALS: u32 = 5;
 
 /// The stall notices of one node.
 #[derive(Default)]
@@ -143,10 +148,17 @@ pub(crate) async fn bind_endpoint(
 pub(crate) async fn watch_ticks(inner: Arc<TransportState>, endpoint: PeerEndpoint) {
     let interval = interval(&inner);
     let mut budget = NoticeBudget::new(interval, Instant::now());
+    let mut next_busy_notice = Instant::now();
     loop {
         let until_overdue = interval.checked_sub(inner.last_tick.age());
         if budget.should_notify(until_overdue.is_none(), Instant::now()) {
-            notify_peers(&inner);
+            inner.own_stalls.record(&inner);
+            notify_peers(&inner, Purpose::StallNotice, interval * VALID_INTERVALS);
+        }
+        if until_overdue.is_none() && Instant::now() >= next_busy_notice && inner.handler.is_busy()
+        {
+            next_busy_notice = Instant::now() + interval * BUSY_INTERVALS;
+            notify_peers(&inner, Purpose::BusyNotice, interval * BUSY_INTERVALS * 2);
         }
         // The endpoint accepts no connection, so `accept` returns only when it is closed.
         tokio::select! {
@@ -156,21 +168,24 @@ pub(crate) async fn watch_ticks(inner: Arc<TransportState>, endpoint: PeerEndpoi
     }
 }
 
-fn notify_peers(inner: &Arc<TransportState>) {
-    inner.own_stalls.record(inner);
+/// Only the stalled runtime removes links, so this also reaches the peers that have dropped theirs.
+fn notify_peers(inner: &Arc<TransportState>, purpose: Purpose, validity: Duration) {
     let peers = inner.all_links().into_iter();
     for link in peers.filter(|link| link.hello.level >= FeatureLevel::NODE_CONDITIONS) {
-        let validity = interval(inner) * VALID_INTERVALS;
-        let notice = send_notice(inner.clone(), link.remote_address);
+        let notice = send_notice(inner.clone(), purpose, link.remote_address);
         tokio::spawn(timeout(validity, notice));
     }
 }
 
-async fn send_notice(inner: Arc<TransportState>, target: SocketAddr) -> Option<()> {
+async fn send_notice(
+    inner: Arc<TransportState>,
+    purpose: Purpose,
+    target: SocketAddr,
+) -> Option<()> {
     let path = paths::connect(&inner, inner.standby.as_ref()?, target).await;
     let connection = path.ok()?.connection;
     let (mut send, _recv) = connection.open_bi().await.ok()?;
-    let mut notice = vec![Purpose::StallNotice.byte()];
+    let mut notice = vec![purpose.byte()];
     notice.extend(inner.hello().encode(&LinkOptions::default()));
     send.write_all(&notice).await.ok()?;
     // Dropping the connection now would discard the notice.
@@ -184,6 +199,14 @@ pub(crate) fn receive(inner: &TransportState, connection: &quinn::Connection, pe
         && (link.hello.incarnation, &link.hello.name) == (peer.incarnation, &peer.name)
     {
         link.stalls.record(inner);
+    }
+    connection.close(CloseCode::Requested.value(), b"");
+}
+
+/// Passes a busy notice from an authenticated peer of the same cluster to the handler.
+pub(crate) fn receive_busy(inner: &TransportState, connection: &quinn::Connection, peer: &Hello) {
+    if peer.cluster == inner.hello().cluster {
+        inner.handler.peer_busy(peer);
     }
     connection.close(CloseCode::Requested.value(), b"");
 }

@@ -4,6 +4,7 @@
 mod common;
 
 use common::{Ca, Node, config, text, until};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use warren_model::ShardId;
 use warren_transport::{Config, RoundTripMax, ShardThreads};
@@ -74,6 +75,25 @@ async fn peers_with_different_round_trip_settings_do_not_link() {
     until("the dial is refused", || !b.log.refusals().is_empty()).await;
     assert!(b.log.refusals()[0].contains("cluster.round_trip_max_ms"));
     assert!(!a.is_linked(&b));
+}
+
+#[tokio::test]
+async fn only_a_busy_node_keeps_sending_notices() {
+    let (a, b) = pair_with(|config, _| Config {
+        standby: Some(tokio::runtime::Handle::current()),
+        ..config
+    })
+    .await;
+    until("both are linked", || a.is_linked(&b) && b.is_linked(&a)).await;
+    a.log.is_busy.store(true, Ordering::Relaxed);
+    for node in [&a, &b] {
+        node.transport.record_tick(tokio::time::Instant::now());
+    }
+    until("the notices repeat", || {
+        b.log.busy_peers.lock().starts_with(&[a.id; 3])
+    })
+    .await;
+    assert!(a.log.busy_peers.lock().is_empty());
 }
 
 #[tokio::test]

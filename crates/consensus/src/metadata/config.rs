@@ -54,6 +54,8 @@ pub struct Config {
     pub lease: Duration,
     /// Time after a node's lease expires until the node is marked down.
     pub node_down_after: Duration,
+    /// How long a node that stays in contact may lag behind the log until it is marked down.
+    pub lag_max: Duration,
     /// Number of entries after which a snapshot is taken and the log before it is purged.
     pub snapshot_every: u64,
     /// Number of entries kept before a snapshot, for nodes that lag slightly.
@@ -104,6 +106,7 @@ impl Config {
             election_timeout: (Duration::from_millis(300), Duration::from_millis(450)),
             lease: Duration::from_millis(1500),
             node_down_after: Duration::from_millis(1500),
+            lag_max: Duration::from_secs(300),
             snapshot_every: 50_000,
             log_kept: 5_000,
             blocking: BlockingPool::Threads,

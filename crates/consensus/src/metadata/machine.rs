@@ -527,7 +527,8 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
         let mut last = None;
         while let Some((entry, responder)) = entries.try_next().await? {
             let id = entry.log_id;
-            let results = self.apply_entry(id, entry.payload).map_err(Malformed::io)?;
+            let results = self.table.applying(|| self.apply_entry(id, entry.payload));
+            let results = results.map_err(Malformed::io)?;
             if let Some(responder) = responder {
                 self.sync_access_changes().await;
                 responder.send(results);
@@ -586,7 +587,7 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
         *self.position.lock() = restored.position;
         // The next move is compared with the snapshot's addresses, which are now the stored ones.
         self.access_sync.update_addresses(&restored.table);
-        self.table.replace(restored.table);
+        self.table.applying(|| self.table.replace(restored.table));
         if let Some(id) = meta.last_log_id {
             self.hooks.replaced(id.index);
             self.observe(id);

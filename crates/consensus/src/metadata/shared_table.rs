@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -26,6 +26,7 @@ pub struct SharedTable {
     table: RwLock<Table>,
     version: AtomicU64,
     level: AtomicU8,
+    is_applying: AtomicBool,
     recent: Mutex<RecentChanges>,
 }
 
@@ -87,6 +88,7 @@ impl SharedTable {
         Self {
             level: AtomicU8::new(table.level().0),
             table: RwLock::new(table),
+            is_applying: AtomicBool::new(false),
             version,
             recent: Mutex::new(recent),
         }
@@ -103,6 +105,21 @@ impl SharedTable {
     #[must_use]
     pub fn level(&self) -> FeatureLevel {
         FeatureLevel(self.level.load(Ordering::Acquire))
+    }
+
+    /// Whether an entry or a snapshot is being applied. A large one occupies the group's thread for
+    /// seconds. Takes no lock.
+    #[must_use]
+    pub fn is_applying(&self) -> bool {
+        self.is_applying.load(Ordering::Relaxed)
+    }
+
+    /// Runs `work`, during which [`Self::is_applying`] is true.
+    pub(crate) fn applying<R>(&self, work: impl FnOnce() -> R) -> R {
+        self.is_applying.store(true, Ordering::Relaxed);
+        let result = work();
+        self.is_applying.store(false, Ordering::Relaxed);
+        result
     }
 
     /// Locks the table for reading. Hold the guard as briefly as possible, and do not lock the

@@ -1,7 +1,8 @@
 //! Receives a snapshot of the metadata group: collects the parts in order, verifies their digest,
 //! and passes the result to openraft.
 //!
-//! An out-of-sequence part aborts the transfer, and the sender starts again. The whole snapshot is
+//! The sender repeats a part that has timed out on a slow network, and the copy is ignored. Any other
+//! out-of-sequence part aborts the transfer, and the sender starts again. The whole snapshot is
 //! held in memory, as the table built from it will be.
 
 use std::sync::Arc;
@@ -39,6 +40,9 @@ impl IncomingSnapshot {
     }
 
     fn add_part(&mut self, transfer: u64, number: u64, bulk: Bytes) -> Result<(), Malformed> {
+        if transfer == self.transfer && self.next.checked_sub(1) == Some(number) {
+            return Ok(());
+        }
         if (transfer, number) != (self.transfer, self.next) {
             let reason = format!(
                 "part {number} of transfer {transfer} after {} parts of transfer {}",
@@ -103,7 +107,7 @@ impl MetadataCore {
 
     async fn install(&self, incoming: IncomingSnapshot, end: SnapshotEnd) -> Reply {
         let vote = end.vote.into();
-        let (meta, records) = match incoming.finish(end) {
+        let (meta, records) = match self.machine.table().applying(|| incoming.finish(end)) {
             Ok(received) => received,
             Err(error) => return Reply::Failed(error.to_string()),
         };
@@ -153,13 +157,14 @@ mod tests {
     }
 
     #[test]
-    fn out_of_sequence_parts_are_rejected() {
+    fn repeated_part_is_ignored_and_others_out_of_sequence_are_rejected() {
         let mut incoming = IncomingSnapshot::new(7);
         incoming.add_part(7, 0, part("a")).unwrap();
-        assert!(incoming.add_part(7, 0, part("a")).is_err());
+        incoming.add_part(7, 0, part("a")).unwrap();
         assert!(incoming.add_part(7, 2, part("c")).is_err());
         assert!(incoming.add_part(8, 1, part("b")).is_err());
         incoming.add_part(7, 1, part("b")).unwrap();
+        assert!(incoming.add_part(7, 0, part("a")).is_err());
         let digest = blake3::hash(&[part("a"), part("b")].concat());
         assert_eq!(incoming.finish(end(digest)).unwrap().1.len(), 2);
     }

@@ -6,7 +6,7 @@
 //! of the shards, with a prefix that identifies them.
 //!
 //! Without thread links, that class may hold seconds of the shards' replication. A node that received
-//! a change so late would be marked down too, so the limit grows with the bytes that are queued there.
+//! a change so late would lose its lease too, so the limit grows with the bytes that are queued there.
 //!
 //! Later requests follow on that class until it is empty, so that they do not overtake. The first
 //! one can overtake a lost packet of an urgent class. The peer then reports a gap, and it is resent.
@@ -22,14 +22,15 @@ use crate::raft::flow_control::WINDOW_BYTES;
 
 /// About 10 ms at 100 Mbit/s.
 const URGENT_BYTES_MAX: usize = 128 << 10;
-/// A change may be about this many times as late as a heartbeat before a node counts as failed.
+/// A change may be about this many times as late as a heartbeat before a node loses its lease.
 const TOLERANCE_RATIO: usize = 4;
 /// Precedes the head of a request on the bulk class. No request to a shard has this prefix.
 const PREFIX: &[u8] = &[0xff, 0xff, 4];
 /// The slowest transfer that timeouts allow for. A resent request only waits behind its first copy,
 /// and a lost link fails it at once.
 const BYTES_PER_MS_MIN: usize = 16;
-const EXTRA_TIMEOUT_MAX: Duration = Duration::from_secs(30);
+/// As long as a node may lag, because each copy of a large entry would prolong that.
+const EXTRA_TIMEOUT_MAX: Duration = Duration::from_secs(300);
 
 /// The appends, proposals and snapshot parts that are in flight to one peer. Clones share them.
 #[derive(Clone, Default)]

@@ -5,6 +5,7 @@ mod bootstrap;
 pub(crate) mod cluster;
 mod failover;
 mod integrity;
+mod lagging;
 mod leases;
 mod levels;
 pub(crate) mod net;

@@ -17,6 +17,7 @@ pub(crate) mod observe;
 pub(crate) mod process;
 mod queue_totals;
 pub(crate) mod replay;
+mod standing;
 pub(crate) mod stored;
 pub(crate) mod table_diff;
 mod vhost_deletion;

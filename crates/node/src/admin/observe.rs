@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{NodeId, SessionId, ShardId};
+use warren_model::{Incarnation, NodeId, SessionId, ShardId};
 use warren_routing::Table;
 use warren_transport::{Frame, ReplyTo};
 
@@ -107,6 +107,15 @@ impl Admin {
                     .await
             })
             .await
+    }
+
+    /// Returns the peers that are missing from `reports`, although packets arrive from them.
+    pub async fn running_without_report(&self, reports: &NodeResponses<NodeInfo>) -> Vec<NodeId> {
+        let mut peers = self.cluster.linked_peers();
+        peers.retain(|peer| !reports.has_responded(*peer));
+        let listen = |peer| async move { self.cluster.hears_from(peer).await.then_some(peer) };
+        let heard = futures::future::join_all(peers.into_iter().map(listen)).await;
+        heard.into_iter().flatten().collect()
     }
 
     /// Returns the publish counts of all exchanges, or of the exchange `only`, keyed by virtual
@@ -201,6 +210,7 @@ pub(crate) fn handle_request(admin: &Arc<Admin>, frame: Frame, reply: ReplyTo) {
             | AdminRequest::HistoryReading
             | AdminRequest::Links { .. }
             | AdminRequest::QueueTotals { .. }
+            | AdminRequest::Standing { .. }
             | AdminRequest::StoredMessages { .. }
             | AdminRequest::Vhosts,
         ) => admin.cluster.local.runtime.clone(),
@@ -291,6 +301,14 @@ pub(crate) async fn execute_request(
             let cluster = &admin.cluster;
             let is_serving = cluster.metadata().may_route() && !cluster.local.is_stopping();
             serde_json::to_vec(&is_serving).ok()
+        }
+        AdminRequest::Standing {
+            node,
+            incarnation,
+            logins,
+        } => {
+            let report = admin.report_standing(NodeId(node), Incarnation(incarnation), &logins)?;
+            serde_json::to_vec(&report).ok()
         }
         AdminRequest::Logins => serde_json::to_vec(&admin.access.login_counts.snapshot()).ok(),
         AdminRequest::ResetLogins => {

@@ -270,6 +270,7 @@ impl AuditAction {
             RingCommand::Initialize(_)
             | RingCommand::DescribeNode { .. }
             | RingCommand::MarkAbsent { .. }
+            | RingCommand::SetLagging { .. }
             | RingCommand::FinishRecovery { .. } => None,
             RingCommand::BeginRecovery {
                 shard, survivor, ..

@@ -17,6 +17,10 @@ use warren_transport::TrafficClass;
 /// Close reason for connections that belong to an ended incarnation.
 pub(crate) const CUT_OFF_REASON: &str = "the node was cut off from the cluster; reconnect";
 
+/// Close reason for connections to a node that has no lease while its peers route.
+pub(crate) const LAG_REASON: &str =
+    "the cluster is running without this node; reconnect to another node";
+
 /// Close reason for connections that used a shard before its recovery.
 pub(crate) const RECOVERED_REASON: &str =
     "a queue that this connection used was recovered from a single replica; reconnect";
@@ -186,6 +190,9 @@ impl Messenger {
             let _ = inbox.send(InboxMessage::Close("the node is shutting down".into()));
         } else if let Some(reason) = *self.withdrawal.read() {
             let _ = inbox.send(InboxMessage::Close(reason.into()));
+        } else if self.cluster.standing.is_left_behind() && !self.cluster.metadata().may_route() {
+            // The login would be checked against stale users.
+            let _ = inbox.send(InboxMessage::Close(LAG_REASON.into()));
         } else if self.resetting.load(Ordering::Acquire) {
             // The session belongs to the ended incarnation and would never get a response.
             let _ = inbox.send(InboxMessage::Close(CUT_OFF_REASON.into()));

@@ -13,6 +13,7 @@ pub(crate) mod inbox;
 pub(crate) mod messaging;
 pub(crate) mod round_trips;
 pub(crate) mod rpc;
+mod standing;
 pub(crate) mod wire;
 
 use crate::config::Settings;
@@ -23,6 +24,7 @@ use directory::assignment::AssignmentCache;
 use directory::leaders::ShardLeaders;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
+use standing::Standing;
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use warren_consensus::{BodyCache, Metadata};
@@ -64,6 +66,7 @@ pub(crate) struct Cluster {
     pub(crate) network_failure: RwLock<Option<String>>,
     /// The recent messages that several shards receive.
     pub(crate) bodies: Arc<BodyCache>,
+    pub(crate) standing: Standing,
     leaders: ShardLeaders,
     loopback: Box<dyn Loopback>,
 }
@@ -85,6 +88,7 @@ impl Cluster {
             assignment: OnceLock::new(),
             network_failure: RwLock::default(),
             bodies,
+            standing: Standing::default(),
             leaders: ShardLeaders::default(),
             loopback,
         }

@@ -76,7 +76,7 @@ fn failure(limit: RoundTripMax, members: usize, measured: &[(String, Duration)])
     let usable = 1 + measured.len() - slow.len();
     (!slow.is_empty() && usable * 2 <= members).then(|| {
         format!(
-            "the round-trip time is {}, but the timers allow for {limit}; raise cluster.round_trip_max_ms on all nodes",
+            "the round-trip time is {}, but the timers allow for {limit}; check whether the network is saturated, or raise cluster.round_trip_max_ms on all nodes",
             slow.join(" and ")
         )
     })

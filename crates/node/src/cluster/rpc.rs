@@ -58,6 +58,13 @@ pub(crate) enum AdminRequest {
     /// Whether the node holds its lease and is not shutting down. Sent only to peers that support
     /// feature level 9.
     IsServing,
+    /// Whether an incarnation is up, and the access digest of each user and virtual host. Only a node
+    /// with a lease responds. Sent only from feature level 9.
+    Standing {
+        node: u64,
+        incarnation: u64,
+        logins: Vec<(String, String)>,
+    },
     /// The node's login counts.
     Logins,
     /// Resets the node's login counts.
@@ -280,6 +287,21 @@ impl Cluster {
         serde_json::from_slice(&bytes)
             .inspect_err(|error| tracing::warn!(%node, %error, "failed to decode an admin response from a peer"))
             .ok()
+    }
+
+    /// Returns whether a datagram from a peer arrives within the time of a keep-alive.
+    pub(crate) async fn hears_from(&self, node: NodeId) -> bool {
+        let received = || self.transport()?.datagrams_received(node);
+        let Some(before) = received() else {
+            return false;
+        };
+        for _ in 0..IDLE_POLLS_MAX / 2 {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            if received().is_some_and(|now| now != before) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Sends a request frame to a peer and waits while the peer shows signs of life. A killed or

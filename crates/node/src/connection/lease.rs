@@ -5,11 +5,16 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use warren_host::NoLease;
 
+/// How many times longer input waits on a node that is catching up than on one that is cut off.
+const CATCH_UP_WAIT_FACTOR: u32 = 6;
+
 /// A connection's view of its node's lease.
 pub(super) struct LeaseWatch {
     cluster: Arc<Cluster>,
     is_held: bool,
     waiting_since: Option<Instant>,
+    /// Whether the node has been seen catching up during the wait.
+    is_catching_up: bool,
 }
 
 impl LeaseWatch {
@@ -18,6 +23,7 @@ impl LeaseWatch {
             cluster,
             is_held: false,
             waiting_since: None,
+            is_catching_up: false,
         }
     }
 
@@ -25,7 +31,7 @@ impl LeaseWatch {
     pub(super) fn refresh(&mut self) {
         self.is_held = self.cluster.metadata().may_route();
         if self.is_held {
-            self.waiting_since = None;
+            (self.waiting_since, self.is_catching_up) = (None, false);
         }
     }
 
@@ -41,8 +47,23 @@ impl LeaseWatch {
         if self.is_held {
             return Ok(true);
         }
-        let since = self.waiting_since.get_or_insert_with(Instant::now);
-        let may_wait = since.elapsed() < self.cluster.settings().unroutable_wait;
+        self.is_catching_up |=
+            self.cluster.standing.is_catching_up() || self.cluster.metadata().table().is_applying();
+        let factor = match self.is_catching_up {
+            true => CATCH_UP_WAIT_FACTOR,
+            false => 1,
+        };
+        let may_wait = !self.has_waited(factor);
         may_wait.then_some(false).ok_or(NoLease)
+    }
+
+    /// Like a failure of [`Self::check`], but allows no extra time for catching up.
+    pub(super) fn is_overdue(&mut self) -> bool {
+        !self.is_held && self.has_waited(1)
+    }
+
+    fn has_waited(&mut self, factor: u32) -> bool {
+        let since = self.waiting_since.get_or_insert_with(Instant::now);
+        since.elapsed() / factor >= self.cluster.settings().unroutable_wait
     }
 }

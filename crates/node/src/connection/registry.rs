@@ -11,7 +11,7 @@ use crate::stats::connection::ConnectionStatus;
 use crate::stats::protocol::ClientProtocol;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -162,6 +162,26 @@ impl Registry {
             tokio::time::sleep(KILL_AFTER).await;
             kills.iter().for_each(|kill| kill.notify_one());
         });
+    }
+
+    /// Closes the matching connections, and aborts those that do not end in time.
+    pub(crate) fn close_all(&self, reason: &str, filter: impl Fn(&ConnectionInfo) -> bool) {
+        for entry in self.all.read().values().filter(|entry| filter(&entry.info)) {
+            entry.close(reason);
+        }
+        self.abort_after_grace(filter);
+    }
+
+    /// Returns the distinct pairs of a user and a virtual host that have connections.
+    pub(crate) fn logins(&self) -> Vec<(String, String)> {
+        let all = self.all.read();
+        let logins = all
+            .values()
+            .map(|entry| (&entry.info.user, &entry.info.vhost));
+        let distinct = logins.collect::<BTreeSet<_>>().into_iter();
+        distinct
+            .map(|(user, vhost)| (user.clone(), vhost.clone()))
+            .collect()
     }
 
     /// Adds to the totals of bytes received from and sent to clients.

@@ -166,6 +166,13 @@ impl Health {
             && self.peers.lock().values().any(|peer| peer.may_route)
     }
 
+    /// Returns the linked peers that report a lease.
+    pub(crate) fn routing_peers(&self) -> Vec<NodeId> {
+        let peers = self.peers.lock();
+        let routing = peers.iter().filter(|(_, peer)| peer.may_route);
+        routing.map(|(node, _)| *node).collect()
+    }
+
     /// Describes the disk's failure if it hangs.
     pub(crate) fn disk_failure(&self) -> Option<String> {
         let hung_s = self.disk.report().hung_s?;

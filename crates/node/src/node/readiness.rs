@@ -73,6 +73,8 @@ impl Node {
             "this node's routing table differs from other nodes' tables; see `warrenctl doctor`"
         } else if metadata.is_marked_down() {
             "the cluster has marked this node down; it is rejoining under a new incarnation"
+        } else if self.cluster.standing.is_catching_up() {
+            "this node has no lease: it is catching up with the cluster, and keeps its connections and queues meanwhile"
         } else {
             "this node has no lease: it is catching up with the cluster or is partitioned from it"
         };

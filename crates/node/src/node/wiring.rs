@@ -187,6 +187,16 @@ impl Handler for NodeCallbacks {
         }
     }
 
+    fn is_busy(&self) -> bool {
+        (self.0.upgrade()).is_some_and(|node| node.metadata().table().is_applying())
+    }
+
+    fn peer_busy(&self, peer: &Hello) {
+        if let Some(node) = self.0.upgrade() {
+            node.metadata().on_peer_busy(peer);
+        }
+    }
+
     fn service_state(&self) -> ServiceState {
         match self.0.upgrade() {
             Some(node) if node.fence_reason().is_some() => ServiceState::Fenced,

@@ -1,13 +1,17 @@
 //! Releases the clients and the peers of a node that has stopped routing while the others continue,
 //! because its disk hangs or it lags behind the metadata log.
 //!
-//! The cluster marks such a node down. The node cannot learn that, because it does not apply the
-//! entry. Its consumers would keep their connections, even those of a deleted user. With a hung disk,
-//! its alarms would also block the publishers of all other nodes.
+//! Such a node applies no entry in time, so its table shows neither that it is marked down nor that a
+//! user was deleted. With a hung disk, it closes its connections and hides its alarms, which would block
+//! the publishers of all nodes. A lagging node asks its peers instead, and closes its connections only if
+//! none confirms that it is up.
 
 use super::Node;
+use super::lag_watch::{LEFT_BEHIND_AFTER, LagWatch};
+use crate::cluster::messaging::LAG_REASON;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use warren_consensus::HeartbeatSchedule;
 
@@ -15,29 +19,32 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The time without a lease after which the cluster marks a node down. If the disk responds
 /// earlier, the node keeps its connections and their exclusive queues.
 const MARKED_DOWN_AFTER: Duration = Duration::from_millis(1500);
-/// The same for a node that may only lack its link to the leader, which then waits twice as long.
-const LEFT_BEHIND_AFTER: Duration = Duration::from_millis(4500);
+/// The shortest interval between two requests for the standing of a lagging node.
+const ASK_INTERVAL: Duration = Duration::from_millis(500);
 const DISK_REASON: &str = "the node's disk is not responding; reconnect to another node";
-const LAG_REASON: &str = "the cluster is running without this node; reconnect to another node";
 
 /// Runs until the node is dropped. Must run on a thread that never waits for the disk.
 pub(super) async fn follow_withdrawal(node: Weak<Node>, schedule: Arc<HeartbeatSchedule>) {
-    let (mut hung_since, mut behind_since, mut last_reason) = (None, None, None);
+    let (mut hung_since, mut lag, mut last_reason) = (None, None::<Lag>, None);
     let mut hid_alarms = false;
     loop {
         schedule.sleep_to_tick(POLL_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
         let (metadata, round_trip_max) = (node.metadata(), node.cluster.settings().round_trip_max);
-        let has_lasted = |since: &mut Option<Instant>, holds: bool, delay| {
-            *since = holds.then(|| since.unwrap_or_else(Instant::now));
-            since.is_some_and(|since| since.elapsed() >= round_trip_max.scale_node_timer(delay))
-        };
         let is_hung = metadata.should_withdraw() && !metadata.may_route();
-        let is_withdrawn = has_lasted(&mut hung_since, is_hung, MARKED_DOWN_AFTER);
+        hung_since = is_hung.then(|| hung_since.unwrap_or_else(Instant::now));
+        let delay = round_trip_max.scale_node_timer(MARKED_DOWN_AFTER);
+        let is_withdrawn = hung_since.is_some_and(|since| since.elapsed() >= delay);
+
         let is_behind = !is_hung && node.health().is_behind_peers();
-        let is_left_behind = has_lasted(&mut behind_since, is_behind, LEFT_BEHIND_AFTER);
+        lag = is_behind.then(|| lag.unwrap_or_else(|| Lag::new(&node)));
+        let watch = lag.as_mut().map(|lag| lag.poll(&node));
+        let is_left_behind = watch.is_some_and(LagWatch::is_left_behind);
         node.placement.inbox.set_left_behind(is_left_behind);
-        let reason = (is_withdrawn.then_some(DISK_REASON)).or(is_left_behind.then_some(LAG_REASON));
+        (node.cluster.standing).set(is_left_behind, watch.is_some_and(LagWatch::is_catching_up));
+
+        let is_cut_off = watch.is_some_and(LagWatch::must_close_clients);
+        let reason = (is_withdrawn.then_some(DISK_REASON)).or(is_cut_off.then_some(LAG_REASON));
         if std::mem::replace(&mut last_reason, reason) != reason {
             node.messenger.set_withdrawn(reason);
         }
@@ -46,5 +53,43 @@ pub(super) async fn follow_withdrawal(node: Weak<Node>, schedule: Arc<HeartbeatS
         if std::mem::replace(&mut hid_alarms, hides_alarms) != hides_alarms {
             node.alarms.set_withdrawn(hides_alarms);
         }
+    }
+}
+
+/// Drives a [`LagWatch`] with the clock and the responses of peers.
+struct Lag {
+    watch: LagWatch,
+    polled_at: Instant,
+    next_request_at: Instant,
+    /// Has at most one task.
+    request: JoinSet<Option<bool>>,
+}
+
+impl Lag {
+    fn new(node: &Node) -> Self {
+        Self {
+            watch: LagWatch::new(node.cluster.settings().round_trip_max),
+            polled_at: Instant::now(),
+            next_request_at: Instant::now(),
+            request: JoinSet::new(),
+        }
+    }
+
+    fn poll(&mut self, node: &Node) -> &LagWatch {
+        let now = Instant::now();
+        // No response can arrive while a large entry occupies this thread, so that time does not count.
+        let elapsed = now - std::mem::replace(&mut self.polled_at, now);
+        self.watch.advance(elapsed.min(POLL_INTERVAL * 2));
+        if let Some(Ok(Some(is_up))) = self.request.try_join_next() {
+            self.watch.record_response(is_up);
+        }
+        if self.watch.should_ask() && self.request.is_empty() && now >= self.next_request_at {
+            self.next_request_at = now + ASK_INTERVAL;
+            let (admin, peers) = (node.admin.clone(), node.health().routing_peers());
+            let check = async move { admin.check_standing(&peers, now + LEFT_BEHIND_AFTER).await };
+            // Its cost grows with the connections, and would delay the heartbeats on this thread.
+            self.request.spawn_on(check, &node.cluster.local.runtime);
+        }
+        &self.watch
     }
 }

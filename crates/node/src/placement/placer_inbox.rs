@@ -34,7 +34,7 @@ pub(crate) struct PlacerInbox {
     pub(super) open_failures: OpenFailures,
     /// The highest metadata index for which a message's wait has timed out.
     overdue_index: AtomicU64,
-    /// Whether the other nodes have routed without this one for so long that they have marked it down.
+    /// Whether the other nodes have routed without this one for several seconds.
     is_left_behind: AtomicBool,
     refills: Mutex<BTreeMap<ShardId, Refill>>,
     /// The replicas that a recovery has detached, each with the end of its log.

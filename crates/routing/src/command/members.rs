@@ -414,6 +414,7 @@ impl Table {
                 &record::shard_value(node),
             );
         }
+        self.set_lagging(node, false, applied);
         self.remove_group_members_on(node, applied);
         let exclusive = self.exclusive_queues_of(node, incarnation);
         let in_memory = self

@@ -67,6 +67,15 @@ impl Table {
                     self.set_absent(node, true, applied);
                 }
             }
+            RingCommand::SetLagging {
+                node,
+                incarnation,
+                is_lagging,
+            } => {
+                if self.is_up(node, incarnation) {
+                    self.set_lagging(node, is_lagging, applied);
+                }
+            }
             RingCommand::BeginRecovery {
                 shard,
                 epoch,
@@ -165,6 +174,22 @@ impl Table {
         let [before, after] =
             [was_absent, is_absent].map(|is| is.then_some(RingRecord::Absent(node)));
         self.write_ring_record(before, after, applied);
+    }
+
+    pub(crate) fn set_lagging(
+        &mut self,
+        node: NodeId,
+        is_lagging: bool,
+        applied: &mut ApplyOutput,
+    ) {
+        let was_lagging = self.ring.lagging.remove(&node);
+        self.ring.lagging.extend(is_lagging.then_some(node));
+        let [before, after] =
+            [was_lagging, is_lagging].map(|is| is.then_some(RingRecord::Lagging(node)));
+        self.write_ring_record(before, after, applied);
+        if is_lagging {
+            self.reassign_links_of(Some(node), applied);
+        }
     }
 
     pub(crate) fn set_former_address(

@@ -61,6 +61,7 @@ pub(crate) mod kind {
     pub const HISTORY: u8 = 26;
     pub const REPLAY: u8 = 27;
     pub const FORMER_MEMBER: u8 = 28;
+    pub const LAGGING_NODE: u8 = 29;
     pub const LINK: u8 = 30;
     pub const AUTHOR: u8 = 31;
     pub const LINK_PROGRESS: u8 = 32;

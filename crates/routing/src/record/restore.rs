@@ -77,6 +77,7 @@ impl Table {
             .chain(self.ring.records())
             .chain(self.history_records())
             .chain(self.ring.former_member_records())
+            .chain(self.ring.lagging_records())
             .chain(self.link_records())
             .chain(self.author_records())
             .chain(self.link_progress_records())

@@ -12,6 +12,7 @@ pub(crate) enum RingRecord {
     Settings(RingSettings),
     Options(ShardId, ShardOptions),
     Absent(NodeId),
+    Lagging(NodeId),
     Recovery(ShardId, ShardRecovery),
     FormerMember { name: String, address: String },
 }
@@ -37,6 +38,7 @@ impl RingRecord {
                 put_sized(&mut value, pinned_to.as_deref().unwrap_or("").as_bytes());
                 [&[kind::SHARD_OPTIONS][..], &shard.0.to_be_bytes()].concat()
             }
+            Self::Lagging(node) => [&[kind::LAGGING_NODE][..], &node.0.to_be_bytes()].concat(),
             Self::Absent(node) => [&[kind::ABSENT_NODE][..], &node.0.to_be_bytes()].concat(),
             Self::Recovery(shard, ShardRecovery { epoch, survivor }) => {
                 value.extend_from_slice(&epoch.0.to_be_bytes());
@@ -71,6 +73,7 @@ impl RingRecord {
                     ("initial_shards", settings.initial_shards.to_string()),
                 ],
             ),
+            Self::Lagging(node) => ("lagging_node", vec![("node", node.to_string())]),
             Self::Absent(node) => ("absent_node", vec![("node", node.to_string())]),
             Self::FormerMember { name, address } => {
                 ("former_member", vec![("name", name), ("address", address)])
@@ -99,7 +102,7 @@ impl RingRecord {
 }
 
 impl RingState {
-    /// Returns all records except those of former members, sorted by key.
+    /// Returns all records except those of former and lagging members, sorted by key.
     pub(crate) fn records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
         let profiles = self.profiles.iter();
         let profiles = profiles.map(|(node, profile)| RingRecord::Profile(*node, profile.clone()));
@@ -118,6 +121,11 @@ impl RingState {
         all.map(|(name, address)| RingRecord::FormerMember { name, address }.encode())
     }
 
+    /// Returns the records of lagging members, sorted by key.
+    pub(crate) fn lagging_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
+        (self.lagging.iter()).map(|node| RingRecord::Lagging(*node).encode())
+    }
+
     /// Adds a stored record. Returns whether it is a duplicate.
     pub(crate) fn load(&mut self, record: RingRecord) -> bool {
         match record {
@@ -125,6 +133,7 @@ impl RingState {
             RingRecord::Settings(settings) => self.settings.replace(settings).is_some(),
             RingRecord::Options(shard, options) => self.options.insert(shard, options).is_some(),
             RingRecord::Absent(node) => !self.absent.insert(node),
+            RingRecord::Lagging(node) => !self.lagging.insert(node),
             RingRecord::Recovery(shard, last) => self.recoveries.insert(shard, last).is_some(),
             RingRecord::FormerMember { name, address } => {
                 self.former_members.insert(name, address).is_some()

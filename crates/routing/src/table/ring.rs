@@ -19,6 +19,8 @@ pub(crate) struct RingState {
     pub options: BTreeMap<ShardId, ShardOptions>,
     /// The members that have been down for too long to count as replicas.
     pub absent: BTreeSet<NodeId>,
+    /// The members that are up, but lag behind the metadata log.
+    pub lagging: BTreeSet<NodeId>,
     /// Only shards that have been recovered.
     pub recoveries: BTreeMap<ShardId, ShardRecovery>,
     /// The address of each node that was forgotten without a drain, by name.
@@ -63,6 +65,11 @@ impl Table {
     /// Returns whether a member has been down for so long that its replicas move to other nodes.
     pub fn is_absent(&self, node: NodeId) -> bool {
         self.ring.absent.contains(&node)
+    }
+
+    /// Returns whether a member is up, but has lost its lease because it lags behind the metadata log.
+    pub fn is_lagging(&self, node: NodeId) -> bool {
+        self.ring.lagging.contains(&node)
     }
 
     /// Returns the address of a node that was forgotten without a drain, unless its name is in use

@@ -5,8 +5,8 @@
 //!
 //! - A state applies only to the parameter value that was started. A parameter that was imported,
 //!   changed by an import or stored by an older release is therefore paused.
-//! - The owner changes only when it is no longer up, which is after its lease has expired. Two
-//!   nodes with leases never both consider themselves the owner.
+//! - The owner changes only when it is marked down or as lagging, which is after its lease has
+//!   expired. Two nodes with leases never both consider themselves the owner.
 
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::record;
@@ -117,12 +117,17 @@ impl Table {
 
     /// Gives the links of nodes that are no longer up to other nodes.
     pub(crate) fn reassign_links(&mut self, applied: &mut ApplyOutput) {
+        self.reassign_links_of(None, applied);
+    }
+
+    /// Like [`Self::reassign_links`], and includes the links of a node that has begun to lag.
+    pub(crate) fn reassign_links_of(&mut self, lagging: Option<NodeId>, applied: &mut ApplyOutput) {
         if warren_model::mutant!(LinksNotReassigned) {
             return;
         }
         let is_up = |id| self.nodes.get(&id).is_some_and(|node| node.up);
         let orphans: Vec<(ParameterKey, LinkState)> = (self.links.iter())
-            .filter(|(_, state)| !state.owner.is_some_and(is_up))
+            .filter(|(_, state)| !state.owner.is_some_and(is_up) || state.owner == lagging)
             .map(|(parameter, state)| (parameter.clone(), *state))
             .collect();
         let mut loads = self.link_loads();
@@ -132,14 +137,17 @@ impl Table {
         }
     }
 
-    /// Returns, for each node that is up, whether it is draining and how many links it owns.
-    fn link_loads(&self) -> BTreeMap<NodeId, (bool, usize)> {
+    /// Returns the load of each node that is up.
+    fn link_loads(&self) -> BTreeMap<NodeId, LinkLoad> {
         let up = self.nodes.values().filter(|node| node.up);
-        let mut loads: BTreeMap<_, _> = up
-            .map(|node| (node.id, (self.is_draining(node.id), 0)))
-            .collect();
+        let unloaded = |node| LinkLoad {
+            is_lagging: self.is_lagging(node),
+            is_draining: self.is_draining(node),
+            links: 0,
+        };
+        let mut loads: BTreeMap<_, _> = up.map(|node| (node.id, unloaded(node.id))).collect();
         for owner in self.links.values().filter_map(|state| state.owner) {
-            loads.entry(owner).and_modify(|(_, count)| *count += 1);
+            loads.entry(owner).and_modify(|load| load.links += 1);
         }
         loads
     }
@@ -187,9 +195,17 @@ impl Table {
     }
 }
 
+/// A node's suitability for another link. The least is the best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct LinkLoad {
+    is_lagging: bool,
+    is_draining: bool,
+    links: usize,
+}
+
 /// Returns the node with the lowest load, and counts one more link for it.
-fn take_least_loaded(loads: &mut BTreeMap<NodeId, (bool, usize)>) -> Option<NodeId> {
-    let (node, (_, count)) = loads.iter_mut().min_by_key(|(_, load)| **load)?;
-    *count += 1;
+fn take_least_loaded(loads: &mut BTreeMap<NodeId, LinkLoad>) -> Option<NodeId> {
+    let (node, load) = loads.iter_mut().min_by_key(|(_, load)| **load)?;
+    load.links += 1;
     Some(*node)
 }

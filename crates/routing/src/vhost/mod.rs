@@ -1,5 +1,6 @@
 //! Settings of virtual hosts: details, limits, runtime parameters and topic permissions.
 
+mod access_digest;
 pub(crate) mod authors;
 pub(crate) mod details;
 pub(crate) mod limits;

@@ -47,6 +47,8 @@ pub(crate) enum Purpose {
     Probe,
     /// Report that the main runtime has stalled, without opening a link.
     StallNotice,
+    /// Report that a long computation occupies the main runtime, without opening a link.
+    BusyNotice,
 }
 
 /// A connection whose handshake is complete.
@@ -66,6 +68,7 @@ impl Purpose {
             Purpose::ThreadLink => 3,
             Purpose::Probe => 4,
             Purpose::StallNotice => 5,
+            Purpose::BusyNotice => 6,
         }
     }
 
@@ -76,6 +79,7 @@ impl Purpose {
             3 => Some(Purpose::ThreadLink),
             4 => Some(Purpose::Probe),
             5 => Some(Purpose::StallNotice),
+            6 => Some(Purpose::BusyNotice),
             _ => None,
         }
     }
@@ -356,6 +360,10 @@ async fn acceptor_handshake(
         stalls::receive(inner, connection, &hello);
         return Ok(None);
     }
+    if requested == Some(Purpose::BusyNotice) {
+        stalls::receive_busy(inner, connection, &hello);
+        return Ok(None);
+    }
     succession::check(inner, connection, &own, &hello)?;
     if let Some(claim) = &options.claim {
         claim::check(inner, &own, &hello, claim);
@@ -384,7 +392,7 @@ async fn acceptor_handshake(
                 "only the node with the lesser name may request a dial-back",
             ));
         }
-        (Some(Purpose::Probe | Purpose::StallNotice) | None, _) => {
+        (Some(Purpose::Probe | Purpose::StallNotice | Purpose::BusyNotice) | None, _) => {
             return Err(refuse(
                 connection,
                 format!("unknown connection purpose {}", purpose[0]),

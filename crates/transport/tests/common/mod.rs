@@ -75,11 +75,22 @@ pub struct RecordingHandler {
     pub gate: Mutex<()>,
     /// Set once the handler has blocked at the gate.
     pub has_blocked: AtomicBool,
+    pub is_busy: AtomicBool,
+    /// The sender of each busy notice.
+    pub busy_peers: Mutex<Vec<NodeId>>,
     /// Each reported size of a buffer of striped messages.
     pub buffer_sizes: Mutex<Vec<(StripeBuffer, usize)>>,
 }
 
 impl Handler for RecordingHandler {
+    fn is_busy(&self) -> bool {
+        self.is_busy.load(Ordering::Relaxed)
+    }
+
+    fn peer_busy(&self, peer: &Hello) {
+        self.busy_peers.lock().push(peer.node);
+    }
+
     fn admit(&self, peer: &Hello) -> Result<(), AdmitError> {
         match self
             .denied

@@ -35,6 +35,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{Incarnation, NodeId, mutant};
 
+use crate::metadata::lease::pace::{Pace, PaceTracker};
 use crate::raft::messages::LeaseGrant;
 use crate::raft::{LeaderId, LogId};
 
@@ -67,16 +68,11 @@ struct LeaseHolder {
     last_seen: Instant,
     /// Whether further leases are refused.
     revoked: bool,
-    backlog: Option<Backlog>,
-}
-
-/// Entries that a node had not applied when it requested a lease, and still has not.
-#[derive(Debug, Clone, Copy)]
-struct Backlog {
-    last_index: u64,
-    since: Instant,
-    /// When a lease was first refused because of these entries.
-    refused_at: Option<Instant>,
+    /// Whether leases are refused until the node has been marked as lagging.
+    is_withheld: bool,
+    /// When the node last reported that applying an entry keeps it from responding.
+    busy_at: Option<Instant>,
+    pace: PaceTracker,
 }
 
 /// A node's report of its progress.
@@ -89,38 +85,44 @@ pub(crate) struct AppliedReport {
 }
 
 impl LeaseHolder {
+    fn new(until: Instant, now: Instant) -> Self {
+        Self {
+            until,
+            incarnation: Incarnation(0),
+            applied: 0,
+            last_seen: now,
+            revoked: false,
+            is_withheld: false,
+            busy_at: None,
+            pace: PaceTracker::default(),
+        }
+    }
+
     fn record_report(&mut self, state: AppliedReport, now: Instant) {
         self.last_seen = now;
         if state.incarnation > self.incarnation {
             (self.incarnation, self.applied) = (state.incarnation, state.applied);
+            self.pace = PaceTracker::default();
         } else if state.incarnation == self.incarnation {
             self.applied = self.applied.max(state.applied);
         }
-        (self.backlog).take_if(|backlog| backlog.last_index <= self.applied);
+        self.pace.record_applied(self.applied, now);
     }
 
-    /// Fails if the node lacks an entry that it already lacked `lag_max` ago. `newest` is the last index
-    /// that is acknowledged or awaited.
+    /// Fails if the node lags. See [`PaceTracker::compare`].
     fn check_lag(
         &mut self,
         newest: u64,
-        lag_max: Duration,
+        allowance: Duration,
         now: Instant,
     ) -> Result<(), LeaseRefusal> {
-        if self.applied >= newest {
-            return Ok(());
+        let was_lagging = self.pace.is_lagging();
+        self.pace.compare(self.applied, newest, allowance, now);
+        if self.pace.is_lagging() || self.is_withheld {
+            let is_first = !was_lagging && !self.is_withheld;
+            return Err(LeaseRefusal::Lagging { is_first });
         }
-        let backlog = self.backlog.get_or_insert(Backlog {
-            last_index: newest,
-            since: now,
-            refused_at: None,
-        });
-        if now < backlog.since + lag_max {
-            return Ok(());
-        }
-        let is_first = backlog.refused_at.is_none();
-        backlog.refused_at.get_or_insert(now);
-        Err(LeaseRefusal::Lagging { is_first })
+        Ok(())
     }
 }
 
@@ -165,14 +167,7 @@ impl<W> LeaseTable<W> {
     ) -> Vec<W> {
         let dropped = self.resign();
         let until = now + self.lease + self.margin();
-        let holder = LeaseHolder {
-            until,
-            incarnation: Incarnation(0),
-            applied: 0,
-            last_seen: now,
-            revoked: false,
-            backlog: None,
-        };
+        let holder = LeaseHolder::new(until, now);
         let holders = members.into_iter().map(|node| (node, holder)).collect();
         self.leading = Some(LeaderTerm {
             leader,
@@ -261,12 +256,9 @@ impl<W> LeaseTable<W> {
             applied,
         } = state;
         let holder = holders.entry(node).or_insert(LeaseHolder {
-            until: now,
             incarnation,
             applied,
-            last_seen: now,
-            revoked: false,
-            backlog: None,
+            ..LeaseHolder::new(now, now)
         });
         let awaited = waiting.last_key_value().map_or(0, |(index, _)| *index);
         holder.check_lag(awaited.max(*acked_index), lease, now)?;
@@ -367,14 +359,7 @@ impl<W> LeaseTable<W> {
         let Some(leading) = &mut self.leading else {
             return;
         };
-        let holder = leading.holders.entry(node).or_insert(LeaseHolder {
-            until: now,
-            incarnation: Incarnation(0),
-            applied: 0,
-            last_seen: now,
-            revoked: false,
-            backlog: None,
-        });
+        let holder = (leading.holders.entry(node)).or_insert(LeaseHolder::new(now, now));
         (holder.last_seen, holder.revoked) = (now, false);
     }
 
@@ -384,11 +369,48 @@ impl<W> LeaseTable<W> {
         (holder.incarnation != Incarnation(0)).then_some((holder.incarnation, holder.last_seen))
     }
 
-    /// Like [`Self::last_seen`], but contacts do not count while the node is refused for its lag.
-    pub(crate) fn last_seen_in_service(&self, node: NodeId) -> Option<Instant> {
-        let holder = self.leading.as_ref()?.holders.get(&node);
-        let refused_at = holder.and_then(|holder| holder.backlog?.refused_at);
-        refused_at.or_else(|| self.last_seen(node))
+    /// Returns whether `node` keeps up with the log.
+    pub(crate) fn pace(&self, node: NodeId) -> Pace {
+        (self.holder(node)).map_or(Pace::Unknown, |holder| holder.pace.pace())
+    }
+
+    /// Records that applying an entry keeps `node` from responding. It lags once that has cost its lease.
+    pub(crate) fn record_busy(&mut self, node: NodeId, now: Instant) {
+        if let Some(holder) = self.holder_mut(node) {
+            holder.busy_at = Some(now);
+            if holder.until <= now {
+                holder.pace.fall_behind(now);
+            }
+        }
+    }
+
+    /// Refuses leases to `node` until [`Self::stop_withholding`], if its last one expired at least `grace`
+    /// ago. Returns whether it did.
+    pub(crate) fn withhold(&mut self, node: NodeId, grace: Duration, now: Instant) -> bool {
+        self.holder_mut(node).is_some_and(|holder| {
+            holder.is_withheld = holder.until + grace <= now;
+            holder.is_withheld
+        })
+    }
+
+    pub(crate) fn stop_withholding(&mut self, node: NodeId) {
+        if let Some(holder) = self.holder_mut(node) {
+            holder.is_withheld = false;
+        }
+    }
+
+    fn holder(&self, node: NodeId) -> Option<&LeaseHolder> {
+        self.leading.as_ref()?.holders.get(&node)
+    }
+
+    fn holder_mut(&mut self, node: NodeId) -> Option<&mut LeaseHolder> {
+        self.leading.as_mut()?.holders.get_mut(&node)
+    }
+
+    /// Like [`Self::last_seen`], but a busy notice counts too.
+    pub(crate) fn last_sign_of_life(&self, node: NodeId) -> Option<Instant> {
+        let busy_at = self.holder(node).and_then(|holder| holder.busy_at);
+        self.last_seen(node).max(busy_at)
     }
 
     /// Returns when `node` last contacted this leader, or the start of the term if it has not.
@@ -519,10 +541,24 @@ mod tests {
         assert_eq!(table.expire(late), vec![20]);
         assert!(renew(&mut table, 19, late).is_err());
         assert_eq!(table.last_seen(A), Some(late));
-        assert_eq!(table.last_seen_in_service(A), Some(start + LEASE));
         assert_eq!(table.wait(LEADER, 21, 21, late), Ok(vec![21]));
-        assert_eq!(renew(&mut table, 20, late), Ok(()));
-        assert_eq!(table.last_seen_in_service(A), Some(late));
+        assert!(renew(&mut table, 20, late).is_err(), "entry 20 was late");
+        let since = start + LEASE;
+        assert_eq!(table.pace(A), Pace::Lagging { since });
+        assert_eq!(table.wait(LEADER, 22, 22, late), Ok(vec![22]));
+        assert_eq!(renew(&mut table, 21, late + ms(100)), Ok(()));
+        assert_eq!(table.pace(A), Pace::KeepingUp);
+    }
+
+    #[test]
+    fn lease_is_withheld_even_from_a_node_that_has_caught_up() {
+        let (mut table, start) = leading(&[A]);
+        assert!(!table.withhold(A, LEASE, start + LEASE * 2));
+        let now = start + LEASE * 3;
+        assert!(table.withhold(A, LEASE, now));
+        assert!(table.renew(A, at(10), Some(now), true, now).is_err());
+        table.stop_withholding(A);
+        assert!(table.renew(A, at(10), Some(now), true, now).is_ok());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The metadata leader's background task. It runs on every node but acts only while the node leads.
 //!
-//! Each pass gives a new cluster its identity, marks unresponsive nodes down, reconciles the Raft
+//! Each pass gives a new cluster its identity, marks nodes as down or lagging, reconciles the Raft
 //! membership with the routing table's nodes, and raises the cluster's feature level once all nodes
 //! support a higher one.
 
@@ -15,7 +15,7 @@ use openraft::errors::{ClientWriteError, RaftError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
-use warren_model::{Command, FeatureLevel, Incarnation, NodeId, mutant};
+use warren_model::{Command, FeatureLevel, NodeId, mutant};
 
 use crate::metadata::membership::voters::{Candidate, select_voters};
 use crate::metadata::{DUTIES, MetadataCore};
@@ -28,14 +28,21 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 impl MetadataCore {
     /// Performs the leader's duties whenever this node leads. Runs until the node shuts down.
     pub(crate) async fn run_leader_duties(self: Arc<Self>) {
+        let mut listening_since = Instant::now();
         while !self.leaving.load(Ordering::Acquire) {
             if self.lease_table.with(|ledger| ledger.leading()).is_some() {
                 self.propose_cluster_identity().await;
-                self.mark_down().await;
+                self.mark_down(listening_since).await;
+                self.update_lag_marks().await;
                 self.reconcile_membership().await;
                 self.raise_level().await;
             }
+            let paused_at = Instant::now();
             self.wait_for_wakeup(DUTIES).await;
+            // After a stall of this node, for example in a large entry, all peers look silent.
+            if paused_at.elapsed() > self.config.lease {
+                listening_since = Instant::now();
+            }
         }
     }
 
@@ -69,41 +76,6 @@ impl MetadataCore {
             }
         }
         self.wake_all_tasks();
-    }
-
-    /// Marks down the nodes that are up in the table but whose lease expired more than
-    /// `node_down_after` ago, and those known to have restarted.
-    async fn mark_down(&self) {
-        if self.has_lost_quorum() {
-            return;
-        }
-        let now = Instant::now();
-        let down_timeout = self.config.lease + self.config.node_down_after;
-        let unresponsive: Vec<(NodeId, Incarnation)> = {
-            let table = self.machine.table().read();
-            let up = table
-                .nodes()
-                .filter(|record| record.up && record.id != self.me());
-            let is_unresponsive = |node| {
-                // A node that only this leader cannot reach gets time for the leadership to move.
-                let is_indirect = self.config.health.is_indirect_peer(node);
-                let down_timeout = down_timeout * if is_indirect { 2 } else { 1 };
-                self.lease_table
-                    .with(|ledger| ledger.last_seen_in_service(node))
-                    .is_some_and(|at| now.saturating_duration_since(at) > down_timeout)
-            };
-            up.filter(|record| is_unresponsive(record.id))
-                .map(|record| (record.id, record.incarnation))
-                .collect()
-        };
-        let restarted = self.restarted_nodes();
-        for (node, incarnation) in unresponsive.into_iter().chain(restarted) {
-            tracing::warn!(%node, "marking node down: unresponsive, lagging or restarted");
-            // Propose once and only in this term. To a partitioned leader all peers look
-            // unresponsive, and it must not mark them down after it reconnects.
-            self.propose_while_leading(Command::NodeDown { node, incarnation })
-                .await;
-        }
     }
 
     /// Raises the cluster's feature level once all nodes support a higher one.
@@ -149,7 +121,7 @@ impl MetadataCore {
             .unwrap_or(FeatureLevel::FIRST)
     }
 
-    async fn propose_while_leading(&self, command: Command) {
+    pub(super) async fn propose_while_leading(&self, command: Command) {
         let proposal = Proposal {
             node: self.me(),
             incarnation: self.config.incarnation,

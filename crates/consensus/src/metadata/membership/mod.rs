@@ -4,6 +4,7 @@
 pub(super) mod bootstrap;
 pub(super) mod duties;
 pub(super) mod full_restart;
+mod liveness;
 pub(super) mod logged;
 pub(super) mod presence;
 mod voters;

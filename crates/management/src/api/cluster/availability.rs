@@ -6,7 +6,8 @@
 //! the nodes that respond right now. The shards come from the node's status model.
 //!
 //! Invariants:
-//! - A node is up exactly if it responded. This node always does.
+//! - A node is up if it responded, or if it is known to run and is not marked down. This node always
+//!   responds.
 //! - A leader is named only if it is up and its group has a quorum.
 
 use crate::limits::PEER_TIMEOUT;
@@ -15,7 +16,7 @@ use warren_node::{Node, NodeInfo, NodeResponses, ShardHealth, ShardState, ShardS
 
 /// The state of the cluster as observed from this node.
 pub(crate) struct Availability {
-    /// The report of each node that is up.
+    /// The report of each node that responded.
     pub(crate) reports: NodeResponses<NodeInfo>,
     /// The members, sorted by name.
     pub(crate) members: Vec<Member>,
@@ -35,6 +36,25 @@ pub(crate) struct Member {
     pub(crate) is_draining: bool,
     /// Whether the node has been down for so long that its replicas move to other nodes.
     pub(crate) is_absent: bool,
+    pub(crate) activity: Activity,
+}
+
+/// What is known about a member apart from its report.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Activity {
+    Unknown,
+    /// It is in contact with the metadata leader, but lags behind the log.
+    Lagging,
+    /// It sends packets, but has not responded in time.
+    Slow,
+    /// It sends packets, but is marked down.
+    MarkedDown,
+}
+
+impl Activity {
+    fn is_up(self) -> bool {
+        matches!(self, Self::Lagging | Self::Slow)
+    }
 }
 
 impl Availability {
@@ -51,13 +71,32 @@ impl Availability {
     async fn observe_with(node: &Node, survey: impl Future<Output = ShardSurvey>) -> Self {
         // Run both concurrently, because each may wait for an unresponsive node.
         let (reports, survey) = tokio::join!(node.admin().processes(PEER_TIMEOUT), survey);
-        Self::new(node, reports, survey)
+        let heard = node.admin().running_without_report(&reports).await;
+        Self::combine(node, reports, survey, &heard)
     }
 
     /// Combines the nodes' reports with a survey from the same time.
     pub(crate) fn new(node: &Node, reports: NodeResponses<NodeInfo>, survey: ShardSurvey) -> Self {
-        let is_up = |id: &NodeId| reports.has_responded(*id);
+        Self::combine(node, reports, survey, &[])
+    }
+
+    /// `heard` lists the nodes that send packets but no report.
+    fn combine(
+        node: &Node,
+        reports: NodeResponses<NodeInfo>,
+        survey: ShardSurvey,
+        heard: &[NodeId],
+    ) -> Self {
         let status = node.metadata().status();
+        let table = node.metadata().table().read();
+        let activity = |id: NodeId| match table.node(id).filter(|_| heard.contains(&id)) {
+            // Without a lease, the mark may be stale.
+            _ if status.has_lease && table.is_lagging(id) => Activity::Lagging,
+            Some(record) if record.up => Activity::Slow,
+            Some(_) => Activity::MarkedDown,
+            None => Activity::Unknown,
+        };
+        let is_up = |id: &NodeId| reports.has_responded(*id) || activity(*id).is_up();
         let voters = status.members.iter().filter(|member| member.voter);
         let voters: Vec<NodeId> = voters.map(|member| member.node).collect();
         let leader = status.leader.filter(is_up);
@@ -65,13 +104,13 @@ impl Availability {
         let has_quorum = voters.iter().filter(|id| is_up(id)).count() * 2 > voters.len()
             || status.has_lease && leader.is_some_and(|leader| leader != node.id());
 
-        let table = node.metadata().table().read();
         let members = table.nodes().map(|record| Member {
             id: record.id,
             name: record.name.clone(),
             is_voter: voters.contains(&record.id),
             is_draining: table.is_draining(record.id),
             is_absent: table.is_absent(record.id),
+            activity: activity(record.id),
         });
         let mut members: Vec<Member> = members.collect();
         members.sort_by(|a, b| a.name.cmp(&b.name));
@@ -87,6 +126,7 @@ impl Availability {
 
     pub(crate) fn is_up(&self, id: NodeId) -> bool {
         self.reports.has_responded(id)
+            || (self.members.iter()).any(|member| member.id == id && member.activity.is_up())
     }
 
     pub(crate) fn name(&self, id: NodeId) -> Option<&str> {
@@ -99,7 +139,7 @@ impl Availability {
         self.name(id).map_or_else(|| id.to_string(), str::to_owned)
     }
 
-    /// Returns the members that are up, each with its report.
+    /// Returns the members that responded, each with its report.
     pub(crate) fn running(&self) -> impl Iterator<Item = (&Member, &NodeInfo)> {
         let members = self.members.iter();
         members.filter_map(|member| Some((member, self.reports.get(member.id)?)))
@@ -107,7 +147,7 @@ impl Availability {
 
     /// Returns the members that did not respond.
     pub(crate) fn down(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter().filter(|member| !self.is_up(member.id))
+        (self.members.iter()).filter(|member| !self.reports.has_responded(member.id))
     }
 
     /// Returns the shards in the given state.

@@ -45,7 +45,7 @@ pub(crate) async fn cluster(State(node): NodeState, parameters: QueryParams) -> 
             address: record.map(|record| record.address.clone()),
             amqp: record.map(|record| reachable_address(&record.amqp, &record.address)),
             http: record.map(|record| reachable_address(&record.http, &record.address)),
-            up: process.is_some(),
+            up: cluster.is_up(member.node),
             serves_clients: Some(process.is_some_and(|process| process.is_serving)),
             absent: table.is_absent(member.node),
             linked: member.linked,

@@ -3,7 +3,7 @@
 use super::finding::{Check, Finding, Findings};
 use super::shards::awaited_nodes;
 use super::text::{count, list, quote};
-use crate::api::cluster::availability::{Availability, Member};
+use crate::api::cluster::availability::{Activity, Availability, Member};
 use warren_node::{Node, NodeInfo, RollbackStatus, ShardHealth, ShardState};
 
 pub(super) fn check(node: &Node, cluster: &Availability, findings: &mut Findings) {
@@ -18,7 +18,7 @@ pub(super) fn check(node: &Node, cluster: &Availability, findings: &mut Findings
         let refusal = node.admin().link_refusal(&member.name);
         findings.add(match refusal.filter(|_| findings.is_for_monitor) {
             Some(reason) => link_refused(node.name(), &member.name, &reason),
-            None => node_down(node.name(), cluster, member),
+            None => no_response(node.name(), cluster, member),
         });
     }
     for (member, report) in cluster.running() {
@@ -33,7 +33,9 @@ pub(super) fn check(node: &Node, cluster: &Availability, findings: &mut Findings
 
 fn quorum_lost(me: &str, cluster: &Availability) -> Finding {
     let voters = cluster.members.iter().filter(|m| m.is_voter).count();
-    let down = cluster.down().filter(|member| member.is_voter);
+    let down = cluster
+        .down()
+        .filter(|m| m.is_voter && !cluster.is_up(m.id));
     let down: Vec<&str> = down.map(|member| member.name.as_str()).collect();
     let (up, needed) = (voters - down.len(), voters / 2 + 1);
     let summary = format!(
@@ -70,6 +72,34 @@ fn sole_voter_waiting(node: &Node) -> Option<Finding> {
         );
         Finding::error(Check::QuorumLost, summary, remedy).on_node(me)
     })
+}
+
+fn no_response(me: &str, cluster: &Availability, member: &Member) -> Finding {
+    let name = &member.name;
+    let (check, state) = match member.activity {
+        Activity::Unknown => return node_down(me, cluster, member),
+        Activity::Lagging => return node_lagging(name),
+        Activity::Slow => (Check::NodeNotServing, "did not respond in time"),
+        Activity::MarkedDown => (Check::NodeDown, "is marked down and has not rejoined"),
+    };
+    let summary = format!("{name} is running and connected to {me}, but {state}.");
+    let remedy = format!(
+        "Stop no other node. If this persists, read the log of {name}, and check whether its \
+         network, disk or CPU is saturated."
+    );
+    Finding::error(check, summary, remedy).on_node(name)
+}
+
+fn node_lagging(name: &str) -> Finding {
+    let summary = format!(
+        "{name} is running, but lags behind the metadata log. It keeps its connections and queues, \
+         and routes again when it has caught up."
+    );
+    let remedy = format!(
+        "Do not restart {name}, which would delete its in-memory queues. Connect new clients to \
+         another node. If this persists, check the network, disk and CPU of {name}."
+    );
+    Finding::error(Check::NodeNotServing, summary, remedy).on_node(name)
 }
 
 fn node_down(me: &str, cluster: &Availability, member: &Member) -> Finding {
@@ -137,10 +167,14 @@ fn check_serving(
         };
         let summary = format!("Storage has failed on {name}{cause}.");
         findings.add(Finding::error(Check::StorageFailed, summary, remedy).on_node(name));
+    } else if !report.is_serving && member.activity == Activity::Lagging {
+        findings.add(node_lagging(name));
     } else if !report.is_serving && cluster.has_quorum {
         let reason = match member.id == node.id() {
             true => node.not_serving_reason(),
-            false => "it is starting, stopping, stalled or cut off from a leader".to_owned(),
+            false => {
+                "it is starting, stopping, lagging, stalled or cut off from a leader".to_owned()
+            }
         };
         let summary = format!("{name} is running but not serving clients: {reason}.");
         let remedy =
@@ -226,6 +260,7 @@ pub(super) mod tests {
             is_voter: true,
             is_draining: false,
             is_absent: false,
+            activity: Activity::Unknown,
         });
         Availability {
             members: members.collect(),
@@ -269,6 +304,27 @@ pub(super) mod tests {
             summaries(findings),
             ["node2 lags behind the leader in 2 shards, by up to 900 log entries."]
         );
+    }
+
+    #[test]
+    fn only_a_node_without_signs_of_life_is_to_be_started() {
+        for (activity, summary, is_up) in [
+            (Activity::Unknown, "is down, or unreachable", false),
+            (Activity::Lagging, "is running, but lags", true),
+            (Activity::Slow, "but did not respond in time", true),
+            (Activity::MarkedDown, "but is marked down", false),
+        ] {
+            let mut cluster = running(vec![NodeInfo::default(); 2]);
+            cluster.reports.responses.pop();
+            cluster.members[1].activity = activity;
+            let report = no_response("node1", &cluster, &cluster.members[1]).report;
+            assert!(report.summary.contains(summary), "{}", report.summary);
+            assert_eq!(
+                report.remedy.contains("Start"),
+                activity == Activity::Unknown
+            );
+            assert_eq!(cluster.is_up(NodeId(2)), is_up);
+        }
     }
 
     #[test]

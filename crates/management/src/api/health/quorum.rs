@@ -91,7 +91,7 @@ impl QuorumLoss {
         let voters: Vec<_> = status.members.iter().filter(|m| m.voter).collect();
         let up: Vec<_> = voters
             .iter()
-            .filter(|m| m.up && cluster.is_up(m.node))
+            .filter(|m| m.up && cluster.reports.has_responded(m.node))
             .collect();
         let others_up = up
             .iter()

@@ -275,10 +275,9 @@ pub(super) async fn drain(handles: &PublishHandles, history: QueueId, round: u64
             sleep(DRAIN_POLL_INTERVAL).await;
         }
     };
-    handles
-        .cluster
-        .metadata()
-        .wait_applied(round, DRAIN_TIMEOUT)
-        .await
+    // A node without a lease starts no write, and must apply the beginning before it gets one.
+    let cluster = &handles.cluster;
+    (cluster.standing.is_catching_up()
+        || cluster.metadata().wait_applied(round, DRAIN_TIMEOUT).await)
         && timeout(DRAIN_TIMEOUT, drained).await.is_ok()
 }

@@ -38,6 +38,7 @@ impl RingAssignment {
         }
         let located = locator.and_then(|locator| {
             let eligible = table.nodes().filter(|n| n.up && !table.is_draining(n.id));
+            let eligible = eligible.filter(|node| !table.is_lagging(node.id));
             let eligible: Vec<NodeId> = eligible.map(|node| node.id).collect();
             choose_node(locator, local_node, &eligible, queue)
         });

@@ -87,11 +87,10 @@ impl StreamHost {
     pub(super) fn refresh(&mut self, session: &mut Session, now: Instant) {
         self.lease.refresh();
         self.identity.expire_answers(now);
-        // A member's group may soon have another active member.
-        if let Err(error) = self.lease.check()
-            && !self.memberships.is_empty()
-        {
-            session.abort(&error.to_string(), self);
+        // A member's group may soon have another active member. If the node only lags, the group
+        // waits until the member leaves.
+        if self.lease.is_overdue() && !self.memberships.is_empty() {
+            session.abort(&NoLease.to_string(), self);
         }
     }
 

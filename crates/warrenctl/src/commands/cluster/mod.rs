@@ -307,6 +307,12 @@ fn why_not_ready(context: &Context, nodes: usize) -> Result<Option<String>, Fail
     if up < wanted {
         return Ok(Some(format!("{up} of {wanted} nodes are up")));
     }
+    if let Some(member) = (cluster.members.iter()).find(|m| m.serves_clients == Some(false)) {
+        let name = output::cell_of(&member.name);
+        return Ok(Some(format!(
+            "{name} is up, but does not serve clients yet"
+        )));
+    }
     let ring = fetch_ring(context)?;
     // The response omits the moves to a node that has stopped responding since the first request.
     if let Some(down) = ring.members.iter().find(|member| !member.up) {

@@ -1,0 +1,126 @@
+//! Tests of nodes that stay in contact with the leader but lag behind its log.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use warren_model::{Command, FeatureLevel};
+
+use super::cluster::{MetadataCluster, TIMEOUT, declare_ok, eventually};
+use super::net::hello;
+use crate::metadata::config::Config;
+
+#[derive(PartialEq, Eq, Debug)]
+enum Mark {
+    Up,
+    Lagging,
+    Down,
+}
+
+struct Scenario {
+    world: MetadataCluster,
+    leader: String,
+    follower: String,
+}
+
+impl Scenario {
+    async fn new(adjust: fn(&mut Config)) -> Self {
+        let world = MetadataCluster::adjusted_cluster(&["a", "b", "c"], adjust).await;
+        let leader = world.leader().await;
+        let follower = world.names().into_iter().find(|name| *name != leader);
+        Self {
+            follower: follower.unwrap(),
+            world,
+            leader,
+        }
+    }
+
+    /// Starts a cluster, and commits a large entry that does not reach the follower.
+    async fn lagging(adjust: fn(&mut Config)) -> Self {
+        let scenario = Self::new(adjust).await;
+        let world = &scenario.world;
+        for name in world.names() {
+            (world.net).drop_entries(world.id(&name), world.id(&scenario.follower));
+        }
+        let large = Command::DeleteGlobalParameter {
+            name: "x".repeat(200_000),
+        };
+        let proposed = world.at(&scenario.leader).propose(large, TIMEOUT);
+        proposed.await.unwrap();
+        scenario
+    }
+
+    fn mark(&self) -> Mark {
+        let node = self.world.id(&self.follower);
+        let table = self.world.at(&self.leader).table().read();
+        match (table.node(node).unwrap().up, table.is_lagging(node)) {
+            (true, false) => Mark::Up,
+            (_, true) => Mark::Lagging,
+            (false, false) => Mark::Down,
+        }
+    }
+
+    async fn mark_after(&self, millis: u64) -> Mark {
+        sleep(Duration::from_millis(millis)).await;
+        self.mark()
+    }
+
+    /// Lets the follower send nothing but busy notices for ten seconds.
+    async fn stall_follower(&self) {
+        self.world.isolate(&self.follower);
+        let notice = hello(self.world.id(&self.follower), &self.follower);
+        for _ in 0..20 {
+            sleep(Duration::from_millis(500)).await;
+            self.world.at(&self.leader).on_peer_busy(&notice);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lagging_node_stays_up_without_delaying_changes() {
+    let scenario = Scenario::lagging(|_| {}).await;
+    let world = &scenario.world;
+    assert_eq!(scenario.mark_after(1000).await, Mark::Up, "links may run");
+    assert_eq!(scenario.mark_after(20_000).await, Mark::Lagging);
+    assert!(!world.at(&scenario.follower).may_route());
+    let started = Instant::now();
+    declare_ok(world.at(&scenario.leader), "q").await;
+    assert!(started.elapsed() < Duration::from_millis(100));
+
+    world.net.stop_dropping_entries();
+    eventually("the mark ends", || {
+        (scenario.mark() == Mark::Up).then_some(())
+    })
+    .await;
+    world.all_routable().await;
+    world.assert_equal().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_that_lags_for_too_long_is_marked_down() {
+    let scenario = Scenario::lagging(|config| config.lag_max = Duration::from_secs(12)).await;
+    assert_eq!(scenario.mark_after(9000).await, Mark::Lagging);
+    assert_eq!(scenario.mark_after(3000).await, Mark::Down);
+}
+
+#[tokio::test(start_paused = true)]
+async fn lagging_node_that_dies_is_marked_down_in_the_usual_time() {
+    let mut scenario = Scenario::lagging(|_| {}).await;
+    assert_eq!(scenario.mark_after(3000).await, Mark::Lagging);
+    scenario.world.kill(&scenario.follower).await;
+    assert_eq!(scenario.mark_after(3300).await, Mark::Down);
+}
+
+#[tokio::test(start_paused = true)]
+async fn busy_node_stays_up_until_its_notices_end() {
+    let scenario = Scenario::new(|_| {}).await;
+    scenario.stall_follower().await;
+    assert_eq!(scenario.mark(), Mark::Lagging);
+    assert_eq!(scenario.mark_after(3300).await, Mark::Down);
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_of_an_older_level_marks_a_lagging_node_down() {
+    let scenario = Scenario::new(|config| config.max_level = FeatureLevel(8)).await;
+    scenario.stall_follower().await;
+    assert_eq!(scenario.mark(), Mark::Down);
+}

@@ -1,0 +1,78 @@
+//! The timers of a node that has no lease while a peer has one. It keeps its clients for as long as a
+//! peer keeps confirming that it is up.
+
+use std::time::Duration;
+use warren_transport::RoundTripMax;
+
+/// A shorter loss of the lease is usual during an election.
+const ASK_AFTER: Duration = Duration::from_secs(1);
+/// The time without a lease after which the leader marks down a node to which it has no link. A
+/// confirmation is valid for as long.
+pub(super) const LEFT_BEHIND_AFTER: Duration = Duration::from_millis(4500);
+
+/// One period during which the node is behind its peers.
+pub(super) struct LagWatch {
+    limit: Duration,
+    behind_for: Duration,
+    /// The value of `behind_for` at the last confirmation.
+    confirmed_at: Option<Duration>,
+}
+
+impl LagWatch {
+    pub(super) fn new(round_trip_max: RoundTripMax) -> Self {
+        Self {
+            limit: round_trip_max.scale_node_timer(LEFT_BEHIND_AFTER),
+            behind_for: Duration::ZERO,
+            confirmed_at: None,
+        }
+    }
+
+    pub(super) fn advance(&mut self, by: Duration) {
+        self.behind_for += by;
+    }
+
+    pub(super) fn record_response(&mut self, is_up: bool) {
+        self.confirmed_at = is_up.then_some(self.behind_for);
+    }
+
+    pub(super) fn should_ask(&self) -> bool {
+        self.behind_for >= ASK_AFTER
+    }
+
+    pub(super) fn is_left_behind(&self) -> bool {
+        self.behind_for >= self.limit
+    }
+
+    pub(super) fn is_catching_up(&self) -> bool {
+        (self.confirmed_at).is_some_and(|at| self.behind_for < at + self.limit)
+    }
+
+    pub(super) fn must_close_clients(&self) -> bool {
+        self.is_left_behind() && !self.is_catching_up()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_stay_only_while_a_peer_confirms_that_the_node_is_up() {
+        let mut watch = LagWatch::new(RoundTripMax::default());
+        for (response, seconds, closes) in [
+            (None, 4, false),
+            (None, 1, true),
+            (Some(true), 4, false),
+            (Some(true), 4, false),
+            (None, 1, true),
+            (Some(true), 1, false),
+            (Some(false), 0, true),
+        ] {
+            if let Some(is_up) = response {
+                watch.record_response(is_up);
+            }
+            watch.advance(Duration::from_secs(seconds));
+            assert_eq!(watch.must_close_clients(), closes, "{:?}", watch.behind_for);
+        }
+    }
+}
