@@ -45,6 +45,11 @@ use telemetry::logging;
 use telemetry::traces::TraceExporter;
 use threads::Threads;
 
+/// The cost of an allocation in glibc grows with the number of free chunks, which stalls the event
+/// loops of a node with many queues.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
 /// sysexits: the configuration is invalid.
 const EX_CONFIG: u8 = 78;
 /// sysexits: a required resource, such as a port or the data directory, is unavailable.

@@ -24,13 +24,14 @@ pub fn ensure() -> Result<()> {
     Ok(())
 }
 
-fn requirements() -> [Requirement; 4] {
+fn requirements() -> [Requirement; 5] {
     let (library, present) = (
         libclang_package(),
         libclang().is_some() && has_builtin_headers(),
     );
     [
         Requirement::program("c++", "g++", "a C++ compiler, for RocksDB"),
+        Requirement::program("make", "make", "make, for jemalloc"),
         // bindgen loads the newest libclang, and the build fails if its headers are missing.
         Requirement {
             purpose: "libclang's builtin headers",
