@@ -15,6 +15,9 @@ pub trait Consuming {
     fn settle(&mut self, consumer: u32, position: u64, settlement: Settlement);
     /// Allows the queue leader to send `bytes` more bytes to the consumer.
     fn credit(&mut self, consumer: u32, bytes: u32);
+    /// Returns how many deliveries of `bytes` each a consumer may leave unacknowledged before its
+    /// credit waits for a settlement. The result is at least 1.
+    fn unacked_max(&self, bytes: usize) -> u32;
     /// Grants the consumer `count` permits under the channel-wide prefetch limit.
     fn grant(&mut self, consumer: u32, count: u32);
     /// Sets whether deliveries to the consumer require prefetch permits.

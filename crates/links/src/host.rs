@@ -46,6 +46,9 @@ pub trait Host: Send + Sync {
     /// Returns whether publishers are blocked only because of messages in the buffers of connections.
     fn has_buffer_alarm(&self) -> bool;
 
+    /// Reports by how much the messages that links hold exceed their limit, for the memory alarm.
+    fn report_excess(&self, bytes: usize);
+
     /// Locks the routing table.
     fn table(&self) -> RwLockReadGuard<'_, Table>;
 

@@ -13,7 +13,7 @@
 use crate::definition::DefinitionError;
 use crate::host::Host;
 use crate::plan::{Definition, Link, LinkId, LinkKind, Plan};
-use crate::run::{Allowance, DRAIN_TIMEOUT, Stop, Task};
+use crate::run::{Allowance, DRAIN_TIMEOUT, NODE_BYTES_MAX, PublishTurns, Stop, Task};
 use crate::status::{Report, Status, Totals};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -48,6 +48,7 @@ pub struct Supervisor {
     running: Mutex<BTreeMap<LinkId, Running>>,
     totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
     held_bytes: Arc<AtomicUsize>,
+    turns: PublishTurns,
     /// The allowance of each virtual host that has limited links.
     allowances: Mutex<BTreeMap<String, Allowance>>,
     wake: Notify,
@@ -62,6 +63,7 @@ impl Supervisor {
             running: Mutex::default(),
             totals: Arc::default(),
             held_bytes: Arc::default(),
+            turns: PublishTurns::default(),
             allowances: Mutex::default(),
             wake: Notify::new(),
             is_stopping: AtomicBool::new(false),
@@ -84,8 +86,10 @@ impl Supervisor {
         let (mut plan, mut planned_version) = (Plan::default(), None);
         let (mut next_plan, mut last_leased) = (Instant::now(), Instant::now());
         while !self.is_stopping.load(Ordering::Acquire) {
+            let held = self.held_bytes.load(Ordering::Relaxed);
+            self.host.report_excess(held.saturating_sub(NODE_BYTES_MAX));
             let has_states = self.host.table().has_link_states();
-            if !has_states && self.running.lock().is_empty() {
+            if !has_states && held == 0 && self.running.lock().is_empty() {
                 (plan, planned_version) = (Plan::default(), None);
                 self.wake.notified().await;
                 continue;
@@ -175,6 +179,7 @@ impl Supervisor {
             stop: watch::Sender::new(None),
             totals: self.totals.clone(),
             held_bytes: self.held_bytes.clone(),
+            turns: self.turns.clone(),
             allowance: (link.authority.is_limited).then(|| self.allowance_of(&id.vhost)),
         });
         let handle = match link.definition.clone() {

@@ -3,6 +3,7 @@
 //! A link reaches this cluster through an ordinary AMQP session on an in-memory pipe, so that its
 //! publishes and deliveries behave like those of any client, and are authorized in the same way.
 
+use crate::alarms::buffers::{BufferCharge, Buffered};
 use crate::auth::audit::Actor;
 use crate::auth::link_authors::LINK_USER;
 use crate::auth::link_check::LinkCheck;
@@ -12,7 +13,7 @@ use crate::connection::amqp091::{self, LinkSession};
 use crate::connection::registry::ConnectionOrigin;
 use crate::worker::{WorkerInboxes, WorkerMessage};
 use futures::future::BoxFuture;
-use parking_lot::RwLockReadGuard;
+use parking_lot::{Mutex, RwLockReadGuard};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::sync::oneshot;
@@ -29,9 +30,21 @@ const PIPE_BYTES: usize = 256 * 1024;
 
 /// What links use of the rest of the node.
 pub(crate) struct LinkHost {
-    pub(crate) connections: Arc<ConnectionHandles>,
-    pub(crate) workers: WorkerInboxes,
-    pub(crate) pool: ConnectionPool,
+    connections: Arc<ConnectionHandles>,
+    workers: WorkerInboxes,
+    pool: ConnectionPool,
+    excess: Mutex<BufferCharge>,
+}
+
+impl LinkHost {
+    pub(crate) fn new(connections: Arc<ConnectionHandles>, workers: WorkerInboxes) -> Self {
+        Self {
+            excess: Mutex::new(BufferCharge::new(connections.alarms.clone())),
+            connections,
+            workers,
+            pool: ConnectionPool::default(),
+        }
+    }
 }
 
 impl Host for LinkHost {
@@ -57,6 +70,15 @@ impl Host for LinkHost {
 
     fn has_buffer_alarm(&self) -> bool {
         self.connections.alarms.is_buffer_alarm()
+    }
+
+    fn report_excess(&self, bytes: usize) {
+        // Like unread deliveries, these messages are freed only by publishing.
+        self.excess.lock().set(Buffered {
+            unread: bytes as u64,
+            unfinished: 0,
+            is_link: true,
+        });
     }
 
     fn table(&self) -> RwLockReadGuard<'_, Table> {

@@ -309,6 +309,19 @@ fn put_content(
     properties: &[u8],
     body: &[u8],
 ) {
+    write_content_header(out, channel, class, properties, body.len());
+    write_body(out, channel, frame_max, body);
+}
+
+/// Appends a content header. [`write_body`] must follow, until `body_len` bytes are written.
+#[inline(always)]
+pub fn write_content_header(
+    out: &mut Vec<u8>,
+    channel: u16,
+    class: u16,
+    properties: &[u8],
+    body_len: usize,
+) {
     put_frame_head(
         out,
         FrameKind::Header,
@@ -316,10 +329,15 @@ fn put_content(
         CONTENT_HEADER_FIXED + properties.len(),
     );
     let [c0, c1] = class.to_be_bytes();
-    let [b0, b1, b2, b3, b4, b5, b6, b7] = (body.len() as u64).to_be_bytes();
+    let [b0, b1, b2, b3, b4, b5, b6, b7] = (body_len as u64).to_be_bytes();
     out.extend_from_slice(&[c0, c1, 0, 0, b0, b1, b2, b3, b4, b5, b6, b7]);
     out.extend_from_slice(properties);
     out.push(FRAME_END);
+}
+
+/// Appends a body, or a part of one, in frames of up to `frame_max` bytes.
+#[inline(always)]
+pub fn write_body(out: &mut Vec<u8>, channel: u16, frame_max: u32, body: &[u8]) {
     let chunk = body_chunk(frame_max);
     if body.is_empty() {
         return;

@@ -52,6 +52,8 @@ pub(crate) struct ConsumerEntry {
     /// The time of the last settlement, or of the first delivery after all were settled.
     pub(crate) progress_ms: u64,
     credit_due: u32,
+    /// The credit that is due is returned when `unacked` falls below this. 0 unless it waits.
+    credit_resumes_below: u32,
     /// Prefetch permits that were granted and are neither used nor returned.
     granted: u32,
     /// Whether the consumer is in the channel's list of consumers waiting for permits.
@@ -73,6 +75,7 @@ impl ConsumerEntry {
             unacked: 0,
             progress_ms: 0,
             credit_due: 0,
+            credit_resumes_below: 0,
             granted: 0,
             waiting: false,
         }
@@ -84,6 +87,14 @@ impl ConsumerEntry {
             self.arguments = arguments.into();
         }
         self
+    }
+
+    #[inline]
+    fn return_credit(&mut self, number: u32, host: &mut impl Host) {
+        if self.unacked < self.credit_resumes_below {
+            self.credit_resumes_below = 0;
+            host.credit(number, std::mem::take(&mut self.credit_due));
+        }
     }
 
     pub(crate) fn getter(channel: u16) -> Self {
@@ -221,6 +232,7 @@ impl SessionCore {
         };
         entry.unacked = entry.unacked.saturating_sub(1);
         entry.progress_ms = host.now_ms();
+        entry.return_credit(number, host);
         if !entry.getter {
             prefetch.used = prefetch.used.saturating_sub(1);
             if !entry.active && entry.unacked == 0 {
@@ -284,9 +296,11 @@ impl ConsumerSession for Session {
             &fit_properties(m.properties, core.frame_max),
             m.body,
         );
-        entry.credit_due += m.record_len() as u32 + Credit::OVERHEAD;
+        let cost = m.record_len() as u32 + Credit::OVERHEAD;
+        entry.credit_due = entry.credit_due.saturating_add(cost);
         if entry.credit_due >= d.credit_batch {
-            host.credit(d.consumer, std::mem::take(&mut entry.credit_due));
+            entry.credit_resumes_below = host.unacked_max(m.record_len());
+            entry.return_credit(d.consumer, host);
         }
         if frees_permits {
             core.grant_permits(&mut channel.global_prefetch, host);

@@ -61,21 +61,42 @@ def test_buffers_of_links_raise_no_alarm(tmp_path, end):
         assert "memory alarm raised" not in node.log
 
 
+def stall_links(site: Site, links: int, each: int) -> None:
+    """Starts shovels that have `each` large messages in their sources, and full destinations."""
+    site.channel.exchange_declare("all", "fanout")
+    for number in range(links):
+        site.channel.queue_declare(f"s{number}", arguments={"x-queue-type": "quorum", "x-delivery-limit": 0})
+        site.channel.queue_bind(f"s{number}", "all", "")
+        site.channel.queue_declare(f"d{number}", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+        site.fill(f"d{number}", [b"full"])
+    for index in range(each):
+        assert site.channel.routed("all", "", bytes([index]) + bytes(SIZE))
+    for number in range(links):
+        uri = site.uri if number % 2 else site.local_uri
+        site.put("shovel", f"s{number}", shovel(uri, uri, src_queue=f"s{number}", dest_queue=f"d{number}"))
+
+
+def test_stalled_link_takes_one_large_message_from_its_source(tmp_path):
+    links, each = 2, 3
+    with Node(tmp_path, {}) as node:
+        site = Site(node.api(), node.amqp)
+        stall_links(site, links, each)
+        until(lambda: [link.get("blocked_status") for link in site.shovels()] == ["flow"] * links)
+        for number in range(links):
+            assert site.counts(f"s{number}") == (each - 1, 1)
+            assert [body[0] for body in site.take_bodies(f"d{number}", 1 + each)[1:]] == list(range(each))
+
+
 @pytest.mark.suite("scenarios")
 def test_stalled_links_raise_the_alarm_and_continue_during_it(tmp_path):
-    """The sources buffer more of the messages than the 256 MiB that do not count."""
-    links, each = 20, 3
+    """The links hold more than the watermark and the 512 MiB that do not count."""
+    links, each = 42, 2
     with Node(tmp_path, {"limits.memory_watermark": "64MiB"}) as node:
         site = Site(node.api(), node.amqp)
-        for number in range(links):
-            site.channel.queue_declare(f"s{number}", arguments={"x-queue-type": "quorum", "x-delivery-limit": 0})
-            site.channel.queue_declare(f"d{number}", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
-            site.fill(f"d{number}", [b"full"])
-            site.fill(f"s{number}", [bytes([index]) + bytes(SIZE) for index in range(each)])
-        for number in range(links):
-            site.put("shovel", f"s{number}", shovel(site.local_uri, site.local_uri, src_queue=f"s{number}", dest_queue=f"d{number}"))
+        stall_links(site, links, each)
         eventually(lambda: site.api.get("nodes")[0]["mem_alarm"], TIMEOUT_S)
         eventually(lambda: all("raised the memory alarm" in link.get("reason", "") for link in site.shovels()), 20 + TIMEOUT_S)
+        assert site.api.get("nodes")[0]["mem_used"] < 1.5 * links * SIZE
         for number in range(links):
             bodies = site.take_bodies(f"d{number}", 1 + each)
             assert sorted(body[0] for body in bodies[1:]) == list(range(each))
@@ -88,7 +109,7 @@ def test_link_is_throttled_after_its_unread_source_closes(tmp_path):
     with Node(tmp_path, {}) as node:
         source, site = Site(node.api(), node.amqp), Site(node.api(), node.amqp)
         source.channel.queue_declare("q")
-        source.fill("q", [bytes(SIZE)] * 3)
+        source.fill("q", [bytes(3 << 20), bytes(SIZE), bytes(SIZE)])
         site.channel.queue_declare("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
         site.fill("q", [b"full"])
         site.put("shovel", "s", shovel(source.uri, site.local_uri, src_prefetch_count=5))

@@ -98,6 +98,7 @@ impl Connection {
             read_size: READ_MIN,
             output: Vec::new(),
             written: 0,
+            unsent_body: bytes::Bytes::new(),
             frame_max: FRAME_MIN_SIZE,
             channel_max: u16::MAX,
             heartbeat: None,

@@ -29,7 +29,7 @@ use tokio::time::{Interval, timeout};
 use warren_client::{CHANNEL, CloseScope, Closed, Decoder, Event, Message, Termination, Violation};
 use warren_protocol::{
     BasicCancel, BasicNack, BasicPublish, CLASS_BASIC, ConnectionClose, Method, ShortStr,
-    write_content, write_heartbeat,
+    write_body, write_content_header, write_heartbeat,
 };
 
 /// How long a broker may take to reply to a request.
@@ -42,6 +42,9 @@ const READ_MIN: usize = 4 * 1024;
 const READ_MAX: usize = 128 * 1024;
 /// An empty output buffer with a larger capacity is released.
 const OUTPUT_KEPT_MAX: usize = 1 << 20;
+/// A body is copied to the output in parts of this size, so that a slow destination costs no second
+/// copy of it.
+const BODY_PART_BYTES: usize = 500 * 1024;
 /// The heartbeat timer ticks twice per interval, and a broker may be silent for two intervals.
 const SILENT_TICKS_MAX: u32 = 4;
 
@@ -65,6 +68,8 @@ pub(crate) struct Connection {
     output: Vec<u8>,
     /// How much of `output` has been written.
     written: usize,
+    /// The part of the last published body that is not in `output` yet.
+    unsent_body: Bytes,
     frame_max: u32,
     /// The highest channel number. Methods for a higher one go to this channel.
     channel_max: u16,
@@ -94,6 +99,8 @@ impl Connection {
             self.consumer_tag = Some(consume.consumer_tag.as_bytes().to_vec());
             self.consumed_queue = String::from_utf8_lossy(consume.queue.as_bytes()).into_owned();
         }
+        // No method may interrupt a message's content.
+        self.buffer_body(usize::MAX);
         method.write(channel, &mut self.output);
     }
 
@@ -117,19 +124,26 @@ impl Connection {
         let Message {
             properties, body, ..
         } = message;
-        write_content(
+        write_content_header(
             &mut self.output,
             CHANNEL,
-            self.frame_max,
             CLASS_BASIC,
             properties,
-            body,
+            body.len(),
         );
+        self.unsent_body = body.clone();
+        self.buffer_body(BODY_PART_BYTES);
     }
 
-    /// Returns the size of the output buffer, which is 0 once everything is written and flushed.
+    /// Moves up to `bytes` of the unsent body to the output.
+    fn buffer_body(&mut self, bytes: usize) {
+        let part = self.unsent_body.split_to(bytes.min(self.unsent_body.len()));
+        write_body(&mut self.output, CHANNEL, self.frame_max, &part);
+    }
+
+    /// Returns the size of the output, which is 0 once everything is written and flushed.
     pub(crate) fn output_len(&self) -> usize {
-        self.output.len()
+        self.output.len() + self.unsent_body.len()
     }
 
     /// Returns the announced size of the delivery that is being received, or 0.
@@ -244,6 +258,7 @@ impl Connection {
         self.poll_socket(cx, may_read).map_err(|error| {
             self.is_open = false;
             self.output.clear();
+            self.unsent_body = Bytes::new();
             self.failure(format_args!("lost the connection: {error}"))
         })
     }
@@ -280,6 +295,11 @@ impl Connection {
             match ready!(Pin::new(&mut self.stream).poll_write(cx, rest))? {
                 0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
                 count => self.written += count,
+            }
+            if self.written == self.output.len() && !self.unsent_body.is_empty() {
+                self.output.clear();
+                self.written = 0;
+                self.buffer_body(BODY_PART_BYTES);
             }
         }
         ready!(Pin::new(&mut self.stream).poll_flush(cx))?;

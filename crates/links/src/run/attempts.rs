@@ -12,7 +12,7 @@
 //! Invariant: a link consumes only after it has checked the destination, and after the destination
 //! has accepted every message of the previous source connection.
 
-use super::held_bytes::HeldBytes;
+use super::held_bytes::{HeldBytes, NODE_BYTES_MAX};
 use super::pump::Pump;
 use super::subscription::Retention;
 use super::{Flow, Task, Transfer, subscription};
@@ -23,6 +23,7 @@ use crate::status::{End, Failure, Phase};
 use std::convert::Infallible;
 use std::future::pending;
 use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
@@ -118,8 +119,8 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             }
             self.wait_for_retry().await?;
             let connect = self.connect_destination();
-            self.pump.destination = Some(self.serve(connect).await??);
-            self.announce_ends();
+            let destination = self.serve(connect).await??;
+            self.attach_destination(destination);
         }
         self.serve(pending()).await
     }
@@ -143,8 +144,8 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         let mut source = source.await.ok_or(Interrupt::Stopped)??;
         source.is_throttled = self.pump.throttle.is_active();
         let prepared = async {
-            self.pump.destination = Some(self.connect_destination().await?);
-            self.announce_ends();
+            let destination = self.connect_destination().await?;
+            self.attach_destination(destination);
             (self.transfer.prepare(&mut source, task.endpoint(&uri))).await
         };
         match task.unless_stopped(prepared).await.transpose() {
@@ -187,8 +188,14 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         (name, uris.map(Uri::clone))
     }
 
-    fn announce_ends(&mut self) {
+    fn is_own_cluster(&self, end: &Connection) -> bool {
+        end.peer.cluster_id == self.task.host.announced_identity().1.as_bytes()
+    }
+
+    fn attach_destination(&mut self, destination: Connection) {
         let (task, (_, uris)) = (self.task, self.pick_uris());
+        self.pump.turns = (self.is_own_cluster(&destination)).then(|| task.turns.clone());
+        self.pump.destination = Some(destination);
         (self.transfer).connected(uris.each_ref().map(|uri| task.endpoint(uri)));
     }
 
@@ -252,13 +259,13 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         }
     }
 
-    /// Returns the failure of a stalled link whose unread deliveries may contribute to this cluster's
+    /// Returns the failure of a stalled link whose messages may contribute to this cluster's
     /// memory alarm. Its destination may be waiting for a client that the alarm blocks.
     fn stall_during_alarm(&self) -> Option<Failure> {
         let (host, source) = (&self.task.host, self.pump.source.as_ref()?);
         let may_contribute = host.has_buffer_alarm()
             && self.pump.throttle.is_stalled()
-            && source.peer.cluster_id == host.announced_identity().1.as_bytes();
+            && (self.is_own_cluster(source) || self.task.held_bytes.load(Relaxed) > NODE_BYTES_MAX);
         may_contribute.then(|| stall_failure(self.pump.retention()))
     }
 

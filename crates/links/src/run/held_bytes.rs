@@ -18,8 +18,9 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 const LINK_BYTES_MIN: usize = 128 * 1024;
 pub(super) const LINK_BYTES_MAX: usize = 16 << 20;
-/// The limit for all links of a node, apart from their minimums.
-pub(super) const NODE_BYTES_MAX: usize = 256 << 20;
+/// The limit for all links of a node, apart from their minimums. The excess counts towards the
+/// memory alarm.
+pub(crate) const NODE_BYTES_MAX: usize = 256 << 20;
 pub(super) const ALLOWANCE_BYTES: u32 = 128 << 20;
 /// A longer wait is reported. It is below the 30 s after which RabbitMQ closes a connection that is
 /// not read, so that the link knows the cause of such a close.
@@ -121,6 +122,11 @@ impl HeldBytes {
     /// Returns whether an incomplete message of this size may have to wait for the allowance.
     pub(super) fn may_need_allowance(&self, incomplete: usize) -> bool {
         self.allowance.is_some() && self.arriving == 0 && incomplete >= LINK_BYTES_MIN
+    }
+
+    /// Returns whether the link holds more than every link may.
+    pub(super) fn exceeds_minimum(&self) -> bool {
+        self.link >= LINK_BYTES_MIN
     }
 
     pub(super) fn set_draining(&mut self, is_draining: bool) {

@@ -9,6 +9,7 @@ mod halt;
 mod headers;
 mod held_bytes;
 mod permissions;
+mod publish_turns;
 mod pump;
 #[cfg(test)]
 mod pump_tests;
@@ -19,7 +20,8 @@ mod subscription;
 mod throttle;
 mod upstream_queues;
 
-pub(crate) use held_bytes::Allowance;
+pub(crate) use held_bytes::{Allowance, NODE_BYTES_MAX};
+pub(crate) use publish_turns::PublishTurns;
 pub(crate) use pump::DRAIN_TIMEOUT;
 
 use crate::authority::Authority;
@@ -65,6 +67,7 @@ pub(crate) struct Task {
     pub(crate) totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
     /// The size of the messages that all of the node's links hold.
     pub(crate) held_bytes: Arc<AtomicUsize>,
+    pub(crate) turns: PublishTurns,
     /// For a limited link, the memory for large messages that it shares with its virtual host.
     pub(crate) allowance: Option<Allowance>,
 }

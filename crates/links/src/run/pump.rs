@@ -13,6 +13,7 @@
 //! - A source is attached only while no message is held, so all delivery tags are of one channel.
 
 use super::held_bytes::{ALLOWANCE_BYTES, HeldBytes, LINK_BYTES_MAX, Room};
+use super::publish_turns::{PublishTurns, TURN_BYTES_MIN, Turn};
 use super::subscription::{Consumer, Retention, Subscription, stream_offset};
 use super::throttle::Throttle;
 use crate::client::{Connection, short};
@@ -39,6 +40,9 @@ pub(super) const OUTPUT_MAX: usize = 256 * 1024;
 /// The pause after a nack doubles between these bounds.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
+/// Each retry sends the whole message, so the pause is multiplied by its size in this unit.
+const RETRY_BYTES: usize = 4 << 20;
+const RETRY_FACTOR_MAX: usize = 4;
 /// How long a stopping link waits for outstanding confirms.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -90,7 +94,11 @@ pub(super) struct Pump {
     pub(super) drop_reason: Option<String>,
     waiting: VecDeque<Held>,
     /// By the destination's sequence number.
-    published: BTreeMap<u64, Held>,
+    published: BTreeMap<u64, (Held, Option<Turn>)>,
+    /// `None` if the destination is another cluster.
+    pub(super) turns: Option<PublishTurns>,
+    /// The turn that the first waiting message has requested.
+    next_turn: Option<Turn>,
     /// Nacked messages, by delivery tag.
     refused: BTreeMap<u64, Held>,
     /// The delivery tags of the messages in the three collections above, with their offsets.
@@ -132,6 +140,8 @@ impl Pump {
             drop_reason: None,
             waiting: VecDeque::new(),
             published: BTreeMap::new(),
+            turns: None,
+            next_turn: None,
             refused: BTreeMap::new(),
             held_tags: BTreeMap::new(),
             held_bytes,
@@ -185,10 +195,12 @@ impl Pump {
     /// Takes the destination for closing. Its unconfirmed messages wait for the next one.
     pub(super) fn detach_destination(&mut self) -> Option<Connection> {
         let published = std::mem::take(&mut self.published).into_values();
+        let published = published.map(|(held, _)| held);
         let refused = std::mem::take(&mut self.refused).into_values();
         self.waiting.extend(published.chain(refused));
         self.waiting.make_contiguous().sort_by_key(|held| held.tag);
         (self.last_sequence, self.retry, self.is_retrying) = (0, None, false);
+        self.next_turn = None;
         self.destination.take()
     }
 
@@ -431,7 +443,7 @@ impl Pump {
     fn confirm(&mut self, sequence: u64, multiple: bool, accepted: bool) {
         let first = if multiple { 0 } else { sequence };
         while let Some((&next, _)) = self.published.range(first..=sequence).next()
-            && let Some(held) = self.published.remove(&next)
+            && let Some((held, _)) = self.published.remove(&next)
         {
             self.is_recovering = false;
             if !accepted {
@@ -513,9 +525,12 @@ impl Pump {
     }
 
     fn publish(&mut self) {
-        if !self.refused.is_empty() {
+        // Unless the first waiting message could be published now, others get its turn.
+        let mut turn = self.next_turn.take();
+        if let Some(first) = self.refused.values().next() {
             if self.published.is_empty() && self.retry.is_none() {
-                self.retry = Some(Box::pin(sleep(self.retry_delay)));
+                let factor = first.size().div_ceil(RETRY_BYTES).min(RETRY_FACTOR_MAX);
+                self.retry = Some(Box::pin(sleep(self.retry_delay * factor as u32)));
                 self.retry_delay = (self.retry_delay * 2).min(RETRY_DELAY_MAX);
             }
             return;
@@ -526,9 +541,19 @@ impl Pump {
             && self.published.len() < self.window
             && let Some(held) = self.waiting.pop_front()
         {
+            if let Some(turns) = &self.turns
+                && held.size() >= TURN_BYTES_MIN
+                && !turn
+                    .get_or_insert_with(|| turns.request(held.size()))
+                    .has_started()
+            {
+                self.next_turn = turn;
+                return self.waiting.push_front(held);
+            }
             destination.publish(&held.message, self.unroutable != Unroutable::Drop);
             self.last_sequence += 1;
-            self.published.insert(self.last_sequence, held);
+            self.published
+                .insert(self.last_sequence, (held, turn.take()));
         }
     }
 
@@ -577,8 +602,12 @@ impl Pump {
                 let has_room = room == Room::Available && source.output_len() < LINK_BYTES_MAX;
                 is_ready |= room == Room::TimedOut;
                 self.throttle.record_reading(has_room);
+                (self.throttle).record_backlog(!has_room || self.held_bytes.exceeds_minimum());
                 let polled = source.poll_io(cx, has_room);
                 is_ready |= (polled.map_err(|failure| self.attribute_to_wait(failure))?).is_ready();
+            }
+            if let Some(turn) = &mut self.next_turn {
+                is_ready |= turn.poll_start(cx).is_ready();
             }
             if self
                 .retry
@@ -613,7 +642,8 @@ impl Pump {
                 self.acknowledge();
                 let expects_deliveries = self.source.is_some() && self.cancellations > 0;
                 let is_stalled = self.is_blocked() || !self.refused.is_empty();
-                if self.published.is_empty() && (is_stalled || !expects_deliveries) {
+                let is_publishing = !self.published.is_empty() || self.next_turn.is_some();
+                if !is_publishing && (is_stalled || !expects_deliveries) {
                     break;
                 }
                 self.wait().await?;

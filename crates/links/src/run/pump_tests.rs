@@ -2,6 +2,7 @@ use super::headers;
 use super::held_bytes::{
     ALLOWANCE_BYTES, ALLOWANCE_TIMEOUT, Allowance, HeldBytes, NODE_BYTES_MAX, Room,
 };
+use super::publish_turns::{PublishTurns, TURN_BYTES_MIN, TURN_MAX, TURNS_BYTES_MAX};
 use super::pump::{Pump, Unroutable};
 use super::subscription::{self, Retention, Subscription, TEST_CONSUMER};
 use crate::client::Connection;
@@ -180,6 +181,32 @@ impl Rig {
             }
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn large_message_waits_until_another_turn_expires() {
+    let (mut rig, turns) = (
+        Rig::new(AckMode::OnConfirm, Unroutable::Fail),
+        PublishTurns::default(),
+    );
+    let (_unanswered, start) = (turns.request(usize::MAX), Instant::now());
+    rig.pump.turns = Some(turns.clone());
+    rig.deliver(1..=1, 0).await;
+    rig.deliver(2..=2, TURN_BYTES_MIN).await;
+    rig.deliver(3..=3, 0).await;
+    rig.settle().await.unwrap();
+    assert_eq!(rig.destination.received(), ["m1"]);
+    rig.pump.wait().await.unwrap();
+    rig.settle().await.unwrap();
+    let bodies = rig.destination.received().concat();
+    assert_eq!(bodies, format!("m2{}m3", " ".repeat(TURN_BYTES_MIN)));
+
+    // The confirm ends the turn early.
+    rig.confirm(3, true).await;
+    rig.settle().await.unwrap();
+    let mut next = turns.request(TURNS_BYTES_MAX as usize);
+    poll_fn(|cx| next.poll_start(cx)).await;
+    assert_eq!(start.elapsed(), TURN_MAX);
 }
 
 #[tokio::test]

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     unread_since: Option<Instant>,
-    /// Since when the link has neither read nor forwarded anything.
+    /// Since when the link has had a backlog in memory without forwarding anything.
     idle_since: Option<Instant>,
     /// Whether the current connection has gone unread for long enough to be closed. The link may
     /// notice the close only after it has read the rest of the socket's buffer.
@@ -29,11 +29,14 @@ impl Throttle {
     pub(super) fn record_reading(&mut self, is_reading: bool) {
         if !is_reading {
             self.unread_since.get_or_insert_with(Instant::now);
-            self.idle_since.get_or_insert_with(Instant::now);
         } else if let Some(since) = self.unread_since.take() {
-            self.idle_since = None;
             self.has_stalled |= since.elapsed() >= ALLOWANCE_TIMEOUT;
         }
+    }
+
+    /// Records whether the link holds many bytes, or leaves deliveries unread.
+    pub(super) fn record_backlog(&mut self, has_backlog: bool) {
+        self.idle_since = has_backlog.then(|| self.idle_since.unwrap_or_else(Instant::now));
     }
 
     /// Records that the destination has accepted a message.
@@ -41,7 +44,7 @@ impl Throttle {
         self.idle_since = None;
     }
 
-    /// Returns whether the link has neither read nor forwarded anything for [`ALLOWANCE_TIMEOUT`].
+    /// Returns whether the link has forwarded nothing of its backlog for [`ALLOWANCE_TIMEOUT`].
     pub(super) fn is_stalled(&self) -> bool {
         (self.idle_since).is_some_and(|since| since.elapsed() >= ALLOWANCE_TIMEOUT)
     }
@@ -74,9 +77,11 @@ mod tests {
         for (unread, is_active) in [(ALLOWANCE_TIMEOUT / 2, false), (ALLOWANCE_TIMEOUT, true)] {
             throttle.start_connection();
             throttle.record_reading(false);
+            throttle.record_backlog(true);
             tokio::time::advance(unread).await;
             assert_eq!(throttle.is_stalled(), is_active);
             throttle.record_reading(true);
+            throttle.record_backlog(false);
             assert!(!throttle.is_stalled());
             throttle.record_failure(10);
             assert_eq!(throttle.is_active(), is_active);
@@ -90,12 +95,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn link_that_forwards_without_reading_is_not_stalled() {
+    async fn link_that_forwards_its_backlog_is_not_stalled() {
         let mut throttle = Throttle::default();
-        throttle.record_reading(false);
+        throttle.record_backlog(true);
         tokio::time::advance(ALLOWANCE_TIMEOUT).await;
         throttle.record_forwarded();
-        throttle.record_reading(false);
+        throttle.record_backlog(true);
         assert!(!throttle.is_stalled());
         tokio::time::advance(ALLOWANCE_TIMEOUT).await;
         assert!(throttle.is_stalled());

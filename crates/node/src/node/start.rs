@@ -338,11 +338,10 @@ impl Node {
             placement: placement.clone(),
             history: History::default(),
             integrity: Default::default(),
-            links: Arc::new(warren_links::Supervisor::new(Arc::new(LinkHost {
-                connections: connections.clone(),
-                workers: workers.clone(),
-                pool: warren_links::ConnectionPool::default(),
-            }))),
+            links: Arc::new(warren_links::Supervisor::new(Arc::new(LinkHost::new(
+                connections.clone(),
+                workers.clone(),
+            )))),
             certificates: RwLock::default(),
         });
         Self {

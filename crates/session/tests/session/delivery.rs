@@ -660,6 +660,36 @@ fn consumer_tags_are_unique_per_channel() {
 }
 
 #[test]
+fn credit_waits_while_too_many_deliveries_are_unacked() {
+    let mut peer = Peer::open();
+    peer.host.unacked_max = Some(2);
+    let consumer = peer.consume(1, "t", false);
+    let cost = message(b"body").record_len() as u32 + warren_model::Credit::OVERHEAD;
+    for position in 0..3 {
+        let delivery = ConsumerDelivery {
+            credit_batch: 1,
+            consumer,
+            position,
+            redelivered: false,
+            message: message(b"body"),
+        };
+        peer.session.deliver(&delivery, &mut peer.host);
+    }
+    assert_eq!(peer.calls(), [Call::Credit(consumer, cost)]);
+    for (delivery_tag, credit) in [(1, None), (2, Some(2 * cost)), (3, None)] {
+        peer.method(
+            1,
+            BasicAck {
+                delivery_tag,
+                multiple: false,
+            },
+        );
+        let credit = credit.map(|bytes| Call::Credit(consumer, bytes));
+        assert_eq!(peer.calls().get(1), credit.as_ref());
+    }
+}
+
+#[test]
 fn credit_for_written_deliveries_is_returned_in_batches() {
     let mut peer = Peer::open();
     let consumer = peer.consume(1, "t", false);

@@ -70,6 +70,8 @@ pub struct FakeHost {
     pub is_ahead: bool,
     /// Consumers whose queues the user may no longer read.
     pub revoked: Vec<u32>,
+    /// The number of unacknowledged deliveries at which credit waits.
+    pub unacked_max: Option<u32>,
 }
 
 impl FakeHost {
@@ -382,6 +384,10 @@ impl Consuming for FakeHost {
     fn settle(&mut self, consumer: u32, position: u64, settlement: Settlement) {
         self.calls
             .push(Call::Settle(consumer, position, settlement));
+    }
+
+    fn unacked_max(&self, _: usize) -> u32 {
+        self.unacked_max.unwrap_or(u32::MAX)
     }
 
     fn credit(&mut self, consumer: u32, bytes: u32) {

@@ -56,6 +56,15 @@ impl Consuming for QueueClient {
         }
     }
 
+    #[inline]
+    fn unacked_max(&self, bytes: usize) -> u32 {
+        if self.is_link {
+            self.link_unacked_max(bytes)
+        } else {
+            u32::MAX
+        }
+    }
+
     fn grant(&mut self, consumer: u32, count: u32) {
         self.flush();
         self.consumer_call(consumer, ControlAction::GrantPermits(count));

@@ -8,6 +8,10 @@
 //!
 //! The session resizes a window by returning more or less credit than was used.
 //!
+//! A link keeps each delivery in memory until it acknowledges it, and stops reading when it holds
+//! too much. Its credit therefore also waits for acknowledgements, so that the next messages stay
+//! in their queue instead of in the connection's buffers.
+//!
 //! Invariant: the leader's window is never smaller than the session's, which exceeds one batch of
 //! credit. The session therefore always receives enough deliveries to return credit.
 
@@ -22,6 +26,10 @@ const BUDGET_BYTES: u32 = 4 * Credit::WINDOW.bytes;
 /// The bytes by which a connection's windows may together exceed their shares.
 const POOL_BYTES: u32 = 8 * Credit::WINDOW.bytes;
 const WINDOW_MIN: u32 = 16 << 10;
+/// The unacknowledged deliveries at which a link's credit waits. With a window on top, that is less
+/// than a link reads.
+const LINK_UNACKED_BYTES: usize = 8 << 20;
+const SCARCE_LINK_UNACKED_BYTES: usize = 1 << 20;
 
 /// The bytes that a connection's windows have taken from its pool.
 #[derive(Clone, Debug, Default)]
@@ -98,6 +106,16 @@ impl QueueClient {
     pub(super) fn open_window(&self) -> CreditWindow {
         let is_scarce = self.handles.alarms.is_memory_scarce();
         (self.credit_pool).open_window(self.attachments.len() + 1, is_scarce)
+    }
+
+    /// Returns how many deliveries of `bytes` each a link may leave unacknowledged.
+    pub(super) fn link_unacked_max(&self, bytes: usize) -> u32 {
+        let limit = if self.handles.alarms.is_memory_scarce() {
+            SCARCE_LINK_UNACKED_BYTES
+        } else {
+            LINK_UNACKED_BYTES
+        };
+        (limit / bytes.max(1)).max(1) as u32
     }
 
     /// Sends a consumer's window ahead of the request that attaches it. Below feature level 7, the

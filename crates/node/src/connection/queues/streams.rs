@@ -17,7 +17,7 @@ use crate::streams::output::{Allowance, ReaderOutput};
 use crate::streams::{StreamError, StreamSession, StreamSubscription};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::mpsc;
-use warren_host::{ConsumerDelivery, HostReply, QueueSession};
+use warren_host::{ConsumerDelivery, Consuming as _, HostReply, QueueSession};
 use warren_model::message::Message;
 use warren_model::stream::OFFSET;
 use warren_model::{QueueId, QueueRef, Refusal, Subscription};
@@ -59,6 +59,8 @@ struct StreamConsumer {
     converter: Converter,
     prefetch: u32,
     unacked: u32,
+    /// The prefetch count, or less for a link that receives large messages.
+    unacked_max: u32,
     /// The offset of the next message to deliver. A sub-batch may start before it.
     next_offset: u64,
     /// `None` while a batch is being fetched.
@@ -99,7 +101,7 @@ impl StreamConsumers {
     /// Frees a delivery's share of the prefetch count.
     pub(super) fn settle(&mut self, number: u32) {
         if let Some(consumer) = self.consumers.get_mut(&number) {
-            if consumer.unacked == consumer.prefetch {
+            if consumer.unacked == consumer.unacked_max {
                 self.ready.insert(number);
             }
             consumer.unacked = consumer.unacked.saturating_sub(1);
@@ -169,6 +171,7 @@ impl QueueClient {
             converter: Converter::new(name),
             prefetch: subscription.prefetch,
             unacked: 0,
+            unacked_max: subscription.prefetch,
             next_offset: 0,
             batch: None,
             task,
@@ -280,7 +283,7 @@ impl QueueClient {
         consumer: &mut StreamConsumer,
         allowance: &mut Allowance,
     ) {
-        let has_credit = consumer.unacked < consumer.prefetch;
+        let has_credit = consumer.unacked < consumer.unacked_max;
         let Some(mut batch) = consumer.batch.take_if(|_| has_credit) else {
             return;
         };
@@ -313,7 +316,7 @@ impl QueueClient {
         allowance: &mut Allowance,
     ) {
         let mut record = Vec::new();
-        while consumer.unacked < consumer.prefetch {
+        while consumer.unacked < consumer.unacked_max {
             if allowance.bytes == 0 {
                 self.streams.ready.insert(number);
                 return;
@@ -324,12 +327,14 @@ impl QueueClient {
                 return;
             };
             if let Some(message) = message.filter(|_| offset >= from) {
-                if !allowance.admits(message.properties.len() + message.body.len()) {
+                let bytes = message.properties.len() + message.body.len();
+                if !allowance.admits(bytes) {
                     self.streams.waiting.insert(number);
                     return;
                 }
                 self.write_delivery(session, number, offset, message);
                 consumer.unacked += 1;
+                consumer.unacked_max = consumer.prefetch.min(self.unacked_max(bytes));
             }
             consumer.next_offset = from.max(offset + 1);
             messages.advance();
