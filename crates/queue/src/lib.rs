@@ -10,6 +10,7 @@
 //!   the queue's settings. It works on positions and reads a record only when it needs one.
 //! - [`stream`] adds a stream's offsets, retention and deduplication. [`stream_read`] plans and
 //!   performs its reads on any replica.
+//! - [`load`] has the requests with which a restore fills queues.
 //! - [`leader`] contains `QueueLeader`, which serves all queues of a shard, or all unreplicated
 //!   queues of one queue worker. It turns messages from sessions ([`protocol`]) into log
 //!   entries, deliveries and responses.
@@ -24,6 +25,7 @@
 mod codec;
 mod format;
 pub mod leader;
+pub mod load;
 mod message;
 pub mod protocol;
 mod queue;

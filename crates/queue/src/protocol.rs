@@ -9,6 +9,7 @@
 // rkyv's derive generates public archived types that cannot be documented.
 #![allow(missing_docs)]
 
+use crate::load::{LoadRequest, LoadResponse};
 use crate::stream::{StreamRequest, StreamResponse};
 use crate::types::delivery_state::DeathReason;
 use bytes::Bytes;
@@ -432,6 +433,8 @@ pub enum QueueResponse {
     },
     /// The response to [`QueueRequestKind::Stream`].
     Stream(Box<StreamResponse>),
+    /// The response to [`QueueOperation::Load`].
+    Load(Box<LoadResponse>),
 }
 
 /// An administrative operation on a queue. Requires feature level 3.
@@ -458,6 +461,9 @@ pub enum QueueOperation {
     /// Copies the message with this routing key from a queue of last values. Response:
     /// [`QueueResponse::Browsed`]. Requires feature level 8.
     LastValue { routing_key: Vec<u8> },
+    /// A step of a restore, which may include other queues of the shard. Response:
+    /// [`QueueResponse::Load`]. Requires feature level 9.
+    Load(Box<LoadRequest>),
 }
 
 /// Selects the ready, parked or delayed messages of a queue.

@@ -1,6 +1,7 @@
 //! Queue statistics for clients and operators: current counts, and cumulative counters from which
 //! the management API derives rates.
 
+use crate::types::load::LoadProgress;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::{AddAssign, SubAssign};
@@ -64,6 +65,9 @@ pub struct QueueGauges {
     /// Set for a stream, on its leader's node only.
     #[rkyv(with = rkyv::with::Skip)]
     pub stream: Option<StreamGauges>,
+    /// Set while a restore uses the queue. The released encoding of this type does not include it.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub restore: Option<LoadProgress>,
 }
 
 /// The statistics of a queue that drops duplicates.
@@ -292,6 +296,7 @@ impl QueueSelection {
                         || gauges.oldest_age_ms >= Self::GROWING_AGE_MIN_MS);
                 let has_backlog = is_growing || counts.ready >= Self::BACKLOG_MIN;
                 gauges.paused
+                    || gauges.restore.is_some()
                     || gauges.parked > 0
                     || stats.recent.redeliver > 0
                     || (counts.consumers == 0 && has_backlog)

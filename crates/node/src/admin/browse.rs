@@ -332,6 +332,7 @@ fn required_level(operation: &QueueOperation) -> FeatureLevel {
         },
         QueueOperation::Pause(_) | QueueOperation::Unpark { .. } => FeatureLevel::QUEUE_SETTINGS,
         QueueOperation::LastValue { .. } => FeatureLevel::EXCHANGE_HISTORY,
+        QueueOperation::Load(_) => FeatureLevel::BACKUPS,
     }
 }
 

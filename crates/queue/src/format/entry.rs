@@ -40,6 +40,7 @@
 //!
 //! from feature level 9:
 //! source    17 queue (8) source                      see `DeadLetterSource`
+//! load      18 queue (8) change                      see `LoadChange`
 //! ```
 //!
 //! The runs of a queue are in arrival order. A record is written once, however many queues of the shard receive
@@ -56,6 +57,7 @@ use crate::types::dead_letter_source::DeadLetterSource;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::horizon::DeliveryHorizon;
 use crate::types::keys::KeyUpdate;
+use crate::types::load::LoadChange;
 use crate::types::refused_items::RefusedItems;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -80,6 +82,7 @@ const UNUSED: u8 = 14;
 const HORIZON: u8 = 15;
 const KEYS: u8 = 16;
 const DEAD_LETTER_SOURCE: u8 = 17;
+const LOAD: u8 = 18;
 const STREAM: u8 = 24;
 /// Size of a batch header, excluding the op code.
 const BATCH_HEADER_BYTES: usize = 24 + 8 + 4 * 4;
@@ -155,6 +158,8 @@ pub enum EntryOp<'a> {
     Stream(QueueId, StreamChange),
     /// Keys of the queue's messages were added or have expired.
     Keys(QueueId, KeyUpdate),
+    /// A restore changed the queue.
+    Load(QueueId, LoadChange),
     /// Says where the queue's dead letters go, in case it is deleted.
     DeadLetterSource(QueueId, Arc<DeadLetterSource>),
 }
@@ -410,6 +415,13 @@ impl EntryBuilder {
         source.encode(bytes);
     }
 
+    /// Records a change that a restore makes.
+    pub fn load(&mut self, queue: QueueId, change: &LoadChange) {
+        let bytes = self.op(LOAD);
+        put_u64(bytes, queue.0);
+        change.encode(bytes);
+    }
+
     /// Returns the encoded entry and resets the builder.
     pub fn take(&mut self) -> Bytes {
         std::mem::take(self).bytes.into()
@@ -564,6 +576,10 @@ impl<'a> EntryReader<'a> {
             [DEAD_LETTER_SOURCE] => EntryOp::DeadLetterSource(
                 QueueId(self.read(ByteReader::u64)?),
                 self.read(DeadLetterSource::decode)?.into(),
+            ),
+            [LOAD] => EntryOp::Load(
+                QueueId(self.read(ByteReader::u64)?),
+                self.read(LoadChange::decode)?,
             ),
             _ => return Err(bad),
         })

@@ -163,7 +163,9 @@ impl QueueLeader {
         };
         let now = step.now.monotonic;
         let is_under_review = std::mem::take(&mut served.is_under_review);
-        if served.meter.is_still(now) && (is_under_review || served.can_close()) {
+        // A restore keeps its queues active, so that every report sees their progress.
+        let is_still = served.meter.is_still(now) && served.queue.load_progress().is_none();
+        if is_still && (is_under_review || served.can_close()) {
             self.deactivate(id, step);
         } else if served.review_at.is_none() {
             let due_ms = (now + SAMPLE_INTERVAL).as_millis() as u64 + 1;

@@ -293,12 +293,15 @@ impl QueueLeader {
             || !step.now.settings_enabled()
             || step.env.claim_log_space(batch.block.len() as u64);
         for (id, run) in runs(&batch.items) {
-            let Some(served) = self.queues.get_mut(&id).filter(|s| s.deletions == 0) else {
+            let served = self.queues.get_mut(&id);
+            let Some(served) = served.filter(|s| s.deletions == 0 && !s.queue.is_restoring())
+            else {
                 admitted.refused.extend(run.clone().map(|(n, _)| n));
                 admitted.omitted.extend(run.map(|(n, _)| n));
                 continue;
             };
-            if served.stream.is_some() {
+            if let Some(stream) = &mut served.stream {
+                let omitted_if_all = admitted.omitted.len() + run.clone().count();
                 if !(has_space && step.env.streams_may_grow()) {
                     // The retry of a refused publishing id would count as a duplicate once a later one
                     // is stored. Named publishers therefore wait in their connections instead.
@@ -312,6 +315,7 @@ impl QueueLeader {
                         admitted.omitted.push(n);
                     }
                 }
+                stream.was_written |= admitted.omitted.len() < omitted_if_all;
                 continue;
             }
             for (n, item) in run {

@@ -86,6 +86,7 @@ impl QueueLeader {
             served.was_consumed_from
                 || served.stream.is_some()
                 || served.idle.is_in_log()
+                || served.queue.load_state().is_some()
                 || served.queue.expects_messages()
         };
         if let Some(term) = &mut self.term

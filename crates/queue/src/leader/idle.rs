@@ -9,6 +9,7 @@
 
 use super::proposals::DeferredAction;
 use super::{DeletionReason, QueueLeader, StepContext};
+use crate::load::LoadProgress;
 use crate::types::delivery_state::deadline_after;
 use warren_model::{FeatureLevel, QueueId, mutant};
 
@@ -118,7 +119,8 @@ impl QueueLeader {
         let has_work = queue.dead_lettering() > 0 || queue.is_busy() || queue.is_behind();
         let is_used =
             served.has_consumers() || served.idle.is_resetting || !served.waiting.is_empty();
-        if !delivers || has_work || is_used || served.deletions > 0 {
+        let is_loading = queue.load_progress().is_some_and(LoadProgress::is_loading);
+        if !delivers || is_loading || has_work || is_used || served.deletions > 0 {
             return None;
         }
         if now_ms < end_ms {

@@ -34,6 +34,7 @@ mod deleted;
 mod deletion;
 mod idle;
 mod keys;
+mod load;
 mod outbox;
 mod proposals;
 mod reads;
@@ -385,5 +386,10 @@ impl QueueLeader {
 
 /// Whether a queue with this index differs from a new one.
 fn has_state(index: Option<&QueueIndex>) -> bool {
-    index.is_some_and(|index| index.live() > 0 || index.is_paused() || index.keys().is_some())
+    index.is_some_and(|index| {
+        index.live() > 0
+            || index.is_paused()
+            || index.keys().is_some()
+            || index.load_progress().is_some()
+    })
 }

@@ -51,6 +51,11 @@ impl QueueLeader {
             let response = request.kind.response_for_deleted_queue();
             return step.out.outbox.respond(session, request.id, response);
         }
+        if let QueueRequestKind::Admin(operation) = &request.kind
+            && let QueueOperation::Load(load) = &**operation
+        {
+            return self.handle_load((session, request.id), load, step);
+        }
         let Some(request) = self.intercept_stream_request(request, step) else {
             return;
         };
@@ -421,6 +426,8 @@ impl ServedQueue {
                 };
                 return self.execute_operation(&browse, context);
             }
+            // It concerns several queues, so the leader has handled it.
+            QueueOperation::Load(_) => return Disposition::Handled,
             QueueOperation::Pause(paused) => {
                 queue.set_paused(*paused);
                 QueueResponse::Done

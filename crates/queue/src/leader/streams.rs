@@ -10,6 +10,7 @@
 use super::proposals::DeferredAction;
 use super::{QueueLeader, StepContext};
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
+use crate::replica::index::QueueIndex;
 use crate::stats::StreamGauges;
 use crate::stream::{
     ReadRequest, ReaderLabel, ReaderProgress, ReaderStats, StreamChange, StreamIndex, StreamLayout,
@@ -29,6 +30,8 @@ const STALE_TABLE_RETRY_MS: u64 = 1000;
 pub(super) struct ServedStream {
     /// The number of messages, as of the last applied entry.
     pub(super) messages: u64,
+    /// Whether this leader has accepted an entry, which may still be in flight.
+    pub(super) was_written: bool,
     pub(super) readers: BTreeMap<ConsumerId, (ReaderProgress, ReaderLabel)>,
     /// The reads of offsets that the stream has not reached, with their request ids.
     reads: BTreeMap<ConsumerId, (u64, ReadRequest)>,
@@ -191,6 +194,17 @@ impl QueueLeader {
         if !can_answer {
             return served.queries.push(pending);
         }
+        // The names are restored last. The session retries, instead of finding none.
+        if matches!(
+            pending.query,
+            StreamQuery::Sequence(_) | StreamQuery::Offset(_)
+        ) && step
+            .state
+            .queue(queue)
+            .is_some_and(QueueIndex::is_restoring)
+        {
+            return (step.out.outbox).respond(to.0, to.1, QueueResponse::NotLeader);
+        }
         let stream = source.stream;
         let response = match pending.query {
             StreamQuery::Resolve(start) => match stream.resolve(start) {
@@ -255,6 +269,8 @@ impl QueueLeader {
         for query in std::mem::take(&mut self.stream_mut(id)?.queries) {
             self.answer_stream_query(query, step);
         }
+        let index = step.state.queue(id).filter(|index| !index.is_restoring())?;
+        let start_ms = index.load_state().map_or(0, |load| load.ttl_start_ms);
         let source = self.read_source(id, step)?;
         let (served, stream) = (self.stream_mut(id)?, source.stream);
         if served.reads_checked_at != stream.next_offset() {
@@ -263,7 +279,7 @@ impl QueueLeader {
             let reads = due.map(|(reader, (id, read))| source.read((reader.session, id), read));
             step.out.stream_reads.extend(reads);
         }
-        let (offset, wake_ms) = stream.retention(settings, step.now.wall_ms);
+        let (offset, wake_ms) = stream.retention(settings, start_ms, step.now.wall_ms);
         if offset <= served.trimmed_to.max(stream.first_offset()) {
             return wake_ms;
         }

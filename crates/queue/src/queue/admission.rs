@@ -95,7 +95,7 @@ impl Queue {
     }
 
     #[inline]
-    fn reserve(&mut self, bytes: u64, is_delayed: bool) {
+    pub(super) fn reserve(&mut self, bytes: u64, is_delayed: bool) {
         if let Some(replicated) = &mut self.replicated {
             replicated.in_flight += 1;
             replicated.in_flight_bytes += bytes;
@@ -189,6 +189,9 @@ impl Queue {
             self.expiry.message_ttl_end = self.next;
         }
         let priority = self.priority(info.metadata.priority);
+        if let Some(state) = self.take_loaded_state(position) {
+            return self.enqueue_with_state(&info, priority, state);
+        }
         if info.metadata.delay_ms > 0 && is_timed {
             self.records.push(position, record);
             return self.delay(
@@ -259,6 +262,7 @@ impl Queue {
             && self.settings.overflow == Overflow::DropHead
             && self.mode != ServiceMode::Suspended
             && context.settings_are_current()
+            && !self.is_restoring()
             && !self.is_recounting()
             && !self.awaits_horizon()
             && let Some(head) = self.ready.first()

@@ -95,6 +95,7 @@ impl Queue {
                 duplicates: self.keyed.as_ref().map_or(0, |keyed| keyed.duplicates),
             }),
             stream: None,
+            restore: self.load_progress(),
         }
     }
 
@@ -145,7 +146,7 @@ impl Queue {
                 None => self.waiting_since_ms(&self.lookup_in_index(position, context)?),
             },
         };
-        Some(since_ms.max(self.unparked_ms(position)))
+        Some(since_ms.max(self.restarted_ms(position)))
     }
 
     /// Caches the age of each rank's oldest message if its record is in memory.

@@ -6,6 +6,7 @@
 //! [`Queue::close`] names every field, so that a new one cannot be overlooked.
 
 use super::horizon::HorizonState;
+use super::load::QueueLoad;
 use super::ready::ReadyMessages;
 use super::replicated::ReplicatedState;
 use super::{Queue, RecordBuffer};
@@ -33,6 +34,7 @@ pub(crate) struct ClosedState {
     delivered_to: u64,
     since_ms: u64,
     horizon: Option<Box<HorizonState>>,
+    load: Option<Box<QueueLoad>>,
     records: Option<Box<RecordBuffer>>,
     states: Option<Box<DeliveryStateMap>>,
     active_consumer: Option<Box<ConsumerId>>,
@@ -47,6 +49,7 @@ impl Queue {
         };
         !self.consumers.has_holders()
             && self.claims.is_none()
+            && self.load_progress().is_none()
             && self.keyed.is_none()
             && self.recount.is_none()
             && self.delayed.is_empty()
@@ -120,6 +123,7 @@ impl Queue {
             delivered_to: replicated.delivered_to,
             since_ms: replicated.since_ms,
             horizon: keeps_horizon.then(|| Box::new(replicated.horizon)),
+            load: replicated.load,
             records: (records.bytes() > 0).then(|| Box::new(records)),
             states: (!states.is_empty()).then(|| Box::new(states)),
             active_consumer: consumers.active.map(Box::new),
@@ -145,6 +149,7 @@ impl ClosedState {
             replicated.delivered_to = self.delivered_to;
             replicated.since_ms = self.since_ms;
             replicated.horizon = unbox(self.horizon);
+            replicated.load = self.load;
             replicated
         });
         let mut queue = Queue {

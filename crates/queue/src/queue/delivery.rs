@@ -154,7 +154,7 @@ impl Queue {
 
     #[inline]
     pub(super) fn can_deliver(&self) -> bool {
-        self.mode == ServiceMode::Full && !self.paused
+        self.mode == ServiceMode::Full && !self.paused && !self.is_restoring()
     }
 
     /// Delivers ready messages round-robin until no message or no consumer capacity is left.
@@ -214,7 +214,8 @@ impl Queue {
             .can_deliver()
             .then(|| self.consumers.next_receiver())
             .flatten()
-            .filter(|_| self.reach(info))
+            // A restored message may have expired, and needs the redelivered flag.
+            .filter(|_| !self.is_restored(info.position) && self.reach(info))
         else {
             return false;
         };

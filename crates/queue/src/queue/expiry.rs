@@ -97,15 +97,16 @@ impl Queue {
             (0, Some(replicated)) => replicated.since_ms,
             (arrived_ms, _) => deadline_after(arrived_ms, info.metadata.delay_ms),
         };
-        arrived_ms.max(self.unparked_ms(info.position))
+        arrived_ms.max(self.restarted_ms(info.position))
     }
 
-    /// Returns when an operator unparked the message, or 0 if that never happened.
-    pub(super) fn unparked_ms(&self, position: u64) -> u64 {
+    /// Returns when an operator unparked the message or restarted its TTL in a restore, or else 0.
+    pub(super) fn restarted_ms(&self, position: u64) -> u64 {
         let state = self.states.get(position);
         state
             .filter(|state| state.phase == DeliveryPhase::Ready)
             .map_or(0, |state| state.at)
+            .max(self.ttl_restarted_ms(position))
     }
 
     /// Returns when a message expires.

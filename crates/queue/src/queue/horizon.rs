@@ -136,6 +136,9 @@ impl Queue {
     /// Whether a message may have been delivered before.
     #[inline]
     pub(super) fn is_redelivery(&self, info: &MessageInfo) -> bool {
+        if self.is_restored(info.position) {
+            return true;
+        }
         self.sequence_of(info).is_none_or(|(sequence, key)| {
             self.replicated.as_ref().is_some_and(|replicated| {
                 info.position < replicated.inherited

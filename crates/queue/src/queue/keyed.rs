@@ -17,7 +17,9 @@ use super::admission::Admission;
 use super::{Queue, QueueChange, ServiceMode};
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::DeliveryState;
-use crate::types::keys::{KeyHolder, KeyIndex, KeyUpdate, MessageKey, WITH_MESSAGE};
+use crate::types::keys::{
+    DETACHED_POSITION_MIN, KeyHolder, KeyIndex, KeyUpdate, MessageKey, WITH_MESSAGE,
+};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use warren_model::message::Message;
@@ -135,7 +137,7 @@ impl Queue {
         // The end of a delay is not logged, so a new leader lists every such message as delayed.
         let is_waiting = (state.and_then(DeliveryState::due_ms))
             .is_some_and(|ms| ms > latest_ms && self.delayed.contains(&(ms, position)));
-        position < self.next && !is_waiting
+        (position < self.next && !is_waiting) || position >= DETACHED_POSITION_MIN
     }
 
     /// Makes the deferred check of a detached message whose delay has ended, if it needs one. Returns
@@ -164,7 +166,7 @@ impl Queue {
         }
     }
 
-    fn holder_of(&self, key: MessageKey, now_ms: u64) -> Option<u64> {
+    pub(super) fn holder_of(&self, key: MessageKey, now_ms: u64) -> Option<u64> {
         let position = self.keyed.as_ref()?.index.find(key, now_ms)?;
         // Earlier releases kept the keys of parked messages.
         let dead = self.dead_letters.as_ref();
@@ -230,11 +232,11 @@ impl Queue {
     }
 
     /// Returns the position that the next admitted message will get.
-    fn next_admitted(&self) -> u64 {
+    pub(super) fn next_admitted(&self) -> u64 {
         self.next + self.replicated.as_ref().map_or(0, |r| r.in_flight)
     }
 
-    fn update_keys(&mut self, update: KeyUpdate) {
+    pub(super) fn update_keys(&mut self, update: KeyUpdate) {
         self.keyed.get_or_insert_default().index.apply(&update);
         self.log(QueueChange::Keys(Box::new(update)));
     }

@@ -27,6 +27,7 @@ mod delivery;
 mod expiry;
 mod horizon;
 mod keyed;
+mod load;
 mod lookup;
 mod memory;
 mod order;
@@ -278,6 +279,9 @@ impl Queue {
                 .exceeds_limits(self.ready.len(), self.ready.bytes)
         {
             self.dispatch(context);
+        }
+        if self.is_restoring() {
+            return None;
         }
         if !context.settings_are_current() {
             let waits = self.ready.len() > 0 && *self.settings != QueueSettings::default();

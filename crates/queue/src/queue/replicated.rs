@@ -3,6 +3,7 @@
 
 use super::horizon::HorizonState;
 use super::keyed::KeyedState;
+use super::load::QueueLoad;
 use super::lookup::ReadState;
 use super::{Queue, QueueChange, QueueEnv, ServiceMode};
 use crate::replica::index::{Extent, QueueIndex};
@@ -30,6 +31,7 @@ pub(super) struct ReplicatedState {
     pub(super) in_flight_delayed: u64,
     /// Positions of the in-flight messages that are dead-lettered on arrival.
     pub(super) rejected: BTreeSet<u64>,
+    pub(super) load: Option<Box<QueueLoad>>,
     changes: Vec<QueueChange>,
     /// Allocated on the first read.
     pub(super) reading: Option<Box<ReadState>>,
@@ -58,6 +60,7 @@ impl Queue {
             inherited,
             horizon: HorizonState::restore(index, inherited),
             since_ms: context.now_ms(),
+            load: index.load_state().map(QueueLoad::new),
             ..ReplicatedState::default()
         };
         let mut queue = Self {

@@ -188,6 +188,7 @@ impl ExactEnds {
             | EntryOp::Time(_)
             | EntryOp::Paused(..)
             | EntryOp::Active(..)
+            | EntryOp::Load(..)
             | EntryOp::Cause(_)
             | EntryOp::Unused(..)
             | EntryOp::DeadLetterSource(..)

@@ -19,6 +19,7 @@ use crate::stream::StreamIndex;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::keys::KeyUpdate;
+use crate::types::load::LOAD_SESSION;
 use std::collections::BTreeMap;
 use warren_model::metadata::RecordMetadata;
 use warren_model::mutant;
@@ -255,11 +256,14 @@ impl ShardState {
                         continue;
                     }
                     *last = batch.number;
+                    let is_loaded = batch.session == LOAD_SESSION;
                     // No leader writes an empty run, and an index cannot hold one.
                     for run in batch.runs().filter(|run| run.count > 0) {
                         self.changes += IndexUsage::steps_of(run.count.into());
                         let queue = self.queues.get_or_create(run.queue);
-                        if let Some(count) = queue.append_to_stream((index, entry), &run, at_ms) {
+                        if let Some(count) =
+                            queue.append_to_stream((index, entry), &run, at_ms, is_loaded)
+                        {
                             effects(ApplyEffect::StreamChanged(run.queue, count));
                             continue;
                         }
@@ -273,7 +277,9 @@ impl ShardState {
                     for span in batch.removals() {
                         self.remove(&span, effects);
                     }
-                    effects(ApplyEffect::Applied(batch.session, batch.number));
+                    if !is_loaded {
+                        effects(ApplyEffect::Applied(batch.session, batch.number));
+                    }
                 }
                 EntryOp::Removed(span) => self.remove(&span, effects),
                 EntryOp::Returned(queue, position) => {
@@ -310,6 +316,13 @@ impl ShardState {
                 EntryOp::Keys(queue, update) => self.update_keys(queue, &update),
                 EntryOp::DeadLetterSource(queue, source) => {
                     (self.queues.get_or_create(queue)).set_dead_letter_source(source)
+                }
+                EntryOp::Load(queue, change) => {
+                    let index = self.queues.get_or_create(queue);
+                    index.apply_load(change);
+                    if index.stream().is_some() {
+                        effects(ApplyEffect::StreamChanged(queue, 0));
+                    }
                 }
                 EntryOp::Cause(next) => cause = Some(next),
                 EntryOp::Unused(queue, ms) => self.queues.get_or_create(queue).set_unused_ms(ms),

@@ -175,11 +175,13 @@ impl StreamIndex {
     }
 
     /// Assigns the next position and offsets to a record. Returns false if it is a duplicate.
+    /// A record that a restore loads is none, because its original stream has accepted it.
     #[inline]
-    pub(crate) fn append(&mut self, record: &[u8], arrived_ms: u64) -> bool {
+    pub(crate) fn append(&mut self, record: &[u8], arrived_ms: u64, is_loaded: bool) -> bool {
         let payload = StreamPayload::of(record);
         if let StreamPayload::Amqp10(entry) = payload
             && let Some((reference, id)) = entry.publisher
+            && !is_loaded
             && !self.tracking.accept(reference, id, self.end.at.offset)
         {
             return false;
@@ -279,13 +281,21 @@ impl StreamIndex {
     }
 
     /// Returns the offset before which retention removes all messages at `now_ms`, and the time at
-    /// which it will remove more if nothing is appended.
-    pub(crate) fn retention(&self, settings: StreamSettings, now_ms: u64) -> (u64, Option<u64>) {
+    /// which it will remove more if nothing is appended. Ages count from `start_ms` at the earliest.
+    pub(crate) fn retention(
+        &self,
+        settings: StreamSettings,
+        start_ms: u64,
+        now_ms: u64,
+    ) -> (u64, Option<u64>) {
         let by_size = settings.bytes_max.map_or(0, |max| self.first_fitting(max));
         let Some(age_ms) = settings.age_max_ms.filter(|_| self.messages() > 0) else {
             return (by_size, None);
         };
         let oldest_ms = now_ms.saturating_sub(age_ms);
+        if oldest_ms < start_ms {
+            return (by_size, start_ms.checked_add(age_ms));
+        }
         if self.end.at.time_ms < oldest_ms {
             return (self.next_offset(), None);
         }

@@ -16,6 +16,7 @@
 mod batch;
 mod format;
 mod index;
+mod load;
 mod pages;
 mod protocol;
 mod tracking;

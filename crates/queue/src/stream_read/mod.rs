@@ -162,9 +162,10 @@ impl<'a> ReadSource<'a> {
         })
     }
 
-    /// Whether the stream has a message for the read.
+    /// Whether the stream has a message for the read, and may deliver it.
     pub(crate) fn has_reached(&self, read: &ReadRequest) -> bool {
         read.offset.max(self.stream.first_offset()) < self.stream.next_offset()
+            && !self.index.is_restoring()
     }
 
     /// Plans a read of an offset that the stream has reached.

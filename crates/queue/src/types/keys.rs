@@ -19,6 +19,8 @@ use std::ops::Range;
 
 /// The expiry time of a key that lasts until its message is removed.
 pub(crate) const WITH_MESSAGE: u64 = u64::MAX;
+/// The lowest position of a key that was restored without its message. No message reaches it.
+pub(crate) const DETACHED_POSITION_MIN: u64 = 1 << 63;
 /// The approximate memory of one key in both maps, including node slack.
 const KEY_BYTES: u64 = 112;
 /// The approximate memory of one entry of `KeyIndex::expiries`.
@@ -31,6 +33,10 @@ const RELEASED: u64 = 1;
 pub(crate) struct MessageKey([u8; 16]);
 
 impl MessageKey {
+    pub(crate) fn from_hash(hash: [u8; 16]) -> Self {
+        Self(hash)
+    }
+
     /// Hashes a key. Keys of different `class` differ even if their bytes are equal.
     pub(crate) fn new(class: u8, bytes: &[u8]) -> Self {
         let mut key = [0; 16];
@@ -135,6 +141,12 @@ impl KeyIndex {
             capacity: u32::MAX,
             added: vec![(*key, holder(RELEASED))],
         })
+    }
+
+    /// Returns an unused position for an expiring key that has no message. Holders must be unique.
+    pub(crate) fn next_detached_position(&self) -> u64 {
+        let last = self.expiries.range(DETACHED_POSITION_MIN..).next_back();
+        last.map_or(DETACHED_POSITION_MIN, |(position, _)| position + 1)
     }
 
     /// Returns the earliest time at which a key expires.

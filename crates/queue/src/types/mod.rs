@@ -5,6 +5,7 @@ pub(crate) mod dead_letter_source;
 pub mod delivery_state;
 pub(crate) mod horizon;
 pub(crate) mod keys;
+pub(crate) mod load;
 pub(crate) mod refused_items;
 
 /// The first position of a queue. Position 0 is never used.

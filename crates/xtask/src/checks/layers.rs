@@ -26,6 +26,7 @@ const CRATES: &[LayeredCrate] = &[
             "stream",
             "format",
             "message",
+            "load",
             "protocol",
             "replica",
             "stream_read",

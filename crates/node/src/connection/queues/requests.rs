@@ -574,6 +574,7 @@ fn to_reply(response: QueueResponse) -> HostReply {
         QueueResponse::GetOk { .. }
         | QueueResponse::NotLeader
         | QueueResponse::Attached { .. }
+        | QueueResponse::Load(_)
         | QueueResponse::Stream(_)
         | QueueResponse::Browsed { .. } => HostReply::Refused(Refusal::new(
             541,

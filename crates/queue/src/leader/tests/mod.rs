@@ -10,6 +10,7 @@ mod failover;
 mod growth;
 mod harness;
 mod idle_queues;
+mod load;
 mod memory;
 #[cfg(feature = "mutants")]
 mod mutants;

@@ -15,7 +15,7 @@ use warren_model::stream::{
 };
 use warren_model::{QueueId, QueueSettings};
 
-const UNLIMITED: StreamSettings = StreamSettings {
+pub(super) const UNLIMITED: StreamSettings = StreamSettings {
     bytes_max: None,
     age_max_ms: None,
     segment_bytes: 1000,
@@ -23,21 +23,21 @@ const UNLIMITED: StreamSettings = StreamSettings {
 /// The data of an entry whose record takes 100 bytes.
 const DATA: &[u8] = &[0; 85];
 
-fn stream(settings: StreamSettings) -> Rig {
+pub(super) fn stream(settings: StreamSettings) -> Rig {
     Rig::replicated(QueueSettings {
         stream: Some(settings),
         ..QueueSettings::default()
     })
 }
 
-fn entry(data: &[u8]) -> Amqp10Entry<'_> {
+pub(super) fn entry(data: &[u8]) -> Amqp10Entry<'_> {
     Amqp10Entry {
         data,
         ..Amqp10Entry::default()
     }
 }
 
-fn named<'a>(reference: &'a [u8], id: u64, data: &'a [u8]) -> Amqp10Entry<'a> {
+pub(super) fn named<'a>(reference: &'a [u8], id: u64, data: &'a [u8]) -> Amqp10Entry<'a> {
     Amqp10Entry {
         publisher: Some((reference, id)),
         ..entry(data)
@@ -65,7 +65,7 @@ impl Rig {
     }
 
     /// Returns the indexes of the refused entries.
-    fn try_append(&mut self, entries: &[Amqp10Entry<'_>]) -> Option<Vec<u32>> {
+    pub(super) fn try_append(&mut self, entries: &[Amqp10Entry<'_>]) -> Option<Vec<u32>> {
         let (mut block, mut items) = (Vec::new(), Vec::new());
         for entry in entries {
             let offset = block.len() as u32;
@@ -106,7 +106,11 @@ impl Rig {
     }
 
     /// Reads from `offset` to the end, one entry at a time. Returns each offset with its data.
-    fn replay(&mut self, offset: u64, filter: Option<StreamFilter>) -> Vec<(u64, Vec<u8>)> {
+    pub(super) fn replay(
+        &mut self,
+        offset: u64,
+        filter: Option<StreamFilter>,
+    ) -> Vec<(u64, Vec<u8>)> {
         let (mut all, mut last) = (Vec::new(), None::<StreamBatch>);
         loop {
             let read = ReadRequest {

@@ -17,6 +17,8 @@
 //!               checkpoints, if the index has a journal
 //! version 8   8 dead-letter source, then an index of version 1 to 5; it follows the prefix 6 or 7,
 //!               and is used only if the queue has had dead letters at feature level 9
+//! version 9   9 load state, then an index of version 1 to 5; used only if a restore has used the
+//!               queue, which requires feature level 9
 //! version 16  16 stream index, then an index of an earlier version; used only for streams
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
 //!               has gaps (1) [bitmap of removed messages]
@@ -34,6 +36,7 @@ use crate::types::dead_letter_source::DeadLetterSource;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::delivery_state::DeliveryStateMap;
 use crate::types::keys::KeyIndex;
+use crate::types::load::LoadState;
 use std::ops::Range;
 use warren_model::FeatureLevel;
 
@@ -49,6 +52,8 @@ const WITH_KEYS: u8 = 6;
 const WITH_JOURNAL: u8 = 7;
 /// The version that prefixes an index with the source of its dead letters.
 const WITH_SOURCE: u8 = 8;
+/// The version that prefixes an index with the state that a restore gave it.
+const WITH_LOAD: u8 = 9;
 
 impl QueueIndex {
     /// Encodes the index in a format that a cluster at `level` can read.
@@ -85,6 +90,10 @@ impl QueueIndex {
         if let Some(source) = &self.dead_letter_source {
             out.push(WITH_SOURCE);
             source.encode(&mut out);
+        }
+        if let Some(load) = &self.load {
+            out.push(WITH_LOAD);
+            load.encode(&mut out);
         }
         if !self.horizon.is_unbounded() {
             out.push(WITH_HORIZON);
@@ -165,6 +174,10 @@ impl QueueIndex {
             [WITH_SOURCE] => (Some(DeadLetterSource::decode(&mut read)?), read.take()?),
             version => (None, version),
         };
+        let (load, version) = match version {
+            [WITH_LOAD] => (Some(Box::new(LoadState::decode(&mut read)?)), read.take()?),
+            version => (None, version),
+        };
         let (horizon, [version]) = match version {
             [WITH_HORIZON] => (DeliveryHorizon::decode(&mut read)?, read.take()?),
             version => (DeliveryHorizon::default(), version),
@@ -181,6 +194,7 @@ impl QueueIndex {
             horizon,
             stream,
             keys,
+            load,
             dead_letter_source: source.map(Into::into),
             needs_v2: is_v2,
             unused_ms,

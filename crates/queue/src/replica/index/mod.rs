@@ -14,6 +14,7 @@
 mod extent;
 mod format;
 mod journal;
+mod load;
 mod prune;
 mod stream;
 mod usage;
@@ -29,6 +30,7 @@ use crate::types::delivery_state::DeliveryState;
 use crate::types::delivery_state::DeliveryStateMap;
 use crate::types::horizon::DeliveryHorizon;
 use crate::types::keys::{KeyIndex, KeyUpdate};
+use crate::types::load::LoadState;
 use journal::Journal;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -64,6 +66,8 @@ pub struct QueueIndex {
     active: Option<ConsumerId>,
     unused_ms: u64,
     stream: Option<Box<StreamIndex>>,
+    /// `None` unless a restore has used the queue.
+    load: Option<Box<LoadState>>,
     dead_letter_source: Option<Arc<DeadLetterSource>>,
     /// Set if the last checkpoint stored a journal. Every change to a key or to a stored message
     /// must be recorded in it.
@@ -93,6 +97,7 @@ impl Default for QueueIndex {
             active: None,
             unused_ms: 0,
             stream: None,
+            load: None,
             dead_letter_source: None,
             journal: None,
             needs_v2: false,

@@ -18,6 +18,7 @@ impl QueueIndex {
         (index, entry): (u64, &[u8]),
         run: &MessageRun,
         at_ms: u64,
+        is_loaded: bool,
     ) -> Option<u64> {
         let mut stream = self.stream.take()?;
         let first_offset = stream.next_offset();
@@ -26,7 +27,7 @@ impl QueueIndex {
         for n in 0..=run.count {
             let record = (n < run.count).then(|| record_at(entry, run.items_at, run.block_at, n));
             if let Some((start, len)) = record.flatten()
-                && stream.append(&entry[start as usize..][..len as usize], at_ms)
+                && stream.append(&entry[start as usize..][..len as usize], at_ms, is_loaded)
             {
                 bytes += u64::from(len);
                 continue;

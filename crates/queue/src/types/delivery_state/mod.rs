@@ -50,7 +50,7 @@ impl DeathReason {
 }
 
 /// The phase of a message's life cycle. It determines the meaning of [`DeliveryState::at`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum DeliveryPhase {
     /// Deliverable in its normal order. `at` is the time at which an operator unparked the message,
     /// which restarts its TTL, or else 0.
@@ -66,7 +66,7 @@ pub enum DeliveryPhase {
 }
 
 /// Replicated state of one message: its delivery counts and its phase.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct DeliveryState {
     /// The current phase.
     pub phase: DeliveryPhase,
