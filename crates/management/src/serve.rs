@@ -2,7 +2,8 @@
 //!
 //! A client that sends its request headers slowly or not at all is disconnected after
 //! `HEADER_TIMEOUT`. One that reads its response slowly is disconnected after `CONNECTION_LIFETIME`
-//! and a grace period. Connections waiting for a password check are counted separately, so that a
+//! and a grace period, unless it is reading a backup.
+//! Connections waiting for a password check are counted separately, so that a
 //! flood of wrong passwords cannot lock out other clients. Input that is not HTTP gets a 400 and
 //! the connection is closed.
 //!
@@ -118,6 +119,7 @@ async fn serve_connection(
     peer: SocketAddr,
     slot: ConnectionSlot,
 ) {
+    let slot = &slot;
     let service = service_fn(move |mut request: hyper::Request<Incoming>| {
         request.extensions_mut().insert(ConnectInfo(peer));
         request.extensions_mut().insert(slot.clone());
@@ -144,9 +146,9 @@ async fn serve_connection(
         Ok(result) => result,
         Err(_) => {
             connection.as_mut().graceful_shutdown();
-            match tokio::time::timeout(LAST_REQUEST_TIMEOUT, connection).await {
-                Ok(result) => result,
-                Err(_) => {
+            tokio::select! {
+                result = connection => result,
+                () = slot.wait_grace_period(LAST_REQUEST_TIMEOUT) => {
                     return tracing::info!(%peer, "closing HTTP API connection: the client is reading too slowly");
                 }
             }

@@ -65,6 +65,7 @@ mod testing;
 mod worker;
 
 pub use admin::Admin;
+pub use admin::backup;
 pub use admin::browse;
 pub use admin::certificates::{Certificate, CertificateUse};
 pub use admin::counts::QueueCounts;

@@ -224,7 +224,7 @@ impl Node {
     }
 
     /// Returns the admin queries about this node and its cluster.
-    pub fn admin(&self) -> &Admin {
+    pub fn admin(&self) -> &Arc<Admin> {
         &self.admin
     }
 

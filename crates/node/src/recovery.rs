@@ -19,6 +19,7 @@ pub(crate) mod force_guard;
 pub(crate) mod log_repair;
 pub(crate) mod quarantine_guard;
 pub(crate) mod shard_comparison;
+mod stored_backup;
 pub(crate) mod stored_cluster;
 pub(crate) mod stored_shard;
 pub(crate) mod supervisor;

@@ -46,6 +46,7 @@ pub use replica::{index, lossy_replay, refusals, removed, shard, stand_in};
 pub use stats::MessageCounts;
 pub use types::dead_letter_source::DeadLetterSource;
 pub use types::horizon::DeliveryHorizon;
+pub use types::keys::ExportedKey;
 pub use types::keys::KeyUpdate;
 pub use types::refused_items::RefusedItems;
 pub use types::{cause, delivery_state};

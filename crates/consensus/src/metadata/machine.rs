@@ -26,6 +26,7 @@ mod access_sync;
 pub(crate) mod checksum;
 mod digest_history;
 pub(crate) mod offline;
+mod table_copy;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

@@ -446,6 +446,17 @@ impl Shards {
         });
     }
 
+    /// Waits until `bytes` may be sent within the rate limit that this node's snapshots share.
+    pub async fn throttle_snapshot(&self, bytes: usize) {
+        self.inner.throttle.acquire(bytes).await;
+    }
+
+    /// Returns the most that should be sent at once within that limit.
+    #[must_use]
+    pub fn snapshot_burst_bytes(&self) -> usize {
+        self.inner.throttle.burst_bytes()
+    }
+
     /// Returns the cache of the message bodies that several shards replicate.
     pub fn bodies(&self) -> &Arc<BodyCache> {
         &self.inner.config.bodies

@@ -1,5 +1,6 @@
 //! The `/api` routes and their handlers, grouped by topic.
 
+mod backup;
 pub(crate) mod clients;
 pub(crate) mod cluster;
 pub(crate) mod definitions;
@@ -37,6 +38,7 @@ pub(crate) fn routes() -> impl Iterator<Item = Route> {
         links::routes::routes(),
         users::routes::routes(),
         definitions::routes::routes(),
+        backup::routes::routes(),
     ];
     topics.into_iter().flatten()
 }

@@ -190,6 +190,10 @@ impl Builder {
                     "503": self.with_body("The check failed", result("status reason")),
                 })
             }
+            ResponseKind::Frames => json!({"200": {
+                "description": "Frames in the backup format. The last one reports success or failure.",
+                "content": {warren_backup::CONTENT_TYPE: {"schema": {"type": "string", "format": "binary"}}},
+            }}),
             ResponseKind::Metrics => json!({"200": {
                 "description": "Metrics in the Prometheus text format",
                 "content": {"text/plain": {"schema": {"type": "string"}}},

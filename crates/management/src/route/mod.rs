@@ -91,6 +91,8 @@ pub(crate) enum ResponseKind {
     Imported,
     /// 200 or 503, with these fields in addition to `status` and `reason`.
     Check(SchemaFn),
+    /// A stream of frames in the backup format.
+    Frames,
     /// Text in the Prometheus format.
     Metrics,
 }

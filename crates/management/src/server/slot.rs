@@ -2,7 +2,7 @@
 //! during a password check so that slow logins cannot occupy every slot.
 
 use parking_lot::Mutex;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A connection's slot within the limit on concurrent connections.
@@ -11,6 +11,7 @@ pub(crate) struct ConnectionSlot {
     connection_slots: Arc<Semaphore>,
     login_slots: Arc<Semaphore>,
     permit: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
+    exemption: Arc<Mutex<Weak<()>>>,
 }
 
 impl ConnectionSlot {
@@ -24,7 +25,24 @@ impl ConnectionSlot {
             connection_slots,
             login_slots,
             permit: Arc::new(Mutex::new(Some(permit))),
+            exemption: Arc::default(),
         }
+    }
+
+    /// Lets the response outlast the connection's lifetime while the result exists. Its holder must
+    /// detect a stalled client itself.
+    pub(crate) fn exempt_from_lifetime(&self) -> Arc<()> {
+        let exemption = Arc::default();
+        *self.exemption.lock() = Arc::downgrade(&exemption);
+        exemption
+    }
+
+    /// Waits for a whole `period` at whose start the connection has no exemption.
+    pub(crate) async fn wait_grace_period(&self, period: std::time::Duration) {
+        while self.exemption.lock().strong_count() > 0 {
+            tokio::time::sleep(period).await;
+        }
+        tokio::time::sleep(period).await;
     }
 
     /// Releases the slot while `login` runs and reacquires it afterwards. Keeps the slot if too
@@ -38,5 +56,24 @@ impl ConnectionSlot {
         let permit = self.connection_slots.clone().acquire_owned().await;
         *self.permit.lock() = permit.ok();
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+    use tokio::time::timeout;
+
+    #[tokio::test]
+    async fn grace_period_ends_only_after_the_exemption() {
+        let slots = Arc::new(Semaphore::new(1));
+        let permit = slots.clone().try_acquire_owned().unwrap();
+        let slot = ConnectionSlot::new(slots.clone(), slots, permit);
+        let (exemption, period) = (slot.exempt_from_lifetime(), Duration::from_millis(1));
+        let mut grace = std::pin::pin!(slot.wait_grace_period(period));
+        assert!(timeout(period * 20, &mut grace).await.is_err());
+        drop(exemption);
+        grace.await;
     }
 }

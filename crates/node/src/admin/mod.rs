@@ -3,6 +3,7 @@
 //! Sessions and workers update [`crate::stats`] as they run. [`observe`] and [`counts`]
 //! collect data from all nodes on demand, and [`history`] does so periodically.
 
+pub mod backup;
 pub mod browse;
 pub(crate) mod certificates;
 pub(crate) mod counts;
@@ -51,6 +52,7 @@ pub struct Admin {
     pub(crate) shards: Arc<Shards>,
     pub(crate) workers: WorkerInboxes,
     pub(crate) placement: Arc<PlacementView>,
+    pub(crate) backups: backup::Backups,
     pub(crate) history: History,
     pub(crate) integrity: IntegrityFindings,
     pub(crate) links: Arc<warren_links::Supervisor>,

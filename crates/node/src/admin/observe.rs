@@ -206,6 +206,7 @@ pub(crate) fn handle_request(admin: &Arc<Admin>, frame: Frame, reply: ReplyTo) {
     let runtime = match AdminRequest::deserialize(&request) {
         Ok(
             AdminRequest::Connections { .. }
+            | AdminRequest::Backup { .. }
             | AdminRequest::Exchanges { .. }
             | AdminRequest::HistoryReading
             | AdminRequest::Links { .. }
@@ -371,6 +372,9 @@ pub(crate) async fn execute_request(
                 .messages_for_peer(ShardId(shard), term, &runs)
                 .await,
         ),
+        AdminRequest::Backup { backup, request } => {
+            super::backup::serve_peer(admin, backup, request).await
+        }
         AdminRequest::BucketSums => {
             serde_json::to_vec(&admin.scan_table(table_diff::sums).await?).ok()
         }

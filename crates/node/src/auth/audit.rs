@@ -114,6 +114,17 @@ pub(crate) fn vhost_deletion_started(actor: &Actor, vhost: &str) {
     );
 }
 
+/// Records the start or the end of a backup, with the outcome and its reason.
+pub(crate) fn backup(
+    actor: &Actor,
+    (vhost, queue): (Option<&str>, Option<&str>),
+    detail: &str,
+    outcome: (&str, &str),
+) {
+    let names = (vhost.unwrap_or_default(), queue.unwrap_or_default());
+    record_change(actor, "backup.create", names, detail, outcome);
+}
+
 /// Records that an operator set a node's alarm watermarks.
 pub(crate) fn watermarks_set(actor: &Actor, node: &str, detail: &str, is_done: bool) {
     let outcome = if is_done { "ok" } else { "unknown" };

@@ -144,6 +144,12 @@ pub(crate) enum AdminRequest {
         shard: u16,
         from: u64,
     },
+    /// A request of the coordinator of the backup with this id. The response is binary. Sent only from
+    /// feature level 9.
+    Backup {
+        backup: String,
+        request: serde_json::Value,
+    },
     /// A checksum for each bucket of routing table records.
     #[serde(rename = "sums")]
     BucketSums,

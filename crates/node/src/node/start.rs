@@ -336,6 +336,7 @@ impl Node {
             shards: shards.clone(),
             workers: workers.clone(),
             placement: placement.clone(),
+            backups: Default::default(),
             history: History::default(),
             integrity: Default::default(),
             links: Arc::new(warren_links::Supervisor::new(Arc::new(LinkHost::new(

@@ -3,6 +3,7 @@
 use crate::config::ShardLogLimits;
 use crate::streams::convert::to_amqp091;
 use crate::worker::ShardReplica;
+use crate::worker::store::backup::ShardCopy;
 use crate::worker::store::snapshot::SnapshotReader;
 use crate::worker::store::{Generation, MessageReader, checkpoint, staging};
 use bytes::Bytes;
@@ -107,6 +108,12 @@ impl StoredShard {
                 due_ms: delayed.map(|state| state.at),
             })
         })
+    }
+
+    pub(super) fn copy_for_backup(&self) -> ShardCopy {
+        let log = self.log.clone();
+        let log = Box::new(move |index| log.payload(index));
+        ShardCopy::of_stopped(&self.replica, self.generation.clone(), log)
     }
 
     /// Installs this replica as a snapshot in `storage`, which must have no state for the shard.

@@ -47,6 +47,7 @@ impl Worker {
             ShardMessage::Closed => self.set_replica(shard, None),
             ShardMessage::JobCompleted(store, result) => self.complete_job(shard, &store, *result),
             ShardMessage::Repair(message) => self.handle_repair_message(shard, message),
+            ShardMessage::Backup(query) => self.answer_backup(shard, query),
             ShardMessage::Replay(request) => self.replay_lossy_log(shard, *request),
             ShardMessage::Checkpoint(position, done) => self.checkpoint(shard, &position, done),
             ShardMessage::Checksums(reply) => {

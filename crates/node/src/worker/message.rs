@@ -101,6 +101,7 @@ pub(crate) enum ShardMessage {
     /// A background job of this store has completed.
     JobCompleted(StoreId, Box<Result<JobResult, StorageError>>),
     Repair(RepairMessage),
+    Backup(super::BackupQuery),
     /// Replay the log of a closed shard without its lost entries.
     Replay(Box<ReplayRequest>),
     /// Persist the state at this log position.

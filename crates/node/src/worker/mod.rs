@@ -15,6 +15,7 @@
 //! - A message for a queue that the routing table does not have yet is deferred ([`deferred`]).
 //!   Such a queue is never treated as deleted. Any other that is missing from the table is.
 
+mod backup;
 mod checksums;
 mod dead_letters;
 mod deferred;
@@ -41,6 +42,7 @@ mod snapshots;
 mod statistics;
 pub(crate) mod store;
 
+pub(crate) use backup::BackupQuery;
 pub(crate) use handles::{LeadershipObserver, WorkerHandles, WorkerInboxes};
 pub(crate) use key_budget::enforce_key_budget;
 pub(crate) use memory::reclaim_when_scarce;

@@ -1,6 +1,7 @@
 //! The state that every replica of a shard keeps. Only applied log entries change it, apart from
 //! the early removal of messages in [`removed`].
 
+mod backup;
 mod checksum;
 pub mod index;
 mod index_table;

@@ -13,6 +13,7 @@
 //! never change, and only applied entries can be read. Only damage to every copy of an entry leaves
 //! a gap.
 
+mod backup;
 mod batch;
 mod format;
 mod index;

@@ -15,7 +15,7 @@
 
 use crate::codec::{ByteReader, put_u32, put_u64};
 use std::collections::BTreeMap;
-use std::ops::Range;
+use std::ops::{Bound, Range};
 
 /// The expiry time of a key that lasts until its message is removed.
 pub(crate) const WITH_MESSAGE: u64 = u64::MAX;
@@ -53,6 +53,27 @@ pub(crate) struct KeyHolder {
     /// The Unix time in milliseconds at which the key expires, or [`WITH_MESSAGE`].
     pub(crate) expires_ms: u64,
     pub(crate) position: u64,
+}
+
+/// A key as a backup reads it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ExportedKey {
+    /// The key's hash.
+    pub hash: [u8; 16],
+    /// The Unix time in milliseconds at which it expires, or `u64::MAX` if it lasts as long as its message.
+    pub expires_ms: u64,
+    /// The position of its message.
+    pub position: u64,
+}
+
+impl ExportedKey {
+    fn new((holder, key): (&KeyHolder, &MessageKey)) -> Self {
+        Self {
+            hash: key.0,
+            expires_ms: holder.expires_ms,
+            position: holder.position,
+        }
+    }
 }
 
 /// A logged change of a queue's keys.
@@ -147,6 +168,30 @@ impl KeyIndex {
     pub(crate) fn next_detached_position(&self) -> u64 {
         let last = self.expiries.range(DETACHED_POSITION_MIN..).next_back();
         last.map_or(DETACHED_POSITION_MIN, |(position, _)| position + 1)
+    }
+
+    /// Returns the key of the message at `position`.
+    pub(crate) fn export_at(&self, position: u64) -> Option<ExportedKey> {
+        let holder = KeyHolder {
+            expires_ms: *self.expiries.get(&position).unwrap_or(&WITH_MESSAGE),
+            position,
+        };
+        self.keys.get_key_value(&holder).map(ExportedKey::new)
+    }
+
+    /// Returns the keys that follow `after` in the order of eviction.
+    pub(crate) fn export_after(
+        &self,
+        after: Option<ExportedKey>,
+    ) -> impl Iterator<Item = ExportedKey> {
+        let after = after.map(|key| KeyHolder {
+            expires_ms: key.expires_ms,
+            position: key.position,
+        });
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        self.keys
+            .range((start, Bound::Unbounded))
+            .map(ExportedKey::new)
     }
 
     /// Returns the earliest time at which a key expires.

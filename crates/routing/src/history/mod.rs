@@ -92,6 +92,11 @@ impl Table {
         self.histories.contains_key(&queue)
     }
 
+    /// Returns all history queues. Each has the name and the durability of its exchange.
+    pub fn history_queues(&self) -> impl Iterator<Item = crate::QueueView<'_>> {
+        self.histories.keys().filter_map(|id| self.queue_by_id(*id))
+    }
+
     /// Returns whether the exchange exists and remembers messages for later bindings.
     pub fn has_history(&self, vhost: &str, exchange: &str) -> bool {
         self.history_by_name(vhost, exchange).is_some()

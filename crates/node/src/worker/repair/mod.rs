@@ -74,7 +74,7 @@ impl WorkerInboxes {
     }
 
     /// Like [`Self::report_damage`], for the chunk that an error names, if any.
-    pub(super) fn report_read_error(&self, shard: ShardId, error: &StorageError) {
+    pub(crate) fn report_read_error(&self, shard: ShardId, error: &StorageError) {
         if let StorageError::UnreadableChunk { chunk, .. } = error {
             self.report_damage(shard, DamagedSource::Chunk(*chunk));
         }

@@ -14,6 +14,7 @@
 //! - A checkpoint writes the indexes and the catalog atomically.
 //! - Files and log entries are deleted only after a checkpoint that does not need them is durable.
 
+pub(crate) mod backup;
 pub(crate) mod base;
 mod catalog;
 pub(crate) mod checkpoint;

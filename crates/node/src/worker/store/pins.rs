@@ -1,4 +1,4 @@
-//! Keeps the data that snapshot readers have yet to read, while the shard reclaims everything else.
+//! Keeps the data that snapshots and backups have yet to read, while the shard reclaims everything else.
 //!
 //! A reader holds a [`SnapshotPin`] and releases its data piece by piece, on a blocking thread. The
 //! shard consults its [`SnapshotPins`] before it deletes a chunk or purges the log.
@@ -39,6 +39,8 @@ pub(super) type SnapshotPin = Arc<Mutex<PinnedData>>;
 #[derive(Debug, Default)]
 pub(crate) struct SnapshotPins {
     pins: Vec<SnapshotPin>,
+    /// The pins of backups, which have no receiver that needs the later log.
+    backups: Vec<SnapshotPin>,
     /// The chunks that have left the catalog while they were pinned.
     deferred_chunks: Vec<u64>,
     /// The applied index of the last snapshot that was read completely, while it is recent.
@@ -57,6 +59,10 @@ impl SnapshotPins {
         pin
     }
 
+    pub(super) fn add_backup(&mut self, pin: SnapshotPin) {
+        self.backups.push(pin);
+    }
+
     /// Counts a tick of the shard, and returns whether another one is needed.
     pub(super) fn tick(&mut self) -> bool {
         self.remove_released();
@@ -64,7 +70,10 @@ impl SnapshotPins {
             Some(ticks) if ticks > 0 => self.recent_ticks = ticks,
             Some(_) | None => (self.recent_ticks, self.completed, self.overruns) = (0, None, 0),
         }
-        self.has_recent_snapshot()
+        // One more tick follows the end of a backup, and frees what it has pinned.
+        let had_backups = !self.backups.is_empty();
+        self.backups.retain(|pin| Arc::strong_count(pin) > 1);
+        self.has_recent_snapshot() || had_backups
     }
 
     /// Whether a snapshot is being sent, or was attempted a few seconds ago.
@@ -125,7 +134,7 @@ impl SnapshotPins {
     }
 
     fn active(&self) -> impl Iterator<Item = &SnapshotPin> {
-        self.pins.iter().filter(|pin| Arc::strong_count(pin) > 1)
+        (self.pins.iter().chain(&self.backups)).filter(|pin| Arc::strong_count(pin) > 1)
     }
 
     fn remove_released(&mut self) {

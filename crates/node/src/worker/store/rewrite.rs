@@ -80,6 +80,17 @@ impl LiveChunk {
         Ok(messages)
     }
 
+    /// Reads the live messages. Those that share a value get the same memory.
+    pub(super) fn live_values(
+        &self,
+        generation: &Generation,
+    ) -> Result<impl Iterator<Item = ((QueueId, u64), Bytes)> + use<>, StorageError> {
+        let messages = self.live_messages(generation)?;
+        let end = messages.iter().map(|message| message.bytes.end).max();
+        let contents = self.read(generation, end.unwrap_or(0))?;
+        Ok((messages.into_iter()).map(move |m| ((m.queue, m.position), slice(&contents, m.bytes))))
+    }
+
     /// Estimates the size of a chunk that holds only `messages`.
     pub(super) fn live_bytes(&self, messages: &[LiveMessage]) -> u64 {
         let mut sizes = vec![0; self.summary.values as usize];

@@ -1,6 +1,7 @@
 //! A seeded model test of the store. It interleaves entries, jobs, checkpoints, purges, snapshots
 //! and crashes at random, and compares every message with a plain map.
 
+mod backups;
 mod integrity;
 mod journals;
 mod memory;

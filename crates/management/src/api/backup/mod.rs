@@ -1,0 +1,81 @@
+//! Streams a backup as one response. A failure after the status line is reported in the last frame.
+
+pub(super) mod routes;
+
+use crate::api::definitions::export::export_definitions;
+use crate::auth::access;
+use crate::error::Error;
+use crate::server::extract::{NodeState, QueryParams};
+use crate::server::slot::ConnectionSlot;
+use axum::Extension;
+use axum::body::{Body, Bytes};
+use axum::extract::State;
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
+use axum::response::{IntoResponse as _, Response};
+use std::convert::Infallible;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use warren_backup::Frame;
+use warren_node::backup::{Backup, BackupError, BackupScope, encode_frame};
+
+/// The longest silence, so that clients and proxies can tell a slow backup from a dead node.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+
+async fn create(
+    State(node): NodeState,
+    slot: Option<Extension<ConnectionSlot>>,
+    parameters: QueryParams,
+) -> Result<Response, Error> {
+    let (scope, actor) = (parse_scope(&parameters)?, access::current_actor());
+    let exemption = slot.map(|slot| slot.exempt_from_lifetime());
+    let backup = Backup::begin(node.admin(), &scope, &actor).await?;
+    let (client, parts) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let last = backup.send(export_definitions, &client).await;
+        drop(exemption);
+        // The client may have disconnected.
+        let _ = client.send(encode_frame(&last)).await;
+    });
+    let headers = [
+        (CONTENT_TYPE, warren_backup::CONTENT_TYPE),
+        (CACHE_CONTROL, "no-store"),
+    ];
+    Ok((headers, with_heartbeats(parts)).into_response())
+}
+
+fn parse_scope(parameters: &QueryParams) -> Result<BackupScope, Error> {
+    match ["vhost", "queue"].map(|name| parameters.get(name).map(str::to_owned)) {
+        [None, None] => Ok(BackupScope::Cluster),
+        [Some(vhost), None] => Ok(BackupScope::Vhost(vhost)),
+        [Some(vhost), Some(name)] => Ok(BackupScope::Queue { vhost, name }),
+        [None, Some(_)] => Err(Error::bad_request("the parameter queue requires vhost")),
+    }
+}
+
+fn with_heartbeats(parts: mpsc::Receiver<Bytes>) -> Body {
+    // No frame may precede the first part.
+    let next = |(mut parts, silence_max): (mpsc::Receiver<Bytes>, Duration)| async move {
+        let part = tokio::time::timeout(silence_max, parts.recv()).await;
+        let part = part.unwrap_or_else(|_| Some(encode_frame(&Frame::Heartbeat)))?;
+        Some((Ok::<_, Infallible>(part), (parts, HEARTBEAT_INTERVAL)))
+    };
+    Body::from_stream(futures::stream::unfold((parts, Duration::MAX), next))
+}
+
+impl From<BackupError> for Error {
+    fn from(error: BackupError) -> Self {
+        let reason = error.to_string();
+        match error {
+            BackupError::NoVhost(_) | BackupError::NoQueue(..) => Self::not_found(reason),
+            BackupError::Level { .. } | BackupError::NotDurable(_) => Self::bad_request(reason),
+            BackupError::Busy(_)
+            | BackupError::Definitions(_)
+            | BackupError::NoQuorum(_)
+            | BackupError::DiskAlarm
+            | BackupError::MemoryAlarm(_)
+            | BackupError::Source { .. }
+            | BackupError::Stalled(_)
+            | BackupError::Disconnected => Self::unavailable(reason),
+        }
+    }
+}

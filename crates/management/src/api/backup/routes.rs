@@ -1,0 +1,25 @@
+//! The route that creates a backup.
+
+use crate::auth::rights::AccessRule::Administrator;
+use crate::route::Consistency::Linearizable;
+use crate::route::ResponseKind::Frames;
+use crate::route::query::Query;
+use crate::route::{Budget, Route, post};
+
+const SCOPE: [Query; 2] = [
+    Query::text("vhost", "Include only the messages of this virtual host"),
+    Query::text(
+        "queue",
+        "Include only the messages of this queue; requires vhost",
+    ),
+];
+
+#[rustfmt::skip]
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        post("/api/backup", super::create, Administrator, Linearizable)
+            .describe("Create a backup of the definitions and messages", Frames)
+            .query(SCOPE)
+            .budget(Budget::Definitions),
+    ]
+}

@@ -1,0 +1,70 @@
+//! The reasons why a backup fails.
+
+use std::time::Duration;
+
+/// Why a backup was refused or aborted.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum BackupError {
+    /// A member runs a release without backups.
+    #[error(
+        "backups need feature level {needed}, but the cluster is at level {level}; upgrade all nodes first"
+    )]
+    Level {
+        /// The level that backups need.
+        needed: u8,
+        /// The cluster's level.
+        level: u8,
+    },
+    /// The selected virtual host does not exist.
+    #[error("vhost '{0}' not found")]
+    NoVhost(String),
+    /// The selected queue does not exist in the virtual host.
+    #[error("queue '{0}' not found in vhost '{1}'")]
+    NoQueue(String, String),
+    /// A backup would omit the selected queue's messages.
+    #[error("queue '{0}' is not durable or is exclusive, so a backup cannot hold its messages")]
+    NotDurable(String),
+    /// This node is sending as many backups as it may.
+    #[error("this node is already sending {0} backups; retry when one has finished")]
+    Busy(usize),
+    /// The routing table could not be copied.
+    #[error("failed to read the definitions: {0}")]
+    Definitions(String),
+    /// The shards of the listed queues have no leader that this node reaches.
+    #[error("cannot back up queues whose shard has no quorum: {0}; start the nodes that are down")]
+    NoQuorum(String),
+    /// A backup keeps removed messages on disk, so it must not run during a disk alarm.
+    #[error(
+        "a node is low on disk space, which a backup would keep from being reclaimed; retry when the disk alarm has cleared"
+    )]
+    DiskAlarm,
+    /// The backup's copies of the queue indexes contribute to this node's memory alarm.
+    #[error(
+        "node '{0}' has too little memory for a copy of its queue indexes; raise its memory watermark, or back up fewer queues at a time"
+    )]
+    MemoryAlarm(String),
+    /// A node from which the backup reads has failed, or has lost its replica.
+    #[error("failed to read shard {shard} from node '{node}': {cause}")]
+    Source {
+        /// The shard's number.
+        shard: u16,
+        /// The node's name.
+        node: String,
+        /// What happened.
+        cause: String,
+    },
+    /// The client has read nothing for this long.
+    #[error("the client has not read the backup for {} s", .0.as_secs())]
+    Stalled(Duration),
+    /// The client has gone.
+    #[error("the client has disconnected")]
+    Disconnected,
+}
+
+impl BackupError {
+    /// Whether starting over at once may succeed.
+    #[must_use]
+    pub fn is_retryable(&self) -> bool {
+        matches!(self, Self::Source { .. } | Self::Definitions(_))
+    }
+}

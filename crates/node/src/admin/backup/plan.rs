@@ -1,0 +1,123 @@
+//! Selects a backup's queues from a routing table.
+
+use super::BackupError;
+use crate::worker::store::backup::{SelectedKind, SelectedQueue};
+use std::collections::BTreeMap;
+use warren_model::ShardId;
+use warren_model::command::QueueLocation;
+use warren_routing::{QueueView, STREAM, Table};
+
+/// The most queues that an error names.
+const NAMED_QUEUES_MAX: usize = 20;
+
+/// The queues whose messages a backup holds.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum BackupScope {
+    /// All virtual hosts.
+    Cluster,
+    /// One virtual host.
+    Vhost(String),
+    /// One queue or stream.
+    Queue {
+        /// Its virtual host.
+        vhost: String,
+        /// Its name.
+        name: String,
+    },
+}
+
+/// The queues of a scope.
+#[derive(Default)]
+pub(crate) struct BackupPlan {
+    pub(crate) shards: BTreeMap<ShardId, Vec<SelectedQueue>>,
+    pub(super) non_durable_queues: u64,
+    pub(super) exclusive_queues: u64,
+}
+
+impl BackupScope {
+    /// Returns the names of the selected virtual host and queue.
+    pub(super) fn names(&self) -> (Option<&str>, Option<&str>) {
+        match self {
+            Self::Cluster => (None, None),
+            Self::Vhost(vhost) => (Some(vhost), None),
+            Self::Queue { vhost, name } => (Some(vhost), Some(name)),
+        }
+    }
+}
+
+impl BackupPlan {
+    /// Visits all queues of the scope, so no node may be using `table`.
+    pub(crate) fn new(table: &Table, scope: &BackupScope) -> Result<Self, BackupError> {
+        let (mut plan, (only, _)) = (Self::default(), scope.names());
+        if let Some(vhost) = only.filter(|vhost| !table.vhost_exists(vhost)) {
+            return Err(BackupError::NoVhost(vhost.to_owned()));
+        }
+        if let BackupScope::Queue { vhost, name } = scope {
+            let missing = || BackupError::NoQueue(name.clone(), vhost.clone());
+            plan.add(table, &table.queue(vhost, name).ok_or_else(missing)?);
+            return match plan.shards.is_empty() {
+                true => Err(BackupError::NotDurable(name.clone())),
+                false => Ok(plan),
+            };
+        }
+        let is_selected = |vhost: &str| only.is_none_or(|only| only == vhost);
+        let vhosts = table.vhosts().filter(|vhost| is_selected(vhost));
+        let histories =
+            (table.history_queues()).filter(|queue| queue.durable && is_selected(queue.vhost));
+        for queue in vhosts
+            .flat_map(|vhost| table.queues(vhost))
+            .chain(histories)
+        {
+            plan.add(table, &queue);
+        }
+        Ok(plan)
+    }
+
+    fn add(&mut self, table: &Table, queue: &QueueView<'_>) {
+        let kind = match queue.kind {
+            _ if table.is_history(queue.id) => SelectedKind::History,
+            STREAM => SelectedKind::Stream,
+            _ => SelectedKind::Queue,
+        };
+        match queue.place {
+            _ if queue.exclusive.is_some() => self.exclusive_queues += 1,
+            QueueLocation::Shard(shard) if queue.durable => {
+                self.shards.entry(shard).or_default().push(SelectedQueue {
+                    id: queue.id.0,
+                    vhost: queue.vhost.to_owned(),
+                    name: queue.name.to_owned(),
+                    kind,
+                })
+            }
+            QueueLocation::Shard(_) | QueueLocation::Node(..) => self.non_durable_queues += 1,
+        }
+    }
+
+    /// Fails with the names of the queues whose shard's leader has not responded, if there are any.
+    pub(super) fn require_all<T>(
+        &self,
+        responses: &BTreeMap<ShardId, T>,
+    ) -> Result<(), BackupError> {
+        let silent = (self.shards.iter()).filter(|(shard, _)| !responses.contains_key(shard));
+        let mut queues = silent.flat_map(|(_, queues)| queues);
+        let mut names = Vec::from_iter(queues.by_ref().take(NAMED_QUEUES_MAX).map(describe));
+        if let others @ 1.. = queues.count() {
+            names.push(format!("and {others} more"));
+        }
+        match names.is_empty() {
+            true => Ok(()),
+            false => Err(BackupError::NoQuorum(names.join(", "))),
+        }
+    }
+}
+
+fn describe(
+    SelectedQueue {
+        vhost, name, kind, ..
+    }: &SelectedQueue,
+) -> String {
+    match kind {
+        SelectedKind::Queue | SelectedKind::Stream => format!("'{name}' in vhost '{vhost}'"),
+        SelectedKind::History => format!("the history of exchange '{name}' in vhost '{vhost}'"),
+    }
+}

@@ -1,0 +1,127 @@
+//! The requests of a backup's coordinator to its sources. Variant and field names are part of the wire
+//! format. Every request may be repeated.
+//!
+//! A request is JSON within an admin request. A response is one line of JSON, followed by frames.
+
+use crate::worker::store::backup::{Pass, SelectedQueue};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Request {
+    Shard(u16, ShardRequest),
+    /// Keeps the copies of these shards from expiring.
+    Renew(Vec<u16>),
+    /// Drops all copies of the backup.
+    Release,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum ShardRequest {
+    /// Makes the leader copy its state. Returns the copy's `position`.
+    Pin,
+    /// Returns the leader's `position`.
+    Position,
+    /// Returns the `count` of deleted queues that have pending dead letters, as of a routing table with
+    /// at least this index.
+    DeletedQueues {
+        table_index: u64,
+        vhost: Option<String>,
+    },
+    /// Makes the copy from `pinned` catch up, and selects its queues. Returns the `count` of messages.
+    Seal {
+        pinned: Position,
+        through: u64,
+        queues: Vec<SelectedQueue>,
+    },
+    /// Returns about `bytes` of `frames`, or none at the end of the pass. Parts are numbered from 1.
+    Read { pass: Pass, part: u64, bytes: usize },
+}
+
+/// A leader's term and applied index.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Position {
+    pub(super) term: u64,
+    pub(super) index: u64,
+}
+
+/// The result of a request, which determines the fields that are set.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Response {
+    pub(super) position: Position,
+    pub(super) count: u64,
+    #[serde(skip)]
+    pub(super) frames: Bytes,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum SourceError {
+    /// The only error after which the request may still succeed.
+    #[error("the node is unreachable or lags behind")]
+    Unavailable,
+    #[error("the node has restarted, or its replica was moved or replaced")]
+    Lost,
+    #[error("too many backups are reading the shard")]
+    Busy,
+    #[error("a disk alarm is active")]
+    DiskAlarm,
+    #[error("the node is low on memory")]
+    MemoryAlarm,
+    #[error("{0}")]
+    Unreadable(String),
+}
+
+pub(super) type Outcome = Result<Response, SourceError>;
+
+pub(super) fn encode(outcome: &Outcome) -> Option<Vec<u8>> {
+    let frames = outcome
+        .as_ref()
+        .map_or(&[][..], |response| &response.frames);
+    Some([&serde_json::to_vec(outcome).ok()?[..], b"\n", frames].concat())
+}
+
+pub(super) fn decode(bytes: &Bytes) -> Option<Outcome> {
+    let end = bytes.iter().position(|byte| *byte == b'\n')?;
+    let outcome: Outcome = serde_json::from_slice(&bytes[..end]).ok()?;
+    let frames = bytes.slice(end + 1..);
+    Some(outcome.map(|response| Response { frames, ..response }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn requests_keep_their_wire_format() {
+        for golden in [
+            r#"{"shard":[3,"pin"]}"#,
+            r#"{"shard":[3,"position"]}"#,
+            r#"{"shard":[3,{"deleted_queues":{"table_index":7,"vhost":"/"}}]}"#,
+            r#"{"shard":[3,{"seal":{"pinned":{"term":1,"index":2},"through":5,"queues":[{"id":9,"vhost":"/","name":"q","kind":"stream"}]}}]}"#,
+            r#"{"shard":[3,{"read":{"pass":"log","part":1,"bytes":100}}]}"#,
+            r#"{"renew":[3,4]}"#,
+            r#""release""#,
+        ] {
+            let request: Request = serde_json::from_str(golden).unwrap();
+            assert_eq!(serde_json::to_string(&request).unwrap(), golden);
+        }
+    }
+
+    #[test]
+    fn responses_keep_their_wire_format() {
+        for golden in [
+            "{\"Ok\":{\"position\":{\"term\":1,\"index\":2},\"count\":3}}\nfra\nmes",
+            "{\"Err\":\"lost\"}\n",
+            "{\"Err\":{\"unreadable\":\"two\\nlines\"}}\n",
+        ] {
+            assert_eq!(
+                encode(&decode(&golden.into()).unwrap()).unwrap(),
+                golden.as_bytes()
+            );
+        }
+        assert_eq!(decode(&"{\"Ok\":{}}\n".into()), None);
+    }
+}

@@ -1,0 +1,156 @@
+//! Refusals, aborts and repeated requests, on a single node.
+
+use super::protocol::{Outcome, Request, ShardRequest, SourceError};
+use super::*;
+use crate::Node;
+use crate::testing::{self, TestClient};
+use crate::worker::store::backup::Pass;
+use std::time::Duration;
+
+async fn node_with_messages() -> Arc<Node> {
+    let node = testing::start().await;
+    let mut client = TestClient::open(&node).await;
+    client.declare("q").await;
+    client.publish("q", 3).await;
+    // The count in the reply waits for the publishes.
+    client.declare("q").await;
+    node
+}
+
+async fn begin(node: &Node) -> Result<Backup, BackupError> {
+    Backup::begin(node.admin(), &BackupScope::Cluster, &Actor::default()).await
+}
+
+async fn request(node: &Node, backup: &str, request: ShardRequest) -> Outcome {
+    source::serve(node.admin(), backup.into(), Request::Shard(0, request)).await
+}
+
+async fn pin_and_seal(node: &Node) {
+    let pinned = request(node, "b", ShardRequest::Pin)
+        .await
+        .unwrap()
+        .position;
+    let plan = BackupPlan::new(&node.metadata().table().read(), &BackupScope::Cluster);
+    let queues = plan.unwrap().shards.into_values().flatten().collect();
+    let seal = ShardRequest::Seal {
+        pinned,
+        through: pinned.index,
+        queues,
+    };
+    for _ in 0..2 {
+        assert_eq!(request(node, "b", seal.clone()).await.unwrap().count, 3);
+    }
+}
+
+async fn read(node: &Node, part: u64) -> Outcome {
+    request(
+        node,
+        "b",
+        ShardRequest::Read {
+            pass: Pass::Log,
+            part,
+            bytes: 1,
+        },
+    )
+    .await
+}
+
+async fn wait_for_release(node: &Node, limit: Duration) -> SourceError {
+    let released = async {
+        loop {
+            match read(node, 1).await {
+                Ok(_) => tokio::time::sleep(Duration::from_millis(100)).await,
+                Err(error) => return error,
+            }
+        }
+    };
+    tokio::time::timeout(limit, released).await.unwrap()
+}
+
+fn failure(error: BackupError) -> Frame {
+    Frame::Failed {
+        is_retryable: false,
+        reason: error.to_string(),
+    }
+}
+
+#[tokio::test]
+async fn backup_is_refused_below_its_feature_level() {
+    let node = testing::start_at_level(FeatureLevel(8)).await;
+    assert_eq!(
+        begin(&node).await.err(),
+        Some(BackupError::Level {
+            needed: 9,
+            level: 8
+        })
+    );
+}
+
+#[tokio::test]
+async fn concurrent_backups_are_limited() {
+    let node = node_with_messages().await;
+    let running = [begin(&node).await.unwrap(), begin(&node).await.unwrap()];
+    assert_eq!(begin(&node).await.err(), Some(BackupError::Busy(2)));
+    for backup in ["c", "d"] {
+        request(&node, backup, ShardRequest::Pin).await.unwrap();
+    }
+    assert_eq!(
+        request(&node, "e", ShardRequest::Pin).await,
+        Err(SourceError::Busy)
+    );
+    drop(running);
+    assert_eq!(begin(&node).await.err(), None);
+}
+
+#[tokio::test]
+async fn repeated_request_returns_the_same_part_and_none_can_be_skipped() {
+    let node = node_with_messages().await;
+    pin_and_seal(&node).await;
+    let first = read(&node, 1).await.unwrap();
+    request(&node, "b", ShardRequest::Pin).await.unwrap();
+    assert_eq!(read(&node, 1).await.unwrap(), first);
+    assert_eq!(read(&node, 3).await, Err(SourceError::Lost));
+    assert_ne!(read(&node, 2).await.unwrap(), first);
+}
+
+#[tokio::test]
+async fn copy_expires_unless_its_coordinator_lives() {
+    let node = node_with_messages().await;
+    let backup = begin(&node).await.unwrap();
+    pin_and_seal(&node).await;
+    tokio::time::pause();
+    assert_eq!(
+        wait_for_release(&node, source::COPY_LEASE * 2).await,
+        SourceError::Lost
+    );
+    let (client, _parts) = mpsc::channel(100);
+    assert_eq!(
+        backup.send(|_| Vec::new(), &client).await,
+        Frame::End { messages: 3 }
+    );
+}
+
+#[tokio::test]
+async fn stalled_client_aborts_the_backup() {
+    let node = node_with_messages().await;
+    let (backup, (client, _parts)) = (begin(&node).await.unwrap(), mpsc::channel(1));
+    tokio::time::pause();
+    let stalled = failure(BackupError::Stalled(Duration::from_secs(60)));
+    assert_eq!(backup.send(|_| Vec::new(), &client).await, stalled);
+}
+
+#[tokio::test]
+async fn disk_alarm_releases_copies_and_ends_backups() {
+    let node = node_with_messages().await;
+    let (backup, (client, _parts)) = (begin(&node).await.unwrap(), mpsc::channel(100));
+    pin_and_seal(&node).await;
+    // Nothing yields before the last line, so the periodic check cannot clear this alarm.
+    node.alarms().set_low(|low| low.disk = true);
+    source::review(node.admin(), &(warren_model::ShardId(0), "b".into()));
+    assert_eq!(begin(&node).await.err(), Some(BackupError::DiskAlarm));
+    assert_eq!(
+        backup.send(|_| Vec::new(), &client).await,
+        failure(BackupError::DiskAlarm)
+    );
+    assert_eq!(read(&node, 1).await, Err(SourceError::DiskAlarm));
+}

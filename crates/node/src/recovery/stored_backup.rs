@@ -1,0 +1,35 @@
+//! Reads the queues of stopped nodes in the format of a backup.
+
+use super::stored_cluster::StoredCluster;
+use crate::admin::backup::{BackupPlan, BackupScope};
+use crate::worker::store::backup::{BackupReader, Pass, queue_frame};
+use std::io;
+use warren_backup::Frame;
+
+impl StoredCluster {
+    /// Passes the frames of all durable queues, streams and histories to `sink`. The queues of a lost
+    /// shard are empty. Returns the number of unreadable messages, which are skipped.
+    ///
+    /// # Errors
+    /// Fails with the error of `sink`.
+    pub fn backup_frames(&self, sink: &mut dyn FnMut(Frame) -> io::Result<()>) -> io::Result<u64> {
+        let plan = BackupPlan::new(&self.table().read(), &BackupScope::Cluster);
+        let mut unreadable = 0;
+        for (shard, queues) in plan.map_err(io::Error::other)?.shards {
+            let Some(Some((_, replica))) = self.replicas.get(usize::from(shard.0)) else {
+                (queues.into_iter()).try_for_each(|queue| sink(queue_frame(queue, None)))?;
+                continue;
+            };
+            let reader = BackupReader::salvaging(replica.copy_for_backup(), queues);
+            let mut reader = reader.map_err(io::Error::other)?;
+            for pass in [Pass::Queues, Pass::Stored, Pass::Log] {
+                pass.section(shard).map_or(Ok(()), &mut *sink)?;
+                while let Some(frame) = reader.next(pass).map_err(io::Error::other)? {
+                    sink(frame)?;
+                }
+            }
+            unreadable += reader.unreadable();
+        }
+        Ok(unreadable)
+    }
+}
