@@ -66,7 +66,32 @@ pub struct WithoutEffect {
     pub what: String,
 }
 
+impl ImportReport {
+    /// Adds the report of another import.
+    pub fn merge(&mut self, other: Self) {
+        self.listed.merge(&other.listed);
+        self.creates.merge(&other.creates);
+        self.changes.merge(&other.changes);
+        self.changed_users.extend(other.changed_users);
+        self.without_effect.extend(other.without_effect);
+    }
+}
+
 impl ObjectCounts {
+    fn merge(&mut self, other: &Self) {
+        self.vhosts += other.vhosts;
+        self.users += other.users;
+        self.permissions += other.permissions;
+        self.topic_permissions += other.topic_permissions;
+        self.exchanges += other.exchanges;
+        self.queues += other.queues;
+        self.bindings += other.bindings;
+        self.policies += other.policies;
+        self.parameters += other.parameters;
+        self.global_parameters += other.global_parameters;
+        self.limits += other.limits;
+    }
+
     /// Returns each count with the name of its kind in the plural.
     pub fn by_kind(&self) -> [(&'static str, u64); 11] {
         [

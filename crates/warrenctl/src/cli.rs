@@ -22,7 +22,7 @@ use crate::commands::topology::{
 };
 use crate::commands::users::{auth, password, permission, topic_permission, user};
 use crate::commands::{
-    cluster, definitions, doctor, message, migrate, rabbitmqctl, routing, trace,
+    backup, cluster, definitions, doctor, message, migrate, rabbitmqctl, routing, trace,
 };
 use crate::{help, vhost_option};
 
@@ -307,6 +307,9 @@ pub enum Noun {
     /// Export and import definitions.
     #[command(subcommand)]
     Definitions(definitions::Verb),
+    /// Back up and restore definitions and messages while clients run.
+    #[command(subcommand)]
+    Backup(backup::Verb),
     /// Migrate from a running RabbitMQ without downtime.
     #[command(subcommand)]
     Migrate(migrate::Verb),

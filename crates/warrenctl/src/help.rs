@@ -14,7 +14,10 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Diagnose problems",
         &["doctor", "check", "routing", "trace", "log"],
     ),
-    ("Operate the cluster", &["cluster", "node", "ring"]),
+    (
+        "Operate the cluster",
+        &["cluster", "node", "ring", "backup"],
+    ),
     (
         "Manage queues and routing",
         &[

@@ -12,7 +12,8 @@
 //! under their rabbitmqctl names.
 //!
 //! It reaches the broker through the public HTTP API, over TCP or the socket of the [`local_node`].
-//! It uses other workspace crates only for certificates, password hashes and RabbitMQ's files.
+//! It uses other workspace crates only for backups, certificates, password hashes and RabbitMQ's
+//! files.
 
 mod cli;
 mod client;

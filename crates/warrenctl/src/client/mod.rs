@@ -10,6 +10,7 @@
 
 mod addresses;
 pub mod remedies;
+mod send;
 mod tls;
 mod typed;
 mod url;
@@ -29,7 +30,6 @@ pub use remedies::shell_quote;
 use remedies::{error_reason, grant_command, missing_vhost, permission_set_command};
 use tls::{scheme_mismatch, tls_config};
 pub use typed::Typed;
-use url::with_query;
 pub use url::{exchange_segment, segment};
 
 /// Default timeout for connecting, and for the first response byte of a read.
@@ -41,8 +41,6 @@ const PEER_WAIT_GRACE: Duration = Duration::from_millis(300);
 const MIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// Default response timeout for changes; matches the API's own limit.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
-/// Maximum size of a response body. Exported definitions can be large.
-const BODY_BYTES_MAX: u64 = 1 << 30;
 
 /// HTTP client for one node and one user.
 #[derive(Clone)]
@@ -150,9 +148,6 @@ pub struct ApiResponse {
     pub without_effect: Option<String>,
 }
 
-/// Response header that lists the accepted but unimplemented arguments or keys.
-const WITHOUT_EFFECT: &str = "warren-without-effect";
-
 /// Prefix of the error reason for a missing object.
 const NOT_FOUND: &str = "Object Not Found: ";
 /// Command that restores an administrator. An error reason that mentions it already includes its
@@ -238,6 +233,11 @@ impl Client {
         })
     }
 
+    /// Returns the name with which the client logs in.
+    pub fn user(&self) -> &str {
+        &self.user
+    }
+
     /// Returns the node's host name or IP address.
     pub fn host(&self) -> String {
         let uri = self.addresses.current().parse::<ureq::http::Uri>().ok();
@@ -298,69 +298,6 @@ impl Client {
     pub fn with_remaining_timeout(self, spent: Duration) -> Self {
         let left = self.timeouts.connect().saturating_sub(spent);
         self.with_timeout(left.max(MIN_TIMEOUT))
-    }
-
-    /// Sends `request` and returns the response without checking its status.
-    pub fn send_raw(&self, request: &Request<'_>) -> Result<ApiResponse, Failure> {
-        self.select_node()?;
-        let (agent, url) = match &self.local {
-            Some(local) => (local.agent(), LocalNode::URL),
-            None => (&self.agent, self.addresses.current()),
-        };
-        let address = format!("{url}{}", request.path);
-        let mut builder = ureq::http::Request::builder()
-            .method(request.method.name())
-            .uri(with_query(&address, request.query));
-        if !self.is_anonymous {
-            builder = builder.header("Authorization", &self.authorization);
-        }
-        for (name, value) in request.headers {
-            builder = builder.header(*name, *value);
-        }
-        let bytes = request.body.map(ToString::to_string).unwrap_or_default();
-        if request.body.is_some() {
-            builder = builder.header("Content-Type", "application/json");
-        }
-        let timeout = self.timeouts.response(request);
-        let sent = builder.body(bytes).map_err(ureq::Error::Http);
-        let sent = sent.and_then(|sent| {
-            let config = agent.configure_request(sent);
-            // There is no timeout for the whole response, because the body may be large.
-            let config = config
-                .timeout_resolve(Some(self.timeouts.connect()))
-                .timeout_connect(Some(self.timeouts.connect()))
-                .timeout_recv_response(Some(timeout))
-                .timeout_per_read(Some(timeout))
-                .timeout_per_write(Some(timeout));
-            agent.run(config.allow_non_standard_methods(true).build())
-        });
-        let unreachable = |error| {
-            let failure = match &self.local {
-                Some(local) => local.transport_failure(&error),
-                None => self.transport_failure(&error, timeout),
-            };
-            warn_of_effect(failure, request.method, &error)
-        };
-        let mut response = sent.map_err(unreachable)?;
-        let status = response.status().as_u16();
-        let header = response.headers().get(WITHOUT_EFFECT);
-        let without_effect = header.map(|names| {
-            let names = String::from_utf8_lossy(names.as_bytes()).into_owned();
-            let names: Vec<&str> = names.split(',').map(str::trim).collect();
-            names.join(", ")
-        });
-        let text = response
-            .body_mut()
-            .with_config()
-            .limit(BODY_BYTES_MAX)
-            .read_to_string()
-            .map_err(unreachable)?;
-        Ok(ApiResponse {
-            status,
-            address,
-            text,
-            without_effect,
-        })
     }
 
     /// Returns the JSON body of a successful response, or converts an error response to a

@@ -16,7 +16,7 @@ use crate::output::Table;
 use crate::{escape, output};
 
 /// Interval between progress messages.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The API client and output settings that are passed to every command.
 pub struct Context {

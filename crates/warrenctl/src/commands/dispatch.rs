@@ -10,7 +10,8 @@ use super::read_only::is_read_only;
 use super::topology::{binding, exchange, limit, parameter, policy, queue, stream, vhost};
 use super::users::{auth, password, permission, topic_permission, user};
 use super::{
-    Context, cluster, definitions, doctor, links, message, migrate, rabbitmqctl, routing, trace,
+    Context, backup, cluster, definitions, doctor, links, message, migrate, rabbitmqctl, routing,
+    trace,
 };
 use crate::cli::{Arguments, Noun};
 use crate::client::Client;
@@ -73,6 +74,9 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
     if let Noun::Cert(verb) = &arguments.noun {
         return cert::run(verb, arguments.quiet);
     }
+    if let Noun::Backup(backup::Verb::Verify { dir }) = &arguments.noun {
+        return backup::verify::run(dir, arguments.output, arguments.quiet);
+    }
     let context = Context {
         client: Client::new(
             &profile::resolve(&arguments.connection)?,
@@ -115,6 +119,7 @@ fn run_once(arguments: &Arguments) -> Result<(), Failure> {
         Noun::Node(verb) => node::run(&context, verb),
         Noun::Message(verb) => message::run(&context, verb),
         Noun::Definitions(verb) => definitions::run(&context, verb),
+        Noun::Backup(verb) => backup::run(&context, verb),
         Noun::Migrate(verb) => migrate::run(&context, verb),
         Noun::Check(options) => check::run(&context, options),
         Noun::Alias(command) => rabbitmqctl::run(&context, command, &arguments.rabbitmqctl_options),

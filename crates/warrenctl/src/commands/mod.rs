@@ -2,6 +2,7 @@
 //! prints the response. `main` calls [`run`], which passes a [`Context`] to the noun's module.
 
 pub mod arguments;
+pub mod backup;
 pub mod clients;
 pub mod cluster;
 mod context;

@@ -16,6 +16,7 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
         Noun::Doctor(_) | Noun::Check(_) => true,
         Noun::Trace(_)
         | Noun::Definitions(_)
+        | Noun::Backup(_)
         | Noun::Password(_)
         | Noun::Cert(_)
         | Noun::Config(_)

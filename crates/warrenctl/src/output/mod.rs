@@ -94,7 +94,7 @@ fn format_duration(ms: u64) -> String {
 }
 
 /// Formats a byte count in the largest binary unit that it reaches.
-fn format_size(bytes: u64) -> String {
+pub fn format_size(bytes: u64) -> String {
     const UNITS: [(u64, &str); 4] = [
         (1 << 40, "TiB"),
         (1 << 30, "GiB"),

@@ -1,0 +1,123 @@
+//! Sends a request with its credentials and timeouts, and reads or streams the response.
+
+use std::io::Read;
+
+use super::url::with_query;
+use super::{ApiResponse, Client, Request, warn_of_effect};
+use crate::failure::Failure;
+use crate::local_node::LocalNode;
+
+/// Maximum size of a response body. Exported definitions can be large.
+const BODY_BYTES_MAX: u64 = 1 << 30;
+/// Response header that lists the accepted but unimplemented arguments or keys.
+const WITHOUT_EFFECT: &str = "warren-without-effect";
+
+/// A response whose body has not been read.
+type Response = ureq::http::Response<ureq::Body>;
+
+impl Client {
+    /// Sends `request` and returns the response without checking its status.
+    pub fn send_raw(&self, request: &Request<'_>) -> Result<ApiResponse, Failure> {
+        let json = request.body.map(ToString::to_string);
+        self.send_bytes(
+            request,
+            json.as_ref()
+                .map(|text| ("application/json", text.as_bytes())),
+        )
+    }
+
+    /// Like [`Client::send_raw`], with a media type and bytes in place of the request's body.
+    pub fn send_bytes(
+        &self,
+        request: &Request<'_>,
+        body: Option<(&str, &[u8])>,
+    ) -> Result<ApiResponse, Failure> {
+        self.read_response(request, self.start(request, body)?)
+    }
+
+    /// Sends a request without a body, and returns the body of a successful response as a stream.
+    pub fn download(&self, request: &Request<'_>) -> Result<Box<dyn Read>, Failure> {
+        let response = self.start(request, None)?;
+        if response.status() == 200 {
+            return Ok(Box::new(response.into_body().into_reader()));
+        }
+        self.parse_response(self.read_response(request, response)?)?;
+        Ok(Box::new(std::io::empty()))
+    }
+
+    fn start(
+        &self,
+        request: &Request<'_>,
+        body: Option<(&str, &[u8])>,
+    ) -> Result<Response, Failure> {
+        self.select_node()?;
+        let agent = self.local.as_ref().map_or(&self.agent, LocalNode::agent);
+        let mut builder = ureq::http::Request::builder()
+            .method(request.method.name())
+            .uri(with_query(&self.address_of(request), request.query));
+        if !self.is_anonymous {
+            builder = builder.header("Authorization", &self.authorization);
+        }
+        for (name, value) in request.headers {
+            builder = builder.header(*name, *value);
+        }
+        if let Some((media_type, _)) = body {
+            builder = builder.header("Content-Type", media_type);
+        }
+        let timeout = self.timeouts.response(request);
+        let sent = builder
+            .body(body.unwrap_or_default().1)
+            .map_err(ureq::Error::Http);
+        let sent = sent.and_then(|sent| {
+            let config = agent.configure_request(sent);
+            // There is no timeout for the whole response, because the body may be large.
+            let config = config
+                .timeout_resolve(Some(self.timeouts.connect()))
+                .timeout_connect(Some(self.timeouts.connect()))
+                .timeout_recv_response(Some(timeout))
+                .timeout_per_read(Some(timeout))
+                .timeout_per_write(Some(timeout));
+            agent.run(config.allow_non_standard_methods(true).build())
+        });
+        sent.map_err(|error| self.request_failure(request, &error))
+    }
+
+    fn read_response(
+        &self,
+        request: &Request<'_>,
+        mut response: Response,
+    ) -> Result<ApiResponse, Failure> {
+        let header = response.headers().get(WITHOUT_EFFECT);
+        let without_effect = header.map(|names| {
+            let names = String::from_utf8_lossy(names.as_bytes()).into_owned();
+            let names: Vec<&str> = names.split(',').map(str::trim).collect();
+            names.join(", ")
+        });
+        let body = response.body_mut().with_config().limit(BODY_BYTES_MAX);
+        let text = body
+            .read_to_string()
+            .map_err(|error| self.request_failure(request, &error))?;
+        Ok(ApiResponse {
+            status: response.status().as_u16(),
+            address: self.address_of(request),
+            text,
+            without_effect,
+        })
+    }
+
+    fn address_of(&self, request: &Request<'_>) -> String {
+        let url = match &self.local {
+            Some(_) => LocalNode::URL,
+            None => self.addresses.current(),
+        };
+        format!("{url}{}", request.path)
+    }
+
+    fn request_failure(&self, request: &Request<'_>, error: &ureq::Error) -> Failure {
+        let failure = match &self.local {
+            Some(local) => local.transport_failure(error),
+            None => self.transport_failure(error, self.timeouts.response(request)),
+        };
+        warn_of_effect(failure, request.method, error)
+    }
+}

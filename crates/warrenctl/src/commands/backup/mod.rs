@@ -1,0 +1,95 @@
+//! `warrenctl backup`: creates, verifies and restores backups of definitions and messages.
+//!
+//! `warren-backup` implements the format. These commands move its frames between a directory and a
+//! node, a few megabytes at a time.
+
+mod create;
+mod progress;
+mod restore;
+pub(super) mod verify;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Subcommand;
+use warren_backup::{ReadError, Scope, WriteError};
+
+use super::Context;
+use crate::failure::Failure;
+
+/// The response timeout. A node may wait for an election, or for a large import.
+const TIMEOUT: Duration = Duration::from_secs(90);
+
+/// Subcommands of `warrenctl backup`.
+#[derive(Debug, Subcommand)]
+pub enum Verb {
+    /// Back up definitions and messages to a new or empty directory, while clients run.
+    #[command(after_help = "Example: warrenctl backup create /backups/monday")]
+    Create(Selection),
+    /// Check that a backup is complete and unchanged. Needs no cluster.
+    #[command(after_help = "Example: warrenctl backup verify /backups/monday")]
+    Verify {
+        /// The backup's directory.
+        dir: PathBuf,
+    },
+    /// Verify a backup and load it into the cluster. Deletes nothing.
+    ///
+    /// After a failure, repeat the command to continue without duplicates.
+    #[command(after_help = "Example: warrenctl backup restore /backups/monday --dry-run")]
+    Restore(restore::Options),
+    /// End an abandoned restore of a queue, and keep the messages that it has loaded.
+    #[command(after_help = "Example: warrenctl backup abort orders --vhost shop")]
+    Abort(restore::abort::Options),
+}
+
+/// A backup's directory, and the part of the cluster to copy.
+#[derive(Debug, clap::Args)]
+pub struct Selection {
+    /// The backup's directory, on this machine.
+    dir: PathBuf,
+    /// Only this virtual host, without users and global parameters.
+    #[arg(long)]
+    vhost: Option<String>,
+    /// Only this queue or stream, with its bindings and their exchanges.
+    #[arg(long, requires = "vhost")]
+    queue: Option<String>,
+}
+
+impl Selection {
+    fn scope(&self) -> Scope {
+        Scope {
+            vhost: self.vhost.clone(),
+            queue: self.queue.clone(),
+        }
+    }
+}
+
+/// Runs a `backup` subcommand.
+pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
+    match verb {
+        Verb::Create(selection) => create::run(context, selection),
+        Verb::Verify { dir } => verify::run(dir, context.format, context.quiet),
+        Verb::Restore(options) => restore::run(context, options),
+        Verb::Abort(options) => restore::abort::run(context, options),
+    }
+}
+
+impl From<ReadError> for Failure {
+    fn from(error: ReadError) -> Self {
+        match error {
+            ReadError::Missing(_) | ReadError::Damaged(..) | ReadError::Newer(..) => {
+                Self::Data(error.to_string())
+            }
+            ReadError::Io(..) => Self::Input(error.to_string()),
+        }
+    }
+}
+
+impl From<WriteError> for Failure {
+    fn from(error: WriteError) -> Self {
+        match error {
+            WriteError::Io(..) => Self::Output(error.to_string()),
+            WriteError::Invalid(_) => Self::Software(error.to_string()),
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! The requests of a restore. All are idempotent, so they are repeated while the cluster is
+//! unavailable, on another node if `--url` lists several.
+
+use std::cell::{Cell, RefCell};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use warren_api_types::restore::RestoreTargets;
+use warren_backup::{CONTENT_TYPE, Frame, StoredQueue};
+
+use crate::client::{Client, Method, Request, Typed};
+use crate::commands::Context;
+use crate::commands::backup::TIMEOUT;
+use crate::failure::Failure;
+
+/// The maximum number of queues in one request.
+pub(super) const PAGE_QUEUES: usize = 1000;
+/// How long a request is repeated, unless it waits for the end of an alarm.
+const RETRY_TIME: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// A route of a restore.
+#[derive(Clone, Copy)]
+pub(super) enum Step {
+    Check,
+    Begin,
+    Load,
+    Finish,
+    End,
+    Abort,
+}
+
+impl Step {
+    fn path(self, id: &str) -> String {
+        let name = match self {
+            Self::Check => "check",
+            Self::Begin => "begin",
+            Self::Load => "load",
+            Self::Finish => "finish",
+            Self::End => "end",
+            Self::Abort => return "/api/restores/abort".to_owned(),
+        };
+        format!("/api/restores/{id}/{name}")
+    }
+}
+
+pub(super) struct RestoreApi<'a> {
+    context: &'a Context,
+    client: RefCell<Client>,
+    id: String,
+    flags: Vec<(&'a str, &'a str)>,
+    /// Until a node has responded, a failure is more likely a wrong address than an outage.
+    has_response: Cell<bool>,
+}
+
+impl<'a> RestoreApi<'a> {
+    pub(super) fn new(context: &'a Context, id: String, flags: Vec<(&'a str, &'a str)>) -> Self {
+        Self {
+            context,
+            client: RefCell::new(context.client.clone()),
+            id,
+            flags,
+            has_response: Cell::new(false),
+        }
+    }
+
+    /// Returns the state of any number of queues.
+    pub(super) fn check_all(&self, queues: &[StoredQueue]) -> Result<RestoreTargets, Failure> {
+        let (first, rest) = queues.split_at(queues.len().min(PAGE_QUEUES));
+        let mut all = self.targets(Step::Check, first, None)?;
+        for page in rest.chunks(PAGE_QUEUES) {
+            all.queues
+                .extend(self.targets(Step::Check, page, None)?.queues);
+        }
+        Ok(all)
+    }
+
+    /// Sends one page of queues, and returns a row for each.
+    pub(super) fn targets(
+        &self,
+        step: Step,
+        page: &[StoredQueue],
+        definitions: Option<&str>,
+    ) -> Result<RestoreTargets, Failure> {
+        let response = self.send_frames(step, &encode_page(page, definitions))?;
+        let targets = Typed::<RestoreTargets>::parse(response, "/api/restores")?.body;
+        if targets.queues.len() != page.len() {
+            return Err(Failure::Protocol(format!(
+                "the node reported on {} queues instead of {}",
+                targets.queues.len(),
+                page.len()
+            )));
+        }
+        Ok(targets)
+    }
+
+    /// Sends any number of queues. The last request also carries `definitions`.
+    pub(super) fn send_pages(
+        &self,
+        step: Step,
+        queues: &[StoredQueue],
+        definitions: Option<&str>,
+    ) -> Result<(), Failure> {
+        let (rest, last) = queues.split_at(queues.len().saturating_sub(PAGE_QUEUES));
+        for page in rest.chunks(PAGE_QUEUES) {
+            self.send_frames(step, &encode_page(page, None))?;
+        }
+        self.send_frames(step, &encode_page(last, definitions))
+            .map(drop)
+    }
+
+    pub(super) fn send_frames(&self, step: Step, frames: &[u8]) -> Result<Value, Failure> {
+        let path = step.path(&self.id);
+        let request = Request {
+            query: &self.flags,
+            ..Request::new(Method::Post, &path)
+        };
+        self.send(request, Some((CONTENT_TYPE, frames)))
+    }
+
+    pub(super) fn send(
+        &self,
+        mut request: Request<'_>,
+        body: Option<(&str, &[u8])>,
+    ) -> Result<Value, Failure> {
+        request.timeout = Some(TIMEOUT);
+        let (mut failing_since, mut reported) = (None, String::new());
+        loop {
+            let mut client = self.client.borrow_mut();
+            let result = client.send_bytes(&request, body).and_then(|response| {
+                self.has_response.set(true);
+                if is_alarm(&response.text) {
+                    failing_since = None;
+                }
+                client.parse_response(response)
+            });
+            let Err(Failure::Unavailable(reason)) = &result else {
+                return result;
+            };
+            if !self.has_response.get()
+                || failing_since.get_or_insert_with(Instant::now).elapsed() > RETRY_TIME
+            {
+                return result;
+            }
+            if *reason != reported {
+                self.context.print_status(&format!("waiting: {reason}"));
+                reported.clone_from(reason);
+            }
+            std::thread::sleep(RETRY_DELAY);
+            *client = client.reselecting();
+        }
+    }
+}
+
+fn is_alarm(response: &str) -> bool {
+    serde_json::from_str::<Value>(response).is_ok_and(|body| body["error"] == "alarm")
+}
+
+fn encode_page(page: &[StoredQueue], definitions: Option<&str>) -> Vec<u8> {
+    let definitions = definitions.map(|text| Frame::Definitions(text.to_owned().into()));
+    let queues = page.iter().map(|queue| Frame::Queue(queue.info.clone()));
+    let mut body = Vec::new();
+    definitions
+        .into_iter()
+        .chain(queues)
+        .for_each(|frame| frame.encode(&mut body));
+    body
+}

@@ -1,0 +1,226 @@
+//! Imports a backup's definitions in stages, each split into documents that are far below the limits
+//! of an import. A stage takes one pass over the file.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::json;
+use warren_api_types::definitions::{ImportReport, WithoutEffect};
+use warren_backup::{List, Row};
+
+use super::api::RestoreApi;
+use super::source::Source;
+use crate::client::{Method, Request};
+use crate::commands::definitions::parse_report;
+use crate::failure::Failure;
+
+/// An import is one log entry, which delays all other changes, and needs 12 times its size to parse.
+const DOCUMENT_BYTES: usize = 1 << 20;
+
+/// Definitions that depend only on those of earlier stages.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    Vhosts,
+    /// Policies precede the queues, because they can select a queue's shard.
+    Policies,
+    /// Exchanges and queues.
+    Objects,
+    Bindings,
+    /// Includes the limits, which could refuse queues.
+    Parameters,
+    Users,
+    Permissions,
+}
+
+impl Stage {
+    const ALL: [Self; 7] = [
+        Self::Vhosts,
+        Self::Policies,
+        Self::Objects,
+        Self::Bindings,
+        Self::Parameters,
+        Self::Users,
+        Self::Permissions,
+    ];
+
+    pub(super) fn of(list: List, row: &Row) -> Self {
+        match list {
+            List::Vhosts => Self::Vhosts,
+            List::Policies => Self::Policies,
+            List::Parameters if row.component == "operator_policy" => Self::Policies,
+            List::Exchanges | List::Queues => Self::Objects,
+            List::Bindings => Self::Bindings,
+            List::Parameters | List::GlobalParameters => Self::Parameters,
+            List::Users => Self::Users,
+            List::Permissions | List::TopicPermissions => Self::Permissions,
+        }
+    }
+}
+
+/// The body of one import.
+#[derive(Default)]
+pub(super) struct Document {
+    lists: BTreeMap<List, Vec<String>>,
+    bytes: usize,
+    /// The virtual hosts and users that the rows refer to.
+    required: BTreeSet<(List, String)>,
+}
+
+impl Document {
+    pub(super) fn push(&mut self, list: List, row: &Row) {
+        self.bytes += row.json.get().len();
+        self.lists
+            .entry(list)
+            .or_default()
+            .push(row.json.to_string());
+        for (list, name) in [(List::Vhosts, &row.vhost), (List::Users, &row.user)] {
+            self.required
+                .extend((!name.is_empty()).then(|| (list, name.clone())));
+        }
+    }
+
+    pub(super) fn is_full(&self) -> bool {
+        self.bytes >= DOCUMENT_BYTES
+    }
+
+    /// Adds placeholders for the objects of earlier stages, which a dry run has not created.
+    fn add_placeholders(&mut self) {
+        for (list, name) in &self.required {
+            let row = match *list == List::Users {
+                true => json!({"name": name, "password_hash": "", "tags": []}),
+                false => json!({"name": name}),
+            };
+            self.lists.entry(*list).or_default().push(row.to_string());
+        }
+    }
+
+    pub(super) fn to_json(&self) -> String {
+        let lists = (self.lists.iter())
+            .map(|(list, rows)| format!(",{}:[{}]", json!(list), rows.join(",")));
+        // The version marks an export, whose arguments an import does not translate.
+        format!(r#"{{"rabbit_version":""{}}}"#, lists.collect::<String>())
+    }
+}
+
+pub(super) struct Importer<'a> {
+    source: &'a Source,
+    api: &'a RestoreApi<'a>,
+    /// The cluster's users, if the restore brings none. Only they can get permissions.
+    existing_users: Option<BTreeSet<String>>,
+    withheld_user: Option<&'a str>,
+}
+
+impl<'a> Importer<'a> {
+    pub(super) fn new(source: &'a Source, api: &'a RestoreApi<'a>) -> Result<Self, Failure> {
+        let mut existing_users = None;
+        if source.scope.vhost.is_some() {
+            let users = api.send(Request::new(Method::Get, "/api/users"), None)?;
+            let names = users
+                .as_array()
+                .into_iter()
+                .flatten()
+                .filter_map(|user| user["name"].as_str());
+            existing_users = Some(names.map(str::to_owned).collect());
+        }
+        Ok(Self {
+            source,
+            api,
+            existing_users,
+            withheld_user: None,
+        })
+    }
+
+    /// Leaves an existing user out of the imports, and returns a document with only that user.
+    pub(super) fn withhold_user(&mut self, name: &'a str) -> Result<String, Failure> {
+        self.withheld_user = Some(name);
+        let mut document = Document::default();
+        self.source.read_definitions(&mut |list, row| {
+            if list == List::Users && row.name == name {
+                document.push(list, &row);
+            }
+            Ok(())
+        })?;
+        Ok(document.to_json())
+    }
+
+    /// Imports a stage, and adds its effects to `total`.
+    pub(super) fn import(&self, stage: Stage, total: &mut ImportReport) -> Result<(), Failure> {
+        self.send_stage(stage, total, &|document| {
+            self.post(&document, &[("report", "true")])
+        })
+    }
+
+    /// Validates all stages, and returns the effects that they would have.
+    pub(super) fn dry_run(&self) -> Result<ImportReport, Failure> {
+        let mut total = ImportReport::default();
+        for stage in Stage::ALL {
+            self.send_stage(stage, &mut total, &|document| {
+                self.validate(stage, document)
+            })?;
+        }
+        Ok(total)
+    }
+
+    fn validate(&self, stage: Stage, mut document: Document) -> Result<ImportReport, Failure> {
+        document.add_placeholders();
+        // A placeholder looks like the removal of an administrator.
+        let force = (stage == Stage::Permissions).to_string();
+        let mut report = self.post(&document, &[("dry_run", "true"), ("force", &force)])?;
+        for counts in [&mut report.listed, &mut report.creates, &mut report.changes] {
+            counts.vhosts *= u64::from(stage == Stage::Vhosts);
+            counts.users *= u64::from(stage == Stage::Users);
+        }
+        report.changed_users.retain(|_| stage == Stage::Users);
+        if let Some(bindings) = document.lists.get(&List::Bindings) {
+            // The dry run has skipped those whose queue or exchange does not exist yet.
+            let skipped = (bindings.len() as u64).saturating_sub(report.listed.bindings);
+            report.listed.bindings += skipped;
+            report.creates.bindings += skipped;
+            report.without_effect.clear();
+        }
+        Ok(report)
+    }
+
+    fn send_stage(
+        &self,
+        stage: Stage,
+        total: &mut ImportReport,
+        send: &dyn Fn(Document) -> Result<ImportReport, Failure>,
+    ) -> Result<(), Failure> {
+        let mut document = Document::default();
+        self.source.read_definitions(&mut |list, row| {
+            let is_withheld = list == List::Users && self.withheld_user == Some(&row.name);
+            if Stage::of(list, &row) != stage || is_withheld {
+                return Ok(());
+            }
+            let lacks_user = |users: &BTreeSet<String>| !users.contains(&row.user);
+            if stage == Stage::Permissions && self.existing_users.as_ref().is_some_and(lacks_user) {
+                total.without_effect.push(WithoutEffect {
+                    object: format!("permission of user '{}'", row.user),
+                    what: "not imported: the user does not exist".to_owned(),
+                });
+                return Ok(());
+            }
+            if document.is_full() {
+                total.merge(send(std::mem::take(&mut document))?);
+            }
+            document.push(list, &row);
+            Ok(())
+        })?;
+        if !document.lists.is_empty() {
+            total.merge(send(document)?);
+        }
+        Ok(())
+    }
+
+    fn post(&self, document: &Document, query: &[(&str, &str)]) -> Result<ImportReport, Failure> {
+        let request = Request {
+            query,
+            ..Request::new(Method::Post, "/api/definitions")
+        };
+        let response = self.api.send(
+            request,
+            Some(("application/json", document.to_json().as_bytes())),
+        )?;
+        Ok(parse_report(response)?.body)
+    }
+}

@@ -1,0 +1,166 @@
+//! `warrenctl backup restore`.
+//!
+//! Every step can be repeated, and the cluster records each queue's progress under an id that
+//! depends only on the backup and the options. Repeating the command therefore continues it.
+
+pub(super) mod abort;
+mod api;
+mod definitions;
+mod expiry;
+mod plan;
+mod source;
+mod upload;
+
+use warren_api_types::definitions::ImportReport;
+use warren_api_types::restore::RestoreState;
+
+use super::Selection;
+use crate::commands::Context;
+use crate::commands::definitions::format_without_effect;
+use crate::failure::Failure;
+use crate::output;
+use api::{RestoreApi, Step};
+use definitions::{Importer, Stage};
+use plan::Plan;
+use source::{Source, describe_queue};
+
+/// Arguments of `backup restore`.
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    #[command(flatten)]
+    selection: Selection,
+    /// Restore the queue under another name, without bindings.
+    #[arg(long = "as", value_name = "NAME", requires = "queue")]
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    new_name: Option<String>,
+    /// Add the messages to queues that are in use.
+    #[arg(long)]
+    append: bool,
+    /// Count TTLs and retention from now instead of from the original arrival.
+    #[arg(long)]
+    restart_ttl: bool,
+    /// Show the conflicts, the changes and the messages that would expire, without restoring.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
+    let source = Source::open(options, context.quiet)?;
+    let flags = [
+        ("append", options.append),
+        ("restart_ttl", options.restart_ttl),
+    ];
+    let flags: Vec<_> = flags
+        .iter()
+        .filter(|flag| flag.1)
+        .map(|flag| (flag.0, "true"))
+        .collect();
+    let api = RestoreApi::new(context, source.restore_id(&flags), flags);
+    let importer = Importer::new(&source, &api)?;
+    let plan = context.with_progress("checking the cluster", || {
+        Plan::new(&source, &api, &importer)
+    })?;
+    if options.dry_run {
+        let expired = expiry::count(&source, &api, options.restart_ttl, context.quiet)?;
+        return plan.print_dry_run(context, expired);
+    }
+    context.confirm(&format!("Restore {}", plan.summary()))?;
+    let mut restore = Restore {
+        context,
+        source: &source,
+        api: &api,
+        importer,
+        report: ImportReport::default(),
+    };
+    restore.load_queues(&plan).map_err(advise_repeat)?;
+    restore.import_rest(&plan)?;
+    let notes = format_without_effect(&restore.report);
+    if !notes.is_empty() {
+        context.print_status(&format!("not in effect:\n{}", notes.trim_end()));
+    }
+    plan.print_result(context)
+}
+
+/// The steps that change the cluster.
+struct Restore<'a> {
+    context: &'a Context,
+    source: &'a Source,
+    api: &'a RestoreApi<'a>,
+    importer: Importer<'a>,
+    report: ImportReport,
+}
+
+impl Restore<'_> {
+    fn load_queues(&mut self, plan: &Plan) -> Result<(), Failure> {
+        if plan.is_loaded {
+            return Ok(());
+        }
+        self.import(&[Stage::Vhosts, Stage::Policies, Stage::Objects])?;
+        let targets = plan.begin(self.source, self.api)?;
+        // An earlier binding could let a publish into a queue before the restore has claimed it. A
+        // later one would receive its exchange's restored history for a second time.
+        self.import(&[Stage::Bindings])?;
+        upload::run(self.source, self.api, &targets, self.context.quiet)?;
+        self.check_counts()?;
+        self.api.send_pages(Step::Finish, &self.source.queues, None)
+    }
+
+    /// A forced recovery of a shard during the restore can lose messages that it had accepted.
+    fn check_counts(&self) -> Result<(), Failure> {
+        let targets = self.api.check_all(&self.source.queues)?;
+        for (queue, target) in self.source.queues.iter().zip(targets.queues) {
+            if target.state != RestoreState::Loaded && target.messages != queue.messages {
+                return Err(Failure::Software(format!(
+                    "{} has received {} of {} messages; delete it and repeat the command",
+                    describe_queue(&queue.info),
+                    target.messages,
+                    queue.messages
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Imports the remaining definitions, and clears the progress. A change of the operator's own
+    /// user may end the access to the cluster, so it is part of the last request.
+    fn import_rest(&mut self, plan: &Plan) -> Result<(), Failure> {
+        let user = self.context.client.user();
+        let own_user = match plan.changes_user(user) {
+            true => Some(self.importer.withhold_user(user)?),
+            false => None,
+        };
+        self.import(&[Stage::Parameters, Stage::Users, Stage::Permissions])
+            .map_err(advise_repeat)?;
+        let Err(failure) = self
+            .api
+            .send_pages(Step::End, &self.source.queues, own_user.as_deref())
+        else {
+            return Ok(());
+        };
+        // The progress may be gone, so a failure must not make a script append everything again.
+        output::write_status(&format!(
+            "warning: all messages are restored, but the last request failed: {failure}; if `warrenctl doctor` reports the restore, repeat the command"
+        ));
+        if own_user.is_some() {
+            output::write_status(&format!(
+                "warning: user '{user}' may still have the previous password and tags"
+            ));
+        }
+        Ok(())
+    }
+
+    fn import(&mut self, stages: &[Stage]) -> Result<(), Failure> {
+        self.context.with_progress("importing definitions", || {
+            (stages.iter()).try_for_each(|stage| self.importer.import(*stage, &mut self.report))
+        })
+    }
+}
+
+fn advise_repeat(failure: Failure) -> Failure {
+    if let Failure::Unavailable(reason) = failure {
+        return Failure::Unavailable(format!(
+            "the restore is incomplete; repeat the command to continue it: {reason}"
+        ));
+    }
+    failure
+}

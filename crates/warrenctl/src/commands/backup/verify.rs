@@ -1,0 +1,54 @@
+//! `warrenctl backup verify`. A create ends with the same check, and a restore begins with it.
+
+use std::path::Path;
+
+use serde_json::json;
+use warren_backup::{Backup, Manifest, StoredQueue};
+
+use super::progress::Progress;
+use crate::cli::Format;
+use crate::failure::Failure;
+use crate::output::{self, count};
+
+/// Verifies a backup and describes it.
+pub fn run(directory: &Path, format: Format, quiet: bool) -> Result<(), Failure> {
+    let (backup, _) = open_verified(directory, quiet)?;
+    describe("verified", directory, backup.manifest(), format)
+}
+
+pub(super) fn open_verified(
+    directory: &Path,
+    quiet: bool,
+) -> Result<(Backup, Vec<StoredQueue>), Failure> {
+    let backup = Backup::open(directory)?;
+    let mut progress = Progress::new("verifying", backup.manifest().messages, quiet);
+    progress.update(0);
+    let queues = backup.verify(&mut |messages| progress.update(messages))?;
+    Ok((backup, queues))
+}
+
+/// Prints what a backup holds and what it omits.
+pub(super) fn describe(
+    action: &str,
+    directory: &Path,
+    manifest: &Manifest,
+    format: Format,
+) -> Result<(), Failure> {
+    if manifest.deleted_queues > 0 {
+        output::write_status(&format!(
+            "warning: the backup omits the dead letters of {} that had not reached their targets",
+            count(manifest.deleted_queues as usize, "deleted queue")
+        ));
+    }
+    output::print(format, &json!(manifest), || {
+        format!(
+            "{action} {}: definitions and {} in {}, {}\nomitted: the messages of {} and {}\n",
+            directory.display(),
+            count(manifest.messages as usize, "message"),
+            count(manifest.queues as usize, "queue"),
+            output::format_size(manifest.bytes()),
+            count(manifest.non_durable_queues as usize, "non-durable queue"),
+            count(manifest.exclusive_queues as usize, "exclusive queue"),
+        )
+    })
+}
