@@ -22,6 +22,7 @@ pub mod consumer;
 pub mod consumer_group;
 pub mod definition;
 pub mod feature_level;
+pub mod group_by;
 pub mod ids;
 pub mod link;
 pub mod message;

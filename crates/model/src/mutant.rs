@@ -110,10 +110,14 @@ mutants! {
     StaleSurvivorChosen "stale-survivor-chosen" "a forced recovery takes the first survivor's replica although another is newer",
     CopiesImpatient "copies-impatient" "a node with restored data does not wait for unreachable peers",
     KeysForgotten "keys-forgotten" "a new leader does not know a queue's deduplication keys",
+    GroupReleasedEarly "group-released-early" "a group's next message is delivered before the previous one's settlement is committed",
+    GroupsNotRebuilt "groups-not-rebuilt" "a new leader does not block the groups of unacked messages",
+    RetryOvertaken "retry-overtaken" "a group continues while its first message is delayed",
     PublishDuringReplay "publish-during-replay" "publishers do not wait while an exchange replays its history to a new binding",
     SnapshotOmitsMessage "snapshot-omits-message" "an incremental snapshot omits the first message that its receiver lacks",
     PublishersForgotten "publishers-forgotten" "a stream's checkpoint omits the sequences of its publishers",
     PeersNotAsked "peers-not-asked" "a replica takes its damaged messages for lost without asking its peers",
+    DelayedCountAsFinished "delayed-count-as-finished" "`queue await-settled` does not wait for delayed messages",
 }
 
 #[cfg(feature = "mutants")]

@@ -42,6 +42,8 @@ pub struct QueueSettings {
     pub default_prefetch: Option<u32>,
     /// Whether only one consumer at a time receives messages.
     pub single_active_consumer: bool,
+    /// Selects the key of each message, if those with the same key are delivered one at a time.
+    pub group_by: Option<crate::group_by::GroupBy>,
     /// Set if the queue is a stream. No other setting applies then.
     pub stream: Option<crate::stream::StreamSettings>,
     /// How the queue recognizes duplicates, if it drops them.

@@ -10,6 +10,7 @@
 #![allow(missing_docs)]
 
 use crate::load::{LoadRequest, LoadResponse};
+use crate::stats::GroupStats;
 use crate::stream::{StreamRequest, StreamResponse};
 use crate::types::delivery_state::DeathReason;
 use bytes::Bytes;
@@ -435,6 +436,10 @@ pub enum QueueResponse {
     Stream(Box<StreamResponse>),
     /// The response to [`QueueOperation::Load`].
     Load(Box<LoadResponse>),
+    /// The response to [`QueueOperation::Groups`].
+    Groups(Box<BlockedGroups>),
+    /// The response to [`QueueOperation::Progress`].
+    Progress(Box<QueueProgress>),
 }
 
 /// An administrative operation on a queue. Requires feature level 3.
@@ -464,6 +469,53 @@ pub enum QueueOperation {
     /// A step of a restore, which may include other queues of the shard. Response:
     /// [`QueueResponse::Load`]. Requires feature level 9.
     Load(Box<LoadRequest>),
+    /// Lists up to `count` blocked message groups, and at most 100. Response:
+    /// [`QueueResponse::Groups`]. Requires feature level 9.
+    Groups { count: u32 },
+    /// Reports how far the messages are finished. Response: [`QueueResponse::Progress`]. Requires
+    /// feature level 9.
+    Progress,
+}
+
+/// The blocked message groups of a queue. It is empty for a queue without groups.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug, Default)]
+pub struct BlockedGroups {
+    pub stats: GroupStats,
+    /// The groups with the most waiting messages, largest first.
+    pub groups: Vec<BlockedGroup>,
+}
+
+/// A message group whose next message cannot be delivered.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct BlockedGroup {
+    /// The first 255 bytes of the key.
+    pub key: Vec<u8>,
+    pub is_truncated: bool,
+    pub reason: BlockReason,
+    /// The consumer or getter of the oldest unacked message, until it settles that message.
+    pub consumer: Option<ConsumerId>,
+    /// The time since the unacked message was delivered, or since the delayed one arrived.
+    pub age_ms: u64,
+    /// The group's other messages, as far as the leader has scanned.
+    pub waiting: u64,
+}
+
+/// Why a message group is blocked.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BlockReason {
+    /// A message is unacked, or its settlement is not yet committed.
+    Unacked,
+    /// The first message is delayed.
+    Delayed,
+}
+
+/// How far a queue's messages are finished.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub struct QueueProgress {
+    /// The lowest position of a ready, unacked or delayed message.
+    pub first_unfinished: Option<u64>,
+    /// The position that the next message will get.
+    pub next: u64,
 }
 
 /// Selects the ready, parked or delayed messages of a queue.

@@ -62,6 +62,9 @@ pub struct QueueGauges {
     /// Set if the queue drops duplicates. The released encoding of this type does not include it.
     #[rkyv(with = rkyv::with::Skip)]
     pub deduplication: Option<DeduplicationStats>,
+    /// Set if the queue has message groups. The released encoding of this type does not include it.
+    #[rkyv(with = rkyv::with::Skip)]
+    pub groups: Option<GroupStats>,
     /// Set for a stream, on its leader's node only.
     #[rkyv(with = rkyv::with::Skip)]
     pub stream: Option<StreamGauges>,
@@ -77,6 +80,32 @@ pub struct DeduplicationStats {
     pub keys: u64,
     /// Duplicates dropped since the leader opened the queue.
     pub duplicates: u64,
+}
+
+/// The statistics of a queue with message groups.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct GroupStats {
+    /// Groups that have an unacked message, or whose first message is delayed.
+    pub blocked: u64,
+    /// The other messages of those groups, as far as the leader has scanned.
+    pub waiting: u64,
+    /// Deliveries without a key, since the leader opened the queue or the setting changed.
+    pub ungrouped: u64,
+    /// Deliveries with a key in the same period.
+    pub grouped: u64,
+    /// Whether later messages wait because the leader cannot skip any more.
+    pub is_at_skip_limit: bool,
+}
+
+impl GroupStats {
+    /// Whether the queue has delivered messages, none of which had a key.
+    pub fn lacks_keys(&self) -> bool {
+        self.ungrouped > 0 && self.grouped == 0
+    }
+
+    pub(crate) fn is_notable(self) -> bool {
+        self.is_at_skip_limit || self.lacks_keys()
+    }
 }
 
 /// The current values of a stream, for metrics.
@@ -200,11 +229,15 @@ sums! {
     parked "Parked messages.",
     paused "The number of paused queues.",
     segments "The segments of streams.",
+    groups_blocked "See [`GroupStats::blocked`].",
+    waiting_for_group "See [`GroupStats::waiting`].",
+    ungrouped "See [`GroupStats::ungrouped`].",
 }
 
 impl QueueSums {
     /// Returns the share of one queue.
     pub fn of(counts: &MessageCounts, gauges: &QueueGauges, flow: Flow) -> Self {
+        let groups = gauges.groups.unwrap_or_default();
         Self {
             queues: 1,
             ready: counts.ready,
@@ -216,6 +249,9 @@ impl QueueSums {
             parked: gauges.parked,
             paused: gauges.paused.into(),
             segments: gauges.stream.map_or(0, |stream| stream.segments),
+            groups_blocked: groups.blocked,
+            waiting_for_group: groups.waiting,
+            ungrouped: groups.ungrouped,
             flow,
         }
     }
@@ -271,7 +307,7 @@ pub enum QueueSelection {
     /// The queues that have parked messages.
     Parked,
     /// The queues that may need an operator: those that are paused, have parked messages, redeliver,
-    /// or have a backlog without a consumer.
+    /// have a backlog without a consumer, or have a problem with their message groups.
     Notable,
 }
 
@@ -298,6 +334,7 @@ impl QueueSelection {
                 gauges.paused
                     || gauges.restore.is_some()
                     || gauges.parked > 0
+                    || gauges.groups.is_some_and(GroupStats::is_notable)
                     || stats.recent.redeliver > 0
                     || (counts.consumers == 0 && has_backlog)
             }

@@ -331,6 +331,8 @@ fn required_level(operation: &QueueOperation) -> FeatureLevel {
             MessageSet::Delayed => FeatureLevel::DELAYED_BROWSING,
         },
         QueueOperation::Pause(_) | QueueOperation::Unpark { .. } => FeatureLevel::QUEUE_SETTINGS,
+        QueueOperation::Groups { .. } => FeatureLevel::MESSAGE_GROUPS,
+        QueueOperation::Progress => FeatureLevel::MESSAGE_GROUPS,
         QueueOperation::LastValue { .. } => FeatureLevel::EXCHANGE_HISTORY,
         QueueOperation::Load(_) => FeatureLevel::BACKUPS,
     }

@@ -21,6 +21,10 @@ impl QueueLeader {
         step: &mut StepContext<'_>,
     ) -> Option<Duration> {
         let mut receivers: Vec<QueueId> = Vec::new();
+        if self.term() == term && !payload.is_empty() {
+            // A message with a TTL of 0 may arrive in the entry that settles its predecessor.
+            self.release_groups(step);
+        }
         // A new horizon already applies to the messages that arrive in the same entry.
         for effect in effects {
             if let ApplyEffect::HorizonSet(queue) = *effect {

@@ -99,17 +99,20 @@ impl ServedQueue {
 impl ClosedQueue {
     pub(super) fn stats(&self) -> IdleStats {
         let ready = self.state.ready();
+        let groups = self.state.group_stats().unwrap_or_default();
         IdleStats {
             sums: QueueSums {
                 queues: 1,
                 ready,
                 bytes: self.record_bytes,
                 paused: self.state.paused.into(),
+                ungrouped: groups.ungrouped,
                 flow: self.state.flow,
                 ..QueueSums::default()
             },
             oldest_ms: (ready > 0).then_some(self.oldest_ms),
             stream_lags: None,
+            has_notable_groups: groups.is_notable(),
         }
     }
 

@@ -32,6 +32,7 @@ mod context;
 mod damage;
 mod deleted;
 mod deletion;
+mod groups;
 mod idle;
 mod keys;
 mod load;
@@ -126,7 +127,13 @@ impl QueueLeader {
 
     /// Evicts caches that exceed their limit and releases mostly unused blocks, in all queues.
     pub fn reclaim_memory(&mut self) {
-        for served in self.queues.values_mut() {
+        for (&id, served) in &mut self.queues {
+            if served.queue.exceeds_skip_limit() {
+                if let Some(before) = served.wake_ms.replace(0) {
+                    self.timers.remove(&(before, id));
+                }
+                self.timers.insert((0, id));
+            }
             served.queue.reclaim_memory();
             served.update_memory(&mut self.memory);
         }
@@ -225,6 +232,9 @@ impl QueueLeader {
             served.log_dead_letter_source(id, &mut term.proposals, step);
             for change in served.queue.take_changes() {
                 term.proposals.add_change(id, change, step.now.level);
+            }
+            if served.queue.is_grouped() {
+                term.track_groups(id, &mut served.queue);
             }
         }
         if !std::mem::replace(&mut served.is_dirty, true) {

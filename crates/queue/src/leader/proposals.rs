@@ -60,6 +60,8 @@ pub(super) struct EntryPipeline {
     sizes: VecDeque<u64>,
     /// How long the last applied entry was in flight.
     commit_time: Duration,
+    /// The number of entries that have been closed.
+    closed_count: u64,
 }
 
 impl EntryPipeline {
@@ -72,6 +74,18 @@ impl EntryPipeline {
     pub(super) fn urgently(&mut self) -> &mut EntryBuilder {
         self.deadline = Some(Duration::ZERO);
         &mut self.pending
+    }
+
+    /// Makes the pending entry due immediately, if it has any change.
+    pub(super) fn hurry(&mut self) {
+        if !self.pending.is_empty() {
+            self.urgently();
+        }
+    }
+
+    /// Returns the number of the entry with the latest change, counted from 1.
+    pub(super) fn last_entry(&self) -> u64 {
+        self.closed_count + u64::from(!self.pending.is_empty())
     }
 
     /// Adds a queue's change in the encoding that a cluster at `level` can read.
@@ -134,6 +148,7 @@ impl EntryPipeline {
     fn take_pending(&mut self) -> (Bytes, Vec<DeferredAction>) {
         self.deadline = None;
         let entry = self.pending.take();
+        self.closed_count += 1;
         self.sizes.push_back(entry.len() as u64);
         (entry, std::mem::take(&mut self.deferred))
     }

@@ -428,6 +428,12 @@ impl ServedQueue {
             }
             // It concerns several queues, so the leader has handled it.
             QueueOperation::Load(_) => return Disposition::Handled,
+            QueueOperation::Groups { count } => {
+                let groups = queue.blocked_groups(*count, context);
+                return Disposition::Now(QueueResponse::Groups(Box::new(groups)));
+            }
+            // A failover could revive a message whose settlement is not applied yet.
+            QueueOperation::Progress => QueueResponse::Progress(Box::new(queue.progress())),
             QueueOperation::Pause(paused) => {
                 queue.set_paused(*paused);
                 QueueResponse::Done

@@ -11,7 +11,7 @@ use super::{QueueDefinition, StepContext};
 use crate::protocol::QueueResponse;
 use crate::queue::{HeadLookup, MemoryUse, Queue, QueueEnv, ServiceMode};
 use crate::replica::index::{ExtentLocation, QueueIndex};
-use crate::stats::{FlowMeter, FlowStats, MessageCounts, QueueGauges, QueueSums};
+use crate::stats::{FlowMeter, FlowStats, GroupStats, MessageCounts, QueueGauges, QueueSums};
 use crate::types::dead_letter_source::DeadLetterSource;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -210,6 +210,7 @@ impl ServedQueue {
         IdleStats {
             sums: QueueSums::of(&counts, &gauges, self.queue.flow),
             oldest_ms: has_ready.then(|| context.now_ms() - gauges.oldest_age_ms),
+            has_notable_groups: gauges.groups.is_some_and(GroupStats::is_notable),
             stream_lags: (gauges.stream).map(|lags| [lags.consumer_lag, lags.stored_offset_lag]),
         }
     }

@@ -7,6 +7,7 @@
 
 use super::activity::take_slice;
 use super::batches::BatchIntake;
+use super::groups::GroupReleases;
 use super::proposals::{DeferredAction, EntryPipeline};
 use super::{ConsumerRecovery, QueueLeader, StepContext};
 use crate::queue::ServiceMode;
@@ -29,6 +30,7 @@ pub(super) struct ShardTerm {
     pub(super) number: u64,
     pub(super) proposals: EntryPipeline,
     pub(super) intake: BatchIntake,
+    pub(super) group_releases: GroupReleases,
     pub(super) recovery: ConsumerRecovery,
     /// For each queue, the position before which an earlier leader may have delivered messages.
     /// Sorted by id.
@@ -87,6 +89,7 @@ impl QueueLeader {
             number,
             proposals: EntryPipeline::default(),
             intake: BatchIntake::default(),
+            group_releases: GroupReleases::default(),
             recovery,
             inherited,
             with_dead_letters,

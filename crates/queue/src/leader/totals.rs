@@ -18,6 +18,7 @@ pub(super) struct IdleStats {
     pub(super) oldest_ms: Option<u64>,
     /// For a stream, the lags of its slowest reader and of its lowest stored offset.
     pub(super) stream_lags: Option<[u64; 2]>,
+    pub(super) has_notable_groups: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -27,6 +28,7 @@ pub(super) struct IdleTotals {
     by_length: BTreeSet<(u64, QueueId)>,
     paused: BTreeSet<QueueId>,
     with_parked: BTreeSet<QueueId>,
+    with_notable_groups: BTreeSet<QueueId>,
     oldest_ms: Multiset,
     stream_lags: [Multiset; 2],
 }
@@ -70,6 +72,9 @@ impl IdleTotals {
         }
         if stats.sums.parked > 0 {
             update_set(&mut self.with_parked, id, is_added);
+        }
+        if stats.has_notable_groups {
+            update_set(&mut self.with_notable_groups, id, is_added);
         }
         if let Some(oldest_ms) = stats.oldest_ms {
             self.oldest_ms.update(oldest_ms, is_added);
@@ -142,7 +147,7 @@ impl QueueLeader {
                 let shortest = (QueueSelection::BACKLOG_MIN, QueueId(0));
                 let long = totals.by_length.range(shortest..).map(|(_, id)| id);
                 let all = long.chain(&totals.paused).chain(&totals.with_parked);
-                all.copied().collect()
+                all.chain(&totals.with_notable_groups).copied().collect()
             }
         };
         idle.sort_unstable();

@@ -130,7 +130,12 @@ impl Queue {
         };
         // Messages that consumers take on arrival never become ready, but delayed ones always stay.
         let delayed = u64::from(is_delayed) + in_flight.map_or(0, |r| r.in_flight_delayed);
-        let staying = || incoming - self.consumers.capacity(record_bytes, incoming);
+        // A grouped message is sure to be deliverable only if the queue has no other.
+        let deliverable = match self.is_grouped() {
+            true => u64::from(queued + self.unacked + delayed == 0),
+            false => incoming,
+        };
+        let staying = || incoming - self.consumers.capacity(record_bytes, deliverable);
         fits(incoming) || (self.can_deliver() && fits(staying().max(delayed)))
     }
 
@@ -194,13 +199,19 @@ impl Queue {
         }
         if info.metadata.delay_ms > 0 && is_timed {
             self.records.push(position, record);
-            return self.delay(
+            self.delay(
                 position,
                 DeliveryState::default().delayed(record.arrived_ms, info.metadata.delay_ms),
                 info.metadata.body_bytes,
             );
+            if self.is_grouped() {
+                self.scan_arrival((&info, record), context);
+            }
+            return;
         }
-        if self.ready.len() == 0 && self.deliver_on_arrival(&info, record, stays_in_memory, context)
+        if self.ready.len() == 0
+            && !self.is_grouped()
+            && self.deliver_on_arrival(&info, record, stays_in_memory, context)
         {
             return;
         }
@@ -213,7 +224,9 @@ impl Queue {
             info.metadata.body_bytes.into(),
         );
         self.track_deadline(&info);
-        if self.consumers.any_needs_permits() && self.can_deliver() {
+        if self.is_grouped() {
+            self.scan_arrival((&info, record), context);
+        } else if self.consumers.any_needs_permits() && self.can_deliver() {
             self.consumers.request_permits(context);
         }
         if self.has_priorities {
@@ -265,6 +278,7 @@ impl Queue {
             && !self.is_restoring()
             && !self.is_recounting()
             && !self.awaits_horizon()
+            && self.grace_since_ms(context.now_ms()).is_none()
             && let Some(head) = self.ready.first()
             && self.spend_budget()
         {

@@ -94,6 +94,7 @@ impl Queue {
                 keys: self.keyed.as_ref().map_or(0, |keyed| keyed.index.len()),
                 duplicates: self.keyed.as_ref().map_or(0, |keyed| keyed.duplicates),
             }),
+            groups: self.group_stats(),
             stream: None,
             restore: self.load_progress(),
         }
@@ -206,6 +207,7 @@ impl Queue {
             dead.unpark(position);
             self.remove(position, ChangeCause::Purged);
         }
+        self.rebuild_groups();
         ready.len() + delayed.len() as u64
     }
 
@@ -339,6 +341,9 @@ impl Queue {
             {
                 self.dead_letter_state().unpark(position);
                 self.log_state(position, state, ChangeCause::Unparked);
+                if let Some(groups) = &mut self.groups {
+                    groups.unparking(position);
+                }
                 let priority = self.priority(info.metadata.priority);
                 self.make_ready(position, priority, info.metadata.body_bytes, state);
                 self.track_deadline_at(position);

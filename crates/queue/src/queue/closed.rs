@@ -5,12 +5,13 @@
 //! index, so it works alike for unreplicated queues and while changes are still in flight in the log.
 //! [`Queue::close`] names every field, so that a new one cannot be overlooked.
 
+use super::groups::GroupDeliveries;
 use super::horizon::HorizonState;
 use super::load::QueueLoad;
 use super::ready::ReadyMessages;
 use super::replicated::ReplicatedState;
 use super::{Queue, RecordBuffer};
-use crate::stats::Flow;
+use crate::stats::{Flow, GroupStats};
 use crate::types::delivery_state::DeliveryStateMap;
 use std::sync::Arc;
 use warren_model::{ConsumerId, QueueSettings};
@@ -38,6 +39,7 @@ pub(crate) struct ClosedState {
     records: Option<Box<RecordBuffer>>,
     states: Option<Box<DeliveryStateMap>>,
     active_consumer: Option<Box<ConsumerId>>,
+    group_deliveries: Option<Box<GroupDeliveries>>,
 }
 
 impl Queue {
@@ -51,6 +53,7 @@ impl Queue {
             && self.claims.is_none()
             && self.load_progress().is_none()
             && self.keyed.is_none()
+            && !(self.groups.as_ref()).is_some_and(|groups| groups.has_blocked_groups())
             && self.recount.is_none()
             && self.delayed.is_empty()
             && self.dead_lettering() == 0
@@ -67,6 +70,7 @@ impl Queue {
     pub(crate) fn shrink(&mut self) {
         self.records.shrink();
         self.dead_letters = None;
+        self.rebuild_groups();
         if self.ready.len() == 0 {
             self.ready = ReadyMessages::default();
         }
@@ -87,6 +91,7 @@ impl Queue {
             has_priorities,
             has_delays,
             flow,
+            groups,
             // The leader supplies these again.
             name: _,
             settings: _,
@@ -127,6 +132,7 @@ impl Queue {
             records: (records.bytes() > 0).then(|| Box::new(records)),
             states: (!states.is_empty()).then(|| Box::new(states)),
             active_consumer: consumers.active.map(Box::new),
+            group_deliveries: groups.map(|groups| Box::new(groups.deliveries)),
         }
     }
 }
@@ -134,6 +140,14 @@ impl Queue {
 impl ClosedState {
     pub(crate) fn ready(&self) -> u64 {
         self.ready.len()
+    }
+
+    pub(crate) fn group_stats(&self) -> Option<GroupStats> {
+        self.group_deliveries.as_ref().map(|deliveries| GroupStats {
+            ungrouped: deliveries.ungrouped,
+            grouped: deliveries.grouped,
+            ..GroupStats::default()
+        })
     }
 
     /// See [`Queue::delivered_to`].
@@ -168,6 +182,10 @@ impl ClosedState {
         };
         queue.expiry.message_ttl_end = self.message_ttl_end;
         queue.consumers.active = self.active_consumer.map(|id| *id);
+        queue.rebuild_groups();
+        if let Some(groups) = &mut queue.groups {
+            groups.deliveries = unbox(self.group_deliveries);
+        }
         queue
     }
 }

@@ -547,6 +547,11 @@ impl Consumers {
         self.permit_consumers > 0
     }
 
+    /// Whether [`Self::request_permits`] may have anything to request.
+    pub(super) fn may_seek_permits(&self) -> bool {
+        !self.permit_seekers.is_empty()
+    }
+
     /// Requests permits for each consumer that could use them and has no request pending.
     pub(super) fn request_permits(&mut self, sink: &mut impl EventSink) {
         while let Some(index) = self.permit_seekers.pop_first() {

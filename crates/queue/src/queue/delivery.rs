@@ -1,5 +1,6 @@
 //! Attaches and cancels consumers, dispatches ready messages to them, and serves `basic.get`.
 
+use super::groups::MemberState;
 use super::lookup::{LookupMiss, SizeAccuracy};
 use super::unacked::UnackedMessage;
 use super::{
@@ -125,7 +126,10 @@ impl Queue {
         self.reset_if_disconnected(id, context);
         let Some(info) = self
             .can_deliver()
-            .then(|| self.take_next(context))
+            .then(|| match self.is_grouped() {
+                true => self.take_deliverable(context),
+                false => self.take_next(context),
+            })
             .flatten()
         else {
             self.flow.get_empty += 1;
@@ -145,6 +149,9 @@ impl Queue {
 
     /// Whether a get must wait for the next message's record to be read, or for the log.
     pub(crate) fn awaits_head(&mut self, context: &mut impl QueueEnv) -> bool {
+        if self.is_grouped() {
+            return self.can_deliver() && self.awaits_deliverable(context);
+        }
         let head = self.ready.first().filter(|_| self.can_deliver());
         head.is_some_and(|head| match self.lookup_in_order(head, context) {
             Ok(info) => !self.reach(&info),
@@ -167,6 +174,9 @@ impl Queue {
         }
         if !self.can_deliver() || self.is_recounting() {
             return;
+        }
+        if self.is_grouped() {
+            return self.dispatch_grouped(context);
         }
         while self.ready.len() > 0
             && let Some(index) = self.consumers.next_receiver()
@@ -301,6 +311,7 @@ impl Queue {
             "message {} is both ready and unacked",
             info.position
         );
+        self.track_in_group(info.position, MemberState::Unacked);
         self.unacked += 1;
         self.unacked_bytes += u64::from(info.metadata.body_bytes);
         if let Some(replicated) = &mut self.replicated {

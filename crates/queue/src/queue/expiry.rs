@@ -5,6 +5,7 @@
 //! Cost: by default only the head of the queue is checked. With exact expiry the queue keeps 16
 //! bytes per ready message, which a new leader rebuilds by reading the messages incrementally.
 
+use super::groups::MemberState;
 use super::lookup::{LOOKAHEAD_MS, LookupMiss, UNREADABLE_RETRY_MS};
 use super::{MessageInfo, Queue, QueueEnv, TICK_BUDGET};
 use crate::protocol::UnackedAge;
@@ -175,6 +176,9 @@ impl Queue {
 
     /// Expires overdue messages and returns the next deadline.
     pub(super) fn expire(&mut self, context: &mut impl QueueEnv) -> Option<u64> {
+        if self.grace_since_ms(context.now_ms()).is_some() {
+            return None;
+        }
         let mut next_ms = NEVER;
         if self.settings.exact_expiry {
             next_ms = self.expire_anywhere(context);
@@ -306,6 +310,7 @@ impl Queue {
     /// Delays a detached message until the time in `state`.
     pub(super) fn delay(&mut self, position: u64, state: DeliveryState, body_bytes: u32) {
         self.has_delays = true;
+        self.track_in_group(position, MemberState::Delayed);
         self.states.insert(position, state);
         self.delayed_bytes += u64::from(body_bytes);
         self.delayed.insert((state.at, position));
@@ -348,8 +353,9 @@ impl Queue {
             }
             // With a TTL of 0 this is the message's only chance of delivery, as arrival is for
             // undelayed ones.
-            if self.deadline_ms(&info) == due_ms
-                && state.returns == 0
+            let is_last_chance = self.deadline_ms(&info) == due_ms && state.returns == 0;
+            if is_last_chance
+                && !self.is_grouped()
                 && self.ready.len() == 0
                 && self.can_deliver()
                 && let Some(index) = self.consumers.next_receiver()
@@ -361,6 +367,9 @@ impl Queue {
             let priority = self.priority(info.metadata.priority);
             self.make_ready(position, priority, info.metadata.body_bytes, state);
             self.track_deadline(&info);
+            if is_last_chance && self.is_grouped() {
+                self.deliver_if_next(&info, context);
+            }
             // The message was admitted long ago, so it is no reason to hold publishers back.
             self.min_len_while_behind = self.min_len_while_behind.map(|len| len + 1);
         }

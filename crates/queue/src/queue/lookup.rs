@@ -250,8 +250,11 @@ impl Queue {
         self.read_state().map_or(&[], |reading| &reading.awaited)
     }
 
-    /// Whether the first ready message could not be read, and waits for a repair.
+    /// Whether the next message to deliver could not be read, and waits for a repair.
     pub(crate) fn is_head_unreadable(&self) -> bool {
+        if self.is_grouped() {
+            return self.search_awaits_repair();
+        }
         (self.ready.first()).is_some_and(|head| self.is_unreadable(head))
     }
 

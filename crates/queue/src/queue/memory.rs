@@ -13,7 +13,8 @@ const ENTRY_BYTES: u64 = 32;
 pub struct MemoryUse {
     /// Bytes that are released only when messages leave their queues.
     pub required: u64,
-    /// Bytes of cached records and of dead letters in flight, which a lower [`CacheLimit`] reduces.
+    /// Bytes of cached records, skipped messages and dead letters in flight, which a lower
+    /// [`CacheLimit`] reduces.
     pub reclaimable: u64,
 }
 
@@ -51,7 +52,8 @@ impl MemoryUse {
 }
 
 /// The record bytes that each replicated queue may keep in memory for its consumers. The limit also
-/// scales a queue's read-ahead and its window of dead letters in flight.
+/// scales a queue's read-ahead, its window of dead letters in flight, and the number of messages that it
+/// skips for their groups.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CacheLimit(u64);
 
@@ -104,7 +106,10 @@ impl Queue {
                     .map_or(0, |keyed| keyed.deferred_bytes()),
             reclaimable: self.dead_letter_bytes_in_flight(),
         };
-        bookkeeping + MemoryUse::of_records(self.records.footprint(), self.replicated.is_some())
+        let groups = self.groups.as_ref().map(|groups| groups.memory());
+        bookkeeping
+            + groups.unwrap_or_default()
+            + MemoryUse::of_records(self.records.footprint(), self.replicated.is_some())
     }
 
     pub(crate) fn set_cache_limit(&mut self, limit: CacheLimit) {

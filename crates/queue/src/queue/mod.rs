@@ -25,12 +25,14 @@ mod dead_letter;
 mod delayed;
 mod delivery;
 mod expiry;
+mod groups;
 mod horizon;
 mod keyed;
 mod load;
 mod lookup;
 mod memory;
 mod order;
+mod progress;
 mod quarantine;
 mod read_ahead;
 mod ready;
@@ -69,6 +71,7 @@ use claims::Claims;
 use consumers::Consumers;
 use dead_letter::DeadLetterState;
 use expiry::Expiry;
+use groups::GroupState;
 use keyed::KeyedState;
 use ready::{REQUEUED_RANK, Rank, ReadyMessages};
 use recount::ByteRecount;
@@ -142,6 +145,8 @@ pub(crate) struct Queue {
     dead_letters: Option<Box<DeadLetterState>>,
     expiry: Expiry,
     keyed: Option<Box<KeyedState>>,
+    /// Set exactly if the settings group the messages.
+    groups: Option<Box<GroupState>>,
     replicated: Option<ReplicatedState>,
     recount: Option<Box<ByteRecount>>,
     /// Whether the ready messages may be out of date, because a timer or limit is waiting for a
@@ -165,6 +170,7 @@ impl Queue {
     /// Creates an empty unreplicated queue.
     pub(crate) fn new(settings: Arc<QueueSettings>) -> Self {
         Self {
+            groups: settings.group_by.as_ref().map(|_| Box::default()),
             settings,
             next: FIRST_POSITION,
             budget: TICK_BUDGET,
@@ -180,6 +186,11 @@ impl Queue {
     pub(crate) fn set_settings(&mut self, settings: Arc<QueueSettings>) {
         let before = std::mem::replace(&mut self.settings, settings);
         self.reset_deadlines();
+        if before.group_by != self.settings.group_by {
+            // The counts of deliveries describe the previous key.
+            self.groups = None;
+            self.rebuild_groups();
+        }
         if before.bytes_max.is_none() {
             self.schedule_recount();
         } else if self.settings.bytes_max.is_none() {
@@ -221,6 +232,7 @@ impl Queue {
         self.budget =
             TICK_BUDGET + self.next - std::mem::replace(&mut self.next_at_last_tick, self.next);
         self.enforce_consumer_timeouts(context);
+        self.end_grace_if_due(context);
         let expiry_ms = self.catch_up(true, context);
         let len = self.ready.len();
         self.min_len_while_behind = match self.min_len_while_behind {
@@ -236,6 +248,9 @@ impl Queue {
             self.unreadable_retry_ms(now_ms),
             self.evict_idle_records(now_ms),
             self.sweep_keys(now_ms),
+            self.is_grouped()
+                .then(|| self.review_groups(now_ms))
+                .flatten(),
         ];
         next.into_iter().flatten().min()
     }

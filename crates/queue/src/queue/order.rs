@@ -37,6 +37,9 @@ impl OrderProperties {
     /// Messages with equal keys follow their positions.
     #[inline]
     pub fn sort_key(&self, settings: &QueueSettings) -> (Reverse<i16>, u64) {
+        if settings.group_by.is_some() {
+            return (Reverse(0), u64::MAX);
+        }
         let expires_ms = self.deadline_ms.filter(|_| settings.exact_expiry);
         let time_ms = self.due_ms.or(expires_ms).unwrap_or(u64::MAX);
         (Reverse(settings.priority(self.priority)), time_ms)

@@ -167,7 +167,10 @@ impl Queue {
             || (self.consumers.len() > 0
                 && self.records.bytes() <= self.cache_limit.bytes()
                 && (self.settings).fits_in_memory(self.ready.len(), self.ready.bytes)
-                && (self.ready.len() == 0 || self.records.get(self.next - 1).is_some()))
+                && (self.ready.len() == 0
+                    || self.records.get(self.next - 1).is_some()
+                    || (self.groups.as_ref())
+                        .is_some_and(|groups| groups.has_scanned_to(self.next))))
     }
 
     /// Evicts a record that will not be needed soon, if it can be read back from disk.
@@ -188,6 +191,9 @@ impl Queue {
     pub(super) fn log(&mut self, change: QueueChange) {
         if let (Some(keyed), QueueChange::Removed(run, _)) = (&mut self.keyed, &change) {
             keyed.messages_removed(run.clone());
+        }
+        if self.is_grouped() {
+            self.finish_in_groups(&change);
         }
         let Some(ReplicatedState { changes, .. }) = &mut self.replicated else {
             return;

@@ -1,6 +1,7 @@
 //! Removes or requeues unacked messages, either because the consumer settles them or because it has
 //! gone. Also reattaches consumers after a link failure or a leader change.
 
+use super::groups::MemberState;
 use super::lookup::SizeAccuracy;
 use super::unacked::UnackedMessage;
 use super::{ConsumeError, Queue, QueueEnv};
@@ -167,6 +168,7 @@ impl Queue {
     ) {
         let (rank, bytes) = (self.rank(priority, &state), body_bytes.into());
         self.states.insert(position, state);
+        self.track_in_group(position, MemberState::Ready);
         if mutant!(RequeueAtTail) && state.phase != DeliveryPhase::Delayed {
             return self.ready.insert(-1, position..position + 1, bytes);
         }

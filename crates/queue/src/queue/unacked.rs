@@ -93,6 +93,12 @@ impl UnackedSet {
         }
     }
 
+    pub(super) fn lowest_position(&self) -> Option<u64> {
+        let ordered = self.ordered.front().map(|(message, _)| message.position);
+        let others = self.out_of_order.keys().next().copied();
+        ordered.into_iter().chain(others).min()
+    }
+
     /// Returns all messages in unspecified order.
     pub(super) fn iter(&self) -> impl Iterator<Item = UnackedMessage> {
         let ordered = self.ordered.iter().filter(|(_, is_unacked)| *is_unacked);

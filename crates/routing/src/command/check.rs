@@ -214,6 +214,7 @@ impl Table {
     /// # Errors
     /// 406 if the queue is new, is otherwise valid, and has an unsupported value.
     pub fn check_supported_values(&self, declare: &DeclareQueue) -> Result<(), Refusal> {
+        self.check_queue_grouping(declare)?;
         match queue_arguments::check_supported_values(
             &self.with_default_type(declare),
             self.level(),

@@ -16,6 +16,7 @@
 //! Cost: while any policy of a virtual host sets a cached key, each policy change visits all its
 //! exchanges or queues. A declaration scans the virtual host's policies.
 
+pub(crate) mod group_by;
 pub(crate) mod locator;
 pub(crate) mod matcher;
 pub(crate) mod pattern;
@@ -78,10 +79,11 @@ const CLASSIC_KEYS: [&str; 8] = [
     "queue-mode",
 ];
 /// Keys that streams do not support, in addition to the previous two lists.
-const QUEUE_KEYS: [&str; 7] = [
+const QUEUE_KEYS: [&str; 8] = [
     "dead-letter-exchange",
     "dead-letter-routing-key",
     "expires",
+    "group-by",
     "max-length",
     "message-ttl",
     "overflow",

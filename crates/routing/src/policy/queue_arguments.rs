@@ -13,6 +13,7 @@ use crate::policy::stream_arguments::{
 };
 use crate::text;
 use warren_model::command::DeclareQueue;
+use warren_model::group_by::GroupBy;
 use warren_model::queue_settings::Deduplication;
 use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::{Table, Value};
@@ -175,7 +176,11 @@ pub(crate) fn group_size(arguments: &[u8]) -> Option<u32> {
 
 /// Returns the arguments that must be equivalent when a queue is redeclared.
 pub(crate) fn compared_arguments(arguments: &[u8], level: FeatureLevel) -> Vec<&'static str> {
-    type_of(arguments).supported_arguments(level).collect()
+    let grouping = (level >= FeatureLevel::MESSAGE_GROUPS).then_some(GroupBy::ARGUMENT);
+    type_of(arguments)
+        .supported_arguments(level)
+        .chain(grouping)
+        .collect()
 }
 
 /// Returns whether `value` names the type that a queue without `x-queue-type` has.
@@ -281,7 +286,7 @@ fn unsupported_version(version: i128) -> Reason {
     format!("\"unsupported queue version '{version}'\"")
 }
 
-fn invalid(declare: &DeclareQueue, argument: &str, reason: &str) -> Refusal {
+pub(super) fn invalid(declare: &DeclareQueue, argument: &str, reason: &str) -> Refusal {
     let queue = text::queue(&declare.vhost, &declare.name);
     Refusal::precondition_failed(format!("invalid arg '{argument}' for {queue}: {reason}"))
 }

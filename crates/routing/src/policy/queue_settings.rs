@@ -8,11 +8,13 @@
 
 use crate::arguments::{as_name, as_text};
 use crate::command::aliases::KEY_HEADER;
+use crate::policy::group_by::group_by_argument;
 use crate::policy::queue_arguments::{QUORUM, STREAM};
 use crate::policy::stream_arguments;
 use crate::table::Table;
 use crate::table::view::QueueView;
 use warren_model::command::DeclareQueue;
+use warren_model::group_by::GroupBy;
 use warren_model::queue_settings::{
     DeadLetterStrategy, DeadLetterTarget, Deduplication, DelayedRetry, Overflow,
 };
@@ -37,7 +39,7 @@ enum MergeRule {
     ArgumentOnly,
 }
 
-const KEYS: [(&str, MergeRule); 27] = [
+const KEYS: [(&str, MergeRule); 28] = [
     ("message-ttl", MergeRule::Lower),
     ("expiry", MergeRule::Argument),
     ("expires", MergeRule::Lower),
@@ -59,6 +61,7 @@ const KEYS: [(&str, MergeRule); 27] = [
     ("consumer-timeout", MergeRule::Lower),
     ("consumer-disconnected-timeout", MergeRule::Lower),
     ("single-active-consumer", MergeRule::ArgumentOnly),
+    (GroupBy::POLICY_KEY, MergeRule::Argument),
     ("max-age", MergeRule::Argument),
     ("stream-max-segment-size-bytes", MergeRule::Argument),
     // RabbitMQ's deduplication plugin keeps the prefix in its policy keys.
@@ -218,6 +221,8 @@ impl<'a> SettingInputs<'a> {
             default_prefetch: None,
             keeps_last_values: false,
             single_active_consumer: self.value("single-active-consumer") == Some(Value::Bool(true)),
+            group_by: (self.text(GroupBy::POLICY_KEY).and_then(GroupBy::parse))
+                .filter(|_| level >= FeatureLevel::MESSAGE_GROUPS),
             stream: None,
             deduplication_header: key_header(self.arguments, level).map(Box::from),
             deduplication: self
@@ -290,6 +295,8 @@ impl<'a> SettingInputs<'a> {
         let (_, merge) = *KEYS.iter().find(|(name, _)| *name == key)?;
         let mut arguments = self.arguments.iter();
         let argument = arguments.find(|(name, _)| is_argument_for(name.as_bytes(), key));
+        let argument = argument
+            .filter(|_| key != GroupBy::POLICY_KEY || group_by_argument(self.arguments).is_ok());
         let argument = argument.map(|(_, value)| (value, SettingSource::Argument));
         let policy = self
             .policies

@@ -17,7 +17,7 @@ use super::parse;
 use super::parse::Definitions;
 use super::refusals::Refusals;
 use super::skip::skip_definitions;
-use super::validate::validate_import;
+use super::validate::{check_grouping, validate_import};
 use super::{import_refused, report};
 use crate::api::links::imports::ImportedLinks;
 use crate::api::topology::{effects, vhosts};
@@ -81,6 +81,7 @@ async fn run_import(
     let (mut definitions, mut refusals) = parse::parse_definitions(node, body, vhost, &ignored);
     check_queue_count(&definitions)?;
     skip_definitions(node, &mut definitions).await;
+    check_grouping(node, &definitions, &mut refusals).await;
     if let Err(error) =
         administrators::check_administrator_remains(node, parameters, definitions.users())
     {

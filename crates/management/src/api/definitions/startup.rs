@@ -12,7 +12,7 @@ use super::import::{check_queue_count, commit_import};
 use super::parse::{self, Definitions, is_known_list};
 use super::skip::skip_definitions;
 use super::transient;
-use super::validate::validate_import;
+use super::validate::{check_grouping, validate_import};
 use crate::api::links::imports::ImportedLinks;
 use crate::error::Error;
 use crate::server::bounds::import_body_max;
@@ -95,6 +95,7 @@ impl DefinitionsFile {
         skip_unusable(&mut definitions);
         check_queue_count(&definitions)?;
         skip_definitions(node, &mut definitions).await;
+        check_grouping(node, &definitions, &mut refusals).await;
         if !refusals.is_empty() {
             validate_import(node, &definitions.all, &mut refusals).await;
         }

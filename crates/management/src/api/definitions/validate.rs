@@ -5,6 +5,7 @@
 //! refers to. Real imports run the same code, so an import that passes validation can fail only
 //! because of a concurrent change.
 
+use super::parse::Definitions;
 use super::refusals::Refusals;
 use crate::limits::CHUNK_SIZE;
 use std::collections::BTreeSet;
@@ -15,7 +16,7 @@ use warren_model::{
     Command, CommandOutcome, Definition, Incarnation, NodeId, Refusal, SessionId, ShardId,
 };
 use warren_node::Node;
-use warren_routing::{ApplyOutput, Table};
+use warren_routing::{ApplyOutput, Table, group_by_argument};
 
 /// The node that represents the whole cluster in the scratch table.
 const PLACEHOLDER_NODE: (NodeId, Incarnation) = (NodeId(1), Incarnation(1));
@@ -48,6 +49,38 @@ pub(super) async fn validate_import(
             }
         }
         tokio::task::yield_now().await;
+    }
+}
+
+/// Records the queues and policies whose message groups would not take effect. Applying an import does
+/// not check that.
+pub(super) async fn check_grouping(
+    node: &Node,
+    definitions: &Definitions,
+    refusals: &mut Refusals,
+) {
+    // The source ignored an invalid argument too, and its export must be restorable.
+    let was_ignored = |queue: &DeclareQueue| {
+        let arguments = warren_protocol::Table::parse(&queue.arguments).unwrap_or_default();
+        definitions.is_native_export && group_by_argument(arguments).is_err()
+    };
+    for chunk in definitions.all.chunks(CHUNK_SIZE) {
+        tokio::task::yield_now().await;
+        let table = node.metadata().table().read();
+        for definition in chunk {
+            let checked = if let Definition::Policy(policy) = definition {
+                table.check_policy_grouping(policy)
+            } else if let Definition::Queue(queue) = definition
+                && !was_ignored(queue)
+            {
+                table.check_queue_grouping(queue)
+            } else {
+                continue;
+            };
+            if let Err(refusal) = checked {
+                refusals.add_definition(definition, &refusal);
+            }
+        }
     }
 }
 

@@ -8,8 +8,8 @@ use std::sync::LazyLock;
 use warren_model::QueueSettings;
 use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{
-    ARGUMENT_ALIASES, DELAYED, DELAYED_ALIAS, DELAYED_TYPE, FEDERATION_UPSTREAM, QUEUE_VERSION,
-    STREAM, setting_arguments,
+    ARGUMENT_ALIASES, DELAYED, DELAYED_ALIAS, DELAYED_TYPE, FEDERATION_UPSTREAM, GroupByError,
+    QUEUE_VERSION, STREAM, group_by_argument, setting_arguments,
 };
 
 const DEDUPLICATION: &str = "x-message-deduplication";
@@ -121,6 +121,13 @@ pub(crate) fn of_queue(raw: &[u8], settings: Option<&QueueSettings>) -> Vec<Igno
         FILTER_SIZE => Some(Cause::Other("Filters are exact, so it is not needed.")),
         _ if is_stream && !STREAM_ARGUMENTS.contains(&name) => Some(NOT_FOR_STREAMS),
         "x-queue-version" if value.as_integer() != Some(QUEUE_VERSION.into()) => unsupported,
+        "x-group-by" => match group_by_argument(arguments).err()? {
+            GroupByError::Value => unsupported,
+            GroupByError::Stream => Some(NOT_FOR_STREAMS),
+            GroupByError::Priorities => {
+                Some(Cause::Other("It cannot be combined with 'x-max-priority'."))
+            }
+        },
         DEDUPLICATION if !matches!(value, Value::Bool(_)) => unsupported,
         "x-cache-size" | "x-cache-ttl" if value.as_integer().is_none_or(|n| n <= 0) => unsupported,
         "x-deduplicate-by" if !matches!(value, Value::LongStr([_, ..])) => unsupported,

@@ -18,6 +18,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
 use warren_model::command::{ApplyTo, Policy};
+use warren_model::group_by::GroupBy;
 use warren_model::{Command, Definition};
 use warren_routing::{EffectivePolicy, Pattern, QUEUE_VERSION};
 
@@ -62,6 +63,8 @@ enum ValueType {
     Text,
     /// An age such as `7D`.
     Age,
+    /// The key of message groups.
+    GroupBy,
     /// One of the listed strings.
     OneOf(&'static [&'static str]),
 }
@@ -73,7 +76,7 @@ const fn at_least(min: i64) -> ValueType {
 
 /// All policy keys up to RabbitMQ 4.3, with their value types and whether operator policies may set
 /// them.
-const KEYS: [(&str, ValueType, bool); 34] = [
+const KEYS: [(&str, ValueType, bool); 35] = [
     ("alternate-exchange", ValueType::Text, false),
     ("federation-upstream", ValueType::Text, false),
     ("federation-upstream-set", ValueType::Text, false),
@@ -139,6 +142,7 @@ const KEYS: [(&str, ValueType, bool); 34] = [
     ),
     ("x-cache-ttl", at_least(1), false),
     ("expiry", ValueType::OneOf(&["head", "exact"]), true),
+    (GroupBy::POLICY_KEY, ValueType::GroupBy, false),
     ("max-age", ValueType::Age, false),
     ("stream-max-segment-size-bytes", at_least(0), false),
     (
@@ -331,6 +335,12 @@ fn check_definition(
                     .is_some(),
                 "a positive integer followed by one of Y, M, D, h, m, s".to_owned(),
             ),
+            ValueType::GroupBy => (
+                value
+                    .as_str()
+                    .is_some_and(|text| GroupBy::parse(text.as_bytes()).is_some()),
+                GroupBy::accepted_values(),
+            ),
             ValueType::OneOf(texts) => (
                 value.as_str().is_some_and(|text| texts.contains(&text)),
                 format!("one of {}", texts.join(", ")),
@@ -429,6 +439,7 @@ pub(crate) async fn put(
         table.policy(&vhost, kind.is_operator(), &name).is_some()
     };
     let policy = parse_policy(kind, PolicySource::Request, vhost, name, &body)?;
+    (node.metadata().table().read()).check_policy_grouping(&policy)?;
     let headers = effects::without_effect_header(&Definition::Policy(policy.clone()));
     let put = authorize::put_policy(&node, &access, policy).await?;
     propose_change(&node, put).await?;

@@ -576,6 +576,8 @@ fn to_reply(response: QueueResponse) -> HostReply {
         | QueueResponse::Attached { .. }
         | QueueResponse::Load(_)
         | QueueResponse::Stream(_)
+        | QueueResponse::Groups(_)
+        | QueueResponse::Progress(_)
         | QueueResponse::Browsed { .. } => HostReply::Refused(Refusal::new(
             541,
             "unexpected response from the queue leader",

@@ -7,6 +7,8 @@ mod deduplication;
 mod delayed;
 mod deleted;
 mod failover;
+mod groups;
+mod groups_model;
 mod growth;
 mod harness;
 mod idle_queues;
@@ -15,6 +17,7 @@ mod memory;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod naive;
+mod progress;
 mod reading;
 mod redelivery;
 mod settings;

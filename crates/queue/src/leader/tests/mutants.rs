@@ -43,6 +43,9 @@ fn each_mutant_fails_a_test() {
         TimeoutsIgnored,
         RetriesAtOnce,
         LostNodesNotAwaited,
+        GroupReleasedEarly,
+        GroupsNotRebuilt,
+        RetryOvertaken,
     ];
     survivors.retain(|mutant| {
         let mut tests = Command::new(std::env::current_exe().unwrap());
@@ -51,6 +54,7 @@ fn each_mutant_fails_a_test() {
                 "leader::tests::failover",
                 "leader::tests::settings",
                 "leader::tests::causes",
+                "leader::tests::groups_model",
             ])
             .env(MUTANT_ENV_VAR, mutant.name());
         tests.output().unwrap().status.success()

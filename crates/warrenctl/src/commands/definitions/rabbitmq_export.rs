@@ -5,7 +5,12 @@ use serde_json::Value;
 
 /// Queue settings that only Warren supports. They are policy keys, or queue arguments when prefixed
 /// with `x-`.
-const WARREN_ONLY_KEYS: [&str; 3] = ["expiry", "delayed-retry-multiplier", "deduplicate-by"];
+const WARREN_ONLY_KEYS: [&str; 4] = [
+    "expiry",
+    "delayed-retry-multiplier",
+    "deduplicate-by",
+    "group-by",
+];
 /// Queue settings introduced in RabbitMQ 4.3.
 const RABBITMQ_4_3_KEYS: [&str; 4] = [
     "delayed-retry-type",

@@ -90,6 +90,16 @@ impl DeliveryStateMap {
         (self.pages.iter()).flat_map(|(number, page)| page.states(*number))
     }
 
+    /// Returns the positions from `from` onwards that have a state, in order.
+    pub(crate) fn positions_from(&self, from: u64) -> impl Iterator<Item = u64> {
+        self.pages
+            .range(from / PAGE_LEN..)
+            .flat_map(move |(number, page)| {
+                let positions = from.max(number * PAGE_LEN)..(number + 1) * PAGE_LEN;
+                positions.filter(|position| page.find(*position).is_ok())
+            })
+    }
+
     /// Adds the states of `other`.
     pub(crate) fn append(&mut self, other: Self) {
         for (number, page) in other.pages {

@@ -1,0 +1,231 @@
+//! Message groups: a message is delivered only when all earlier ones with its key are finished.
+//!
+//! The state exists only on the leader, and is derived from the messages. They stay in the queue's
+//! ready, delayed and unacked sets, and this module observes their moves. [`search`] reads their keys
+//! in position order, as far as it must to find a deliverable one.
+//!
+//! Invariants:
+//!
+//! - The keys of all unacked messages, and of the others before the cursor, have been read or are
+//!   listed as unread. Nothing is delivered while any is unread.
+//! - A finished message blocks its group until its entry is applied; see [`fences`].
+
+mod fences;
+mod grace;
+mod index;
+mod key;
+mod report;
+mod search;
+
+pub(super) use index::MemberState;
+
+use super::{CacheLimit, MemoryUse, Queue, QueueChange};
+use crate::types::cause::ChangeCause;
+use crate::types::delivery_state::DeliveryPhase;
+use fences::Fences;
+use index::GroupIndex;
+use search::Obstacle;
+use std::collections::BTreeSet;
+use warren_model::mutant;
+
+/// The most messages that the scan skips while memory is plentiful.
+const SKIPPED_MAX: u64 = 1_000_000;
+/// How often a queue at a lowered skip limit checks whether the limit has risen.
+const SKIP_LIMIT_POLL_MS: u64 = 1000;
+
+/// The leader's state for a queue with message groups.
+#[derive(Debug, Default)]
+pub(super) struct GroupState {
+    index: GroupIndex,
+    /// The position at which the scan continues.
+    cursor: u64,
+    /// Messages whose keys are needed, but which the scan will not visit.
+    unread: BTreeSet<u64>,
+    fences: Fences,
+    /// A waiting message that has probably expired.
+    expiry_candidate: Option<u64>,
+    /// Why the last search failed, if it did.
+    obstacle: Option<Obstacle>,
+    /// When the current [`grace`] period began.
+    grace_since_ms: Option<u64>,
+    pub(super) deliveries: GroupDeliveries,
+}
+
+/// The numbers of messages that were delivered with and without a key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(super) struct GroupDeliveries {
+    pub(super) grouped: u64,
+    pub(super) ungrouped: u64,
+}
+
+impl GroupState {
+    pub(super) fn memory(&self) -> MemoryUse {
+        self.index.memory()
+    }
+
+    pub(super) fn has_blocked_groups(&self) -> bool {
+        self.index.totals().blocked > 0
+    }
+
+    pub(super) fn has_scanned_to(&self, end: u64) -> bool {
+        self.cursor >= end
+    }
+
+    /// Prepares for a parked message to become ready.
+    pub(super) fn unparking(&mut self, position: u64) {
+        if position < self.cursor {
+            self.unread.insert(position);
+        }
+    }
+
+    #[inline(never)]
+    fn moved(&mut self, position: u64, state: MemberState) {
+        if position < self.cursor {
+            if !self.unread.contains(&position) {
+                self.index.set_state(position, state);
+            }
+        } else if state != MemberState::Unacked {
+            // Earlier messages of its group may be unknown, so it must wait for the scan.
+            self.unread.remove(&position);
+            self.index.remove(position);
+        } else if !mutant!(GroupsNotRebuilt) {
+            self.unread.insert(position);
+        }
+    }
+
+    fn finished(&mut self, position: u64, cause: ChangeCause, is_replicated: bool) {
+        let was_unread = self.unread.remove(&position);
+        if !is_replicated || mutant!(GroupReleasedEarly) {
+            return self.index.remove(position);
+        }
+        match self.index.finish(position) {
+            Some(key) => self.fences.open().keys.push(key),
+            None if was_unread => self.fences.open().blocks_all = true,
+            None if position >= self.cursor => self.fences.open().stop_scan_at(position),
+            None => return,
+        }
+        self.fences.open().has_drops |= matches!(cause, ChangeCause::Expired | ChangeCause::Maxlen);
+    }
+}
+
+impl Queue {
+    /// Discards the group state, so that it is derived again. No message may be detached.
+    pub(super) fn rebuild_groups(&mut self) {
+        let deliveries = self.groups.take().map(|groups| groups.deliveries);
+        if self.settings.group_by.is_none() {
+            return;
+        }
+        let unacked = self
+            .consumers
+            .holders()
+            .flat_map(|holder| holder.unacked.iter());
+        let groups = self.groups.insert(Box::new(GroupState {
+            unread: unacked.map(|message| message.position).collect(),
+            deliveries: deliveries.unwrap_or_default(),
+            ..GroupState::default()
+        }));
+        if self.replicated.is_some() {
+            groups.fences.open().blocks_all = true;
+        }
+    }
+
+    /// Records the new state of an unfinished message.
+    #[inline]
+    pub(super) fn track_in_group(&mut self, position: u64, state: MemberState) {
+        if let Some(groups) = &mut self.groups {
+            groups.moved(position, state);
+        }
+    }
+
+    /// Records the messages that a change finishes.
+    #[inline(never)]
+    pub(super) fn finish_in_groups(&mut self, change: &QueueChange) {
+        use ChangeCause::{Forwarded, Purged, Unroutable};
+        let (run, cause) = if let QueueChange::Removed(run, cause) = change {
+            (run, *cause)
+        } else if let QueueChange::StateSet(run, state, cause) = change
+            && let DeliveryPhase::DeadLettering(_) = state.phase
+        {
+            (run, *cause)
+        } else {
+            return;
+        };
+        // A dead letter has been finished before, and a purge ends with a rebuild.
+        if let Some(groups) = &mut self.groups
+            && !matches!(cause, Forwarded | Unroutable | Purged)
+        {
+            // A message that is still in flight is finished by the entry that adds it.
+            for position in run.start..run.end.min(self.next) {
+                groups.finished(position, cause, self.replicated.is_some());
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn is_grouped(&self) -> bool {
+        self.groups.is_some()
+    }
+
+    /// Records that all changes so far are in the leader's entries up to number `entry`. Returns true
+    /// to request a call of [`Self::release_groups`] once that entry is applied.
+    pub(crate) fn seal_groups(&mut self, entry: u64) -> bool {
+        (self.groups.as_mut()).is_some_and(|groups| groups.fences.seal(entry))
+    }
+
+    /// Unblocks the groups that waited for the entries up to number `applied`.
+    pub(crate) fn release_groups(&mut self, applied: u64) {
+        let Some(groups) = &mut self.groups else {
+            return;
+        };
+        while let Some(fence) = groups.fences.pop_applied(applied) {
+            groups
+                .obstacle
+                .take_if(|obstacle| *obstacle == Obstacle::Log);
+            for key in fence.keys {
+                groups.index.release(key);
+            }
+        }
+    }
+
+    /// Returns the number of the last entry that a delivery may be waiting for.
+    pub(crate) fn entry_awaited_by_groups(&self) -> Option<u64> {
+        let groups = self.groups.as_ref()?;
+        let is_awaited =
+            groups.obstacle == Some(Obstacle::Log) || groups.index.totals().awaiting_log > 0;
+        groups.fences.last_entry().filter(|_| is_awaited)
+    }
+
+    fn skipped(&self) -> u64 {
+        (self.groups.as_ref()).map_or(0, |groups| groups.index.totals().queued)
+    }
+
+    fn skip_limit(&self) -> u64 {
+        SKIPPED_MAX * self.cache_limit.bytes() / CacheLimit::MAX.bytes()
+    }
+
+    /// Whether the scan has skipped far more messages than the cache limit now allows. The next tick
+    /// frees their memory.
+    pub(crate) fn exceeds_skip_limit(&self) -> bool {
+        self.skipped() > 2 * self.skip_limit()
+    }
+
+    /// Ends the tick of a grouped queue. Returns the time of the next one.
+    pub(super) fn review_groups(&mut self, now_ms: u64) -> Option<u64> {
+        if self.exceeds_skip_limit() {
+            self.rebuild_groups();
+            return Some(now_ms);
+        }
+        let grace_end_ms = self.begin_grace_if_needed(now_ms);
+        let is_full = self.skipped() >= self.skip_limit();
+        let obstacle = &mut self.groups.as_mut()?.obstacle;
+        if *obstacle != Some(Obstacle::SkipLimit) {
+            return grace_end_ms;
+        }
+        if !is_full {
+            *obstacle = None;
+            return Some(now_ms);
+        }
+        grace_end_ms
+            .or((self.cache_limit != CacheLimit::MAX).then_some(now_ms + SKIP_LIMIT_POLL_MS))
+    }
+}

@@ -1,0 +1,82 @@
+//! Validates the setting for message groups.
+//!
+//! These checks run only before proposing. Earlier releases stored `x-group-by` like any unknown
+//! argument, so logs and exports contain all kinds of values. Such a queue can be redeclared for as
+//! long as it exists, and its argument takes effect only if a new queue could have it.
+
+use super::queue_arguments::{STREAM, TYPE, invalid};
+use crate::arguments::{as_text, parse};
+use crate::table::Table;
+use warren_model::command::{DeclareQueue, Policy};
+use warren_model::group_by::GroupBy;
+use warren_model::{FeatureLevel, Refusal};
+use warren_protocol::Table as FieldTable;
+
+/// Why a queue cannot have its `x-group-by` argument.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum GroupByError {
+    /// The value names no part of a message.
+    #[error("expected {}", GroupBy::accepted_values())]
+    Value,
+    /// The queue is a stream.
+    #[error("streams do not support this argument")]
+    Stream,
+    /// The queue is a priority queue.
+    #[error("it cannot be combined with 'x-max-priority'")]
+    Priorities,
+}
+
+/// Returns the grouping that a queue's arguments select, if they have `x-group-by`.
+pub fn group_by_argument(arguments: FieldTable<'_>) -> Result<Option<GroupBy>, GroupByError> {
+    let Some(value) = arguments.get(GroupBy::ARGUMENT) else {
+        return Ok(None);
+    };
+    if arguments.get(TYPE).as_ref().and_then(as_text) == Some(STREAM.as_bytes()) {
+        return Err(GroupByError::Stream);
+    }
+    if arguments.get("x-max-priority").is_some() {
+        return Err(GroupByError::Priorities);
+    }
+    let group_by = as_text(&value).and_then(GroupBy::parse);
+    group_by.map(Some).ok_or(GroupByError::Value)
+}
+
+impl Table {
+    /// Checks the `x-group-by` argument of a declaration.
+    ///
+    /// # Errors
+    /// 406 if the argument would have no effect, unless the queue already has that value.
+    pub fn check_queue_grouping(&self, declare: &DeclareQueue) -> Result<(), Refusal> {
+        let arguments = FieldTable::parse(&declare.arguments).unwrap_or_default();
+        let Some(value) = arguments.get(GroupBy::ARGUMENT) else {
+            return Ok(());
+        };
+        if let Some(existing) = self.queue(&declare.vhost, &declare.name)
+            && let Some(stored) = parse(existing.arguments)?.get(GroupBy::ARGUMENT)
+            && crate::arguments::equivalent(&stored, &value)
+        {
+            return Ok(());
+        }
+        let reason = match group_by_argument(parse(&self.with_default_type(declare).arguments)?) {
+            Err(error) => format!("\"{error}\""),
+            Ok(_) if self.level() >= FeatureLevel::MESSAGE_GROUPS => return Ok(()),
+            Ok(_) => "\"it requires a newer release on all nodes\"".to_owned(),
+        };
+        Err(invalid(declare, GroupBy::ARGUMENT, &reason))
+    }
+
+    /// Checks that all nodes would enforce a policy's `group-by` key.
+    ///
+    /// # Errors
+    /// 406 if the policy has the key, and the cluster lacks its feature level.
+    pub fn check_policy_grouping(&self, policy: &Policy) -> Result<(), Refusal> {
+        let key = GroupBy::POLICY_KEY;
+        if self.level() < FeatureLevel::MESSAGE_GROUPS && super::sets_key(policy, key) {
+            return Err(Refusal::precondition_failed(format!(
+                "the key '{key}' of policy '{}' requires a newer release on all nodes",
+                policy.name
+            )));
+        }
+        Ok(())
+    }
+}
