@@ -109,6 +109,7 @@ mutants! {
     FenceForgotten "fence-forgotten" "a member that a forced recovery left out participates again after a restart",
     StaleSurvivorChosen "stale-survivor-chosen" "a forced recovery takes the first survivor's replica although another is newer",
     CopiesImpatient "copies-impatient" "a node with restored data does not wait for unreachable peers",
+    BackupSkipsCatchUp "backup-skips-catch-up" "a backup omits the messages that arrived after it copied their shard",
     KeysForgotten "keys-forgotten" "a new leader does not know a queue's deduplication keys",
     GroupReleasedEarly "group-released-early" "a group's next message is delivered before the previous one's settlement is committed",
     GroupsNotRebuilt "groups-not-rebuilt" "a new leader does not block the groups of unacked messages",
