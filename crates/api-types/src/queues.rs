@@ -23,6 +23,36 @@ pub struct BulkResult {
     pub missing: Option<BTreeMap<String, u64>>,
 }
 
+/// A message group whose first message is not finished and cannot be delivered now.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct BlockedGroup {
+    /// The first 255 bytes of the key, and `…` if it has more. Bytes that are not UTF-8 are escaped.
+    pub key: String,
+    /// The state of the first message: `unacked` or `delayed`.
+    pub reason: String,
+    /// The tag of the consumer that holds that message, if there is one.
+    pub consumer: Option<String>,
+    /// The connection that holds it, if the user may see that connection.
+    pub connection: Option<String>,
+    /// The time since its delivery, or since its publish if it is delayed.
+    pub age_ms: u64,
+    /// The messages that wait behind it, among those that the leader has scanned.
+    pub count: u64,
+}
+
+/// Whether a queue's messages before a mark are finished.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct SettledStatus {
+    /// The mark of the request, or else the current end of the queue.
+    pub mark: String,
+    /// Whether none of those messages is ready, unacknowledged or delayed.
+    pub settled: bool,
+    /// An upper bound for the number that are.
+    pub unfinished_max: u64,
+    /// How long a routed publish can take to reach its queue and still be confirmed.
+    pub publish_time_max_ms: u64,
+}
+
 /// A stream. Its numbers and lists are absent if its leader did not respond.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Stream {

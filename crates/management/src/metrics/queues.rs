@@ -3,7 +3,7 @@
 use super::streams;
 use crate::exposition::Exposition;
 use warren_node::NodeQueueTotals;
-use warren_queue::stats::QueueGauges;
+use warren_queue::stats::{GroupStats, QueueGauges, QueueSums};
 
 /// A gauge: its name, its help text, its value for one queue, and its aggregated value.
 type Gauge = (
@@ -46,10 +46,42 @@ pub(super) const GAUGES: [Gauge; 5] = [
     ),
 ];
 
+/// Like [`Gauge`], for a value that only queues with message groups have.
+type GroupGauge = (
+    &'static str,
+    &'static str,
+    fn(&GroupStats) -> u64,
+    fn(&QueueSums) -> u64,
+);
+
+pub(super) const GROUP_GAUGES: [GroupGauge; 3] = [
+    (
+        "warren_queue_groups_blocked",
+        "Message groups whose first message is unacknowledged or delayed",
+        |groups| groups.blocked,
+        |sums| sums.groups_blocked,
+    ),
+    (
+        "warren_queue_messages_waiting_for_group",
+        "Scanned messages that wait behind the first of their group",
+        |groups| groups.waiting,
+        |sums| sums.waiting_for_group,
+    ),
+    (
+        "warren_queue_messages_ungrouped",
+        "Messages that the current leader has delivered without a group key",
+        |groups| groups.ungrouped,
+        |sums| sums.ungrouped,
+    ),
+];
+
 pub(super) fn write_totals(out: &mut Exposition, totals: &NodeQueueTotals) {
     streams::write_aggregated(out, totals);
     for (name, help, _, total_of) in GAUGES {
         out.gauge(name, help, total_of(totals));
+    }
+    for (name, help, _, total_of) in GROUP_GAUGES {
+        out.gauge(name, help, total_of(&totals.sums));
     }
     write_consumers(out, totals);
     let sums = &totals.sums;

@@ -41,6 +41,7 @@ const FILES: &[(&str, &str)] = embedded![
     "links/shovel-form.js",
     "logo.svg",
     "messages/delayed.js",
+    "messages/groups.js",
     "messages/head.js",
     "messages/list.js",
     "messages/stream-browser.js",

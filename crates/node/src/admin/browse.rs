@@ -5,8 +5,10 @@
 //! it. After a failure it may be in both queues, but never in neither.
 
 mod delayed;
+mod settled;
 
 pub use delayed::{DelayedId, cancel_delayed};
+pub use settled::{QueueMark, publish_time_max, unfinished_before};
 
 use crate::admin::Admin;
 use crate::auth::permissions::Access;
@@ -15,8 +17,8 @@ use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::Messenger;
 use crate::cluster::wire::{
-    BrowseCursor, BrowsedMessage, MessageSet, QueueOperation, QueueRequest, QueueRequestKind,
-    QueueResponse, ToQueueLeader, ToSession,
+    BlockedGroup, BrowseCursor, BrowsedMessage, MessageSet, QueueOperation, QueueRequest,
+    QueueRequestKind, QueueResponse, ToQueueLeader, ToSession,
 };
 use crate::publish::PublishHandles;
 use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
@@ -104,6 +106,23 @@ pub async fn pause(
     execute(handles, queue, QueueOperation::Pause(paused))
         .await
         .map(drop)
+}
+
+/// Returns up to `count` of a queue's blocked groups, those with the most waiting messages first.
+///
+/// # Errors
+/// See [`QueueOperationError`].
+pub async fn blocked_groups(
+    admin: &Admin,
+    queue: QueueRef,
+    count: u32,
+) -> Result<Vec<BlockedGroup>, QueueOperationError> {
+    let QueueResponse::Groups(blocked) =
+        execute(&admin.publish, queue, QueueOperation::Groups { count }).await?
+    else {
+        return Err(QueueOperationError::TimedOut);
+    };
+    Ok(blocked.groups)
 }
 
 /// The position of a [`QueueBrowser`], from which a later request can resume.

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use warren_model::{NodeId, QueueId, ShardId, mutant};
 
 /// How long to wait for the outcome of a batch that a leader may have received.
-const OUTCOME_TIMEOUT: Duration = Duration::from_secs(15);
+pub(crate) const OUTCOME_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A batch that was sent to a leader of this shard got no outcome in time.
 #[derive(Clone, Copy, Debug, thiserror::Error)]

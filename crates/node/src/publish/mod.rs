@@ -37,6 +37,8 @@ pub(crate) use firehose::TracedDelivery;
 pub(crate) use routing::PublishingUser;
 pub(crate) use staged::StagedMessage;
 
+pub(crate) use batches::OUTCOME_TIMEOUT;
+
 use crate::alarms::Alarms;
 use crate::alarms::charge::MemoryCharge;
 use crate::auth::AccessControl;

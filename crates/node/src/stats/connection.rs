@@ -74,6 +74,8 @@ pub struct ChannelInfo {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ConsumerInfo {
+    /// The number by which its queue's leader knows it. Earlier releases do not report it.
+    pub number: Option<u32>,
     /// Channel number.
     pub channel: u16,
     /// Consumer tag.

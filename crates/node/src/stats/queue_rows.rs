@@ -14,7 +14,7 @@ use std::time::Duration;
 use warren_model::{FeatureLevel, QueueId, ShardId};
 use warren_queue::MessageCounts;
 use warren_queue::stats::{
-    DeduplicationStats, Flow, FlowStats, IdleSummary, QueueGauges, QueueSelection,
+    DeduplicationStats, Flow, FlowStats, GroupStats, IdleSummary, QueueGauges, QueueSelection,
 };
 
 /// A worker's statistics for one queue.
@@ -193,6 +193,30 @@ impl From<StatsV4> for FlowStats {
     }
 }
 
+/// The format from feature level 9.
+#[derive(Archive, Serialize, Deserialize)]
+struct StatsV5 {
+    stats: StatsV4,
+    groups: Option<Box<GroupStats>>,
+}
+
+impl From<FlowStats> for StatsV5 {
+    fn from(stats: FlowStats) -> Self {
+        Self {
+            stats: stats.into(),
+            groups: stats.details.groups.map(Box::new),
+        }
+    }
+}
+
+impl From<StatsV5> for FlowStats {
+    fn from(row: StatsV5) -> Self {
+        let mut stats = Self::from(row.stats);
+        stats.details.groups = row.groups.map(|groups| *groups);
+        stats
+    }
+}
+
 impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
     fn all(queues: &[(QueueId, MessageCounts, QueueStats)]) -> Vec<Self> {
         let row = |(id, counts, stats): &(QueueId, MessageCounts, QueueStats)| Self {
@@ -222,7 +246,9 @@ impl<S: From<FlowStats> + Into<FlowStats>> Row<S> {
 
 /// Returns the tag of the newest row format that the cluster's feature level allows.
 pub(crate) fn format_tag(level: FeatureLevel) -> Bytes {
-    Bytes::from_static(if level >= FeatureLevel::DEDUPLICATION {
+    Bytes::from_static(if level >= FeatureLevel::MESSAGE_GROUPS {
+        &[5]
+    } else if level >= FeatureLevel::DEDUPLICATION {
         &[4]
     } else if level >= FeatureLevel::HEAD_TIMESTAMPS {
         &[3]
@@ -262,6 +288,7 @@ pub(crate) fn encode(
         [] => rkyv::to_bytes(&Row::<StatsV1>::all(queues)),
         [3] => rkyv::to_bytes(&Row::<StatsV3>::all(queues)),
         [4] => rkyv::to_bytes(&Row::<StatsV4>::all(queues)),
+        [5] => rkyv::to_bytes(&Row::<StatsV5>::all(queues)),
         _ => rkyv::to_bytes(&Row::<FlowStats>::all(queues)),
     }
 }
@@ -274,6 +301,7 @@ pub(crate) fn decode(
         [] => rkyv::from_bytes(bytes).map(Row::<StatsV1>::read),
         [3] => rkyv::from_bytes(bytes).map(Row::<StatsV3>::read),
         [4] => rkyv::from_bytes(bytes).map(Row::<StatsV4>::read),
+        [5] => rkyv::from_bytes(bytes).map(Row::<StatsV5>::read),
         _ => rkyv::from_bytes(bytes).map(Row::<FlowStats>::read),
     }
 }
@@ -287,9 +315,25 @@ mod tests {
         for selection in [QueueSelection::Parked, QueueSelection::Notable] {
             assert_eq!(selection_tag(FeatureLevel(8), selection), [4][..]);
             let tag = selection_tag(FeatureLevel::QUEUE_TOTALS, selection);
-            assert_eq!(split_tag(&tag), (&[4][..], selection));
+            assert_eq!(split_tag(&tag), (&[5][..], selection));
         }
         assert_eq!(split_tag(&[]), (&[][..], QueueSelection::All));
+    }
+
+    #[test]
+    fn groups_are_sent_only_from_their_feature_level() -> Result<(), rancor::Error> {
+        let mut stats = FlowStats::default();
+        stats.details.groups = Some(GroupStats {
+            blocked: 9,
+            ..GroupStats::default()
+        });
+        let queues = [(QueueId(1), MessageCounts::default(), QueueStats(stats))];
+        for (level, expected) in [(8, None), (9, stats.details.groups)] {
+            let format = format_tag(FeatureLevel(level));
+            let rows = decode(&format, &encode(&format, &queues)?)?;
+            assert_eq!(rows[0].2.details().groups, expected);
+        }
+        Ok(())
     }
 
     #[test]

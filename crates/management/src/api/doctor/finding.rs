@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use warren_api_types::doctor::{self, Severity};
 
 /// Maximum number of findings listed for one check. One more finding counts the rest.
-const LISTED_PER_CHECK_MAX: usize = 20;
+pub(super) const LISTED_PER_CHECK_MAX: usize = 20;
 
 /// A kind of problem. Within one severity findings are listed in this order, which puts causes
 /// before their effects. The serialized names are part of the HTTP API.
@@ -45,6 +45,9 @@ pub(super) enum Check {
     CertificateExpiring,
     ConsumerStuck,
     RedeliveryLoop,
+    GroupSkipLimit,
+    GroupKeyMissing,
+    GroupConsumerNoAck,
     UnroutableMessages,
     DeadLetterExchangeMissing,
     AlternateExchangeMissing,

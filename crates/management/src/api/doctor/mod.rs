@@ -19,6 +19,7 @@ mod cluster;
 pub(crate) mod credentials;
 mod deleted_queues;
 mod finding;
+mod groups;
 mod integrity;
 mod links;
 mod partial_failures;
@@ -106,6 +107,8 @@ pub(crate) async fn get(
         credentials::check(&node, &doctor.default_password, &mut findings).await;
     }
     queues::check_consumers(&node, &connections, &vhosts, &access, &mut findings).await;
+    groups::check_consumers(&node, &connections, &vhosts, &mut findings).await;
+    groups::check_queues(&node, &counts, &vhosts, &access.principal, &mut findings).await;
     routing::check_unroutable(&node, &cluster, &vhosts, &mut findings);
     let mut ignored = arguments::IgnoredArguments::default();
     let mut fallbacks = BTreeMap::new();

@@ -12,9 +12,11 @@ pub(crate) mod amqp;
 pub(crate) mod browse;
 mod consume;
 mod delayed;
+pub(crate) mod groups;
 mod page;
 pub(super) mod routes;
 mod schemas;
+mod settled;
 mod stream;
 pub(crate) mod transfer;
 

@@ -1,14 +1,14 @@
 //! The routes that operate on messages as the calling user.
 
 use super::browse::SetAction;
-use super::{browse, consume, delayed, schemas, stream, transfer};
+use super::{browse, consume, delayed, groups, schemas, settled, stream, transfer};
 use crate::auth::rights::AccessRule::{Administrator, Vhost};
 use crate::route::Consistency::Linearizable;
 use crate::route::ResponseKind::{Array, Done, One};
 use crate::route::query::Query;
 use crate::route::schema::{count, range, typed};
 use crate::route::{Budget, Route, delete, get, post, put};
-use warren_api_types::queues::BulkResult;
+use warren_api_types::queues::{BlockedGroup, BulkResult, SettledStatus};
 use warren_queue::protocol::MessageSet;
 
 const FROM: Query = Query::text(
@@ -93,6 +93,13 @@ pub(crate) fn routes() -> Vec<Route> {
             .query([FROM])
             .budget(Budget::Session)
             .with(SetAction::CancelDelayed),
+        get("/api/queues/{vhost}/{queue}/groups", groups::list, Vhost, Linearizable)
+            .describe("List the 100 blocked message groups with the most waiting messages", Array(typed::<BlockedGroup>))
+            .budget(Budget::Session),
+        get("/api/queues/{vhost}/{queue}/settled", settled::get, Vhost, Linearizable)
+            .describe("Check whether the messages before a mark are finished", One(typed::<SettledStatus>))
+            .query([Query::text("mark", "Mark from an earlier response; defaults to the current end of the queue")])
+            .budget(Budget::Session),
         post("/api/queues/{vhost}/{queue}/consume", consume::consume, Vhost, Linearizable)
             .describe("Get messages that stay unacknowledged until a later request", One(schemas::consumed))
             .body(schemas::new_consume)

@@ -61,6 +61,11 @@ pub(crate) fn put_details(
         fields.put("deduplication_keys", || deduplication.keys);
         fields.put("messages_deduplicated", || deduplication.duplicates);
     }
+    if let Some(groups) = details.groups {
+        fields.put("groups_blocked", || groups.blocked);
+        fields.put("messages_waiting_for_group", || groups.waiting);
+        fields.put("messages_ungrouped", || groups.ungrouped);
+    }
     fields.put("paused", || details.paused);
     for name in ["consumer_utilisation", "consumer_capacity"] {
         fields.put(name, || f64::from(u8::from(details.has_capacity)));

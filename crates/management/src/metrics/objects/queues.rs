@@ -142,6 +142,11 @@ fn add_metrics(mut section: Section<'_, Queue>) {
     for (name, help, value_of, _) in queues::GAUGES {
         section.add_optional(QueueMetrics, name, help, |q| Some(value_of(&q.gauges)));
     }
+    for (name, help, value_of, _) in queues::GROUP_GAUGES {
+        section.add_optional(QueueMetrics, name, help, |q| {
+            Some(value_of(&q.gauges.groups?) as f64)
+        });
+    }
     let name = "rabbitmq_queue_head_message_timestamp";
     let help = "The timestamp property of the first ready message";
     section.add_optional(QueueMetrics, name, help, |q| {

@@ -251,6 +251,7 @@ impl QueueClient {
                             ..ConsumerInfo::default()
                         });
                 Some(ConsumerInfo {
+                    number: Some(consumer.number),
                     channel: consumer.channel,
                     tag: String::from_utf8_lossy(consumer.tag).into_owned(),
                     acks: !consumer.no_ack,

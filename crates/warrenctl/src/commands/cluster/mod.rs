@@ -440,7 +440,7 @@ pub fn poll_until(
 }
 
 /// Like [`poll_until`], but the error after a timeout ends with `advice`.
-fn poll_with_advice(
+pub fn poll_with_advice(
     context: &Context,
     timeout: Duration,
     goal: &str,

@@ -1,5 +1,6 @@
 //! Commands for virtual hosts and the objects declared in them.
 
+mod await_settled;
 pub mod binding;
 pub mod exchange;
 pub mod limit;

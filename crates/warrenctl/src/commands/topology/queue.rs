@@ -9,6 +9,7 @@ use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
 use warren_api_types::ring::QuorumStatus;
 
+use super::await_settled::{self, AwaitSettled};
 use crate::client::{Method, Request};
 use crate::commands::listing;
 use crate::commands::listing::{ListOptions, VhostResource};
@@ -81,6 +82,15 @@ pub enum Verb {
     /// List or cancel a queue's delayed messages.
     #[command(after_help = "Example: warrenctl queue delayed reminders --count 50")]
     Delayed(delayed::Delayed),
+    /// List the 100 blocked message groups with the most waiting messages.
+    #[command(after_help = "Example: warrenctl queue groups orders")]
+    Groups(VhostResource),
+    /// Wait until the messages that are now in some queues are finished, while publishers continue.
+    ///
+    /// It first waits 15 s for publishes in flight. A message is finished once it is acknowledged,
+    /// dead-lettered, parked, expired, dropped or purged. Open transactions are not covered.
+    #[command(after_help = "Example: warrenctl queue await-settled part1 part2 --timeout 300")]
+    AwaitSettled(AwaitSettled),
 }
 
 /// Arguments of `queue declare`.
@@ -255,6 +265,8 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Pause(queue) => browse::set_paused(context, queue, true),
         Verb::Resume(queue) => browse::set_paused(context, queue, false),
         Verb::Delayed(options) => delayed::run(context, options),
+        Verb::Groups(queue) => list_groups(context, queue),
+        Verb::AwaitSettled(options) => await_settled::run(context, options),
         Verb::Parked(options) => browse::parked(context, options),
         Verb::Purge(queue) => {
             context.confirm(&format!(
@@ -264,6 +276,13 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             purge(context, queue)
         }
     }
+}
+
+fn list_groups(context: &Context, queue: &VhostResource) -> Result<(), Failure> {
+    let columns = ["key", "reason", "consumer", "age_ms", "count", "connection"];
+    let path = format!("{}/groups", queue.path("queues"));
+    let response = context.client.get(&path, &[])?;
+    context.print_narrowed_list(&response, &path, &columns, &["connection"])
 }
 
 fn delete(context: &Context, options: &Delete) -> Result<(), Failure> {
