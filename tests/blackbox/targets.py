@@ -64,13 +64,13 @@ class Api:
         self.port = port
         self.authorization = "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
 
-    def request(self, method: str, *path: str, body: Any = None, timeout: float = 30.0) -> tuple[int, Any]:
+    def request(self, method: str, *path: str, body: Any = None, query: str = "", timeout: float = 30.0) -> tuple[int, Any]:
         """Status and decoded body."""
         connection = http.client.HTTPConnection(HOST, self.port, timeout=timeout)
         try:
             data = None if body is None else json.dumps(body).encode()
             headers = {"Authorization": self.authorization, "Content-Type": "application/json"}
-            connection.request(method, "/api/" + "/".join(quote(part, safe="") for part in path), data, headers)
+            connection.request(method, "/api/" + "/".join(quote(part, safe="") for part in path) + (query and f"?{query}"), data, headers)
             answer = connection.getresponse()
             text = answer.read()
         finally:

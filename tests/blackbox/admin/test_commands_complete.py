@@ -93,6 +93,7 @@ CASES = {
     "queue purge": Case(f"q --yes {IN}"), "queue pause": Case(f"q2 {IN}", first=(f"queue declare q2 {IN}",)), "queue resume": Case(f"q {IN}"), "queue parked": Case(f"q {IN}"),
     "message peek": Case(f"q {IN}"), "message move": Case(f"q q {IN}"), "message return": Case(f"q {IN}"),
     "message consume": Case(f"q --until-empty {IN}"), "queue delayed": Case(f"q {IN}"), "stream peek": Case(f"s {IN}"), "stream tail": Case(f"s {IN}"),
+    "queue groups": Case(f"q {IN}"), "queue await-settled": Case(f"q absent {IN}", DATA),
     "stream publishers": Case(), "stream consumers": Case(),
     "stream list": Case(), "stream show": Case(f"s {IN}"), "stream lag": Case(f"s {IN}"), "stream offsets": Case(f"s {IN}"), "stream truncate": Case(f"s --all --yes {IN}"),
     "stream set-offset": Case(f"s a 1 {IN}"), "stream delete-offset": Case(f"s gone --yes {IN}", first=(f"stream set-offset s gone 1 {IN}",)),

@@ -19,7 +19,7 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
         "health/checks/metadata-store/initialized", "health/checks/metadata-store/initialized/with-data", "health/checks/reached-target-cluster-size",
         *(f"health/checks/quorum-queues-without-elected-leaders/{which}" for which in ("all-vhosts", "all-vhosts/pattern/^w", "vhost/%2F", "vhost/%2F/pattern/^w")),
         "stream/connections", "stream/connections/%2F", "stream/publishers", "stream/publishers/%2F", "stream/publishers/%2F/ws", "stream/consumers", "stream/consumers/%2F",
-        "streams", "streams/%2F", "streams/%2F/ws", "streams/%2F/ws/messages", "queues/%2F/w/delayed", "stream/%2F/ws/tracking", "stream/super-streams", "stream/super-streams/%2F",
+        "streams", "streams/%2F", "streams/%2F/ws", "streams/%2F/ws/messages", "queues/%2F/w/delayed", "queues/%2F/w/groups", "queues/%2F/w/settled", "stream/%2F/ws/tracking", "stream/super-streams", "stream/super-streams/%2F",
         "shovels", "shovels/%2F", "shovels/vhost/%2F/w", "federation-links", "federation-links/%2F", "federation-links/state/down", "federation-links/%2F/state/down",
         "federation-upstreams", "health/checks/links",
         "session", "session/permissions/%2F", "history", "topology/%2F", "binding-summary/%2F", "totals/%2F", "policy-preview/%2F", "ring/what-if/node1",

@@ -41,7 +41,7 @@ OBJECTS = {
     "policies/v/n": {"pattern": "^[qx]$", "definition": {"max-length": 100, "alternate-exchange": "amq.fanout"}},
     "operator-policies/v/n": {"pattern": "^q$", "apply-to": "queues", "definition": {"max-length": 50}},
     "exchanges/v/x": {"type": "topic", "durable": True},
-    "queues/v/q": {"durable": True, "arguments": {"x-queue-type": "quorum", "x-dead-letter-exchange": "missing"}},
+    "queues/v/q": {"durable": True, "arguments": {"x-queue-type": "quorum", "x-group-by": "routing-key", "x-dead-letter-exchange": "missing"}},
     "queues/v/unique": {"durable": True, "arguments": {"x-message-deduplication": True}},
     "queues/v/idle": {"durable": True},
     "queues/v/s": {"durable": True, "arguments": {"x-queue-type": "stream"}},

@@ -54,7 +54,7 @@ def tail(node, stream, *options):
 def test_message_peek_shows_a_stream_and_queue_operations_say_why_they_fail(node, stream):
     rows = json.loads(warrenctl(node, "message", "peek", stream, "--count", "2", "-o", "json").stdout)
     assert offsets(rows) == [0, 1] and rows[0]["properties"]["headers"] == {"a": 1}
-    for command in "queue pause", "queue parked", "queue delayed", "message return", "message consume", f"message move {stream}":
+    for command in "queue pause", "queue parked", "queue delayed", "queue groups", "queue await-settled", "message return", "message consume", f"message move {stream}":
         assert "is a stream" in warrenctl(node, *command.split(), stream, status=65).stderr
 
 

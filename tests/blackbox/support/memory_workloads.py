@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import gzip
 import itertools
+import select
 import socket
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
@@ -226,6 +227,30 @@ def deduplication_keys(driver: Driver) -> None:
             driver.control.queue_purge(name)
 
 
+@workload("Delivery in groups")
+def blocked_groups(driver: Driver) -> None:
+    for name in names(3):
+        driver.declare(name, arguments={"x-group-by": "routing-key"})
+        driver.stall(name, 1, prefetch=10)
+    driver.flood("", "q0")
+    for name in "q1", "q2":
+        driver.flood("", name, size=1, total=1_100_000)
+
+
+@workload("Choose the key", "x-group-by")
+def a_million_group_keys(driver: Driver) -> None:
+    driver.declare("q", arguments={"x-group-by": "routing-key"}, bound_to="amq.fanout")
+    channel, consumer = driver.channel(), driver.channel()
+    head, tail = channel.publish_bytes("amq.fanout", "k" * 200, b"m").split(b"k" * 200)
+    assert driver.send(channel, ([head + b"%200d" % n + tail for n in range(first, first + 2000)] for first in range(0, 1_000_000, 2000)))
+    # The consumer takes all that it is sent and acknowledges nothing, so each key stays blocked.
+    consumer.consume("q")
+    sock = consumer.connection.sock
+    while select.select([sock], [], [], 5)[0]:
+        assert sock.recv(MIB)
+    assert driver.cluster.api(1).get("queues", "/", "q")["groups_blocked"] > 1000
+
+
 @workload("History and last values", "x-recent-history*", "x-lvc")
 def history_replays(driver: Driver) -> None:
     driver.control.exchange_declare("history", "x-recent-history", arguments={"x-recent-history-length": 1000})
@@ -358,7 +383,7 @@ BOUNDED = {
         *("x-queue-*-locator", "x-initial-cluster-size", "x-quorum-initial-group-size"),
     ),
     "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages",),
-    "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating streams"),
+    "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating streams", "Find blocked groups"),
     "The section describes no state of a node.": (
         *("Example", "Limits", "Guarantees", "Ordering", "Error codes", "Backups", "Reconnect to another node"),
         *("What clients see during a failure", "Addresses and load balancers"),

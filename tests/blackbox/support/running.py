@@ -11,11 +11,11 @@ from targets import HOST
 
 
 @contextlib.contextmanager
-def running_warrenctl(nodes, *arguments, stdout=subprocess.PIPE):
+def running_warrenctl(nodes, *arguments, stdout=subprocess.PIPE, stderr=None):
     """Yields the process, which has the addresses of all `nodes` and prints JSON."""
     url = ",".join(f"{HOST}:{node.http}" for node in nodes)
     command = [WARRENCTL, "--url", url, "--deadline", "30", "-o", "json", *arguments]
-    with subprocess.Popen(command, env=isolated({}), stdout=stdout, bufsize=0) as process:
+    with subprocess.Popen(command, env=isolated({}), stdout=stdout, stderr=stderr, bufsize=0) as process:
         try:
             yield process
         finally:
