@@ -15,6 +15,7 @@
 //!   variant for unknown names.
 //! - Fields are serialized in the order of their declaration, in which `warrenctl` prints them.
 
+pub mod changes;
 pub mod cluster;
 pub mod definitions;
 pub mod doctor;

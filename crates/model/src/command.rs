@@ -216,6 +216,10 @@ pub enum Command {
     Ring(Box<RingCommand>),
     /// Changes a definition of a shovel or federation link, and records its author.
     Authored(Box<crate::author::Authored>),
+    /// Another command, whose effects the routing history records with its origin and time.
+    Attributed(Box<crate::change::Attributed>),
+    /// Reverses a change of the routing history atomically.
+    Undo(Box<crate::change::Undo>),
 }
 
 /// A step in replaying the history of an exchange to its new bindings. The exchange is identified by

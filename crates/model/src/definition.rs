@@ -124,6 +124,8 @@ impl TryFrom<Command> for Definition {
             | Command::DeleteParameter(_)
             | Command::ChangeLink(_)
             | Command::Authored(_)
+            | Command::Attributed(_)
+            | Command::Undo(_)
             | Command::Import { .. }
             | Command::Barrier
             | Command::Replay(_)

@@ -243,6 +243,8 @@ impl Command {
             Command::Barrier => FeatureLevel::BARRIERS,
             Command::Replay(_) => FeatureLevel::EXCHANGE_HISTORY,
             Command::ChangeLink(change) => change.action.level(),
+            Command::Attributed(attributed) => attributed.level(),
+            Command::Undo(_) => FeatureLevel::ROUTING_HISTORY,
             Command::Authored(_) => FeatureLevel::LINK_AUTHORS,
             Command::ChangeConsumerGroup(_) => FeatureLevel::CONSUMER_GROUPS,
         }

@@ -17,6 +17,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod author;
+pub mod change;
 pub mod command;
 pub mod consumer;
 pub mod consumer_group;

@@ -41,6 +41,8 @@ mutants! {
     VoteNotPersisted "vote-not-persisted" "a vote is not persisted",
     TruncationForgotten "truncation-forgotten" "a follower keeps conflicting entries instead of truncating its log",
     BindingSkipped "binding-skipped" "one node skips some bindings when it applies them",
+    NewestChangesUnwritten "newest-changes-unwritten" "the open block of the routing history is not stored",
+    UndoRemovesNothing "undo-removes-nothing" "an undo keeps the objects that its change created",
     RouteWithoutLease "route-without-lease" "a node routes without a lease",
     LeaseWithoutTable "lease-without-table" "a node keeps its lease although it has not applied all acknowledged commands",
     ExclusivesKept "exclusives-kept" "the exclusive queues of a closed connection are not deleted",

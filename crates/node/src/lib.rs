@@ -76,6 +76,7 @@ pub use admin::membership::{Forgotten, MembershipError, ReplicaCounts, takeover_
 pub use admin::process::{LinkStatus, LinkTraffic, NodeInfo};
 pub use admin::stored::StoredMessages;
 pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};
+pub use admin::undo::UndoError;
 pub use admin::vhosts::VhostTotals;
 pub use alarms::{Alarms, LowResources};
 pub use auth::login::backends::{LoginError, LoginReport, RenewalError};

@@ -26,6 +26,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod arguments;
+pub mod changes;
 mod command;
 mod exchange;
 mod history;
@@ -37,7 +38,7 @@ mod text;
 mod vhost;
 
 pub use command::aliases::{ARGUMENT_ALIASES, ArgumentAlias, DELAYED_ALIAS};
-pub use command::apply::{ApplyOutput, RecordChange, TableEvent};
+pub use command::apply::{ApplyOutput, RecordChange, TableEvent, created_definitions};
 pub use command::check::{
     CheckResult, binding_record_key, check_exchange_declared, check_exchange_deletion,
     check_not_default, check_queue_declared, exchange_record_key, queue_record_key,

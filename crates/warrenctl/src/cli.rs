@@ -233,7 +233,7 @@ pub enum Noun {
     /// Inspect and rebalance the placement of shards on nodes.
     #[command(subcommand)]
     Ring(ring::Verb),
-    /// Compare routing tables across nodes and explain how a message is routed.
+    /// Compare routing tables, explain routes, and list or undo routing changes.
     #[command(subcommand)]
     Routing(routing::Verb),
     /// Manage exchanges.

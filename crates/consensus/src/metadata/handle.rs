@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+use warren_model::change::Origin;
 use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
 use warren_storage::StorageError;
 use warren_transport::{Frame, Hello, ReplyTo, TrafficClass, Transport};
@@ -205,7 +206,7 @@ impl Metadata {
         command: Command,
         timeout: Duration,
     ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send + use<> {
-        self.propose_as(None, command, timeout)
+        self.propose_as(&Origin::default(), command, timeout)
     }
 
     /// Returns the user who requested one of this node's proposals, until its result arrives.
@@ -214,17 +215,17 @@ impl Metadata {
         self.core.proposer.author(sequence)
     }
 
-    /// Like [`Self::propose`], and remembers the requesting user for [`Self::author`].
+    /// Like [`Self::propose`], with an origin for the routing history and for [`Self::author`].
     ///
     /// # Errors
     /// As for [`Self::propose`].
     pub fn propose_as(
         &self,
-        author: Option<&str>,
+        origin: &Origin,
         command: Command,
         timeout: Duration,
     ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send + use<> {
-        let all = self.propose_all_as(author, vec![command], timeout);
+        let all = self.propose_all_as(origin, vec![command], timeout);
         async move {
             let proposed = all.await?.pop();
             proposed.ok_or(ProposeError::Stopped)
@@ -240,18 +241,25 @@ impl Metadata {
         commands: Vec<Command>,
         timeout: Duration,
     ) -> impl Future<Output = Result<Vec<Proposed>, ProposeError>> + Send + use<> {
-        self.propose_all_as(None, commands, timeout)
+        self.propose_all_as(&Origin::default(), commands, timeout)
     }
 
-    fn propose_all_as(
+    /// Like [`Self::propose_all`], with an origin as for [`Self::propose_as`].
+    ///
+    /// # Errors
+    /// As for [`Self::propose_all`].
+    pub fn propose_all_as(
         &self,
-        author: Option<&str>,
+        origin: &Origin,
         commands: Vec<Command>,
         timeout: Duration,
     ) -> impl Future<Output = Result<Vec<Proposed>, ProposeError>> + Send + use<> {
         let refused = commands
             .iter()
             .find_map(|command| self.core.check_feature_level(command));
+        let author = Some(origin.user.as_str()).filter(|user| !user.is_empty());
+        // Collected here, so that an import is not encoded under the proposer's lock.
+        let commands = Vec::from_iter(commands.into_iter().map(self.core.attribute_to(origin)));
         let receivers = match refused {
             None => Ok(self.core.proposer.propose_as(author, commands, timeout)),
             Some(refused) => Err(refused),

@@ -12,6 +12,11 @@ pub trait MetadataHooks: Send + Sync + 'static {
     /// its proposer down. `sequence` identifies the proposal to [`crate::Metadata::author`].
     fn report_changes(&self, _sequence: u64, _changes: &[warren_routing::RecordChange]) {}
 
+    /// Returns the time for the routing history, in milliseconds since the Unix epoch.
+    fn now_ms(&self) -> u64 {
+        0
+    }
+
     /// Called when [`crate::Metadata::is_table_confirmed`] has become true.
     fn table_confirmed(&self) {}
 

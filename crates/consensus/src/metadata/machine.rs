@@ -1,7 +1,7 @@
 //! The metadata group's state machine, driven by openraft: the routing table in memory, mirrored to
 //! the node's state store.
 //!
-//! An entry's table changes, deduplication records and log id reach the store in one atomic write,
+//! An entry's table changes, history, deduplication records and log id are stored in one atomic write,
 //! which may cover several entries. The mirror may lag and need not be synced, because the synced
 //! log replays anything missing. A snapshot writes the pending changes and syncs, and only entries
 //! covered by a snapshot are purged from the log. A restart therefore syncs, loads the state, and
@@ -13,6 +13,7 @@
 //! Keys in [`Space::Table`]:
 //! ```text
 //! 'a' ..     proposal results (see `Dedup`)
+//! 'c' id     a block of the routing history, from this change (8), as encoded by `routing`
 //! 'd'        the checksum of all other records (see `checksum`)
 //! 'i'        version (1) archived [`LogIdRecord`]: the last applied entry
 //! 'm'        version (1) archived [`MembershipRecord`]: the last applied membership
@@ -23,6 +24,7 @@
 //! the entry's responder and the observer of the applied index, in that order.
 
 mod access_sync;
+mod changes;
 pub(crate) mod checksum;
 mod digest_history;
 pub(crate) mod offline;
@@ -41,6 +43,7 @@ use parking_lot::Mutex;
 use rkyv::rancor;
 use warren_model::mutant;
 use warren_model::{Command, CommandOutcome, FeatureLevel, Incarnation, NodeId};
+use warren_routing::changes::ChangeLog;
 use warren_routing::{NodeRecord, Table};
 use warren_storage::{Space, StateStore, StorageError, Write};
 
@@ -63,6 +66,7 @@ use digest_history::DigestHistory;
 const CHANGES_MAX: usize = 512;
 /// Number of pending changes at which applying waits for the state store.
 const BACKLOG_MAX: usize = 1 << 17;
+const CHANGES: u8 = b'c';
 const LOG_ID: u8 = b'i';
 const MEMBERSHIP: u8 = b'm';
 const TABLE: u8 = b't';
@@ -101,6 +105,8 @@ struct Mirror {
     has_failed: AtomicBool,
     /// Whether the store has the cluster id, or a sync for it has been started.
     has_cluster: AtomicBool,
+    /// Limits the queries of the routing history.
+    readers: Arc<tokio::sync::Semaphore>,
 }
 
 /// The applied state other than the table.
@@ -110,7 +116,8 @@ struct AppliedState {
     membership: StoredMembership,
     dedup: Dedup,
     digests: DigestHistory,
-    /// Changes not yet written to the state store, excluding the log id.
+    history: ChangeLog,
+    /// Changes not yet written to the state store, excluding the log id and the history.
     outstanding: Vec<Write>,
     /// The last applied entry whose changes have been passed to the state store.
     written: Option<LogId>,
@@ -152,6 +159,7 @@ impl MetadataMachine {
                 is_busy: AtomicBool::new(false),
                 has_failed: AtomicBool::new(false),
                 has_cluster,
+                readers: Arc::new(tokio::sync::Semaphore::new(changes::READERS_MAX)),
             }),
             access_sync,
             blocking,
@@ -321,7 +329,10 @@ impl MetadataMachine {
             }
         }
         position.applied = Some(id);
-        position.digests.record(id, &self.table.read());
+        let newest_change = position.history.newest();
+        position
+            .digests
+            .record(id, &self.table.read(), newest_change);
         position
             .outstanding
             .extend(changes.into_iter().map(into_write));
@@ -340,7 +351,7 @@ impl MetadataMachine {
     ) -> Result<(EntryResults, Vec<warren_routing::TableEvent>), Malformed> {
         let mut results = Vec::new();
         let mut fresh: Vec<(NodeId, u64, usize)> = Vec::new();
-        let mut commands = Vec::new();
+        let (mut commands, mut attributions) = (Vec::new(), Vec::new());
         let mut proposers = Vec::new();
         for proposal in ProposalBatch::decode(payload, self.max_level)?.proposals {
             match position.dedup.check(
@@ -353,7 +364,9 @@ impl MetadataMachine {
                 DedupVerdict::Fresh => {
                     fresh.push((proposal.node, proposal.sequence, results.len()));
                     proposers.push((proposal.node, proposal.incarnation, proposal.sequence));
-                    commands.push(proposal.command);
+                    let (command, attribution) = proposal.command.split_attribution();
+                    commands.push(command);
+                    attributions.push(attribution);
                     // Placeholder, replaced by the outcome below.
                     results.push(Decision::Late);
                 }
@@ -379,6 +392,7 @@ impl MetadataMachine {
                 ),
             ));
         }
+        (position.history).record(&self.table.read(), &commands, &attributions, &applied);
         self.report_changes(&proposers, &commands, &applied);
         let mut outcomes_by_node: std::collections::BTreeMap<NodeId, Vec<(u64, CommandOutcome)>> =
             Default::default();
@@ -439,6 +453,7 @@ impl AppliedState {
         };
         let value = archive_log_id(id)?;
         let mut writes = std::mem::take(&mut self.outstanding);
+        writes.extend(changes::take_writes(&mut self.history));
         writes.push(Write::Put(Bytes::from_static(&[LOG_ID]), value.into()));
         self.written = Some(id);
         Ok(Some(writes))
@@ -492,6 +507,7 @@ fn restore(
                     .map_err(|e| Malformed::new("membership", e))?;
                 position.membership = record.into_stored()?;
             }
+            Some(&CHANGES) => changes::restore(&mut position.history, &key, &value)?,
             Some(&TABLE) => table_records.push((key[1..].to_vec(), value.to_vec())),
             Some(_) if key == checksum::KEY => {}
             Some(_) if Dedup::is_key(&key) => position.dedup.restore(&key, &value)?,
@@ -507,7 +523,9 @@ fn restore(
         .map_err(|e| OpenError::Table(e.to_string()))?;
     verifier.check_presence(table.level())?;
     if let Some(id) = position.applied {
-        position.digests.record(id, &table);
+        position
+            .digests
+            .record(id, &table, position.history.newest());
     }
     Ok(RestoredState { table, position })
 }

@@ -1,6 +1,7 @@
 //! The metadata group, which replicates the routing table to every node. [`Metadata`] is its
 //! handle; the crate's documentation describes the flow of a change.
 
+mod attribution;
 mod batcher;
 pub(crate) mod config;
 mod damage;

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 
+use warren_model::change::{Attribution, Cause};
 use warren_model::command::{NodeUp, Placement};
 use warren_model::ring::RingCommand;
-use warren_model::{Command, CommandOutcome, NodeId, ShardId};
+use warren_model::{Command, CommandOutcome, FeatureLevel, NodeId, ShardId};
 use warren_routing::{ApplyOutput, Table};
 use warren_storage::Storage;
 use warren_transport::successor_cluster;
@@ -26,6 +27,7 @@ const SKIPPED_INDEXES: u64 = 1 << 30;
 /// A stopped node's routing table, as of the end of its metadata log.
 pub struct StoredMetadata {
     table: Arc<SharedTable>,
+    history: offline::StoredHistory,
     voters: BTreeSet<NodeId>,
     cluster: u128,
     shards: u16,
@@ -39,10 +41,16 @@ impl StoredMetadata {
     /// Fails if the state or the log cannot be read.
     pub fn read(storage: &dyn Storage) -> io::Result<Option<Self>> {
         let log = RaftLog::open_offline(storage.log(), METADATA)?;
-        let (table, voters, end) = offline::load(storage.state(), &log)?;
+        let offline::LoadedState {
+            table,
+            history,
+            voters,
+            end,
+        } = offline::load(storage.state(), &log)?;
         let cluster = table.read().cluster();
         Ok(cluster.zip(end).map(|((cluster, shards), end)| Self {
             table,
+            history,
             voters,
             cluster,
             shards,
@@ -85,10 +93,11 @@ impl StoredMetadata {
     /// # Errors
     /// Fails if the storage cannot be written.
     pub async fn found_successor(
-        self,
+        mut self,
         storage: &dyn Storage,
         founder: NodeUp,
         id_tail: u32,
+        time_ms: u64,
     ) -> io::Result<()> {
         let member = Member {
             name: founder.name.clone(),
@@ -98,16 +107,21 @@ impl StoredMetadata {
         let log = RaftLog::open_offline(storage.log(), METADATA)?;
         let leader = log.begin_term(founder.node, Some(self.end)).await?;
         let id = LogId::new(leader, self.end.index + SKIPPED_INDEXES);
+        let commands = self.takeover_commands(&self.table.read(), founder);
+        let origin = Cause::ForcedRecovery.into();
+        let attributions = vec![Some(Attribution { origin, time_ms }); commands.len()];
         self.table.write(|table| {
-            let commands = self.takeover_commands(table, founder);
             let mut output = ApplyOutput::default();
             for outcome in table.apply(id.index, &commands, &mut output) {
                 if let CommandOutcome::Refused(refusal) = outcome {
                     return Err(io::Error::other(refusal.text));
                 }
             }
+            if table.level() >= FeatureLevel::ROUTING_HISTORY {
+                (self.history.log).record(table, &commands, &attributions, &output);
+            }
             table.replace_cluster_id(successor_cluster(self.cluster, id_tail), &mut output);
-            offline::replace(&*storage.state(), table, &membership, id)
+            offline::replace(&*storage.state(), table, &self.history, &membership, id)
         })?;
         // The new cluster must not wait for members of the old one.
         for record in ROLLBACK_RECORDS {

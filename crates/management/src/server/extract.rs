@@ -35,6 +35,18 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for PathPar
 pub(crate) struct QueryParams(Vec<(String, String)>);
 
 impl QueryParams {
+    /// Parses a parameter as an unsigned integer, if it is present.
+    pub(crate) fn number<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, Error> {
+        let Some(text) = self.get(name) else {
+            return Ok(None);
+        };
+        text.parse().map(Some).map_err(|_| {
+            Error::bad_request(format!(
+                "{name} must be a non-negative integer, not '{text}'"
+            ))
+        })
+    }
+
     pub(crate) fn from_uri(uri: &Uri) -> Result<Self, Error> {
         match Query::try_from_uri(uri) {
             Ok(Query(pairs)) => Ok(Self(pairs)),

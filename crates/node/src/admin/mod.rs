@@ -21,6 +21,7 @@ pub(crate) mod replay;
 mod standing;
 pub(crate) mod stored;
 pub(crate) mod table_diff;
+pub(crate) mod undo;
 mod vhost_deletion;
 pub(crate) mod vhosts;
 

@@ -6,9 +6,9 @@
 use crate::admin::Admin;
 use crate::auth::audit::{self, Actor};
 use crate::auth::proposals::COMMAND_TIMEOUT;
-use futures::future::try_join_all;
 use std::sync::Arc;
 use warren_consensus::ProposeError;
+use warren_model::change::Cause;
 use warren_model::{Command, SessionId};
 use warren_routing::Table;
 
@@ -39,11 +39,13 @@ impl Admin {
         // The batches are not audited, and the node may fail before the final command is.
         audit::vhost_deletion_started(actor, vhost);
         let mut batch = revoke_access(&metadata.table().read(), vhost);
-        let (user, mut after) = (actor.user.as_str(), String::new());
+        let origin = actor.clone().into_origin(Some(Cause::VhostDeleted));
+        let mut after = String::new();
         let records_max = self.cluster.settings().deletion_batch_records;
         loop {
-            let propose = |command| metadata.propose_as(Some(user), command, COMMAND_TIMEOUT);
-            try_join_all(batch.into_iter().map(propose)).await?;
+            metadata
+                .propose_all_as(&origin, batch, COMMAND_TIMEOUT)
+                .await?;
             let table = metadata.table().read();
             let current = table.vhost_token(vhost);
             if current.is_none_or(|current| !Arc::ptr_eq(&current, &token)) {

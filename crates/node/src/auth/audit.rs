@@ -14,6 +14,7 @@ use crate::spans;
 use std::collections::BTreeMap;
 use tracing::Span;
 use warren_consensus::{ProposeError, Proposed, SharedTable};
+use warren_model::change::{Cause, Origin};
 use warren_model::command::{Destination, Policy};
 use warren_model::link::LinkAction;
 use warren_model::ring::RingCommand;
@@ -33,6 +34,18 @@ pub struct Actor {
     /// The protocol: `amqp`, `stream`, `http`, or `local` for the node's local socket, in which
     /// case `user` is the operating system user.
     pub via: &'static str,
+}
+
+impl Actor {
+    /// Returns the origin that the routing history records for this user's changes.
+    pub(crate) fn into_origin(self, cause: Option<Cause>) -> Origin {
+        Origin {
+            user: self.user,
+            peer: self.peer,
+            via: self.via.to_owned(),
+            cause,
+        }
+    }
 }
 
 /// A requested change, as described in the audit log.
@@ -316,6 +329,7 @@ impl AuditAction {
             | Command::SessionClosed { .. }
             | Command::PlaceShards { .. }
             | Command::Barrier
+            | Command::Attributed(_)
             | Command::Replay(_)
             | Command::RaiseLevel { .. } => None,
             // The encoding of a barrier at older feature levels.
@@ -451,6 +465,9 @@ impl AuditAction {
                     &parameter.name,
                     parameter.component.clone(),
                 )
+            }
+            Command::Undo(undo) => {
+                Self::new("routing.undo", "", &undo.change.to_string(), nothing())
             }
             Command::Authored(authored) => Self::from_command(&authored.change.clone().into()),
             Command::DeleteParameter(parameter) => {

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use warren_consensus::{ProposeError, Proposed};
 use warren_model::command::Binding;
 use warren_model::{Command, CommandOutcome, Definition, Refusal};
+use warren_routing::created_definitions;
 
 /// How long to wait for a routing table change to commit.
 pub(crate) const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,7 +40,7 @@ impl Proposer {
             .count(ChurnEvent::QueueDeclared, declared_queue_count(&command));
         let since = Instant::now();
         let (cluster, bindings) = (self.cluster.clone(), self.history_bindings(&command));
-        let proposed = metadata.propose_as(Some(&actor().user), command, timeout);
+        let proposed = metadata.propose_as(&actor().into_origin(None), command, timeout);
         let commits = counters.commits.clone();
         async move {
             let result = proposed.await;
@@ -65,8 +66,8 @@ impl Proposer {
         let mut bindings = Vec::new();
         if let Command::Bind(binding) = command {
             bindings.extend(Some(binding).filter(has_history).cloned());
-        } else if let Command::Import { definitions } = command {
-            for definition in definitions {
+        } else if let Some(definitions) = created_definitions(command) {
+            for definition in &*definitions {
                 if let Definition::Binding(binding) = definition {
                     bindings.extend(Some(binding).filter(has_history).cloned());
                 }
@@ -99,7 +100,7 @@ fn declared_queue_count(command: &Command) -> u64 {
     if let Command::DeclareQueue(_) = command {
         return 1;
     }
-    let Command::Import { definitions } = command else {
+    let Some(definitions) = created_definitions(command) else {
         return 0;
     };
     let queues = definitions.iter();

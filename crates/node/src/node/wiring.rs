@@ -130,6 +130,10 @@ impl MetadataHooks for NodeCallbacks {
         }
     }
 
+    fn now_ms(&self) -> u64 {
+        self.0.upgrade().map_or(0, |node| node.now_ms())
+    }
+
     fn table_confirmed(&self) {
         if let Some(node) = self.0.upgrade() {
             node.workers.broadcast(|| WorkerMessage::Reconcile);

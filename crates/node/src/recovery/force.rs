@@ -44,7 +44,7 @@ impl StoredCluster {
         for (shard, position) in positions {
             make_sole_voter(storage, shard, position.as_deref(), founder.node).await?;
         }
-        (self.metadata.found_successor(storage, founder, random)).await?;
+        (self.metadata.found_successor(storage, founder, random, 0)).await?;
         fence::store(storage, None).map_err(io::Error::other)
     }
 

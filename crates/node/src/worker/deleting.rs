@@ -8,6 +8,7 @@ use crate::auth::proposals::into_refusal_result;
 use crate::cluster::wire::{QueueResponse, ToSession};
 use futures::FutureExt;
 use warren_consensus::ProposeError;
+use warren_model::change::Cause;
 use warren_model::{Command, Refusal, SessionId};
 use warren_queue::leader::{DeletionReason, QueueDeletion, REQUEST_TIMEOUT};
 
@@ -31,16 +32,17 @@ impl Worker {
             only: Some(queue),
             session: session.unwrap_or_else(|| handles.cluster.local.own_session()),
         };
+        let propose_automatic = |cause: Cause| {
+            let metadata = handles.cluster.metadata();
+            metadata
+                .propose_as(&cause.into(), command(None), COMMAND_TIMEOUT)
+                .boxed()
+        };
         let (proposed, message_count, fenced) = match purpose {
-            DeletionReason::Unused(with) => (
-                handles
-                    .cluster
-                    .metadata()
-                    .propose(command(None), COMMAND_TIMEOUT)
-                    .boxed(),
-                None,
-                with,
-            ),
+            DeletionReason::Expired => (propose_automatic(Cause::Expired), None, None),
+            DeletionReason::Unused(with) => {
+                (propose_automatic(Cause::LastConsumerGone), None, with)
+            }
             DeletionReason::Requested {
                 user,
                 peer,

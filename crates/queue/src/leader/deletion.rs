@@ -29,7 +29,9 @@ pub struct QueueDeletion {
 /// Why a queue is deleted.
 #[derive(Debug)]
 pub enum DeletionReason {
-    /// The queue expired or lost its last consumer. If a session is given, its next fence waits for
+    /// The queue was unused for as long as `x-expires` allows.
+    Expired,
+    /// The queue lost its last consumer. If a session is given, its next fence waits for
     /// the deletion.
     Unused(Option<SessionId>),
     /// A client requested the deletion.

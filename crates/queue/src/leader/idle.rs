@@ -136,7 +136,7 @@ impl QueueLeader {
         }
         // Restart the timer so that a failed deletion is not retried immediately.
         self.queues.get_mut(&id)?.idle.since_ms = now_ms;
-        self.propose_deletion(id, DeletionReason::Unused(None), None, step);
+        self.propose_deletion(id, DeletionReason::Expired, None, step);
         None
     }
 

@@ -7,8 +7,11 @@
 
 use crate::command::import;
 use crate::table::Table;
+use std::borrow::Cow;
 use warren_model::command::QueueLocation;
-use warren_model::{Command, CommandOutcome, FeatureLevel, NodeId, QueueId, ShardId};
+use warren_model::{
+    Command, CommandOutcome, Definition, FeatureLevel, NodeId, QueueId, Refusal, ShardId,
+};
 
 /// Maximum number of queue ids that one log entry can assign.
 const QUEUE_IDS_PER_ENTRY: usize = 1 << 16;
@@ -117,6 +120,17 @@ pub enum TableEvent {
     },
 }
 
+/// Returns the definitions that an import or an undo applies, or `None` for another command.
+pub fn created_definitions(command: &Command) -> Option<Cow<'_, [Definition]>> {
+    if let Command::Import { definitions } = command {
+        Some(definitions.into())
+    } else if let Command::Undo(undo) = command {
+        Some(crate::changes::undo::restored_definitions(undo).into())
+    } else {
+        None
+    }
+}
+
 impl Table {
     /// Applies the commands of one log entry in order and returns one outcome per command. The
     /// result depends only on the table and the entry.
@@ -148,7 +162,7 @@ impl Table {
         let mut outcomes = Vec::with_capacity(commands.len());
         for command in commands {
             let first_change = applied.changes.len();
-            outcomes.push(if let Command::Import { definitions } = command {
+            outcomes.push(if let Some(definitions) = &created_definitions(command) {
                 let queues = import::queue_count(definitions, self.level());
                 if queues > spare {
                     CommandOutcome::Retry
@@ -156,7 +170,11 @@ impl Table {
                     let first = next;
                     spare -= queues;
                     next = next.wrapping_add(queues as u16);
-                    self.import(index, first, definitions, applied)
+                    if let Command::Undo(undo) = command {
+                        self.undo(undo, first, definitions, applied)
+                    } else {
+                        self.import(index, first, definitions, applied)
+                    }
                 }
             } else {
                 self.apply_one(QueueId::new(index, next), command, applied)
@@ -167,8 +185,8 @@ impl Table {
         outcomes
     }
 
-    /// Applies any command other than an import. If the command creates a queue, `id` becomes its
-    /// id.
+    /// Applies any command other than an import or an undo. If the command creates a queue, `id`
+    /// becomes its id.
     pub(crate) fn apply_one(
         &mut self,
         id: QueueId,
@@ -265,8 +283,10 @@ impl Table {
                 Ok(())
             }
             Command::ChangeConsumerGroup(change) => self.change_consumer_group(change, applied),
-            Command::Import { .. } => {
-                unreachable!("`apply` handles imports because it allocates their queue ids")
+            // The state machine removes every wrapper that is well formed.
+            Command::Attributed(_) => Err(Refusal::precondition_failed("malformed command")),
+            Command::Import { .. } | Command::Undo(_) => {
+                unreachable!("`apply` handles these because it allocates their queue ids")
             }
         };
         if let Command::NodeUp(_) | Command::NodeDown { .. } | Command::NodeForgotten { .. } =

@@ -415,7 +415,8 @@ fn read_queue<'a>(v: &mut Reader<'a>) -> Option<QueueValue<'a>> {
     })
 }
 
-struct Reader<'a>(&'a [u8]);
+/// The unread part of a key or a value.
+pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
 
 impl<'a> Reader<'a> {
     fn array<const N: usize>(&mut self) -> Option<[u8; N]> {
@@ -424,7 +425,7 @@ impl<'a> Reader<'a> {
         Some(*head)
     }
 
-    fn u8(&mut self) -> Option<u8> {
+    pub(crate) fn u8(&mut self) -> Option<u8> {
         self.array::<1>().map(|[byte]| byte)
     }
 
@@ -432,11 +433,11 @@ impl<'a> Reader<'a> {
         self.array().map(u16::from_be_bytes)
     }
 
-    fn u64(&mut self) -> Option<u64> {
+    pub(crate) fn u64(&mut self) -> Option<u64> {
         self.array().map(u64::from_be_bytes)
     }
 
-    fn bool(&mut self) -> Option<bool> {
+    pub(crate) fn bool(&mut self) -> Option<bool> {
         match self.u8()? {
             0 => Some(false),
             1 => Some(true),
@@ -454,14 +455,14 @@ impl<'a> Reader<'a> {
         std::mem::take(&mut self.0)
     }
 
-    fn sized(&mut self) -> Option<&'a [u8]> {
+    pub(crate) fn sized(&mut self) -> Option<&'a [u8]> {
         let len = u32::from_be_bytes(self.array()?) as usize;
         let (bytes, rest) = self.0.split_at_checked(len)?;
         self.0 = rest;
         Some(bytes)
     }
 
-    fn sized_text(&mut self) -> Option<String> {
+    pub(crate) fn sized_text(&mut self) -> Option<String> {
         String::from_utf8(self.sized()?.to_vec()).ok()
     }
 
@@ -493,7 +494,7 @@ impl<'a> Reader<'a> {
         Some(Cow::Owned(name))
     }
 
-    fn text(&mut self) -> Option<Cow<'a, str>> {
+    pub(crate) fn text(&mut self) -> Option<Cow<'a, str>> {
         match self.name()? {
             Cow::Borrowed(bytes) => std::str::from_utf8(bytes).ok().map(Cow::Borrowed),
             Cow::Owned(bytes) => String::from_utf8(bytes).ok().map(Cow::Owned),

@@ -446,7 +446,7 @@ fn put_name(out: &mut Vec<u8>, name: &[u8]) {
     out.extend_from_slice(&[0, 0]);
 }
 
-pub(super) fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn put_sized(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(&(bytes.len() as u32).to_be_bytes());
     out.extend_from_slice(bytes);
 }

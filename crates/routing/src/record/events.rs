@@ -129,17 +129,11 @@ fn describe(record: Record<'_>, exists: bool) -> Option<ChangeEvent> {
         Record::VhostLimits(vhost, limits) => event("vhost.limits.set", "vhost.limits.cleared")
             .with("name", "limits")
             .with("vhost", vhost)
-            .with_limits(&limits, |limit| match limit {
-                VhostLimit::MaxConnections => "max-connections",
-                VhostLimit::MaxQueues => "max-queues",
-            }),
+            .with_limits(&limits, vhost_limit_name),
         Record::UserLimits(user, limits) => event("user.limits.set", "user.limits.cleared")
             .with("name", "limits")
             .with("user", user)
-            .with_limits(&limits, |limit| match limit {
-                UserLimit::MaxConnections => "max-connections",
-                UserLimit::MaxChannels => "max-channels",
-            }),
+            .with_limits(&limits, user_limit_name),
         Record::Global { name, .. } => event("parameter.set", "parameter.cleared")
             .with("component", "global")
             .with("name", name),
@@ -234,21 +228,38 @@ fn with_binding(event: ChangeEvent, binding: &BindingKey<'_>) -> ChangeEvent {
         .with_table("arguments", &binding.arguments)
 }
 
-fn with_policy(event: ChangeEvent, policy: Policy) -> ChangeEvent {
-    let apply_to = match policy.apply_to {
+pub(crate) fn vhost_limit_name(limit: VhostLimit) -> &'static str {
+    match limit {
+        VhostLimit::MaxConnections => "max-connections",
+        VhostLimit::MaxQueues => "max-queues",
+    }
+}
+
+pub(crate) fn user_limit_name(limit: UserLimit) -> &'static str {
+    match limit {
+        UserLimit::MaxConnections => "max-connections",
+        UserLimit::MaxChannels => "max-channels",
+    }
+}
+
+pub(crate) fn apply_to_name(apply_to: ApplyTo) -> &'static str {
+    match apply_to {
         ApplyTo::All => "all",
         ApplyTo::Exchanges => "exchanges",
         ApplyTo::Queues => "queues",
         ApplyTo::ClassicQueues => "classic_queues",
         ApplyTo::QuorumQueues => "quorum_queues",
         ApplyTo::Streams => "streams",
-    };
+    }
+}
+
+fn with_policy(event: ChangeEvent, policy: Policy) -> ChangeEvent {
     event
         .with("vhost", policy.vhost)
         .with("name", policy.name)
         .with("operator", policy.operator)
         .with("pattern", policy.pattern)
-        .with("apply-to", apply_to)
+        .with("apply-to", apply_to_name(policy.apply_to))
         .with("priority", policy.priority)
         .with_table("definition", &policy.definition)
 }

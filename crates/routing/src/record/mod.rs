@@ -14,6 +14,7 @@ pub(crate) mod events;
 pub(crate) mod restore;
 pub(crate) mod ring;
 
+pub(crate) use decode::Reader;
 pub(crate) use encode::*;
 
 use std::borrow::Cow;

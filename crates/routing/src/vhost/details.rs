@@ -153,7 +153,7 @@ fn accepts_default(kind: &str, flags: [bool; 3], arguments: &[u8]) -> bool {
     is_untyped && queue_arguments::type_allows_flags(kind, durable, exclusive, auto_delete)
 }
 
-fn with_type(raw: &[u8], kind: &str) -> Vec<u8> {
+pub(crate) fn with_type(raw: &[u8], kind: &str) -> Vec<u8> {
     let mut builder = TableBuilder::new();
     for (key, value) in FieldTable::parse(raw).unwrap_or_default().iter() {
         builder.put_value(key.as_bytes(), &value);

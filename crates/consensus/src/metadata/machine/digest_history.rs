@@ -20,8 +20,9 @@ pub(super) struct DigestHistory {
 }
 
 impl DigestHistory {
-    /// Records the digest of `table`, which has just applied the entry `id`.
-    pub(super) fn record(&mut self, id: LogId, table: &Table) {
+    /// Records the digest of `table`, which has just applied the entry `id`. It includes the id of
+    /// the newest change, so that an id means the same change on every node that routes.
+    pub(super) fn record(&mut self, id: LogId, table: &Table, newest_change: u64) {
         if self.samples.len() == SAMPLES_MAX {
             self.samples.pop_front();
         }
@@ -30,7 +31,7 @@ impl DigestHistory {
         self.samples.push_back(StateSample {
             index: id.index,
             term: id.committed_leader_id().term,
-            checksum: u64::from_be_bytes(prefix),
+            checksum: u64::from_be_bytes(prefix) ^ newest_change,
         });
     }
 

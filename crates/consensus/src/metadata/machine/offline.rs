@@ -5,11 +5,13 @@ use std::io;
 use std::sync::Arc;
 
 use warren_model::{FeatureLevel, Incarnation, NodeId};
+use warren_routing::changes::ChangeLog;
 use warren_routing::{Table, TableEvent};
 use warren_storage::StateStore;
 
 use super::{
-    LOG_ID, MEMBERSHIP, MetadataMachine, TABLE, archive_log_id, archive_membership, checksum,
+    LOG_ID, MEMBERSHIP, MetadataMachine, TABLE, archive_log_id, archive_membership, changes,
+    checksum,
 };
 use crate::metadata::MetadataHooks;
 use crate::metadata::shared_table::SharedTable;
@@ -24,12 +26,23 @@ impl MetadataHooks for NoHooks {
     fn applied(&self, _: u64, _: &[TableEvent]) {}
 }
 
-/// Returns the routing table and the voters after the last entry of `log`, and that entry's id.
-/// Writes nothing.
-pub(crate) fn load(
-    state: Arc<dyn StateStore>,
-    log: &RaftLog,
-) -> io::Result<(Arc<SharedTable>, BTreeSet<NodeId>, Option<LogId>)> {
+/// The metadata group's state after the last entry of its log.
+pub(crate) struct LoadedState {
+    pub(crate) table: Arc<SharedTable>,
+    pub(crate) history: StoredHistory,
+    pub(crate) voters: BTreeSet<NodeId>,
+    /// The id of that entry.
+    pub(crate) end: Option<LogId>,
+}
+
+/// A routing history, and the store that has its older blocks.
+pub(crate) struct StoredHistory {
+    pub(crate) log: ChangeLog,
+    store: Arc<dyn StateStore>,
+}
+
+/// Applies the rest of `log` to the stored state. Writes nothing.
+pub(crate) fn load(state: Arc<dyn StateStore>, log: &RaftLog) -> io::Result<LoadedState> {
     let machine = MetadataMachine::open(
         NodeId::default(),
         Incarnation::default(),
@@ -45,13 +58,23 @@ pub(crate) fn load(
         applied.map(drop).map_err(Malformed::io)
     })?;
     let voters = machine.position.lock().membership.voter_ids().collect();
-    Ok((machine.table, voters, end))
+    let history = StoredHistory {
+        log: std::mem::take(&mut machine.position.lock().history),
+        store: Arc::clone(&machine.mirror.store),
+    };
+    Ok(LoadedState {
+        table: machine.table,
+        history,
+        voters,
+        end,
+    })
 }
 
-/// Atomically and durably replaces the stored state by `table` and `membership`, both as of `id`.
+/// Atomically and durably replaces the stored state by the given one, as of `id`.
 pub(crate) fn replace(
     state: &dyn StateStore,
     table: &Table,
+    history: &StoredHistory,
     membership: &Membership,
     id: LogId,
 ) -> io::Result<()> {
@@ -61,7 +84,13 @@ pub(crate) fn replace(
         (vec![MEMBERSHIP], membership.map_err(Malformed::io)?),
     ];
     let records = (table.records()).map(|(key, value)| ([&[TABLE][..], &key].concat(), value));
-    checksum::replace(state, position.into_iter().chain(records), table.level())
+    let blocks = changes::read(&*history.store, history.log.view(), |reader| {
+        reader.blocks()
+    });
+    let blocks = (blocks.map_err(io::Error::other)?.into_iter())
+        .map(|(first, block)| (changes::block_key(first), block.into()));
+    let all = position.into_iter().chain(records).chain(blocks);
+    checksum::replace(state, all, table.level())
         .and_then(|()| state.sync())
         .map_err(io::Error::other)
 }

@@ -15,6 +15,7 @@ use openraft::errors::{ClientWriteError, RaftError};
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::Instant;
+use warren_model::change::Origin;
 use warren_model::{Command, FeatureLevel, NodeId, mutant};
 
 use crate::metadata::membership::voters::{Candidate, select_voters};
@@ -127,7 +128,7 @@ impl MetadataCore {
             incarnation: self.config.incarnation,
             sequence: 0,
             completed_below: 0,
-            command,
+            command: self.attribute_to(&Origin::default())(command),
         };
         let (result_tx, result_rx) = tokio::sync::oneshot::channel();
         self.send_proposals(

@@ -69,9 +69,10 @@ impl LoggedMembers {
             EntryPayload::Membership(membership) => self.membership = Some(membership),
             EntryPayload::Normal(payload) => {
                 for proposal in ProposalBatch::decode(&payload, config.max_level)?.proposals {
-                    if let Command::NodeUp(up) = &proposal.command {
+                    let (command, _) = proposal.command.split_attribution();
+                    if let Command::NodeUp(up) = &command {
                         self.up.insert(up.node);
-                    } else if let Command::NodeDown { node, .. } = &proposal.command {
+                    } else if let Command::NodeDown { node, .. } = &command {
                         self.up.remove(node);
                     }
                 }

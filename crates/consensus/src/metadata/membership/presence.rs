@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
+use warren_model::change::Origin;
 use warren_model::command::NodeUp;
 use warren_model::{Command, CommandOutcome, Incarnation, NodeId};
 use warren_transport::PeerAddress;
@@ -203,6 +204,7 @@ impl MetadataCore {
         command: Command,
         timeout: Duration,
     ) -> Option<CommandOutcome> {
+        let command = self.attribute_to(&Origin::default())(command);
         let receiver = self.proposer.propose([command], timeout).pop()?;
         let proposed = receiver.await.ok()?.inspect_err(|error| tracing::debug!(node = %self.config.name, %error, "proposal was not acknowledged")).ok()?;
         self.wait_applied(proposed.index).await;

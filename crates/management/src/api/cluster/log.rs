@@ -83,28 +83,15 @@ impl LogBuffer {
     }
 }
 
-fn parse_number_param<T: std::str::FromStr>(
-    parameters: &QueryParams,
-    name: &str,
-) -> Result<Option<T>, Error> {
-    let Some(text) = parameters.get(name) else {
-        return Ok(None);
-    };
-    text.parse().map(Some).map_err(|_| {
-        Error::bad_request(format!(
-            "{name} must be a non-negative integer, not '{text}'"
-        ))
-    })
-}
-
 /// `GET /api/log?since=NUMBER&limit=LINES`: returns lines starting at `since`, or the most recent
 /// ones.
 pub(crate) async fn tail(
     State(node): NodeState,
     parameters: QueryParams,
 ) -> Result<Json<Log>, Error> {
-    let since: Option<u64> = parse_number_param(&parameters, "since")?;
-    let limit = parse_number_param(&parameters, "limit")?
+    let since: Option<u64> = parameters.number("since")?;
+    let limit = parameters
+        .number("limit")?
         .unwrap_or(100)
         .clamp(1, RESPONSE_LINES_MAX);
     let lines = LOG_BUFFER.lock();

@@ -1,10 +1,13 @@
-//! `warrenctl routing`: checks that all nodes have the same routing table, and explains how a
-//! message is routed.
+//! `warrenctl routing`: checks that all nodes have the same routing table, explains how a message is
+//! routed, and lists and undoes changes.
 
+mod changed_objects;
 mod diff;
 mod digest;
 mod explain;
+mod history;
 mod route_tree;
+mod undo;
 
 use std::time::Duration;
 
@@ -38,6 +41,16 @@ Example: warrenctl routing diff node1 node3"
         after_help = "Example: warrenctl routing explain amq.topic orders.eu.new --header priority=high"
     )]
     Explain(explain::Options),
+    /// Show who changed which exchange, queue, binding or policy, newest first.
+    #[command(after_help = "Example: warrenctl routing history --queue orders --since 2h")]
+    History(history::Options),
+    /// Reverse a change from the routing history atomically.
+    #[command(
+        after_help = "Exits with 65 and changes nothing when an affected object has changed since.
+
+Example: warrenctl routing undo 42 --dry-run"
+    )]
+    Undo(undo::Options),
 }
 
 /// Runs a `routing` subcommand.
@@ -46,5 +59,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Digest(options) => digest::run(context, options),
         Verb::Diff(options) => diff::run(context, options),
         Verb::Explain(options) => explain::run(context, options),
+        Verb::History(options) => history::run(context, options),
+        Verb::Undo(options) => undo::run(context, options),
     }
 }

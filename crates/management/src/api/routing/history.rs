@@ -1,0 +1,197 @@
+//! `GET /api/routing/history`: who changed which definition, and when.
+
+use crate::error::Error;
+use crate::json::arguments;
+use crate::server::extract::{NodeState, QueryParams};
+use axum::Json;
+use axum::extract::State;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
+use warren_api_types::changes::{
+    ChangedObject, RoutingChange, RoutingChangeSummary, RoutingHistory, RoutingNetChange,
+};
+use warren_model::FeatureLevel;
+use warren_model::change::Cause;
+use warren_model::units::Quantity;
+use warren_node::Node;
+use warren_routing::changes::{
+    Change, ChangeError, ChangeFilter, ChangeReader, ObjectChange, ObjectPage, Paging, RangeEnd,
+    kind_name,
+};
+
+const LIMIT_DEFAULT: usize = 100;
+const LIMIT_MAX: usize = 1000;
+
+/// Returns a page of the matching changes, or their net difference.
+pub(crate) async fn history(
+    State(node): NodeState,
+    parameters: QueryParams,
+) -> Result<Json<RoutingHistory>, Error> {
+    require_history(&node)?;
+    let (filter, paging) = (
+        parse_filter(&parameters, node.now_ms())?,
+        parse_paging(&parameters)?,
+    );
+    let is_diff = parameters.is_true("diff");
+    if is_diff
+        && parameters
+            .get("limit")
+            .or(parameters.get("before"))
+            .is_some()
+    {
+        return Err(Error::bad_request(
+            "limit and before do not apply to a diff; use since and until",
+        ));
+    }
+    let response = node.metadata().read_changes(move |reader| {
+        let found = match is_diff {
+            true => difference(reader, &filter, paging.offset)?,
+            false => list(reader, &filter, paging)?,
+        };
+        Ok(RoutingHistory {
+            oldest_id: reader.retained().next(),
+            newest_id: reader.retained().next_back(),
+            ..found
+        })
+    });
+    Ok(Json(response.await?))
+}
+
+pub(super) fn require_history(node: &Node) -> Result<(), Error> {
+    if node.metadata().table().level() >= FeatureLevel::ROUTING_HISTORY {
+        return Ok(());
+    }
+    Err(Error::precondition_failed(
+        "the routing history requires a newer release on all nodes",
+    ))
+}
+
+impl From<ChangeError> for Error {
+    fn from(error: ChangeError) -> Self {
+        match error {
+            ChangeError::DifferenceTooLarge => Self::bad_request(error.to_string()),
+            ChangeError::Corrupt(_) | ChangeError::Store(_) => Self::unavailable(error.to_string()),
+        }
+    }
+}
+
+fn parse_filter(parameters: &QueryParams, now_ms: u64) -> Result<ChangeFilter, Error> {
+    let text = |name| parameters.get(name).map(str::to_owned);
+    let range_end = |name| {
+        let parse = |text| {
+            parse_range_end(text, now_ms).ok_or_else(|| {
+                Error::bad_request(format!(
+                    "{name} must be the id of a change, an RFC 3339 time such as 2026-01-31T09:00:00Z, or an age such as 2h, not '{text}'"
+                ))
+            })
+        };
+        parameters.get(name).map(parse).transpose()
+    };
+    Ok(ChangeFilter {
+        vhost: text("vhost"),
+        exchange: text("exchange"),
+        queue: text("queue"),
+        user: text("user"),
+        since: range_end("since")?,
+        until: range_end("until")?,
+    })
+}
+
+fn parse_range_end(text: &str, now_ms: u64) -> Option<RangeEnd> {
+    if let Ok(time) = OffsetDateTime::parse(text, &Rfc3339) {
+        let time_ms = time.unix_timestamp_nanos() / 1_000_000;
+        return Some(RangeEnd::TimeMs(u64::try_from(time_ms).unwrap_or(0)));
+    }
+    if !text.ends_with(char::is_alphabetic) {
+        return text.parse().ok().map(RangeEnd::Id);
+    }
+    let age_ms = Quantity::new(text).duration(1)?;
+    Some(RangeEnd::TimeMs(now_ms.saturating_sub(age_ms)))
+}
+
+fn parse_paging(parameters: &QueryParams) -> Result<Paging, Error> {
+    let limit = parameters.number("limit")?.unwrap_or(LIMIT_DEFAULT);
+    if !(1..=LIMIT_MAX).contains(&limit) {
+        return Err(Error::bad_request(format!(
+            "limit must be from 1 to {LIMIT_MAX}"
+        )));
+    }
+    Ok(Paging {
+        before: parameters.number("before")?.unwrap_or(u64::MAX),
+        limit,
+        offset: parameters.number("offset")?.unwrap_or(0),
+    })
+}
+
+fn list(
+    reader: &mut ChangeReader<'_>,
+    filter: &ChangeFilter,
+    paging: Paging,
+) -> Result<RoutingHistory, ChangeError> {
+    let page = reader.list(filter, paging, describe_change)?;
+    Ok(RoutingHistory {
+        changes: page.changes,
+        next_before: page.next,
+        truncated: page.is_truncated,
+        ..RoutingHistory::default()
+    })
+}
+
+fn difference(
+    reader: &mut ChangeReader<'_>,
+    filter: &ChangeFilter,
+    offset: usize,
+) -> Result<RoutingHistory, ChangeError> {
+    let net = reader.difference(filter)?;
+    let page = ObjectPage::new(&net.objects, offset);
+    Ok(RoutingHistory {
+        diff: Some(RoutingNetChange {
+            first_id: net.first,
+            last_id: net.last,
+            objects: page.objects.iter().filter_map(describe_object).collect(),
+            more_objects: page.remaining as u64,
+            summarized_changes: net.summaries,
+        }),
+        truncated: net.is_truncated,
+        ..RoutingHistory::default()
+    })
+}
+
+fn describe_change(id: u64, change: &Change<'_>, page: ObjectPage<'_>) -> RoutingChange {
+    let header = change.header;
+    let optional = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    let named = |(kind, count): (&u8, &u64)| Some((kind_name(*kind)?.to_owned(), *count));
+    let time = OffsetDateTime::UNIX_EPOCH
+        .saturating_add(time::Duration::milliseconds(header.time_ms.cast_signed()));
+    let (hour, minute, second, ms) = time.to_hms_milli();
+    RoutingChange {
+        id,
+        // A fixed number of digits lets times be sorted as text.
+        time: format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", time.date()),
+        user: optional(header.user),
+        peer: optional(header.peer),
+        via: optional(header.via).unwrap_or_else(|| "broker".to_owned()),
+        action: header.action.to_owned(),
+        cause: optional(header.cause),
+        undoes: header.undoes,
+        objects: page.objects.iter().filter_map(describe_object).collect(),
+        more_objects: page.remaining as u64,
+        summary: change.summary.as_ref().map(|summary| RoutingChangeSummary {
+            counts: summary.counts.iter().filter_map(named).collect(),
+            vhosts: summary.vhosts.iter().cloned().collect(),
+        }),
+    }
+}
+
+pub(super) fn describe_object(object: &ObjectChange<'_>) -> Option<ChangedObject> {
+    let description = object.describe(arguments::to_json)?;
+    Some(ChangedObject {
+        kind: description.kind.to_owned(),
+        vhost: description.vhost,
+        name: description.name,
+        secret_changed: object.secret_changed && description.after.is_some(),
+        before: description.before.unwrap_or_default(),
+        after: description.after.unwrap_or_default(),
+        cause: (object.is_auto_deleted).then(|| Cause::LastBindingGone.name().to_owned()),
+    })
+}

@@ -1,0 +1,222 @@
+//! Reverses a change atomically.
+//!
+//! The proposer builds the command from the history, so applying it reads no history. It checks for
+//! [`conflicts`], restores the earlier objects like an import, which rolls back if one is refused, and
+//! then removes the objects that the change created. Those removals cannot fail.
+
+mod conflicts;
+
+use super::format::Change;
+use crate::policy::queue_arguments::DEFAULT_TYPE;
+use crate::record::{self, QueueValue, Record};
+use crate::vhost::details::with_type;
+use crate::{ApplyOutput, Table};
+use std::borrow::Cow;
+use warren_model::change::{Undo, UndoRecord};
+use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
+use warren_model::{CommandOutcome, Definition, QueueId, Refusal, SessionId, mutant};
+
+/// The code of the refusal of an undo. No AMQP client receives it.
+pub const UNDO_CONFLICT: u16 = 409;
+
+/// Returns the objects that an undo restores, in dependency order.
+pub(crate) fn restored_definitions(undo: &Undo) -> Vec<Definition> {
+    let restored = |record: &UndoRecord| to_definition(&record.key, record.restored.as_ref()?);
+    undo.records.iter().filter_map(restored).collect()
+}
+
+impl Table {
+    /// Returns the command that reverses the change `id`. `locate` places a queue that returns.
+    ///
+    /// # Errors
+    /// [`UNDO_CONFLICT`], with the reasons why the change cannot be undone now.
+    pub fn plan_undo(
+        &self,
+        id: u64,
+        change: &Change<'_>,
+        locate: impl Fn(&DeclareQueue) -> Option<QueueLocation>,
+    ) -> Result<Undo, Refusal> {
+        if change.summary.is_some() {
+            return Err(refusal(id, "it was so large that only a summary is kept"));
+        }
+        let mut records = Vec::with_capacity(change.objects.len());
+        for object in &change.objects {
+            let mut restored = object.before.clone().map(Cow::into_owned);
+            let definition = restored
+                .as_ref()
+                .and_then(|value| to_definition(&object.key, value));
+            if let Some(Definition::Queue(queue)) = definition {
+                let placed = self.returning_queue(queue, &locate);
+                restored =
+                    Some(placed.ok_or_else(|| refusal(id, "no running node can host its queues"))?);
+            } else if let Some(Definition::Binding(binding)) = definition {
+                (self.check_supported_binding(&binding))
+                    .map_err(|error| refusal(id, &error.text))?;
+            }
+            records.push(UndoRecord {
+                key: object.key.to_vec(),
+                expected: object.after.clone().map(Cow::into_owned),
+                restored,
+            });
+        }
+        let undo = Undo {
+            change: id,
+            records,
+        };
+        conflicts::check(self, &undo).map(|()| undo)
+    }
+
+    /// Returns the value of a deleted queue with a new location.
+    fn returning_queue(
+        &self,
+        mut queue: DeclareQueue,
+        locate: impl Fn(&DeclareQueue) -> Option<QueueLocation>,
+    ) -> Option<Vec<u8>> {
+        // The queue keeps its type, although the virtual host now has a default.
+        if matches!(self.with_default_type(&queue), Cow::Owned(_)) {
+            queue.arguments = with_type(&queue.arguments, DEFAULT_TYPE);
+        }
+        Some(record::queue_value(&QueueValue {
+            id: QueueId::default(),
+            place: locate(&queue)?,
+            durable: queue.durable,
+            auto_delete: queue.auto_delete,
+            exclusive: None,
+            arguments: &queue.arguments,
+        }))
+    }
+
+    /// Applies an undo, whose [`restored_definitions`] get queue ids from position `first`.
+    pub(crate) fn undo(
+        &mut self,
+        undo: &Undo,
+        first: u16,
+        restored: &[Definition],
+        applied: &mut ApplyOutput,
+    ) -> CommandOutcome {
+        if let Err(conflict) = conflicts::check(self, undo) {
+            return CommandOutcome::Refused(conflict);
+        }
+        let outcome = self.import(self.index, first, restored, applied);
+        if let CommandOutcome::Refused(error) = &outcome {
+            return CommandOutcome::Refused(refusal(undo.change, &error.text));
+        }
+        if outcome == CommandOutcome::Done && !mutant!(UndoRemovesNothing) {
+            // Bindings sort after their exchanges, and must go first.
+            for record in undo.records.iter().rev() {
+                self.finish_reverting(record, applied);
+            }
+        }
+        outcome
+    }
+
+    /// Does the part of an undo that an import cannot: removes an object, or resets an author.
+    fn finish_reverting(&mut self, record: &UndoRecord, applied: &mut ApplyOutput) {
+        let Some(value) = record.restored.as_ref().or(record.expected.as_ref()) else {
+            return;
+        };
+        if let Ok(Record::Author(key, author)) = Record::decode(&record.key, value) {
+            let exists = record.restored.is_some() && self.authored_value_hash(&key).is_some();
+            self.set_author(&key, exists.then_some(author), applied);
+        } else if record.restored.is_none()
+            && let Some(definition) = to_definition(&record.key, value)
+        {
+            let removed = self.remove_definition(&definition, applied);
+            debug_assert_eq!(removed, Ok(()), "the check for conflicts found the object");
+        }
+    }
+
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "an undo removes nothing else"
+    )]
+    fn remove_definition(
+        &mut self,
+        definition: &Definition,
+        applied: &mut ApplyOutput,
+    ) -> Result<(), Refusal> {
+        match definition {
+            Definition::Binding(binding) => {
+                if let Some(number) = self.find_binding(binding)? {
+                    // Unlike an unbind, this keeps an auto-delete exchange.
+                    self.drop_binding(number, &mut Vec::new(), applied);
+                }
+                Ok(())
+            }
+            Definition::Exchange(exchange) => {
+                self.delete_exchange_command(&exchange.vhost, &exchange.name, true, applied)
+            }
+            Definition::Policy(policy) => {
+                self.delete_policy(&policy.vhost, policy.operator, &policy.name, applied)
+            }
+            Definition::Permission(granted) => {
+                self.clear_permission(&granted.user, &granted.vhost, applied)
+            }
+            Definition::TopicPermission(granted) => {
+                let exchange = Some(granted.exchange.as_str());
+                self.clear_topic_permissions(&granted.user, &granted.vhost, exchange, applied)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn refusal(change: u64, reason: &str) -> Refusal {
+    Refusal::new(
+        UNDO_CONFLICT,
+        format!("cannot undo change {change}: {reason}"),
+    )
+}
+
+/// Decodes a record of a kind that an undo covers.
+#[expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "an undo covers nothing else"
+)]
+fn to_definition(key: &[u8], value: &[u8]) -> Option<Definition> {
+    Some(match Record::decode(key, value).ok()? {
+        Record::Exchange {
+            vhost,
+            name,
+            kind,
+            durable,
+            auto_delete,
+            internal,
+            arguments,
+        } => Definition::Exchange(DeclareExchange {
+            vhost: vhost.into_owned(),
+            name,
+            kind: kind.to_owned(),
+            durable,
+            auto_delete,
+            internal,
+            arguments: arguments.to_vec(),
+        }),
+        Record::Queue { vhost, name, queue } => Definition::Queue(DeclareQueue {
+            vhost: vhost.into_owned(),
+            name,
+            durable: queue.durable,
+            exclusive: false,
+            auto_delete: queue.auto_delete,
+            server_named: false,
+            arguments: queue.arguments.to_vec(),
+            session: SessionId::default(),
+            location: queue.place,
+        }),
+        Record::Binding(binding) => Definition::Binding(Binding {
+            vhost: binding.vhost.into_owned(),
+            source: binding.source.into_owned(),
+            destination: match binding.to_exchange {
+                true => Destination::Exchange(binding.destination.into_owned()),
+                false => Destination::Queue(binding.destination.into_owned()),
+            },
+            key: binding.key.into_owned(),
+            arguments: binding.arguments.into_owned(),
+            session: SessionId::default(),
+        }),
+        Record::Policy(policy) => Definition::Policy(policy),
+        Record::Permission(permission) => Definition::Permission(permission),
+        Record::TopicPermission(permission) => Definition::TopicPermission(permission),
+        _ => return None,
+    })
+}

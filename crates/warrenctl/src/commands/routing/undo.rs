@@ -1,0 +1,69 @@
+//! `warrenctl routing undo`: shows how a change would be reversed, and reverses it once confirmed.
+
+use std::time::Duration;
+
+use warren_api_types::changes::RoutingUndo;
+
+use super::{Context, changed_objects, history};
+use crate::cli::Format;
+use crate::client::{Method, Request, Typed};
+use crate::failure::Failure;
+
+/// An undo can be as large as an import.
+const TIMEOUT: Duration = Duration::from_secs(45);
+
+/// Arguments of `routing undo`.
+#[derive(Debug, clap::Args)]
+pub struct Options {
+    /// Id of the change, from `routing history`.
+    id: u64,
+    /// Only check for conflicts and show what would change.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Runs `routing undo`.
+pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
+    let id = options.id;
+    let plan = request(context, id, &[("dry_run", "true")])?;
+    // A script reads one document, which should be the result.
+    let prints_result = !options.dry_run && matches!(context.format, Format::Json | Format::Csv);
+    if !prints_result {
+        context.print_text(&plan.json, || describe(&plan))?;
+    }
+    if options.dry_run {
+        return Ok(());
+    }
+    context.confirm(&format!("Undo change {id}"))?;
+    let done = request(context, id, &[])?;
+    if prints_result {
+        context.print_object(&done.json)?;
+    }
+    let recorded = done.id.map(|new_id| format!(" by change {new_id}"));
+    context.print_status(&format!(
+        "change {id} was undone{}",
+        recorded.unwrap_or_default()
+    ));
+    Ok(())
+}
+
+fn request(
+    context: &Context,
+    id: u64,
+    query: &[(&str, &str)],
+) -> Result<Typed<RoutingUndo>, Failure> {
+    context.client.send_typed(&Request {
+        query,
+        timeout: Some(TIMEOUT),
+        ..Request::new(Method::Post, &format!("{}/{id}/undo", history::PATH))
+    })
+}
+
+fn describe(plan: &RoutingUndo) -> String {
+    let mut text = changed_objects::describe(&plan.objects);
+    text.extend((plan.more_objects > 0).then(|| format!("and {} more\n", plan.more_objects)));
+    if plan.objects.iter().any(|object| object.kind == "queue") {
+        text.push_str("A deleted queue returns empty.\n");
+    }
+    text
+}
