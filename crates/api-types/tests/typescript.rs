@@ -34,6 +34,7 @@ fn declarations() -> String {
     generator.subschema_for::<(routing::Explanation, definitions::ImportReport)>();
     generator.subschema_for::<(links::Shovel, links::FederationLink, links::Upstream)>();
     generator.subschema_for::<(queues::Stream, queues::BulkResult, history::History)>();
+    generator.subschema_for::<queues::BlockedGroup>();
     generator.subschema_for::<(login::Session, login::AllowedNames, doctor::Verdict)>();
     generator.subschema_for::<(topology::Topology, topology::PolicyPreview)>();
     let mut schemas = Vec::from_iter(generator.take_definitions(false));

@@ -90,6 +90,9 @@ export type Queue = QueueOrExchange &
     messages_parked?: number;
     messages_delayed?: number;
     messages_dead_lettering?: number;
+    groups_blocked?: number;
+    messages_waiting_for_group?: number;
+    messages_ungrouped?: number;
     deduplication_keys?: number;
     messages_deduplicated?: number;
     oldest_message_age_ms?: number;
@@ -212,6 +215,14 @@ export type BindingMatch = {
   destination: string;
   routing_key: string;
   arguments: Record<string, unknown>;
+};
+export type BlockedGroup = {
+  key: string;
+  reason: string;
+  consumer: string | null;
+  connection: string | null;
+  age_ms: number;
+  count: number;
 };
 export type BulkResult = {
   messages: number;

@@ -31,6 +31,7 @@ const KINDS = [
       ...LIMIT_KEYS,
       "dead-letter-exchange",
       "dead-letter-routing-key",
+      "group-by",
       "alternate-exchange",
       "federation-upstream-set",
     ],

@@ -1,6 +1,6 @@
 // The queue detail view: message rates, settings, replicas, messages, consumers and bindings.
 
-/** @import { BindingRow, ChartHistory, Page, AllowedNames, Queue, QuorumStatus, RunningStream } from "../api.js" */
+/** @import { BindingRow, BlockedGroup, ChartHistory, Page, AllowedNames, Queue, QuorumStatus, RunningStream } from "../api.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { bytes, duration, number, rate } from "../lib/format.js";
@@ -8,6 +8,7 @@ import { loadHistory } from "../lib/history.js";
 import { permitted } from "../lib/session.js";
 import { View } from "../lib/view.js";
 import { DelayedMessages } from "../messages/delayed.js";
+import { groupsCard, loadGroups } from "../messages/groups.js";
 import { Messages } from "../messages/head.js";
 import { StreamBrowser } from "../messages/stream-browser.js";
 import { Bindings, namesIn } from "../parts/bindings.js";
@@ -44,6 +45,7 @@ import {
  * @property {AllowedNames} allowed
  * @property {QuorumStatus | undefined} replicas
  * @property {RunningStream | undefined} stream
+ * @property {BlockedGroup[] | string | false} groups False if it has none that the user may read.
  * @property {string[]} missing Its dead-letter exchange, if that does not exist.
  */
 
@@ -91,12 +93,14 @@ export class QueueView extends View {
     if (!queue.messages_parked) this.#parked.clear();
     if (!queue.messages_delayed) this.#delayed.clear();
     if (!stream || !allowed.read.includes(name)) this.#stream.stop();
-    return { queue, history, bindings, allowed, replicas, missing, stream };
+    const isGrouped = queue.groups_blocked !== undefined;
+    const groups = isGrouped && isReadable(queue, allowed) && (await loadGroups(queue));
+    return { groups, queue, history, bindings, allowed, replicas, missing, stream };
   }
 
   /** @param {Data} data */
-  render({ queue, history, bindings, allowed, replicas, missing, stream }) {
-    const reads = allowed.read.includes(queue.name) && !queue.exclusive;
+  render({ groups, queue, history, bindings, allowed, replicas, missing, stream }) {
+    const reads = isReadable(queue, allowed);
     const about = [
       `Queue in ${queue.vhost}`,
       badge(queue.type),
@@ -129,11 +133,15 @@ export class QueueView extends View {
       reads &&
         !!queue.messages_parked &&
         this.#parked.card("Parked messages", parkedActions(queue, allowed)),
+      groups !== false && groupsCard(queue, groups),
       consumersCard(queue.consumer_details ?? []),
       this.#bindings.card("Bindings", bindings, allowed),
     ];
   }
 }
+
+/** @param {Queue} queue @param {AllowedNames} allowed */
+const isReadable = (queue, allowed) => allowed.read.includes(queue.name) && !queue.exclusive;
 
 /** @param {Queue} queue */
 function unreadableCard({ exclusive, type }) {
@@ -163,6 +171,9 @@ function details(queue, missing) {
     Dropped: rated("drop"),
     "Duplicates dropped": ifAny(queue.messages_deduplicated),
     "Deduplication keys": ifAny(queue.deduplication_keys),
+    "Groups blocked": ifAny(queue.groups_blocked),
+    "Waiting for their group": ifAny(queue.messages_waiting_for_group),
+    "Delivered without a group": ifAny(queue.messages_ungrouped),
     Delayed: ifAny(queue.messages_delayed),
     Parked: ifAny(queue.messages_parked),
     "Dead-lettering": ifAny(queue.messages_dead_lettering),

@@ -24,6 +24,7 @@ const ARGUMENTS = [
   "x-delivery-limit",
   "x-max-priority",
   "x-single-active-consumer",
+  "x-group-by",
   "x-message-deduplication",
   "x-cache-ttl",
   "x-cache-size",
