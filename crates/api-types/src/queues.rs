@@ -63,7 +63,7 @@ pub struct Stream {
     /// The arguments with which it was declared.
     #[schemars(with = "serde_json::Map<String, Value>")]
     pub arguments: Value,
-    /// `running` or `down`.
+    /// `running`, `restoring` or `down`.
     pub state: String,
     /// The node that leads it.
     #[serde(skip_serializing_if = "Option::is_none")]

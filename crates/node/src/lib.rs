@@ -74,6 +74,7 @@ pub use admin::integrity::{DifferingState, IntegrityReport};
 pub use admin::log_level::SetLogLevelError;
 pub use admin::membership::{Forgotten, MembershipError, ReplicaCounts, takeover_nodes};
 pub use admin::process::{LinkStatus, LinkTraffic, NodeInfo};
+pub use admin::restore;
 pub use admin::stored::StoredMessages;
 pub use admin::table_diff::{DiffRecord, Difference, TableDiff, TableDigest};
 pub use admin::undo::UndoError;

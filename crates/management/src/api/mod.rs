@@ -8,6 +8,7 @@ pub(crate) mod doctor;
 pub(crate) mod health;
 pub(crate) mod links;
 pub(crate) mod messages;
+mod restore;
 pub(crate) mod routing;
 mod schemas;
 pub(crate) mod streams;
@@ -38,6 +39,7 @@ pub(crate) fn routes() -> impl Iterator<Item = Route> {
         links::routes::routes(),
         users::routes::routes(),
         definitions::routes::routes(),
+        restore::routes::routes(),
         backup::routes::routes(),
     ];
     topics.into_iter().flatten()

@@ -4,7 +4,7 @@ use super::parameters::{COLUMNS, LISTING, path_parameter};
 use crate::auth::rights::AccessRule;
 use crate::route::query::Query;
 use crate::route::schema::{Schema, SchemaFn, array, either, integer, object, text, typed};
-use crate::route::{Operation, ResponseKind};
+use crate::route::{Budget, Operation, ResponseKind};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use warren_api_types::definitions::ImportReport;
@@ -121,6 +121,9 @@ impl Builder {
         }
         if let Some(body) = operation.body {
             object["requestBody"] = json!({"required": true, "content": self.content(body())});
+        } else if operation.budget == Budget::Frames {
+            let frames = json!({"schema": {"type": "string", "format": "binary"}});
+            object["requestBody"] = json!({"content": {warren_backup::CONTENT_TYPE: frames}});
         }
         object
     }

@@ -39,7 +39,7 @@ pub(super) fn path_parameter(parameter: &str) -> (Schema, &'static str) {
         "properties_key" => (name, "Key that distinguishes bindings with the same source and destination"),
         "component" => (name, "Component that the parameter belongs to"),
         "node" => (non_empty(), "Node name"),
-        "id" => (name, "Id of a federation link, a delayed message or a routing change"),
+        "id" => (name, "Id of a restore, a federation link, a delayed message or a routing change"),
         "shard" => (name, "Shard number"),
         "name" => (name, "Name of the object"),
         "port" => (range(0, u16::MAX.into()), "Port number"),

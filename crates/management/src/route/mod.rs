@@ -68,6 +68,8 @@ pub(crate) enum Budget {
     Publish,
     /// A long timeout, and a body that may hold the definitions of a whole cluster.
     Definitions,
+    /// A long timeout, and a body of backup frames, which may hold a message of the maximum size.
+    Frames,
 }
 
 /// The response of a successful request.

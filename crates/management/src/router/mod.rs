@@ -129,6 +129,14 @@ fn with_budget(
                 .route_layer(DefaultBodyLimit::max(body_max))
                 .route_layer(session(body_max))
         }
+        Budget::Frames => {
+            let message_max = node.config().settings.limits.message_max;
+            let (body_max, reserved_max) = bounds::frames_body_max(message_max);
+            let state = (bounds.clone(), reserved_max);
+            handler
+                .route_layer(DefaultBodyLimit::max(body_max))
+                .route_layer(from_fn_with_state(state, bounds::limit_body_memory))
+        }
         Budget::Definitions => {
             let body_max = bounds::import_body_max();
             let state = (bounds.clone(), body_max);
@@ -147,7 +155,7 @@ fn with_middleware(
 ) -> MethodRouter<Arc<Node>> {
     let timeout = match operation.budget {
         Budget::Standard | Budget::Session | Budget::Publish => REQUEST_TIMEOUT,
-        Budget::Definitions => DEFINITIONS_TIMEOUT,
+        Budget::Definitions | Budget::Frames => DEFINITIONS_TIMEOUT,
     };
     let mut handler = handler
         .route_layer(from_fn(authorize::ask_backend_on_demand))

@@ -139,6 +139,16 @@ pub(crate) const fn import_body_max() -> usize {
     BODY_BYTES_MAX
 }
 
+/// Returns the body size limit for frames of a backup, and the most that such a body reserves. One
+/// message may exceed the total for all requests, and then leaves no room for a second.
+pub(crate) fn frames_body_max(message_max: u64) -> (usize, usize) {
+    let body_max = BODY_BYTES_MAX + message_max as usize;
+    (
+        body_max,
+        body_max.min(KIBIBYTES_MAX as usize * 1024 - BODY_BYTES_MAX),
+    )
+}
+
 /// Middleware that reserves a session slot and memory for the request body.
 pub(crate) async fn limit_sessions(
     State((bounds, body_max)): State<(ResourceLimits, usize)>,

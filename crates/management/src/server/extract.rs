@@ -32,6 +32,7 @@ impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for PathPar
 }
 
 /// The query parameters, in request order.
+#[derive(Default)]
 pub(crate) struct QueryParams(Vec<(String, String)>);
 
 impl QueryParams {
@@ -108,12 +109,12 @@ impl<S: Send + Sync> FromRequest<S> for JsonBody {
     }
 }
 
-fn budget_of(request: &Request) -> Result<ParsedJsonBudget, Error> {
+pub(crate) fn budget_of(request: &Request) -> Result<ParsedJsonBudget, Error> {
     let budget = request.extensions().get().cloned();
     budget.ok_or_else(|| Error::unavailable("the route has no memory budget for a body"))
 }
 
-async fn read_body<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes, Error> {
+pub(crate) async fn read_body<S: Send + Sync>(request: Request, state: &S) -> Result<Bytes, Error> {
     let read = Bytes::from_request(request, state).await;
     read.map_err(|rejection| body_read_error(rejection.status(), rejection.body_text()))
 }
@@ -174,7 +175,7 @@ impl Upload {
 impl JsonBody {
     /// Parses a JSON object. Accepts a byte order mark, and UTF-16, which PowerShell writes when it
     /// redirects output. Returns `None` for an empty body or `null`.
-    fn parse(bytes: &[u8], budget: &ParsedJsonBudget) -> Result<Option<Self>, Error> {
+    pub(crate) fn parse(bytes: &[u8], budget: &ParsedJsonBudget) -> Result<Option<Self>, Error> {
         let (text, _, is_malformed) = UTF_8.decode(bytes);
         if is_malformed {
             return Err(Error::bad_request("not_json: the body is not valid UTF-8"));

@@ -13,7 +13,7 @@ export const OFFSET_FIELD = { inputmode: "numeric", pattern: "0|[1-9][0-9]*" };
 
 /** @param {RunningStream} stream @param {AllowedNames} allowed */
 export function streamCards(stream, allowed) {
-  if (stream.state !== "running") return card("Stream", empty("The leader is not responding."));
+  if (stream.state === "down") return card("Stream", empty("The leader is not responding."));
   const truncates = allowed.configure.includes(stream.name);
   const summary = facts({
     "First offset": stream.messages ? number(stream.first_offset) : "–",

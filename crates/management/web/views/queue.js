@@ -110,6 +110,12 @@ export class QueueView extends View {
     return [
       heading(queue.name, about, queueActions(queue, allowed)),
       noPermissionNotice(queue, "queue", allowed),
+      queue.state === "restoring" &&
+        notice(
+          "warn",
+          "The queue is being restored from a backup",
+          "It refuses publishes and delivers nothing until all queues of the restore are loaded.",
+        ),
       queue.paused &&
         notice(
           "warn",

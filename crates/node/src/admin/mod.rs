@@ -18,6 +18,7 @@ pub(crate) mod observe;
 pub(crate) mod process;
 mod queue_totals;
 pub(crate) mod replay;
+pub mod restore;
 mod standing;
 pub(crate) mod stored;
 pub(crate) mod table_diff;

@@ -13,6 +13,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use std::time::Duration;
 use warren_model::{FeatureLevel, QueueId, ShardId};
 use warren_queue::MessageCounts;
+use warren_queue::load::LoadProgress;
 use warren_queue::stats::{
     DeduplicationStats, Flow, FlowStats, GroupStats, IdleSummary, QueueGauges, QueueSelection,
 };
@@ -88,6 +89,14 @@ impl QueueStats {
     /// See [`FlowStats::when_idle`].
     pub(crate) fn when_idle(&self) -> [u64; 2] {
         self.0.when_idle
+    }
+
+    /// Whether a restore keeps the queue out of service.
+    pub fn is_restoring(&self) -> bool {
+        self.0
+            .details
+            .restore
+            .is_some_and(LoadProgress::is_restoring)
     }
 
     /// Returns the queue's current state.
@@ -197,6 +206,7 @@ impl From<StatsV4> for FlowStats {
 #[derive(Archive, Serialize, Deserialize)]
 struct StatsV5 {
     stats: StatsV4,
+    restore: Option<LoadProgress>,
     groups: Option<Box<GroupStats>>,
 }
 
@@ -204,6 +214,7 @@ impl From<FlowStats> for StatsV5 {
     fn from(stats: FlowStats) -> Self {
         Self {
             stats: stats.into(),
+            restore: stats.details.restore,
             groups: stats.details.groups.map(Box::new),
         }
     }
@@ -212,6 +223,7 @@ impl From<FlowStats> for StatsV5 {
 impl From<StatsV5> for FlowStats {
     fn from(row: StatsV5) -> Self {
         let mut stats = Self::from(row.stats);
+        stats.details.restore = row.restore;
         stats.details.groups = row.groups.map(|groups| *groups);
         stats
     }

@@ -137,7 +137,14 @@ impl Worker {
     fn add_rows(&mut self, scan: &mut GroupScan, mut ids: Vec<QueueId>, selection: QueueSelection) {
         {
             let table = self.handles.cluster.metadata().table().read();
-            ids.retain(|id| !table.is_history(*id));
+            // A history has no statistics, but an operator must learn of its abandoned restore.
+            let replica = scan
+                .group
+                .shard()
+                .and_then(|shard| self.replicas.get(&shard));
+            let replica = replica.filter(|_| selection == QueueSelection::Notable);
+            let progress = |id| replica?.state.queue(id)?.load_progress();
+            ids.retain(|id| !table.is_history(*id) || progress(*id).is_some());
         }
         self.with_leader(scan.group, |leader, context| {
             for id in ids {

@@ -16,6 +16,7 @@ use crate::table::Table;
 use crate::table::bindings::ListHead;
 use crate::table::hash::StableHasher;
 use crate::table::queue::Queue;
+use crate::table::view::QueueView;
 use std::collections::BTreeSet;
 use warren_model::command::{DeclareExchange, QueueLocation};
 use warren_model::ring::Pool;
@@ -100,6 +101,11 @@ impl Table {
     /// Returns whether the exchange exists and remembers messages for later bindings.
     pub fn has_history(&self, vhost: &str, exchange: &str) -> bool {
         self.history_by_name(vhost, exchange).is_some()
+    }
+
+    /// Returns the history queue of an exchange, if it has one.
+    pub fn history_queue(&self, vhost: &str, exchange: &str) -> Option<QueueView<'_>> {
+        Some(self.queue_view(self.history_by_name(vhost, exchange)?.slot))
     }
 
     fn history_by_name(&self, vhost: &str, exchange: &str) -> Option<&History> {

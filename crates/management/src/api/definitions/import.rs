@@ -65,7 +65,7 @@ pub(crate) async fn import_vhost(
     run_import(&node, &bounds, Some(&vhost), &parameters, body).await
 }
 
-async fn run_import(
+pub(crate) async fn run_import(
     node: &Arc<Node>,
     bounds: &ResourceLimits,
     vhost: Option<&str>,

@@ -6,9 +6,12 @@
 //! because of a concurrent change.
 
 use super::parse::Definitions;
+use super::parse::parse_definitions;
 use super::refusals::Refusals;
 use crate::limits::CHUNK_SIZE;
+use crate::server::extract::JsonBody;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use warren_model::command::{
     DeclareExchange, DeclareQueue, Destination, NodeUp, QueueLocation, VhostLimit,
 };
@@ -29,15 +32,46 @@ pub(super) async fn validate_import(
     refusals: &mut Refusals,
 ) {
     check_queue_limits(&node.metadata().table().read(), definitions, refusals);
-    let mut table = Table::new();
     let seed = seed_commands(node, definitions).await;
+    build_scratch_table(&seed, definitions, refusals).await;
+}
+
+/// Returns a scratch table in which the import's queues have the settings that they would get in the
+/// cluster. Invalid definitions are left out.
+pub(crate) async fn preview_import(node: &Arc<Node>, body: JsonBody) -> Table {
+    let (definitions, mut refusals) = parse_definitions(node, body, None, &[]);
+    let mut seed = seed_commands(node, &definitions.all).await;
+    seed.extend(policy_commands(&node.metadata().table().read()));
+    build_scratch_table(&seed, &definitions.all, &mut refusals).await
+}
+
+fn policy_commands(table: &Table) -> Vec<Command> {
+    let of_vhost = |vhost| {
+        table
+            .policies(vhost, false)
+            .chain(table.policies(vhost, true))
+    };
+    table
+        .vhosts()
+        .flat_map(of_vhost)
+        .cloned()
+        .map(Command::PutPolicy)
+        .collect()
+}
+
+async fn build_scratch_table(
+    seed: &[Command],
+    definitions: &[Definition],
+    refusals: &mut Refusals,
+) -> Table {
+    let mut table = Table::new();
     for chunk in seed.chunks(CHUNK_SIZE) {
         apply(&mut table, chunk);
         tokio::task::yield_now().await;
     }
     for chunk in definitions.chunks(CHUNK_SIZE) {
         if refusals.is_full() {
-            return;
+            break;
         }
         if try_import(&mut table, chunk).is_some() {
             // The whole chunk was rolled back. Apply its definitions one by one to find the refused
@@ -82,6 +116,7 @@ pub(super) async fn check_grouping(
             }
         }
     }
+    table
 }
 
 /// Applies definitions atomically and returns the refusal, if any.

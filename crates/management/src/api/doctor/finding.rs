@@ -31,6 +31,7 @@ pub(super) enum Check {
     NodeNotServing,
     LinkMissing,
     DiskSlow,
+    RestoreAbandoned,
     ShovelFailed,
     FederationLinkFailed,
     FrequentElections,

@@ -26,6 +26,7 @@ mod partial_failures;
 mod queues;
 mod repairs;
 mod resources;
+mod restores;
 pub(super) mod routes;
 mod routing;
 mod shards;
@@ -119,6 +120,7 @@ pub(crate) async fn get(
     ignored.add_bindings(&node, &vhosts).await;
     ignored.add_consumers(&node, &connections, &vhosts).await;
     ignored.report(&node, &mut findings).await;
+    restores::check(&node, &counts, &vhosts, &mut findings).await;
     queues::check_traffic(&node, &counts, &fallbacks, &mut findings).await;
 
     let partial = cluster.down().next().is_some()

@@ -34,6 +34,8 @@ pub(super) async fn check_traffic(
             for (id, (counts, stats)) in remaining.by_ref().take(CHUNK_SIZE) {
                 if let Some(queue) = table.queue_by_id(*id)
                     && let Some(fallbacks) = vhosts.get(queue.vhost)
+                    && !table.is_history(*id)
+                    && !stats.is_restoring()
                 {
                     check_queue(&table, &queue, counts, stats, fallbacks, findings);
                 }

@@ -19,10 +19,11 @@ use crate::server::listing::Listing;
 use axum::extract::State;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout, timeout_at};
 use warren_api_types::queues::{Stream, StreamClients, StreamReader, StreamTotals, Truncated};
-use warren_model::QueueRef;
+use warren_model::{QueueId, QueueRef};
 use warren_node::streams::{ReaderStats, StreamError, StreamStats};
 use warren_node::{Node, audit, browse};
 use warren_routing::{QueueView, STREAM, Table};
@@ -68,10 +69,16 @@ async fn list_streams(
             requests.push(timeout_at(deadline, session.stats(*stream)));
         }
         let all = futures::future::join_all(requests).await;
+        let responsive = chunk
+            .iter()
+            .zip(&all)
+            .filter(|(_, stats)| matches!(stats, Ok(Ok(_))));
+        let restoring =
+            find_restoring(node, responsive.map(|(stream, _)| stream.id).collect()).await;
         let table = node.metadata().table().read();
         rows.extend(chunk.iter().zip(all).filter_map(|(stream, stats)| {
             let stats = stats.ok().and_then(Result::ok);
-            summarize(node, &table, *stream, stats.as_ref()).map(|row| json!(row))
+            summarize(node, &table, *stream, stats.as_ref(), &restoring).map(|row| json!(row))
         }));
     }
     listing.apply(rows).map(Json)
@@ -88,8 +95,19 @@ pub(crate) async fn get(
     let (tracking, stats) = (session.tracking(stream.id), session.stats(stream.id));
     let both = timeout(PEER_TIMEOUT, futures::future::try_join(tracking, stats)).await;
     let both = both.ok().and_then(Result::ok);
+    let restoring = find_restoring(
+        &node,
+        Vec::from_iter(both.is_some().then_some(stream.id.id)),
+    )
+    .await;
     let table = node.metadata().table().read();
-    let row = summarize(&node, &table, stream.id, both.as_ref().map(|both| &both.1));
+    let row = summarize(
+        &node,
+        &table,
+        stream.id,
+        both.as_ref().map(|both| &both.1),
+        &restoring,
+    );
     let mut row = row.ok_or_else(|| stream.error(StreamError::NotFound))?;
     row.clients = both.map(|(tracking, stats)| StreamClients {
         consumer_details: (stats.readers.iter())
@@ -195,12 +213,26 @@ fn optional_offset(body: &JsonBody, key: &str) -> Result<Option<u64>, Error> {
         .transpose()
 }
 
+/// Returns those of the streams that a restore keeps out of service.
+async fn find_restoring(node: &Node, streams: Vec<QueueId>) -> BTreeSet<QueueId> {
+    if streams.is_empty() {
+        return BTreeSet::new();
+    }
+    let counts = node.admin().queue_counts(Some(streams), PEER_TIMEOUT).await;
+    let restoring = counts
+        .queues
+        .iter()
+        .filter(|(_, (_, stats))| stats.is_restoring());
+    restoring.map(|(id, _)| *id).collect()
+}
+
 /// Returns `None` if the stream has been deleted.
 fn summarize(
     node: &Node,
     table: &Table,
     stream: QueueRef,
     stats: Option<&StreamStats>,
+    restoring: &BTreeSet<QueueId>,
 ) -> Option<Stream> {
     let view = table.queue_by_id(stream.id)?;
     let leader = stats.and_then(|_| node.queue_leaders(table).leader_of(stream.location));
@@ -208,7 +240,12 @@ fn summarize(
         name: view.name.to_owned(),
         vhost: view.vhost.to_owned(),
         arguments: arguments::to_json(view.arguments),
-        state: if stats.is_some() { "running" } else { "down" }.to_owned(),
+        state: match stats {
+            Some(_) if restoring.contains(&stream.id) => "restoring",
+            Some(_) => "running",
+            None => "down",
+        }
+        .to_owned(),
         leader: leader.and_then(|id| Some(table.node(id)?.name.clone())),
         totals: stats.map(totals),
         clients: None,

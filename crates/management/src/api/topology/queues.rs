@@ -296,7 +296,11 @@ impl QueueRows {
         fields.put("exclusive", || queue.exclusive.is_some());
         fields.put("arguments", || arguments::to_json(queue.arguments));
         fields.put("node", || node);
-        fields.put("state", || if is_running { "running" } else { "down" });
+        fields.put("state", || match self.counts.queues.get(&queue.id) {
+            _ if !is_running => "down",
+            Some((_, stats)) if stats.is_restoring() => "restoring",
+            Some(_) | None => "running",
+        });
         if POLICY_FIELDS.iter().any(|field| fields.wants(field)) {
             let effective = table.policy_of_queue(queue.vhost, queue.name, queue.kind);
             // rabbitmqadmin fails to print a table that contains null.

@@ -342,7 +342,7 @@ fn list_queues(context: &Context, options: &Options, queues: &Queues) -> Result<
     }
     if queues.online || queues.offline {
         retain(&mut response, |queue| {
-            (queue["state"] == "running") == queues.online
+            matches!(queue["state"].as_str(), Some("running" | "restoring")) == queues.online
         });
     }
     print_listing(context, options, &response, &path, &columns::QUEUES, shown)

@@ -1,0 +1,296 @@
+//! Loads the queues of a backup through their shards' logs. The caller imports the definitions.
+//!
+//! A restore [checks](Restore::check) its targets, [claims](Restore::begin) them,
+//! [loads](Restore::load) them all, [puts them into service](Restore::finish), and then
+//! [clears its progress](Restore::end). The progress is in the shards, so any call may be repeated on
+//! any node.
+//!
+//! Invariant, which the caller upholds: no target is finished before all are loaded, and none is ended
+//! before all are finished. One loaded target therefore proves that nothing is left to load, even if
+//! the progress of others has been cleared.
+
+mod error;
+mod targets;
+mod upload;
+
+pub use error::RestoreError;
+pub use warren_queue::load::{LoadConflict, RestoreOptions, TargetState};
+
+use crate::admin::Admin;
+use crate::admin::browse::execute;
+use crate::alarms::charge::MemoryCharge;
+use crate::publish::PublishHandles;
+use futures::{StreamExt, TryStreamExt, stream};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+use targets::{Target, Targets, describe};
+use tokio::time::{Instant, sleep};
+use upload::Upload;
+use warren_backup::{Frame, QueueInfo};
+use warren_model::{FeatureLevel, QueueId};
+use warren_queue::MemoryUse;
+use warren_queue::load::{LoadItem, LoadRequest, LoadResponse, LoadStep};
+use warren_queue::protocol::{MessageSet, QueueOperation, QueueResponse};
+
+/// Maximum shards that one call uses at a time.
+const CONCURRENT_SHARDS_MAX: usize = 8;
+/// Large messages go to fewer shards at a time, so that about this much is in flight.
+const IN_FLIGHT_BYTES: usize = 8 << 20;
+/// How long a load waits for an alarm or a replay to end, before it tells its caller.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The longest pause after a load. A slower load has waited for an election, not used resources.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
+
+/// One restore. The value itself has no state.
+pub struct Restore {
+    handles: Arc<PublishHandles>,
+    options: RestoreOptions,
+}
+
+impl Restore {
+    /// Creates a handle for a new restore, or for one in progress.
+    pub fn new(admin: &Admin, options: RestoreOptions) -> Self {
+        Self {
+            handles: admin.publish.clone(),
+            options,
+        }
+    }
+
+    /// Returns the state of each queue, and changes nothing.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub async fn check(&self, queues: &[QueueInfo]) -> Result<Vec<TargetState>, RestoreError> {
+        self.run(&self.resolve(queues)?, LoadStep::Check, |_| true)
+            .await
+    }
+
+    /// Claims the queues, and returns their states. Claims none if any has a conflict or is loaded.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub async fn begin(&self, queues: &[QueueInfo]) -> Result<Vec<TargetState>, RestoreError> {
+        let stops = |state: &TargetState| {
+            matches!(state, TargetState::Conflict(_) | TargetState::Loaded { .. })
+        };
+        let targets = self.resolve(queues)?;
+        let before = self.run(&targets, LoadStep::Check, |_| true).await?;
+        if before.iter().any(stops) {
+            return Ok(before);
+        }
+        let mut states = self.run(&targets, LoadStep::Begin, |_| true).await?;
+        if states.iter().any(stops) {
+            let is_new = |target: &Target<'_>| before[target.index] == TargetState::Untouched;
+            self.run(&targets, LoadStep::Withdraw, is_new).await?;
+            for (state, before) in states
+                .iter_mut()
+                .zip(before)
+                .filter(|(state, _)| !stops(state))
+            {
+                *state = before;
+            }
+        }
+        Ok(states)
+    }
+
+    /// Loads messages, keys and the names of streams. `frames` must also describe their queues.
+    /// A queue's earlier messages must have been loaded, and those that it has are skipped.
+    ///
+    /// # Errors
+    /// See [`RestoreError`]. A part of the frames may have been loaded.
+    pub async fn load(&self, frames: Vec<Frame>) -> Result<(), RestoreError> {
+        let queues = upload::queues_of(&frames);
+        let targets = self.resolve(&queues)?;
+        targets.require_all()?;
+        self.wait_until_ready(&targets).await?;
+        let (upload, started) = (Upload::new(&targets, frames)?, Instant::now());
+        let concurrency =
+            (IN_FLIGHT_BYTES / upload.part_bytes_max()).clamp(1, CONCURRENT_SHARDS_MAX);
+        let mut charge = MemoryCharge::new(self.handles.alarms.clone());
+        charge.set(MemoryUse {
+            required: 0,
+            reclaimable: (concurrency * upload.part_bytes_max()) as u64,
+        });
+        let loads: Vec<_> = (upload.into_shards())
+            .map(|parts| self.load_shard(&targets, parts))
+            .collect();
+        stream::iter(loads)
+            .buffer_unordered(concurrency)
+            .try_collect::<()>()
+            .await?;
+        drop(charge);
+        // Clients get the shards to themselves for at least half of the time.
+        sleep(started.elapsed().min(PAUSE_MAX)).await;
+        Ok(())
+    }
+
+    /// Puts those of the queues that are loading into service.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub async fn finish(&self, queues: &[QueueInfo]) -> Result<(), RestoreError> {
+        let targets = self.resolve(queues)?;
+        // A dead letter that is sent only once would be lost if its target still refused publishes.
+        for is_late in [false, true] {
+            let is_due = |target: &Target<'_>| target.drops_refused_dead_letters == is_late;
+            self.run(&targets, LoadStep::Finish, is_due).await?;
+        }
+        Ok(())
+    }
+
+    /// Clears the progress of those of the queues that are finished.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub async fn end(&self, queues: &[QueueInfo]) -> Result<(), RestoreError> {
+        self.run(&self.resolve(queues)?, LoadStep::End, |_| true)
+            .await
+            .map(drop)
+    }
+
+    /// Puts the queues into service with the messages that they have, whichever restore uses them.
+    ///
+    /// # Errors
+    /// See [`RestoreError`].
+    pub async fn abort(&self, queues: &[QueueInfo]) -> Result<(), RestoreError> {
+        self.run(&self.resolve(queues)?, LoadStep::Abort, |_| true)
+            .await
+            .map(drop)
+    }
+
+    fn resolve<'a>(&self, queues: &'a [QueueInfo]) -> Result<Targets<'a>, RestoreError> {
+        let metadata = self.handles.cluster.metadata();
+        // A stale table would report a queue as missing, and the restore would skip it.
+        if !metadata.may_route() {
+            return Err(RestoreError::NoLease);
+        }
+        let table = metadata.table().read();
+        if table.level() < FeatureLevel::BACKUPS {
+            return Err(RestoreError::Unsupported);
+        }
+        Targets::resolve(&table, queues)
+    }
+
+    /// Runs a step on the selected targets. Returns a state for every queue of the call, which is
+    /// meaningless for a target that was not selected.
+    async fn run(
+        &self,
+        targets: &Targets<'_>,
+        step: LoadStep,
+        is_selected: impl Fn(&Target<'_>) -> bool,
+    ) -> Result<Vec<TargetState>, RestoreError> {
+        let (groups, mut states) = (targets.by_shard(is_selected), targets.states.clone());
+        let requests: Vec<_> = groups
+            .iter()
+            .map(|group| self.request(group, step.clone()))
+            .collect();
+        let responses: Vec<_> = stream::iter(requests)
+            .buffered(CONCURRENT_SHARDS_MAX)
+            .try_collect()
+            .await?;
+        for (target, state) in groups.iter().flatten().zip(responses.into_iter().flatten()) {
+            states[target.index] = state;
+        }
+        Ok(states)
+    }
+
+    /// Sends one part at a time, so that a failure leaves no gap in a queue.
+    async fn load_shard(
+        &self,
+        targets: &Targets<'_>,
+        parts: Vec<Vec<LoadItem>>,
+    ) -> Result<(), RestoreError> {
+        for items in parts {
+            let ids: BTreeSet<QueueId> = items.iter().flat_map(LoadItem::queues).collect();
+            let group: Vec<_> = ids.iter().filter_map(|id| targets.found.get(id)).collect();
+            let states = self.request(&group, LoadStep::Load(items)).await?;
+            for (target, state) in group.iter().zip(states) {
+                if !matches!(
+                    state,
+                    TargetState::Loading { .. } | TargetState::Loaded { .. }
+                ) {
+                    return Err(RestoreError::NotLoading(describe(target.info)));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs a step on targets of one shard, which are sorted by id, and returns their states.
+    async fn request(
+        &self,
+        group: &[&Target<'_>],
+        step: LoadStep,
+    ) -> Result<Vec<TargetState>, RestoreError> {
+        // The leader's node waits until its table has the addressed queue, and thus all older ones.
+        let Some(newest) = group.last() else {
+            return Ok(Vec::new());
+        };
+        let operation = QueueOperation::Load(Box::new(LoadRequest {
+            options: self.options,
+            targets: group.iter().map(|target| target.load).collect(),
+            step,
+        }));
+        let Ok(QueueResponse::Load(response)) =
+            execute(&self.handles, newest.queue(), operation).await
+        else {
+            return Err(RestoreError::Unavailable(describe(newest.info)));
+        };
+        match *response {
+            LoadResponse::States(states) => Ok(states),
+            LoadResponse::NoSpace => Err(RestoreError::Alarm("low on disk")),
+            LoadResponse::Invalid(id, error) => {
+                let target = group.iter().find(|target| target.load.queue == id);
+                Err(RestoreError::Invalid(
+                    describe(target.unwrap_or(newest).info),
+                    error,
+                ))
+            }
+        }
+    }
+
+    async fn wait_until_ready(&self, targets: &Targets<'_>) -> Result<(), RestoreError> {
+        let deadline = Instant::now() + WAIT_MAX;
+        while let Some(error) = self.obstacle(targets).await {
+            if Instant::now() >= deadline {
+                return Err(error);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn obstacle(&self, targets: &Targets<'_>) -> Option<RestoreError> {
+        if let Some(reason) = self.handles.alarms.alarm_reason() {
+            return Some(RestoreError::Alarm(reason));
+        }
+        // The restored bindings must not receive the history, since their queues already did. The
+        // replay of a history that has messages is not awaited: it may itself wait for a restoring queue.
+        let replaying: Vec<_> = {
+            let table = self.handles.cluster.metadata().table().read();
+            table
+                .pending_replays()
+                .filter_map(|id| targets.found.get(&id))
+                .collect()
+        };
+        for history in replaying {
+            if !self.has_messages(history).await {
+                return Some(RestoreError::Replaying(describe(history.info)));
+            }
+        }
+        None
+    }
+
+    async fn has_messages(&self, target: &Target<'_>) -> bool {
+        let first = QueueOperation::Browse {
+            set: MessageSet::Ready,
+            after: None,
+            before: u64::MAX,
+            count: 1,
+        };
+        let response = execute(&self.handles, target.queue(), first).await;
+        matches!(response, Ok(QueueResponse::Browsed { messages, .. }) if !messages.is_empty())
+    }
+}
