@@ -387,6 +387,19 @@ fn remaining_wire_messages() -> Vec<(&'static str, Vec<u8>)> {
                 next: 11,
             }),
         ),
+        ("groups-9", operate(QueueOperation::Groups { count: 6 })),
+        (
+            "blocked-groups-9",
+            response(QueueResponse::Groups(blocked_groups().into())),
+        ),
+        ("ask-progress-9", operate(QueueOperation::Progress)),
+        (
+            "progress-9",
+            response(QueueResponse::Progress(Box::new(QueueProgress {
+                first_unfinished: Some(10),
+                next: 11,
+            }))),
+        ),
         (
             "initial-credit-7",
             request(QueueRequestKind::InitialCredit {
@@ -395,6 +408,26 @@ fn remaining_wire_messages() -> Vec<(&'static str, Vec<u8>)> {
             }),
         ),
     ]
+}
+
+fn blocked_groups() -> BlockedGroups {
+    BlockedGroups {
+        stats: crate::stats::GroupStats {
+            blocked: 1,
+            waiting: 2,
+            ungrouped: 3,
+            grouped: 4,
+            is_at_skip_limit: true,
+        },
+        groups: vec![BlockedGroup {
+            key: b"k".to_vec(),
+            is_truncated: true,
+            reason: BlockReason::Delayed,
+            consumer: None,
+            age_ms: 5,
+            waiting: 6,
+        }],
+    }
 }
 
 fn dead_letter_source_formats() -> [(&'static str, Vec<u8>); 2] {
