@@ -84,6 +84,7 @@ async fn build_scratch_table(
         }
         tokio::task::yield_now().await;
     }
+    table
 }
 
 /// Records the queues and policies whose message groups would not take effect. Applying an import does
@@ -116,7 +117,6 @@ pub(super) async fn check_grouping(
             }
         }
     }
-    table
 }
 
 /// Applies definitions atomically and returns the refusal, if any.

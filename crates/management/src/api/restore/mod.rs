@@ -15,6 +15,8 @@ use axum::{Extension, Json};
 use request::{Frames, Options, QueueList};
 use warren_api_types::restore::{RestoreState, RestoreTarget, RestoreTargets};
 use warren_backup::{QueueInfo, QueueKind};
+use warren_model::QueueSettings;
+use warren_model::queue_settings::DeadLetterStrategy;
 use warren_node::restore::{LoadConflict, Restore, RestoreError, RestoreOptions, TargetState};
 use warren_node::{Node, audit};
 use warren_routing::Table;
@@ -145,26 +147,27 @@ fn report(
                 messages,
             } => (RestoreState::Loaded, next_position, messages, None),
         };
-        let ttl_ms = ttl_ms(preview.unwrap_or(&table), queue);
+        let settings = settings_of(preview.unwrap_or(&table), queue);
         RestoreTarget {
             state,
             next_position,
             messages,
             conflict,
-            ttl_ms,
+            ttl_ms: (settings.stream).map_or(settings.message_ttl_ms, |stream| stream.age_max_ms),
+            drops_refused_dead_letters: settings.strategy() == Some(DeadLetterStrategy::AtMostOnce),
         }
     };
     Json(RestoreTargets {
         now_ms: node.now_ms(),
-        feature_level: table.level().0,
+        feature_level: table.level().0.into(),
         queues: queues.iter().zip(states).map(row).collect(),
     })
 }
 
-fn ttl_ms(table: &Table, queue: &QueueInfo) -> Option<u64> {
+fn settings_of(table: &Table, queue: &QueueInfo) -> QueueSettings {
     let view = table.queue(&queue.vhost, &queue.name);
-    let settings = table.queue_settings(&view.filter(|_| queue.kind != QueueKind::History)?);
-    (settings.stream).map_or(settings.message_ttl_ms, |stream| stream.age_max_ms)
+    let view = view.filter(|_| queue.kind != QueueKind::History);
+    view.map_or_else(QueueSettings::default, |view| table.queue_settings(&view))
 }
 
 fn record(action: &str, queue: &QueueInfo, detail: &str) {
