@@ -74,6 +74,8 @@ CHANGES = {
     ("post", "/api/queues/{vhost}/{queue}/consume"): {"count": 1},
     ("post", "/api/streams/{vhost}/{queue}/truncate"): {"before": 1},
     ("post", "/api/auth/explain"): {"user": "guest", "password": "guest"},
+    ("post", "/api/restores/{id}/check"): None,
+    ("post", "/api/restores/{id}/begin"): None,
     ("post", "/api/session"): None,
     ("post", "/api/definitions"): {"users": [{"name": "idle", "password": "q", "tags": ""}]},
     ("post", "/api/all-configuration"): {},
@@ -109,6 +111,8 @@ class Broker:
 
     def target(self, path):
         values = dict(PATH_VALUES)
+        if "restores" in path:
+            values["id"] = "0" * 32
         if "stream" in path:
             values["queue"] = "s"
         if kind := re.search(r"(stream/connections|connections|channels)/(\{vhost\}/)?\{name\}", path):
