@@ -239,6 +239,13 @@ impl Cluster {
         self.inner.networks[node].garble(seed);
     }
 
+    /// Limits the rate of all nodes' packets to one host, or to none.
+    pub(crate) fn slow_down(&self, destination: Option<std::net::IpAddr>) {
+        for network in &self.inner.networks {
+            network.slow_down(destination);
+        }
+    }
+
     /// Returns the number of datagrams that all nodes have sent.
     #[cfg(test)]
     pub(crate) fn datagrams_sent(&self) -> u64 {

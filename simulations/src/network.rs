@@ -1,5 +1,5 @@
 //! The UDP network of a simulated host: closes a dead process's sockets and injects packet
-//! duplication, delay, and the loss of single threads' packets.
+//! duplication, delay, slow paths, and the loss of single threads' packets.
 //!
 //! A killed simulated process can leak objects that are part of reference cycles, including its
 //! sockets. A real operating system would close them, so this module closes them explicitly, even
@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use tokio::time::Instant;
 use warren_transport::{Network, SimNetwork};
 
 /// The network of one host, shared by all its successive processes.
@@ -26,9 +27,13 @@ pub(crate) struct HostNetwork {
     open: Arc<Mutex<Vec<Arc<Socket>>>>,
     garble: GarbleRng,
     blocked_threads: BlockedThreads,
+    slow_destination: SlowDestination,
     /// The number of datagrams that the host has sent.
     sent: Arc<AtomicU64>,
 }
+
+/// The host to which each socket sends at [`SLOW_BYTES_PER_MS`].
+type SlowDestination = Arc<Mutex<Option<IpAddr>>>;
 
 /// The indexes of the shard threads whose outgoing packets are dropped.
 type BlockedThreads = Arc<Mutex<Vec<usize>>>;
@@ -43,6 +48,10 @@ const DUPLICATE_PROBABILITY: f64 = 0.1;
 const DELAY_PROBABILITY: f64 = 0.1;
 /// Upper bound of that delay.
 const MAX_DELAY_MS: u64 = 60;
+/// The rate of a slow path.
+pub(crate) const SLOW_BYTES_PER_MS: usize = 100;
+/// A slow path drops the packets that would wait longer than this.
+const SLOW_QUEUE: Duration = Duration::from_millis(40);
 
 impl HostNetwork {
     /// Starts duplicating and delaying outgoing packets, or stops if `seed` is `None`.
@@ -53,6 +62,11 @@ impl HostNetwork {
     /// Drops the outgoing packets of exactly these shard threads.
     pub(crate) fn block_threads(&self, threads: Vec<usize>) {
         *self.blocked_threads.lock() = threads;
+    }
+
+    /// Limits the rate of the packets to one host, or to none.
+    pub(crate) fn slow_down(&self, destination: Option<IpAddr>) {
+        *self.slow_destination.lock() = destination;
     }
 
     #[cfg(test)]
@@ -88,6 +102,8 @@ impl Network for HostNetwork {
                 is_main: address.port() != 0,
                 thread: self.next_thread(address),
                 blocked_threads: self.blocked_threads.clone(),
+                slow_destination: self.slow_destination.clone(),
+                slow_until: Mutex::default(),
                 sent: self.sent.clone(),
             });
             self.open.lock().push(socket.clone());
@@ -115,6 +131,9 @@ struct Socket {
     /// The index of the shard thread that owns the socket.
     thread: Option<usize>,
     blocked_threads: BlockedThreads,
+    slow_destination: SlowDestination,
+    /// When the packets on the slow path will have been sent.
+    slow_until: Mutex<Option<Instant>>,
     sent: Arc<AtomicU64>,
 }
 
@@ -152,6 +171,18 @@ impl Socket {
         (now, late)
     }
 
+    fn send_slowly(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let (now, mut until) = (Instant::now(), self.slow_until.lock());
+        let queued = until.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
+        if queued > SLOW_QUEUE {
+            return Ok(());
+        }
+        let micros = transmit.contents.len() * 1000 / SLOW_BYTES_PER_MS;
+        let delay = queued + Duration::from_micros(micros as u64);
+        *until = Some(now + delay);
+        self.send_delayed(transmit, delay.as_millis() as u64)
+    }
+
     fn send_delayed(&self, transmit: &Transmit<'_>, after_ms: u64) -> io::Result<()> {
         let socket = self.get()?;
         let late = DelayedPacket {
@@ -185,6 +216,9 @@ impl AsyncUdpSocket for Socket {
             return Ok(());
         }
         self.sent.fetch_add(1, Ordering::Relaxed);
+        if *self.slow_destination.lock() == Some(transmit.destination.ip()) {
+            return self.send_slowly(transmit);
+        }
         let (now, late) = self.plan_send();
         if let Some(after_ms) = late {
             self.send_delayed(transmit, after_ms)?;

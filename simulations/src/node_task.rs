@@ -53,6 +53,12 @@ where
 }
 
 impl NodeTask {
+    pub(crate) fn new(
+        task: impl Fn(Arc<Node>) -> BoxFuture<'static, ()> + Send + Sync + 'static,
+    ) -> Self {
+        Self(Arc::new(task))
+    }
+
     pub(crate) fn spawn(&self, node: Arc<Node>) {
         drop(tokio::spawn(self.0(node)));
     }

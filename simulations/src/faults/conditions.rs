@@ -15,7 +15,7 @@ pub(crate) struct Conditions {
     pub(crate) has_faults: bool,
     /// Whether the faults may stall the whole cluster, for example by a disk alarm.
     pub(crate) may_stall: bool,
-    /// Whether a disk hangs or a link is broken. Only the nodes' reports reveal these faults.
+    /// Whether a disk hangs, a link is broken or a node lags. Only the nodes' reports reveal that.
     needs_reports: bool,
     /// The nodes that cannot take part in a quorum.
     failed: BTreeSet<usize>,
@@ -31,7 +31,10 @@ impl Conditions {
             ..Self::default()
         };
         for fault in active {
-            conditions.needs_reports |= matches!(fault.kind, FaultKind::HungDisk | FaultKind::Cut);
+            conditions.needs_reports |= matches!(
+                fault.kind,
+                FaultKind::HungDisk | FaultKind::Cut | FaultKind::Lag
+            );
             match fault.kind {
                 FaultKind::PowerLoss
                 | FaultKind::Kill
@@ -48,6 +51,7 @@ impl Conditions {
                 | FaultKind::Pause
                 | FaultKind::HungDisk
                 | FaultKind::FailingSync
+                | FaultKind::Lag
                 | FaultKind::MissedRead => {
                     let affected = (0..hosts).filter(|node| fault.affects(*node));
                     conditions.failed.extend(affected);

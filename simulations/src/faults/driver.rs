@@ -2,9 +2,9 @@
 //! before each step.
 
 use super::triggers::Triggers;
-use super::{Conditions, Fault, FaultKind, SLOW_SYNC_MIN, split};
+use super::{Conditions, Fault, FaultKind, SLOW_SYNC_MIN, lag, split};
 use crate::cluster::{Cluster, NodeCommand};
-use crate::invariants::METADATA_GROUP;
+use crate::invariants::{LaggingNode, METADATA_GROUP};
 use crate::options::{Options, node_name};
 use crate::oracle::Oracle;
 use crate::run::CLIENTS;
@@ -32,6 +32,8 @@ pub(crate) struct FaultDriver {
     active: Vec<Fault>,
     /// Whether the active split has already swapped sides.
     has_swapped: bool,
+    /// The node of the active `lag` fault, unless another fault has overlapped it.
+    lagging: Option<LaggingNode>,
     /// The simulated time from which the schedule is measured.
     base: Duration,
     /// Decides which writes survive a power loss and which bits are corrupted.
@@ -47,6 +49,7 @@ impl FaultDriver {
             pending: options.faults.iter().rev().copied().collect(),
             active: Vec::new(),
             has_swapped: false,
+            lagging: None,
             base,
             rng,
         }
@@ -143,6 +146,10 @@ impl FaultDriver {
         cluster: &Cluster,
         oracle: &Oracle,
     ) {
+        let is_alone = self.active.is_empty() && oracle.is_steady_for(RECOVERY_GRACE);
+        self.lagging = (fault.kind == FaultKind::Lag && is_alone)
+            .then(|| LaggingNode::watch(fault.node, oracle))
+            .flatten();
         oracle.record_disturbance(format_args!("{fault}"));
         self.active.push(fault);
         self.publish_conditions(sim, cluster, oracle);
@@ -211,6 +218,10 @@ impl FaultDriver {
                 }
             }
             FaultKind::Jump => cluster.send_command(node, NodeCommand::Jump(fault.jump_size())),
+            FaultKind::Lag => {
+                cluster.slow_down(Some(sim.lookup(node_name(node))));
+                lag::propose_large_entry(&fault, cluster);
+            }
             FaultKind::OlderDisk => cluster.back_up_disk(node),
             FaultKind::FailingSync => cluster.disk(node).fail_syncs(1),
             FaultKind::MissedRead => cluster.disk(node).miss_read(Some(METADATA_GROUP)),
@@ -246,6 +257,12 @@ impl FaultDriver {
                 .filter(|node| fault.affects(*node))
                 .for_each(|node| self.start(node, sim, cluster)),
             FaultKind::WrongClock => crate::wall_clock::set_error(node, 0),
+            FaultKind::Lag => {
+                cluster.slow_down(None);
+                if let Some(lagging) = self.lagging.take() {
+                    oracle.report_if_failed(LaggingNode::NAME, lagging.check(&oracle.running()));
+                }
+            }
             FaultKind::Leave => cluster.forget_gone(),
             FaultKind::Stop | FaultKind::Upgrade => {
                 if sim.is_host_running(node_name(node)) {
@@ -431,6 +448,7 @@ impl FaultDriver {
                 | FaultKind::ZoneLoss
                 | FaultKind::WrongClock
                 | FaultKind::LostState
+                | FaultKind::Lag
                 | FaultKind::OlderDisk => {}
             }
         }

@@ -12,6 +12,7 @@
 
 mod conditions;
 mod driver;
+mod lag;
 mod lost_binding;
 mod plans;
 mod split;
@@ -121,11 +122,13 @@ pub enum FaultKind {
     LostState,
     /// The outgoing packets of one shard thread are dropped. Its node's other connections work.
     ThreadPort,
+    /// A node receives packets slowly while a large metadata entry is committed.
+    Lag,
 }
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 31] = [
+    pub const ALL: [Self; 32] = [
         Self::PowerLoss,
         Self::Kill,
         Self::PowerLossOfAll,
@@ -157,6 +160,7 @@ impl FaultKind {
         Self::WrongClock,
         Self::LostState,
         Self::ThreadPort,
+        Self::Lag,
     ];
 
     /// Returns the name used in output.
@@ -194,6 +198,7 @@ impl FaultKind {
             Self::WrongClock => "wrong-clock",
             Self::LostState => "lost-state",
             Self::ThreadPort => "thread-port",
+            Self::Lag => "lag",
         }
     }
 
@@ -230,6 +235,7 @@ impl FaultKind {
             | Self::Corruption
             | Self::OlderDisk
             | Self::WrongClock
+            | Self::Lag
             | Self::LostState => nodes > 2,
             Self::Split => nodes > 4,
         }
@@ -268,6 +274,7 @@ impl FaultKind {
             | Self::HungDisk
             | Self::ReadErrors
             | Self::WrongClock
+            | Self::Lag
             | Self::Split => false,
         }
     }
@@ -291,6 +298,7 @@ impl FaultKind {
                 | Self::WrongClock
                 | Self::LostState
                 | Self::ThreadPort
+                | Self::Lag
         )
     }
 
@@ -345,6 +353,7 @@ impl Fault {
             | FaultKind::HungDisk
             | FaultKind::ReadErrors
             | FaultKind::LostState
+            | FaultKind::Lag
             | FaultKind::Upgrade => node == self.node,
             // These must be invisible to clients. A backup has an effect only once it is restored.
             FaultKind::Join
@@ -429,6 +438,7 @@ impl fmt::Display for Fault {
             | FaultKind::ReadErrors
             | FaultKind::ZoneLoss
             | FaultKind::LostState
+            | FaultKind::Lag
             | FaultKind::OlderDisk => write!(f, " of {node}"),
             FaultKind::WrongClock => write!(f, " of {node} by {} h", self.clock_error_hours()),
             FaultKind::Jump => write!(f, " of {node} by {:?}", self.jump_size()),

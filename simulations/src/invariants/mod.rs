@@ -20,6 +20,7 @@ mod hash_ring;
 mod history_replay;
 mod homes;
 mod inspections;
+mod lagging_nodes;
 mod leaders;
 mod levels;
 mod memory;
@@ -50,6 +51,7 @@ pub use hash_ring::HashRing;
 pub(crate) use history_replay::HistoryReplay;
 pub use homes::Homes;
 pub use inspections::{Inspection, InspectionResponse, Inspections, QueueBounds, QueueModel};
+pub(crate) use lagging_nodes::LaggingNode;
 pub use leaders::Leaders;
 pub use levels::Levels;
 pub use memory::Memory;
@@ -68,7 +70,7 @@ pub(crate) use streams::{StreamModel, StreamReading};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 35] = [
+pub const ALL: [(&str, &str); 36] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -100,6 +102,10 @@ pub const ALL: [(&str, &str); 35] = [
     (
         "read-your-declares",
         "a declare, bind or unbind through one node takes effect immediately on every other node",
+    ),
+    (
+        LaggingNode::NAME,
+        "a node that only lags behind the metadata log is not marked down",
     ),
     (
         Homes::NAME,

@@ -1,6 +1,7 @@
 //! Faults and settings that are added to a fraction of the runs of most families. Each has its own
 //! generator, so that it changes no other draw.
 
+use super::seeds::EXPLORED_LAG_SEEDS;
 use super::{Options, QUEUE_SEEDS};
 use crate::faults::FaultKind;
 use rand::rngs::StdRng;
@@ -81,6 +82,20 @@ impl Options {
                 {
                     self.kinds.push(kind);
                 }
+            }
+        }
+        self
+    }
+
+    /// Lets one node lag behind the metadata log in a fraction of the main family's runs.
+    pub(super) fn with_lagging_node(mut self) -> Self {
+        let (mut rng, kind) = (StdRng::seed_from_u64(self.seed ^ 0x1a991e), FaultKind::Lag);
+        if EXPLORED_LAG_SEEDS.contains(&self.seed) && kind.fits(self.nodes) && rng.random_bool(0.3)
+        {
+            for fault in crate::faults::plan_lasting(&mut rng, &[kind], self.nodes, self.work) {
+                let index = self.faults.partition_point(|other| other.at <= fault.at);
+                self.faults.insert(index, fault);
+                self.kinds.push(kind);
             }
         }
         self

@@ -44,7 +44,9 @@ impl Options {
     /// Derives the options from `seed`. `work` overrides the duration of the load and fault phase.
     #[must_use]
     pub fn from_seed(seed: u64, work: Option<Duration>) -> Self {
-        Self::of_family(seed, work).with_blocked_threads()
+        Self::of_family(seed, work)
+            .with_blocked_threads()
+            .with_lagging_node()
     }
 
     fn of_family(seed: u64, work: Option<Duration>) -> Self {

@@ -75,6 +75,9 @@ pub(super) const EXPLORED_VHOST_SEEDS: Range<u64> = 20_400_000..21_000_000;
 /// Those of them in which delayed messages may be cancelled.
 pub(super) const EXPLORED_CANCEL_SEEDS: Range<u64> = 20_500_000..21_000_000;
 
+/// Seeds of the main family in which a node may lag behind the metadata log.
+pub(super) const EXPLORED_LAG_SEEDS: Range<u64> = 20_700_000..21_000_000;
+
 /// Seeds of the main family in which light traffic is striped, and shard threads lose their packets.
 pub(super) const EXPLORED_STRIPING_SEEDS: Range<u64> = 20_200_000..21_000_000;
 /// The same for the other families, as a range within each million.

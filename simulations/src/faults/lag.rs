@@ -1,0 +1,26 @@
+//! The `lag` fault: a node receives a large metadata entry over a slow network.
+
+use super::Fault;
+use crate::cluster::{Cluster, NodeCommand};
+use crate::network::SLOW_BYTES_PER_MS;
+use crate::node_task::NodeTask;
+use futures::FutureExt as _;
+use warren_model::Command;
+
+/// Has the metadata leader commit an entry that takes most of the fault's duration to arrive.
+pub(super) fn propose_large_entry(fault: &Fault, cluster: &Cluster) {
+    let timeout = fault.duration;
+    let bytes = timeout.as_millis() as usize * SLOW_BYTES_PER_MS * 3 / 4;
+    let task = NodeTask::new(move |node| {
+        let metadata = node.metadata();
+        if metadata.leader() == Some(node.id()) {
+            // This command leaves nothing in the table. It is proposed within the call.
+            let name = "x".repeat(bytes);
+            drop(metadata.propose(Command::DeleteGlobalParameter { name }, timeout));
+        }
+        std::future::ready(()).boxed()
+    });
+    for member in cluster.members() {
+        cluster.send_command(member, NodeCommand::Run(task.clone()));
+    }
+}
