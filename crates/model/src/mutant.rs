@@ -103,6 +103,7 @@ mutants! {
     LinkRequeuesOnFailure "link-requeues-on-failure" "a shovel closes its source whenever its destination fails",
     LinkOffsetForgotten "link-offset-forgotten" "a shovel ignores its stored offset in a stream",
     LinksNotReassigned "links-not-reassigned" "no node takes over the shovels of a node that is down",
+    LaggingNodeMarkedDown "lagging-node-marked-down" "a node that lags behind the metadata log is treated as failed",
     RollbackIgnored "rollback-ignored" "rolled-back publishes are included in the next commit",
     RepliesDoubled "replies-doubled" "a direct reply from another node is delivered twice",
     HungDiskIgnored "hung-disk-ignored" "a node does not notice that its disk hangs",

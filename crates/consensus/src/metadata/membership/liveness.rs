@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use warren_model::ring::RingCommand;
-use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
+use warren_model::{Command, FeatureLevel, Incarnation, NodeId, mutant};
 use warren_transport::Hello;
 
 use crate::metadata::lease::pace::Pace;
@@ -68,6 +68,9 @@ impl MetadataCore {
 
     /// Whether the links of a lagging node can move while it stays up.
     fn tolerates_lag(&self) -> bool {
+        if mutant!(LaggingNodeMarkedDown) {
+            return false;
+        }
         self.machine.table().level() >= FeatureLevel::LAGGING_NODES
     }
 
