@@ -7,6 +7,7 @@
 //! starts.
 
 mod availability;
+mod backups;
 mod cancellations;
 mod committed_entries;
 mod consumer_groups;
@@ -37,6 +38,7 @@ mod streams;
 mod unacked;
 
 pub use availability::Availability;
+pub(crate) use backups::Backups;
 pub(crate) use cancellations::Cancellations;
 pub use committed_entries::CommittedEntries;
 pub(crate) use committed_entries::{METADATA_GROUP, first_store_index};
@@ -70,7 +72,7 @@ pub(crate) use streams::{StreamModel, StreamReading};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 36] = [
+pub const ALL: [(&str, &str); 37] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -134,6 +136,10 @@ pub const ALL: [(&str, &str); 36] = [
     (
         Deduplication::NAME,
         "a queue with deduplication holds one message for each confirmed key, and never two for any key",
+    ),
+    (
+        Backups::NAME,
+        "a backup holds every message that was confirmed before its instant, and an interrupted restore loads each once and in order",
     ),
     (
         Cancellations::NAME,

@@ -4,7 +4,9 @@
 
 use super::Options;
 use super::draws::{drifts, pick};
-use super::seeds::{EXPLORED_CANCEL_SEEDS, EXPLORED_VHOST_SEEDS};
+use super::seeds::{
+    EXPLORED_CANCEL_SEEDS, EXPLORED_RESTORE_SEEDS, EXPLORED_VHOST_SEEDS, RESTORE_SEEDS,
+};
 use crate::faults::{self, Fault, FaultKind};
 use crate::random_operator::{Operation, SCRUB_INTERVAL};
 use crate::workloads::{ConsumeMode, Workload};
@@ -179,6 +181,7 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
     let mut all = Workload::ALL.to_vec();
     all.retain(|workload| *workload != Workload::Vhost || EXPLORED_VHOST_SEEDS.contains(&seed));
     all.retain(|workload| *workload != Workload::Cancel || EXPLORED_CANCEL_SEEDS.contains(&seed));
+    all.retain(|workload| *workload != Workload::Backup);
     let share = *pick(rng, &[0.0, 0.15, 0.3]);
     let mut workloads = vec![Workload::Publish];
     for workload in subset(rng, &all, share) {
@@ -196,12 +199,17 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
             | Workload::Shovel
             | Workload::Stream
             | Workload::Vhost
+            | Workload::Backup
             | Workload::Cancel => 1,
         };
         workloads.extend(std::iter::repeat_n(workload, clients));
     }
     if rng.random_bool(0.5) {
         workloads.push(Workload::Consume);
+    }
+    let backs_up = StdRng::seed_from_u64(seed ^ 0xbac0).random_bool(0.2);
+    if RESTORE_SEEDS.contains(&seed) || EXPLORED_RESTORE_SEEDS.contains(&seed) && backs_up {
+        workloads.push(Workload::Backup);
     }
     workloads
 }
@@ -236,7 +244,7 @@ mod tests {
     #[test]
     fn every_lossless_operation_meets_every_workload_and_fault() {
         let mut pairs = BTreeSet::new();
-        for seed in EXPLORED_CANCEL_SEEDS.take(2000) {
+        for seed in EXPLORED_RESTORE_SEEDS.take(2000) {
             let options = Options::from_seed(seed, None);
             let workloads = options.workloads.iter().map(|workload| workload.name());
             for other in workloads.chain(options.kinds.iter().map(|kind| kind.name())) {

@@ -4,6 +4,7 @@
 //! shared, so that clients conflict. State that a failure leaves unknown is never asserted on: a
 //! client stops using a private name if a change to it got no response.
 
+mod backup;
 mod cancel;
 mod consume;
 mod consumer_group;
@@ -64,11 +65,13 @@ pub enum Workload {
     Vhost,
     /// Publishes delayed messages to a private queue, and lists and cancels them.
     Cancel,
+    /// Creates backups while messages circulate between private queues, and restores them.
+    Backup,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -84,6 +87,7 @@ impl Workload {
         Self::Stream,
         Self::Vhost,
         Self::Cancel,
+        Self::Backup,
     ];
 
     /// Returns the name used in output.
@@ -105,6 +109,7 @@ impl Workload {
             Self::Stream => "stream",
             Self::Vhost => "vhost",
             Self::Cancel => "cancel",
+            Self::Backup => "backup",
         }
     }
 
@@ -126,6 +131,7 @@ impl Workload {
             | Self::Shovel
             | Self::Stream
             | Self::Vhost
+            | Self::Backup
             | Self::Cancel => true,
         }
     }
@@ -211,6 +217,7 @@ impl WorkloadContext {
             Workload::Stream => stream::run(&mut self).await,
             Workload::Vhost => vhost::run(&mut self).await,
             Workload::Cancel => cancel::run(&mut self).await,
+            Workload::Backup => backup::run(&mut self).await,
         }
         self.oracle.client_done();
     }

@@ -1,0 +1,68 @@
+//! A backup misses no message, however messages move between its queues, and a restore loads each
+//! exactly once. This holds under all faults.
+
+use crate::message::MessageId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The messages of a ring of queues. An *original* never leaves the ring: it is acknowledged only after
+/// a copy has been confirmed, and the same goes for that copy.
+#[derive(Default)]
+pub(crate) struct Backups {
+    /// The originals, in the order of their confirms.
+    pub(crate) confirmed: Vec<MessageId>,
+    originals: BTreeMap<MessageId, MessageId>,
+}
+
+impl Backups {
+    pub(crate) const NAME: &str = "backups";
+
+    pub(crate) fn copied(&mut self, message: MessageId, copy: MessageId) {
+        self.originals.insert(copy, self.original_of(message));
+    }
+
+    fn original_of(&self, message: MessageId) -> MessageId {
+        *self.originals.get(&message).unwrap_or(&message)
+    }
+
+    /// Checks the messages of a backup whose instant followed the first `confirms` confirms.
+    pub(crate) fn check(&self, confirms: usize, messages: &[MessageId]) -> Result<(), String> {
+        let present = BTreeSet::from_iter(messages.iter().map(|id| self.original_of(*id)));
+        match (self.confirmed.iter().take(confirms)).find(|id| !present.contains(id)) {
+            Some(id) => Err(format!("the backup has neither {id} nor a copy of it")),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn check_restored(
+        queue: &str,
+        saved: &[MessageId],
+        restored: &[MessageId],
+    ) -> Result<(), String> {
+        match saved == restored {
+            true => Ok(()),
+            false => Err(format!(
+                "'{queue}' has {restored:?}, but its backup has {saved:?}"
+            )),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_needs_some_copy_of_each_earlier_message() {
+        let [a, b, c, d] = [1, 2, 3, 4].map(|number| MessageId {
+            publisher: 1,
+            number,
+        });
+        let mut model = Backups::default();
+        model.confirmed.extend([a, b]);
+        model.copied(a, c);
+        model.copied(c, d);
+        assert_eq!(model.check(1, &[d]), Ok(()));
+        assert!(model.check(2, &[a, c, d]).is_err());
+        assert!(Backups::check_restored("q", &[a, b], &[a, b, b]).is_err());
+    }
+}

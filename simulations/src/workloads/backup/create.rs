@@ -1,0 +1,148 @@
+//! Creates a backup through a random node, and checks the structure of all its queues.
+
+use crate::invariants::Backups;
+use crate::message::MessageId;
+use crate::node_task::run_on_within;
+use crate::workloads::WorkloadContext;
+use crate::workloads::stream::running_node;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::sync::mpsc;
+use warren_backup::{Frame, MessageFrame, QueueInfo, QueueKind};
+use warren_model::message::Message;
+use warren_node::Node;
+use warren_node::audit::Actor;
+use warren_node::backup::{Backup, BackupError, BackupScope, encode_frame};
+use warren_routing::Table;
+
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+#[derive(Debug)]
+pub(super) enum Failure {
+    Refused(BackupError),
+    Aborted,
+}
+
+#[derive(Default)]
+pub(super) struct SavedBackup {
+    /// A line for each queue, with its name and its number of bindings.
+    definitions: Vec<u8>,
+    queues: Vec<QueueInfo>,
+    sections: BTreeMap<u32, Vec<MessageFrame>>,
+}
+
+/// Returns `None` if the node stops or takes too long.
+pub(super) async fn run(ctx: &mut WorkloadContext) -> Option<Result<SavedBackup, Failure>> {
+    // A slow client lets the shards reclaim their logs and chunks meanwhile.
+    let (node, pause) = (
+        running_node(ctx),
+        Duration::from_millis(*ctx.pick(&[0, 0, 0, 100])),
+    );
+    let task = move |node| async move { Some(receive(node, pause).await) };
+    let frames = match run_on_within(&ctx.cluster, node, TIMEOUT, task).await? {
+        Ok(bytes) => Frame::decode_all(bytes.into()).map_err(|error| error.to_string()),
+        Err(error) => {
+            ctx.oracle
+                .record(&ctx.host, format_args!("backup refused: {error}"));
+            tokio::time::sleep(super::RETRY_DELAY).await;
+            return Some(Err(Failure::Refused(error)));
+        }
+    };
+    let last = frames.iter().flatten().next_back();
+    ctx.oracle
+        .record(&ctx.host, format_args!("backup ended: {last:?}"));
+    let saved = frames.and_then(SavedBackup::new);
+    let saved = saved.inspect_err(|error| ctx.oracle.report_violation(Backups::NAME, error));
+    Some(saved.ok()?.ok_or(Failure::Aborted))
+}
+
+async fn receive(node: Arc<Node>, pause: Duration) -> Result<Vec<u8>, BackupError> {
+    let backup = Backup::begin(node.admin(), &BackupScope::Cluster, &Actor::default()).await?;
+    let ((client, mut parts), mut bytes) = (mpsc::channel(1), Vec::new());
+    let send = async move { backup.send(export, &client).await };
+    let read = async {
+        while let Some(part) = parts.recv().await {
+            bytes.extend_from_slice(&part);
+            tokio::time::sleep(pause).await;
+        }
+    };
+    let (last, ()) = futures::future::join(send, read).await;
+    bytes.extend_from_slice(&encode_frame(&last));
+    Ok(bytes)
+}
+
+fn export(table: &Table) -> Vec<u8> {
+    let lines = (table.queues("/"))
+        .map(|queue| format!("{} {}\n", queue.name, table.queue_binding_count(queue.id)));
+    lines.flat_map(String::into_bytes).collect()
+}
+
+impl SavedBackup {
+    /// Returns `None` for an aborted backup, and an error for a malformed one.
+    fn new(frames: Vec<Frame>) -> Result<Option<Self>, String> {
+        let (mut backup, mut section) = (Self::default(), 0);
+        for frame in frames {
+            match frame {
+                Frame::Definitions(piece) => backup.definitions.extend_from_slice(&piece),
+                Frame::Queue(queue) => backup.queues.push(queue),
+                Frame::Section(number) => section = number,
+                Frame::Message(message) => {
+                    backup.sections.entry(section).or_default().push(message)
+                }
+                Frame::End { messages } => return backup.check(messages).map(|()| Some(backup)),
+                Frame::Failed { .. } => break,
+                Frame::Begin(_) | Frame::Keys(..) | Frame::Tracking(..) | Frame::Heartbeat => {}
+            }
+        }
+        Ok(None)
+    }
+
+    fn check(&self, expected: u64) -> Result<(), String> {
+        let mut last = BTreeMap::from_iter(self.queues.iter().map(|queue| (queue.number, 0)));
+        let mut found = 0;
+        for placement in self.messages().flat_map(|message| &message.placements) {
+            let before = last.insert(placement.queue, placement.position);
+            if before.is_none_or(|before| before >= placement.position) {
+                return Err(format!(
+                    "a backup has {placement:?} after position {before:?}"
+                ));
+            }
+            found += 1;
+        }
+        match found == expected {
+            true => Ok(()),
+            false => Err(format!("a backup of {expected} messages has {found}")),
+        }
+    }
+
+    /// Returns the messages in the order of a restore.
+    pub(super) fn messages(&self) -> impl Iterator<Item = &MessageFrame> {
+        self.sections.values().flatten()
+    }
+
+    pub(super) fn queue(&self, name: &str) -> Option<&QueueInfo> {
+        (self.queues.iter()).find(|queue| queue.kind == QueueKind::Queue && queue.name == name)
+    }
+
+    pub(super) fn messages_of(&self, name: &str) -> Vec<MessageId> {
+        let number = self.queue(name).map(|queue| queue.number);
+        let is_in_queue =
+            |message: &&MessageFrame| message.placements.iter().any(|at| Some(at.queue) == number);
+        (self.messages().filter(is_in_queue))
+            .filter_map(|message| id_of(&message.record))
+            .collect()
+    }
+
+    pub(super) fn bindings_of(&self, name: &str) -> usize {
+        let count = |line: &str| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok();
+        (String::from_utf8_lossy(&self.definitions)
+            .lines()
+            .find_map(count))
+        .unwrap_or(0)
+    }
+}
+
+pub(super) fn id_of(record: &[u8]) -> Option<MessageId> {
+    MessageId::from_body(Message::read(record, 0).ok()?.body)
+}

@@ -1,0 +1,142 @@
+//! The backup workload: backs up the cluster while messages circulate in a ring of private queues, and
+//! restores those queues under other names.
+//!
+//! After each new message is confirmed, the ring's first queue gets another binding. A backup's
+//! definitions therefore show which confirms preceded its instant.
+
+mod create;
+mod restore;
+
+use super::WorkloadContext;
+use crate::client::{Client, ClientError};
+use crate::invariants::Backups;
+use crate::message::MessageId;
+use create::SavedBackup;
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+use warren_node::backup::BackupError;
+
+const RING_QUEUES: usize = 3;
+const BACKUPS_PER_ROUND: usize = 3;
+/// Bounds the messages and the moves of a round.
+const STEPS_MAX: usize = 100;
+/// Covers the expiry of the copies that failed coordinators have left behind.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
+const RETRY_DELAY: Duration = Duration::from_millis(300);
+
+struct Ring {
+    queues: [String; RING_QUEUES],
+    model: RefCell<Backups>,
+    is_over: Cell<bool>,
+}
+
+pub(super) async fn run(ctx: &mut WorkloadContext) {
+    for round in 0.. {
+        if ctx.oracle.is_stopping() {
+            break;
+        }
+        let ring = Ring {
+            queues: std::array::from_fn(|n| format!("b.{}.{round}.{n}", ctx.host)),
+            model: RefCell::default(),
+            is_over: Cell::new(false),
+        };
+        let targets = ring.queues.clone().map(|name| format!("{name}.restored"));
+        if let Some(backup) = circulate_and_back_up(ctx, &ring).await
+            && declare(ctx, &targets).await.is_some()
+        {
+            restore::run(ctx, &backup, &ring.queues, &targets).await;
+        }
+        delete(ctx, &[ring.queues, targets].concat()).await;
+        ctx.think().await;
+    }
+    check_final_backup(ctx).await;
+}
+
+async fn declare(ctx: &mut WorkloadContext, queues: &[String]) -> Option<Client> {
+    let mut client = ctx.connect().await?;
+    for queue in queues {
+        client.declare_queue(queue, true, false).await.ok()?;
+    }
+    Some(client)
+}
+
+async fn delete(ctx: &mut WorkloadContext, queues: &[String]) -> Option<()> {
+    let mut client = ctx.connect().await?;
+    for queue in queues {
+        client.delete_queue(queue).await.ok()?;
+    }
+    client.close().await.ok()
+}
+
+/// Checks several backups, and returns the last that succeeded.
+async fn circulate_and_back_up(ctx: &mut WorkloadContext, ring: &Ring) -> Option<SavedBackup> {
+    let (publisher, mover) = (declare(ctx, &ring.queues).await?, ctx.connect().await?);
+    let backups = async {
+        let mut last = None;
+        for _ in 0..BACKUPS_PER_ROUND {
+            ctx.think().await;
+            let earlier = ring.model.borrow().confirmed.len();
+            if let Some(Ok(backup)) = create::run(ctx).await {
+                let confirms = earlier.max(backup.bindings_of(&ring.queues[0]));
+                let messages = ring
+                    .queues
+                    .each_ref()
+                    .map(|queue| backup.messages_of(queue));
+                let verdict = ring.model.borrow().check(confirms, &messages.concat());
+                ctx.oracle.report_if_failed(Backups::NAME, verdict);
+                last = Some(backup);
+            }
+        }
+        ring.is_over.set(true);
+        last
+    };
+    // A client that fails only ends its part of the round.
+    let (last, ..) =
+        futures::future::join3(backups, publish(publisher, ring), circulate(mover, ring)).await;
+    last
+}
+
+async fn publish(mut client: Client, ring: &Ring) -> Result<(), ClientError> {
+    client.confirm().await?;
+    for _ in (0..STEPS_MAX).take_while(|_| !ring.is_over.get()) {
+        let (id, queue) = (client.next_id(), &ring.queues[0]);
+        if client.publish_and_wait("", queue).await? == (false, true) {
+            ring.model.borrow_mut().confirmed.push(id);
+            client
+                .bind(queue, "amq.direct", &format!("{queue}.{id}"))
+                .await?;
+        }
+    }
+    client.close().await
+}
+
+async fn circulate(mut client: Client, ring: &Ring) -> Result<(), ClientError> {
+    client.confirm().await?;
+    for step in (0..STEPS_MAX).take_while(|_| !ring.is_over.get()) {
+        let [from, to] = [step, step + 1].map(|n| &ring.queues[n % RING_QUEUES]);
+        if let Some(got) = client.get(from, false).await?
+            && let Some(id) = MessageId::from_body(&got.message.body)
+        {
+            ring.model.borrow_mut().copied(id, client.next_id());
+            if client.publish_and_wait("", to).await? == (false, true) {
+                client.ack(got.tag, false).await?;
+            }
+        }
+    }
+    client.close().await
+}
+
+/// Checks that a backup succeeds once the faults have ended.
+async fn check_final_backup(ctx: &mut WorkloadContext) {
+    let until = ctx.oracle.now() + RECOVERY_TIMEOUT;
+    loop {
+        match create::run(ctx).await.map(Result::err) {
+            Some(None | Some(create::Failure::Refused(BackupError::Level { .. }))) => return,
+            failure if ctx.oracle.now() > until => {
+                let description = format_args!("no backup succeeds after the faults: {failure:?}");
+                return ctx.oracle.report_violation(Backups::NAME, description);
+            }
+            Some(_) | None => tokio::time::sleep(RETRY_DELAY).await,
+        }
+    }
+}
