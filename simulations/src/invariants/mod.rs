@@ -25,6 +25,7 @@ mod lagging_nodes;
 mod leaders;
 mod levels;
 mod memory;
+mod message_groups;
 mod messages;
 mod moves;
 mod no_ack_losses;
@@ -57,6 +58,7 @@ pub(crate) use lagging_nodes::LaggingNode;
 pub use leaders::Leaders;
 pub use levels::Levels;
 pub use memory::Memory;
+pub(crate) use message_groups::MessageGroups;
 pub use messages::{Delivery, Messages};
 pub use moves::Moves;
 pub(crate) use moves::{ObservedShard, Role};
@@ -72,7 +74,7 @@ pub(crate) use streams::{StreamModel, StreamReading};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 37] = [
+pub const ALL: [(&str, &str); 38] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -132,6 +134,10 @@ pub const ALL: [(&str, &str); 37] = [
     (
         SettingsChecker::NAME,
         "no message is lost during dead-lettering, or delivered after it, early, out of order or beyond a limit; only one consumer is active; in steady state nothing is late or duplicated",
+    ),
+    (
+        MessageGroups::NAME,
+        "a message group never goes backwards or passes an unsettled message; in steady state an unblocked group makes progress, which is reported with the queue rules",
     ),
     (
         Deduplication::NAME,

@@ -5,7 +5,8 @@
 use super::Options;
 use super::draws::{drifts, pick};
 use super::seeds::{
-    EXPLORED_CANCEL_SEEDS, EXPLORED_RESTORE_SEEDS, EXPLORED_VHOST_SEEDS, RESTORE_SEEDS,
+    EXPLORED_CANCEL_SEEDS, EXPLORED_GROUP_SEEDS, EXPLORED_RESTORE_SEEDS, EXPLORED_VHOST_SEEDS,
+    RESTORE_SEEDS,
 };
 use crate::faults::{self, Fault, FaultKind};
 use crate::random_operator::{Operation, SCRUB_INTERVAL};
@@ -182,6 +183,7 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
     all.retain(|workload| *workload != Workload::Vhost || EXPLORED_VHOST_SEEDS.contains(&seed));
     all.retain(|workload| *workload != Workload::Cancel || EXPLORED_CANCEL_SEEDS.contains(&seed));
     all.retain(|workload| *workload != Workload::Backup);
+    all.retain(|workload| *workload != Workload::MessageGroups);
     let share = *pick(rng, &[0.0, 0.15, 0.3]);
     let mut workloads = vec![Workload::Publish];
     for workload in subset(rng, &all, share) {
@@ -198,6 +200,7 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
             | Workload::History
             | Workload::Shovel
             | Workload::Stream
+            | Workload::MessageGroups
             | Workload::Vhost
             | Workload::Backup
             | Workload::Cancel => 1,
@@ -210,6 +213,10 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
     let backs_up = StdRng::seed_from_u64(seed ^ 0xbac0).random_bool(0.2);
     if RESTORE_SEEDS.contains(&seed) || EXPLORED_RESTORE_SEEDS.contains(&seed) && backs_up {
         workloads.push(Workload::Backup);
+    }
+    let group_rng = &mut StdRng::seed_from_u64(seed ^ 0x6209b5);
+    if EXPLORED_GROUP_SEEDS.contains(&seed) && group_rng.random_bool(share) {
+        workloads.extend([Workload::MessageGroups; 2]);
     }
     workloads
 }
@@ -253,9 +260,9 @@ mod tests {
                 pairs.extend(operations.map(|operation| (*operation, other)));
             }
         }
-        // Two operations of `ALL` are lossy, and `ScatterDamage` is not among them. `thread-port` is
-        // drawn apart from the other faults.
-        let others = Workload::ALL.len() + SCHEDULED_FAULTS.len() + 1;
+        // Two operations of `ALL` are lossy, and `ScatterDamage` is not among them. `thread-port` and
+        // `lag` are drawn apart from the other faults.
+        let others = Workload::ALL.len() + SCHEDULED_FAULTS.len() + 2;
         assert_eq!(pairs.len(), (Operation::ALL.len() - 1) * others);
     }
 }

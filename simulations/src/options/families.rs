@@ -305,10 +305,13 @@ impl Options {
         options
     }
 
-    /// A run whose clients test deduplication and history replay while leaders change.
+    /// A run whose clients test deduplication and history replay, or message groups, while leaders change.
     fn message_key_run(seed: u64, work: Option<Duration>) -> Self {
         Self {
-            workloads: vec![Workload::Deduplicate, Workload::History, Workload::History],
+            workloads: match MESSAGE_GROUP_SEEDS.contains(&seed) {
+                true => vec![Workload::MessageGroups; 4],
+                false => vec![Workload::Deduplicate, Workload::History, Workload::History],
+            },
             think: Duration::from_millis(100),
             ..Self::inspection_run(seed, Some(work.unwrap_or(Duration::from_secs(12))))
         }

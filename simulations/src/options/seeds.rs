@@ -40,6 +40,10 @@ pub(super) const CATCH_UP_SEEDS: u64 = 12_000_000;
 pub(super) const DISASTER_SEEDS: Range<u64> = 14_000_000..15_000_000;
 /// The family of short runs that target deduplication and history replay.
 pub(super) const MESSAGE_KEY_SEEDS: Range<u64> = 15_000_000..16_000_000;
+/// Seeds of that family that target message groups instead.
+pub(super) const MESSAGE_GROUP_SEEDS: Range<u64> = 15_500_000..15_600_000;
+/// Seeds of the main family that may have message groups.
+pub(super) const EXPLORED_GROUP_SEEDS: Range<u64> = 20_700_000..21_000_000;
 /// The family of short runs that target streams.
 pub(super) const STREAM_SEEDS: Range<u64> = 17_000_000..17_500_000;
 /// The seeds of the family whose clients form a consumer group over the stream protocol.

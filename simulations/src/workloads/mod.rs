@@ -14,6 +14,7 @@ mod exclusive;
 mod hash;
 mod history;
 mod inspect;
+mod message_groups;
 mod publish;
 mod rules;
 pub(crate) mod shovel;
@@ -65,13 +66,15 @@ pub enum Workload {
     Vhost,
     /// Publishes delayed messages to a private queue, and lists and cancels them.
     Cancel,
+    /// Publishes to a private queue with message groups, and consumes from it.
+    MessageGroups,
     /// Creates backups while messages circulate between private queues, and restores them.
     Backup,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 16] = [
+    pub const ALL: [Self; 17] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -87,6 +90,7 @@ impl Workload {
         Self::Stream,
         Self::Vhost,
         Self::Cancel,
+        Self::MessageGroups,
         Self::Backup,
     ];
 
@@ -108,6 +112,7 @@ impl Workload {
             Self::Shovel => "shovel",
             Self::Stream => "stream",
             Self::Vhost => "vhost",
+            Self::MessageGroups => "message-groups",
             Self::Cancel => "cancel",
             Self::Backup => "backup",
         }
@@ -130,6 +135,7 @@ impl Workload {
             | Self::History
             | Self::Shovel
             | Self::Stream
+            | Self::MessageGroups
             | Self::Vhost
             | Self::Backup
             | Self::Cancel => true,
@@ -216,6 +222,7 @@ impl WorkloadContext {
             Workload::Shovel => shovel::run(&mut self).await,
             Workload::Stream => stream::run(&mut self).await,
             Workload::Vhost => vhost::run(&mut self).await,
+            Workload::MessageGroups => message_groups::run(&mut self).await,
             Workload::Cancel => cancel::run(&mut self).await,
             Workload::Backup => backup::run(&mut self).await,
         }

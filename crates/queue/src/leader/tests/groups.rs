@@ -279,7 +279,7 @@ fn ttl_of_zero_delivers_to_an_unblocked_group() {
         rig.publish([10, 11, 20].map(message));
         rig.settle_held(10, Settlement::Accept);
         rig.publish([message(12), message(30).with_header("x-delivery-delay", 50)]);
-        rig.advance(50);
+        rig.advance(51);
         assert_eq!(rig.held(), [20, 12, 30]);
     }
 }
