@@ -9,11 +9,12 @@ use warren_model::mutant;
 
 impl Queue {
     /// Returns the progress that the queue has once its pending log entries are applied.
-    pub(crate) fn progress(&self) -> QueueProgress {
+    pub(crate) fn progress(&mut self) -> QueueProgress {
         let in_flight = self.replicated.as_ref().map_or(0, |log| log.in_flight);
         let ranks = self.ready.ranks.iter();
         let ready = ranks.filter_map(|rank| rank.positions_from(0).next());
-        let unacked = (self.consumers.iter()).filter_map(|holder| holder.unacked.lowest_position());
+        let unacked =
+            (self.consumers.holders()).filter_map(|holder| holder.unacked.lowest_position());
         // Messages that have or had a delay are kept by due time, but each also has a state.
         let with_state = self.states.iter().next().map(|(position, _)| position);
         let all = (ready.chain(unacked))
