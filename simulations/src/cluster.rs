@@ -362,7 +362,11 @@ impl Cluster {
             .forced_recovery
             .recovered(old_cluster, report, next_publisher);
         Ok(stored
-            .force_new_cluster(&config.address, self.inner.options.seed as u32)
+            .force_new_cluster(
+                &config.address,
+                self.inner.options.seed as u32,
+                (config.settings.wall_clock_ms)(),
+            )
             .await?)
     }
 

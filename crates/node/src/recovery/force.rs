@@ -20,17 +20,23 @@ const INTERRUPTED: &str = "this node is fenced: `warren force-new-cluster` did n
 
 impl StoredCluster {
     /// Rewrites the storage of the first survivor, which peers reach at `address`. The queues of
-    /// lost shards remain, without messages. `random` becomes part of the new cluster's id.
+    /// lost shards remain, without messages. `random` becomes part of the new cluster's id, and
+    /// `now_ms` is the time for the routing history.
     ///
     /// # Errors
     /// Fails if that storage cannot be written, or a message of another survivor cannot be read.
-    pub async fn force_new_cluster(self, address: &str, random: u32) -> Result<(), OfflineError> {
+    pub async fn force_new_cluster(
+        self,
+        address: &str,
+        random: u32,
+        now_ms: u64,
+    ) -> Result<(), OfflineError> {
         let name = self.survivors[0].1.name.clone();
-        let rewritten = self.rewrite(address, random).await;
+        let rewritten = self.rewrite(address, random, now_ms).await;
         rewritten.map_err(|error| OfflineError::Write(name, error))
     }
 
-    async fn rewrite(self, address: &str, random: u32) -> io::Result<()> {
+    async fn rewrite(self, address: &str, random: u32, now_ms: u64) -> io::Result<()> {
         let founder = self.founder(address)?;
         let (storage, level) = (&*self.survivors[0].1.storage, self.table().level());
         fence::store(storage, Some(INTERRUPTED.into())).map_err(io::Error::other)?;
@@ -44,7 +50,10 @@ impl StoredCluster {
         for (shard, position) in positions {
             make_sole_voter(storage, shard, position.as_deref(), founder.node).await?;
         }
-        (self.metadata.found_successor(storage, founder, random, 0)).await?;
+        (self
+            .metadata
+            .found_successor(storage, founder, random, now_ms))
+        .await?;
         fence::store(storage, None).map_err(io::Error::other)
     }
 

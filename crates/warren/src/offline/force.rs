@@ -41,7 +41,11 @@ pub(crate) fn run(
         let network = TokioNetwork::default();
         runtime.block_on(cluster.check_replaceable(access, &network))?;
     }
-    runtime.block_on(cluster.force_new_cluster(&address, random))?;
+    runtime.block_on(cluster.force_new_cluster(
+        &address,
+        random,
+        (warren_node::Settings::default().wall_clock_ms)(),
+    ))?;
     print(&format!(
         "\nNode '{name}' is now the only member of a new cluster. Start it, then start the other nodes with\nempty data directories, and with this node in their cluster.peers. A node that\nstarts with its old data is fenced."
     ))
