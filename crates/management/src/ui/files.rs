@@ -58,6 +58,7 @@ const FILES: &[(&str, &str)] = embedded![
     "parts/publish.js",
     "parts/queue-actions.js",
     "parts/queue-settings.js",
+    "parts/routing-history.js",
     "parts/shell.js",
     "parts/stream.js",
     "parts/table.js",

@@ -45,6 +45,11 @@ export class View extends HTMLElement {
     throw new Error("subclasses must implement render()");
   }
 
+  /** @returns {Content} What the view shows below the notice that its object does not exist. */
+  renderMissing() {
+    return false;
+  }
+
   connectedCallback() {
     this.className = "view";
     this.draw();
@@ -78,7 +83,8 @@ export class View extends HTMLElement {
 
   draw() {
     const [data, failure] = [this.#data, this.#failure];
-    if (statusOf(failure) === 404) return update(this, notFound(reason(failure)));
+    if (statusOf(failure) === 404)
+      return update(this, notFound(reason(failure)), this.renderMissing());
     if (data) {
       const age = `Showing data from ${this.#loadedAt.toLocaleTimeString()}. Retrying.`;
       update(this, !!failure && errorNotice(failure, age), this.render(data));

@@ -13,6 +13,7 @@ import { Findings } from "../parts/findings.js";
 import { Listing } from "../parts/listing.js";
 import { publishButton } from "../parts/publish.js";
 import { missingExchanges } from "../parts/queue-settings.js";
+import { ObjectHistory } from "../parts/routing-history.js";
 import { vhostColumn } from "../parts/table.js";
 import {
   badge,
@@ -85,10 +86,12 @@ export class ExchangeView extends View {
   #from = new Bindings(this, "source");
   #to = new Bindings(this, "destination");
   #findings = new Findings(this);
+  #changes = new ObjectHistory(this, "exchange");
 
   async load() {
     const [vhost, name] = this.names;
     this.#findings.reload(vhost);
+    this.#changes.reload();
     const [exchange, from, to] = await Promise.all([
       get(path`exchanges/${vhost}/${name}`),
       this.#from.load(),
@@ -146,7 +149,12 @@ export class ExchangeView extends View {
       ),
       this.#from.card("Bindings from this exchange", from, allowed),
       this.#to.card("Bindings to this exchange", to, allowed),
+      this.#changes.card(),
     ];
+  }
+
+  renderMissing() {
+    return this.#changes.card();
   }
 }
 

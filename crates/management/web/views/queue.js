@@ -21,6 +21,7 @@ import {
   missingExchanges,
   settingsCard,
 } from "../parts/queue-settings.js";
+import { ObjectHistory } from "../parts/routing-history.js";
 import { streamCards } from "../parts/stream.js";
 import { table } from "../parts/table.js";
 import { traffic } from "../parts/traffic.js";
@@ -57,6 +58,7 @@ export class QueueView extends View {
   #delayed = new DelayedMessages(this);
   #stream = new StreamBrowser(this);
   #findings = new Findings(this);
+  #changes = new ObjectHistory(this, "queue");
 
   #reloadMessages = () => {
     this.#ready.reload();
@@ -78,6 +80,7 @@ export class QueueView extends View {
   async load() {
     const [vhost, name] = this.names;
     this.#findings.reload(vhost);
+    this.#changes.reload();
     const [queue, history, bindings] = await Promise.all([
       get(path`queues/${vhost}/${name}`),
       loadHistory({ vhost, queue: name }),
@@ -142,7 +145,12 @@ export class QueueView extends View {
       groups !== false && groupsCard(queue, groups),
       consumersCard(queue.consumer_details ?? []),
       this.#bindings.card("Bindings", bindings, allowed),
+      this.#changes.card(),
     ];
+  }
+
+  renderMissing() {
+    return this.#changes.card();
   }
 }
 

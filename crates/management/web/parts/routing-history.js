@@ -1,0 +1,137 @@
+// The routing history of a queue or an exchange, which administrators can also undo.
+
+/** @import { ChangedObject, RoutingChange, RoutingHistory, RoutingUndo } from "../api.js" */
+import { get, post } from "../lib/api.js";
+import { h } from "../lib/dom.js";
+import { number, reason } from "../lib/format.js";
+import { has } from "../lib/session.js";
+import { openDialog } from "./dialog.js";
+import { table } from "./table.js";
+import { button, card, empty, pairs } from "./widgets.js";
+
+const PAGE_SIZE = 20;
+/** The number of objects that a row or a dialog lists. */
+const OBJECTS_MAX = 5;
+
+/** Loads in the background, because the node may have to search its whole history. */
+export class ObjectHistory {
+  /** @type {RoutingHistory | undefined} */
+  #page;
+  /** @type {number | undefined} The cursor of the page, unless it is the first. */
+  #before;
+  #failure = "";
+  #isLoading = false;
+  #isStale = false;
+
+  /** @param {HTMLElement & {names: string[], draw(): void}} view @param {"queue" | "exchange"} kind */
+  constructor(view, kind) {
+    this.view = view;
+    this.kind = kind;
+  }
+
+  async reload() {
+    this.#isStale = true;
+    if (this.#isLoading || !has("administrator")) return;
+    this.#isLoading = true;
+    while (this.#isStale) {
+      this.#isStale = false;
+      try {
+        const before = this.#before;
+        const page = await this.#load();
+        if (before === this.#before) [this.#page, this.#failure] = [page, ""];
+      } catch (error) {
+        this.#failure = reason(error);
+      }
+      if (this.view.isConnected) this.view.draw();
+    }
+    this.#isLoading = false;
+  }
+
+  /** Repeats the search only if one of the changes since the last one matches. */
+  async #load() {
+    const [[vhost, name], page] = [this.view.names, this.#page];
+    const query = { vhost, [this.kind]: name, before: this.#before };
+    if (page) {
+      const since = (page.newest_id ?? 0) + 1;
+      /** @type {RoutingHistory} */
+      const { changes, newest_id } = await get("routing/history", { ...query, since, limit: 1 });
+      if (!changes.length) return { ...page, newest_id };
+    }
+    /** @type {RoutingHistory} */
+    const loaded = await get("routing/history", { ...query, limit: PAGE_SIZE });
+    return loaded;
+  }
+
+  /** @param {number} [before] */
+  #turnTo(before) {
+    [this.#before, this.#page] = [before, undefined];
+    this.reload();
+  }
+
+  card() {
+    if (!has("administrator")) return false;
+    const page = this.#page;
+    if (this.#failure || !page) return card("History", empty(this.#failure || "Searching…"));
+    const older = page.next_before;
+    const rows = table(page.changes, "No recorded changes.", [
+      { title: "Change", cell: (c) => [c.action, h("small", "", `#${c.id}, ${timeOf(c)}`)] },
+      { title: "By", cell: (c) => [c.user ?? "the broker", h("small", "", circumstances(c))] },
+      { title: "Effect", cell: (c) => (c.summary ? summarized(this.kind) : effects(c)) },
+      { title: "", cell: (c) => mayUndo(c) && button("Undo", () => undo(c.id)), end: true },
+    ]);
+    return card(
+      "History",
+      [rows, page.truncated && empty(`Changes before #${page.oldest_id} are no longer kept.`)],
+      !!this.#before && button("Newest changes", () => this.#turnTo()),
+      !!older && button("Older changes", () => this.#turnTo(older)),
+    );
+  }
+}
+
+/** @param {RoutingChange} change */
+const timeOf = ({ time }) => new Date(time).toLocaleString();
+
+/** @param {RoutingChange} change */
+const circumstances = ({ user, via, peer, cause, undoes }) =>
+  [user && via, peer, cause, undoes && `undoes #${undoes}`].filter(Boolean).join(", ");
+
+/** @param {string} kind */
+const summarized = (kind) => `Too large to keep. It may have included this ${kind}.`;
+
+/** @param {RoutingChange} change */
+const mayUndo = ({ action, summary, objects }) =>
+  !summary && !action.startsWith("vhost.") && !objects.some((o) => o.kind === "queue" && o.after);
+
+/** @param {RoutingChange | RoutingUndo} change */
+function effects({ objects, more_objects }) {
+  const more = objects.slice(OBJECTS_MAX).length + more_objects;
+  const rest = more > 0 && h("small", "", `and ${number(more)} more`);
+  return h("div", "", objects.slice(0, OBJECTS_MAX).map(effect), rest);
+}
+
+/** @param {ChangedObject} object */
+function effect({ kind, name, before, after, cause }) {
+  const verb = before ? (after ? "Updates" : "Removes") : "Adds";
+  const text = `${verb} ${kind.replace("_", " ")} ${name}${cause ? ` (${cause})` : ""}`;
+  return h("div", "", text, pairs(Object(after ?? before).arguments ?? {}));
+}
+
+/** Shows all effects of the undo first, since a row lists only those on its page's object. */
+async function undo(/** @type {number} */ id) {
+  const target = `routing/history/${id}/undo`;
+  /** @type {Promise<RoutingUndo>} */
+  const planned = post(`${target}?dry_run=true`);
+  const plan = await planned.catch(reason);
+  const isRefused = typeof plan === "string";
+  const hasQueue = !isRefused && plan.objects.some((object) => object.kind === "queue");
+  openDialog({
+    title: `Undo change #${id}?`,
+    verb: "Undo",
+    body: [
+      isRefused ? h("p", "", plan) : effects(plan),
+      hasQueue && h("p", "", "A deleted queue returns empty."),
+    ],
+    isRefused,
+    act: () => post(target).then(() => `Done: undo change #${id}.`),
+  });
+}
