@@ -149,13 +149,13 @@ def test_queues_of_a_shard_share_a_record(brokers):
 def test_load_waits_during_an_alarm(brokers):
     restore, api = Restore(brokers, "alarmed"), brokers.api(1)
     restore.run("begin")
-    api.put("nodes", "node2", "watermarks", body={"disk": {"bytes": 1 << 46}})
+    api.put("nodes", "node2", "watermarks", body={"disk_free": {"bytes": 1 << 46}})
     try:
         eventually(lambda: restore.send("load")[1].get("error") == "alarm", TIMEOUT_S)
         assert restore.send("load", message(1))[0] == 503
         assert restore.run("check")[0]["messages"] == 0
     finally:
-        api.put("nodes", "node2", "watermarks", body={"disk": {"bytes": 1 << 26}})
+        api.put("nodes", "node2", "watermarks", body={"disk_free": {"bytes": 1 << 26}})
     restore.run("load", message(1))
     assert restore.run("check")[0]["messages"] == 1
 

@@ -84,6 +84,12 @@ impl ServedQueue {
                 )
             }
         };
+        // This applies to a stream too, whose queue is not built from its index.
+        if let Some(logged) = step.state.queue(id).and_then(QueueIndex::load_state)
+            && let Some(load) = queue.load_state_mut()
+        {
+            load.clone_from(logged);
+        }
         queue.name = definition.name.clone();
         let unused_ms = step.state.queue(id).map_or(0, QueueIndex::unused_ms);
         let idle = IdleTimer::new(now.wall_ms, unused_ms);

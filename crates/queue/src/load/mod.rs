@@ -12,6 +12,8 @@
 // rkyv's derive generates public archived types that cannot be documented.
 #![allow(missing_docs)]
 
+#[cfg(test)]
+mod tests;
 mod validate;
 
 pub use crate::types::load::{LoadChange, LoadPhase, LoadProgress, LoadState, LoadedPublisher};

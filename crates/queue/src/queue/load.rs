@@ -13,18 +13,9 @@ use warren_model::metadata::RecordMetadata;
 #[derive(Debug, Default)]
 pub(super) struct QueueLoad {
     /// The state that the log has, or will have once the proposed entries are applied.
-    pub(super) state: LoadState,
+    state: LoadState,
     /// The positions and delivery states of the in-flight messages that have one, in order.
     arriving: VecDeque<(u64, DeliveryState)>,
-}
-
-impl QueueLoad {
-    pub(super) fn new(state: &LoadState) -> Box<Self> {
-        Box::new(Self {
-            state: state.clone(),
-            arriving: VecDeque::new(),
-        })
-    }
 }
 
 /// A loaded message that must be added to the log.

@@ -60,7 +60,6 @@ impl Queue {
             inherited,
             horizon: HorizonState::restore(index, inherited),
             since_ms: context.now_ms(),
-            load: index.load_state().map(QueueLoad::new),
             ..ReplicatedState::default()
         };
         let mut queue = Self {
