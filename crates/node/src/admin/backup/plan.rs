@@ -30,8 +30,8 @@ pub enum BackupScope {
 #[derive(Default)]
 pub(crate) struct BackupPlan {
     pub(crate) shards: BTreeMap<ShardId, Vec<SelectedQueue>>,
-    pub(super) non_durable_queues: u64,
-    pub(super) exclusive_queues: u64,
+    pub(crate) non_durable_queues: u64,
+    pub(crate) exclusive_queues: u64,
 }
 
 impl BackupScope {
