@@ -32,6 +32,7 @@ mod no_ack_losses;
 mod patterns;
 mod placement;
 mod rules;
+mod settled_mark;
 mod shovels;
 mod space;
 mod steady_state;
@@ -67,6 +68,7 @@ pub use patterns::matches;
 pub use placement::{Balance, Growth};
 pub use rules::SettingsChecker;
 pub(crate) use rules::{Arrival, ArrivalOrder, Guarantees, LengthLimit};
+pub(crate) use settled_mark::SettledMark;
 pub use shovels::Shovels;
 pub use space::Space;
 pub(crate) use steady_state::{Breach, SteadyState, Verdict};
@@ -74,7 +76,7 @@ pub(crate) use streams::{StreamModel, StreamReading};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 38] = [
+pub const ALL: [(&str, &str); 39] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -150,6 +152,10 @@ pub const ALL: [(&str, &str); 38] = [
     (
         Cancellations::NAME,
         "a cancelled message never returns, and every other confirmed delayed message stays, under one id",
+    ),
+    (
+        SettledMark::NAME,
+        "a queue is reported as settled only when its earlier messages are finished, and none of them is delivered again",
     ),
     (
         HistoryReplay::NAME,

@@ -183,7 +183,7 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
     all.retain(|workload| *workload != Workload::Vhost || EXPLORED_VHOST_SEEDS.contains(&seed));
     all.retain(|workload| *workload != Workload::Cancel || EXPLORED_CANCEL_SEEDS.contains(&seed));
     all.retain(|workload| *workload != Workload::Backup);
-    all.retain(|workload| *workload != Workload::MessageGroups);
+    all.retain(|workload| !matches!(workload, Workload::MessageGroups | Workload::AwaitSettled));
     let share = *pick(rng, &[0.0, 0.15, 0.3]);
     let mut workloads = vec![Workload::Publish];
     for workload in subset(rng, &all, share) {
@@ -201,6 +201,7 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
             | Workload::Shovel
             | Workload::Stream
             | Workload::MessageGroups
+            | Workload::AwaitSettled
             | Workload::Vhost
             | Workload::Backup
             | Workload::Cancel => 1,
@@ -217,6 +218,9 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
     let group_rng = &mut StdRng::seed_from_u64(seed ^ 0x6209b5);
     if EXPLORED_GROUP_SEEDS.contains(&seed) && group_rng.random_bool(share) {
         workloads.extend([Workload::MessageGroups; 2]);
+    }
+    if EXPLORED_GROUP_SEEDS.contains(&seed) && group_rng.random_bool(share) {
+        workloads.push(Workload::AwaitSettled);
     }
     workloads
 }

@@ -4,6 +4,7 @@
 //! shared, so that clients conflict. State that a failure leaves unknown is never asserted on: a
 //! client stops using a private name if a change to it got no response.
 
+mod await_settled;
 mod backup;
 mod cancel;
 mod consume;
@@ -68,13 +69,15 @@ pub enum Workload {
     Cancel,
     /// Publishes to a private queue with message groups, and consumes from it.
     MessageGroups,
+    /// Marks the end of a private queue, and polls until the earlier messages are finished.
+    AwaitSettled,
     /// Creates backups while messages circulate between private queues, and restores them.
     Backup,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 17] = [
+    pub const ALL: [Self; 18] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -91,6 +94,7 @@ impl Workload {
         Self::Vhost,
         Self::Cancel,
         Self::MessageGroups,
+        Self::AwaitSettled,
         Self::Backup,
     ];
 
@@ -113,6 +117,7 @@ impl Workload {
             Self::Stream => "stream",
             Self::Vhost => "vhost",
             Self::MessageGroups => "message-groups",
+            Self::AwaitSettled => "await-settled",
             Self::Cancel => "cancel",
             Self::Backup => "backup",
         }
@@ -136,6 +141,7 @@ impl Workload {
             | Self::Shovel
             | Self::Stream
             | Self::MessageGroups
+            | Self::AwaitSettled
             | Self::Vhost
             | Self::Backup
             | Self::Cancel => true,
@@ -223,6 +229,7 @@ impl WorkloadContext {
             Workload::Stream => stream::run(&mut self).await,
             Workload::Vhost => vhost::run(&mut self).await,
             Workload::MessageGroups => message_groups::run(&mut self).await,
+            Workload::AwaitSettled => await_settled::run(&mut self).await,
             Workload::Cancel => cancel::run(&mut self).await,
             Workload::Backup => backup::run(&mut self).await,
         }
