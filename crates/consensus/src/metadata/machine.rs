@@ -13,8 +13,8 @@
 //! Keys in [`Space::Table`]:
 //! ```text
 //! 'a' ..     proposal results (see `Dedup`)
-//! 'c' id     a block of the routing history, from this change (8), as encoded by `routing`
 //! 'd'        the checksum of all other records (see `checksum`)
+//! 'h' id     a block of the routing history, from this change (8), as encoded by `routing`
 //! 'i'        version (1) archived [`LogIdRecord`]: the last applied entry
 //! 'm'        version (1) archived [`MembershipRecord`]: the last applied membership
 //! 'p' ..     proposers (see `Dedup`)
@@ -66,7 +66,7 @@ use digest_history::DigestHistory;
 const CHANGES_MAX: usize = 512;
 /// Number of pending changes at which applying waits for the state store.
 const BACKLOG_MAX: usize = 1 << 17;
-const CHANGES: u8 = b'c';
+const CHANGES: u8 = b'h';
 const LOG_ID: u8 = b'i';
 const MEMBERSHIP: u8 = b'm';
 const TABLE: u8 = b't';
