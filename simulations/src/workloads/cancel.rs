@@ -112,7 +112,7 @@ async fn cancel(node: Arc<Node>, name: Arc<str>, id: DelayedId) -> Option<bool> 
     browse::cancel_delayed(node.admin(), queue, id).await.ok()
 }
 
-async fn find(node: &Node, name: &str) -> Option<QueueRef> {
+pub(super) async fn find(node: &Node, name: &str) -> Option<QueueRef> {
     let user = Principal::internal("guest");
     browse::find(node.admin(), &user, "/", name, false)
         .await
