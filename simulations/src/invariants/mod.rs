@@ -31,6 +31,7 @@ mod moves;
 mod no_ack_losses;
 mod patterns;
 mod placement;
+mod routing_history;
 mod rules;
 mod settled_mark;
 mod shovels;
@@ -66,6 +67,7 @@ pub(crate) use moves::{ObservedShard, Role};
 pub use no_ack_losses::NoAckRisk;
 pub use patterns::matches;
 pub use placement::{Balance, Growth};
+pub(crate) use routing_history::{HistorySample, RoutingHistories};
 pub use rules::SettingsChecker;
 pub(crate) use rules::{Arrival, ArrivalOrder, Guarantees, LengthLimit};
 pub(crate) use settled_mark::SettledMark;
@@ -76,7 +78,7 @@ pub(crate) use streams::{StreamModel, StreamReading};
 pub use unacked::UnackedTracker;
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 39] = [
+pub const ALL: [(&str, &str); 41] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -100,6 +102,14 @@ pub const ALL: [(&str, &str); 39] = [
     (
         Digests::NAME,
         "routing tables at the same applied index have the same digest",
+    ),
+    (
+        RoutingHistories::NAME,
+        "all nodes that route have the same routing history",
+    ),
+    (
+        crate::workloads::undo::UNDO,
+        "an acknowledged change is in the routing history, and exactly one of two concurrent undos reverses it",
     ),
     (
         Declares::NAME,

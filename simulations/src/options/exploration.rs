@@ -5,8 +5,8 @@
 use super::Options;
 use super::draws::{drifts, pick};
 use super::seeds::{
-    EXPLORED_CANCEL_SEEDS, EXPLORED_GROUP_SEEDS, EXPLORED_RESTORE_SEEDS, EXPLORED_VHOST_SEEDS,
-    RESTORE_SEEDS,
+    EXPLORED_CANCEL_SEEDS, EXPLORED_GROUP_SEEDS, EXPLORED_RESTORE_SEEDS, EXPLORED_UNDO_SEEDS,
+    EXPLORED_VHOST_SEEDS, RESTORE_SEEDS, UNDO_SEEDS,
 };
 use crate::faults::{self, Fault, FaultKind};
 use crate::random_operator::{Operation, SCRUB_INTERVAL};
@@ -132,7 +132,12 @@ impl Options {
         }
         let mut operations = subset(rng, &Operation::ALL, 0.5);
         // The other workloads have no model of what a loss leaves.
-        let models_losses = |workload| matches!(workload, &Workload::Publish | &Workload::Consume);
+        let models_losses = |workload| {
+            matches!(
+                workload,
+                &Workload::Publish | &Workload::Consume | &Workload::Undo
+            )
+        };
         if !options.workloads.iter().all(models_losses) {
             operations.retain(|operation| !operation.is_lossy());
         }
@@ -184,6 +189,7 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
     all.retain(|workload| *workload != Workload::Cancel || EXPLORED_CANCEL_SEEDS.contains(&seed));
     all.retain(|workload| *workload != Workload::Backup);
     all.retain(|workload| !matches!(workload, Workload::MessageGroups | Workload::AwaitSettled));
+    all.retain(|workload| *workload != Workload::Undo);
     let share = *pick(rng, &[0.0, 0.15, 0.3]);
     let mut workloads = vec![Workload::Publish];
     for workload in subset(rng, &all, share) {
@@ -204,6 +210,7 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
             | Workload::AwaitSettled
             | Workload::Vhost
             | Workload::Backup
+            | Workload::Undo
             | Workload::Cancel => 1,
         };
         workloads.extend(std::iter::repeat_n(workload, clients));
@@ -221,6 +228,10 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
     }
     if EXPLORED_GROUP_SEEDS.contains(&seed) && group_rng.random_bool(share) {
         workloads.push(Workload::AwaitSettled);
+    }
+    let undoes = StdRng::seed_from_u64(seed ^ 0x0d0).random_bool(0.3);
+    if UNDO_SEEDS.contains(&seed) || EXPLORED_UNDO_SEEDS.contains(&seed) && undoes {
+        workloads.push(Workload::Undo);
     }
     workloads
 }

@@ -87,6 +87,11 @@ pub(super) const EXPLORED_RESTORE_SEEDS: Range<u64> = 20_700_000..21_000_000;
 /// Those of them that always do.
 pub(super) const RESTORE_SEEDS: Range<u64> = 20_770_000..20_771_000;
 
+/// Seeds of the main family that may undo routing changes.
+pub(super) const EXPLORED_UNDO_SEEDS: Range<u64> = 20_700_000..21_000_000;
+/// Those of them that always do.
+pub(super) const UNDO_SEEDS: Range<u64> = 20_780_000..20_781_000;
+
 /// Seeds of the main family in which light traffic is striped, and shard threads lose their packets.
 pub(super) const EXPLORED_STRIPING_SEEDS: Range<u64> = 20_200_000..21_000_000;
 /// The same for the other families, as a range within each million.

@@ -22,6 +22,7 @@ pub(crate) mod shovel;
 mod stream;
 mod topology;
 pub(crate) mod traffic;
+pub(crate) mod undo;
 mod vhost;
 
 use crate::client::{Client, ClientError, DisconnectInjector};
@@ -73,11 +74,13 @@ pub enum Workload {
     AwaitSettled,
     /// Creates backups while messages circulate between private queues, and restores them.
     Backup,
+    /// Undoes changes to private objects, and compares the nodes' routing histories.
+    Undo,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -96,6 +99,7 @@ impl Workload {
         Self::MessageGroups,
         Self::AwaitSettled,
         Self::Backup,
+        Self::Undo,
     ];
 
     /// Returns the name used in output.
@@ -120,6 +124,7 @@ impl Workload {
             Self::AwaitSettled => "await-settled",
             Self::Cancel => "cancel",
             Self::Backup => "backup",
+            Self::Undo => "undo",
         }
     }
 
@@ -144,6 +149,7 @@ impl Workload {
             | Self::AwaitSettled
             | Self::Vhost
             | Self::Backup
+            | Self::Undo
             | Self::Cancel => true,
         }
     }
@@ -231,6 +237,7 @@ impl WorkloadContext {
             Workload::MessageGroups => message_groups::run(&mut self).await,
             Workload::AwaitSettled => await_settled::run(&mut self).await,
             Workload::Cancel => cancel::run(&mut self).await,
+            Workload::Undo => undo::run(&mut self).await,
             Workload::Backup => backup::run(&mut self).await,
         }
         self.oracle.client_done();
