@@ -205,3 +205,45 @@ impl Command {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_format_is_stable() {
+        let record = UndoRecord {
+            key: b"k".into(),
+            expected: None,
+            restored: Some(b"v".into()),
+        };
+        let undo = Command::Undo(Box::new(Undo {
+            change: 7,
+            records: vec![record],
+        }));
+        let origin = Origin {
+            user: "u".into(),
+            peer: "p".into(),
+            via: "http".into(),
+            cause: Some(Cause::VhostDeleted),
+        };
+        let by = Attribution { origin, time_ms: 9 };
+        let wrapped = undo.clone().attributed(by.clone());
+        let bytes = rkyv::to_bytes::<rancor::Error>(&wrapped).unwrap();
+        assert_eq!(
+            bytes.escape_ascii().to_string(),
+            include_str!("change.golden").trim_end()
+        );
+        assert_eq!(wrapped.split_attribution(), (undo, Some(by)));
+    }
+
+    #[test]
+    fn malformed_wrapper_stays_wrapped() {
+        let wrapper = Command::Attributed(Box::new(Attributed {
+            level: 0,
+            archive: vec![0xff; 200],
+        }));
+        assert_eq!(wrapper.level(), FeatureLevel::ROUTING_HISTORY);
+        assert_eq!(wrapper.clone().split_attribution(), (wrapper, None));
+    }
+}

@@ -3,9 +3,11 @@
 
 #![allow(clippy::unwrap_used, clippy::wildcard_enum_match_arm)]
 
+mod recorded;
 mod world;
 
 use proptest::prelude::*;
+use recorded::RecordedTable;
 use std::collections::BTreeSet;
 use warren_model::command::{
     ApplyTo, Binding, DeclareExchange, DeclareQueue, Destination, ParameterKey, PasswordHashing,
@@ -13,6 +15,7 @@ use warren_model::command::{
 };
 use warren_model::{Command, Incarnation, NodeId, ShardId};
 use warren_protocol::{OwnedTable, OwnedValue, Table as FieldTable};
+use warren_routing::changes::LogLimits;
 use warren_routing::{ApplyOutput, BindingView, Publish, Route, Table};
 use world::{args, exchange, headers, node_down, node_up, queue, session, text};
 
@@ -437,6 +440,53 @@ fn routed(table: &Table, publish: &Publish<'_>) -> BTreeSet<String> {
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: 192, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn history_is_bounded_and_independent_of_restarts(
+        entries in prop::collection::vec((prop::collection::vec(command(), 1..6), any::<bool>()), 1..60),
+        changes in 1..40u64,
+    ) {
+        let limits = LogLimits { changes, bytes: 2000, change_bytes: 300, block_bytes: 400 };
+        let mut steady = RecordedTable::new(bootstrapped_table(), limits);
+        let mut restarted = steady.clone();
+        for (commands, restarts) in &entries {
+            steady.run(commands);
+            restarted.run(commands);
+            if *restarts {
+                restarted.restart();
+            }
+            prop_assert!(restarted.store.values().map(|block| block.len()).sum::<usize>() <= limits.bytes);
+        }
+        steady.flush();
+        restarted.flush();
+        prop_assert_eq!(steady.store, restarted.store);
+    }
+
+    #[test]
+    fn undo_is_refused_or_is_the_exact_inverse(
+        steps in prop::collection::vec((command(), prop::option::weighted(0.3, 0..4u64)), 1..150),
+    ) {
+        let mut world = RecordedTable::new(bootstrapped_table(), LogLimits::default());
+        for (command, age) in steps {
+            // Under a new default type, a returning queue gains an argument.
+            if !format!("{command:?}").contains("VhostDetails") {
+                world.run(&[command]);
+            }
+            let newest = world.log.newest();
+            let Some(id) = age.filter(|age| *age < newest).map(|age| newest - age) else { continue };
+            if world.undo(id).is_ok() {
+                let states = |id| world.read(|reader| reader.find_map(id..id + 1, |_, change| {
+                    let objects = change.objects.iter().filter_map(|object| object.describe(|raw| raw.into()));
+                    Some(objects.map(|object| (object.before, object.after)).unzip::<_, _, Vec<_>, Vec<_>>())
+                }));
+                let (before, after) = states(id).unwrap().unwrap();
+                prop_assert_eq!(states(newest + 1).unwrap(), Some((after, before)));
+            }
+        }
+        let digest = world.table.digest();
+        world.restart();
+        prop_assert_eq!(world.table.digest(), digest);
+    }
 
     #[test]
     fn routing_agrees_with_naive_matcher(

@@ -87,6 +87,7 @@ CASES = {
     "ring pin": Case("0 nobody", **NONE), "ring unpin": Case("0"), "ring set": Case("replicas 3 --yes"),
     "ring retire": Case("0 --yes", **NONE), "ring recover": Case("0 --yes", **NONE),
     "routing digest": Case(code=UNAVAILABLE), "routing diff": Case(code=UNAVAILABLE), "routing explain": Case("amq.topic k"),
+    "routing history": Case(), "routing undo": Case("0 --yes", **NONE),
     "exchange list": Case(), "exchange show": Case("amq.topic"), "exchange declare": Case(f"e {IN}"), "exchange delete": Case(f"gone --yes {IN}", first=(EXCHANGE,)),
     "queue list": Case(), "queue show": Case(f"q {IN}"), "queue declare": Case(f"q2 {IN}"), "queue delete": Case(f"gone --yes {IN}", first=(QUEUE,)),
     "queue quorum-status": Case(f"q {IN}"), "queue transfer-leader": Case(f"q node2 {IN}"), "queue grow": Case("node2"), "queue shrink": Case("node2 --yes", DATA),

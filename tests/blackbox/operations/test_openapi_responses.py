@@ -59,7 +59,7 @@ PATH_VALUES = {
 #: Queries that add fields to a response. A route ignores the parameters that it does not have.
 OPTIONS = "health=true&queues=true&memory=true&partial=true&user=guest&header=a%3D1&exchange=x&key=k&pattern=.*&name=q"
 SAMPLES = "&".join(f"{kind}_age=60&{kind}_incr=30" for kind in ("lengths", "msg_rates", "data_rates"))
-QUERIES = ["", f"vhost=v&{OPTIONS}&{SAMPLES}", "page=1"]
+QUERIES = ["", f"vhost=v&{OPTIONS}&{SAMPLES}", "page=1&diff=true"]
 
 #: The body for each operation other than `GET` whose response has one, in the order of the requests.
 CHANGES = {
@@ -77,6 +77,7 @@ CHANGES = {
     ("post", "/api/restores/{id}/check"): None,
     ("post", "/api/restores/{id}/begin"): None,
     ("post", "/api/session"): None,
+    ("post", "/api/routing/history/{id}/undo"): None,
     ("post", "/api/definitions"): {"users": [{"name": "idle", "password": "q", "tags": ""}]},
     ("post", "/api/all-configuration"): {},
     ("post", "/api/definitions/{vhost}"): {"parameters": [{"component": "shovel", "name": "invalid", "value": {}}]},
@@ -113,6 +114,9 @@ class Broker:
         values = dict(PATH_VALUES)
         if "restores" in path:
             values["id"] = "0" * 32
+        if path.endswith("/undo"):
+            self.api.put("exchanges", "v", "undone", body={"type": "direct"})
+            values["id"] = str(self.api.request("GET", "routing", "history", query="exchange=undone")[1]["changes"][0]["id"])
         if "stream" in path:
             values["queue"] = "s"
         if kind := re.search(r"(stream/connections|connections|channels)/(\{vhost\}/)?\{name\}", path):

@@ -2,6 +2,7 @@
 //! that can be partitioned.
 
 mod bootstrap;
+mod changes;
 pub(crate) mod cluster;
 mod failover;
 mod integrity;

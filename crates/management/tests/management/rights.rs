@@ -118,6 +118,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         put operator-policies/{vhost}/{name}, delete operator-policies/{vhost}/{name}, put vhost-limits/{vhost}/{name},
         delete vhost-limits/{vhost}/{name}, put user-limits/{user}/{name}, delete user-limits/{user}/{name},
         put ring/settings/{name}, put ring/pins/{shard}, delete ring/pins/{shard}, delete ring/shards/{shard},
+        get routing/history, post routing/history/{id}/undo,
         get ring/shards/{shard}/recovery, post ring/shards/{shard}/recovery,
         post cluster/drain/{node}, post cluster/revive/{node}, post cluster/forget/{node}, post cluster/stop-turn, delete cluster/stop-turn",
     ),

@@ -6,7 +6,6 @@ import { h } from "../lib/dom.js";
 import { number, reason } from "../lib/format.js";
 import { has } from "../lib/session.js";
 import { openDialog } from "./dialog.js";
-import { table } from "./table.js";
 import { button, card, empty, pairs } from "./widgets.js";
 
 const PAGE_SIZE = 20;
@@ -73,12 +72,8 @@ export class ObjectHistory {
     const page = this.#page;
     if (this.#failure || !page) return card("History", empty(this.#failure || "Searching…"));
     const older = page.next_before;
-    const rows = table(page.changes, "No recorded changes.", [
-      { title: "Change", cell: (c) => [c.action, h("small", "", `#${c.id}, ${timeOf(c)}`)] },
-      { title: "By", cell: (c) => [c.user ?? "the broker", h("small", "", circumstances(c))] },
-      { title: "Effect", cell: (c) => (c.summary ? summarized(this.kind) : effects(c)) },
-      { title: "", cell: (c) => mayUndo(c) && button("Undo", () => undo(c.id)), end: true },
-    ]);
+    const items = page.changes.map((change) => item(change, this.kind));
+    const rows = items.length ? h("ol", "changes", items) : empty("No recorded changes.");
     return card(
       "History",
       [rows, page.truncated && empty(`Changes before #${page.oldest_id} are no longer kept.`)],
@@ -88,8 +83,18 @@ export class ObjectHistory {
   }
 }
 
-/** @param {RoutingChange} change */
-const timeOf = ({ time }) => new Date(time).toLocaleString();
+/** @param {RoutingChange} change @param {string} kind */
+function item(change, kind) {
+  const { id, time, action, user, summary } = change;
+  return h(
+    "li",
+    "",
+    h("div", "", action, h("small", "", `#${id}, ${new Date(time).toLocaleString()}`)),
+    h("div", "", user ?? "The broker", h("small", "", circumstances(change))),
+    summary ? h("div", "", summarized(kind)) : effects(change),
+    mayUndo(change) && button("Undo", () => undo(id)),
+  );
+}
 
 /** @param {RoutingChange} change */
 const circumstances = ({ user, via, peer, cause, undoes }) =>
