@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import gzip
+import http.client
 import itertools
 import select
 import socket
@@ -372,6 +373,18 @@ def unread_replies(driver: Driver) -> None:
             return
 
 
+@workload("Backups")
+def stalled_and_complete_backup(driver: Driver) -> None:
+    driver.declare(*names(2), bound_to="amq.fanout")
+    driver.flood("amq.fanout", "")
+    api, responses = driver.cluster.api(1), []
+    for _ in range(2):
+        connection = driver.clients.enter_context(contextlib.closing(http.client.HTTPConnection(HOST, api.port, timeout=TIMEOUT_S)))
+        connection.request("POST", "/api/backup", headers={"Authorization": api.authorization})
+        responses.append(connection.getresponse())
+    assert sum(map(len, iter(lambda: responses[1].read(MIB), b""))) > LOAD
+
+
 #: The features that need no workload, by the reason why.
 BOUNDED = {
     "It only selects a message's queues. Its definitions are part of the routing table, which the manual lists as not counted.": (
@@ -385,7 +398,7 @@ BOUNDED = {
     "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages",),
     "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating streams", "Find blocked groups"),
     "The section describes no state of a node.": (
-        *("Example", "Limits", "Guarantees", "Ordering", "Error codes", "Backups", "Reconnect to another node"),
+        *("Example", "Limits", "Guarantees", "Ordering", "Error codes", "Reconnect to another node"),
         *("What clients see during a failure", "Addresses and load balancers"),
     ),
 }
