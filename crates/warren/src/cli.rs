@@ -57,7 +57,7 @@ pub(crate) enum Command {
     },
     /// Export the definitions and messages of a stopped node, for another cluster.
     ///
-    /// Writes definitions.json for `warrenctl definitions import`, and messages.jsonl for
+    /// Writes a backup for `warrenctl backup restore`, and the same messages as messages.jsonl for
     /// `warrenctl message import`. The node keeps its data. Run this as the node's user.
     #[command(
         after_help = "Example: sudo -u warren warren export /tmp/export --config /etc/warren/warren.toml"

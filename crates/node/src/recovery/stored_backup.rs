@@ -4,9 +4,26 @@ use super::stored_cluster::StoredCluster;
 use crate::admin::backup::{BackupPlan, BackupScope};
 use crate::worker::store::backup::{BackupReader, Pass, queue_frame};
 use std::io;
-use warren_backup::Frame;
+use warren_backup::{BackupHeader, Frame};
 
 impl StoredCluster {
+    /// Returns the header of a backup that is created at `created_ms`.
+    ///
+    /// # Errors
+    /// Fails if the routing table cannot be backed up.
+    pub fn backup_header(&self, cluster: String, created_ms: u64) -> io::Result<BackupHeader> {
+        let table = self.table().read();
+        let plan = BackupPlan::new(&table, &BackupScope::Cluster).map_err(io::Error::other)?;
+        Ok(BackupHeader {
+            created_ms,
+            cluster,
+            feature_level: table.level().0.into(),
+            non_durable_queues: plan.non_durable_queues,
+            exclusive_queues: plan.exclusive_queues,
+            ..BackupHeader::default()
+        })
+    }
+
     /// Passes the frames of all durable queues, streams and histories to `sink`. The queues of a lost
     /// shard are empty. Returns the number of unreadable messages, which are skipped.
     ///

@@ -1,5 +1,5 @@
-//! `warren export`: writes the definitions and messages of a stopped node to files that `warrenctl`
-//! imports into another cluster. Only their owner may read the files.
+//! `warren export`: writes the definitions and messages of a stopped node as a backup, and the messages
+//! also as JSON rows. Only their owner may read the files.
 
 use super::{read_cluster, report};
 use crate::config::ConfigFile;
@@ -8,6 +8,8 @@ use std::fs::{DirBuilder, File};
 use std::io::{self, BufWriter, Write};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
+use warren_backup::{BackupWriter, Frame, Scope};
 use warren_management::{export_definitions, export_message};
 use warren_node::{QueueReport, StoredCluster};
 
@@ -23,27 +25,23 @@ pub(crate) fn run(file: &ConfigFile, others: &[PathBuf], to: &Path) -> anyhow::R
     }
     let created = DirBuilder::new().recursive(true).mode(0o700).create(to);
     created.with_context(|| format!("failed to create {}", to.display()))?;
-    write_file(&definitions, |out| {
-        out.write_all(&export_definitions(&cluster.table().read()))
-    })?;
-    let mut queues: Vec<_> = cluster
-        .shards()
-        .iter()
-        .flat_map(|shard| &shard.queues)
-        .collect();
-    queues.sort();
-    let (mut exported, mut unreadable) = (0, 0);
-    write_file(&messages, |out| {
-        for queue in &queues {
-            let (written, failed) = write_queue(&cluster, queue, out)?;
-            (exported, unreadable) = (exported + written, unreadable + failed);
-        }
-        Ok(())
-    })?;
+    let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+    let header = cluster.backup_header(file.cluster.name.clone(), now_ms)?;
+    let mut backup = BackupWriter::new(to, header, Scope::default());
+    backup.write(&Frame::Definitions(
+        export_definitions(&cluster.table().read()).into(),
+    ))?;
+    // The JSON files come first, and remain usable if the disk has no room for the rest.
+    backup.sync()?;
+    let (exported, mut unreadable) = write_rows(&cluster, &messages)?;
+    unreadable += complete_backup(&cluster, backup).context(
+        "wrote definitions.json and messages.jsonl, but not the other files of a backup",
+    )?;
     writeln!(
         io::stdout(),
-        "{}\n\nExported the definitions and {exported} messages. Import them with:\n  warrenctl definitions import {}\n  warrenctl message import {}",
+        "{}\n\nExported the definitions and {exported} messages. Import them with:\n  warrenctl backup restore {}\nOr, without offsets and delivery state:\n  warrenctl definitions import {}\n  warrenctl message import {}",
         report::describe(&cluster),
+        to.display(),
         definitions.display(),
         messages.display()
     )
@@ -54,6 +52,30 @@ pub(crate) fn run(file: &ConfigFile, others: &[PathBuf], to: &Path) -> anyhow::R
         bail!("the export is incomplete because some data is unreadable; the files hold the rest");
     }
     Ok(())
+}
+
+/// Adds the queues and the manifest. Returns the number of unreadable messages.
+fn complete_backup(cluster: &StoredCluster, mut backup: BackupWriter) -> anyhow::Result<u64> {
+    let unreadable =
+        cluster.backup_frames(&mut |frame| backup.write(&frame).map_err(io::Error::other))?;
+    backup.finish()?;
+    Ok(unreadable)
+}
+
+/// Writes a JSON row for each readable message. Returns their number, and that of the others.
+fn write_rows(cluster: &StoredCluster, path: &Path) -> anyhow::Result<(u64, u64)> {
+    let shards = cluster.shards().iter();
+    let mut queues: Vec<_> = shards.flat_map(|shard| &shard.queues).collect();
+    queues.sort();
+    let (mut exported, mut unreadable) = (0, 0);
+    write_file(path, |out| {
+        for queue in &queues {
+            let (written, failed) = write_queue(cluster, queue, out)?;
+            (exported, unreadable) = (exported + written, unreadable + failed);
+        }
+        Ok(())
+    })?;
+    Ok((exported, unreadable))
 }
 
 /// Writes the readable messages of a queue. Returns their number, and that of the others.
