@@ -129,10 +129,11 @@ impl<'a> RestoreApi<'a> {
             let mut client = self.client.borrow_mut();
             let result = client.send_bytes(&request, body).and_then(|response| {
                 self.has_response.set(true);
-                if is_alarm(&response.text) {
-                    failing_since = None;
-                }
-                client.parse_response(response)
+                let Some(reason) = alarm_reason(&response.text) else {
+                    return client.parse_response(response);
+                };
+                failing_since = None;
+                Err(Failure::Unavailable(reason))
             });
             let Err(Failure::Unavailable(reason)) = &result else {
                 return result;
@@ -143,7 +144,7 @@ impl<'a> RestoreApi<'a> {
                 return result;
             }
             if *reason != reported {
-                self.context.print_status(&format!("waiting: {reason}"));
+                self.context.print_status(&format!("retrying: {reason}"));
                 reported.clone_from(reason);
             }
             std::thread::sleep(RETRY_DELAY);
@@ -152,8 +153,10 @@ impl<'a> RestoreApi<'a> {
     }
 }
 
-fn is_alarm(response: &str) -> bool {
-    serde_json::from_str::<Value>(response).is_ok_and(|body| body["error"] == "alarm")
+fn alarm_reason(response: &str) -> Option<String> {
+    let body: Value = serde_json::from_str(response).ok()?;
+    let reason = body["reason"].as_str().filter(|_| body["error"] == "alarm");
+    reason.map(str::to_owned)
 }
 
 fn encode_page(page: &[StoredQueue], definitions: Option<&str>) -> Vec<u8> {

@@ -8,6 +8,7 @@ use warren_backup::{
     Frame, List, MessageFrame, Phase, Placement, QueueKind, QueueNumber, Row, StoredQueue,
 };
 use warren_model::metadata::RecordMetadata;
+use warren_model::stream::StreamPayload;
 
 use super::api::{PAGE_QUEUES, RestoreApi, Step};
 use super::definitions::{Document, Stage};
@@ -21,7 +22,7 @@ pub(super) fn count(
     restarts_ttl: bool,
     quiet: bool,
 ) -> Result<u64, Failure> {
-    let rules = fetch_rules(source, api)?;
+    let mut rules = fetch_rules(source, api)?;
     let mut progress = Progress::new("checking TTLs", source.backup.manifest().messages, quiet);
     let (mut seen, mut expired) = (0, 0);
     source.backup.read_contents::<Failure>(&mut |frame| {
@@ -29,10 +30,11 @@ pub(super) fn count(
             progress.update(seen);
             seen += message.placements.len() as u64;
             for placement in &message.placements {
-                let rule = rules.get(&placement.queue);
-                expired += u64::from(
-                    rule.is_some_and(|rule| rule.expires(&message, placement, restarts_ttl)),
-                );
+                if let Some(rule) = rules.get_mut(&placement.queue) {
+                    let messages = rule.visible_messages(&message.record);
+                    expired +=
+                        messages * u64::from(rule.expires(&message, placement, restarts_ttl));
+                }
             }
         }
         Ok(())
@@ -42,16 +44,30 @@ pub(super) fn count(
 
 /// How one queue or stream expires its messages.
 struct Rule {
-    is_stream: bool,
+    /// The start of a stream advances with each entry.
+    kind: QueueKind,
     ttl_ms: Option<u64>,
     now_ms: u64,
 }
 
 impl Rule {
+    /// Returns the number of messages in the next record. A stream's entry may hold several, and
+    /// its first entries may have been trimmed.
+    fn visible_messages(&mut self, record: &[u8]) -> u64 {
+        let QueueKind::Stream(offsets) = &mut self.kind else {
+            return 1;
+        };
+        let from = offsets.start.max(offsets.first);
+        offsets.start = offsets
+            .start
+            .saturating_add(StreamPayload::of(record).records());
+        offsets.start.saturating_sub(from)
+    }
+
     fn expires(&self, message: &MessageFrame, placement: &Placement, restarts_ttl: bool) -> bool {
-        let own = match self.is_stream {
-            true => RecordMetadata::default(),
-            false => RecordMetadata::of(&message.record),
+        let own = match self.kind {
+            QueueKind::Stream(_) | QueueKind::History => RecordMetadata::default(),
+            QueueKind::Queue => RecordMetadata::of(&message.record),
         };
         let mut since_ms = message.arrived_ms.saturating_add(own.delay_ms);
         if let Some(state) = placement.state {
@@ -137,7 +153,7 @@ impl RuleFetcher {
         let targets = api.targets(Step::Check, &page, Some(&document.to_json()))?;
         for (queue, target) in page.iter().zip(targets.queues) {
             let rule = Rule {
-                is_stream: matches!(queue.info.kind, QueueKind::Stream(_)),
+                kind: queue.info.kind,
                 ttl_ms: target.ttl_ms,
                 now_ms: targets.now_ms,
             };

@@ -101,14 +101,15 @@ impl Restore<'_> {
         // later one would receive its exchange's restored history for a second time.
         self.import(&[Stage::Bindings])?;
         upload::run(self.source, self.api, &targets, self.context.quiet)?;
-        self.check_counts()?;
-        self.api.send_pages(Step::Finish, &self.source.queues, None)
+        self.finish()
     }
 
-    /// A forced recovery of a shard during the restore can lose messages that it had accepted.
-    fn check_counts(&self) -> Result<(), Failure> {
-        let targets = self.api.check_all(&self.source.queues)?;
-        for (queue, target) in self.source.queues.iter().zip(targets.queues) {
+    /// Puts the queues in service.
+    fn finish(&self) -> Result<(), Failure> {
+        let targets = self.api.check_all(&self.source.queues)?.queues;
+        let mut loaded: Vec<_> = self.source.queues.iter().zip(targets).collect();
+        for (queue, target) in &loaded {
+            // A forced recovery of a shard can lose messages that it had accepted.
             if target.state != RestoreState::Loaded && target.messages != queue.messages {
                 return Err(Failure::Software(format!(
                     "{} has received {} of {} messages; delete it and repeat the command",
@@ -118,7 +119,10 @@ impl Restore<'_> {
                 )));
             }
         }
-        Ok(())
+        // A dead letter that is sent only once would be lost if its target were still restoring.
+        loaded.sort_by_key(|(_, target)| target.drops_refused_dead_letters);
+        let queues: Vec<_> = loaded.into_iter().map(|(queue, _)| queue.clone()).collect();
+        self.api.send_pages(Step::Finish, &queues, None)
     }
 
     /// Imports the remaining definitions, and clears the progress. A change of the operator's own
