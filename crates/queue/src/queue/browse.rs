@@ -223,6 +223,10 @@ impl Queue {
     ) -> Option<Vec<BrowsedMessage>> {
         let count = count.min(BROWSE_MESSAGES_MAX) as usize;
         let cursors: Vec<BrowseCursor> = match set {
+            MessageSet::Ready if self.is_grouped() => self
+                .ready_in_queue_order(after, before)
+                .take(count)
+                .collect(),
             MessageSet::Ready => self.ready.iter_after(after, before).take(count).collect(),
             MessageSet::Delayed => {
                 let delayed = self.delayed_after(after, before, context.now_ms());

@@ -193,7 +193,7 @@ fn get_skips_blocked_groups_and_waits_for_a_settlement_to_commit() {
 }
 
 #[test]
-fn no_ack_consumer_gets_queue_order_whatever_the_priorities() {
+fn browsing_and_no_ack_consumer_get_queue_order_whatever_the_priorities() {
     for mut rig in Rig::both(&QueueSettings {
         quorum: true,
         ..grouped()
@@ -202,6 +202,12 @@ fn no_ack_consumer_gets_queue_order_whatever_the_priorities() {
             priority: Some(n as u8),
             ..message(n)
         }));
+        rig.publish(
+            [(16, 5), (17, 900)].map(|(n, ms)| message(n).with_header("x-delivery-delay", ms)),
+        );
+        assert_eq!(rig.ready(), [10, 11, 12, 13, 14, 15]);
+        rig.advance(10);
+        assert_eq!(rig.ready(), [10, 11, 12, 13, 14, 15, 16]);
         let subscription = Subscription {
             no_ack: true,
             ..prefetch(0)
@@ -211,7 +217,7 @@ fn no_ack_consumer_gets_queue_order_whatever_the_priorities() {
             subscription,
             tag: Vec::new(),
         });
-        assert_eq!(rig.held(), [10, 11, 12, 13, 14, 15]);
+        assert_eq!(rig.held(), [10, 11, 12, 13, 14, 15, 16]);
     }
 }
 

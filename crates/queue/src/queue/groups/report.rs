@@ -4,7 +4,7 @@
 
 use super::Obstacle;
 use super::index::{Group, GroupIndex, GroupStatus};
-use crate::protocol::{BlockReason, BlockedGroup, BlockedGroups};
+use crate::protocol::{BlockReason, BlockedGroup, BlockedGroups, BrowseCursor};
 use crate::queue::{Queue, QueueEnv};
 use crate::stats::GroupStats;
 use crate::types::keys::MessageKey;
@@ -25,6 +25,29 @@ impl Queue {
             is_at_skip_limit: groups.index.first_deliverable().is_none()
                 && self.next_to_scan() == Err(Obstacle::SkipLimit),
         })
+    }
+
+    /// Returns the ready messages between the cursor `after` and the position `before`, by position.
+    /// Moving them in that order keeps each group's order, whatever their priorities and past delays.
+    pub(in crate::queue) fn ready_in_queue_order(
+        &self,
+        after: Option<BrowseCursor>,
+        before: u64,
+    ) -> impl Iterator<Item = BrowseCursor> {
+        let has_due = self.ready.ranks.iter().any(|rank| !rank.due().is_empty());
+        let first_from = move |from| match has_due {
+            true => self.first_queued_from(from),
+            false => self.first_undelayed_from(from),
+        };
+        let from = after.map_or(0, |cursor| cursor.position.saturating_add(1));
+        std::iter::successors(first_from(from), move |position| first_from(position + 1))
+            .take_while(move |position| *position < before)
+            .filter(|position| self.delay_key(*position).is_none())
+            .map(|position| BrowseCursor {
+                rank: 0,
+                due_ms: u64::MAX,
+                position,
+            })
     }
 
     /// Returns up to `count` blocked groups, those with the most waiting messages first.

@@ -240,7 +240,7 @@ impl Queue {
     }
 
     fn scan_next(&mut self, context: &mut impl QueueEnv) -> Result<(), Obstacle> {
-        let position = self.next_to_scan()?;
+        let position = self.next_to_scan().inspect_err(|_| self.pass_unacked())?;
         if self.is_busy() {
             return Err(Obstacle::Unfinished);
         }
@@ -262,6 +262,16 @@ impl Queue {
         Ok(())
     }
 
+    /// Moves the cursor past unacked messages, which each search would otherwise visit again.
+    fn pass_unacked(&mut self) {
+        let cursor = self.group_state().cursor;
+        let position = self.first_queued_from(cursor).unwrap_or(self.next);
+        let groups = self.group_state();
+        if groups.fences.allow_scan_of(position) {
+            groups.cursor = position;
+        }
+    }
+
     /// Returns the next message whose key the scan may read.
     pub(super) fn next_to_scan(&self) -> Result<u64, Obstacle> {
         let groups = self.groups.as_ref().ok_or(Obstacle::Blocked)?;
@@ -278,16 +288,20 @@ impl Queue {
     }
 
     /// Returns the first ready or delayed message at or after `from`.
-    fn first_queued_from(&self, from: u64) -> Option<u64> {
-        let ranks = self.ready.ranks.iter();
-        let undelayed = ranks
-            .filter_map(|rank| rank.positions_from(from).next())
-            .min();
+    pub(super) fn first_queued_from(&self, from: u64) -> Option<u64> {
+        let undelayed = self.first_undelayed_from(from);
         // The other messages are sorted by their due times, but each has a delivery state.
         (self.states.positions_from(from))
             .take_while(|position| undelayed.is_none_or(|first| *position < first))
             .find(|position| self.member_state(*position) != MemberState::Unacked)
             .or(undelayed)
+    }
+
+    pub(super) fn first_undelayed_from(&self, from: u64) -> Option<u64> {
+        let ranks = self.ready.ranks.iter();
+        ranks
+            .filter_map(|rank| rank.positions_from(from).next())
+            .min()
     }
 
     /// Returns the state of a message that is not finished.
