@@ -240,6 +240,15 @@ export type BusyQueue = {
   vhost: string;
   name: string;
 };
+export type ChangedObject = {
+  kind: string;
+  vhost: string | null;
+  name: string;
+  before: unknown;
+  after: unknown;
+  secret_changed: boolean;
+  cause: string | null;
+};
 export type ChangedUser = {
   name: string;
   changes: string[];
@@ -467,6 +476,44 @@ export type RoutedQueue = {
   name: string;
   node: string | null;
   left_out?: boolean;
+};
+export type RoutingChange = {
+  id: number;
+  time: string;
+  user: string | null;
+  peer: string | null;
+  via: string;
+  action: string;
+  cause: string | null;
+  undoes: number | null;
+  objects: ChangedObject[];
+  more_objects: number;
+  summary: RoutingChangeSummary | null;
+};
+export type RoutingChangeSummary = {
+  counts: Record<string, number>;
+  vhosts: string[];
+};
+export type RoutingHistory = {
+  changes: RoutingChange[];
+  diff: RoutingNetChange | null;
+  next_before: number | null;
+  truncated: boolean;
+  oldest_id: number | null;
+  newest_id: number | null;
+};
+export type RoutingNetChange = {
+  first_id: number | null;
+  last_id: number | null;
+  objects: ChangedObject[];
+  more_objects: number;
+  summarized_changes: number;
+};
+export type RoutingUndo = {
+  undoes: number;
+  id: number | null;
+  objects: ChangedObject[];
+  more_objects: number;
 };
 export type Sample = {
   age_ms: number;
