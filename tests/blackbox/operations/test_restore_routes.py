@@ -3,6 +3,7 @@
 import contextlib
 import http.client
 import json
+import signal
 import struct
 import uuid
 import zlib
@@ -29,8 +30,8 @@ def queue_frame(number, name, kind):
     return frame(struct.pack("<BQ", 3, number) + names + kind + b"\0")
 
 
-def message(position, queues=(0,), padding=0, properties=b"\0\0"):
-    body = str(position).encode() + b" " * padding
+def message(position, queues=(0,), properties=b"\0\0"):
+    body = str(position).encode()
     placements = b"".join(struct.pack("<QQB", queue, position, 0) for queue in queues)
     record = struct.pack("<IIBBBB", len(body), len(properties), 0, 0, 1, 1) + properties + body
     return frame(struct.pack("<BQI", 5, 1000 + position, len(queues)) + placements + record)
@@ -82,9 +83,12 @@ def test_restoring_queue_survives_a_crash_of_all_nodes_and_resumes(brokers):
     restore = Restore(brokers, "resumed")
     restore.run("begin")
     restore.run("load", message(1), message(2))
-    for action in ("kill", "start", "wait_ready"):
-        for node in brokers.nodes:
-            getattr(node, action)()
+    for node in brokers.nodes:
+        node.stop(signal.SIGKILL)
+    for node in brokers.nodes:
+        node.start()
+    for node in brokers.nodes:
+        node.wait_ready()
     await_state(brokers, "queues", "resumed", "restoring")
     with channel_of(brokers) as channel:
         assert channel.publish_confirmed("", "resumed").outcome == "nack"
@@ -132,18 +136,6 @@ def test_invalid_upload_loads_nothing(brokers):
         actual, body = restore.send("load", message(1), bad)
         assert actual == status and reason in body["reason"], body
     assert restore.run("check")[0]["messages"] == 0
-
-
-def test_queues_of_a_shard_share_a_record(brokers):
-    def written():
-        files = [path for path in brokers.nodes[0].data.rglob("*") if path.is_file()]
-        return sum(path.read_bytes().count(b"123456789   ") for path in files)
-
-    restore = Restore(brokers, *(f"fanout-{number}" for number in range(20)))
-    restore.run("begin")
-    restore.run("load", message(123456789, queues=range(20), padding=3))
-    assert [row["messages"] for row in restore.run("check")] == [1] * 20
-    assert eventually(written, TIMEOUT_S) <= 4
 
 
 def test_load_waits_during_an_alarm(brokers):

@@ -12,6 +12,7 @@ import http.client
 import itertools
 import select
 import socket
+import tempfile
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
@@ -19,6 +20,7 @@ from typing import Any
 import wire
 from amqp import Channel, Connection
 from launcher import Cluster
+from programs import warrenctl
 from stream_client import OK, StreamClient, data_section, sized, sub_batch
 from targets import HOST, eventually
 
@@ -383,6 +385,18 @@ def stalled_and_complete_backup(driver: Driver) -> None:
         connection.request("POST", "/api/backup", headers={"Authorization": api.authorization})
         responses.append(connection.getresponse())
     assert sum(map(len, iter(lambda: responses[1].read(MIB), b""))) > LOAD
+
+
+@workload("Backups")
+def restore(driver: Driver) -> None:
+    driver.declare("original")
+    driver.flood("", "original")
+    driver.flood("", "original", size=16, total=4 * MIB)
+    node = driver.cluster.nodes[0]
+    with tempfile.TemporaryDirectory(dir=node.folder) as backup:
+        warrenctl(node, "backup", "create", backup)
+        warrenctl(node, "backup", "restore", backup, "--vhost", "/", "--queue", "original", "--as", "copy", "--yes")
+    assert driver.control.exists("copy").message_count == driver.control.exists("original").message_count
 
 
 #: The features that need no workload, by the reason why.
