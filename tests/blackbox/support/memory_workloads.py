@@ -394,8 +394,8 @@ def restore(driver: Driver) -> None:
     driver.flood("", "original", size=16, total=4 * MIB)
     node = driver.cluster.nodes[0]
     with tempfile.TemporaryDirectory(dir=node.folder) as backup:
-        warrenctl(node, "backup", "create", backup)
-        warrenctl(node, "backup", "restore", backup, "--vhost", "/", "--queue", "original", "--as", "copy", "--yes")
+        warrenctl(node, "backup", "create", backup, deadline_s=TIMEOUT_S)
+        warrenctl(node, "backup", "restore", backup, "--vhost", "/", "--queue", "original", "--as", "copy", "--yes", deadline_s=TIMEOUT_S)
     assert driver.control.exists("copy").message_count == driver.control.exists("original").message_count
 
 
