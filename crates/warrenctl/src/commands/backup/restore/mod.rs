@@ -135,11 +135,10 @@ impl Restore<'_> {
         };
         self.import(&[Stage::Parameters, Stage::Users, Stage::Permissions])
             .map_err(advise_repeat)?;
-        let Err(failure) = self
-            .api
-            .send_pages(Step::End, &self.source.queues, own_user.as_deref())
-        else {
-            return Ok(());
+        let ended = (self.api).send_pages(Step::End, &self.source.queues, own_user.as_deref());
+        let failure = match ended {
+            Ok(()) | Err(Failure::Data(_)) => return ended,
+            Err(failure) => failure,
         };
         // The progress may be gone, so a failure must not make a script append everything again.
         output::write_status(&format!(

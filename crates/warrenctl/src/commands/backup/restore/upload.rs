@@ -12,8 +12,11 @@ use super::api::{PAGE_QUEUES, RestoreApi, Step};
 use super::source::Source;
 use crate::commands::backup::progress::Progress;
 use crate::failure::Failure;
+use crate::output;
 
 const REQUEST_BYTES: usize = 4 << 20;
+/// A node accepts requests of this size plus that of its largest message.
+const ALWAYS_ACCEPTED_BYTES: usize = 32 << 20;
 
 struct Upload<'a> {
     api: &'a RestoreApi<'a>,
@@ -103,7 +106,15 @@ impl Upload<'_> {
             Frame::Queue(self.queues[&queue].0.clone()).encode(&mut queue_frames);
         }
         self.frames.splice(..0, queue_frames);
-        self.api.send_frames(Step::Load, &self.frames)?;
+        let sent = self.api.send_frames(Step::Load, &self.frames);
+        // The refusal may look like a broken connection, because the node stops reading.
+        if sent.is_err() && self.frames.len() > ALWAYS_ACCEPTED_BYTES {
+            output::write_status(&format!(
+                "the next message has {}; if that exceeds limits.message_bytes_max, raise the limit and repeat the command",
+                output::format_size(self.frames.len() as u64)
+            ));
+        }
+        sent?;
         self.frames.clear();
         self.progress.update(self.messages);
         Ok(())
