@@ -122,6 +122,8 @@ CASES = {
     "channel list": Case(), "channel show": Case("{channel}"), "consumer list": Case(), "node list": Case(), "node show": Case("node3"),
     "migrate start": Case("--from=", CONFIG, CONFIG), "migrate status": Case("--from=", CONFIG, CONFIG), "migrate drain": Case("--from=", CONFIG, CONFIG),
     "migrate finish": Case("--from=", CONFIG, CONFIG), "migrate unlink": Case("--yes"),
+    "backup create": Case(f"{{folder}}/backup {IN}"), "backup verify": Case("{backup}", **ALONE), "backup restore": Case("{backup} --dry-run"),
+    "backup abort": Case(f"q --yes {IN}", **NONE),
     "message import": Case("{folder}/messages.jsonl"),
     "message publish": Case(f"--key q --payload x {IN}"), "message get": Case(f"q {IN}"), "message purge": Case(f"q --yes {IN}"),
     "definitions export": Case(), "definitions import": Case("{definitions}"), "check": Case("alarms"), "log level": Case(), "log tail": Case(),
@@ -178,7 +180,7 @@ def told(admin_cluster, tmp_path_factory):
                     f"permission set tagless --configure .* --write .* --read .* {IN}", "user declare one --new-password p", "parameter set one 1",
                     f"policy declare p --pattern ^none --set max-length=5 {IN}", f"operator-policy declare o --pattern ^none --set max-length=5 --apply-to queues {IN}"):
         run(*command.split())
-    yield {"folder": str(folder), "definitions": str(folder / "new.json")}
+    yield {"folder": str(folder), "definitions": str(folder / "new.json"), "backup": str(REPOSITORY / "tests/released/backup-format-1")}
     admin_cluster.heal()
     for command in ("vhost delete complete --yes", "user delete one --yes", "user delete tagless --yes", "parameter clear one --yes"):
         run(*command.split())

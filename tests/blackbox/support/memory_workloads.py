@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
 
+import backups
 import wire
 from amqp import Channel, Connection
 from launcher import Cluster
@@ -397,6 +398,17 @@ def restore(driver: Driver) -> None:
         warrenctl(node, "backup", "create", backup, deadline_s=TIMEOUT_S)
         warrenctl(node, "backup", "restore", backup, "--vhost", "/", "--queue", "original", "--as", "copy", "--yes", deadline_s=TIMEOUT_S)
     assert driver.control.exists("copy").message_count == driver.control.exists("original").message_count
+
+
+@workload("Backups")
+def backup_and_restore(driver: Driver) -> None:
+    node, backup = driver.cluster.nodes[0], driver.cluster.folder / "backup"
+    driver.declare(*names(24), bound_to="amq.fanout")
+    driver.declare("s", arguments=STREAM)
+    assert driver.flood("amq.fanout", "", size=16, total=MIB) and driver.flood("", "q0") and driver.flood("", "s", size=KIB)
+    backups.create(node, backup)
+    driver.control.queue_delete("s")
+    backups.restore(node, backup, "--append")
 
 
 #: The features that need no workload, by the reason why.
