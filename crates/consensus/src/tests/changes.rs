@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use warren_model::FeatureLevel;
 
-use super::cluster::{MetadataCluster, TIMEOUT, bind, declare_ok};
+use super::cluster::{MetadataCluster, TIMEOUT, bind, declare_ok, seeds};
 use crate::{Config, Metadata};
 
 async fn blocks(metadata: &Metadata) -> Vec<(u64, Bytes)> {
@@ -39,12 +39,15 @@ async fn history_is_equal_after_snapshot_and_power_loss() {
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_recorded_while_a_node_runs_an_older_release() {
-    let adjust = |config: &mut Config| {
-        if config.name == "c" {
-            config.max_level = FeatureLevel(FeatureLevel::ROUTING_HISTORY.0 - 1);
-        }
-    };
-    let world = MetadataCluster::adjusted_cluster(&["a", "b", "c"], adjust).await;
+    let (mut world, names) = (MetadataCluster::new(), ["a", "b", "c"]);
+    for (id, name) in (1..).zip(names) {
+        world.create(name, id, &seeds(&names));
+    }
+    world.nodes.get_mut("c").unwrap().max_level = FeatureLevel(FeatureLevel::ROUTING_HISTORY.0 - 1);
+    for name in names {
+        world.start(name).await;
+    }
+    world.all_routable().await;
     declare_ok(world.at("a"), "q").await;
     world.assert_equal().await;
     assert_eq!(blocks(world.at("a")).await, []);

@@ -68,7 +68,7 @@ export class ObjectHistory {
   }
 
   card() {
-    if (!has("administrator")) return false;
+    if (!has("administrator")) return undefined;
     const page = this.#page;
     if (this.#failure || !page) return card("History", empty(this.#failure || "Searching…"));
     const older = page.next_before;
