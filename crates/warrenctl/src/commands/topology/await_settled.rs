@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use warren_api_types::queues::SettledStatus;
 
-use crate::client::segment;
+use crate::client::{Client, segment};
 use crate::commands::{Context, cluster};
 use crate::failure::Failure;
 
@@ -41,30 +41,31 @@ pub fn run(context: &Context, options: &AwaitSettled) -> Result<(), Failure> {
             mark: None,
         };
         // This also reports a wrong name or a missing permission before the wait.
-        let status = queue.status(context)?;
+        let status = queue.status(&context.client)?;
         in_flight = in_flight.max(Duration::from_millis(status.publish_time_max_ms));
         queues.push(queue);
     }
     let seconds = in_flight.as_secs();
     context.print_status(&format!("waiting {seconds} s for publishes in flight"));
     std::thread::sleep(in_flight);
+    let mut client = context.client.clone();
     cluster::poll_with_advice(
         context,
         Duration::from_secs(options.timeout.into()),
         "all earlier messages are finished",
         "`warrenctl queue show` tells whether a queue is paused, lacks consumers or has delayed messages",
-        || poll_all(context, &mut queues),
+        || poll_all(&mut client, &mut queues),
     )
 }
 
 /// Removes the settled queues, and returns what the first of the others is waiting for.
 fn poll_all(
-    context: &Context,
+    client: &mut Client,
     queues: &mut Vec<AwaitedQueue<'_>>,
 ) -> Result<Option<String>, Failure> {
     let mut progress = None;
     for mut queue in std::mem::take(queues) {
-        if let Some(obstacle) = queue.poll(context)? {
+        if let Some(obstacle) = queue.poll(client)? {
             progress.get_or_insert(format!("queue '{}': {obstacle}", queue.name));
             queues.push(queue);
         }
@@ -74,18 +75,21 @@ fn poll_all(
 
 impl AwaitedQueue<'_> {
     /// Returns why the queue is not known to be settled.
-    fn poll(&mut self, context: &Context) -> Result<Option<String>, Failure> {
-        let status = match self.status(context) {
-            // The mark outlasts a failover, and a restart of the node that is asked.
-            Err(Failure::Unavailable(reason)) => return Ok(Some(reason)),
+    fn poll(&mut self, client: &mut Client) -> Result<Option<String>, Failure> {
+        let status = match self.status(client) {
+            // The mark outlasts a failover, and is valid on every node.
+            Err(Failure::Unavailable(reason)) => {
+                *client = client.reselecting();
+                return Ok(Some(reason));
+            }
             other => other?,
         };
         self.mark = Some(status.mark);
         Ok((!status.settled).then(|| format!("at most {} unfinished", status.unfinished_max)))
     }
 
-    fn status(&self, context: &Context) -> Result<SettledStatus, Failure> {
+    fn status(&self, client: &Client) -> Result<SettledStatus, Failure> {
         let mark = self.mark.as_deref().map(|mark| ("mark", mark));
-        Ok(context.client.get_typed(&self.path, mark.as_slice())?.body)
+        Ok(client.get_typed(&self.path, mark.as_slice())?.body)
     }
 }
