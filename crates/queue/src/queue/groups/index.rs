@@ -306,3 +306,21 @@ impl GroupTotals {
         };
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prediction_alternates_between_moving_groups_and_omits_stalled_one() {
+        let mut index = GroupIndex::default();
+        index.insert(0, Some(&[0]), MemberState::Unacked);
+        for position in 1..30 {
+            index.insert(position, Some(&[position as u8 / 10]), MemberState::Ready);
+        }
+        index.set_state(10, MemberState::Unacked);
+        let mut upcoming = index.upcoming(5);
+        upcoming[1..].sort_unstable();
+        assert_eq!(upcoming, [20, 11, 12, 21, 22]);
+    }
+}
