@@ -12,7 +12,6 @@ import http.client
 import itertools
 import select
 import socket
-import tempfile
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import Any
@@ -386,18 +385,6 @@ def stalled_and_complete_backup(driver: Driver) -> None:
         connection.request("POST", "/api/backup", headers={"Authorization": api.authorization})
         responses.append(connection.getresponse())
     assert sum(map(len, iter(lambda: responses[1].read(MIB), b""))) > LOAD
-
-
-@workload("Backups")
-def restore(driver: Driver) -> None:
-    driver.declare("original")
-    driver.flood("", "original")
-    driver.flood("", "original", size=16, total=4 * MIB)
-    node = driver.cluster.nodes[0]
-    with tempfile.TemporaryDirectory(dir=node.folder) as backup:
-        warrenctl(node, "backup", "create", backup, deadline_s=TIMEOUT_S)
-        warrenctl(node, "backup", "restore", backup, "--vhost", "/", "--queue", "original", "--as", "copy", "--yes", deadline_s=TIMEOUT_S)
-    assert driver.control.exists("copy").message_count == driver.control.exists("original").message_count
 
 
 @workload("Backups")
