@@ -20,7 +20,6 @@ import backups
 import wire
 from amqp import Channel, Connection
 from launcher import Cluster
-from programs import warrenctl
 from stream_client import OK, StreamClient, data_section, sized, sub_batch
 from targets import HOST, eventually
 
