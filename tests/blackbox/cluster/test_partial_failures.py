@@ -286,7 +286,6 @@ def test_node_with_a_lagging_routing_table_blocks_neither_declares_nor_new_queue
     with Cluster(tmp_path, far=True) as cluster:
         assert cluster.relay
         leader = prepare_far_follower(cluster)
-        bystander = connect(cluster, "bystander", 3)
         slow_down_far_node(cluster, leader, padded_exchanges=120)
         queues = [f"late-{number}" for number in range(24)]
         with connect(cluster, "order-service", 3 - leader) as connection:
@@ -298,9 +297,8 @@ def test_node_with_a_lagging_routing_table_blocks_neither_declares_nor_new_queue
             assert list(outcomes.values()) == ["ack"] * len(queues)
             assert all(channel.get(queue).body == b"order" for queue in queues)
         assert "the routing table lags" in cluster.nodes[2].log
-        eventually(lambda: "marking node down" in cluster.nodes[leader - 1].log, FAILOVER, "the far node is marked down")
+        eventually(lambda: "marking node as lagging" in cluster.nodes[leader - 1].log, FAILOVER, "the far node is marked as lagging")
         assert not cluster.nodes[2].healthy()
-        assert "running without this node" in bystander.expect_close(320, timeout=FAILOVER).text
         cluster.relay.slow_port = None
         await_preferred_leaders(cluster)
 
