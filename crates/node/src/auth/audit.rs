@@ -207,12 +207,7 @@ pub(crate) struct PendingAudit {
 impl PendingAudit {
     /// Starts a record for `command`. Returns `None` if no log or trace would show it, or if the
     /// command is internal to the broker.
-    pub(crate) fn start(
-        actor: &dyn Fn() -> Actor,
-        command: &Command,
-        table: &SharedTable,
-    ) -> Option<Self> {
-        let actor = actor();
+    pub(crate) fn start(actor: &Actor, command: &Command, table: &SharedTable) -> Option<Self> {
         let is_deletion = matches!(
             command,
             Command::DeleteQueue { .. } | Command::DeleteExchange { .. }
@@ -224,7 +219,7 @@ impl PendingAudit {
             .with_node_name(command, &table.read());
         let span = audit_action.span();
         Some(Self {
-            actor,
+            actor: actor.clone(),
             audit_action,
             span,
         })

@@ -34,13 +34,15 @@ impl Proposer {
         timeout: Duration,
     ) -> impl Future<Output = Result<Proposed, ProposeError>> + Send + use<> {
         let (metadata, counters) = (self.cluster.metadata(), &self.counters);
-        let audit = PendingAudit::start(actor, &command, metadata.table());
+        let actor = actor();
+        // Most declares have no audit record, and their tasks should not carry the room for one.
+        let audit = PendingAudit::start(&actor, &command, metadata.table()).map(Box::new);
         counters
             .churn
             .count(ChurnEvent::QueueDeclared, declared_queue_count(&command));
         let since = Instant::now();
         let (cluster, bindings) = (self.cluster.clone(), self.history_bindings(&command));
-        let proposed = metadata.propose_as(&actor().into_origin(None), command, timeout);
+        let proposed = metadata.propose_as(&actor.into_origin(None), command, timeout);
         let commits = counters.commits.clone();
         async move {
             let result = proposed.await;
