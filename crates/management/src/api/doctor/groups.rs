@@ -76,14 +76,14 @@ fn skip_limit(queue: &GroupedQueue, largest: Option<BlockedGroup>) -> Finding {
         format!(" Its largest group is '{key}', with {waiting}.")
     });
     let summary = format!(
-        "Queue '{name}' in vhost '{vhost}' has skipped {} in {} and can skip no more, so later \
+        "Queue '{name}' in vhost '{vhost}' is at the skip limit, with {} in {}, so later \
          messages of all groups wait.{largest}",
-        count(stats.waiting, "message"),
+        count(stats.waiting, "waiting message"),
         count(stats.blocked, "blocked group"),
     );
     let remedy = format!(
-        "{} shows what blocks each group. Fix or restart that consumer, or choose a key that \
-         spreads the messages over more groups.",
+        "{} shows what blocks each group. Fix or restart that consumer, limit its prefetch, or \
+         choose a key that spreads the messages over more groups.",
         command("queue groups", vhost, &[name])
     );
     Finding::warning(Check::GroupSkipLimit, summary, remedy)

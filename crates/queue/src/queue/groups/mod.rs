@@ -203,6 +203,13 @@ impl Queue {
         SKIPPED_MAX * self.cache_limit.bytes() / CacheLimit::MAX.bytes()
     }
 
+    /// The limit also applies to blocked groups. A consumer without a prefetch could otherwise keep
+    /// the keys of a whole backlog in memory.
+    fn is_at_skip_limit(&self) -> bool {
+        let blocked = (self.groups.as_ref()).map_or(0, |groups| groups.index.totals().blocked);
+        self.skipped().max(blocked) >= self.skip_limit()
+    }
+
     /// Whether the scan has skipped far more messages than the cache limit now allows. The next tick
     /// frees their memory.
     pub(crate) fn exceeds_skip_limit(&self) -> bool {
@@ -216,7 +223,7 @@ impl Queue {
             return Some(now_ms);
         }
         let grace_end_ms = self.begin_grace_if_needed(now_ms);
-        let is_full = self.skipped() >= self.skip_limit();
+        let is_full = self.is_at_skip_limit();
         let obstacle = &mut self.groups.as_mut()?.obstacle;
         if *obstacle != Some(Obstacle::SkipLimit) {
             return grace_end_ms;

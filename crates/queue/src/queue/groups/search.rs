@@ -278,7 +278,7 @@ impl Queue {
         let position = self
             .first_queued_from(groups.cursor)
             .ok_or(Obstacle::Blocked)?;
-        if self.skipped() >= self.skip_limit() {
+        if self.is_at_skip_limit() {
             Err(Obstacle::SkipLimit)
         } else if groups.fences.allow_scan_of(position) {
             Ok(position)
