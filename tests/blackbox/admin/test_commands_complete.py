@@ -8,6 +8,7 @@ import re
 import signal
 import subprocess
 import time
+import uuid
 from pathlib import Path
 from typing import Iterator, NamedTuple
 
@@ -122,7 +123,7 @@ CASES = {
     "channel list": Case(), "channel show": Case("{channel}"), "consumer list": Case(), "node list": Case(), "node show": Case("node3"),
     "migrate start": Case("--from=", CONFIG, CONFIG), "migrate status": Case("--from=", CONFIG, CONFIG), "migrate drain": Case("--from=", CONFIG, CONFIG),
     "migrate finish": Case("--from=", CONFIG, CONFIG), "migrate unlink": Case("--yes"),
-    "backup create": Case(f"{{folder}}/backup {IN}"), "backup verify": Case("{backup}", **ALONE), "backup restore": Case("{backup} --dry-run"),
+    "backup create": Case(f"{{folder}}/{{unique}} {IN}"), "backup verify": Case("{backup}", **ALONE), "backup restore": Case("{backup} --dry-run"),
     "backup abort": Case(f"q --yes {IN}", **NONE),
     "message import": Case("{folder}/messages.jsonl"),
     "message publish": Case(f"--key q --payload x {IN}"), "message get": Case(f"q {IN}"), "message purge": Case(f"q --yes {IN}"),
@@ -188,7 +189,7 @@ def told(admin_cluster, tmp_path_factory):
 
 
 def call(cluster, command, case, told, **options):
-    arguments = [word.format(**{"connection": "none", "channel": "none", **told}) for word in case.arguments.split()]
+    arguments = [word.format(**{"connection": "none", "channel": "none", "unique": uuid.uuid4().hex, **told}) for word in case.arguments.split()]
     result = cluster.run(*command.split(), *arguments, check=False, **options)
     assert (Path(arguments[0]) / "warrenctl.1").is_file() if command == "manual" else result.stdout or result.stderr, result
     return result
