@@ -25,7 +25,7 @@ const STALE_MIN: u64 = 1024;
 const TIMEOUT_SCAN_INTERVAL_MS: u64 = 100;
 /// The minimum TTL while any consumer needs prefetch permits. Such a consumer cannot take a message
 /// immediately, so a TTL of 0 would expire every message.
-const PERMIT_TTL_MIN_MS: u64 = 50;
+pub(super) const PERMIT_TTL_MIN_MS: u64 = 50;
 
 #[derive(Debug, Default)]
 pub(super) struct Expiry {

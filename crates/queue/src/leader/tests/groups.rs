@@ -50,6 +50,31 @@ impl Rig {
         self.settle(&got, settlement);
     }
 
+    fn consume_with_permits(&mut self) {
+        let subscription = Subscription {
+            needs_permits: true,
+            ..prefetch(0)
+        };
+        self.request(QueueRequestKind::Consume {
+            consumer: 1,
+            subscription,
+            tag: Vec::new(),
+        });
+    }
+
+    fn grant_permit(&mut self) {
+        let consumer = ConsumerId {
+            session: SESSION,
+            number: 1,
+        };
+        let grant = ConsumerControl {
+            consumer,
+            queue: QUEUE,
+            action: ControlAction::GrantPermits(1),
+        };
+        self.act(|leader, step| leader.handle_control(&grant, step));
+    }
+
     fn blocked_groups(&mut self) -> BlockedGroups {
         let Some(QueueResponse::Groups(groups)) =
             self.operate(QueueOperation::Groups { count: u32::MAX })
@@ -224,15 +249,7 @@ fn browsing_and_no_ack_consumer_get_queue_order_whatever_the_priorities() {
 #[test]
 fn blocked_queue_requests_no_permits() {
     for mut rig in Rig::both(&grouped()) {
-        let subscription = Subscription {
-            needs_permits: true,
-            ..prefetch(0)
-        };
-        rig.request(QueueRequestKind::Consume {
-            consumer: 1,
-            subscription,
-            tag: Vec::new(),
-        });
+        rig.consume_with_permits();
         rig.publish([10, 11].map(message));
         for number in [10, 11] {
             assert!(matches!(
@@ -240,16 +257,7 @@ fn blocked_queue_requests_no_permits() {
                 [ToSession::RequestPermits { .. }]
             ));
             rig.other_events.clear();
-            let consumer = ConsumerId {
-                session: SESSION,
-                number: 1,
-            };
-            let grant = ConsumerControl {
-                consumer,
-                queue: QUEUE,
-                action: ControlAction::GrantPermits(1),
-            };
-            rig.act(|leader, step| leader.handle_control(&grant, step));
+            rig.grant_permit();
             rig.publish([message(number + 2)]);
             assert!(rig.other_events.is_empty());
             rig.settle_held(number, Settlement::Accept);
@@ -486,5 +494,73 @@ fn closed_queue_remembers_that_its_messages_lack_keys() {
             assert!(rig.leader.closed.contains_key(&QUEUE));
             assert_eq!(rig.is_notable(), lacks_keys);
         }
+    }
+}
+
+#[test]
+fn constant_drops_do_not_starve_a_consumer_that_needs_permits() {
+    let mut rig = Rig::replicated(QueueSettings {
+        length_max: Some(5),
+        ..grouped()
+    });
+    rig.consume_with_permits();
+    rig.is_stalled = true;
+    rig.publish([keyed(0, 1)]);
+    rig.publish([keyed(1, 1)]);
+    let mut delivered = 0;
+    for round in 1..400 {
+        rig.publish((0..4).map(|n| keyed(4 * round + n, 1)));
+        rig.advance(1);
+        rig.commit();
+        rig.act(|_, _| ());
+        // From round 200, the channel's window is full.
+        let is_request = |event: &ToSession| matches!(event, ToSession::RequestPermits { .. });
+        if round < 200 && std::mem::take(&mut rig.other_events).iter().any(is_request) {
+            rig.grant_permit();
+        }
+        if !rig.received.is_empty() {
+            delivered += u64::from(round > 100);
+            rig.accept_received();
+        }
+        assert!(rig.stats().0.ready < 300);
+    }
+    assert!(delivered >= 5, "{delivered} deliveries");
+    assert_eq!(rig.stats().0.ready, 5);
+}
+
+#[test]
+fn scan_that_exhausts_the_memory_is_repeated_ever_more_rarely() {
+    let mut rig = Rig::in_memory(grouped());
+    rig.consume(1, 0, 0);
+    rig.publish((0..10_000).map(|n| keyed(n, 1)));
+    let mut shortages = 0;
+    for _ in 0..60 {
+        if rig.blocked_groups().stats.waiting > 9000 {
+            shortages += 1;
+            rig.act(|leader, _| {
+                leader.set_cache_limit(CacheLimit::MIN);
+                leader.reclaim_memory();
+            });
+        }
+        rig.leader.set_cache_limit(CacheLimit::MAX);
+        rig.advance(1000);
+    }
+    assert_eq!(shortages, 4);
+    rig.publish([message(20)]);
+    rig.advance(30_000);
+    assert_eq!(rig.held(), [0, 20]);
+}
+
+#[test]
+fn skip_limit_bounds_the_blocked_groups() {
+    for mut rig in Rig::both(&grouped()) {
+        rig.leader.set_cache_limit(CacheLimit::MIN);
+        rig.consume(1, 0, 0);
+        rig.publish((0..5000).map(|n| keyed(n, n)));
+        assert_eq!(rig.received.len(), 3906);
+        assert!(rig.blocked_groups().stats.is_at_skip_limit);
+        rig.accept_received();
+        rig.advance(100);
+        assert_eq!(rig.received.len(), 5000 - 3906);
     }
 }

@@ -16,22 +16,20 @@ mod index;
 mod key;
 mod report;
 mod search;
+mod skip_limit;
 
 pub(super) use index::MemberState;
 
-use super::{CacheLimit, MemoryUse, Queue, QueueChange};
+use super::{MemoryUse, Queue, QueueChange};
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::DeliveryPhase;
 use fences::Fences;
 use index::GroupIndex;
 use search::Obstacle;
+use skip_limit::SkipBackoff;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use warren_model::mutant;
-
-/// The most messages that the scan skips while memory is plentiful.
-const SKIPPED_MAX: u64 = 1_000_000;
-/// How often a queue at a lowered skip limit checks whether the limit has risen.
-const SKIP_LIMIT_POLL_MS: u64 = 1000;
 
 /// The leader's state for a queue with message groups.
 #[derive(Debug, Default)]
@@ -46,8 +44,9 @@ pub(super) struct GroupState {
     expiry_candidate: Option<u64>,
     /// Why the last search failed, if it did.
     obstacle: Option<Obstacle>,
-    /// When the current [`grace`] period began.
-    grace_since_ms: Option<u64>,
+    /// The latest [`grace`] period.
+    grace_ms: Range<u64>,
+    backoff: SkipBackoff,
     pub(super) deliveries: GroupDeliveries,
 }
 
@@ -111,7 +110,8 @@ impl GroupState {
 impl Queue {
     /// Discards the group state, so that it is derived again. No message may be detached.
     pub(super) fn rebuild_groups(&mut self) {
-        let deliveries = self.groups.take().map(|groups| groups.deliveries);
+        let kept = (self.groups.take()).map(|groups| (groups.deliveries, groups.backoff));
+        let (deliveries, backoff) = kept.unwrap_or_default();
         if self.settings.group_by.is_none() {
             return;
         }
@@ -121,7 +121,8 @@ impl Queue {
             .flat_map(|holder| holder.unacked.iter());
         let groups = self.groups.insert(Box::new(GroupState {
             unread: unacked.map(|message| message.position).collect(),
-            deliveries: deliveries.unwrap_or_default(),
+            deliveries,
+            backoff,
             ..GroupState::default()
         }));
         if self.replicated.is_some() {
@@ -195,44 +196,10 @@ impl Queue {
         groups.fences.last_entry().filter(|_| is_awaited)
     }
 
-    fn skipped(&self) -> u64 {
-        (self.groups.as_ref()).map_or(0, |groups| groups.index.totals().queued)
-    }
-
-    fn skip_limit(&self) -> u64 {
-        SKIPPED_MAX * self.cache_limit.bytes() / CacheLimit::MAX.bytes()
-    }
-
-    /// The limit also applies to blocked groups. A consumer without a prefetch could otherwise keep
-    /// the keys of a whole backlog in memory.
-    fn is_at_skip_limit(&self) -> bool {
-        let blocked = (self.groups.as_ref()).map_or(0, |groups| groups.index.totals().blocked);
-        self.skipped().max(blocked) >= self.skip_limit()
-    }
-
-    /// Whether the scan has skipped far more messages than the cache limit now allows. The next tick
-    /// frees their memory.
-    pub(crate) fn exceeds_skip_limit(&self) -> bool {
-        self.skipped() > 2 * self.skip_limit()
-    }
-
     /// Ends the tick of a grouped queue. Returns the time of the next one.
     pub(super) fn review_groups(&mut self, now_ms: u64) -> Option<u64> {
-        if self.exceeds_skip_limit() {
-            self.rebuild_groups();
-            return Some(now_ms);
-        }
+        let review_ms = self.review_skip_limit(now_ms);
         let grace_end_ms = self.begin_grace_if_needed(now_ms);
-        let is_full = self.is_at_skip_limit();
-        let obstacle = &mut self.groups.as_mut()?.obstacle;
-        if *obstacle != Some(Obstacle::SkipLimit) {
-            return grace_end_ms;
-        }
-        if !is_full {
-            *obstacle = None;
-            return Some(now_ms);
-        }
-        grace_end_ms
-            .or((self.cache_limit != CacheLimit::MAX).then_some(now_ms + SKIP_LIMIT_POLL_MS))
+        review_ms.into_iter().chain(grace_end_ms).min()
     }
 }
