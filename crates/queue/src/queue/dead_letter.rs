@@ -8,7 +8,7 @@
 //! still dead-lettering, so each arrives at least once.
 
 use super::lookup::LookupMiss;
-use super::{Queue, QueueEnv, RecordBuffer};
+use super::{MemoryUse, Queue, QueueEnv, RecordBuffer};
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use bytes::Bytes;
@@ -94,6 +94,9 @@ pub(super) struct DeadLetterState {
     /// Reason, window cost and send time of each in-flight dead letter, by position.
     in_flight: BTreeMap<u64, (DeathReason, u32, u64)>,
     in_flight_bytes: u64,
+    /// Whether the dead letters in flight are the only copies, because their unreplicated queue is
+    /// deleted.
+    is_final_window: bool,
     pub(super) parked: BTreeMap<u64, ParkedMessage>,
     parked_bytes: u64,
 }
@@ -130,9 +133,12 @@ impl DeadLetterState {
         self.unsent.insert((number, positions.end), (start, reason));
     }
 
-    /// Returns the memory that tracks the waiting and the parked messages.
-    pub(super) fn bookkeeping_bytes(&self) -> u64 {
-        self.unsent.len() as u64 * UNSENT_RUN_BYTES + self.parked.len() as u64 * PARKED_ENTRY_BYTES
+    /// Returns the memory of the messages in flight, and of tracking the waiting and parked ones.
+    pub(super) fn memory(&self) -> MemoryUse {
+        let mut memory = MemoryUse::of_records(self.in_flight_bytes, !self.is_final_window);
+        memory.required += self.unsent.len() as u64 * UNSENT_RUN_BYTES
+            + self.parked.len() as u64 * PARKED_ENTRY_BYTES;
+        memory
     }
 
     fn next_unsent(&self) -> Option<(u64, DeathReason)> {
@@ -222,10 +228,6 @@ impl Queue {
             && settings.strategy() != Some(DeadLetterStrategy::AtMostOnce)
             && ((settings.length_max).is_some_and(|max| count >= max.max(STUCK_LETTERS_MIN))
                 || (settings.bytes_max).is_some_and(|max| bytes() >= max.max(WINDOW_BYTES)))
-    }
-
-    pub(super) fn dead_letter_bytes_in_flight(&self) -> u64 {
-        (self.dead_letters.as_ref()).map_or(0, |dead| dead.in_flight_bytes)
     }
 
     /// Dead-letters a detached message, or drops it if the queue has no dead-letter exchange. If
@@ -428,6 +430,7 @@ impl Queue {
         self.records = RecordBuffer::default();
         let dead = self.dead_letter_state();
         dead.unsent.clear();
+        dead.is_final_window = true;
         let sent = dead.in_flight.len() as u64;
         std::mem::replace(&mut dead.dead_lettering, sent) - sent
     }

@@ -99,15 +99,16 @@ impl Queue {
         let bookkeeping = MemoryUse {
             required: self.unacked * UNACKED_BYTES
                 + entries * ENTRY_BYTES
-                + (self.dead_letters.as_ref()).map_or(0, |dead| dead.bookkeeping_bytes())
                 + self
                     .keyed
                     .as_ref()
                     .map_or(0, |keyed| keyed.deferred_bytes()),
-            reclaimable: self.dead_letter_bytes_in_flight(),
+            reclaimable: 0,
         };
         let groups = self.groups.as_ref().map(|groups| groups.memory());
+        let dead_letters = self.dead_letters.as_ref().map(|dead| dead.memory());
         bookkeeping
+            + dead_letters.unwrap_or_default()
             + groups.unwrap_or_default()
             + MemoryUse::of_records(self.records.footprint(), self.replicated.is_some())
     }
