@@ -4,6 +4,7 @@ import pytest
 
 from chunks import findings, leader, metric
 from launcher import Cluster, logged
+from links import Site, numbered, until
 from targets import eventually
 
 pytestmark = pytest.mark.timeout(240)
@@ -80,6 +81,39 @@ def test_stuck_dead_letters_are_reported_until_their_target_is_deleted(tmp_path)
         assert metric(cluster, 1, "deleted_queue_dead_letters_lost_total") == 5
         assert "dead-letters-stuck" not in findings(cluster, 1)
         logged(node, "dropped dead letters of a deleted queue", "no longer route")
+
+
+def delete_with_dead_letters(node, bodies, durable):
+    """Deletes a queue whose dead letters wait for the queue `full`, which is bound to the exchange `dead`."""
+    site = Site(node.api(), node.amqp)
+    site.channel.exchange_declare("dead", "fanout")
+    site.channel.queue_declare("full", arguments=FULL)
+    site.channel.queue_bind("full", "dead", "")
+    site.fill("full", [b"filler"])
+    site.channel.queue_declare("q", durable=durable, arguments={"x-message-ttl": 0, "x-dead-letter-exchange": "dead"})
+    site.fill("q", bodies)
+    until(lambda: site.api.get("queues", site.vhost, "q").get("messages_dead_lettering") == len(bodies))
+    site.channel.queue_delete("q")
+    return site
+
+
+@pytest.mark.parametrize("durable", [False, True])
+def test_dead_letters_follow_a_replaced_binding(tmp_path, durable):
+    with Cluster(tmp_path, 1, shards=1) as cluster:
+        site = delete_with_dead_letters(cluster.nodes[0], numbered(0, 5), durable)
+        site.channel.queue_declare("spare")
+        site.channel.queue_bind("spare", "dead", "")
+        site.channel.queue_unbind("full", "dead", "")
+        assert sorted(site.take_bodies("spare", 5)) == numbered(0, 5)
+
+
+def test_in_memory_dead_letters_are_limited_and_count_towards_the_alarm(tmp_path):
+    with Cluster(tmp_path, 1, shards=1) as cluster:
+        site = delete_with_dead_letters(cluster.nodes[0], [bytes(1 << 20)] * 70, durable=False)
+        until(lambda: metric(cluster, 1, "deleted_queue_dead_letters_lost_total") == 6)
+        until(lambda: metric(cluster, 1, "queued_bytes") // (1 << 20) == 64)
+        site.channel.queue_delete("full")
+        until(lambda: metric(cluster, 1, "queued_bytes") < 1 << 20)
 
 
 @pytest.mark.parametrize("is_vhost_replaced", [False, True])

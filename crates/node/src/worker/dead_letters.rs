@@ -10,6 +10,7 @@
 //! - Dead letters do not fill an in-memory queue on a node that has a memory alarm. They wait in
 //!   their source queue, unless that queue is itself using scarce memory. The target still gets as
 //!   many as its consumers take, because the waiting dead letters may themselves hold the alarm.
+//! - A deleted queue cannot park a dead letter, so one that has lost all its targets is routed again.
 //! - A deleted queue's dead letters never reach a later virtual host with the same name.
 //! - The leader bounds the number of dead letters in flight.
 //! - The task ends with its leader. The next leader resends the messages that the log marks as
@@ -32,7 +33,7 @@ use warren_model::metadata::RecordFlags;
 use warren_model::queue_settings::{DeadLetterStrategy, Overflow};
 use warren_model::{NodeId, QueueId, QueueRef, mutant};
 use warren_protocol::Properties;
-use warren_queue::death::Death;
+use warren_queue::death::{DeadLetterPublish, Death};
 use warren_queue::delivery_state::DeathReason;
 use warren_queue::leader::{DeadLetterBatch, QueueDefinition};
 use warren_queue::{DeadLetter, DeadLetterOutcome};
@@ -57,29 +58,33 @@ enum ForwarderRequest {
 
 /// Tells the virtual host of a batch from a later one with the same name. A virtual host has no id,
 /// but it is the same as long as it has a queue that existed together with the batch's source.
+#[derive(Clone)]
 struct VhostIdentity {
+    name: Arc<str>,
     table_index: u64,
-    /// The source or another such queue.
+    /// The source or another such queue, or `None` if a search has found none.
     old_queue: Option<QueueId>,
 }
 
 impl VhostIdentity {
-    fn of(batch: &DeadLetterBatch, table: &Table) -> Self {
-        let old_queue = table.queue_by_id(batch.queue).or_else(|| {
-            let mut queues = table
-                .queues_after(&batch.definition.vhost, "")
-                .take(VHOST_SCAN_MAX);
-            queues.find(|queue| queue.id.created_at() <= batch.table_index)
-        });
+    fn of(batch: &DeadLetterBatch) -> Self {
         Self {
+            name: batch.definition.vhost.clone(),
             table_index: batch.table_index,
-            old_queue: old_queue.map(|queue| queue.id),
+            old_queue: Some(batch.queue),
         }
     }
 
-    fn contains(&self, route: &Route, table: &Table) -> bool {
-        (route.queues.iter()).any(|target| target.id.created_at() <= self.table_index)
-            || (self.old_queue).is_some_and(|id| table.queue_by_id(id).is_some())
+    fn contains(&mut self, route: &Route, table: &Table) -> bool {
+        let is_old = |id: &QueueId| id.created_at() <= self.table_index;
+        if route.queues.iter().any(|target| is_old(&target.id)) {
+            return true;
+        }
+        if (self.old_queue).is_some_and(|id| table.queue_by_id(id).is_none()) {
+            let queues = table.queues_after(&self.name, "").take(VHOST_SCAN_MAX);
+            self.old_queue = queues.map(|queue| queue.id).find(is_old);
+        }
+        self.old_queue.is_some()
     }
 }
 
@@ -93,6 +98,9 @@ struct InFlightLetter {
     record: Bytes,
     /// The routing keys that were used.
     keys: Vec<Vec<u8>>,
+    vhost: VhostIdentity,
+    /// See [`DeadLetterPublish::excluded_queues`].
+    excluded_queues: Vec<Vec<u8>>,
     /// The record to send to targets behind a delayed-message exchange, and the sorted ids of those
     /// targets.
     delayed: Option<(Bytes, Vec<QueueId>)>,
@@ -107,13 +115,17 @@ struct InFlightLetter {
 impl InFlightLetter {
     /// Returns whether a target that refused the message still exists and is still bound. Unbinding
     /// a full queue thus releases the dead letters that wait for it, and those behind them.
-    fn still_routes_to(&self, target: QueueId, handles: &WorkerHandles) -> bool {
+    fn still_routes_to(&self, target: QueueId, table: &Table) -> bool {
         let route = &mut Route::of_all_candidates();
-        let table = handles.cluster.metadata().table().read();
-        let letter = (&self.record[..], &self.keys[..]);
-        let found = (table.queue_by_id(target))
-            .and_then(|view| find_targets(&table, view.vhost, letter, route).ok());
-        found.is_some() && route.queues.iter().any(|queue| queue.id == target)
+        let found = find_targets(table, &self.vhost.name, (&self.record, &self.keys), route);
+        found.is_ok() && route.queues.iter().any(|queue| queue.id == target)
+    }
+
+    /// Routes the message into `route` again, and returns whether it has any targets.
+    fn find_new_targets(&mut self, table: &Table, route: &mut Route) -> Result<bool, NotSent> {
+        find_targets(table, &self.vhost.name, (&self.record, &self.keys), route)?;
+        exclude_queues(table, &self.vhost.name, &self.excluded_queues, route);
+        Ok(!route.queues.is_empty() && self.vhost.contains(route, table))
     }
 
     fn record_for(&self, target: QueueId) -> &Bytes {
@@ -159,6 +171,14 @@ fn find_targets(
             true => NotSent::Later,
             false => DeadLetterOutcome::Unroutable.into(),
         })
+}
+
+fn exclude_queues(table: &Table, vhost: &str, names: &[Vec<u8>], route: &mut Route) {
+    for name in names {
+        if let Some(excluded) = table.queue(vhost, &String::from_utf8_lossy(name)) {
+            route.queues.retain(|target| target.id != excluded.id);
+        }
+    }
 }
 
 /// Returns the node of a queue at `target`, if its memory alarm limits the queue's dead letters.
@@ -208,6 +228,13 @@ struct TargetBacklog {
     backoff: Option<(usize, Instant)>,
     /// Set while the target has no room during a memory alarm: when it is measured again.
     measure_at: Option<Instant>,
+}
+
+impl TargetBacklog {
+    fn retry(&mut self, number: u64) {
+        self.unsent.insert(number);
+        self.backoff = Some((1, Instant::now() + RETRY_DELAY));
+    }
 }
 
 struct ForwarderTask {
@@ -303,7 +330,7 @@ impl ForwarderTask {
         while handles.cluster.metadata().may_route()
             && let Some(batch) = self.unrouted.pop_front()
         {
-            let vhost = VhostIdentity::of(&batch, &handles.cluster.metadata().table().read());
+            let mut vhost = VhostIdentity::of(&batch);
             let DeadLetterBatch {
                 queue,
                 definition,
@@ -318,26 +345,30 @@ impl ForwarderTask {
             let mut letters = letters.into_iter();
             while let Some(letter) = letters.next() {
                 let table = handles.cluster.metadata().table().read();
-                let routed =
-                    self.route(&table, (&definition, &vhost), &letter, time_s, &mut traffic);
-                let histories = self.route.histories().iter().filter(|_| routed.is_ok());
-                let begin_write = |id: &QueueId| (*id, handles.publish.histories.begin_write(*id));
-                let history_writes = histories.map(begin_write).collect();
-                drop(table);
+                let routed = self.route(
+                    &table,
+                    (&definition, &mut vhost),
+                    &letter,
+                    time_s,
+                    &mut traffic,
+                );
                 match routed {
-                    Ok((record, keys)) => self.enqueue(InFlightLetter {
+                    Ok(publish) => self.enqueue(InFlightLetter {
                         queue,
                         position: letter.position,
-                        delayed: self.delayed(&record),
-                        record,
-                        keys,
-                        pending_targets: self.route.queues.len(),
-                        history_writes,
+                        record: publish.record.into(),
+                        keys: publish.keys,
+                        vhost: vhost.clone(),
+                        excluded_queues: publish.excluded_queues,
+                        delayed: None,
+                        pending_targets: 0,
+                        history_writes: Vec::new(),
                         is_at_most_once: definition.settings.strategy()
                             == Some(DeadLetterStrategy::AtMostOnce),
                         result: DeadLetterOutcome::Unroutable,
                     }),
                     Err(NotSent::Later) => {
+                        drop(table);
                         let letters = std::iter::once(letter).chain(letters).collect();
                         self.unrouted.push_front(DeadLetterBatch {
                             queue,
@@ -360,16 +391,16 @@ impl ForwarderTask {
         }
     }
 
-    /// Builds and routes a dead letter. Returns its record and routing keys, leaving the targets in
-    /// `self.route`, or its final result if it has no targets.
+    /// Builds and routes a dead letter. Leaves the targets in `self.route`, or returns its final
+    /// result if it has none.
     fn route(
         &mut self,
         table: &Table,
-        (from, vhost): (&QueueDefinition, &VhostIdentity),
+        (from, vhost): (&QueueDefinition, &mut VhostIdentity),
         dead: &DeadLetter,
         time_s: u64,
         traffic: &mut SessionTraffic,
-    ) -> Result<(Bytes, Vec<Vec<u8>>), NotSent> {
+    ) -> Result<DeadLetterPublish, NotSent> {
         let to = from
             .settings
             .dead_letters
@@ -400,12 +431,7 @@ impl ForwarderTask {
         if self.route.queues.is_empty() {
             return Err(DeadLetterOutcome::Unroutable.into());
         }
-        for name in &letter.excluded_queues {
-            let barred = table
-                .queue(&from.vhost, &String::from_utf8_lossy(name))
-                .map(|queue| queue.id);
-            self.route.queues.retain(|target| Some(target.id) != barred);
-        }
+        exclude_queues(table, &from.vhost, &letter.excluded_queues, &mut self.route);
         if self.route.queues.is_empty() {
             // A dead letter that this full queue rejected was returning from a retry. That is not a
             // cycle of its own, so it counts as unroutable instead of being dropped.
@@ -418,7 +444,7 @@ impl ForwarderTask {
                 DeadLetterOutcome::Dropped
             }));
         }
-        Ok((letter.record.into(), letter.keys))
+        Ok(letter)
     }
 
     /// Builds the value of [`InFlightLetter::delayed`].
@@ -436,7 +462,13 @@ impl ForwarderTask {
         Some((record.into(), ids))
     }
 
-    fn enqueue(&mut self, letter: InFlightLetter) {
+    /// Adds a dead letter to the backlogs of the targets in `self.route`. The routing table must
+    /// still be locked, so that no replay starts before the writes to history queues have begun.
+    fn enqueue(&mut self, mut letter: InFlightLetter) {
+        let begin_write = |id: &QueueId| (*id, self.handles.publish.histories.begin_write(*id));
+        letter.history_writes = self.route.histories().iter().map(begin_write).collect();
+        letter.delayed = self.delayed(&letter.record);
+        letter.pending_targets = self.route.queues.len();
         self.last_letter += 1;
         self.letters.insert(self.last_letter, letter);
         for target in &self.route.queues {
@@ -505,6 +537,7 @@ impl ForwarderTask {
     }
 
     fn handle_outcomes(&mut self, outcomes: Vec<(ForwardTag, internal::PublishResult)>) {
+        let handles = self.handles.clone();
         for ((target, number), outcome) in outcomes {
             let Some(backlog) = self.backlogs.get_mut(&target) else {
                 continue;
@@ -513,11 +546,11 @@ impl ForwarderTask {
             let Some(letter) = self.letters.get_mut(&number) else {
                 continue;
             };
+            let table = handles.cluster.metadata().table().read();
             if outcome == internal::PublishResult::Accepted {
                 letter.result = DeadLetterOutcome::Confirmed;
-            } else if !letter.is_at_most_once && letter.still_routes_to(target.id, &self.handles) {
-                backlog.unsent.insert(number);
-                backlog.backoff = Some((1, Instant::now() + RETRY_DELAY));
+            } else if !letter.is_at_most_once && letter.still_routes_to(target.id, &table) {
+                backlog.retry(number);
                 continue;
             }
             if let Some((window, _)) = &mut backlog.backoff {
@@ -525,12 +558,29 @@ impl ForwarderTask {
             }
             letter.history_writes.retain(|(id, _)| *id != target.id);
             letter.pending_targets -= 1;
-            if letter.pending_targets == 0 {
-                self.results
-                    .entry(letter.queue)
-                    .or_default()
-                    .push((letter.position, letter.result));
-                self.letters.remove(&number);
+            if letter.pending_targets == 0
+                && let Some(letter) = self.letters.remove(&number)
+            {
+                self.finish((target, number), letter, &table);
+            }
+        }
+    }
+
+    /// Handles a dead letter whose last target has finished.
+    fn finish(&mut self, (target, number): ForwardTag, mut letter: InFlightLetter, table: &Table) {
+        let would_be_lost = letter.result == DeadLetterOutcome::Unroutable
+            && !letter.is_at_most_once
+            && table.queue_by_id(letter.queue).is_none();
+        match would_be_lost.then(|| letter.find_new_targets(table, &mut self.route)) {
+            Some(Ok(true)) => self.enqueue(letter),
+            Some(Err(NotSent::Later)) => {
+                letter.pending_targets = 1;
+                self.letters.insert(number, letter);
+                self.backlogs.entry(target).or_default().retry(number);
+            }
+            None | Some(Ok(false) | Err(NotSent::Finished(_))) => {
+                let results = self.results.entry(letter.queue).or_default();
+                results.push((letter.position, letter.result));
             }
         }
     }
