@@ -636,6 +636,10 @@ impl Pump {
         mut convert: impl FnMut(Delivery) -> Result<Option<Message>, Failure>,
     ) -> Result<(), Failure> {
         self.cancel();
+        if self.subscription.retention == Retention::Lost {
+            // Other links' turns could outlast the timeout.
+            (self.turns, self.next_turn) = (None, None);
+        }
         let drained = async {
             while self.destination.is_some() {
                 self.forward(&mut convert)?;

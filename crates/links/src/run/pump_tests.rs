@@ -209,6 +209,21 @@ async fn large_message_waits_until_another_turn_expires() {
     assert_eq!(start.elapsed(), TURN_MAX);
 }
 
+#[tokio::test(start_paused = true)]
+async fn stopping_link_needs_no_turn_for_a_message_that_it_would_lose() {
+    let (mut rig, turns) = (
+        Rig::new(AckMode::NoAck, Unroutable::Fail),
+        PublishTurns::default(),
+    );
+    let _unanswered = [usize::MAX; 10].map(|bytes| turns.request(bytes));
+    rig.pump.turns = Some(turns);
+    rig.deliver(1..=1, TURN_BYTES_MIN).await;
+    rig.settle().await.unwrap();
+    assert!(rig.destination.received().is_empty());
+    rig.pump.drain(unchanged).await.unwrap();
+    assert_eq!(rig.pump.counts.forwarded, 1);
+}
+
 #[tokio::test]
 async fn only_confirmed_deliveries_are_acknowledged() {
     let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
