@@ -154,3 +154,16 @@ async fn disk_alarm_releases_copies_and_ends_backups() {
     );
     assert_eq!(read(&node, 1).await, Err(SourceError::DiskAlarm));
 }
+
+#[tokio::test]
+async fn backup_shares_the_rate_limit_of_snapshots() {
+    let node = node_with_messages().await;
+    let (backup, (client, _parts)) = (begin(&node).await.unwrap(), mpsc::channel(100));
+    tokio::time::pause();
+    let started = tokio::time::Instant::now();
+    let rate = node.settings().snapshot_bytes_per_second as usize;
+    node.admin().shards.throttle_snapshot(5 * rate).await;
+    let last = backup.send(|_| Vec::new(), &client).await;
+    assert_eq!(last, Frame::End { messages: 3 });
+    assert!(started.elapsed() >= Duration::from_secs(5));
+}

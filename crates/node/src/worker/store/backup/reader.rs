@@ -261,7 +261,7 @@ impl BackupReader {
                 if self.offsets.contains_key(&(queue, first)) {
                     continue;
                 }
-                let (end, mut later) = (stream.end_of_block_at(first), 0);
+                let (end, mut later) = (stream.end_of_block_at(first - 1), 0);
                 for position in first..end.position {
                     later += match self.lookup.read(&self.copy, (queue, position)) {
                         Ok(timed) => StreamPayload::of(&timed.record).records(),

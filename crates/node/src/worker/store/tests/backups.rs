@@ -283,3 +283,17 @@ fn missing_chunk_fails_a_backup_and_leaves_a_gap_in_an_export() {
     assert_eq!(offsets_after_gaps(&frames), [(lost + 1, lost)]);
     assert!(messages(&frames) == harness.expected.split_off(&(FIRST, lost + 1)));
 }
+
+#[test]
+fn restored_stream_with_several_gaps_keeps_its_offsets() {
+    let mut harness = Harness::for_backups(1, 1, 1);
+    for offset in [10, 20, 30] {
+        let mut entry = EntryBuilder::default();
+        entry.load(FIRST, &warren_queue::load::LoadChange::NextOffset(offset));
+        harness.commit(entry);
+        harness.publish(&[FIRST], &[10]);
+    }
+    let copy = harness.copy();
+    let frames = read_frames(&mut harness.seal(copy, select(&[FIRST], SelectedKind::Stream)));
+    assert_eq!(offsets_after_gaps(&frames), [(3, 20), (5, 30)]);
+}
