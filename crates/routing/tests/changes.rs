@@ -10,7 +10,7 @@ use warren_model::author::{Author, Authored, AuthoredChange};
 use warren_model::change::Cause;
 use warren_model::command::{
     ApplyTo, DeclareExchange, DeclareQueue, ParameterKey, PasswordHashing, Permission, Policy,
-    TopicPermission, User, VhostDetails,
+    TopicPermission, User, VhostDetails, VhostLimit,
 };
 use warren_model::ring::{RingCommand, RingSettings};
 use warren_model::{Command, CommandOutcome, FeatureLevel, ShardId};
@@ -330,6 +330,41 @@ fn undo_neither_cascades_nor_deletes_a_queue() {
     assert_conflict(&mut world, 3, "has been deleted since");
     world.undo(1).unwrap();
     assert_conflict(&mut world, 4, "no exchange 'x'");
+}
+
+#[test]
+fn undo_binds_no_stream_to_a_delayed_exchange() {
+    let delayed = Command::DeclareExchange(DeclareExchange {
+        arguments: args([("x-delayed-type", text("direct"))]),
+        ..exchange("x", "x-delayed-message")
+    });
+    let stream = Command::DeclareQueue(DeclareQueue {
+        arguments: args([("x-queue-type", text("stream"))]),
+        ..queue("q")
+    });
+    let direct = Command::DeclareExchange(exchange("x", "direct"));
+    let classic = Command::DeclareQueue(queue("q"));
+    let (bind, no_x, no_q) = (bind("k"), delete_exchange("x"), delete_queue("q"));
+    for commands in [
+        [&delayed, &classic, &bind, &no_x, &no_q, &stream],
+        [&direct, &stream, &bind, &no_q, &no_x, &delayed],
+    ] {
+        let mut world = empty();
+        world.run(&commands.map(Command::clone));
+        assert_conflict(&mut world, 4, "streams cannot delay messages");
+    }
+}
+
+#[test]
+fn undo_respects_the_queue_limit() {
+    let mut world = bound(empty());
+    let limit = Command::SetVhostLimit {
+        vhost: "/".into(),
+        limit: VhostLimit::MaxQueues,
+        value: Some(0),
+    };
+    world.run(&[delete_queue("q"), limit]);
+    assert_conflict(&mut world, 4, "limit");
 }
 
 #[test]

@@ -57,11 +57,15 @@ impl Table {
                 .is_some_and(|queue| queue.kind == STREAM)
             && self.check_bind(binding) == CheckResult::New
         {
-            return Err(Refusal::precondition_failed(format!(
-                "streams cannot delay messages: bind a queue to delayed {}, and shovel it to '{name}'",
-                text::exchange(vhost, source)
-            )));
+            return Err(delayed_stream_refusal(vhost, source, name));
         }
         Ok(())
     }
+}
+
+pub(crate) fn delayed_stream_refusal(vhost: &str, exchange: &str, stream: &str) -> Refusal {
+    Refusal::precondition_failed(format!(
+        "streams cannot delay messages: bind a queue to delayed {}, and shovel it to '{stream}'",
+        text::exchange(vhost, exchange)
+    ))
 }

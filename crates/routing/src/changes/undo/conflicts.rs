@@ -5,9 +5,11 @@
 use super::{refusal, to_definition};
 use crate::changes::describe::describe;
 use crate::changes::filter::KeyNames;
+use crate::command::unsupported::delayed_stream_refusal;
 use crate::exchange::Exchange;
+use crate::policy::queue_arguments::type_name;
 use crate::record::{self, kind};
-use crate::{CheckResult, Table, check_exchange_deletion, text};
+use crate::{CheckResult, DELAYED, STREAM, Table, check_exchange_deletion, text};
 use std::collections::BTreeMap;
 use warren_model::author::policy_key;
 use warren_model::change::{Undo, UndoRecord};
@@ -54,6 +56,7 @@ pub(super) fn check(table: &Table, undo: &Undo) -> Result<(), Refusal> {
         table,
         undo,
         removed_ends: removed_ends(undo),
+        restored_types: BTreeMap::new(),
         queues_by_vhost: BTreeMap::new(),
         queue_ids: 0,
     };
@@ -105,6 +108,8 @@ struct UndoCheck<'a> {
     table: &'a Table,
     undo: &'a Undo,
     removed_ends: BTreeMap<Vec<u8>, u32>,
+    /// The types of the returning exchanges and queues, by record key. They precede their bindings.
+    restored_types: BTreeMap<Vec<u8>, String>,
     /// The number of queues that the records so far restore.
     queues_by_vhost: BTreeMap<u32, usize>,
     /// The number of queue ids that they need.
@@ -130,7 +135,7 @@ impl UndoCheck<'_> {
             _ => {}
         }
         match (&record.restored, &definition) {
-            (Some(_), _) => self.restoration(&definition),
+            (Some(_), _) => self.restoration(&record.key, &definition),
             (None, Definition::Exchange(exchange)) => self.exchange_removal(&record.key, exchange),
             (None, _) => Ok(()),
         }
@@ -162,7 +167,7 @@ impl UndoCheck<'_> {
         }
     }
 
-    fn restoration(&mut self, definition: &Definition) -> Result<(), Conflict> {
+    fn restoration(&mut self, key: &[u8], definition: &Definition) -> Result<(), Conflict> {
         let table = self.table;
         self.queue_ids +=
             crate::command::import::queue_count(std::slice::from_ref(definition), table.level());
@@ -170,8 +175,16 @@ impl UndoCheck<'_> {
             return Err(Conflict::TooManyQueues(IMPORTED_QUEUES_MAX));
         }
         match definition {
-            Definition::Exchange(exchange) => accepted(table.check_exchange(exchange)),
-            Definition::Queue(queue) => self.queue_restoration(queue),
+            Definition::Exchange(exchange) => {
+                self.restored_types
+                    .insert(key.into(), exchange.kind.clone());
+                accepted(table.check_exchange(exchange))
+            }
+            Definition::Queue(queue) => {
+                self.restored_types
+                    .insert(key.into(), type_name(&queue.arguments).into());
+                self.queue_restoration(queue)
+            }
             Definition::Binding(binding) => self.binding_restoration(binding),
             Definition::Policy(policy) => self.policy_restoration(policy),
             Definition::Permission(Permission { user, vhost, .. })
@@ -201,24 +214,39 @@ impl UndoCheck<'_> {
         }
     }
 
+    /// Either end may have been declared again with another type.
     fn binding_restoration(&self, binding: &Binding) -> Result<(), Conflict> {
-        let (ends, vhost) = (self.table.resolve_ends(binding)?, &binding.vhost);
-        match ends.source {
-            // The exchange may have been declared again with another type.
-            Some(source) => (self.table.exchanges[source].matcher)
-                .check_binding(&binding.key, crate::arguments::parse(&binding.arguments)?)?,
-            None if self.reverts(&record::exchange_key(vhost, &binding.source)) => {}
-            None => return Err(text::no_exchange(vhost, &binding.source).into()),
-        }
-        match &binding.destination {
-            _ if ends.destination.is_some() => Ok(()),
-            Destination::Queue(name) if self.reverts(&record::queue_key(vhost, name)) => Ok(()),
-            Destination::Exchange(name) if self.reverts(&record::exchange_key(vhost, name)) => {
-                Ok(())
+        let (table, vhost) = (self.table, &binding.vhost);
+        let ends = table.resolve_ends(binding)?;
+        let restored = |key: Vec<u8>| self.restored_types.get(&*key).map(String::as_str);
+        let restored_exchange = |name: &str| {
+            restored(record::exchange_key(vhost, name))
+                .ok_or_else(|| text::no_exchange(vhost, name))
+        };
+        let source_type = match ends.source {
+            Some(source) => {
+                let matcher = &table.exchanges[source].matcher;
+                matcher
+                    .check_binding(&binding.key, crate::arguments::parse(&binding.arguments)?)?;
+                matcher.name()
             }
-            Destination::Queue(name) => Err(text::no_queue(vhost, name).into()),
-            Destination::Exchange(name) => Err(text::no_exchange(vhost, name).into()),
+            None => restored_exchange(&binding.source)?,
+        };
+        match &binding.destination {
+            Destination::Queue(name) => {
+                let queue_type = (table.queue(vhost, name).map(|queue| queue.kind))
+                    .or_else(|| restored(record::queue_key(vhost, name)))
+                    .ok_or_else(|| text::no_queue(vhost, name))?;
+                if (source_type, queue_type) == (DELAYED, STREAM) {
+                    return Err(delayed_stream_refusal(vhost, &binding.source, name).into());
+                }
+            }
+            Destination::Exchange(name) if ends.destination.is_none() => {
+                restored_exchange(name)?;
+            }
+            Destination::Exchange(_) => {}
         }
+        Ok(())
     }
 
     /// A federation policy without an author has all rights, so it must not lose its author. An

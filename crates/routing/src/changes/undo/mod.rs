@@ -8,7 +8,7 @@ mod conflicts;
 
 use super::format::Change;
 use crate::policy::queue_arguments::DEFAULT_TYPE;
-use crate::record::{self, QueueValue, Record};
+use crate::record::{self, QueueValue, Record, kind};
 use crate::vhost::details::with_type;
 use crate::{ApplyOutput, Table};
 use std::borrow::Cow;
@@ -42,16 +42,13 @@ impl Table {
         let mut records = Vec::with_capacity(change.objects.len());
         for object in &change.objects {
             let mut restored = object.before.clone().map(Cow::into_owned);
-            let definition = restored
-                .as_ref()
-                .and_then(|value| to_definition(&object.key, value));
-            if let Some(Definition::Queue(queue)) = definition {
+            if object.key.first() == Some(&kind::QUEUE)
+                && let Some(value) = &restored
+                && let Some(Definition::Queue(queue)) = to_definition(&object.key, value)
+            {
                 let placed = self.returning_queue(queue, &locate);
                 restored =
                     Some(placed.ok_or_else(|| refusal(id, "no running node can host its queues"))?);
-            } else if let Some(Definition::Binding(binding)) = definition {
-                (self.check_supported_binding(&binding))
-                    .map_err(|error| refusal(id, &error.text))?;
             }
             records.push(UndoRecord {
                 key: object.key.to_vec(),
