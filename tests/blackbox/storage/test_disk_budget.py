@@ -155,3 +155,15 @@ def test_many_streams_raise_no_alarm_and_return_their_space(tmp_path: Path) -> N
         eventually(lambda: used_bytes(cluster, 1) <= idle_bytes_max(2 * DISK_BYTES), 90, "the space returns")
         channel.queue_declare("new", arguments={"x-queue-type": "stream"})
         assert channel.publish_confirmed("", "new", body(0, SIZE)).outcome == "ack"
+
+
+@pytest.mark.timed
+def test_trimmed_routing_history_returns_its_space(tmp_path: Path) -> None:
+    kept, size = 64 * MIB, 32 << 10
+    with cluster_on_small_disks(tmp_path / "cluster", 1, 2 * DISK_BYTES) as cluster, Connection(cluster.amqp(1), timeout=60) as connection:
+        channel = connection.channel()
+        for number in range(3 * kept // (2 * size)):
+            channel.exchange_declare("churn", "direct", arguments={"padding": body(number, size // 2).hex()})
+            channel.exchange_delete("churn")
+        eventually(lambda: sum(file.stat().st_size for file in data_dir(cluster, 1).glob("*.sst")) <= kept * 3 // 2, 90, "the space returns")
+        assert not logged(cluster, "disk alarm raised")

@@ -397,6 +397,16 @@ def backup_and_restore(driver: Driver) -> None:
     backups.restore(node, backup, "--append")
 
 
+@workload()
+def routing_history(driver: Driver) -> None:
+    padding = "p" * (32 * KIB)
+    for _ in range(LOAD // (2 * len(padding))):
+        driver.control.exchange_declare("churn", "direct", arguments={"padding": padding})
+        driver.control.exchange_delete("churn")
+    for query in ("limit=1000", "queue=none", "diff=true"):
+        assert driver.cluster.api(1).request("GET", "routing", "history", query=query)[1]["oldest_id"] > 1
+
+
 #: The features that need no workload, by the reason why.
 BOUNDED = {
     "It only selects a message's queues. Its definitions are part of the routing table, which the manual lists as not counted.": (
