@@ -101,6 +101,19 @@ def test_automatic_deletions_name_their_cause(node, channel):
     assert "(expired)" in warrenctl(node, "routing", "history", "--queue", "expires").stdout
 
 
+def test_exclusive_queues_that_are_deleted_in_batches_name_the_cause(node):
+    with node.connect() as connection:
+        channel = connection.channel()
+        channel.exchange_declare("unused", auto_delete=True)
+        for number in range(513):
+            channel.queue_declare(f"private{number}", exclusive=True)
+        channel.queue_bind("private0", "unused")
+    eventually(lambda: latest(node, exchange="unused")["via"] == "broker", 60)
+    deletion = latest(node, exchange="unused")
+    assert deletion["cause"] == "connection-closed"
+    assert "queues do not return" in warrenctl(node, "routing", "undo", str(deletion["id"]), "--dry-run").stdout
+
+
 def test_deleted_queue_returns_empty_with_its_bindings(node, channel):
     channel.confirm_delivery()
     channel.queue_declare("orders", durable=True, arguments={"x-max-length": 5})

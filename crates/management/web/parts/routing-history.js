@@ -128,13 +128,16 @@ async function undo(/** @type {number} */ id) {
   const planned = post(`${target}?dry_run=true`);
   const plan = await planned.catch(reason);
   const isRefused = typeof plan === "string";
-  const hasQueue = !isRefused && plan.objects.some((object) => object.kind === "queue");
+  const restores = (/** @type {string} */ kind) =>
+    !isRefused && plan.objects.some((object) => object.kind === kind && !object.before);
   openDialog({
     title: `Undo change #${id}?`,
     verb: "Undo",
     body: [
       isRefused ? h("p", "", plan) : effects(plan),
-      hasQueue && h("p", "", "A deleted queue returns empty."),
+      restores("queue") && h("p", "", "A deleted queue returns empty."),
+      restores("exchange") &&
+        h("p", "", "Bindings of exclusive and server-named queues do not return."),
     ],
     isRefused,
     act: () => post(target).then(() => `Done: undo change #${id}.`),

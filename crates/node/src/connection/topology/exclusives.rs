@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use warren_consensus::ProposeError;
+use warren_model::change::Cause;
 use warren_model::mutant;
 use warren_model::{Command, SessionId};
 
@@ -58,7 +59,7 @@ impl ConnectionHandles {
             }
             self.cluster
                 .metadata()
-                .propose_all(batch, COMMAND_TIMEOUT)
+                .propose_all_as(&Cause::ConnectionClosed.into(), batch, COMMAND_TIMEOUT)
                 .await?;
         }
         let end = Command::SessionClosed { session };
