@@ -27,8 +27,6 @@ pub struct RestoreTarget {
     pub conflict: Option<String>,
     /// The message TTL of a queue, or the maximum age of a stream, in milliseconds.
     pub ttl_ms: Option<u64>,
-    /// Whether it sends dead letters at most once, so that it must be finished after their targets.
-    pub drops_refused_dead_letters: bool,
 }
 
 /// The progress of one restore with one queue.

@@ -249,10 +249,16 @@ impl Queue {
         }
         self.release_key(position);
         self.states.remove(position..position + 1);
+        let (number, latest) = self.dead_letter_state().latest;
+        self.add_dead_letter(position, number + u64::from(position != latest + 1), reason);
+    }
+
+    /// Marks a message as dead-lettering. Dead letters are sent in the order of their `number`.
+    pub(super) fn add_dead_letter(&mut self, position: u64, number: u64, reason: DeathReason) {
         let is_replicated = self.replicated.is_some();
         let dead = self.dead_letter_state();
-        let number = dead.latest.0 + u64::from(position != dead.latest.1 + 1);
-        (dead.latest, dead.dead_lettering) = ((number, position), dead.dead_lettering + 1);
+        dead.latest = dead.latest.max((number, position));
+        dead.dead_lettering += 1;
         if is_replicated {
             dead.unlogged.push_back((position, number, reason));
         } else {

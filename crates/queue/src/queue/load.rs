@@ -8,6 +8,7 @@ use crate::types::keys::{KeyHolder, KeyUpdate, MessageKey, WITH_MESSAGE};
 use std::collections::VecDeque;
 use warren_model::message::Message;
 use warren_model::metadata::RecordMetadata;
+use warren_model::queue_settings::DeadLetterStrategy;
 
 /// The leader's state for a queue that a restore has used.
 #[derive(Debug, Default)]
@@ -45,6 +46,16 @@ impl Queue {
     #[inline]
     pub(crate) fn is_restoring(&self) -> bool {
         self.load_progress().is_some_and(LoadProgress::is_restoring)
+    }
+
+    /// Whether dead letters wait for the end of a restore. Until then their target may be restoring,
+    /// and one that is sent at most once would be lost.
+    #[inline]
+    pub(super) fn holds_dead_letters(&self) -> bool {
+        // A queue in use is not disturbed before anything is appended to it.
+        (self.load_progress())
+            .is_some_and(|progress| progress.messages > 0 || !progress.is_loading())
+            && self.settings.strategy() == Some(DeadLetterStrategy::AtMostOnce)
     }
 
     /// Whether a message comes from a backup, so that its original cluster may have delivered it.
@@ -111,11 +122,13 @@ impl Queue {
         position: u64,
         state: Option<DeliveryState>,
     ) -> Option<DeliveryState> {
-        if let Some(DeliveryPhase::DeadLettering(reason)) = state.map(|state| state.phase) {
+        if let Some(state) = state
+            && let DeliveryPhase::DeadLettering(reason) = state.phase
+        {
             self.reserve(0, false);
             self.replicated.as_mut()?.rejected.insert(position);
-            // The policy with the dead-letter exchange may be restored later.
-            self.dead_letter(position, reason, false);
+            self.release_key(position);
+            self.add_dead_letter(position, state.at, reason);
             return None;
         }
         let metadata = RecordMetadata::of(record);

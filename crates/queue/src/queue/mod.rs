@@ -305,7 +305,9 @@ impl Queue {
         }
         self.drop_heads(context);
         let deadline_ms = self.expire(context);
-        self.send_dead_letters(context);
+        if !self.holds_dead_letters() {
+            self.send_dead_letters(context);
+        }
         deadline_ms
     }
 

@@ -69,7 +69,9 @@ fn finding(
     let effect = match progress.phase {
         LoadPhase::Restoring => "refuses publishes and delivers nothing",
         LoadPhase::Appending => "is in service, but may lack messages of the backup",
-        LoadPhase::Loaded => "is complete, but the backup's users may be missing",
+        LoadPhase::Loaded => {
+            "is complete, but the backup's users may be missing, and at-most-once dead letters wait"
+        }
     };
     let summary = format!(
         "The restore of {kind} '{name}' in vhost '{vhost}' stopped {} ago, after {}. The {kind} {effect}.",

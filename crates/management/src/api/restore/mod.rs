@@ -16,7 +16,6 @@ use request::{Frames, Options, QueueList};
 use warren_api_types::restore::{RestoreState, RestoreTarget, RestoreTargets};
 use warren_backup::{QueueInfo, QueueKind};
 use warren_model::QueueSettings;
-use warren_model::queue_settings::DeadLetterStrategy;
 use warren_node::restore::{LoadConflict, Restore, RestoreError, RestoreOptions, TargetState};
 use warren_node::{Node, audit};
 use warren_routing::Table;
@@ -154,7 +153,6 @@ fn report(
             messages,
             conflict,
             ttl_ms: (settings.stream).map_or(settings.message_ttl_ms, |stream| stream.age_max_ms),
-            drops_refused_dead_letters: settings.strategy() == Some(DeadLetterStrategy::AtMostOnce),
         }
     };
     Json(RestoreTargets {

@@ -3,10 +3,12 @@
 use super::is_unavailable;
 use super::reader::HistoryReader;
 use super::room::Amount;
+use crate::admin::restore;
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::wire::BrowsedMessage;
 use crate::publish::PublishHandles;
 use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -33,6 +35,8 @@ pub(super) struct ReplaySender<'a> {
     publisher: InternalPublisher<ReplayTag>,
     results: mpsc::UnboundedReceiver<Vec<(ReplayTag, PublishResult)>>,
     unconfirmed: usize,
+    /// Whether a restore has claimed each queue that has refused a message.
+    claimed: BTreeMap<QueueId, bool>,
     pub(super) has_failed: Vec<bool>,
 }
 
@@ -48,6 +52,7 @@ impl<'a> ReplaySender<'a> {
             }),
             results,
             unconfirmed: 0,
+            claimed: BTreeMap::new(),
             has_failed: vec![false; round.bindings.len()],
         }
     }
@@ -229,17 +234,33 @@ impl<'a> ReplaySender<'a> {
     pub(super) async fn wait_for_results(&mut self, limit: usize) -> Option<()> {
         while self.unconfirmed > limit {
             let results = self.results.recv().await?;
-            let table = self.handles.cluster.metadata().table().read();
             for ((index, queue, bytes), result) in results {
                 self.unconfirmed -= bytes;
-                // A full queue may refuse the history like any other message.
-                let must_accept = || {
-                    let queue = table.queue_by_id(queue);
-                    queue.is_some_and(|queue| !table.queue_settings(&queue).rejects_publishes())
-                };
-                self.has_failed[index] |= result == PublishResult::Refused && must_accept();
+                if result == PublishResult::Refused && !self.has_failed[index] {
+                    self.has_failed[index] = !self.may_refuse(queue).await;
+                }
             }
         }
         Some(())
+    }
+
+    /// A full or restoring queue may refuse the history like any other message. A restore waits for
+    /// its bindings, so they must not wait for the restore.
+    async fn may_refuse(&mut self, id: QueueId) -> bool {
+        let location = {
+            let table = self.handles.cluster.metadata().table().read();
+            match table.queue_by_id(id) {
+                Some(queue) if !table.queue_settings(&queue).rejects_publishes() => queue.place,
+                Some(_) | None => return true,
+            }
+        };
+        if let Some(is_claimed) = self.claimed.get(&id) {
+            return *is_claimed;
+        }
+        let queue = QueueRef { id, location };
+        let is_claimed =
+            !is_unavailable(self.handles, queue) && restore::is_claimed(self.handles, queue).await;
+        self.claimed.insert(id, is_claimed);
+        is_claimed
     }
 }

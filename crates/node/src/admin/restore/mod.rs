@@ -28,9 +28,10 @@ use targets::{Target, Targets, describe};
 use tokio::time::{Instant, sleep};
 use upload::Upload;
 use warren_backup::{Frame, QueueInfo};
-use warren_model::{FeatureLevel, QueueId};
+use warren_model::command::QueueLocation;
+use warren_model::{FeatureLevel, QueueId, QueueRef};
 use warren_queue::MemoryUse;
-use warren_queue::load::{LoadItem, LoadRequest, LoadResponse, LoadStep};
+use warren_queue::load::{LoadItem, LoadRequest, LoadResponse, LoadStep, LoadTarget};
 use warren_queue::protocol::{MessageSet, QueueOperation, QueueResponse};
 
 /// Maximum shards that one call uses at a time.
@@ -131,13 +132,9 @@ impl Restore {
     /// # Errors
     /// See [`RestoreError`].
     pub async fn finish(&self, queues: &[QueueInfo]) -> Result<(), RestoreError> {
-        let targets = self.resolve(queues)?;
-        // A dead letter that is sent only once would be lost if its target still refused publishes.
-        for is_late in [false, true] {
-            let is_due = |target: &Target<'_>| target.drops_refused_dead_letters == is_late;
-            self.run(&targets, LoadStep::Finish, is_due).await?;
-        }
-        Ok(())
+        self.run(&self.resolve(queues)?, LoadStep::Finish, |_| true)
+            .await
+            .map(drop)
     }
 
     /// Clears the progress of those of the queues that are finished.
@@ -267,7 +264,7 @@ impl Restore {
             return Some(RestoreError::Alarm(reason));
         }
         // The restored bindings must not receive the history, since their queues already did. The
-        // replay of a history that has messages is not awaited: it may itself wait for a restoring queue.
+        // replays of a history that has messages are for the bindings of clients.
         let replaying: Vec<_> = {
             let table = self.handles.cluster.metadata().table().read();
             table
@@ -293,4 +290,23 @@ impl Restore {
         let response = execute(&self.handles, target.queue(), first).await;
         matches!(response, Ok(QueueResponse::Browsed { messages, .. }) if !messages.is_empty())
     }
+}
+
+/// Returns whether any restore has claimed a queue, or false if its leader does not respond.
+pub(super) async fn is_claimed(handles: &Arc<PublishHandles>, queue: QueueRef) -> bool {
+    if !matches!(queue.location, QueueLocation::Shard(_)) {
+        return false;
+    }
+    let check = QueueOperation::Load(Box::new(LoadRequest {
+        options: RestoreOptions::default(),
+        targets: vec![LoadTarget {
+            queue: queue.id,
+            is_paused: false,
+            offsets: None,
+        }],
+        step: LoadStep::Check,
+    }));
+    let claimed = LoadResponse::States(vec![TargetState::Conflict(LoadConflict::OtherRestore)]);
+    let response = execute(handles, queue, check).await;
+    matches!(response, Ok(QueueResponse::Load(response)) if *response == claimed)
 }

@@ -4,7 +4,6 @@ use super::RestoreError;
 use std::collections::BTreeMap;
 use warren_backup::{QueueInfo, QueueKind, QueueNumber, StreamOffsets};
 use warren_model::command::QueueLocation;
-use warren_model::queue_settings::DeadLetterStrategy;
 use warren_model::{QueueId, QueueRef, ShardId};
 use warren_queue::load::{InvalidLoad, LoadConflict, LoadTarget, LoadedOffsets, TargetState};
 use warren_routing::Table;
@@ -16,7 +15,6 @@ pub(super) struct Target<'a> {
     pub(super) index: usize,
     pub(super) shard: ShardId,
     pub(super) load: LoadTarget,
-    pub(super) drops_refused_dead_letters: bool,
 }
 
 /// The queues of one call.
@@ -113,7 +111,6 @@ impl<'a> Target<'a> {
         else {
             return Err(TargetState::Conflict(LoadConflict::NotDurable));
         };
-        let strategy = table.queue_settings(&view).strategy();
         Ok(Self {
             info,
             index,
@@ -123,7 +120,6 @@ impl<'a> Target<'a> {
                 is_paused: info.is_paused && info.kind == QueueKind::Queue,
                 offsets,
             },
-            drops_refused_dead_letters: strategy == Some(DeadLetterStrategy::AtMostOnce),
         })
     }
 }

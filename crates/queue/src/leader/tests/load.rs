@@ -7,7 +7,7 @@ use crate::load::*;
 use crate::protocol::{MessageSet, QueueOperation, QueueResponse};
 use crate::testing::{TestMessage, plain};
 use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
-use warren_model::queue_settings::{DeadLetterTarget, Deduplication, Overflow};
+use warren_model::queue_settings::{DeadLetterStrategy, DeadLetterTarget, Deduplication, Overflow};
 use warren_model::stream::{Amqp10Entry, StreamSettings};
 use warren_model::{QueueId, QueueSettings, Settlement};
 
@@ -301,6 +301,43 @@ fn delivery_states_and_pause_are_restored() {
         rig.advance(1000);
         assert_eq!(rig.state.queue(QUEUE).unwrap().returns(first.position), 4);
         assert_eq!(rig.ready().len(), 2);
+    }
+}
+
+#[test]
+fn at_most_once_dead_letters_wait_for_the_end_and_keep_their_order() {
+    for (restore, fails_over) in [
+        (Restore::new(), false),
+        (Restore::new(), true),
+        (Restore::appending(), false),
+    ] {
+        let mut rig = Rig::replicated(QueueSettings {
+            dead_letters: Some(DeadLetterTarget {
+                exchange: b"dlx".into(),
+                routing_key: None,
+                strategy: Some(DeadLetterStrategy::AtMostOnce),
+            }),
+            message_ttl_ms: Some(1),
+            ..QueueSettings::default()
+        });
+        let pending = [(1, 9), (2, 7), (3, 7), (4, 8)].map(|(n, number)| {
+            let phase = DeliveryPhase::DeadLettering(DeathReason::Rejected);
+            let state = DeliveryState::default().with_phase(phase, number);
+            item(plain(n).record(), n, |placed| placed.state = Some(state))
+        });
+        restore.load(&mut rig, [pending.to_vec(), messages([5])].concat());
+        restore.run(&mut rig, LoadStep::Finish);
+        if fails_over {
+            rig.fail_over();
+        }
+        rig.advance(1000);
+        assert!(rig.out.dead_letters.is_empty());
+        restore.run(&mut rig, LoadStep::End);
+        let sent = rig.forward(DeadLetterOutcome::Confirmed);
+        assert_eq!(
+            Vec::from_iter(sent.iter().map(|(n, _)| *n)),
+            [2, 3, 4, 1, 5]
+        );
     }
 }
 

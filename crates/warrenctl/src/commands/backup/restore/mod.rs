@@ -17,6 +17,7 @@ use warren_api_types::restore::RestoreState;
 use super::Selection;
 use crate::commands::Context;
 use crate::commands::definitions::format_without_effect;
+use crate::commands::follow::Stop;
 use crate::failure::Failure;
 use crate::output;
 use api::{RestoreApi, Step};
@@ -73,12 +74,16 @@ pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         report: ImportReport::default(),
     };
     restore.load_queues(&plan).map_err(advise_repeat)?;
-    restore.import_rest(&plan)?;
+    let own_user = restore.import_rest(&plan).map_err(advise_repeat)?;
     let notes = format_without_effect(&restore.report);
     if !notes.is_empty() {
         context.print_status(&format!("not in effect:\n{}", notes.trim_end()));
     }
-    plan.print_result(context)
+    // Once the progress is cleared, repeating the command would load everything again. It must
+    // therefore report its result first, and then must not look as if it had failed.
+    let _ignored = Stop::on_signal()?;
+    plan.print_result(context)?;
+    restore.end(own_user.as_deref())
 }
 
 /// The steps that change the cluster.
@@ -95,8 +100,8 @@ impl Restore<'_> {
         if plan.is_loaded {
             return Ok(());
         }
-        self.import(&[Stage::Vhosts, Stage::Policies, Stage::Objects])?;
-        let targets = plan.begin(self.source, self.api)?;
+        self.import(&[Stage::Vhosts, Stage::Policies])?;
+        let targets = plan.begin(self.source, self.api, || self.import(&[Stage::Objects]))?;
         // An earlier binding could let a publish into a queue before the restore has claimed it. A
         // later one would receive its exchange's restored history for a second time.
         self.import(&[Stage::Bindings])?;
@@ -107,35 +112,43 @@ impl Restore<'_> {
     /// Puts the queues in service.
     fn finish(&self) -> Result<(), Failure> {
         let targets = self.api.check_all(&self.source.queues)?.queues;
-        let mut loaded: Vec<_> = self.source.queues.iter().zip(targets).collect();
-        for (queue, target) in &loaded {
-            // A forced recovery of a shard can lose messages that it had accepted.
-            if target.state != RestoreState::Loaded && target.messages != queue.messages {
-                return Err(Failure::Software(format!(
-                    "{} has received {} of {} messages; delete it and repeat the command",
-                    describe_queue(&queue.info),
-                    target.messages,
-                    queue.messages
-                )));
-            }
+        for (queue, target) in self.source.queues.iter().zip(targets) {
+            let problem = match target.state {
+                RestoreState::Loaded => continue,
+                RestoreState::Loading if target.messages == queue.messages => continue,
+                // A forced recovery of a shard can lose messages that it had accepted.
+                RestoreState::Loading => format!(
+                    "has received only {} of {} messages; move any messages of clients elsewhere, delete it, and repeat the command",
+                    target.messages, queue.messages
+                ),
+                RestoreState::Missing | RestoreState::Untouched if queue.messages == 0 => continue,
+                RestoreState::Missing | RestoreState::Untouched => {
+                    "is not being restored: it was deleted, or another command has completed or aborted the restore".to_owned()
+                }
+            };
+            return Err(Failure::Data(format!(
+                "{} {problem}",
+                describe_queue(&queue.info)
+            )));
         }
-        // A dead letter that is sent only once would be lost if its target were still restoring.
-        loaded.sort_by_key(|(_, target)| target.drops_refused_dead_letters);
-        let queues: Vec<_> = loaded.into_iter().map(|(queue, _)| queue.clone()).collect();
-        self.api.send_pages(Step::Finish, &queues, None)
+        self.api.send_pages(Step::Finish, &self.source.queues, None)
     }
 
-    /// Imports the remaining definitions, and clears the progress. A change of the operator's own
-    /// user may end the access to the cluster, so it is part of the last request.
-    fn import_rest(&mut self, plan: &Plan) -> Result<(), Failure> {
+    /// Imports the remaining definitions. A change of the operator's own user may end the access to
+    /// the cluster, so it is returned for the last request.
+    fn import_rest(&mut self, plan: &Plan) -> Result<Option<String>, Failure> {
         let user = self.context.client.user();
         let own_user = match plan.changes_user(user) {
             true => Some(self.importer.withhold_user(user)?),
             false => None,
         };
-        self.import(&[Stage::Parameters, Stage::Users, Stage::Permissions])
-            .map_err(advise_repeat)?;
-        let ended = (self.api).send_pages(Step::End, &self.source.queues, own_user.as_deref());
+        self.import(&[Stage::Parameters, Stage::Users, Stage::Permissions])?;
+        Ok(own_user)
+    }
+
+    /// Imports the operator's own user, and clears the progress.
+    fn end(&self, own_user: Option<&str>) -> Result<(), Failure> {
+        let ended = (self.api).send_pages(Step::End, &self.source.queues, own_user);
         let failure = match ended {
             Ok(()) | Err(Failure::Data(_)) => return ended,
             Err(failure) => failure,
@@ -145,6 +158,7 @@ impl Restore<'_> {
             "warning: all messages are restored, but the last request failed: {failure}; if `warrenctl doctor` reports the restore, repeat the command"
         ));
         if own_user.is_some() {
+            let user = self.context.client.user();
             output::write_status(&format!(
                 "warning: user '{user}' may still have the previous password and tags"
             ));

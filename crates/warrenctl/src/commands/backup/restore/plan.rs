@@ -15,6 +15,8 @@ use crate::output::{self, cell_of, count};
 
 /// Starts an import's note on an object that exists with other properties.
 const DIFFERS: &str = "left unchanged: ";
+/// How often the queues are declared, because one with `x-expires` may expire before its claim.
+const DECLARE_ATTEMPTS: usize = 3;
 
 /// A restore without conflicts.
 pub(super) struct Plan {
@@ -42,13 +44,18 @@ impl Plan {
             )));
         }
         let has = |state| cluster.queues.iter().any(|target| target.state == state);
-        let plan = Self {
-            is_loaded: has(RestoreState::Loaded) && !has(RestoreState::Loading),
+        // A queue that was deleted since is loaded again, unless others may have lost their progress.
+        let is_loaded = has(RestoreState::Loaded)
+            && !has(RestoreState::Loading)
+            && (has(RestoreState::Untouched) || !has(RestoreState::Missing));
+        let mut plan = Self {
+            is_loaded,
             targets: cluster.queues,
             definitions: importer.dry_run()?,
             messages: source.messages(),
         };
         if plan.is_loaded {
+            plan.messages = plan.loaded_earlier();
             plan.warn_of_skipped_queues(source);
             return Ok(plan);
         }
@@ -67,53 +74,42 @@ impl Plan {
         for (queue, target) in source.queues.iter().zip(&self.targets) {
             if target.state != RestoreState::Loaded {
                 output::write_status(&format!(
-                    "warning: skipping {}, which an earlier attempt has loaded; if it was deleted since, restore it with --queue",
+                    "warning: skipping {}, which an earlier attempt has loaded; if it has lost its messages since, restore it with --queue",
                     describe_queue(&queue.info)
                 ));
             }
         }
     }
 
-    /// Claims the queues, and returns the state of each. Clients may have caused a conflict since
-    /// the check. The new claims are then released.
+    /// Declares and claims the queues, and returns the state of each. Clients may have caused a
+    /// conflict since the check. The new claims are then released.
     pub(super) fn begin(
         &self,
         source: &Source,
         api: &RestoreApi<'_>,
+        mut declare: impl FnMut() -> Result<(), Failure>,
     ) -> Result<Vec<RestoreTarget>, Failure> {
         let mut targets = self.targets.clone();
-        let (queues, mut unclaimed): (Vec<_>, Vec<_>) =
-            (source.queues.iter().cloned().zip(&mut targets))
-                .filter(|(_, target)| {
-                    matches!(
-                        target.state,
-                        RestoreState::Missing | RestoreState::Untouched
-                    )
-                })
-                .unzip();
-        for (page, start) in queues.chunks(PAGE_QUEUES).zip((0..).step_by(PAGE_QUEUES)) {
-            let mut begun = api.targets(Step::Begin, page, None)?.queues;
-            for target in begun
-                .iter_mut()
-                .filter(|target| target.state == RestoreState::Missing)
-            {
-                target.conflict = Some("was deleted, or has expired".to_owned());
-            }
-            let conflicts = queue_conflicts(page, &begun);
-            if !conflicts.is_empty() {
-                if start > 0 {
-                    api.send_pages(Step::Abort, &queues[..start], None)?;
-                }
-                return Err(conflict_failure(
-                    "the queues were declared, but not loaded",
-                    &conflicts,
-                ));
-            }
-            for (target, state) in unclaimed[start..].iter_mut().zip(begun) {
-                **target = state;
+        for _ in 0..DECLARE_ATTEMPTS {
+            declare()?;
+            claim(&source.queues, &mut targets, api)?;
+            if targets.iter().all(is_claimed) {
+                return Ok(targets);
             }
         }
-        Ok(targets)
+        let mut new_claims = Vec::new();
+        for ((queue, before), target) in source.queues.iter().zip(&self.targets).zip(&mut targets) {
+            if target.state == RestoreState::Missing {
+                target.conflict = Some("was deleted, or has expired".to_owned());
+            } else if is_claimed(target) && target.messages == 0 && !is_claimed(before) {
+                new_claims.push(queue.clone());
+            }
+        }
+        api.send_pages(Step::Abort, &new_claims, None)?;
+        Err(conflict_failure(
+            "the queues were declared, but not loaded",
+            &queue_conflicts(&source.queues, &targets),
+        ))
     }
 
     pub(super) fn changes_user(&self, name: &str) -> bool {
@@ -124,10 +120,7 @@ impl Plan {
     }
 
     fn loaded_earlier(&self) -> u64 {
-        match self.is_loaded {
-            true => self.messages,
-            false => self.targets.iter().map(|target| target.messages).sum(),
-        }
+        self.targets.iter().map(|target| target.messages).sum()
     }
 
     pub(super) fn summary(&self) -> String {
@@ -168,6 +161,31 @@ impl Plan {
     pub(super) fn print_result(&self, context: &Context) -> Result<(), Failure> {
         context.print_text(&self.to_json(), || format!("restored {}\n", self.summary()))
     }
+}
+
+/// Tries to claim the queues that are not claimed yet, and updates their states.
+fn claim(
+    queues: &[StoredQueue],
+    targets: &mut [RestoreTarget],
+    api: &RestoreApi<'_>,
+) -> Result<(), Failure> {
+    let (queues, mut unclaimed): (Vec<_>, Vec<_>) = (queues.iter().cloned().zip(targets))
+        .filter(|(_, target)| !is_claimed(target))
+        .unzip();
+    for (page, targets) in queues
+        .chunks(PAGE_QUEUES)
+        .zip(unclaimed.chunks_mut(PAGE_QUEUES))
+    {
+        let begun = api.targets(Step::Begin, page, None)?.queues;
+        for (target, state) in targets.iter_mut().zip(begun) {
+            **target = state;
+        }
+    }
+    Ok(())
+}
+
+fn is_claimed(target: &RestoreTarget) -> bool {
+    matches!(target.state, RestoreState::Loading | RestoreState::Loaded)
 }
 
 fn queue_conflicts(queues: &[StoredQueue], targets: &[RestoreTarget]) -> Vec<String> {
