@@ -285,6 +285,7 @@ impl Placer {
             {
                 continue;
             }
+            let is_table_current = self.placement.cluster.metadata().may_route();
             let (placed, preferred, is_up) = {
                 let table = self.placement.cluster.metadata().table().read();
                 let Some(placed) = table.placement(shard) else {
@@ -303,6 +304,11 @@ impl Placer {
                 continue;
             }
             if !membership_matches(&status, &placed) {
+                // After a restart, the table may be older than the shard's membership. Following it
+                // would undo a move, and delete the replicas that the move has added.
+                if !is_table_current {
+                    continue;
+                }
                 // Moving a shard to nodes without a working majority would stall it. Without a lease,
                 // the change would fail and only keep other shards from their turn.
                 if !self.placement.health.could_commit(&placed)
