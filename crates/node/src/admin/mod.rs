@@ -16,6 +16,7 @@ pub(crate) mod log_level;
 pub(crate) mod membership;
 pub(crate) mod observe;
 pub(crate) mod process;
+mod process_usage;
 mod queue_totals;
 pub(crate) mod replay;
 pub mod restore;

@@ -1,5 +1,6 @@
 //! Information about a node's process and peer links, for the admin API.
 
+use super::process_usage::ProcessUsage;
 use crate::admin::Admin;
 use crate::admin::certificates::Certificate;
 use crate::admin::integrity::IntegrityReport;
@@ -192,15 +193,20 @@ impl Admin {
         let (received_bytes, sent_bytes) = self.registry.traffic();
         let unopened = *self.placement.inbox.unopened.lock();
         let health = &self.placement.health;
+        // Peers receive these figures, and a seeded run must send the same packets each time.
+        let usage = match self.cluster.local.config.seed {
+            Some(_) => ProcessUsage::default(),
+            None => ProcessUsage::read(),
+        };
         NodeInfo {
             uptime_ms: u64::try_from(self.cluster.local.started.elapsed().as_millis())
                 .unwrap_or(u64::MAX),
             clock: self.cluster.clock.status(),
-            os_pid: std::process::id(),
-            processors: std::thread::available_parallelism().map_or(1, |n| n.get() as u64),
-            memory_used: memory_used().unwrap_or(0),
-            fd_used: std::fs::read_dir("/proc/self/fd").map_or(0, |all| all.count() as u64),
-            fd_total: resource_limit("Max open files").unwrap_or(0),
+            os_pid: usage.pid,
+            processors: usage.processors,
+            memory_used: usage.memory,
+            fd_used: usage.descriptors,
+            fd_total: usage.descriptors_max,
             sockets_max: self.registry.sockets.limit(),
             alarm: self.alarms.low().memory,
             low_on_disk: self.alarms.low().disk,
@@ -229,8 +235,8 @@ impl Admin {
             unroutable: self.counters.unroutable.recent(Instant::now()),
             integrity: self.integrity(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            threads: threads().unwrap_or(0),
-            threads_total: resource_limit("Max processes").or_else(host_thread_limit),
+            threads: usage.threads,
+            threads_total: usage.threads_max,
             run_queue: self.cluster.local.run_queue_depth() as u64,
             disk_free: self.alarms.free_disk_bytes(),
             disk_free_limit: self.alarms.watermarks.disk_free_limit(),
@@ -239,49 +245,5 @@ impl Admin {
             log_level: self.log_level(),
             certificates: self.certificates.read().clone(),
         }
-    }
-}
-
-/// Returns the resident memory of this process in bytes.
-fn memory_used() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find(|line| line.starts_with("VmRSS:"))?;
-    let kibibytes: u64 = line.split_whitespace().nth(1)?.parse().ok()?;
-    Some(kibibytes * 1024)
-}
-
-/// Returns the number of threads in this process.
-fn threads() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find(|line| line.starts_with("Threads:"))?;
-    line.split_whitespace().nth(1)?.parse().ok()
-}
-
-/// Returns the host-wide thread limit.
-fn host_thread_limit() -> Option<u64> {
-    let most = std::fs::read_to_string("/proc/sys/kernel/threads-max").ok()?;
-    most.trim().parse().ok()
-}
-
-/// Returns this process's soft limit on a resource, or `None` if it is unlimited.
-fn resource_limit(resource: &str) -> Option<u64> {
-    let limits = std::fs::read_to_string("/proc/self/limits").ok()?;
-    let line = limits
-        .lines()
-        .find_map(|line| line.strip_prefix(resource))?;
-    line.split_whitespace().next()?.parse().ok()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn process_usage_is_read_from_procfs() {
-        assert!(memory_used().unwrap() > 1 << 20);
-        assert!(resource_limit("Max open files").unwrap() >= 64);
-        assert!(threads().unwrap() >= 1);
-        assert!(host_thread_limit().unwrap() > 1);
-        assert_eq!(resource_limit("Max moons"), None);
     }
 }
