@@ -32,6 +32,12 @@ pub struct Manifest {
     pub exclusive_queues: u64,
     /// The number of deleted queues whose pending dead letters are omitted.
     pub deleted_queues: u64,
+    /// The number of queues that an export left empty, because it had no replica of their shard.
+    #[serde(default)]
+    pub lost_queues: u64,
+    /// The number of damaged messages that an export skipped.
+    #[serde(default)]
+    pub unreadable_messages: u64,
     pub(super) files: BTreeMap<FileName, FileSummary>,
     /// The BLAKE3 hash of the manifest, in hexadecimal. It identifies the backup.
     pub checksum: String,

@@ -45,6 +45,8 @@ impl BackupWriter {
                 non_durable_queues: header.non_durable_queues,
                 exclusive_queues: header.exclusive_queues,
                 deleted_queues: header.deleted_queues,
+                lost_queues: 0,
+                unreadable_messages: 0,
                 files: BTreeMap::new(),
                 checksum: String::new(),
             },
@@ -60,6 +62,12 @@ impl BackupWriter {
     /// Returns the number of messages so far.
     pub fn messages(&self) -> u64 {
         self.manifest.messages
+    }
+
+    /// Records what an export could not read, so that the backup does not pass for a complete one.
+    pub fn set_losses(&mut self, lost_queues: u64, unreadable_messages: u64) {
+        self.manifest.lost_queues = lost_queues;
+        self.manifest.unreadable_messages = unreadable_messages;
     }
 
     /// Adds one of the frames between `Begin` and `End`.

@@ -14,12 +14,16 @@ impl StoredCluster {
     pub fn backup_header(&self, cluster: String, created_ms: u64) -> io::Result<BackupHeader> {
         let table = self.table().read();
         let plan = BackupPlan::new(&table, &BackupScope::Cluster).map_err(io::Error::other)?;
+        let deleted = (self.replicas.iter().flatten())
+            .flat_map(|(_, replica)| replica.queues_with_dead_letters())
+            .filter(|id| table.queue_by_id(*id).is_none());
         Ok(BackupHeader {
             created_ms,
             cluster,
             feature_level: table.level().0.into(),
             non_durable_queues: plan.non_durable_queues,
             exclusive_queues: plan.exclusive_queues,
+            deleted_queues: deleted.count() as u64,
             ..BackupHeader::default()
         })
     }

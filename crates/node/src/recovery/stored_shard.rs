@@ -110,6 +110,11 @@ impl StoredShard {
         })
     }
 
+    pub(super) fn queues_with_dead_letters(&self) -> impl Iterator<Item = QueueId> {
+        (self.replica.state.queues())
+            .filter_map(|(id, index)| index.has_pending_dead_letters().then_some(id))
+    }
+
     pub(super) fn copy_for_backup(&self) -> ShardCopy {
         let log = self.log.clone();
         let log = Box::new(move |index| log.payload(index));

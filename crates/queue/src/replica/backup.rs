@@ -45,6 +45,11 @@ impl ShardState {
 }
 
 impl QueueIndex {
+    /// Whether any message is waiting for its dead-letter targets.
+    pub fn has_pending_dead_letters(&self) -> bool {
+        self.states().dead_letters().next().is_some()
+    }
+
     /// Returns the key of the message at `position`, if it has one.
     pub fn exported_key(&self, position: u64) -> Option<ExportedKey> {
         self.keys()?.export_at(position)

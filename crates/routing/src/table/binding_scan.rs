@@ -118,6 +118,12 @@ impl Table {
         until < end
     }
 
+    /// Like [`Self::bindings`], but returns copies.
+    pub fn binding_copies(&self, vhost: &str) -> impl Iterator<Item = BindingCopy> {
+        self.binding_numbers(self.find_vhost(vhost))
+            .map(|number| self.copy_binding(number))
+    }
+
     /// Returns a copy of the stored binding, if it exists.
     pub fn binding(&self, binding: &Binding) -> Option<BindingCopy> {
         let number = self.find_binding(binding).ok().flatten()?;

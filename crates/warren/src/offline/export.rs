@@ -27,6 +27,11 @@ pub(crate) fn run(file: &ConfigFile, others: &[PathBuf], to: &Path) -> anyhow::R
     created.with_context(|| format!("failed to create {}", to.display()))?;
     let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
     let header = cluster.backup_header(file.cluster.name.clone(), now_ms)?;
+    if header.deleted_queues > 0 {
+        eprintln!(
+            "warren: the export omits the dead letters of deleted queues that had not reached their targets"
+        );
+    }
     let mut backup = BackupWriter::new(to, header, Scope::default());
     backup.write(&Frame::Definitions(
         export_definitions(&cluster.table().read()).into(),
@@ -58,6 +63,14 @@ pub(crate) fn run(file: &ConfigFile, others: &[PathBuf], to: &Path) -> anyhow::R
 fn complete_backup(cluster: &StoredCluster, mut backup: BackupWriter) -> anyhow::Result<u64> {
     let unreadable =
         cluster.backup_frames(&mut |frame| backup.write(&frame).map_err(io::Error::other))?;
+    let lost = cluster
+        .shards()
+        .iter()
+        .filter(|shard| shard.source.is_none());
+    backup.set_losses(
+        lost.map(|shard| shard.queues.len() as u64).sum(),
+        unreadable,
+    );
     backup.finish()?;
     Ok(unreadable)
 }

@@ -28,7 +28,11 @@ async fn create(
 ) -> Result<Response, Error> {
     let (scope, actor) = (parse_scope(&parameters)?, access::current_actor());
     let exemption = slot.map(|slot| slot.exempt_from_lifetime());
-    let backup = Backup::begin(node.admin(), &scope, &actor).await?;
+    // A disconnect cannot stop the copying of the table, so it must not release that copy's permit.
+    let begun = tokio::spawn(async move { Backup::begin(node.admin(), &scope, &actor).await });
+    let backup = begun
+        .await
+        .map_err(|error| Error::unavailable(error.to_string()))??;
     let (client, parts) = mpsc::channel(1);
     tokio::spawn(async move {
         let last = backup.send(export_definitions, &client).await;
@@ -73,6 +77,7 @@ impl From<BackupError> for Error {
             | BackupError::NoQuorum(_)
             | BackupError::DiskAlarm
             | BackupError::MemoryAlarm(_)
+            | BackupError::TableMemory(_)
             | BackupError::Source { .. }
             | BackupError::Stalled(_)
             | BackupError::Disconnected => Self::unavailable(reason),

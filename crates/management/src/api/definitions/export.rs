@@ -27,7 +27,7 @@ use serde_json::{Value, json};
 use std::ops::Deref;
 use std::sync::Arc;
 use warren_node::{COMPATIBLE_VERSION, Node};
-use warren_routing::{BindingCopy, BindingFilter, BindingScan, Table};
+use warren_routing::{BindingCopy, BindingFilter, Table};
 
 /// Exports the definitions of the whole cluster.
 pub(crate) async fn export_cluster(
@@ -56,12 +56,10 @@ pub fn export_definitions(table: &Table) -> Vec<u8> {
     }
     export.text.write_raw("],\"bindings\":[");
     for vhost in &vhosts {
-        let mut scan = BindingScan::new(&vhost.name, BindingFilter::All);
-        while table.copy_bindings(&mut scan, CHUNK_SIZE) {}
-        let mut bindings = scan.into_bindings();
-        bindings.retain(|binding| vhost.has_endpoints_of(binding));
-        bindings.sort_unstable();
-        export.rows.write_rows(&bindings, &mut export.text);
+        let bindings = table.binding_copies(&vhost.name);
+        for binding in bindings.filter(|binding| vhost.has_endpoints_of(binding)) {
+            export.rows.write_rows(&[binding], &mut export.text);
+        }
     }
     export.text.write_raw("]}");
     export.text.take()

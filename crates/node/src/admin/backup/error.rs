@@ -43,6 +43,12 @@ pub enum BackupError {
         "node '{0}' has too little memory for a copy of its queue indexes; raise its memory watermark, or back up fewer queues at a time"
     )]
     MemoryAlarm(String),
+    /// The contacted node has no room for a copy of the definitions, which takes about this many bytes.
+    #[error(
+        "this node needs about {} MiB below its memory watermark for a copy of the definitions; use another node, or raise the watermark",
+        .0.div_ceil(1 << 20)
+    )]
+    TableMemory(u64),
     /// A node from which the backup reads has failed, or has lost its replica.
     #[error("failed to read shard {shard} from node '{node}': {cause}")]
     Source {

@@ -30,7 +30,7 @@ pub(super) async fn establish(
     let (table, plan) = pin_and_copy_table(sources, scope).await?;
     sources.retain(|shard| plan.shards.contains_key(shard));
     let created_ms = cluster.clock.now_ms();
-    let deleted_queues = await_dead_letters(sources, &table, scope).await?;
+    let deleted_queues = await_dead_letters(sources, &table, &plan, scope).await?;
     let header = BackupHeader {
         created_ms,
         cluster: cluster.cluster_name(),
@@ -49,6 +49,13 @@ async fn pin_and_copy_table(
     sources: &Sources,
     scope: &BackupScope,
 ) -> Result<(Table, BackupPlan), BackupError> {
+    // A copy of a large table takes seconds, so the first one should be the last.
+    let likely = scope.likely_shards(&sources.admin().cluster.metadata().table().read());
+    // The loop reports a failure if the shard turns out to be needed.
+    let _ = sources
+        .ask_leaders(likely, &ShardRequest::Pin, Duration::ZERO)
+        .await;
+    let mut is_repeated = false;
     loop {
         let (table, plan) = copy_table(sources.admin(), scope).await?;
         let pins = sources.pins();
@@ -64,7 +71,7 @@ async fn pin_and_copy_table(
             .ask_leaders(missing, &ShardRequest::Pin, OUTAGE_MAX)
             .await?;
         plan.require_all(&sources.pins())?;
-        if !pins.is_empty() {
+        if std::mem::replace(&mut is_repeated, true) {
             // Queues are being declared, so each further round could find another shard.
             sources
                 .ask_leaders(others, &ShardRequest::Pin, Duration::ZERO)
@@ -94,17 +101,25 @@ async fn copy_table(
 async fn await_dead_letters(
     sources: &Sources,
     table: &Table,
+    plan: &BackupPlan,
     scope: &BackupScope,
 ) -> Result<u64, BackupError> {
     let request = ShardRequest::DeletedQueues {
         table_index: table.index(),
         vhost: scope.names().0.map(str::to_owned),
     };
+    // A shard whose election ends in time for step 3 must not be skipped here.
+    let (needed, others) = table
+        .active_shards()
+        .partition(|shard| plan.shards.contains_key(shard));
+    let mut pending = sources.ask_leaders(needed, &request, OUTAGE_MAX).await?;
+    plan.require_all(&pending)?;
+    pending.extend(
+        sources
+            .ask_leaders(others, &request, DEAD_LETTER_WAIT)
+            .await?,
+    );
     let until = Instant::now() + DEAD_LETTER_WAIT;
-    let shards = table.active_shards().collect();
-    let mut pending = sources
-        .ask_leaders(shards, &request, DEAD_LETTER_WAIT)
-        .await?;
     loop {
         pending.retain(|_, response| response.count > 0);
         if pending.is_empty() || Instant::now() >= until {

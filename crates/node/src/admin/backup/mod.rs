@@ -15,6 +15,7 @@ mod plan;
 mod protocol;
 mod source;
 mod sources;
+mod table_memory;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -26,6 +27,7 @@ pub(crate) use source::serve_peer;
 pub use transfer::encode_frame;
 
 use crate::admin::Admin;
+use crate::alarms::charge::MemoryCharge;
 use crate::auth::audit::{self, Actor};
 use bytes::Bytes;
 use sources::Sources;
@@ -50,6 +52,7 @@ pub struct Backup {
     sources: Sources,
     header: BackupHeader,
     table: Table,
+    table_memory: MemoryCharge,
     scope: BackupScope,
     actor: Actor,
     _permit: OwnedSemaphorePermit,
@@ -95,12 +98,14 @@ impl Backup {
         check_disks(admin)?;
         let permit = admin.backups.permits.clone().try_acquire_owned();
         let _permit = permit.map_err(|_| BackupError::Busy(COORDINATED_MAX))?;
+        let table_memory = table_memory::reserve(admin)?;
         let sources = Sources::new(admin);
         let (header, table) = instant::establish(&sources, scope).await?;
         Ok(Self {
             sources,
             header,
             table,
+            table_memory,
             scope: scope.clone(),
             actor: actor.clone(),
             _permit,
@@ -113,7 +118,9 @@ impl Backup {
     /// Returns the last frame instead of sending it, because a stalled client has no room for it.
     pub async fn send(self, export: fn(&Table) -> Vec<u8>, client: &mpsc::Sender<Bytes>) -> Frame {
         let (table, messages) = (self.table, self.header.expected_messages);
-        let definitions = run_blocking(self.sources.admin(), move || export(&table));
+        let definitions = run_blocking(self.sources.admin(), move || {
+            (export(&table), self.table_memory)
+        });
         let sent = tokio::select! {
             biased;
             () = client.closed() => Err(BackupError::Disconnected),

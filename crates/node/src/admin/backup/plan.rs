@@ -2,13 +2,15 @@
 
 use super::BackupError;
 use crate::worker::store::backup::{SelectedKind, SelectedQueue};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use warren_model::ShardId;
 use warren_model::command::QueueLocation;
 use warren_routing::{QueueView, STREAM, Table};
 
 /// The most queues that an error names.
 const NAMED_QUEUES_MAX: usize = 20;
+/// The most queues of a virtual host that are visited under the routing table's lock.
+const SAMPLED_QUEUES_MAX: usize = 2048;
 
 /// The queues whose messages a backup holds.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,6 +37,25 @@ pub(crate) struct BackupPlan {
 }
 
 impl BackupScope {
+    /// Predicts the shards of the selected queues, quickly enough for a table that is in use.
+    pub(super) fn likely_shards(&self, table: &Table) -> Vec<ShardId> {
+        let shard_of = |queue: QueueView<'_>| match queue.place {
+            QueueLocation::Shard(shard) => Some(shard),
+            QueueLocation::Node(..) => None,
+        };
+        let is_used = |shard: &ShardId| table.queues_in(*shard) > 0;
+        match self {
+            Self::Cluster => table.active_shards().filter(is_used).collect(),
+            Self::Vhost(vhost) => {
+                let sample = table.queues(vhost).take(SAMPLED_QUEUES_MAX);
+                Vec::from_iter(BTreeSet::from_iter(sample.filter_map(shard_of)))
+            }
+            Self::Queue { vhost, name } => {
+                Vec::from_iter(table.queue(vhost, name).and_then(shard_of))
+            }
+        }
+    }
+
     /// Returns the names of the selected virtual host and queue.
     pub(super) fn names(&self) -> (Option<&str>, Option<&str>) {
         match self {

@@ -23,7 +23,7 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 const TABLE_TIMEOUT: Duration = Duration::from_secs(1);
 const COPIES_PER_SHARD_MAX: usize = 4;
 /// A memory alarm ends the backups if their copies take the watermark divided by this.
-const MEMORY_DIVISOR: u64 = 16;
+pub(super) const MEMORY_DIVISOR: u64 = 16;
 
 /// A shard and the id of a backup.
 type CopyKey = (ShardId, String);

@@ -4,6 +4,7 @@ use super::held_copy::PART_BYTES_MAX;
 use super::protocol::ShardRequest;
 use super::sources::Sources;
 use super::{BackupError, check_disks};
+use crate::alarms::charge::MemoryCharge;
 use crate::worker::store::backup::Pass;
 use bytes::Bytes;
 use std::collections::BTreeMap;
@@ -37,16 +38,18 @@ impl<'a> Transfer<'a> {
     pub(super) async fn run(
         mut self,
         header: BackupHeader,
-        definitions: impl Future<Output = Vec<u8>>,
+        definitions: impl Future<Output = (Vec<u8>, MemoryCharge)>,
     ) -> Result<(), BackupError> {
         self.send_frame(&Frame::Begin(header)).await?;
         self.send_pass(Pass::Queues).await?;
         // A pinned log keeps everything that is published, so the logs go first.
         self.send_pass(Pass::Log).await?;
-        for piece in definitions.await.chunks(self.part_bytes) {
+        let (text, charge) = definitions.await;
+        for piece in text.chunks(self.part_bytes) {
             self.send_frame(&Frame::Definitions(Bytes::copy_from_slice(piece)))
                 .await?;
         }
+        drop((text, charge));
         self.send_pass(Pass::Stored).await
     }
 

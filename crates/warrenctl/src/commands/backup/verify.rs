@@ -24,7 +24,25 @@ pub(super) fn open_verified(
     let mut progress = Progress::new("verifying", backup.manifest().messages, quiet);
     progress.update(0);
     let queues = backup.verify(&mut |messages| progress.update(messages))?;
+    warn_of_losses(backup.manifest());
     Ok((backup, queues))
+}
+
+/// Reports the confirmed messages that a backup is known to lack.
+fn warn_of_losses(manifest: &Manifest) {
+    if manifest.deleted_queues > 0 {
+        output::write_status(&format!(
+            "warning: the backup omits the dead letters of {} that had not reached their targets",
+            count(manifest.deleted_queues as usize, "deleted queue")
+        ));
+    }
+    if manifest.unreadable_messages > 0 || manifest.lost_queues > 0 {
+        output::write_status(&format!(
+            "warning: the backup is an incomplete export: it lacks {}, and the messages of {} in lost shards",
+            count(manifest.unreadable_messages as usize, "damaged message"),
+            count(manifest.lost_queues as usize, "queue")
+        ));
+    }
 }
 
 /// Prints what a backup holds and what it omits.
@@ -34,12 +52,6 @@ pub(super) fn describe(
     manifest: &Manifest,
     format: Format,
 ) -> Result<(), Failure> {
-    if manifest.deleted_queues > 0 {
-        output::write_status(&format!(
-            "warning: the backup omits the dead letters of {} that had not reached their targets",
-            count(manifest.deleted_queues as usize, "deleted queue")
-        ));
-    }
     output::print(format, &json!(manifest), || {
         format!(
             "{action} {}: definitions and {} in {}, {}\nomitted: the messages of {} and {}\n",
