@@ -167,3 +167,20 @@ def test_trimmed_routing_history_returns_its_space(tmp_path: Path) -> None:
             channel.exchange_delete("churn")
         eventually(lambda: sum(file.stat().st_size for file in data_dir(cluster, 1).glob("*.sst")) <= kept * 3 // 2, 90, "the space returns")
         assert not logged(cluster, "disk alarm raised")
+
+
+@pytest.mark.timed
+def test_large_declares_and_their_snapshot_fit_small_disks(tmp_path: Path) -> None:
+    size = 64 << 10
+    with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES) as cluster:
+        cluster.kill(3)
+        with Connection(cluster.amqp(1), timeout=60) as connection:
+            channel = connection.channel()
+            for number in range(100 * MIB // size):
+                channel.exchange_declare("churn", "direct", arguments={"padding": body(number, size // 2).hex()})
+                channel.exchange_delete("churn")
+        cluster.start(3)
+        oldest = [cluster.api(node).request("GET", "routing", "history", query="limit=1")[1]["oldest_id"] for node in (1, 3)]
+        assert oldest[0] == oldest[1] > 1
+        assert "disk alarm raised" not in cluster.nodes[2].log
+        eventually(lambda: not any(has_disk_alarm(cluster, node) for node in (1, 2, 3)), 90, "the space returns")

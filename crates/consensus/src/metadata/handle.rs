@@ -159,7 +159,12 @@ impl Metadata {
         core.start_task(|core| async move { core.watch_leadership().await });
         core.start_task(|core| async move { core.pause_election_timer().await });
         core.start_task(|core| async move { core.lease_table.run().await });
-        core.start_task(|core| async move { core.compare_tables().await });
+        core.start_task(|core| async move {
+            let metadata = Metadata {
+                core: Arc::clone(&core),
+            };
+            futures::join!(core.compare_tables(), metadata.limit_log_size());
+        });
         core.start_task(|core| Arc::clone(&core.proposer).run(core.leader.subscribe()));
         core.start_task(|core| async move {
             // After a rollback this incarnation may have been used before, and new proposals would

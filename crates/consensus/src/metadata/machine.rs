@@ -14,6 +14,7 @@
 //! ```text
 //! 'a' ..     proposal results (see `Dedup`)
 //! 'd'        the checksum of all other records (see `checksum`)
+//! 'g'        the marker of an unfinished installation of a snapshot (see `install`)
 //! 'h' id     a block of the routing history, from this change (8), as encoded by `routing`
 //! 'i'        version (1) archived [`LogIdRecord`]: the last applied entry
 //! 'm'        version (1) archived [`MembershipRecord`]: the last applied membership
@@ -27,6 +28,7 @@ mod access_sync;
 mod changes;
 pub(crate) mod checksum;
 mod digest_history;
+pub(super) mod install;
 pub(crate) mod offline;
 mod table_copy;
 
@@ -50,6 +52,7 @@ use warren_storage::{Space, StateStore, StorageError, Write};
 use crate::metadata::MetadataHooks;
 use crate::metadata::config::OpenError;
 use crate::metadata::dedup::{Dedup, DedupVerdict, KeyChange};
+use crate::metadata::log_size::EntrySizes;
 use crate::metadata::shared_table::SharedTable;
 use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::{
@@ -66,6 +69,8 @@ use digest_history::DigestHistory;
 const CHANGES_MAX: usize = 512;
 /// Number of pending changes at which applying waits for the state store.
 const BACKLOG_MAX: usize = 1 << 17;
+/// Sorts before `CHANGES`, so that a scan finds the marker before the blocks that it hides.
+const STAGED: u8 = b'g';
 const CHANGES: u8 = b'h';
 const LOG_ID: u8 = b'i';
 const MEMBERSHIP: u8 = b'm';
@@ -86,6 +91,7 @@ pub(crate) struct MetadataMachine {
     table: Arc<SharedTable>,
     mirror: Arc<Mirror>,
     access_sync: Arc<access_sync::AccessSync>,
+    entry_sizes: Arc<EntrySizes>,
     blocking: BlockingPool,
     hooks: Arc<dyn MetadataHooks>,
     observer: AppliedObserver,
@@ -162,6 +168,7 @@ impl MetadataMachine {
                 readers: Arc::new(tokio::sync::Semaphore::new(changes::READERS_MAX)),
             }),
             access_sync,
+            entry_sizes: Arc::default(),
             blocking,
             hooks,
             observer,
@@ -171,6 +178,10 @@ impl MetadataMachine {
 
     pub(crate) fn table(&self) -> &Arc<SharedTable> {
         &self.table
+    }
+
+    pub(super) fn entry_sizes(&self) -> &EntrySizes {
+        &self.entry_sizes
     }
 
     pub(crate) fn hooks(&self) -> &dyn MetadataHooks {
@@ -318,6 +329,7 @@ impl MetadataMachine {
         match payload {
             EntryPayload::Blank => self.table.write(|table| table.set_index(id.index)),
             EntryPayload::Normal(payload) => {
+                (self.entry_sizes).record(id.index, payload.bytes().len() as u64);
                 (results, events) =
                     self.apply_batch(&mut position, id.index, &payload, &mut changes)?
             }
@@ -491,6 +503,7 @@ fn restore(
     let mut position = AppliedState::default();
     let mut table_records = Vec::new();
     let mut verifier = RecordVerifier::default();
+    let mut first_staged = None;
     for record in records {
         let (key, value) = record?;
         verifier.add(&key, &value)?;
@@ -507,6 +520,11 @@ fn restore(
                     .map_err(|e| Malformed::new("membership", e))?;
                 position.membership = record.into_stored()?;
             }
+            Some(&STAGED) => first_staged = Some(value),
+            Some(&CHANGES)
+                if first_staged
+                    .as_ref()
+                    .is_some_and(|first: &Bytes| key >= *first) => {}
             Some(&CHANGES) => changes::restore(&mut position.history, &key, &value)?,
             Some(&TABLE) => table_records.push((key[1..].to_vec(), value.to_vec())),
             Some(_) if key == checksum::KEY => {}
@@ -575,13 +593,13 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
         meta: &SnapshotMeta,
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
-        let SnapshotData::Received(records) = snapshot else {
+        let SnapshotData::Received(received) = snapshot else {
             return Ok(());
         };
         let decoded = self
             .blocking
-            .run(move || (restore(records.iter().cloned().map(Ok)), records));
-        let (restored, records) = decoded.await.map_err(io::Error::other)?;
+            .run(move || (restore(received.records.iter().cloned().map(Ok)), received));
+        let (restored, received) = decoded.await.map_err(io::Error::other)?;
         let mut restored = restored.map_err(io::Error::other)?;
         restored.position.digests.mark_received();
         if restored.position.applied != meta.last_log_id {
@@ -591,18 +609,7 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
             );
             return Err(Malformed::new("snapshot", reason).io());
         }
-        let writes = std::iter::once(Write::DeleteAll).chain(
-            records
-                .into_iter()
-                .map(|(key, value)| Write::Put(key, value)),
-        );
-        // This leaves no pending change that a later write could add to the snapshot's records.
-        self.with_current_store(move |store| {
-            store.write(Space::Table, writes.collect())?;
-            // Sync first, because openraft purges the log up to this snapshot next.
-            store.sync()
-        })
-        .await?;
+        self.store_snapshot(received).await?;
         *self.position.lock() = restored.position;
         // The next move is compared with the snapshot's addresses, which are now the stored ones.
         self.access_sync.update_addresses(&restored.table);

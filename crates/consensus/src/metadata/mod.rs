@@ -10,6 +10,7 @@ mod election_timer;
 mod handle;
 mod hooks;
 mod lease;
+mod log_size;
 pub(crate) mod machine;
 mod membership;
 mod open;

@@ -68,6 +68,8 @@ impl Metadata {
             observer,
         )?;
         verify_state(&*storage.log(), METADATA, machine.applied(), None)?;
+        machine.discard_staged()?;
+        (machine.entry_sizes()).load(&*storage.log(), machine.applied())?;
         lease.set_table_trusted(false);
         lease.applied(machine.table().version(), machine.in_service());
         prepare_rollback_check(&mut config, &generations, &machine)?;

@@ -3,22 +3,31 @@
 //!
 //! The sender repeats a part that has timed out on a slow network, and the copy is ignored. Any other
 //! out-of-sequence part aborts the transfer, and the sender starts again. The whole snapshot is
-//! held in memory, as the table built from it will be.
+//! held in memory, as the table built from it will be. It is installed once the disk has room for
+//! its routing history.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use bytes::Bytes;
 use openraft::storage::Snapshot;
+use tokio::time::Instant;
 use warren_model::NodeId;
+use warren_storage::{DiskSpace, Purpose, Reservation};
 
 use crate::metadata::MetadataCore;
-use crate::metadata::machine::checksum;
+use crate::metadata::machine::{checksum, install};
 use crate::raft::bulk::unpack_records;
 use crate::raft::entry::Malformed;
 use crate::raft::messages::{Reply, SnapshotEnd};
-use crate::raft::snapshot_data::SnapshotData;
+use crate::raft::snapshot_data::{ReceivedRecords, SnapshotData};
 use crate::raft::wire::ReplySender;
 use crate::raft::{LogId, SnapshotMeta};
+
+/// How long a snapshot waits for disk space. A refusal makes the leader send all of it again.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(30);
+const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A partially received snapshot.
 #[derive(Debug)]
@@ -111,13 +120,16 @@ impl MetadataCore {
             Ok(received) => received,
             Err(error) => return Reply::Failed(error.to_string()),
         };
+        let Some(space) = self.reserve_for_history(&records).await else {
+            return Reply::Failed("no disk space for the routing history".into());
+        };
         match self
             .raft
             .install_full_snapshot(
                 vote,
                 Snapshot {
                     meta,
-                    snapshot: SnapshotData::Received(records),
+                    snapshot: SnapshotData::Received(ReceivedRecords { records, space }),
                 },
             )
             .await
@@ -127,6 +139,35 @@ impl MetadataCore {
             },
             Err(error) => Reply::Failed(error.to_string()),
         }
+    }
+
+    /// Waits for the disk space that a snapshot's history needs. It may go below the watermark,
+    /// because a node without the table cannot delete anything.
+    async fn reserve_for_history(&self, records: &[(Bytes, Bytes)]) -> Option<Reservation> {
+        let budget = self.generations.storage().budget().clone();
+        let history = self.machine.bytes_to_stage(records);
+        if history <= install::BATCH_BYTES {
+            return Some(budget.reserve_essential(DiskSpace::bytes(history)));
+        }
+        // The engine's write-ahead log holds a second copy, up to the size of the disk reserve.
+        let volume = budget.status().map(|status| status.volume);
+        let reserve = volume.map_or(0, |disk| (disk.held_reserve + disk.released_reserve).bytes);
+        let needed = DiskSpace::bytes(history + history.min(reserve));
+        let deadline = Instant::now() + SPACE_TIMEOUT;
+        while !self.stopped.load(Ordering::Acquire) {
+            if let Some(space) = budget.try_reserve(needed, Purpose::Reclaim) {
+                return Some(space);
+            }
+            if Instant::now() >= deadline {
+                tracing::warn!(
+                    needed_bytes = needed.bytes,
+                    "no disk space for the routing history; this node cannot catch up until space is freed"
+                );
+                break;
+            }
+            tokio::time::sleep(SPACE_POLL_INTERVAL).await;
+        }
+        None
     }
 }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use warren_storage::{Scan, StorageError};
+use warren_storage::{Reservation, Scan, StorageError};
 
 use crate::raft::snapshot_sender::ShardSnapshot;
 
@@ -15,9 +15,17 @@ pub(crate) enum SnapshotData {
     /// A scan of a shard's state that the replica is still preparing.
     PendingScan(BoxFuture<'static, Result<ShardSnapshot, StorageError>>),
     /// Records received from the leader.
-    Received(Vec<(Bytes, Bytes)>),
+    Received(ReceivedRecords),
     /// Records received from the leader and already staged in a shard's replica.
     Staged,
+}
+
+/// A snapshot of the metadata group that is ready to be installed.
+pub(crate) struct ReceivedRecords {
+    /// The keys and values, in key order.
+    pub(crate) records: Vec<(Bytes, Bytes)>,
+    /// The disk space for the routing history among them.
+    pub(crate) space: Reservation,
 }
 
 impl std::fmt::Debug for SnapshotData {

@@ -6,7 +6,7 @@ use warren_model::FeatureLevel;
 use super::cluster::{MetadataCluster, TIMEOUT, bind, declare_ok, seeds};
 use crate::{Config, Metadata};
 
-async fn blocks(metadata: &Metadata) -> Vec<(u64, Bytes)> {
+pub(super) async fn blocks(metadata: &Metadata) -> Vec<(u64, Bytes)> {
     metadata.barrier(TIMEOUT).await.unwrap();
     metadata
         .read_changes(|history| history.blocks())
