@@ -31,7 +31,8 @@ class Relay:
         self.drops = False  # whether everything is lost, in both directions, without a word
         self.dropped_ports: set[int] = set()  # the senders whose datagrams, and the replies to them, are lost
         self.slow_port: int | None = None  # the sender whose datagrams are limited to `SLOW_BYTES_PER_S`
-        self._slow_until = 0.0
+        self.slows_all = False  # whether each sender has that limit
+        self._slow_until: dict[int, float] = {}
         self.carried = 0
         self.front = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.front.bind((HOST, 0))
@@ -77,10 +78,11 @@ class Relay:
                 if self.dropped_ports and sender is None and source not in self._back:
                     continue
                 due = time.monotonic() + self.delay_s
-                if sender is None and source[1] == self.slow_port:
-                    if self._slow_until > due + SLOW_QUEUE_S:
+                if sender is None and (self.slows_all or source[1] == self.slow_port):
+                    busy_until = self._slow_until.get(source[1], 0.0)
+                    if busy_until > due + SLOW_QUEUE_S:
                         continue
-                    due = self._slow_until = max(self._slow_until, due) + len(datagram) / SLOW_BYTES_PER_S
+                    due = self._slow_until[source[1]] = max(busy_until, due) + len(datagram) / SLOW_BYTES_PER_S
                 if sender is not None:
                     out, to = self.front, sender
                 else:

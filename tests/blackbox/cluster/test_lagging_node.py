@@ -90,6 +90,27 @@ def test_lagging_node_keeps_its_clients_and_queues(cluster: Cluster) -> None:
     eventually(lambda: api.get("cluster")["verdict"]["state"] == "available", TIMEOUT, "the cluster is available")
 
 
+def test_backlog_of_deliveries_does_not_close_the_clients_of_a_lagging_node(cluster: Cluster) -> None:
+    consumer, bystander = (connect(cluster, name, FAR).channel() for name in ("consumer", "bystander"))
+    bystander.queue_declare("kept", durable=False, exclusive=True)
+    publishers = {f"on-{node}": confirming(connect(cluster, "app", node)) for node in (1, 2)}
+    for queue, publisher in publishers.items():
+        publisher.queue_declare(queue, durable=False)
+        consumer.consume(queue, no_ack=False)
+    assert publishers["on-1"].routed("", "kept", b"before")
+
+    cluster.relay.slows_all = True
+    start_lag(cluster, cluster.leader(1))
+    for queue, publisher in publishers.items():
+        assert publisher.routed("", queue, os.urandom(2_000_000))
+    assert consumer.quiet(10, "basic.deliver") == [], "the deliveries are still on their way"
+
+    cluster.relay.slows_all, cluster.relay.slow_port = False, None
+    assert len(consumer.deliveries(2, timeout=TIMEOUT)) == 2
+    eventually(cluster.nodes[FAR - 1].healthy, TIMEOUT, "the far node has caught up")
+    assert bystander.bodies("kept") == [b"before"]
+
+
 def test_other_nodes_take_over_the_work_of_a_lagging_node(cluster: Cluster) -> None:
     leader = cluster.leader(1)
     api, near = cluster.api(leader), confirming(connect(cluster, "app", leader))

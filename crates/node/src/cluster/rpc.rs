@@ -21,6 +21,8 @@ use warren_transport::{Frame, TrafficClass};
 /// heartbeats.
 const IDLE_POLLS_MAX: u32 = 12;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// A larger request or its response would delay the renewal of leases on a slow network.
+const URGENT_BYTES_MAX: usize = 4 << 10;
 
 /// A request to another node. Variant and field names are part of the wire format.
 #[derive(Serialize, Deserialize)]
@@ -175,6 +177,17 @@ pub(crate) enum AdminRequest {
     },
 }
 
+impl AdminRequest {
+    /// Returns the class of this request, whose encoding has `len` bytes, and of its response.
+    fn traffic_class(&self, len: usize) -> TrafficClass {
+        // A lagging node closes all connections if its standing waits behind their deliveries.
+        match matches!(self, Self::Standing { .. }) && len <= URGENT_BYTES_MAX {
+            true => TrafficClass::Control,
+            false => TrafficClass::Delivery,
+        }
+    }
+}
+
 /// The level of detail in a connection listing.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -288,7 +301,9 @@ impl Cluster {
         } else {
             let frame = Frame::new(Bytes::new(), serde_json::to_vec(request).ok()?);
             let left = until.saturating_duration_since(Instant::now());
-            self.request_peer(node, frame, left).await?.bulk.to_vec()
+            let class = request.traffic_class(frame.bulk.len());
+            let reply = self.request_peer_on(class, node, frame, left).await?;
+            reply.bulk.to_vec()
         };
         serde_json::from_slice(&bytes)
             .inspect_err(|error| tracing::warn!(%node, %error, "failed to decode an admin response from a peer"))
@@ -318,6 +333,17 @@ impl Cluster {
         frame: Frame,
         timeout: Duration,
     ) -> Option<Frame> {
+        self.request_peer_on(TrafficClass::Delivery, node, frame, timeout)
+            .await
+    }
+
+    async fn request_peer_on(
+        &self,
+        class: TrafficClass,
+        node: NodeId,
+        frame: Frame,
+        timeout: Duration,
+    ) -> Option<Frame> {
         let transport = self.transport()?;
         let unresponsive = async {
             // Count polls instead of elapsed time, so that a pause of this process is not blamed on
@@ -332,7 +358,7 @@ impl Cluster {
         };
         tokio::select! {
             biased;
-            reply = transport.request(node, TrafficClass::Delivery, frame, timeout) => reply.ok(),
+            reply = transport.request(node, class, frame, timeout) => reply.ok(),
             () = unresponsive => None,
         }
     }

@@ -333,6 +333,9 @@ impl Handler for NodeCallbacks {
     fn request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo) {
         let Some(node) = self.0.upgrade() else { return };
         match class {
+            TrafficClass::Control | TrafficClass::Delivery if frame.head.is_empty() => {
+                observe::handle_request(&node.admin, frame, reply)
+            }
             TrafficClass::Raft | TrafficClass::Control => node
                 .cluster
                 .metadata()
@@ -350,9 +353,6 @@ impl Handler for NodeCallbacks {
             }
             TrafficClass::Publish => {
                 tracing::warn!(%from, "unexpected request on the publish stream")
-            }
-            TrafficClass::Delivery if frame.head.is_empty() => {
-                observe::handle_request(&node.admin, frame, reply)
             }
             TrafficClass::Delivery => counts::handle_request(&node.admin, frame, reply),
         }
