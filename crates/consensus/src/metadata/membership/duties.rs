@@ -31,20 +31,22 @@ impl MetadataCore {
     pub(crate) async fn run_leader_duties(self: Arc<Self>) {
         let mut listening_since = Instant::now();
         while !self.leaving.load(Ordering::Acquire) {
-            if self.lease_table.with(|ledger| ledger.leading()).is_some() {
-                self.propose_cluster_identity().await;
-                self.mark_down(listening_since).await;
-                self.update_lag_marks().await;
-                self.reconcile_membership().await;
-                self.raise_level().await;
-            }
-            let paused_at = Instant::now();
-            self.wait_for_wakeup(DUTIES).await;
             // After a stall of this node, for example in a large entry, all peers look silent.
-            if paused_at.elapsed() > self.config.lease {
-                listening_since = Instant::now();
-            }
+            let pass = self.perform_duties_and_pause(listening_since);
+            let resumed_at = last_stall_during(pass, self.config.lease).await;
+            listening_since = resumed_at.unwrap_or(listening_since);
         }
+    }
+
+    async fn perform_duties_and_pause(&self, listening_since: Instant) {
+        if self.lease_table.with(|ledger| ledger.leading()).is_some() {
+            self.propose_cluster_identity().await;
+            self.mark_down(listening_since).await;
+            self.update_lag_marks().await;
+            self.reconcile_membership().await;
+            self.raise_level().await;
+        }
+        self.wait_for_wakeup(DUTIES).await;
     }
 
     /// If the cluster has no id yet, proposes one together with the initial commands, in a single
@@ -274,4 +276,37 @@ enum MembershipChange {
     Remove(BTreeSet<NodeId>),
     /// Transfer leadership to one of these nodes.
     HandOver(BTreeSet<NodeId>),
+}
+
+/// Runs `work`, and returns when this thread last resumed from a stall of about `limit` or longer.
+async fn last_stall_during(work: impl Future<Output = ()>, limit: Duration) -> Option<Instant> {
+    let (mut work, mut resumed_at) = (std::pin::pin!(work), None);
+    loop {
+        let started = Instant::now();
+        let is_done = tokio::time::timeout(limit / 5, &mut work).await.is_ok();
+        if started.elapsed() > limit {
+            resumed_at = Some(Instant::now());
+        }
+        if is_done {
+            return resumed_at;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use tokio::time::{advance, sleep};
+
+    #[tokio::test(start_paused = true)]
+    async fn stall_during_a_duty_is_distinguished_from_a_long_wait() {
+        let limit = Duration::from_secs(1);
+        assert_eq!(last_stall_during(sleep(limit * 5), limit).await, None);
+        let resumed_at = Instant::now() + limit * 2;
+        let duty = async {
+            advance(limit * 2).await;
+            sleep(limit * 5).await;
+        };
+        assert_eq!(last_stall_during(duty, limit).await, Some(resumed_at));
+    }
 }
