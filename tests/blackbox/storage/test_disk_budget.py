@@ -169,7 +169,6 @@ def test_trimmed_routing_history_returns_its_space(tmp_path: Path) -> None:
         assert not logged(cluster, "disk alarm raised")
 
 
-@pytest.mark.timed
 def test_large_declares_and_their_snapshot_fit_small_disks(tmp_path: Path) -> None:
     size = 64 << 10
     with cluster_on_small_disks(tmp_path / "cluster", 3, DISK_BYTES) as cluster:

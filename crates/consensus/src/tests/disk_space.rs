@@ -90,6 +90,8 @@ async fn interrupted_installation_leaves_the_old_state() {
 
     world.start("c").await;
     assert!(has_queue(world.at("c"), "early") && !has_queue(world.at("c"), "late"));
+    let retained = world.at("c").read_changes(|history| Ok(history.retained()));
+    assert_eq!(retained.await.unwrap(), 1..2);
     world.kill("c").await;
     assert!(stored() == before);
 
