@@ -41,10 +41,7 @@ impl Scenario {
         for name in world.names() {
             (world.net).drop_entries(world.id(&name), world.id(&scenario.follower));
         }
-        let large = Command::DeleteGlobalParameter {
-            name: "x".repeat(200_000),
-        };
-        let proposed = world.at(&scenario.leader).propose(large, TIMEOUT);
+        let proposed = world.at(&scenario.leader).propose(large_command(), TIMEOUT);
         proposed.await.unwrap();
         scenario
     }
@@ -72,6 +69,12 @@ impl Scenario {
             sleep(Duration::from_millis(500)).await;
             self.world.at(&self.leader).on_peer_busy(&notice);
         }
+    }
+}
+
+fn large_command() -> Command {
+    Command::DeleteGlobalParameter {
+        name: "x".repeat(200_000),
     }
 }
 
@@ -116,6 +119,27 @@ async fn busy_node_stays_up_until_its_notices_end() {
     scenario.stall_follower().await;
     assert_eq!(scenario.mark(), Mark::Lagging);
     assert_eq!(scenario.mark_after(3300).await, Mark::Down);
+}
+
+#[tokio::test(start_paused = true)]
+async fn node_gets_no_lease_while_its_mark_waits_to_commit() {
+    let scenario = Scenario::new(|_| {}).await;
+    let world = &scenario.world;
+    for name in world.names() {
+        (world.net).drop_entries(world.id(&scenario.leader), world.id(&name));
+    }
+    let proposed = world
+        .at(&scenario.leader)
+        .propose(large_command(), Duration::from_secs(1));
+    proposed.await.unwrap_err();
+    scenario.stall_follower().await;
+    world.net.heal();
+    assert_eq!(scenario.mark_after(8000).await, Mark::Up);
+    assert!(world.at(&scenario.leader).may_route());
+    assert!(!world.at(&scenario.follower).may_route());
+
+    world.net.stop_dropping_entries();
+    world.all_routable().await;
 }
 
 #[tokio::test(start_paused = true)]

@@ -385,9 +385,10 @@ impl<W> LeaseTable<W> {
     }
 
     /// Refuses leases to `node` until [`Self::stop_withholding`], if its last one expired at least `grace`
-    /// ago. Returns whether it did.
+    /// ago. Returns whether this call began the refusal.
     pub(crate) fn withhold(&mut self, node: NodeId, grace: Duration, now: Instant) -> bool {
-        self.holder_mut(node).is_some_and(|holder| {
+        let holder = self.holder_mut(node).filter(|holder| !holder.is_withheld);
+        holder.is_some_and(|holder| {
             holder.is_withheld = holder.until + grace <= now;
             holder.is_withheld
         })
@@ -556,6 +557,7 @@ mod tests {
         assert!(!table.withhold(A, LEASE, start + LEASE * 2));
         let now = start + LEASE * 3;
         assert!(table.withhold(A, LEASE, now));
+        assert!(!table.withhold(A, LEASE, now), "one mark at a time");
         assert!(table.renew(A, at(10), Some(now), true, now).is_err());
         table.stop_withholding(A);
         assert!(table.renew(A, at(10), Some(now), true, now).is_ok());

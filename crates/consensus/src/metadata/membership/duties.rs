@@ -125,6 +125,16 @@ impl MetadataCore {
     }
 
     pub(super) async fn propose_while_leading(&self, command: Command) {
+        self.propose_while_leading_then(command, || {}).await;
+    }
+
+    /// Calls `on_result` when the proposal is acknowledged or has failed. That may be after this
+    /// function has timed out.
+    pub(super) async fn propose_while_leading_then(
+        &self,
+        command: Command,
+        on_result: impl FnOnce() + Send + 'static,
+    ) {
         let proposal = Proposal {
             node: self.me(),
             incarnation: self.config.incarnation,
@@ -136,7 +146,10 @@ impl MetadataCore {
         self.send_proposals(
             self.me(),
             vec![proposal],
-            Box::new(move |result| drop(result_tx.send(result))),
+            Box::new(move |result| {
+                on_result();
+                drop(result_tx.send(result));
+            }),
         );
         if tokio::time::timeout(COMMIT_TIMEOUT, result_rx)
             .await

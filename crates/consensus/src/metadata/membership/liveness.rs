@@ -4,6 +4,7 @@
 //! the log is only marked as lagging, which moves its links. It is marked down if it has not caught up
 //! after `Config::lag_max`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -89,7 +90,8 @@ impl MetadataCore {
                 (Pace::Lagging { .. }, false) => self.mark_lagging(node, incarnation).await,
                 (Pace::KeepingUp, true) => {
                     tracing::info!(%node, "a lagging node has caught up with the metadata log");
-                    self.propose_lag_mark(node, incarnation, false).await;
+                    self.propose_while_leading(lag_mark(node, incarnation, false))
+                        .await;
                 }
                 (Pace::Lagging { .. }, true) | (Pace::KeepingUp, false) | (Pace::Unknown, _) => {}
             }
@@ -102,20 +104,16 @@ impl MetadataCore {
         let (grace, now) = (self.config.node_down_after, Instant::now());
         if (self.lease_table).with(|leases| leases.withhold(node, grace, now)) {
             tracing::warn!(%node, "marking node as lagging: its links move, and it keeps its clients and queues");
-            self.propose_lag_mark(node, incarnation, true).await;
-            self.lease_table
-                .with(|leases| leases.stop_withholding(node));
+            // A proposal that times out may still commit, so only its result ends the refusal.
+            let leases = Arc::downgrade(&self.lease_table);
+            let resume = move || {
+                if let Some(leases) = leases.upgrade() {
+                    leases.with(|leases| leases.stop_withholding(node));
+                }
+            };
+            self.propose_while_leading_then(lag_mark(node, incarnation, true), resume)
+                .await;
         }
-    }
-
-    async fn propose_lag_mark(&self, node: NodeId, incarnation: Incarnation, is_lagging: bool) {
-        let mark = RingCommand::SetLagging {
-            node,
-            incarnation,
-            is_lagging,
-        };
-        self.propose_while_leading(Command::Ring(Box::new(mark)))
-            .await;
     }
 
     fn nodes_up(&self) -> Vec<(NodeId, Incarnation)> {
@@ -123,4 +121,12 @@ impl MetadataCore {
         let up = table.nodes().filter(|record| record.up);
         up.map(|record| (record.id, record.incarnation)).collect()
     }
+}
+
+fn lag_mark(node: NodeId, incarnation: Incarnation, is_lagging: bool) -> Command {
+    Command::Ring(Box::new(RingCommand::SetLagging {
+        node,
+        incarnation,
+        is_lagging,
+    }))
 }
