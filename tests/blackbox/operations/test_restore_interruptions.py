@@ -9,7 +9,8 @@ from backups import STREAM, assert_every_state, await_exit, confirming, create, 
 from launcher import TIMEOUT_S, Cluster, Node, listen
 from programs import warrenctl
 from replicated import bodies, fill
-from targets import eventually
+from stream_client import OK, PUBLISH_ERROR, StreamClient, data_section, sized
+from targets import HOST, eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(400)]
 
@@ -130,6 +131,48 @@ def test_at_most_once_dead_letters_reach_a_target_that_is_restored_too(tmp_path,
     with intercepted(node, await_expiry) as proxy:
         restore(proxy, tmp_path / "backup", "--append")
     eventually(lambda: node.api().get("queues", "/", "log")["messages"] == 3, TIMEOUT_S, "the dead letters arrive")
+
+
+def test_abandoned_restore_does_not_hold_the_dead_letters_of_clients(tmp_path, node, channel):
+    channel.queue_declare("dead")
+    channel.queue_declare("q", arguments={"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead", "x-dead-letter-strategy": "at-most-once", "x-queue-type": "quorum", "x-max-length": 1})
+    fill(channel, "q", 1, 1)
+    create(node, tmp_path / "backup")
+    channel.queue_purge("q")
+    fail_after("finish", node, tmp_path / "backup")
+    fill(channel, "q", 2, 4)
+    channel.consume("dead", no_ack=True)
+    assert [message.body for message in channel.deliveries(2)] == bodies(2, 3)
+    restore(node, tmp_path / "backup")
+    assert [message.body for message in channel.deliveries(1)] == bodies(1, 1)
+
+
+@pytest.mark.suite("scenarios")
+def test_named_publisher_is_not_refused_by_a_restoring_stream(tmp_path):
+    node, backup = Node(tmp_path / "node"), tmp_path / "backup"
+    address = (HOST, listen(node, "stream.listen"))
+
+    def send():
+        client = StreamClient(address)
+        assert client.declare_publisher("log", "writer") == OK
+        client.send_entries([sized(data_section(b"new"))], [1])
+        return client
+
+    with node, confirming(node) as channel:
+        channel.queue_declare("log", arguments=STREAM)
+        fill(channel, "log", 1, 3)
+        create(node, backup)
+        channel.queue_delete("log")
+        fail_after("load", node, backup)
+        client = send()
+        with pytest.raises(EOFError):
+            client.wait(PUBLISH_ERROR)
+        client.drop()
+        client = send()
+        restore(node, backup)
+        client.wait_for_confirms([1])
+        client.drop()
+        eventually(lambda: node.api().get("queues", "/", "log")["messages"] == 4, TIMEOUT_S, "the message is stored once")
 
 
 @pytest.mark.suite("scenarios")

@@ -10,7 +10,7 @@ import pytest
 from backups import await_exit, await_line, confirming, create, restore, started
 from launcher import Node
 from programs import warrenctl
-from small_disks import MIB, cluster_on_small_disks, consume_exactly, idle_bytes_max, publish_confirmed, small_disk, used_bytes
+from small_disks import MIB, cluster_on_small_disks, consume_exactly, data_dir, has_disk_alarm, idle_bytes_max, leave_free, publish_confirmed, small_disk, used_bytes
 from targets import eventually
 
 DISK_BYTES = 256 * MIB
@@ -45,11 +45,30 @@ def test_restore_larger_than_the_disk_waits_for_consumers(tmp_path: Path) -> Non
         publish_confirmed(channel, "", "q", backlog, SIZE)
         create(source, backup)
     with cluster_on_small_disks(tmp_path / "cluster", 1, DISK_BYTES) as cluster, started(cluster.nodes, "backup", "restore", backup, "--append", "--yes") as process:
-        await_line(process, "waiting for an alarm to clear")
+        await_line(process, "waiting for")
         with confirming(cluster.nodes[0]) as channel:
             consume_exactly(channel, "q", backlog, SIZE)
         await_exit(process)
         assert "storage failed" not in cluster.nodes[0].log
+
+
+@pytest.mark.suite("scenarios")
+def test_restore_that_does_not_fit_blocks_no_other_queue(tmp_path: Path) -> None:
+    backlog, backup = range(160 * MIB // SIZE), tmp_path / "backup"
+    with Node(tmp_path / "source") as source, confirming(source) as channel:
+        channel.queue_declare("q")
+        publish_confirmed(channel, "", "q", backlog, SIZE)
+        create(source, backup)
+    with cluster_on_small_disks(tmp_path / "cluster", 1, 2 * DISK_BYTES) as cluster, confirming(cluster.nodes[0]) as channel:
+        channel.queue_declare("other")
+        leave_free(cluster, 1, 128 * MIB)
+        with started(cluster.nodes, "backup", "restore", backup, "--yes") as process:
+            await_line(process, "waiting for")
+            assert not has_disk_alarm(cluster, 1)
+            publish_confirmed(channel, "", "other", range(16), SIZE)
+            (data_dir(cluster, 1) / "filler").unlink()
+            await_exit(process)
+        consume_exactly(channel, "q", backlog, SIZE)
 
 
 def test_backup_that_does_not_fit_leaves_no_files(tmp_path: Path) -> None:

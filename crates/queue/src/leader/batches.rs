@@ -60,6 +60,11 @@ fn runs(
         })
 }
 
+/// Whether an item for a stream comes from a named publisher.
+fn is_deduplicated(batch: &ShardBatch, item: &PublishItem) -> bool {
+    StreamPayload::of(&batch.block[item.offset as usize..][..item.len as usize]).is_deduplicated()
+}
+
 /// Returns the items without the `omitted` ones, grouped by queue and in order within each queue.
 ///
 /// Each run of an entry takes an extent on every replica. The items of a fanout alternate between its
@@ -207,15 +212,21 @@ impl QueueLeader {
     /// Opens the batch's queues and returns whether any of them cannot decide on admission yet. The
     /// routing table must have applied its declaration, a pending deletion must finish, and its length
     /// is unknown until all consumers have reported their unacked messages.
+    ///
+    /// A named publisher also waits for a restoring stream, which could not store a refused publishing
+    /// id after a later one. If its session times out, the client resends in order.
     fn must_wait(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) -> bool {
         let (delivers, mut waits) = (self.can_deliver(), false);
         let mut newest = batch.settled.iter().map(|item| item.queue).max();
-        let is_undecided = |served: &super::ServedQueue| {
-            served.deletions > 0
-                || served.queue.blocks_publishes()
-                || (!delivers && served.queue.settings().rejects_publishes())
-        };
-        for (id, _) in runs(&batch.items) {
+        for (id, run) in runs(&batch.items) {
+            let is_undecided = |served: &super::ServedQueue| {
+                served.deletions > 0
+                    || served.queue.blocks_publishes()
+                    || (!delivers && served.queue.settings().rejects_publishes())
+                    || (served.stream.is_some()
+                        && served.queue.is_restoring()
+                        && run.clone().any(|(_, item)| is_deduplicated(batch, item)))
+            };
             newest = newest.max(Some(id));
             waits |= match self.queues.get(&id) {
                 Some(served) if served.is_active(self.settings_version) => is_undecided(served),
@@ -306,10 +317,8 @@ impl QueueLeader {
                     // The retry of a refused publishing id would count as a duplicate once a later one
                     // is stored. Named publishers therefore wait in their connections instead.
                     let all_wait = step.now.level >= FeatureLevel::WAITING_STREAM_PUBLISHERS;
-                    let refused = run.filter(|(_, item)| {
-                        let record = &batch.block[item.offset as usize..][..item.len as usize];
-                        !(all_wait && StreamPayload::of(record).is_deduplicated())
-                    });
+                    let refused =
+                        run.filter(|(_, item)| !(all_wait && is_deduplicated(batch, item)));
                     for (n, _) in refused {
                         admitted.refused.push(n);
                         admitted.omitted.push(n);

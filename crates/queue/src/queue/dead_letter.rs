@@ -32,6 +32,8 @@ const DEAD_LETTER_OVERHEAD: u32 = 256;
 const UNSENT_RUN_BYTES: u64 = 64;
 /// The approximate memory of a parked message without its record, including node slack.
 const PARKED_ENTRY_BYTES: u64 = 48;
+/// Set in the sequence number of a run that waits for the end of a restore, so that it sorts last.
+const HELD: u64 = 1 << 63;
 
 /// How long a dead letter may be in flight before its target counts as not accepting it.
 const STUCK_MS: u64 = 1000;
@@ -142,11 +144,30 @@ impl DeadLetterState {
     }
 
     fn next_unsent(&self) -> Option<(u64, DeathReason)> {
-        self.unsent.first_key_value().map(|(_, next)| *next)
+        let ((number, _), next) = self.unsent.first_key_value()?;
+        (*number < HELD).then_some(*next)
     }
 
     fn all_unsent(&self) -> impl Iterator<Item = u64> {
-        (self.unsent.iter()).flat_map(|((_, end), (start, _))| *start..*end)
+        (self.unsent.range(..(HELD, 0))).flat_map(|((_, end), (start, _))| *start..*end)
+    }
+
+    /// Holds back the positions of the next run that are before `until`.
+    fn hold_next(&mut self, until: u64) {
+        if let Some(((number, end), (start, reason))) = self.unsent.pop_first() {
+            self.queue_for_sending(start..end.min(until), number | HELD, reason);
+            if until < end {
+                self.queue_for_sending(until..end, number, reason);
+            }
+        }
+    }
+
+    /// Returns the held runs to their places.
+    fn release_held(&mut self) {
+        while let Some(run) = self.unsent.last_entry().filter(|run| run.key().0 >= HELD) {
+            let ((number, end), (start, reason)) = run.remove_entry();
+            self.queue_for_sending(start..end, number & !HELD, reason);
+        }
     }
 
     fn pop_unsent(&mut self) {
@@ -288,6 +309,9 @@ impl Queue {
     }
 
     pub(super) fn send_dead_letters(&mut self, context: &mut impl QueueEnv) -> SendStop {
+        if self.dead_lettering() > 0 && self.load_holding_dead_letters().is_none() {
+            self.dead_letter_state().release_held();
+        }
         self.send_within(WINDOW_BYTES.min(self.cache_limit.bytes()), context)
     }
 
@@ -303,6 +327,12 @@ impl Queue {
                 self.dead_letter_state().pop_unsent();
                 let parks = reason == DeathReason::DeliveryLimit;
                 self.park_or_discard(position, reason, parks, context.now_ms());
+                continue;
+            }
+            if let Some(load) = self.load_holding_dead_letters()
+                && let Some(&Range { end, .. }) = load.restored_range(position)
+            {
+                self.dead_letter_state().hold_next(end);
                 continue;
             }
             if matches!(self.lookup(position, context), Err(LookupMiss::Awaited)) {
@@ -418,6 +448,10 @@ impl Queue {
     /// Forgets a deleted queue's consumers, keys and other messages, without logging that.
     pub(crate) fn keep_only_dead_letters(&mut self) {
         self.dead_letter_state().parked.clear();
+        // The end of a restore does not reach a deleted queue.
+        if let Some(load) = self.load_state_mut() {
+            load.progress = None;
+        }
         let queue = std::mem::take(self);
         *self = Self {
             // Reads must still follow the order of the store.

@@ -48,14 +48,15 @@ impl Queue {
         self.load_progress().is_some_and(LoadProgress::is_restoring)
     }
 
-    /// Whether dead letters wait for the end of a restore. Until then their target may be restoring,
-    /// and one that is sent at most once would be lost.
+    /// Returns the load state if the dead letters of restored messages wait for the end of a restore.
+    /// Until then their target may be restoring, and one that is sent at most once would be lost.
+    /// Those of clients' messages do not wait, because nothing would limit their number.
     #[inline]
-    pub(super) fn holds_dead_letters(&self) -> bool {
-        // A queue in use is not disturbed before anything is appended to it.
-        (self.load_progress())
-            .is_some_and(|progress| progress.messages > 0 || !progress.is_loading())
-            && self.settings.strategy() == Some(DeadLetterStrategy::AtMostOnce)
+    pub(super) fn load_holding_dead_letters(&self) -> Option<&LoadState> {
+        self.load_state().filter(|load| {
+            load.progress.is_some()
+                && self.settings.strategy() == Some(DeadLetterStrategy::AtMostOnce)
+        })
     }
 
     /// Whether a message comes from a backup, so that its original cluster may have delivered it.

@@ -305,9 +305,7 @@ impl Queue {
         }
         self.drop_heads(context);
         let deadline_ms = self.expire(context);
-        if !self.holds_dead_letters() {
-            self.send_dead_letters(context);
-        }
+        self.send_dead_letters(context);
         deadline_ms
     }
 

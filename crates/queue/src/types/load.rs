@@ -124,8 +124,13 @@ impl LoadProgress {
 
 impl LoadState {
     pub(crate) fn is_restored(&self, position: u64) -> bool {
+        self.restored_range(position).is_some()
+    }
+
+    /// Returns the range of restored positions that contains `position`.
+    pub(crate) fn restored_range(&self, position: u64) -> Option<&Range<u64>> {
         let at = self.restored.partition_point(|range| range.end <= position);
-        (self.restored.get(at)).is_some_and(|range| range.contains(&position))
+        (self.restored.get(at)).filter(|range| range.contains(&position))
     }
 
     /// Adds a position that follows all earlier ones.

@@ -70,7 +70,7 @@ fn finding(
         LoadPhase::Restoring => "refuses publishes and delivers nothing",
         LoadPhase::Appending => "is in service, but may lack messages of the backup",
         LoadPhase::Loaded => {
-            "is complete, but the backup's users may be missing, and at-most-once dead letters wait"
+            "is complete, but the backup's users may be missing, and its restored at-most-once dead letters wait"
         }
     };
     let summary = format!(
@@ -79,7 +79,7 @@ fn finding(
         count(progress.messages, "message"),
     );
     let remedy = format!(
-        "Unless it is waiting for an alarm to clear, repeat the same `warrenctl backup restore` command, \
+        "Unless it is waiting for disk space or memory, repeat the same `warrenctl backup restore` command, \
          which continues without duplicates. To keep only what has been loaded, run {}.",
         command(abort, vhost, &[name])
     );

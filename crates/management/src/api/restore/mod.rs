@@ -189,7 +189,7 @@ fn conflict(reason: String) -> Error {
 
 impl From<RestoreError> for Error {
     fn from(error: RestoreError) -> Self {
-        if matches!(error, RestoreError::Alarm(_)) {
+        if matches!(error, RestoreError::Alarm(_) | RestoreError::NoSpace) {
             Self::new(StatusCode::SERVICE_UNAVAILABLE, "alarm", error.to_string())
         } else if error.is_transient() {
             Self::unavailable(error.to_string())

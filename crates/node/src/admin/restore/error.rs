@@ -17,6 +17,11 @@ pub enum RestoreError {
     /// A node is short of memory or disk space.
     #[error("waiting for an alarm to clear: {0}")]
     Alarm(&'static str),
+    /// The upload does not fit on a node's disk, or could raise its alarm.
+    #[error(
+        "waiting for disk space: a node is close to limits.disk_free_bytes_min; free up disk space, or lower that limit"
+    )]
+    NoSpace,
     /// An exchange has bindings that are not live yet.
     #[error("{0} is being replayed to new bindings; retry later")]
     Replaying(String),
@@ -37,7 +42,11 @@ impl RestoreError {
     /// Whether repeating the call may succeed.
     pub fn is_transient(&self) -> bool {
         match self {
-            Self::NoLease | Self::Unavailable(_) | Self::Alarm(_) | Self::Replaying(_) => true,
+            Self::NoLease
+            | Self::Unavailable(_)
+            | Self::Alarm(_)
+            | Self::NoSpace
+            | Self::Replaying(_) => true,
             Self::Unsupported | Self::NotLoading(_) | Self::Invalid(..) | Self::UnexpectedFrame => {
                 false
             }

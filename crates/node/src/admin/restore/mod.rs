@@ -237,7 +237,7 @@ impl Restore {
         };
         match *response {
             LoadResponse::States(states) => Ok(states),
-            LoadResponse::NoSpace => Err(RestoreError::Alarm("low on disk")),
+            LoadResponse::NoSpace => Err(RestoreError::NoSpace),
             LoadResponse::Invalid(id, error) => {
                 let target = group.iter().find(|target| target.load.queue == id);
                 Err(RestoreError::Invalid(

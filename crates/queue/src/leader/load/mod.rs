@@ -55,8 +55,11 @@ impl QueueLeader {
         let (options, targets) = (request.options, request.targets.iter());
         if let LoadStep::Load(items) = &request.step {
             let bytes: usize = items.iter().map(LoadItem::bytes).sum();
-            let has_streams = targets.clone().any(|target| target.offsets.is_some());
-            if (has_streams && !step.env.streams_may_grow())
+            // No consumer can drain a restoring queue, so a disk alarm would block all publishers for
+            // good. It leaves them the same margin as a stream does.
+            let is_restoring =
+                |target: &LoadTarget| first_phase(options, target) == LoadPhase::Restoring;
+            if (targets.clone().any(is_restoring) && !step.env.streams_may_grow())
                 || !step.env.claim_log_space(bytes as u64)
             {
                 return LoadResponse::NoSpace;
@@ -141,10 +144,6 @@ impl QueueLeader {
             0 => u64::MAX,
             _ => step.state.queue(target.queue).map_or(0, QueueIndex::first),
         };
-        let phase = match options.appends && target.offsets.is_none() {
-            true => LoadPhase::Appending,
-            false => LoadPhase::Restoring,
-        };
         self.update_load(options, target.queue, step, |load| {
             load.restored.retain(|range| range.end > first);
             if load.restored.is_empty() {
@@ -152,7 +151,7 @@ impl QueueLeader {
             }
             load.progress = Some(LoadProgress {
                 restore: options.id,
-                phase,
+                phase: first_phase(options, target),
                 next_position: 0,
                 messages: 0,
                 updated_ms: 0,
@@ -207,11 +206,19 @@ impl QueueLeader {
             Some(load.clone())
         });
         if let Some((state, term)) = state.flatten().zip(self.term.as_mut()) {
+            term.intake.may_resume |= !state.progress.is_some_and(LoadProgress::is_loading);
             term.proposals
                 .urgently()
                 .load(id, &LoadChange::State(state));
         }
         self.reset_idle_timer(id, step);
+    }
+}
+
+fn first_phase(options: RestoreOptions, target: &LoadTarget) -> LoadPhase {
+    match options.appends && target.offsets.is_none() {
+        true => LoadPhase::Appending,
+        false => LoadPhase::Restoring,
     }
 }
 

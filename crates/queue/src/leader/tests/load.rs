@@ -304,6 +304,56 @@ fn delivery_states_and_pause_are_restored() {
     }
 }
 
+fn expiring_at_most_once() -> Rig {
+    Rig::replicated(QueueSettings {
+        dead_letters: Some(DeadLetterTarget {
+            exchange: b"dlx".into(),
+            routing_key: None,
+            strategy: Some(DeadLetterStrategy::AtMostOnce),
+        }),
+        message_ttl_ms: Some(1),
+        ..QueueSettings::default()
+    })
+}
+
+fn forwarded(rig: &mut Rig) -> Vec<u64> {
+    let sent = rig.forward(DeadLetterOutcome::Confirmed);
+    sent.into_iter().map(|(number, _)| number).collect()
+}
+
+#[test]
+fn dead_letters_of_clients_pass_the_restored_ones() {
+    for fails_over in [false, true] {
+        let (mut rig, restore) = (expiring_at_most_once(), Restore::appending());
+        rig.publish([plain(1)]);
+        restore.load(&mut rig, messages([2, 3]));
+        rig.publish([plain(4)]);
+        restore.load(&mut rig, messages([5]));
+        rig.advance(1000);
+        assert_eq!(forwarded(&mut rig), [1, 4]);
+        restore.run(&mut rig, LoadStep::Finish);
+        if fails_over {
+            rig.move_to_store();
+            rig.fail_over();
+        }
+        rig.publish([plain(6)]);
+        rig.advance(1000);
+        assert_eq!(forwarded(&mut rig), [6]);
+        restore.run(&mut rig, LoadStep::Abort);
+        assert_eq!(forwarded(&mut rig), [2, 3, 5]);
+    }
+}
+
+#[test]
+fn deleted_queue_sends_the_dead_letters_that_it_held() {
+    let mut rig = expiring_at_most_once();
+    Restore::appending().load(&mut rig, messages([1, 2]));
+    rig.advance(1000);
+    assert!(rig.out.dead_letters.is_empty());
+    rig.act(|leader, step| leader.queue_deleted(QUEUE, step));
+    assert_eq!(forwarded(&mut rig), [1, 2]);
+}
+
 #[test]
 fn at_most_once_dead_letters_wait_for_the_end_and_keep_their_order() {
     for (restore, fails_over) in [
@@ -311,15 +361,7 @@ fn at_most_once_dead_letters_wait_for_the_end_and_keep_their_order() {
         (Restore::new(), true),
         (Restore::appending(), false),
     ] {
-        let mut rig = Rig::replicated(QueueSettings {
-            dead_letters: Some(DeadLetterTarget {
-                exchange: b"dlx".into(),
-                routing_key: None,
-                strategy: Some(DeadLetterStrategy::AtMostOnce),
-            }),
-            message_ttl_ms: Some(1),
-            ..QueueSettings::default()
-        });
+        let mut rig = expiring_at_most_once();
         let pending = [(1, 9), (2, 7), (3, 7), (4, 8)].map(|(n, number)| {
             let phase = DeliveryPhase::DeadLettering(DeathReason::Rejected);
             let state = DeliveryState::default().with_phase(phase, number);
@@ -333,11 +375,7 @@ fn at_most_once_dead_letters_wait_for_the_end_and_keep_their_order() {
         rig.advance(1000);
         assert!(rig.out.dead_letters.is_empty());
         restore.run(&mut rig, LoadStep::End);
-        let sent = rig.forward(DeadLetterOutcome::Confirmed);
-        assert_eq!(
-            Vec::from_iter(sent.iter().map(|(n, _)| *n)),
-            [2, 3, 4, 1, 5]
-        );
+        assert_eq!(forwarded(&mut rig), [2, 3, 4, 1, 5]);
     }
 }
 
@@ -429,6 +467,30 @@ fn last_values_replace_older_ones_but_not_those_in_service() {
         restore.load(&mut rig, vec![replaced, current(2, "a"), current(3, "b")]);
         restore.complete(&mut rig);
         assert_eq!(rig.ready(), expected);
+    }
+}
+
+#[test]
+fn named_publisher_waits_for_a_restoring_stream() {
+    for last_step in [LoadStep::Finish, LoadStep::Abort] {
+        let (mut rig, restore) = (stream(UNLIMITED), Restore::of_stream(0, 0, 1));
+        restore.load(&mut rig, vec![stream_item(entry(b"a"), 0)]);
+        assert_eq!(rig.try_append(&[named(b"p", 1, b"b")]), None);
+        restore.run(&mut rig, last_step);
+        assert_eq!(rig.try_append(&[named(b"p", 2, b"c")]), Some(vec![]));
+        let expected = [(0, b"a"), (1, b"b"), (2, b"c")].map(|(at, data)| (at, data.to_vec()));
+        assert_eq!(rig.replay(0, None), expected);
+    }
+}
+
+#[test]
+fn only_appending_uses_the_disk_margin() {
+    for (restore, waits) in [(Restore::new(), true), (Restore::appending(), false)] {
+        let mut rig = Rig::replicated(QueueSettings::default());
+        rig.env.is_short_of_space = true;
+        restore.run(&mut rig, LoadStep::Begin);
+        let response = restore.send(&mut rig, LoadStep::Load(messages([1])));
+        assert_eq!(response == Some(LoadResponse::NoSpace), waits);
     }
 }
 
