@@ -77,7 +77,8 @@ impl FeatureLevel {
     pub const ROUTING_HISTORY: FeatureLevel = FeatureLevel(9);
     /// Enables online backups, and restoring them through the shard logs.
     pub const BACKUPS: FeatureLevel = FeatureLevel(9);
-    /// Shard logs record where a queue's dead letters go, so that they outlive the queue.
+    /// Shard logs record where a queue's dead letters go, so that they outlive the queue. The routing
+    /// table records when each new virtual host was created.
     pub const DEAD_LETTER_SOURCES: FeatureLevel = FeatureLevel(9);
     /// Enables direct reply-to between nodes.
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);

@@ -5,7 +5,7 @@
 mod world;
 
 use warren_model::command::{ApplyTo, DeclareQueue, Policy, VhostDetails};
-use warren_model::{Command, CommandOutcome};
+use warren_model::{Command, CommandOutcome, QueueId};
 use warren_routing::{CheckResult, Locator, Table};
 use world::{TableFixture, args, queue, text};
 
@@ -191,4 +191,37 @@ fn locator_uses_policy_of_default_queue_type() {
     w.run_ok(default_type(Some("quorum")));
     let locator = w.table.locator(&queue("q"));
     assert_eq!(locator, Some(Locator::ClientLocal));
+}
+
+#[test]
+fn recreated_vhost_is_not_that_of_earlier_queues() {
+    for level in [8, 9] {
+        let mut world = TableFixture::new();
+        world.run_ok(Command::RaiseLevel { level });
+        let declare = |world: &mut TableFixture| -> QueueId {
+            let id = world.queue("q").table.queue("/", "q").unwrap().id;
+            world.run(world::delete_queue("q"));
+            world.run_ok(Command::PutVhost { name: "/".into() });
+            assert!(world.table.has_vhost_of("/", id));
+            id
+        };
+        let old = declare(&mut world);
+        world.run_ok(Command::DeleteVhost { name: "/".into() });
+        assert!(!world.table.has_vhost_of("/", old));
+        world.run_ok(Command::PutVhost { name: "/".into() });
+        let new = declare(&mut world);
+        assert!(!world.table.has_vhost_of("/", old));
+        world.assert_consistent();
+
+        let stored = world.mirror.get(&b"\x21/\0\0"[..]).cloned();
+        assert_eq!(
+            stored,
+            (level == 9).then(|| vec![1, 0, 0, 0, 0, 0, 0, 0, 8])
+        );
+        let restored = Table::restore(world.table.records(), world.table.index()).unwrap();
+        assert!(restored.has_vhost_of("/", new));
+        assert_eq!(restored.has_vhost_of("/", old), stored.is_none());
+        world.run_ok(Command::DeleteVhost { name: "/".into() });
+        world.assert_consistent();
+    }
 }

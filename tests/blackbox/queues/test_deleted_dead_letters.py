@@ -107,6 +107,15 @@ def test_dead_letters_follow_a_replaced_binding(tmp_path, durable):
         assert sorted(site.take_bodies("spare", 5)) == numbered(0, 5)
 
 
+def test_dead_letters_reach_a_new_queue_although_no_older_one_is_left(tmp_path):
+    with Cluster(tmp_path, 1, shards=1) as cluster:
+        site = delete_with_dead_letters(cluster.nodes[0], numbered(0, 5), durable=True)
+        site.channel.queue_declare("spare")
+        site.channel.queue_bind("spare", "dead", "")
+        site.channel.queue_delete("full")
+        assert sorted(site.take_bodies("spare", 5)) == numbered(0, 5)
+
+
 def test_in_memory_dead_letters_are_limited_and_count_towards_the_alarm(tmp_path):
     with Cluster(tmp_path, 1, shards=1) as cluster:
         site = delete_with_dead_letters(cluster.nodes[0], [bytes(1 << 20)] * 70, durable=False)
@@ -124,7 +133,6 @@ def test_new_target_receives_dead_letters_only_in_the_same_virtual_host(tmp_path
         def create_vhost(api):
             api.put("vhosts", "v")
             api.put("permissions", "v", "guest", body={"configure": ".*", "write": ".*", "read": ".*"})
-            api.put("queues", "v", "other", body={"durable": True})
 
         create_vhost(cluster.api(1))
         hold_dead_letters(cluster.nodes[0], "q", BODIES, "v")

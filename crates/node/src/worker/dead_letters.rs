@@ -45,8 +45,6 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const ALARM_TARGET_BYTES: u64 = 256 << 10;
 /// How long the size of such a queue is awaited. Dead letters for other targets wait meanwhile.
 const MEASURE_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum queues that are searched for one that identifies the virtual host of a deleted queue.
-const VHOST_SCAN_MAX: usize = 4096;
 
 /// The worker's handle to the forwarding task.
 pub(super) struct DeadLetterForwarder(mpsc::UnboundedSender<ForwarderRequest>);
@@ -54,38 +52,6 @@ pub(super) struct DeadLetterForwarder(mpsc::UnboundedSender<ForwarderRequest>);
 enum ForwarderRequest {
     Send(DeadLetterBatch),
     Abandon(QueueId),
-}
-
-/// Tells the virtual host of a batch from a later one with the same name. A virtual host has no id,
-/// but it is the same as long as it has a queue that existed together with the batch's source.
-#[derive(Clone)]
-struct VhostIdentity {
-    name: Arc<str>,
-    table_index: u64,
-    /// The source or another such queue, or `None` if a search has found none.
-    old_queue: Option<QueueId>,
-}
-
-impl VhostIdentity {
-    fn of(batch: &DeadLetterBatch) -> Self {
-        Self {
-            name: batch.definition.vhost.clone(),
-            table_index: batch.table_index,
-            old_queue: Some(batch.queue),
-        }
-    }
-
-    fn contains(&mut self, route: &Route, table: &Table) -> bool {
-        let is_old = |id: &QueueId| id.created_at() <= self.table_index;
-        if route.queues.iter().any(|target| is_old(&target.id)) {
-            return true;
-        }
-        if (self.old_queue).is_some_and(|id| table.queue_by_id(id).is_none()) {
-            let queues = table.queues_after(&self.name, "").take(VHOST_SCAN_MAX);
-            self.old_queue = queues.map(|queue| queue.id).find(is_old);
-        }
-        self.old_queue.is_some()
-    }
 }
 
 /// A target queue and a dead letter's sequence number.
@@ -98,7 +64,7 @@ struct InFlightLetter {
     record: Bytes,
     /// The routing keys that were used.
     keys: Vec<Vec<u8>>,
-    vhost: VhostIdentity,
+    vhost: Arc<str>,
     /// See [`DeadLetterPublish::excluded_queues`].
     excluded_queues: Vec<Vec<u8>>,
     /// The record to send to targets behind a delayed-message exchange, and the sorted ids of those
@@ -117,15 +83,15 @@ impl InFlightLetter {
     /// a full queue thus releases the dead letters that wait for it, and those behind them.
     fn still_routes_to(&self, target: QueueId, table: &Table) -> bool {
         let route = &mut Route::of_all_candidates();
-        let found = find_targets(table, &self.vhost.name, (&self.record, &self.keys), route);
+        let found = find_targets(table, &self.vhost, (&self.record, &self.keys), route);
         found.is_ok() && route.queues.iter().any(|queue| queue.id == target)
     }
 
     /// Routes the message into `route` again, and returns whether it has any targets.
     fn find_new_targets(&mut self, table: &Table, route: &mut Route) -> Result<bool, NotSent> {
-        find_targets(table, &self.vhost.name, (&self.record, &self.keys), route)?;
-        exclude_queues(table, &self.vhost.name, &self.excluded_queues, route);
-        Ok(!route.queues.is_empty() && self.vhost.contains(route, table))
+        find_targets(table, &self.vhost, (&self.record, &self.keys), route)?;
+        exclude_queues(table, &self.vhost, &self.excluded_queues, route);
+        Ok(!route.queues.is_empty() && table.has_vhost_of(&self.vhost, self.queue))
     }
 
     fn record_for(&self, target: QueueId) -> &Bytes {
@@ -330,11 +296,9 @@ impl ForwarderTask {
         while handles.cluster.metadata().may_route()
             && let Some(batch) = self.unrouted.pop_front()
         {
-            let mut vhost = VhostIdentity::of(&batch);
             let DeadLetterBatch {
                 queue,
                 definition,
-                table_index,
                 mut letters,
             } = batch;
             let time_s = handles.cluster.clock.now_ms() / 1000;
@@ -345,20 +309,15 @@ impl ForwarderTask {
             let mut letters = letters.into_iter();
             while let Some(letter) = letters.next() {
                 let table = handles.cluster.metadata().table().read();
-                let routed = self.route(
-                    &table,
-                    (&definition, &mut vhost),
-                    &letter,
-                    time_s,
-                    &mut traffic,
-                );
+                let routed =
+                    self.route(&table, (queue, &definition), &letter, time_s, &mut traffic);
                 match routed {
                     Ok(publish) => self.enqueue(InFlightLetter {
                         queue,
                         position: letter.position,
                         record: publish.record.into(),
                         keys: publish.keys,
-                        vhost: vhost.clone(),
+                        vhost: definition.vhost.clone(),
                         excluded_queues: publish.excluded_queues,
                         delayed: None,
                         pending_targets: 0,
@@ -373,7 +332,6 @@ impl ForwarderTask {
                         self.unrouted.push_front(DeadLetterBatch {
                             queue,
                             definition,
-                            table_index,
                             letters,
                         });
                         let _ = traffic.flush(Instant::now());
@@ -396,7 +354,7 @@ impl ForwarderTask {
     fn route(
         &mut self,
         table: &Table,
-        (from, vhost): (&QueueDefinition, &mut VhostIdentity),
+        (queue, from): (QueueId, &QueueDefinition),
         dead: &DeadLetter,
         time_s: u64,
         traffic: &mut SessionTraffic,
@@ -420,7 +378,7 @@ impl ForwarderTask {
             (&letter.record, &letter.keys),
             &mut self.route,
         )?;
-        if !vhost.contains(&self.route, table) {
+        if !table.has_vhost_of(&from.vhost, queue) {
             return Err(DeadLetterOutcome::Unroutable.into());
         }
         let meters = &self.handles.counters.traffic;

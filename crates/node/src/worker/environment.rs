@@ -46,11 +46,6 @@ impl LeaderEnv for WorkerEnvironment<'_> {
         })
     }
 
-    fn has_queue(&self, queue: QueueId) -> bool {
-        let table = self.handles.cluster.metadata().table().read();
-        table.queue_by_id(queue).is_some()
-    }
-
     fn streams_may_grow(&self) -> bool {
         self.handles.alarms.streams_may_grow()
     }

@@ -65,8 +65,6 @@ impl<'a> QueueContext<'a> {
             self.out.dead_letters.push(DeadLetterBatch {
                 queue: self.queue,
                 definition: served.definition.clone(),
-                table_index: (served.dead_letter_source.as_ref())
-                    .map_or(self.now.table_index, |source| source.table_index),
                 letters: self.dead_letters,
             });
         }

@@ -8,8 +8,8 @@
 //! - A deleted queue never grows, and ends after [`TARGET_WAIT`] without progress.
 //! - Dead letters that it gives up are reported as [`LostDeadLetters`].
 //!
-//! Cost: a deleted queue is visited once per second. A source is logged again only after the routing
-//! table has changed.
+//! Cost: a deleted queue is visited once per second. A source is logged again only after the queue's
+//! dead-letter settings have changed.
 
 use super::context::QueueContext;
 use super::proposals::{DeferredAction, EntryPipeline};
@@ -76,7 +76,8 @@ pub enum LossCause {
 }
 
 impl ServedQueue {
-    /// Logs the source of the queue's pending dead letters, unless the log has the current one.
+    /// Logs the source of the queue's pending dead letters, unless the log has the current one. If the
+    /// logged source is newer than the routing table, the queue adopts its settings instead.
     #[inline]
     pub(super) fn log_dead_letter_source(
         &mut self,
@@ -87,26 +88,36 @@ impl ServedQueue {
         if self.queue.dead_lettering() > 0
             && step.now.level >= FeatureLevel::DEAD_LETTER_SOURCES
             && !mutant!(DeadLetterSourceForgotten)
-            && let Some(source) = self.changed_source(id, step)
+            && let Some(source) = self.reconcile_source(id, step)
         {
             proposals.lazily().dead_letter_source(id, &source);
             self.dead_letter_source = Some(source.into());
         }
     }
 
-    fn changed_source(&mut self, id: QueueId, step: &StepContext<'_>) -> Option<DeadLetterSource> {
+    fn reconcile_source(
+        &mut self,
+        id: QueueId,
+        step: &StepContext<'_>,
+    ) -> Option<DeadLetterSource> {
         if self.dead_letter_source.is_none() {
             let index = step.state.queue(id);
             self.dead_letter_source = index.and_then(|index| index.dead_letter_source().cloned());
         }
-        let (logged, now) = (self.dead_letter_source.as_ref(), step.now.table_index);
-        let known = logged.map_or(id.created_at(), |logged| logged.table_index);
-        // The table loses a deleted queue before the leader is told.
-        let is_newer = now > known && step.env.has_queue(id);
-        let is_current = logged.is_some_and(|logged| {
-            now < known || (!is_newer && logged.target == self.definition.settings.dead_letters)
-        });
-        (!is_current).then(|| source_of(&self.definition, if is_newer { now } else { known }))
+        match &self.dead_letter_source {
+            Some(logged) if logged.target == self.definition.settings.dead_letters => None,
+            Some(logged)
+                if !step.now.table_is_current && step.now.table_index < logged.table_index =>
+            {
+                // By the time the table has caught up, it may no longer have the queue.
+                self.set_settings(Arc::new(QueueSettings {
+                    dead_letters: logged.target.clone(),
+                    ..(*self.definition.settings).clone()
+                }));
+                None
+            }
+            Some(_) | None => Some(source_of(&self.definition, step.now.table_index)),
+        }
     }
 }
 

@@ -60,11 +60,6 @@ pub trait LeaderEnv: RecentEntries {
     /// linked nor this node.
     fn peer_activity(&self, node: NodeId) -> Option<u64>;
 
-    /// Whether the routing table has the queue.
-    fn has_queue(&self, queue: QueueId) -> bool {
-        self.definition(queue).is_some()
-    }
-
     /// Whether all nodes have enough free disk space for streams to grow.
     fn streams_may_grow(&self) -> bool {
         true
@@ -122,8 +117,6 @@ pub struct DeadLetterBatch {
     pub queue: QueueId,
     /// The queue's name and settings, which determine the dead-letter target.
     pub definition: QueueDefinition,
-    /// See [`crate::DeadLetterSource::table_index`].
-    pub table_index: u64,
     /// The messages.
     pub letters: Vec<DeadLetter>,
 }

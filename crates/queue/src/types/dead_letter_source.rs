@@ -19,8 +19,7 @@ pub struct DeadLetterSource {
     pub queue: Arc<str>,
     /// The queue's dead-letter settings, if it has any.
     pub target: Option<DeadLetterTarget>,
-    /// An index of the metadata log at which the queue existed. All queues of a later virtual host
-    /// with the same name were created after it.
+    /// An index of the metadata log at which the queue had these settings.
     pub table_index: u64,
 }
 

@@ -15,6 +15,7 @@ use crate::table::names::Symbol;
 use crate::table::queue::Queue;
 use crate::table::{Table, Vhost};
 use crate::text;
+use crate::vhost::creation::VhostCreation;
 use crate::vhost::limits::Limits;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -35,6 +36,7 @@ impl Table {
         }
         let vhost = self.index_vhost(name);
         self.put(applied, record::vhost_key(name), record::vhost_value());
+        self.record_vhost_creation(vhost, applied);
         for (exchange, kind) in PREDECLARED {
             let exchange = Exchange::new(vhost, exchange, kind, [true, false, false], b"", name)?;
             self.insert_exchange(exchange, applied);
@@ -51,6 +53,7 @@ impl Table {
             policies: Policies::default(),
             limits: Limits::new(),
             details: VhostDetails::default(),
+            creation: VhostCreation::default(),
         });
         self.vhost_numbers.insert(name, vhost);
         vhost

@@ -103,6 +103,7 @@ impl Table {
         self.erase_vhost_limits(vhost, applied);
         self.erase_parameters(name, applied);
         self.erase_vhost_details(vhost, applied);
+        self.erase_vhost_creation(vhost, applied);
         self.vhosts.remove(vhost);
         self.vhost_numbers.remove(name);
         self.erase(applied, record::vhost_key(name), &record::vhost_value());

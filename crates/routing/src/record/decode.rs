@@ -169,6 +169,7 @@ fn read<'a>(k: &mut Reader<'a>, v: &mut Reader<'a>) -> Option<Record<'a>> {
             })?,
         ),
         kind::VHOST_DETAILS => Record::VhostDetails(k.text()?.into_owned(), read_vhost_details(v)?),
+        kind::VHOST_CREATION => Record::VhostCreation(k.text()?.into_owned(), v.u64()?),
         kind::PARAMETER => Record::Parameter(read_parameter_key(k)?, v.sized_text()?),
         kind::LINK => Record::Link(read_parameter_key(k)?, read_link(v)?),
         kind::AUTHOR => Record::Author(

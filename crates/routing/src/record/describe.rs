@@ -220,6 +220,10 @@ fn describe(record: Record<'_>) -> RecordDescription {
                 ),
             ],
         ),
+        Record::VhostCreation(vhost, index) => (
+            "vhost_creation",
+            vec![("vhost", vhost), ("index", index.to_string())],
+        ),
         Record::Link(parameter, state) => (
             "link",
             vec![

@@ -122,6 +122,14 @@ pub(crate) fn vhost_value() -> Vec<u8> {
     vec![VERSION]
 }
 
+pub(crate) fn vhost_creation_key(vhost: &str) -> Vec<u8> {
+    key(kind::VHOST_CREATION, &[vhost])
+}
+
+pub(crate) fn vhost_creation_value(index: u64) -> Vec<u8> {
+    [&[VERSION][..], &index.to_be_bytes()].concat()
+}
+
 pub(crate) fn permission_key(user: &str, vhost: &str) -> Vec<u8> {
     key(kind::PERMISSION, &[user, vhost])
 }

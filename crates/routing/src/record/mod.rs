@@ -66,6 +66,7 @@ pub(crate) mod kind {
     pub const LINK: u8 = 30;
     pub const AUTHOR: u8 = 31;
     pub const LINK_PROGRESS: u8 = 32;
+    pub const VHOST_CREATION: u8 = 33;
     pub const CONSUMER_GROUP: u8 = 45;
 }
 
@@ -141,6 +142,8 @@ pub(crate) enum Record<'a> {
     VhostLimits(String, Limits<VhostLimit>),
     UserLimits(String, Limits<UserLimit>),
     VhostDetails(String, VhostDetails),
+    /// The log index at which a virtual host was created.
+    VhostCreation(String, u64),
     Parameter(ParameterKey, String),
     Link(ParameterKey, LinkState),
     Author(ParameterKey, Authorship),

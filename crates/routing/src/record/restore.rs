@@ -81,6 +81,7 @@ impl Table {
             .chain(self.link_records())
             .chain(self.author_records())
             .chain(self.link_progress_records())
+            .chain(self.vhost_creation_records())
             .chain(self.consumer_group_records())
     }
 
@@ -259,6 +260,9 @@ impl Table {
             }
             Record::VhostDetails(vhost, details) => self
                 .load_vhost_details(&vhost, details)
+                .map_err(inconsistent),
+            Record::VhostCreation(vhost, index) => self
+                .load_vhost_creation(&vhost, index)
                 .map_err(inconsistent),
             Record::Parameter(parameter, value) => {
                 if self.find_vhost(&parameter.vhost).is_none() {

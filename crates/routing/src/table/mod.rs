@@ -29,6 +29,7 @@ use crate::table::slab::Slab;
 use crate::table::split_table::SplitTable;
 use crate::text;
 use crate::vhost::authors::Authorship;
+use crate::vhost::creation::VhostCreation;
 use crate::vhost::limits::Limits;
 use crate::vhost::links::LinkState;
 use crate::vhost::topic_permissions::UserTopicPermissions;
@@ -106,6 +107,7 @@ pub(crate) struct Vhost {
     pub policies: Policies,
     pub limits: Limits<VhostLimit>,
     pub details: VhostDetails,
+    pub creation: VhostCreation,
 }
 
 fn name_hash(vhost: u32, name: &[u8]) -> u64 {

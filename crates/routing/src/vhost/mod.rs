@@ -2,6 +2,7 @@
 
 mod access_digest;
 pub(crate) mod authors;
+pub(crate) mod creation;
 pub(crate) mod details;
 pub(crate) mod limits;
 pub(crate) mod link_progress;

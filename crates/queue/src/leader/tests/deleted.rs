@@ -104,7 +104,30 @@ fn source_follows_routing_table_until_deletion() {
     elect_after_deletion(&mut rig);
     let batch = &rig.out.dead_letters[0];
     assert_eq!(*batch.definition.settings, to_exchange("other"));
-    assert_eq!(batch.table_index, 20);
+}
+
+#[test]
+fn leader_with_stale_settings_follows_logged_source() {
+    for stale in [QueueSettings::default(), to_exchange("dead")] {
+        let mut rig = with_two_dead_letters();
+        rig.now.table_index = 20;
+        rig.set_settings(to_exchange("other"));
+        rig.advance(100);
+        (rig.now.table_index, rig.now.table_is_current) = (19, false);
+        rig.env.settings = stale;
+        rig.elect_with(|leader, step| leader.open_queues_with_dead_letters(step));
+        rig.finish_recovery();
+        (rig.now.table_index, rig.now.table_is_current) = (30, true);
+        delete(&mut rig);
+        let batch = rig
+            .out
+            .dead_letters
+            .first()
+            .expect("the dead letters are sent");
+        assert_eq!(*batch.definition.settings, to_exchange("other"));
+        assert_eq!(forward(&mut rig, Confirmed), [2, 4]);
+        assert_gone(&rig, &[]);
+    }
 }
 
 #[test]

@@ -1,0 +1,69 @@
+//! The log index at which a virtual host was created, which tells it from an earlier one with the
+//! same name. The dead letters of a deleted queue must not reach a later virtual host.
+//!
+//! The index is stored from feature level 9. A restored virtual host without one counts as older
+//! than all queues.
+
+use crate::command::apply::ApplyOutput;
+use crate::record;
+use crate::table::Table;
+use warren_model::{FeatureLevel, QueueId};
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct VhostCreation {
+    index: u64,
+    is_stored: bool,
+}
+
+impl VhostCreation {
+    fn value(self) -> Option<Vec<u8>> {
+        (self.is_stored).then(|| record::vhost_creation_value(self.index))
+    }
+}
+
+impl Table {
+    /// Whether the virtual host `name` is still the one in which `queue` was declared. The queue
+    /// itself may be deleted.
+    pub fn has_vhost_of(&self, name: &str, queue: QueueId) -> bool {
+        self.find_vhost(name)
+            .is_some_and(|number| self.vhosts[number].creation.index <= queue.created_at())
+    }
+
+    pub(crate) fn record_vhost_creation(&mut self, number: u32, applied: &mut ApplyOutput) {
+        let creation = VhostCreation {
+            index: self.index,
+            is_stored: self.level() >= FeatureLevel::DEAD_LETTER_SOURCES,
+        };
+        self.vhosts[number].creation = creation;
+        let key = record::vhost_creation_key(self.vhost_name(number));
+        self.update_record(applied, key, None, creation.value());
+    }
+
+    pub(crate) fn erase_vhost_creation(&mut self, number: u32, applied: &mut ApplyOutput) {
+        let key = record::vhost_creation_key(self.vhost_name(number));
+        self.update_record(applied, key, self.vhosts[number].creation.value(), None);
+    }
+
+    pub(crate) fn load_vhost_creation(
+        &mut self,
+        vhost: &str,
+        index: u64,
+    ) -> Result<(), &'static str> {
+        let number = self
+            .find_vhost(vhost)
+            .ok_or("its virtual host is missing")?;
+        let creation = &mut self.vhosts[number].creation;
+        if creation.is_stored {
+            return Err("it is a duplicate");
+        }
+        (creation.index, creation.is_stored) = (index, true);
+        Ok(())
+    }
+
+    pub(crate) fn vhost_creation_records(&self) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> + '_ {
+        self.vhost_numbers.iter().filter_map(|(name, number)| {
+            let value = self.vhosts[*number].creation.value()?;
+            Some((record::vhost_creation_key(name), value))
+        })
+    }
+}
