@@ -81,9 +81,8 @@ struct ReplicaChange {
 }
 
 impl Placer {
-    /// Runs until the node stops.
-    pub(crate) async fn run(placement: Arc<PlacementView>) {
-        let mut placer = Self {
+    fn new(placement: Arc<PlacementView>) -> Self {
+        Self {
             planner: Planner::new(placement.cluster.clone()),
             recoveries: Recoveries::new(placement.clone()),
             placement,
@@ -93,7 +92,12 @@ impl Placer {
             backoffs: BTreeMap::new(),
             evacuated_to: BTreeMap::new(),
             change: None,
-        };
+        }
+    }
+
+    /// Runs until the node stops.
+    pub(crate) async fn run(placement: Arc<PlacementView>) {
+        let mut placer = Self::new(placement);
         while !placer.placement.cluster.local.is_stopping() {
             placer.planner.propose_changes().await;
             placer.refill_damaged().await;
@@ -102,6 +106,14 @@ impl Placer {
             placer.reconcile_led_shards().await;
             let _ = tokio::time::timeout(POLL_INTERVAL, placer.placement.inbox.woken()).await;
         }
+    }
+
+    /// Returns whether a new placer starts a membership change in its first round.
+    #[cfg(test)]
+    pub(crate) async fn starts_change(placement: Arc<PlacementView>) -> bool {
+        let mut placer = Self::new(placement);
+        placer.reconcile_led_shards().await;
+        placer.change.is_some()
     }
 
     /// Discards the damaged data that has been requested. The replicas are then opened again.
@@ -285,7 +297,7 @@ impl Placer {
             {
                 continue;
             }
-            let is_table_current = self.placement.cluster.metadata().may_route();
+            let may_follow_table = self.may_follow_table();
             let (placed, preferred, is_up) = {
                 let table = self.placement.cluster.metadata().table().read();
                 let Some(placed) = table.placement(shard) else {
@@ -304,9 +316,7 @@ impl Placer {
                 continue;
             }
             if !membership_matches(&status, &placed) {
-                // After a restart, the table may be older than the shard's membership. Following it
-                // would undo a move, and delete the replicas that the move has added.
-                if !is_table_current {
+                if !may_follow_table {
                     continue;
                 }
                 // Moving a shard to nodes without a working majority would stall it. Without a lease,
@@ -341,6 +351,19 @@ impl Placer {
                 self.transfer_if_caught_up(shard, &status, to).await;
             }
         }
+    }
+
+    /// Returns whether replicas may be moved to where the local routing table places them.
+    ///
+    /// Without a lease, the table may be older than a shard's membership. Following it would undo a
+    /// move, and delete the replicas that the move has added. An outvoted table is the exception: its
+    /// node gets no lease before it resyncs, and cannot resync while it has a shard's only replica.
+    fn may_follow_table(&self) -> bool {
+        let metadata = self.placement.cluster.metadata();
+        metadata.may_route()
+            || metadata
+                .table_difference()
+                .is_some_and(|table| table.is_outvoted)
     }
 
     /// Transfers leadership to the preferred leader `to`, unless that is this node or it lags. A

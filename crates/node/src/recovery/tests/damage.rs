@@ -20,7 +20,7 @@ const QUEUES: [&str; 3] = ["first-queue", "second-queue", "third-queue"];
 
 /// Starts successors of the stopped nodes from `first` on. They get new ports, because a stopped node
 /// keeps its socket.
-async fn start_again(nodes: &mut [Arc<Node>], disks: &[Disk], first: usize) {
+pub(super) async fn start_again(nodes: &mut [Arc<Node>], disks: &[Disk], first: usize) {
     let mut peers: Vec<_> = (nodes.iter())
         .map(|node| PeerAddress {
             name: node.name().into(),

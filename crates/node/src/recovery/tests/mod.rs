@@ -1,6 +1,7 @@
 //! Tests of whole nodes whose data is incomplete or differs from their peers'.
 
 mod damage;
+mod placement;
 
 use crate::admin::integrity::DifferingState;
 use crate::config::{Config, Runtimes};
