@@ -34,7 +34,7 @@ export type ChartHistory = History & {
   /** Set by the UI, not the API: the span that was requested. */
   span: { seconds: number; label: string; axis: string[] };
 };
-/** A cluster node. Only the first three fields are present if the node is not running. */
+/** A cluster node. Only the first three fields are present if the node did not respond. */
 export type Member = {
   name: string;
   running: boolean;

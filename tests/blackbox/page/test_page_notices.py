@@ -104,3 +104,15 @@ def test_messages_that_nobody_gets_lead_to_their_cause(cluster, api, vhost, tab)
     tab.shoot("doctor-messages")
     waiting.get_by_role("link").click()
     expect(tab.main.locator("h1")).to_have_text(MARKUP)
+
+
+def test_running_node_without_statistics_is_shown_as_slow(tab):
+    node = {"name": "node1", "running": True, "being_drained": False}
+    tab.page.route(re.compile(r"/api/nodes(\?|$)"), lambda route: route.fulfill(json=[node]))
+    tab.page.route(re.compile(r"/api/nodes/node1(\?|$)"), lambda route: route.fulfill(json=node))
+    tab.go("nodes")
+    expect(tab.main.locator(".state")).to_have_text(["slow"])
+    tab.main.get_by_role("link", name="node1").click()
+    expect(tab.card("Resources")).to_contain_text("statistics did not arrive")
+    tab.go("")
+    expect(tab.card("node1")).to_contain_text("statistics did not arrive")

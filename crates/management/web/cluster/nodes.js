@@ -4,18 +4,28 @@
 import { h } from "../lib/dom.js";
 import { bytes, duration, number, pluralize } from "../lib/format.js";
 import { hostsShards } from "../lib/shards.js";
-import { badge, facts } from "../parts/widgets.js";
+import { badge, empty, facts } from "../parts/widgets.js";
+
+/** A running node has no statistics if they arrive too late. @param {Member} node */
+export const hasStatistics = (node) => node.uptime !== undefined;
+
+/** Explains why a node has no statistics. @param {Member} node */
+export function noStatistics(node) {
+  if (node.running) return empty("Node is running, but its statistics did not arrive in time.");
+  return empty("Node not running or unreachable.");
+}
 
 /** @param {Member} node @param {Ring | undefined} ring */
 export function condition(node, ring) {
   if (!node.running) return "down";
+  if (!hasStatistics(node)) return "slow";
   if (node.mem_alarm || node.disk_free_alarm) return "alarm";
   if (!node.serves_clients) return "not serving";
   if (node.being_drained) return hostsShards(ring, node.name) ? "draining" : "drained";
   return "running";
 }
 
-/** @param {Member} node Must be running. @param {Load | undefined} load @param {Listener[]} listeners */
+/** @param {Member} node Must have statistics. @param {Load | undefined} load @param {Listener[]} listeners */
 export function resources(node, load, listeners) {
   const links = node.cluster_links.map(({ name }) => name).sort();
   const used = load?.processors_used;

@@ -1,7 +1,7 @@
 // The node list and the node detail view.
 
 import { drainOrResumeButton, rebalanceButton } from "../cluster/node-actions.js";
-import { condition, gauge, resources } from "../cluster/nodes.js";
+import { condition, gauge, hasStatistics, noStatistics, resources } from "../cluster/nodes.js";
 import { movesTable, shardsCard } from "../cluster/shards.js";
 /** @import { ChartHistory, Member, Overview, Ring } from "../api.js" */
 import { get, path } from "../lib/api.js";
@@ -13,7 +13,7 @@ import { View } from "../lib/view.js";
 import { Findings } from "../parts/findings.js";
 import { table } from "../parts/table.js";
 import { traffic } from "../parts/traffic.js";
-import { card, code, empty, facts, heading, link, state } from "../parts/widgets.js";
+import { card, code, facts, heading, link, state } from "../parts/widgets.js";
 
 /** @extends {View<[Member[], Ring]>} */
 export class NodesView extends View {
@@ -27,7 +27,7 @@ export class NodesView extends View {
     const running = nodes.filter(({ running }) => running).length;
     /** @type {(describe: (node: Member) => string[]) => (node: Member) => (string | Element)[]} */
     const usage = (describe) => (node) => {
-      const [value, limit] = node.running ? describe(node) : ["–"];
+      const [value, limit] = hasStatistics(node) ? describe(node) : ["–"];
       return [value, h("small", "", limit)];
     };
     const body = table(nodes, "No nodes.", [
@@ -81,7 +81,7 @@ export class NodeView extends View {
   render([node, ring, history, { listeners = [] }]) {
     const moves = ring.moves.filter(({ from, to }) => from === node.name || to === node.name);
     const totals = {
-      messages: node.running ? 0 : undefined,
+      messages: hasStatistics(node) ? 0 : undefined,
       message_stats: node.message_stats,
       messages_ready: history.latest?.ready,
       messages_unacknowledged: history.latest?.unacked,
@@ -90,21 +90,21 @@ export class NodeView extends View {
       heading(node.name, ["Node", state(condition(node, ring))], drainOrResumeButton(node)),
       this.#findings.about({ node: node.name }),
       traffic(this, totals, history),
-      node.running
+      hasStatistics(node)
         ? h(
             "div",
             "columns",
             card("Resources", resources(node, history.loads[node.name], listeners)),
             card("Details", details(node)),
           )
-        : card("Resources", empty("Node not running or unreachable.")),
+        : card("Resources", noStatistics(node)),
       moves.length > 0 && card("Moves in progress", movesTable(moves)),
       shardsCard(this, ring, node.name),
     ];
   }
 }
 
-/** @param {Member} node Must be running. */
+/** @param {Member} node Must have statistics. */
 function details(node) {
   /** @type {(used: number, limit: number) => Element} */
   const share = (used, limit) => gauge(`${number(used)} of ${number(limit)}`, used, limit);

@@ -2,7 +2,7 @@
 
 /** @import { ChartHistory, Member, Overview, Ring, Sums } from "../api.js" */
 /** @import { Problem } from "../parts/banners.js" */
-import { condition, resources } from "../cluster/nodes.js";
+import { condition, hasStatistics, noStatistics, resources } from "../cluster/nodes.js";
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
@@ -13,7 +13,7 @@ import { banners } from "../parts/banners.js";
 import { Findings, problemOf } from "../parts/findings.js";
 import { table, vhostColumn } from "../parts/table.js";
 import { traffic } from "../parts/traffic.js";
-import { badge, card, empty, heading, link, notice, state } from "../parts/widgets.js";
+import { badge, card, heading, link, notice, state } from "../parts/widgets.js";
 
 /**
  * @typedef {object} Data
@@ -95,9 +95,9 @@ export class OverviewView extends View {
 
 /** @param {Member} node @param {Data} data */
 function nodeCard(node, { overview: { listeners = [] }, history, ring }) {
-  const body = node.running
+  const body = hasStatistics(node)
     ? resources(node, history.loads[node.name], listeners)
-    : empty("Node not running or unreachable.");
+    : noStatistics(node);
   const details = h("a", { href: address("nodes", node.name) }, "Details");
   return card(node.name, body, state(condition(node, ring)), details);
 }

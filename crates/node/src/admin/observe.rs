@@ -110,7 +110,7 @@ impl Admin {
     }
 
     /// Returns the peers that are missing from `reports`, although packets arrive from them.
-    pub async fn running_without_report(&self, reports: &NodeResponses<NodeInfo>) -> Vec<NodeId> {
+    pub async fn running_without_report<T>(&self, reports: &NodeResponses<T>) -> Vec<NodeId> {
         let mut peers = self.cluster.linked_peers();
         peers.retain(|peer| !reports.has_responded(*peer));
         let listen = |peer| async move { self.cluster.hears_from(peer).await.then_some(peer) };

@@ -13,6 +13,18 @@
 use crate::limits::PEER_TIMEOUT;
 use warren_model::NodeId;
 use warren_node::{Node, NodeInfo, NodeResponses, ShardHealth, ShardState, ShardSurvey};
+use warren_routing::Table;
+
+/// Returns the nodes that are up, which includes running nodes that are missing from `reports`.
+pub(crate) async fn nodes_up<T>(node: &Node, reports: &NodeResponses<T>) -> Vec<NodeId> {
+    let heard = node.admin().running_without_report(reports).await;
+    let has_lease = node.metadata().status().has_lease;
+    let table = node.metadata().table().read();
+    let is_up =
+        |id| reports.has_responded(id) || Activity::of(id, &table, has_lease, &heard).is_up();
+    let members = table.nodes().map(|record| record.id);
+    members.filter(|id| is_up(*id)).collect()
+}
 
 /// The state of the cluster as observed from this node.
 pub(crate) struct Availability {
@@ -52,6 +64,16 @@ pub(crate) enum Activity {
 }
 
 impl Activity {
+    fn of(id: NodeId, table: &Table, has_lease: bool, heard: &[NodeId]) -> Self {
+        match table.node(id).filter(|_| heard.contains(&id)) {
+            // Without a lease, the mark may be stale.
+            _ if has_lease && table.is_lagging(id) => Self::Lagging,
+            Some(record) if record.up => Self::Slow,
+            Some(_) => Self::MarkedDown,
+            None => Self::Unknown,
+        }
+    }
+
     fn is_up(self) -> bool {
         matches!(self, Self::Lagging | Self::Slow)
     }
@@ -89,13 +111,7 @@ impl Availability {
     ) -> Self {
         let status = node.metadata().status();
         let table = node.metadata().table().read();
-        let activity = |id: NodeId| match table.node(id).filter(|_| heard.contains(&id)) {
-            // Without a lease, the mark may be stale.
-            _ if status.has_lease && table.is_lagging(id) => Activity::Lagging,
-            Some(record) if record.up => Activity::Slow,
-            Some(_) => Activity::MarkedDown,
-            None => Activity::Unknown,
-        };
+        let activity = |id| Activity::of(id, &table, status.has_lease, heard);
         let is_up = |id: &NodeId| reports.has_responded(*id) || activity(*id).is_up();
         let voters = status.members.iter().filter(|member| member.voter);
         let voters: Vec<NodeId> = voters.map(|member| member.node).collect();

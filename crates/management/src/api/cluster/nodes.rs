@@ -3,6 +3,7 @@
 //!
 //! RabbitMQ's Erlang and Mnesia fields have no equivalent and are omitted rather than invented.
 
+use crate::api::cluster::availability::nodes_up;
 use crate::api::cluster::overview::listener;
 use crate::error::Error;
 use crate::json::stats;
@@ -13,6 +14,7 @@ use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};
 use std::sync::Arc;
+use warren_model::NodeId;
 use warren_node::{Certificate, Node, NodeInfo, NodeResponses};
 use warren_routing::{NodeRecord, Table};
 
@@ -55,12 +57,13 @@ pub(crate) async fn list(
 ) -> Result<Json<Value>, Error> {
     let listing = Listing::new(&parameters)?;
     let reports = node.admin().processes(PEER_TIMEOUT).await;
+    let up = nodes_up(&node, &reports).await;
     let table = node.metadata().table().read();
     let mut members: Vec<&NodeRecord> = table.nodes().collect();
     members.sort_by_key(|member| &member.name);
     let rows = members
         .iter()
-        .map(|member| node_json(member, &table, &reports));
+        .map(|member| node_json(member, &table, &reports, &up));
     let rows = rows.collect();
     drop(table);
     Ok(Json(listing.apply(rows)?))
@@ -72,9 +75,10 @@ pub(crate) async fn get(
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
     let reports = node.admin().processes(PEER_TIMEOUT).await;
+    let up = nodes_up(&node, &reports).await;
     let table = node.metadata().table().read();
     let member = find_node(&table, &name)?;
-    let mut row = node_json(member, &table, &reports);
+    let mut row = node_json(member, &table, &reports, &up);
     if parameters.is_true("memory") {
         row["memory"] = reports
             .get(member.id)
@@ -177,7 +181,7 @@ pub(crate) fn find_node<'a>(table: &'a Table, name: &str) -> Result<&'a NodeReco
     found.ok_or_else(|| Error::not_found(format!("no node '{name}' in the cluster")))
 }
 
-pub(crate) fn find_node_id(node: &Node, name: &str) -> Result<warren_model::NodeId, Error> {
+pub(crate) fn find_node_id(node: &Node, name: &str) -> Result<NodeId, Error> {
     Ok(find_node(&node.metadata().table().read(), name)?.id)
 }
 
@@ -205,14 +209,18 @@ pub(crate) fn contexts(member: Option<&NodeRecord>, process: &NodeInfo) -> Vec<V
     contexts.collect()
 }
 
-/// Formats a node's record and process report. A node that did not respond is shown as not running,
-/// even if the routing table lists it as up.
-fn node_json(member: &NodeRecord, table: &Table, reports: &NodeResponses<NodeInfo>) -> Value {
+/// Formats a node's record and process report. A running node has no statistics if its report is late.
+fn node_json(
+    member: &NodeRecord,
+    table: &Table,
+    reports: &NodeResponses<NodeInfo>,
+    up: &[NodeId],
+) -> Value {
     let process = reports.get(member.id);
     let mut row = json!({
         "name": member.name,
         "type": "disc",
-        "running": process.is_some(),
+        "running": up.contains(&member.id),
         "being_drained": table.is_draining(member.id),
         "node_id": member.id.to_string(),
         "incarnation": member.incarnation.0,

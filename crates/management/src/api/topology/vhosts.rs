@@ -1,5 +1,6 @@
 //! Handlers for virtual hosts, their metadata and their deletion protection.
 
+use crate::api::cluster::availability::nodes_up;
 use crate::api::cluster::nodes::find_node;
 use crate::api::{propose_change, propose_change_as, users};
 use crate::auth::access::{Access, current_actor};
@@ -18,9 +19,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::time::Instant;
 use warren_model::command::{ParameterKey, Permission, VhostDetails};
-use warren_model::{Command, FeatureLevel};
+use warren_model::{Command, FeatureLevel, NodeId};
 use warren_node::audit::Actor;
-use warren_node::{Node, NodeResponses, VhostTotals};
+use warren_node::{Node, VhostTotals};
 use warren_routing::{Table, queue_types, tracing_key};
 
 /// The value that older RabbitMQ releases use for an unset default queue type.
@@ -110,7 +111,7 @@ fn vhost_json(table: &Table, name: &str, node_queue_type: &str) -> Value {
 /// Per-virtual-host totals, collected from the nodes that responded.
 struct VhostStats {
     totals: BTreeMap<String, VhostTotals>,
-    reports: NodeResponses<()>,
+    nodes_up: Vec<NodeId>,
     growth: GrowthTracker,
     /// The queue type used if a virtual host sets no default.
     node_queue_type: &'static str,
@@ -121,7 +122,7 @@ impl VhostStats {
         let (totals, reports) = node.admin().vhost_totals(PEER_TIMEOUT).await;
         Self {
             totals,
-            reports,
+            nodes_up: nodes_up(node, &reports).await,
             growth,
             node_queue_type: node.settings().default_queue_type,
         }
@@ -132,7 +133,7 @@ impl VhostStats {
         let mut row = vhost_json(table, name, self.node_queue_type);
         let totals = self.totals.get(name).cloned().unwrap_or_default();
         let states = table.nodes().map(|member| {
-            let is_running = self.reports.has_responded(member.id);
+            let is_running = self.nodes_up.contains(&member.id);
             let state = if is_running { "running" } else { "nodedown" };
             (member.name.clone(), json!(state))
         });
@@ -261,12 +262,13 @@ pub(crate) async fn start(
     PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
     let reports = node.admin().processes(PEER_TIMEOUT).await;
+    let up = nodes_up(&node, &reports).await;
     let table = node.metadata().table().read();
     if !table.vhost_exists(&vhost) {
         return Err(Error::no_vhost(&vhost));
     }
     let member = find_node(&table, &name)?;
-    if reports.has_responded(member.id) {
+    if up.contains(&member.id) {
         return Ok(StatusCode::NO_CONTENT);
     }
     Err(Error::unavailable(format!(
