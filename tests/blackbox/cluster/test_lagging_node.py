@@ -98,12 +98,22 @@ def test_backlog_of_deliveries_does_not_close_the_clients_of_a_lagging_node(clus
         publisher.queue_declare(queue, durable=False)
         consumer.consume(queue, no_ack=False)
     assert publishers["on-1"].routed("", "kept", b"before")
+    api = cluster.api(1)
+    users = [f"{n:0200}" for n in range(50)]  # more than fit into one request for the node's standing
+    for user in users:
+        api.put("users", user, body={"password": "secret", "tags": ""})
+        api.put("permissions", "/", user, body=EVERYTHING)
+    logins = [Connection(cluster.amqp(FAR), user=user, password="secret") for user in users]
 
     cluster.relay.slows_all = True
     start_lag(cluster, cluster.leader(1))
     for queue, publisher in publishers.items():
         assert publisher.routed("", queue, os.urandom(2_000_000))
     assert consumer.quiet(10, "basic.deliver") == [], "the deliveries are still on their way"
+    assert [(node["running"], "uptime" in node) for node in api.get("nodes") if node["name"] == "far"] == [(True, False)]
+    assert api.get("vhosts", "/")["cluster_state"]["far"] == "running"
+    api.delete("users", users[-1])
+    assert "changed while the node lags" in logins[-1].expect_close(320, timeout=TIMEOUT).text
 
     cluster.relay.slows_all, cluster.relay.slow_port = False, None
     assert len(consumer.deliveries(2, timeout=TIMEOUT)) == 2

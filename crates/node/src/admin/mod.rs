@@ -20,7 +20,7 @@ mod process_usage;
 mod queue_totals;
 pub(crate) mod replay;
 pub mod restore;
-mod standing;
+pub(crate) mod standing;
 pub(crate) mod stored;
 pub(crate) mod table_diff;
 pub(crate) mod undo;

@@ -21,8 +21,6 @@ use warren_transport::{Frame, TrafficClass};
 /// heartbeats.
 const IDLE_POLLS_MAX: u32 = 12;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// A larger request or its response would delay the renewal of leases on a slow network.
-const URGENT_BYTES_MAX: usize = 4 << 10;
 
 /// A request to another node. Variant and field names are part of the wire format.
 #[derive(Serialize, Deserialize)]
@@ -178,10 +176,10 @@ pub(crate) enum AdminRequest {
 }
 
 impl AdminRequest {
-    /// Returns the class of this request, whose encoding has `len` bytes, and of its response.
-    fn traffic_class(&self, len: usize) -> TrafficClass {
+    /// Returns the class of this request and of its response.
+    fn traffic_class(&self) -> TrafficClass {
         // A lagging node closes all connections if its standing waits behind their deliveries.
-        match matches!(self, Self::Standing { .. }) && len <= URGENT_BYTES_MAX {
+        match matches!(self, Self::Standing { .. }) {
             true => TrafficClass::Control,
             false => TrafficClass::Delivery,
         }
@@ -301,7 +299,7 @@ impl Cluster {
         } else {
             let frame = Frame::new(Bytes::new(), serde_json::to_vec(request).ok()?);
             let left = until.saturating_duration_since(Instant::now());
-            let class = request.traffic_class(frame.bulk.len());
+            let class = request.traffic_class();
             let reply = self.request_peer_on(class, node, frame, left).await?;
             reply.bulk.to_vec()
         };

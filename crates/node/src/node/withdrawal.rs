@@ -8,6 +8,7 @@
 
 use super::Node;
 use super::lag_watch::{LEFT_BEHIND_AFTER, LagWatch};
+use crate::admin::standing::{Login, StandingCheck};
 use crate::cluster::messaging::LAG_REASON;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -62,7 +63,9 @@ struct Lag {
     polled_at: Instant,
     next_request_at: Instant,
     /// Has at most one task.
-    request: JoinSet<Option<bool>>,
+    request: JoinSet<Option<StandingCheck>>,
+    /// Where the next request continues. Only a response advances it, so that no login is skipped.
+    next_login: Option<Login>,
 }
 
 impl Lag {
@@ -72,6 +75,7 @@ impl Lag {
             polled_at: Instant::now(),
             next_request_at: Instant::now(),
             request: JoinSet::new(),
+            next_login: None,
         }
     }
 
@@ -80,13 +84,15 @@ impl Lag {
         // No response can arrive while a large entry occupies this thread, so that time does not count.
         let elapsed = now - std::mem::replace(&mut self.polled_at, now);
         self.watch.advance(elapsed.min(POLL_INTERVAL * 2));
-        if let Some(Ok(Some(is_up))) = self.request.try_join_next() {
-            self.watch.record_response(is_up);
+        if let Some(Ok(Some(check))) = self.request.try_join_next() {
+            self.watch.record_response(check.is_up);
+            self.next_login = check.next;
         }
         if self.watch.should_ask() && self.request.is_empty() && now >= self.next_request_at {
             self.next_request_at = now + ASK_INTERVAL;
             let (admin, peers) = (node.admin.clone(), node.health().routing_peers());
-            let check = async move { admin.check_standing(&peers, now + LEFT_BEHIND_AFTER).await };
+            let (first, until) = (self.next_login.clone(), now + LEFT_BEHIND_AFTER);
+            let check = async move { admin.check_standing(&peers, first, until).await };
             // Its cost grows with the connections, and would delay the heartbeats on this thread.
             self.request.spawn_on(check, &node.cluster.local.runtime);
         }
