@@ -1,9 +1,11 @@
 """A backup stays within the memory watermark, and says what it lacks."""
 
+import json
+
 import pytest
 
 import chunks
-from backups import await_exit, await_line, confirming, create, restore, started
+from backups import await_exit, await_line, confirming, create, intercepted, restore, started
 from launcher import Node
 from programs import warrenctl
 from small_disks import MIB, cluster_on_small_disks
@@ -26,6 +28,42 @@ def test_backup_needs_room_for_a_copy_of_the_definitions(tmp_path):
         for name in ("first", "second"):
             assert create(node, tmp_path / name)["queues"] == 1
         assert "memory alarm raised" not in node.log
+
+
+def test_backup_of_a_vhost_or_queue_needs_no_room_for_other_definitions(tmp_path):
+    with Node(tmp_path / "node") as node, confirming(node) as channel:
+        api = node.api()
+        api.put("vhosts", "small")
+        channel.exchange_declare("news", "x-recent-history")
+        for queue in ("small", "large"):
+            channel.queue_declare(queue)
+            channel.queue_bind(queue, "news")
+        for key in range(80):
+            channel.queue_bind("large", "amq.direct", str(key), arguments={"long": f"{key:05}" * 10_000})
+        api.put("nodes", api.get("overview")["node"], "watermarks", body={"memory": {"bytes": 16 * MIB}})
+        assert create(node, tmp_path / "vhost", "--vhost", "small")["queues"] == 0
+        assert create(node, tmp_path / "queue", "--vhost", "/", "--queue", "small")["queues"] == 1
+        definitions = json.loads((tmp_path / "queue" / "definitions.json").read_text())
+        assert [row["source"] for row in definitions["bindings"]] == [row["name"] for row in definitions["exchanges"]] == ["news"]
+        for query in ("", "vhost=/", "vhost=/&queue=large"):
+            with pytest.raises(ApiError, match="about 16 MiB below its memory watermark"):
+                api.request("POST", "backup", query=query)
+
+
+@pytest.mark.parametrize("options", [[], ["--append"]])
+def test_backup_warns_of_a_queue_that_is_being_restored(tmp_path, options):
+    first, partial = tmp_path / "first", tmp_path / "partial"
+    with Node(tmp_path / "node") as node, confirming(node) as channel:
+        channel.queue_declare("q")
+        assert channel.routed("", "q", b"message")
+        create(node, first)
+        channel.queue_delete("q")
+        with intercepted(node, lambda steps: 500 if steps[-1] == "begin" else None) as proxy:
+            restore(proxy, first, *options, status=70)
+        for command in ("create", "verify"):
+            assert "only part of 1 queue that a restore was loading, such as 'q'" in warrenctl(node, "backup", command, partial).stderr
+        restore(node, first, *options)
+        assert create(node, tmp_path / "complete")["restoring_queues"] == 0
 
 
 def test_verify_and_restore_warn_of_an_incomplete_export(tmp_path):

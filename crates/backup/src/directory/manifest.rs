@@ -38,6 +38,9 @@ pub struct Manifest {
     /// The number of damaged messages that an export skipped.
     #[serde(default)]
     pub unreadable_messages: u64,
+    /// The number of queues that may be incomplete, because a restore was loading them.
+    #[serde(default)]
+    pub restoring_queues: u64,
     pub(super) files: BTreeMap<FileName, FileSummary>,
     /// The BLAKE3 hash of the manifest, in hexadecimal. It identifies the backup.
     pub checksum: String,

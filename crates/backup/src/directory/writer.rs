@@ -47,6 +47,7 @@ impl BackupWriter {
                 deleted_queues: header.deleted_queues,
                 lost_queues: 0,
                 unreadable_messages: 0,
+                restoring_queues: 0,
                 files: BTreeMap::new(),
                 checksum: String::new(),
             },
@@ -76,7 +77,8 @@ impl BackupWriter {
             Frame::Definitions(text) => self
                 .buffer_for(FileName::Definitions)?
                 .extend_from_slice(text),
-            Frame::Queue(_) => {
+            Frame::Queue(queue) => {
+                self.manifest.restoring_queues += u64::from(queue.is_restoring);
                 self.manifest.queues += 1;
                 frame.encode(self.buffer_for(FileName::Queues)?);
             }

@@ -6,6 +6,7 @@
 //! placement   queue (8) position (8) present (1) [state] [key] [offset (8)]
 //! state       phase (1) reason (1) at (8) returns (4) failures (4)
 //! key         hash (16) expires (8)
+//! queue info  number (8) vhost name kind flags (1): 1 paused, 2 restoring
 //! kind        0 queue | 1 stream: start (8) first (8) next (8) | 2 history
 //! ```
 //!
@@ -60,7 +61,6 @@ struct_fields! {
         created_ms, cluster, feature_level, non_durable_queues, exclusive_queues, deleted_queues,
         expected_messages
     }
-    QueueInfo { number, vhost, name, kind, is_paused }
     StreamOffsets { start, first, next }
     MessageState { phase, at, returns, failures }
     Key { hash, expires_ms }
@@ -139,6 +139,29 @@ impl Field for QueueNumber {
 
     fn take(input: &mut &[u8]) -> Option<Self> {
         u64::take(input).map(Self)
+    }
+}
+
+impl Field for QueueInfo {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.number.put(out);
+        self.vhost.put(out);
+        self.name.put(out);
+        self.kind.put(out);
+        out.push(u8::from(self.is_paused) | u8::from(self.is_restoring) << 1);
+    }
+
+    fn take(input: &mut &[u8]) -> Option<Self> {
+        let ((number, vhost), (name, kind)) = Field::take(input)?;
+        let flags = u8::take(input).filter(|bits| *bits < 4)?;
+        Some(Self {
+            number,
+            vhost,
+            name,
+            kind,
+            is_paused: flags & 1 != 0,
+            is_restoring: flags & 2 != 0,
+        })
     }
 }
 

@@ -89,6 +89,8 @@ pub struct QueueInfo {
     pub kind: QueueKind,
     /// Whether an operator has paused it.
     pub is_paused: bool,
+    /// Whether a restore was loading it, so that it may lack messages, keys or stored offsets.
+    pub is_restoring: bool,
 }
 
 /// The kinds of objects that hold messages.

@@ -14,6 +14,7 @@ pub(crate) fn queue(number: u64, name: &str, kind: QueueKind) -> Frame {
         name: name.into(),
         kind,
         is_paused: number == 1,
+        is_restoring: name == "restoring",
     })
 }
 
@@ -140,6 +141,13 @@ fn bit_flips(bytes: &[u8]) -> impl Iterator<Item = Bytes> {
 fn format_1_is_unchanged() {
     assert_eq!(encode(&every_frame()), GOLDEN);
     assert_eq!(Frame::decode_all(GOLDEN.into()), Ok(every_frame()));
+}
+
+#[test]
+fn restoring_flag_keeps_its_encoding() {
+    let frames = vec![queue(2, "restoring", QueueKind::Queue)];
+    assert!(encode(&frames).ends_with(b"restoring\0\x02"));
+    assert_eq!(Frame::decode_all(encode(&frames).into()), Ok(frames));
 }
 
 #[test]

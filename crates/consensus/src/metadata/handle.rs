@@ -190,14 +190,6 @@ impl Metadata {
         self.core.machine.table()
     }
 
-    /// Returns a copy of this node's routing table, without locking it.
-    ///
-    /// # Errors
-    /// Fails if the state store cannot be written or read.
-    pub fn copy_table(&self) -> BoxFuture<'_, std::io::Result<warren_routing::Table>> {
-        self.core.machine.copy_table().boxed()
-    }
-
     /// Proposes a change to the table. The future resolves when the change is committed and applied
     /// on this node and on every node that may route.
     ///

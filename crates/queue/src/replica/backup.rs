@@ -7,6 +7,7 @@ use crate::format::entry::{EntryOp, EntryReader, MalformedEntry};
 use crate::stream::StreamChange;
 use crate::types::delivery_state::DeliveryPhase;
 use crate::types::keys::{ExportedKey, WITH_MESSAGE};
+use crate::types::load::{LoadChange, LoadProgress};
 use warren_model::QueueId;
 
 impl ShardState {
@@ -31,6 +32,12 @@ impl ShardState {
             // The dead letter's route may be newer than the backup's definitions.
             Ok(EntryOp::StateSet(_, state))
                 if matches!(state.phase, DeliveryPhase::DeadLettering(_)) =>
+            {
+                None
+            }
+            // A restore that ends meanwhile must stay visible, because its stored offsets are omitted.
+            Ok(EntryOp::Load(_, LoadChange::State(ref state)))
+                if !state.progress.is_some_and(LoadProgress::is_loading) =>
             {
                 None
             }

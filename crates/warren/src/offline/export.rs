@@ -62,7 +62,15 @@ pub(crate) fn run(file: &ConfigFile, others: &[PathBuf], to: &Path) -> anyhow::R
 /// Adds the queues and the manifest. Returns the number of unreadable messages.
 fn complete_backup(cluster: &StoredCluster, mut backup: BackupWriter) -> anyhow::Result<u64> {
     let unreadable =
-        cluster.backup_frames(&mut |frame| backup.write(&frame).map_err(io::Error::other))?;
+        cluster.backup_frames(&mut |frame| {
+        if let Frame::Queue(queue) = &frame && queue.is_restoring {
+            eprintln!(
+                "warren: the export may hold only part of {:?} in vhost {:?}, which a restore was loading",
+                queue.name, queue.vhost
+            );
+        }
+        backup.write(&frame).map_err(io::Error::other)
+    })?;
     let lost = cluster
         .shards()
         .iter()

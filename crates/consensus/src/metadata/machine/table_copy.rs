@@ -3,19 +3,56 @@
 
 use std::io;
 
-use warren_routing::Table;
-use warren_storage::Space;
+use bytes::Bytes;
+use rkyv::rancor;
+use warren_model::FeatureLevel;
+use warren_storage::{Space, StorageError};
 
-use super::{MetadataMachine, restore};
+use super::checksum::RecordVerifier;
+use super::{LOG_ID, TABLE};
 use crate::metadata::config::OpenError;
+use crate::metadata::handle::Metadata;
+use crate::raft::entry::{LogIdRecord, Malformed, strip_version};
 
-impl MetadataMachine {
-    pub(crate) async fn copy_table(&self) -> io::Result<Table> {
+impl Metadata {
+    /// Passes the records of this node's routing table to `sink`, in key order and on a blocking thread.
+    /// Returns `sink` and the table's log index. The cluster must be at [`FeatureLevel::BACKUPS`].
+    ///
+    /// # Errors
+    /// Fails if the state store cannot be written or read, or is damaged.
+    pub async fn scan_table<S: Extend<(Bytes, Bytes)> + Send + 'static>(
+        &self,
+        sink: S,
+    ) -> io::Result<(S, u64)> {
+        let machine = &self.core.machine;
         // A failure of this scan must not stop the group, as that of a write does.
-        let scan = self.with_current_store(|store| Ok(store.scan(Space::Table)));
+        let scan = machine.with_current_store(|store| Ok(store.scan(Space::Table)));
         let scan = scan.await?.map_err(io::Error::other)?;
-        let rebuild = move || restore(scan.map(|record| record.map_err(OpenError::from)));
-        let restored = self.blocking.run(rebuild).await.map_err(io::Error::other)?;
-        Ok(restored.map_err(io::Error::other)?.table)
+        let read = machine.blocking.run(move || read_table(scan, sink)).await;
+        read.map_err(io::Error::other)?.map_err(io::Error::other)
     }
+}
+
+fn read_table<S: Extend<(Bytes, Bytes)>>(
+    records: impl Iterator<Item = Result<(Bytes, Bytes), StorageError>>,
+    mut sink: S,
+) -> Result<(S, u64), OpenError> {
+    let (mut verifier, mut index) = (RecordVerifier::default(), 0);
+    for record in records {
+        let (key, value) = record?;
+        verifier.add(&key, &value)?;
+        match key.first() {
+            Some(&TABLE) => sink.extend([(key.slice(1..), value)]),
+            Some(&LOG_ID) => {
+                let id = rkyv::from_bytes::<LogIdRecord, rancor::Error>(strip_version(
+                    &value, "log id",
+                )?);
+                index = id.map_err(|error| Malformed::new("log id", error))?.index;
+            }
+            Some(_) | None => {}
+        }
+    }
+    verifier.check_sum()?;
+    verifier.check_presence(FeatureLevel::BACKUPS)?;
+    Ok((sink, index))
 }

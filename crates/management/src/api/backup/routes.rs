@@ -7,10 +7,13 @@ use crate::route::query::Query;
 use crate::route::{Budget, Route, post};
 
 const SCOPE: [Query; 2] = [
-    Query::text("vhost", "Include only the messages of this virtual host"),
+    Query::text(
+        "vhost",
+        "Include only the exchanges, queues and messages of this virtual host",
+    ),
     Query::text(
         "queue",
-        "Include only the messages of this queue; requires vhost",
+        "Include only this queue and its messages; requires vhost",
     ),
 ];
 

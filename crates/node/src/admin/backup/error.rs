@@ -45,7 +45,7 @@ pub enum BackupError {
     MemoryAlarm(String),
     /// The contacted node has no room for a copy of the definitions, which takes about this many bytes.
     #[error(
-        "this node needs about {} MiB below its memory watermark for a copy of the definitions; use another node, or raise the watermark",
+        "this node needs about {} MiB below its memory watermark for a copy of the definitions; use another node, raise the watermark, or select a vhost or queue",
         .0.div_ceil(1 << 20)
     )]
     TableMemory(u64),

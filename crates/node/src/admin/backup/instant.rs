@@ -8,6 +8,7 @@
 
 use super::protocol::{ShardRequest, SourceError};
 use super::sources::{CONCURRENT_SHARDS, OUTAGE_MAX, RETRY_DELAY, Sources};
+use super::table_copy::TableCopy;
 use super::{BackupError, BackupPlan, BackupScope, run_blocking};
 use crate::admin::Admin;
 use futures::{StreamExt as _, stream};
@@ -25,22 +26,22 @@ const DEAD_LETTER_WAIT: Duration = Duration::from_secs(5);
 pub(super) async fn establish(
     sources: &Sources,
     scope: &BackupScope,
-) -> Result<(BackupHeader, Table), BackupError> {
+) -> Result<(BackupHeader, TableCopy), BackupError> {
     let cluster = &sources.admin().cluster;
-    let (table, plan) = pin_and_copy_table(sources, scope).await?;
+    let (copy, plan) = pin_and_copy_table(sources, scope).await?;
     sources.retain(|shard| plan.shards.contains_key(shard));
     let created_ms = cluster.clock.now_ms();
-    let deleted_queues = await_dead_letters(sources, &table, &plan, scope).await?;
+    let deleted_queues = await_dead_letters(sources, &copy.table, &plan, scope).await?;
     let header = BackupHeader {
         created_ms,
         cluster: cluster.cluster_name(),
-        feature_level: table.level().0.into(),
+        feature_level: copy.table.level().0.into(),
         non_durable_queues: plan.non_durable_queues,
         exclusive_queues: plan.exclusive_queues,
         deleted_queues,
         expected_messages: seal(sources, plan).await?,
     };
-    Ok((header, table))
+    Ok((header, copy))
 }
 
 /// Returns a table whose selected queues are all in shards that were pinned before it was copied. Other
@@ -48,7 +49,7 @@ pub(super) async fn establish(
 async fn pin_and_copy_table(
     sources: &Sources,
     scope: &BackupScope,
-) -> Result<(Table, BackupPlan), BackupError> {
+) -> Result<(TableCopy, BackupPlan), BackupError> {
     // A copy of a large table takes seconds, so the first one should be the last.
     let likely = scope.likely_shards(&sources.admin().cluster.metadata().table().read());
     // The loop reports a failure if the shard turns out to be needed.
@@ -57,16 +58,16 @@ async fn pin_and_copy_table(
         .await;
     let mut is_repeated = false;
     loop {
-        let (table, plan) = copy_table(sources.admin(), scope).await?;
+        let (copy, plan) = copy_table(sources.admin(), scope).await?;
         let pins = sources.pins();
         let mut missing = Vec::from_iter(plan.shards.keys().copied());
         missing.retain(|shard| !pins.contains_key(shard));
         if missing.is_empty() {
-            return Ok((table, plan));
+            return Ok((copy, plan));
         }
-        let mut others = Vec::from_iter(table.active_shards());
+        let mut others = Vec::from_iter(copy.table.active_shards());
         others.retain(|shard| !pins.contains_key(shard) && !plan.shards.contains_key(shard));
-        run_blocking(sources.admin(), || drop(table)).await;
+        run_blocking(sources.admin(), || drop(copy)).await;
         sources
             .ask_leaders(missing, &ShardRequest::Pin, OUTAGE_MAX)
             .await?;
@@ -83,15 +84,14 @@ async fn pin_and_copy_table(
 async fn copy_table(
     admin: &Admin,
     scope: &BackupScope,
-) -> Result<(Table, BackupPlan), BackupError> {
+) -> Result<(TableCopy, BackupPlan), BackupError> {
     let (metadata, scope) = (admin.cluster.metadata(), scope.clone());
     // A lease is not enough: another node may route to a queue before its declaration is acknowledged.
     let barrier = metadata.propose(Command::Barrier, OUTAGE_MAX).await;
     barrier.map_err(|error| BackupError::Definitions(error.to_string()))?;
-    let table = metadata.copy_table().await;
-    let table = table.map_err(|error| BackupError::Definitions(error.to_string()))?;
+    let copy = TableCopy::new(admin, &scope).await?;
     run_blocking(admin, move || {
-        BackupPlan::new(&table, &scope).map(|plan| (table, plan))
+        BackupPlan::new(&copy.table, &scope).map(|plan| (copy, plan))
     })
     .await
 }

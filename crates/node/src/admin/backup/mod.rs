@@ -15,7 +15,7 @@ mod plan;
 mod protocol;
 mod source;
 mod sources;
-mod table_memory;
+mod table_copy;
 #[cfg(test)]
 mod tests;
 mod transfer;
@@ -27,11 +27,11 @@ pub(crate) use source::serve_peer;
 pub use transfer::encode_frame;
 
 use crate::admin::Admin;
-use crate::alarms::charge::MemoryCharge;
 use crate::auth::audit::{self, Actor};
 use bytes::Bytes;
 use sources::Sources;
 use std::sync::Arc;
+use table_copy::TableCopy;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use transfer::Transfer;
 use warren_backup::{BackupHeader, Frame};
@@ -51,8 +51,7 @@ pub(crate) struct Backups {
 pub struct Backup {
     sources: Sources,
     header: BackupHeader,
-    table: Table,
-    table_memory: MemoryCharge,
+    definitions: TableCopy,
     scope: BackupScope,
     actor: Actor,
     _permit: OwnedSemaphorePermit,
@@ -98,14 +97,12 @@ impl Backup {
         check_disks(admin)?;
         let permit = admin.backups.permits.clone().try_acquire_owned();
         let _permit = permit.map_err(|_| BackupError::Busy(COORDINATED_MAX))?;
-        let table_memory = table_memory::reserve(admin)?;
         let sources = Sources::new(admin);
-        let (header, table) = instant::establish(&sources, scope).await?;
+        let (header, definitions) = instant::establish(&sources, scope).await?;
         Ok(Self {
             sources,
             header,
-            table,
-            table_memory,
+            definitions,
             scope: scope.clone(),
             actor: actor.clone(),
             _permit,
@@ -117,10 +114,9 @@ impl Backup {
     ///
     /// Returns the last frame instead of sending it, because a stalled client has no room for it.
     pub async fn send(self, export: fn(&Table) -> Vec<u8>, client: &mpsc::Sender<Bytes>) -> Frame {
-        let (table, messages) = (self.table, self.header.expected_messages);
-        let definitions = run_blocking(self.sources.admin(), move || {
-            (export(&table), self.table_memory)
-        });
+        let TableCopy { table, charge } = self.definitions;
+        let messages = self.header.expected_messages;
+        let definitions = run_blocking(self.sources.admin(), move || (export(&table), charge));
         let sent = tokio::select! {
             biased;
             () = client.closed() => Err(BackupError::Disconnected),

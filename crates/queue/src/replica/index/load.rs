@@ -102,6 +102,16 @@ mod tests {
     }
 
     #[test]
+    fn backup_keeps_the_progress_of_a_restore_that_ends_meanwhile() {
+        let mut copy = ShardState::default();
+        for (index, change) in [(1, state(6)), (2, LoadChange::State(LoadState::default()))] {
+            copy.apply_without_removals(index, &entry(&change), |_| false)
+                .unwrap();
+            assert!(copy.queue(QueueId(3)).unwrap().load_progress().is_some());
+        }
+    }
+
+    #[test]
     fn checksum_covers_progress_until_the_restore_ends() {
         let mut shard = ShardState::default();
         let empty = shard.checksum();

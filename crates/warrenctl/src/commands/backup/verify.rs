@@ -24,12 +24,20 @@ pub(super) fn open_verified(
     let mut progress = Progress::new("verifying", backup.manifest().messages, quiet);
     progress.update(0);
     let queues = backup.verify(&mut |messages| progress.update(messages))?;
-    warn_of_losses(backup.manifest());
+    warn_of_losses(backup.manifest(), &queues);
     Ok((backup, queues))
 }
 
 /// Reports the confirmed messages that a backup is known to lack.
-fn warn_of_losses(manifest: &Manifest) {
+fn warn_of_losses(manifest: &Manifest, queues: &[StoredQueue]) {
+    if let Some(StoredQueue { info, .. }) = queues.iter().find(|queue| queue.info.is_restoring) {
+        output::write_status(&format!(
+            "warning: the backup may hold only part of {} that a restore was loading, such as '{}' in vhost '{}'; keep that restore's backup",
+            count(manifest.restoring_queues as usize, "queue"),
+            info.name,
+            info.vhost
+        ));
+    }
     if manifest.deleted_queues > 0 {
         output::write_status(&format!(
             "warning: the backup omits the dead letters of {} that had not reached their targets",

@@ -24,6 +24,8 @@ pub(crate) fn queue_frame(queue: SelectedQueue, index: Option<&QueueIndex>) -> F
         name: queue.name,
         kind,
         is_paused: index.is_some_and(QueueIndex::is_paused),
+        is_restoring: (index.and_then(QueueIndex::load_progress))
+            .is_some_and(|load| load.is_loading()),
     })
 }
 

@@ -32,6 +32,7 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
             QueueKind::Queue
         },
         is_paused: false,
+        is_restoring: false,
     };
     let (description, mut body) = (describe_queue(&queue), Vec::new());
     context.confirm(&format!(

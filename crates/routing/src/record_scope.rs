@@ -1,0 +1,27 @@
+//! Selects the stored records from which a table of one virtual host or queue can be rebuilt.
+
+use crate::record::{Record, kind};
+
+/// Whether a record is a binding.
+pub fn is_binding_record(key: &[u8]) -> bool {
+    key.first() == Some(&kind::BINDING)
+}
+
+/// Whether a record belongs to a table that has only the exchanges, queues and bindings of `vhost`. With
+/// `queue`, it has only that queue and its bindings. Consumer groups are omitted.
+///
+/// A corrupt record is selected, so that [`Table::restore`](crate::Table::restore) reports it.
+pub fn is_record_in_scope(key: &[u8], value: &[u8], vhost: &str, queue: Option<&str>) -> bool {
+    match Record::decode(key, value) {
+        Ok(Record::Exchange { vhost: of, .. } | Record::History { vhost: of, .. }) => of == vhost,
+        Ok(Record::Queue {
+            vhost: of, name, ..
+        }) => of == vhost && queue.is_none_or(|queue| queue == name),
+        Ok(Record::Binding(binding) | Record::Replay(binding, _)) => {
+            binding.vhost == vhost
+                && queue.is_none_or(|queue| !binding.to_exchange && binding.destination == queue)
+        }
+        Ok(Record::ConsumerGroup(_)) => false,
+        Ok(_) | Err(_) => true,
+    }
+}
