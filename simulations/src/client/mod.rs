@@ -40,7 +40,7 @@ pub use warren_client::Delivery as WireDelivery;
 
 /// Timeout for any operation. A deletion can wait 10 s for the queue leader and another 10 s for
 /// the metadata group.
-const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
+pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for connecting, including the handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(8);
 

@@ -33,10 +33,10 @@ impl Backups {
         }
     }
 
-    pub(crate) fn check_restored(
+    pub(crate) fn check_restored<T: PartialEq + std::fmt::Debug>(
         queue: &str,
-        saved: &[MessageId],
-        restored: &[MessageId],
+        saved: &[T],
+        restored: &[T],
     ) -> Result<(), String> {
         match saved == restored {
             true => Ok(()),

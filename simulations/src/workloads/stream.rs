@@ -59,7 +59,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
 
 /// Appends a few entries while a reader waits for them, on a random node unless `reader` names one.
 /// Returns whether the reader got them.
-async fn append_and_read(
+pub(super) async fn append_and_read(
     ctx: &mut WorkloadContext,
     name: &Arc<str>,
     model: &mut StreamModel,
@@ -101,7 +101,11 @@ async fn append_and_read(
     true
 }
 
-async fn store_offset(ctx: &mut WorkloadContext, name: &Arc<str>, model: &mut StreamModel) {
+pub(super) async fn store_offset(
+    ctx: &mut WorkloadContext,
+    name: &Arc<str>,
+    model: &mut StreamModel,
+) {
     let (offset, node, name) = (below(ctx, 1 << 30), running_node(ctx), name.clone());
     let stored = run_on(&ctx.cluster, node, move |node| {
         let opened = open(&node, &name);
@@ -117,7 +121,7 @@ async fn store_offset(ctx: &mut WorkloadContext, name: &Arc<str>, model: &mut St
 }
 
 /// Removes little, so that a returning replica still has most of the stream.
-async fn truncate(ctx: &mut WorkloadContext, name: &Arc<str>, model: &mut StreamModel) {
+pub(super) async fn truncate(ctx: &mut WorkloadContext, name: &Arc<str>, model: &mut StreamModel) {
     let (before, node) = (below(ctx, model.confirmed / 8 + 1), running_node(ctx));
     model.truncated = model.truncated.max(before);
     let name = name.clone();
@@ -131,12 +135,15 @@ async fn truncate(ctx: &mut WorkloadContext, name: &Arc<str>, model: &mut Stream
     truncated.await;
 }
 
-fn open(node: &Node, name: &str) -> Option<(StreamSession, QueueRef)> {
+pub(super) fn open(node: &Node, name: &str) -> Option<(StreamSession, QueueRef)> {
     let stream = node.streams().find("/", name).ok()?;
     Some((node.streams().session(), stream))
 }
 
-async fn append(opened: Option<(StreamSession, QueueRef)>, numbers: Range<u64>) -> Option<()> {
+pub(super) async fn append(
+    opened: Option<(StreamSession, QueueRef)>,
+    numbers: Range<u64>,
+) -> Option<()> {
     let ((session, stream), mut entries) = (opened?, StreamAppend::default());
     for number in numbers {
         entries.push(&Amqp10Entry {

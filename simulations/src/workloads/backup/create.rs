@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
-use warren_backup::{Frame, MessageFrame, QueueInfo, QueueKind};
+use warren_backup::{Frame, MessageFrame, Placement, QueueInfo, QueueKind, QueueNumber};
 use warren_model::message::Message;
 use warren_node::Node;
 use warren_node::audit::Actor;
@@ -30,6 +30,8 @@ pub(super) struct SavedBackup {
     definitions: Vec<u8>,
     queues: Vec<QueueInfo>,
     sections: BTreeMap<u32, Vec<MessageFrame>>,
+    /// The keys without messages, and the streams' offsets and sequences.
+    states: BTreeMap<QueueNumber, Vec<Frame>>,
 }
 
 /// Returns `None` if the node stops or takes too long.
@@ -92,7 +94,10 @@ impl SavedBackup {
                 }
                 Frame::End { messages } => return backup.check(messages).map(|()| Some(backup)),
                 Frame::Failed { .. } => break,
-                Frame::Begin(_) | Frame::Keys(..) | Frame::Tracking(..) | Frame::Heartbeat => {}
+                Frame::Keys(queue, _) | Frame::Tracking(queue, _) => {
+                    backup.states.entry(queue).or_default().push(frame)
+                }
+                Frame::Begin(_) | Frame::Heartbeat => {}
             }
         }
         Ok(None)
@@ -122,16 +127,29 @@ impl SavedBackup {
     }
 
     pub(super) fn queue(&self, name: &str) -> Option<&QueueInfo> {
-        (self.queues.iter()).find(|queue| queue.kind == QueueKind::Queue && queue.name == name)
+        (self.queues.iter()).find(|queue| queue.kind != QueueKind::History && queue.name == name)
     }
 
     pub(super) fn messages_of(&self, name: &str) -> Vec<MessageId> {
+        self.placements_of(name).map(|(id, _)| id).collect()
+    }
+
+    pub(super) fn placements_of(&self, name: &str) -> impl Iterator<Item = (MessageId, Placement)> {
         let number = self.queue(name).map(|queue| queue.number);
-        let is_in_queue =
-            |message: &&MessageFrame| message.placements.iter().any(|at| Some(at.queue) == number);
-        (self.messages().filter(is_in_queue))
-            .filter_map(|message| id_of(&message.record))
-            .collect()
+        self.messages().filter_map(move |message| {
+            let placement = message
+                .placements
+                .iter()
+                .find(|at| Some(at.queue) == number)?;
+            Some((id_of(&message.record)?, *placement))
+        })
+    }
+
+    pub(super) fn states_of(&self, name: &str) -> &[Frame] {
+        let frames = self
+            .queue(name)
+            .and_then(|queue| self.states.get(&queue.number));
+        frames.map_or(&[], Vec::as_slice)
     }
 
     pub(super) fn bindings_of(&self, name: &str) -> usize {

@@ -1,11 +1,13 @@
 //! The backup workload: backs up the cluster while messages circulate in a ring of private queues, and
-//! restores those queues under other names.
+//! restores those queues under other names. Each round then does the same with a stream or a grouped queue.
 //!
 //! After each new message is confirmed, the ring's first queue gets another binding. A backup's
 //! definitions therefore show which confirms preceded its instant.
 
 mod create;
+mod grouped_queue;
 mod restore;
+mod stream;
 
 use super::WorkloadContext;
 use crate::client::{Client, ClientError};
@@ -15,6 +17,7 @@ use create::SavedBackup;
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 use warren_node::backup::BackupError;
+use warren_protocol::OwnedTable;
 
 const RING_QUEUES: usize = 3;
 const BACKUPS_PER_ROUND: usize = 3;
@@ -42,20 +45,33 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         };
         let targets = ring.queues.clone().map(|name| format!("{name}.restored"));
         if let Some(backup) = circulate_and_back_up(ctx, &ring).await
-            && declare(ctx, &targets).await.is_some()
+            && declare(ctx, &targets, &OwnedTable::new()).await.is_some()
+            && restore::run(ctx, &backup, &ring.queues, &targets)
+                .await
+                .is_some()
         {
-            restore::run(ctx, &backup, &ring.queues, &targets).await;
+            restore::check_ready(ctx, &backup, &ring.queues, &targets).await;
         }
         delete(ctx, &[ring.queues, targets].concat()).await;
+        let names = ["", ".restored"].map(|suffix| format!("b.{}.{round}{suffix}", ctx.host));
+        match ctx.chance(0.5) {
+            true => stream::run(ctx, &names).await,
+            false => grouped_queue::run(ctx, &names).await,
+        };
+        delete(ctx, &names).await;
         ctx.think().await;
     }
     check_final_backup(ctx).await;
 }
 
-async fn declare(ctx: &mut WorkloadContext, queues: &[String]) -> Option<Client> {
+async fn declare(
+    ctx: &mut WorkloadContext,
+    queues: &[String],
+    arguments: &OwnedTable,
+) -> Option<Client> {
     let mut client = ctx.connect().await?;
     for queue in queues {
-        client.declare_queue(queue, true, false).await.ok()?;
+        client.declare_with(queue, arguments).await.ok()?;
     }
     Some(client)
 }
@@ -70,7 +86,10 @@ async fn delete(ctx: &mut WorkloadContext, queues: &[String]) -> Option<()> {
 
 /// Checks several backups, and returns the last that succeeded.
 async fn circulate_and_back_up(ctx: &mut WorkloadContext, ring: &Ring) -> Option<SavedBackup> {
-    let (publisher, mover) = (declare(ctx, &ring.queues).await?, ctx.connect().await?);
+    let (publisher, mover) = (
+        declare(ctx, &ring.queues, &OwnedTable::new()).await?,
+        ctx.connect().await?,
+    );
     let backups = async {
         let mut last = None;
         for _ in 0..BACKUPS_PER_ROUND {

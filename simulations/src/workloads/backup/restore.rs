@@ -23,23 +23,36 @@ const ATTEMPT_MS: [u64; 5] = [5, 20, 80, 4_000, 4_000];
 struct Job {
     options: RestoreOptions,
     targets: Vec<QueueInfo>,
-    messages: Vec<MessageFrame>,
+    /// The messages, and then the other state.
+    contents: Vec<Frame>,
 }
 
+/// Returns `None` after reporting a failure.
 pub(super) async fn run(
     ctx: &mut WorkloadContext,
     backup: &SavedBackup,
     queues: &[String],
     targets: &[String],
-) {
+) -> Option<()> {
     let job = Arc::new(Job::new(ctx, backup, queues, targets));
     if let Err(error) = complete(ctx, &job).await {
         let description = format_args!("failed to restore {targets:?}: {error}");
-        return ctx.oracle.report_violation(Backups::NAME, description);
+        ctx.oracle.report_violation(Backups::NAME, description);
+        return None;
     }
     let node = running_node(ctx);
     // If this fails, the progress is deleted with the queues.
     run_on(&ctx.cluster, node, move |node| job.clone().end(node)).await;
+    Some(())
+}
+
+/// Checks that each target has exactly the saved messages, and that all are ready.
+pub(super) async fn check_ready(
+    ctx: &mut WorkloadContext,
+    backup: &SavedBackup,
+    queues: &[String],
+    targets: &[String],
+) {
     for (queue, target) in queues.iter().zip(targets) {
         let (node, name) = (running_node(ctx), target.clone());
         if let Some(restored) =
@@ -95,6 +108,8 @@ impl Job {
         let messages = Vec::from_iter(backup.messages().filter(is_selected).cloned());
         let bytes: usize = messages.iter().map(|message| message.record.len()).sum();
         ctx.oracle.state().kept_bytes += bytes as u64;
+        let states = queues.iter().flat_map(|queue| backup.states_of(queue));
+        let messages = messages.into_iter().map(Frame::Message);
         let options = RestoreOptions {
             id: ctx.rng.random(),
             appends: ctx.chance(0.3),
@@ -103,11 +118,11 @@ impl Job {
         Self {
             options,
             targets,
-            messages,
+            contents: messages.chain(states.cloned()).collect(),
         }
     }
 
-    /// Sends all messages again, `upload` at a time. The inner error describes an unexpected target.
+    /// Sends all frames again, `upload` at a time. The inner error describes an unexpected target.
     async fn attempt(
         &self,
         node: &Node,
@@ -123,9 +138,9 @@ impl Job {
                 }
             }
         }
-        for messages in self.messages.chunks(upload).filter(|_| !is_loaded) {
+        for contents in self.contents.chunks(upload).filter(|_| !is_loaded) {
             let mut frames = Vec::from_iter(self.targets.iter().cloned().map(Frame::Queue));
-            frames.extend(messages.iter().cloned().map(Frame::Message));
+            frames.extend_from_slice(contents);
             restore.load(frames).await?;
         }
         restore.finish(&self.targets).await.map(Ok)
