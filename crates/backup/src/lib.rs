@@ -19,4 +19,4 @@ pub use frame::*;
 pub const FORMAT_VERSION: u32 = 1;
 
 /// The media type of an HTTP body that consists of frames.
-pub const CONTENT_TYPE: &str = "application/vnd.warren.backup";
+pub const CONTENT_TYPE: &str = "application/octet-stream";

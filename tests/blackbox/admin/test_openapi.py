@@ -179,15 +179,15 @@ def cleaned(node):
 def test_strange_bodies_and_values(cluster, document):
     client, failures, sent = Client(cluster[2]), [], 0
     right = {"vhost": "%2F", "user": "fuzzed", "exchange": "amq.topic", "queue": "fuzz", "source": "amq.topic", "kind": "q", "destination": "fuzz", "component": "c",
-             "name": "fuzz", "node": "none", "shard": "0", "properties_key": "~"}
+             "name": "fuzz", "node": "none", "shard": "0", "properties_key": "~", "id": "1" * 32}
     for method, path, operation in operations(document):
         if "requestBody" not in operation:
             continue
         target = re.sub(r"\{([^}]+)\}", lambda found: right[found[1]], path)
         if path.startswith("/api/vhost-limits") or path.startswith("/api/user-limits"):
             target = target.replace("/fuzz", "/max-connections")
-        schema = operation["requestBody"]["content"]["application/json"]["schema"]["$ref"].rsplit("/", 1)[1]
-        fields = document["components"]["schemas"][schema]["properties"]
+        content = operation["requestBody"]["content"].get("application/json")
+        fields = document["components"]["schemas"][content["schema"]["$ref"].rsplit("/", 1)[1]]["properties"] if content else ()
         strange = itertools.chain(BODIES, (b'{"' + field.encode() + b'": ' + value + b"}" for field in fields for value in VALUES),
                                   (b"{" + b", ".join(b'"' + field.encode() + b'": ' + value for field in fields) + b"}" for value in VALUES))
         for body in strange:
