@@ -15,7 +15,7 @@
 //! 'a' ..     proposal results (see `Dedup`)
 //! 'd'        the checksum of all other records (see `checksum`)
 //! 'g'        the marker of an unfinished installation of a snapshot (see `install`)
-//! 'h' id     a block of the routing history, from this change (8), as encoded by `routing`
+//! 'h' id [n] part n (4) of the history block that starts at this change (8); see `changes`
 //! 'i'        version (1) archived [`LogIdRecord`]: the last applied entry
 //! 'm'        version (1) archived [`MembershipRecord`]: the last applied membership
 //! 'p' ..     proposers (see `Dedup`)
@@ -503,7 +503,7 @@ fn restore(
     let mut position = AppliedState::default();
     let mut table_records = Vec::new();
     let mut verifier = RecordVerifier::default();
-    let mut first_staged = None;
+    let (mut history, mut first_staged) = (changes::HistoryLoader::default(), None);
     for record in records {
         let (key, value) = record?;
         verifier.add(&key, &value)?;
@@ -525,7 +525,7 @@ fn restore(
                 if first_staged
                     .as_ref()
                     .is_some_and(|first: &Bytes| key >= *first) => {}
-            Some(&CHANGES) => changes::restore(&mut position.history, &key, &value)?,
+            Some(&CHANGES) => history.add(&key, &value),
             Some(&TABLE) => table_records.push((key[1..].to_vec(), value.to_vec())),
             Some(_) if key == checksum::KEY => {}
             Some(_) if Dedup::is_key(&key) => position.dedup.restore(&key, &value)?,
@@ -535,6 +535,7 @@ fn restore(
         }
     }
     verifier.check_sum()?;
+    position.history = history.finish()?;
     position.written = position.applied;
     let index = position.applied.map_or(0, |id| id.index);
     let table = Table::restore(table_records.into_iter(), index)

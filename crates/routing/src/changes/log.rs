@@ -48,8 +48,8 @@ pub struct ChangeLog {
     newest: u64,
     /// The value of `newest` at the last write.
     written: u64,
-    /// The stored blocks that have been trimmed since then.
-    trimmed: Vec<u64>,
+    /// The stored blocks that have been trimmed since then, with their lengths.
+    trimmed: Vec<(u64, usize)>,
 }
 
 #[derive(Clone, Debug)]
@@ -93,16 +93,21 @@ impl ChangeLog {
         Ok(())
     }
 
-    /// Takes the blocks to store, and with `None` those to delete, by the id of their first change.
-    pub fn take_writes(&mut self) -> Vec<(u64, Option<Bytes>)> {
-        let mut writes: Vec<_> = self.trimmed.drain(..).map(|first| (first, None)).collect();
+    /// Takes the blocks to delete: the id of each one's first change, and its length.
+    pub fn take_trimmed(&mut self) -> Vec<(u64, usize)> {
+        std::mem::take(&mut self.trimmed)
+    }
+
+    /// Takes the blocks to store, by the id of their first change.
+    pub fn take_writes(&mut self) -> Vec<(u64, Bytes)> {
+        let mut writes = Vec::new();
         if self.written < self.newest && !mutant!(NewestChangesUnwritten) {
-            writes.extend((self.open_block()).map(|block| (block.ids.start, block.unwritten)));
+            writes.extend(
+                (self.open_block()).and_then(|block| Some((block.ids.start, block.unwritten?))),
+            );
         }
         let sealed = self.sealed.iter_mut().rev();
-        writes.extend(
-            sealed.map_while(|block| Some((block.ids.start, Some(block.unwritten.take()?)))),
-        );
+        writes.extend(sealed.map_while(|block| Some((block.ids.start, block.unwritten.take()?))));
         self.written = self.newest;
         writes
     }
@@ -158,7 +163,7 @@ impl ChangeLog {
                 || self.sealed_bytes + self.open.len() > self.limits.bytes)
         {
             if oldest.ids.start <= self.written {
-                self.trimmed.push(oldest.ids.start);
+                self.trimmed.push((oldest.ids.start, oldest.len));
             }
             self.sealed_bytes -= oldest.len;
             self.sealed.pop_front();

@@ -57,12 +57,10 @@ impl RecordedTable {
     }
 
     pub fn flush(&mut self) {
-        for (first, block) in self.log.take_writes() {
-            match block {
-                Some(block) => drop(self.store.insert(first, block)),
-                None => drop(self.store.remove(&first).unwrap()),
-            }
+        for (first, len) in self.log.take_trimmed() {
+            assert!(self.store.remove(&first).unwrap().len() <= len);
         }
+        self.store.extend(self.log.take_writes());
     }
 
     pub fn restart(&mut self) {

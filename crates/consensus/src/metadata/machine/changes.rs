@@ -1,33 +1,95 @@
 //! Stores the blocks of the routing history next to the table, and reads them on the blocking pool.
+//!
+//! A block is stored in parts, of which only the last is shorter than [`PART_BYTES`]. The engine reads
+//! a value whenever it looks for a neighbouring key, so one of several MiB would slow every write.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use warren_routing::changes::{ChangeError, ChangeLog, ChangeReader, LogView};
-use warren_storage::{Space, StateStore, Write};
+use warren_storage::{Space, StateStore, StorageError, Write};
 
 use super::{CHANGES, MetadataMachine};
 use crate::raft::entry::Malformed;
 
 /// Maximum number of concurrent queries. Each takes a thread, and memory for its result.
 pub(super) const READERS_MAX: usize = 2;
+const PART_BYTES: usize = 32 << 10;
 
+/// Returns the key of a block's first part.
 pub(super) fn block_key(first: u64) -> Vec<u8> {
     [&[CHANGES][..], &first.to_be_bytes()].concat()
 }
 
-pub(super) fn take_writes(log: &mut ChangeLog) -> impl Iterator<Item = Write> {
-    let write = |(first, block): (u64, Option<Bytes>)| match block {
-        Some(block) => Write::Put(block_key(first).into(), block),
-        None => Write::Delete(block_key(first).into()),
-    };
-    log.take_writes().into_iter().map(write)
+fn part_key(first: u64, part: usize) -> Vec<u8> {
+    let mut key = block_key(first);
+    if part > 0 {
+        key.extend((part as u32).to_be_bytes());
+    }
+    key
 }
 
-pub(super) fn restore(log: &mut ChangeLog, key: &[u8], block: &[u8]) -> Result<(), Malformed> {
-    let first = key[1..].try_into().map(u64::from_be_bytes);
-    let first = first.map_err(|error| Malformed::new("routing history", error))?;
-    (log.restore(first, block)).map_err(|error| Malformed::new("routing history", error))
+/// Returns the keys and values that store a block.
+pub(super) fn parts((first, mut block): (u64, Bytes)) -> impl Iterator<Item = (Vec<u8>, Bytes)> {
+    (0..=block.len() / PART_BYTES).map(move |part| {
+        (
+            part_key(first, part),
+            block.split_to(block.len().min(PART_BYTES)),
+        )
+    })
+}
+
+pub(super) fn take_writes(log: &mut ChangeLog) -> impl Iterator<Item = Write> {
+    let deletes = log.take_trimmed().into_iter().flat_map(|(first, len)| {
+        (0..=len / PART_BYTES).map(move |part| Write::Delete(part_key(first, part).into()))
+    });
+    let puts = log.take_writes().into_iter().flat_map(parts);
+    deletes.chain(puts.map(|(key, part)| Write::Put(key.into(), part)))
+}
+
+/// Rebuilds a history from its stored parts, which must be added in the order of their keys.
+#[derive(Default)]
+pub(super) struct HistoryLoader {
+    log: ChangeLog,
+    block: Vec<u8>,
+    /// Reported last, so that the checksum detects a lost part first, as damage that peers can repair.
+    failure: Option<ChangeError>,
+}
+
+impl HistoryLoader {
+    pub(super) fn add(&mut self, key: &[u8], part: &[u8]) {
+        self.block.extend_from_slice(part);
+        if part.len() < PART_BYTES {
+            // No block starts at 0, so a truncated key fails too.
+            let first = key[1..]
+                .first_chunk()
+                .copied()
+                .map_or(0, u64::from_be_bytes);
+            if let Err(error) = self.log.restore(first, &self.block) {
+                self.failure.get_or_insert(error);
+            }
+            self.block.clear();
+        }
+    }
+
+    pub(super) fn finish(self) -> Result<ChangeLog, Malformed> {
+        match self.failure {
+            Some(error) => Err(Malformed::new("routing history", error)),
+            None => Ok(self.log),
+        }
+    }
+}
+
+/// Returns `None` if the block has been trimmed.
+fn read_block(store: &dyn StateStore, first: u64) -> Result<Option<Bytes>, StorageError> {
+    let mut block = Vec::new();
+    while let Some(part) = store.get(Space::Table, &part_key(first, block.len() / PART_BYTES))? {
+        block.extend_from_slice(&part);
+        if part.len() < PART_BYTES {
+            return Ok(Some(block.into()));
+        }
+    }
+    Ok(None)
 }
 
 /// Runs `query` on the blocks of `view`.
@@ -36,11 +98,7 @@ pub(super) fn read<T>(
     view: LogView,
     query: impl FnOnce(&mut ChangeReader<'_>) -> T,
 ) -> T {
-    let load = |first| {
-        store
-            .get(Space::Table, &block_key(first))
-            .map_err(store_error)
-    };
+    let load = |first| read_block(store, first).map_err(store_error);
     query(&mut ChangeReader::new(view, &load))
 }
 
@@ -67,5 +125,35 @@ impl MetadataMachine {
             read(&*mirror.store, view, query)
         };
         self.blocking.run(run).await.map_err(store_error)?
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use warren_storage::Storage;
+    use warren_storage::memory::Disk;
+
+    use super::*;
+
+    #[test]
+    fn block_is_stored_in_small_parts_and_read_whole() {
+        for len in [1, PART_BYTES - 1, PART_BYTES, 3 * PART_BYTES + 1] {
+            let store = Disk::new().open().state();
+            let block: Bytes = (0..len).map(|at| (at % 251) as u8).collect();
+            for (key, part) in parts((7, block.clone())) {
+                assert!(part.len() <= PART_BYTES);
+                assert_eq!(read_block(&*store, 7), Ok(None));
+                store
+                    .write(Space::Table, vec![Write::Put(key.into(), part)])
+                    .unwrap();
+            }
+            assert_eq!(read_block(&*store, 7), Ok(Some(block)));
+        }
+    }
+
+    #[test]
+    fn keys_match_golden_bytes() {
+        assert_eq!(part_key(7, 0), b"h\0\0\0\0\0\0\0\x07");
+        assert_eq!(part_key(7, 2), b"h\0\0\0\0\0\0\0\x07\0\0\0\x02");
     }
 }

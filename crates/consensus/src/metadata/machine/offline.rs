@@ -88,7 +88,8 @@ pub(crate) fn replace(
         reader.blocks()
     });
     let blocks = (blocks.map_err(io::Error::other)?.into_iter())
-        .map(|(first, block)| (changes::block_key(first), block.into()));
+        .flat_map(changes::parts)
+        .map(|(key, part)| (key, part.into()));
     let all = position.into_iter().chain(records).chain(blocks);
     checksum::replace(state, all, table.level())
         .and_then(|()| state.sync())
