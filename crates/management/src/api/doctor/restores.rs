@@ -79,7 +79,7 @@ fn finding(
         count(progress.messages, "message"),
     );
     let remedy = format!(
-        "Unless it is waiting for disk space or memory, repeat the same `warrenctl backup restore` command, \
+        "Unless it is waiting for disk space or memory, repeat the same `warrenctl backup restore DIR` command, \
          which continues without duplicates. To keep only what has been loaded, run {}.",
         command(abort, vhost, &[name])
     );
