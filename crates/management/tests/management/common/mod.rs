@@ -180,7 +180,9 @@ impl Api {
             .unwrap();
         let (head, body) = response.into_parts();
         let bytes = body.collect().await.unwrap().to_bytes();
-        let value = if bytes.is_empty() {
+        let content_type = head.headers.get("content-type");
+        let is_backup = content_type.is_some_and(|kind| kind == warren_backup::CONTENT_TYPE);
+        let value = if bytes.is_empty() || is_backup {
             Value::Null
         } else {
             serde_json::from_slice(&bytes)
