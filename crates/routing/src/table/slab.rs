@@ -1,15 +1,21 @@
 //! A slab allocator. A value keeps its slot number until it is removed, and freed slots are reused.
 //!
 //! Slot numbers are 32 bits wide because they make up most of the binding indexes.
+//!
+//! The slots are stored in pages. Growing one vector would copy them all, which holds the control
+//! thread for a second with millions of bindings.
 
 use std::ops::{Index, IndexMut};
 
 /// Sentinel for an absent slot, such as the end of a list or a missing child.
 pub(crate) const NONE: u32 = u32::MAX;
+const PAGE_SLOTS: usize = 1 << 14;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Slab<T> {
-    slots: Vec<Slot<T>>,
+    /// All but the last are full.
+    pages: Vec<Vec<Slot<T>>>,
+    end: u32,
     /// Head of the list of free slots.
     free: u32,
     len: u32,
@@ -25,7 +31,8 @@ enum Slot<T> {
 impl<T> Default for Slab<T> {
     fn default() -> Self {
         Self {
-            slots: Vec::new(),
+            pages: Vec::new(),
+            end: 0,
             free: NONE,
             len: 0,
         }
@@ -36,14 +43,17 @@ impl<T> Slab<T> {
     pub fn insert(&mut self, value: T) -> u32 {
         self.len += 1;
         if self.free == NONE {
-            let number = u32::try_from(self.slots.len()).unwrap_or(NONE);
+            let number = self.end;
             assert!(number != NONE, "a slab holds at most 2^32 - 1 values");
-            self.slots.push(Slot::Used(value));
+            match self.pages.get_mut(locate(number).0) {
+                Some(page) => page.push(Slot::Used(value)),
+                None => self.pages.push(vec![Slot::Used(value)]),
+            }
+            self.end += 1;
             return number;
         }
         let number = self.free;
-        let slot = &mut self.slots[number as usize];
-        match std::mem::replace(slot, Slot::Used(value)) {
+        match std::mem::replace(self.slot_mut(number), Slot::Used(value)) {
             Slot::Free(next) => self.free = next,
             Slot::Used(_) => unreachable!("the free list holds free slots only"),
         }
@@ -51,8 +61,8 @@ impl<T> Slab<T> {
     }
 
     pub fn remove(&mut self, number: u32) -> T {
-        let slot = &mut self.slots[number as usize];
-        match std::mem::replace(slot, Slot::Free(self.free)) {
+        let free = Slot::Free(self.free);
+        match std::mem::replace(self.slot_mut(number), free) {
             Slot::Used(value) => {
                 self.free = number;
                 self.len -= 1;
@@ -62,8 +72,10 @@ impl<T> Slab<T> {
         }
     }
 
+    #[inline]
     pub fn get(&self, number: u32) -> Option<&T> {
-        match self.slots.get(number as usize)? {
+        let (page, offset) = locate(number);
+        match self.pages.get(page)?.get(offset)? {
             Slot::Used(value) => Some(value),
             Slot::Free(_) => None,
         }
@@ -75,9 +87,20 @@ impl<T> Slab<T> {
 
     /// Returns an exclusive upper bound on the slot numbers in use.
     pub fn end(&self) -> u32 {
-        // `insert` keeps the length within `u32`.
-        self.slots.len() as u32
+        self.end
     }
+
+    #[inline]
+    fn slot_mut(&mut self, number: u32) -> &mut Slot<T> {
+        let (page, offset) = locate(number);
+        &mut self.pages[page][offset]
+    }
+}
+
+/// Returns a slot's page, and its offset in that page.
+#[inline]
+fn locate(number: u32) -> (usize, usize) {
+    (number as usize / PAGE_SLOTS, number as usize % PAGE_SLOTS)
 }
 
 impl<T> Index<u32> for Slab<T> {
@@ -85,7 +108,8 @@ impl<T> Index<u32> for Slab<T> {
 
     #[inline]
     fn index(&self, number: u32) -> &T {
-        match &self.slots[number as usize] {
+        let (page, offset) = locate(number);
+        match &self.pages[page][offset] {
             Slot::Used(value) => value,
             Slot::Free(_) => unreachable!("slot {number} is free"),
         }
@@ -95,7 +119,7 @@ impl<T> Index<u32> for Slab<T> {
 impl<T> IndexMut<u32> for Slab<T> {
     #[inline]
     fn index_mut(&mut self, number: u32) -> &mut T {
-        match &mut self.slots[number as usize] {
+        match self.slot_mut(number) {
             Slot::Used(value) => value,
             Slot::Free(_) => unreachable!("slot {number} is free"),
         }
@@ -105,6 +129,18 @@ impl<T> IndexMut<u32> for Slab<T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn growth_keeps_values_in_pages_of_bounded_size() {
+        let (mut slab, count) = (Slab::default(), 3 * PAGE_SLOTS as u32);
+        assert!((0..count).all(|value| slab.insert(value) == value));
+        assert!((0..count).all(|number| slab[number] == number));
+        assert_eq!(
+            (slab.end(), slab.get(count), slab.get(NONE)),
+            (count, None, None)
+        );
+        assert!(slab.pages.iter().all(|page| page.capacity() == PAGE_SLOTS));
+    }
 
     #[test]
     fn freed_slots_are_reused_and_others_keep_their_number() {
