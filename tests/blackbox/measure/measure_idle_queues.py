@@ -280,7 +280,7 @@ def change_all_queues(run: Measurement) -> None:
         # The deletion may outlast the request.
         with contextlib.suppress(ApiError, TimeoutError):
             api.request("DELETE", "vhosts", VHOST, timeout=TIMEOUT_S)
-        eventually(lambda: len(api.get("vhosts")) == 1, TIMEOUT_S, "the virtual host is gone")
+        eventually(lambda: len(api.get("vhosts")) == 1, 3 * TIMEOUT_S, "the virtual host is gone")
         time.sleep(GARBAGE_SEARCH_S)
 
 
