@@ -45,7 +45,7 @@ pub struct RoutingChange {
     pub objects: Vec<ChangedObject>,
     /// The number of further objects, which the `offset` parameter reaches.
     pub more_objects: u64,
-    /// What is kept instead of the objects, if the change was too large.
+    /// The summary that replaces the objects, if the change was too large.
     pub summary: Option<RoutingChangeSummary>,
 }
 

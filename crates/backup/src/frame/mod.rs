@@ -57,7 +57,7 @@ pub enum Frame {
     },
 }
 
-/// What a node knows about a backup at its instant.
+/// The description of a backup at its instant.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct BackupHeader {
     /// The cluster's time, in milliseconds since the Unix epoch.
@@ -85,7 +85,7 @@ pub struct QueueInfo {
     pub vhost: String,
     /// The name of the queue, or of a history's exchange.
     pub name: String,
-    /// What it is.
+    /// The kind of queue.
     pub kind: QueueKind,
     /// Whether an operator has paused it.
     pub is_paused: bool,

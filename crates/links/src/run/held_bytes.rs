@@ -124,7 +124,7 @@ impl HeldBytes {
         self.allowance.is_some() && self.arriving == 0 && incomplete >= LINK_BYTES_MIN
     }
 
-    /// Returns whether the link holds more than every link may.
+    /// Returns whether the link holds at least [`LINK_BYTES_MIN`].
     pub(super) fn exceeds_minimum(&self) -> bool {
         self.link >= LINK_BYTES_MIN
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// What is known about a node that is behind its peers.
+/// The status of a node that is behind its peers.
 #[derive(Default)]
 pub(crate) struct Standing {
     is_left_behind: AtomicBool,
