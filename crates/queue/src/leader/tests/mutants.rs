@@ -6,10 +6,29 @@ use warren_model::mutant::{self, Mutant};
 /// Selects the mutant. A mutant affects the whole process, so each runs in a process of its own.
 const MUTANT_ENV_VAR: &str = "WARREN_MUTANT";
 
+/// The modules that must detect the mutants. The slowest come last, because the first failure ends
+/// the search.
+const MODULES: &[&str] = &[
+    "deleted",
+    "causes",
+    "settings",
+    "failover",
+    "settings_combined",
+    "groups_model",
+];
+
 pub(super) fn enable_mutant_from_env() {
     if let Ok(name) = std::env::var(MUTANT_ENV_VAR) {
         mutant::enable(&name).unwrap();
     }
+}
+
+fn passes(module: &str, mutant: Mutant) -> bool {
+    let mut tests = Command::new(std::env::current_exe().unwrap());
+    tests
+        .arg(format!("leader::tests::{module}::"))
+        .env(MUTANT_ENV_VAR, mutant.name());
+    tests.output().unwrap().status.success()
 }
 
 #[test]
@@ -47,17 +66,6 @@ fn each_mutant_fails_a_test() {
         GroupsNotRebuilt,
         RetryOvertaken,
     ];
-    survivors.retain(|mutant| {
-        let mut tests = Command::new(std::env::current_exe().unwrap());
-        tests
-            .args([
-                "leader::tests::failover",
-                "leader::tests::settings",
-                "leader::tests::causes",
-                "leader::tests::groups_model",
-            ])
-            .env(MUTANT_ENV_VAR, mutant.name());
-        tests.output().unwrap().status.success()
-    });
+    survivors.retain(|&mutant| MODULES.iter().all(|module| passes(module, mutant)));
     assert_eq!(survivors, []);
 }
