@@ -12,7 +12,7 @@ const WIDE: u8 = 0x10;
 pub struct Encoder<'o> {
     out: &'o mut Vec<u8>,
     /// The number of values written.
-    count: u32,
+    pub(crate) count: u32,
     /// Whether the values are elements of an array, which omit their format code.
     in_array: bool,
 }
@@ -72,6 +72,23 @@ impl<'o> Encoder<'o> {
         self
     }
 
+    /// Appends a string.
+    pub fn string(&mut self, text: &str) -> &mut Self {
+        self.value(Value::String(text.as_bytes()))
+    }
+
+    /// Appends a symbol.
+    pub fn symbol(&mut self, name: &str) -> &mut Self {
+        self.value(Value::Symbol(name.as_bytes()))
+    }
+
+    /// Appends bytes that are already encoded. They count as one value.
+    pub fn raw(&mut self, encoded: &[u8]) -> &mut Self {
+        self.count += 1;
+        self.out.extend_from_slice(encoded);
+        self
+    }
+
     /// Appends a descriptor, which applies to the next value.
     pub fn descriptor(&mut self, descriptor: Value<'_>) -> &mut Self {
         self.out.push(DESCRIBED);
@@ -106,6 +123,24 @@ impl<'o> Encoder<'o> {
         });
     }
 
+    /// Appends an array of symbols.
+    pub fn symbol_array<'s>(&mut self, symbols: impl Iterator<Item = &'s [u8]>) {
+        self.array(0xa3, |array| {
+            symbols.for_each(|symbol| array.sized(0xa3, symbol));
+        });
+    }
+
+    /// Appends an array of symbols that have at most 255 bytes each.
+    pub(crate) fn short_symbol_array<'s>(&mut self, symbols: impl Iterator<Item = &'s [u8]>) {
+        self.compound(ARRAY, |array| {
+            array.out.push(0xa3);
+            for symbol in symbols {
+                array.out.push(symbol.len() as u8);
+                array.raw(symbol);
+            }
+        });
+    }
+
     /// Appends an array with one map for each item.
     pub fn map_array<T>(
         &mut self,
@@ -127,32 +162,32 @@ impl<'o> Encoder<'o> {
 
     fn copy(&mut self, format: u8, elements: Elements<'_>) {
         self.compound(format, |contents| {
-            if format == ARRAY {
-                contents.out.push(elements.format.unwrap_or(0x40));
+            if format == ARRAY && elements.constructor_len == 0 {
+                contents.out.push(0x40);
             }
             contents.out.extend_from_slice(elements.bytes);
             contents.count = elements.count;
         });
     }
 
-    /// Writes the contents first, and then inserts the prefix that fits their size.
+    /// Writes the contents after room for the short prefix, and moves them if they need the wide one.
     fn compound(&mut self, format: u8, fill: impl FnOnce(&mut Encoder<'_>)) {
-        let start = self.out.len();
+        let room = self.out.len()..self.out.len() + 3;
+        self.out.extend_from_slice(&[0; 3]);
         let mut contents = Encoder::new(self.out);
         fill(&mut contents);
         let count = contents.count;
-        let len = self.out.len() - start;
+        let len = self.out.len() - room.end;
         self.count += 1;
         if !self.in_array
             && let (Ok(size), Ok(count)) = (u8::try_from(len + 1), u8::try_from(count))
         {
-            self.out.splice(start..start, [format, size, count]);
+            self.out[room].copy_from_slice(&[format, size, count]);
             return;
         }
         let prefix = (!self.in_array).then_some(format | WIDE).into_iter();
         let prefix = prefix.chain((len as u32 + 4).to_be_bytes());
-        self.out
-            .splice(start..start, prefix.chain(count.to_be_bytes()));
+        self.out.splice(room, prefix.chain(count.to_be_bytes()));
     }
 
     fn sized(&mut self, format: u8, bytes: &[u8]) {

@@ -7,6 +7,9 @@
 /// traversals.
 pub const MAX_NESTING: usize = 32;
 
+/// The number of zero-width array elements that [`Elements::iter_bounded`] yields.
+const MAX_ZERO_WIDTH_ELEMENTS: usize = 16;
+
 /// The format code that introduces a descriptor.
 pub(crate) const DESCRIBED: u8 = 0x00;
 
@@ -31,6 +34,12 @@ pub enum DecodeError {
     /// A message has no body section.
     #[error("message has no body")]
     MissingBody,
+    /// A mandatory field is null, or a field has the wrong type.
+    #[error("{field} is missing or has the wrong type")]
+    InvalidField {
+        /// The field and its composite type, such as `attach.handle`.
+        field: &'static str,
+    },
 }
 
 /// An AMQP 1.0 value. Strings and symbols are not checked for their character encoding.
@@ -79,7 +88,7 @@ pub enum Value<'a> {
     List(Elements<'a>),
     /// Alternating keys and values; see [`Elements::pairs`].
     Map(Elements<'a>),
-    /// Values of one type. A descriptor of the elements is skipped.
+    /// Values of one type. Iteration skips a descriptor of the elements.
     Array(Elements<'a>),
     /// A value with a descriptor.
     Described(Described<'a>),
@@ -89,8 +98,9 @@ pub enum Value<'a> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Elements<'a> {
     pub(crate) count: u32,
-    /// The format code that all elements of an array share.
-    pub(crate) format: Option<u8>,
+    /// The length of the constructor that all elements of an array share, at the start of `bytes`.
+    /// Its last byte is their format code.
+    pub(crate) constructor_len: u32,
     pub(crate) bytes: &'a [u8],
 }
 
@@ -113,6 +123,11 @@ impl<'a> Value<'a> {
         Ok((value, reader.0))
     }
 
+    /// Decodes a value that was validated or encoded earlier.
+    pub(crate) fn decode_trusted(encoded: &'a [u8]) -> Self {
+        Reader(encoded).value(0).unwrap_or_default()
+    }
+
     /// Returns the bytes of a string or symbol.
     #[must_use]
     pub const fn as_text(&self) -> Option<&'a [u8]> {
@@ -121,6 +136,37 @@ impl<'a> Value<'a> {
         } else {
             None
         }
+    }
+
+    /// Returns the text of a string or symbol, if it is valid UTF-8.
+    #[must_use]
+    pub fn as_str(&self) -> Option<&'a str> {
+        str::from_utf8(self.as_text()?).ok()
+    }
+
+    /// Returns the number in a value of any integer type.
+    #[must_use]
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the standard fixes the types"
+    )]
+    pub fn as_integer(&self) -> Option<i128> {
+        Some(match *self {
+            Self::Ubyte(n) => n.into(),
+            Self::Ushort(n) => n.into(),
+            Self::Uint(n) => n.into(),
+            Self::Ulong(n) => n.into(),
+            Self::Byte(n) => n.into(),
+            Self::Short(n) => n.into(),
+            Self::Int(n) => n.into(),
+            Self::Long(n) => n.into(),
+            _ => return None,
+        })
+    }
+
+    /// Returns whether this is the numeric or the symbolic form of a descriptor.
+    pub(crate) fn is_descriptor(&self, code: u64, symbol: &str) -> bool {
+        matches!(self, Self::Ulong(n) if *n == code) || self.as_text() == Some(symbol.as_bytes())
     }
 
     fn validate(self, depth: usize) -> Result<(), DecodeError> {
@@ -134,14 +180,14 @@ impl<'a> Value<'a> {
         let (Self::List(elements) | Self::Map(elements) | Self::Array(elements)) = self else {
             return Ok(());
         };
-        // Elements of these formats occupy no bytes, so the input does not bound their count.
-        let count = match elements.format {
-            Some(0x40..=0x45) => 0,
-            _ => elements.count,
-        };
-        let mut reader = Reader(elements.bytes);
-        for _ in 0..count {
-            reader.element(elements.format)?.validate(depth + 1)?;
+        let (format, mut reader) = (elements.format(), Reader(elements.bytes));
+        while format.is_some() && reader.u8()? == DESCRIBED {
+            reader.value(0)?.validate(depth + 1)?;
+        }
+        if !elements.is_zero_width() {
+            for _ in 0..elements.count {
+                reader.element(format)?.validate(depth + 1)?;
+            }
         }
         if reader.0.is_empty() {
             Ok(())
@@ -153,10 +199,39 @@ impl<'a> Value<'a> {
 
 impl<'a> Elements<'a> {
     /// Iterates the elements. An array of nulls can have billions of elements in ten bytes, so a
-    /// caller that iterates untrusted input must bound its own work.
+    /// caller that iterates an untrusted array must bound its work or use [`Self::iter_bounded`].
     pub fn iter(self) -> impl Iterator<Item = Value<'a>> {
-        let mut reader = Reader(self.bytes);
-        (0..self.count).map_while(move |_| reader.element(self.format).ok())
+        let format = self.format();
+        let mut reader = Reader(&self.bytes[self.constructor_len as usize..]);
+        (0..self.count).map_while(move |_| reader.element(format).ok())
+    }
+
+    /// Iterates the elements in time linear in their encoded size, by cutting an array of
+    /// zero-width elements short.
+    pub fn iter_bounded(self) -> impl Iterator<Item = Value<'a>> {
+        self.iter().take(if self.is_zero_width() {
+            MAX_ZERO_WIDTH_ELEMENTS
+        } else {
+            self.len()
+        })
+    }
+
+    /// Returns the number of elements. A map has two for each entry.
+    #[must_use]
+    pub const fn len(self) -> usize {
+        self.count as usize
+    }
+
+    /// Returns whether there are no elements.
+    #[must_use]
+    pub const fn is_empty(self) -> bool {
+        self.count == 0
+    }
+
+    /// Returns the number of bytes that the elements occupy.
+    #[must_use]
+    pub const fn encoded_len(self) -> usize {
+        self.bytes.len()
     }
 
     /// Iterates the keys and values of a map.
@@ -179,19 +254,35 @@ impl<'a> Elements<'a> {
             .find(|(name, _)| name.as_text() == Some(key))
             .map(|(_, value)| value)
     }
+
+    /// Returns the format code of an array's elements.
+    fn format(self) -> Option<u8> {
+        self.bytes[..self.constructor_len as usize].last().copied()
+    }
+
+    /// Returns whether the elements occupy no bytes, so that the input does not bound their count.
+    fn is_zero_width(self) -> bool {
+        matches!(self.format(), Some(0x40..=0x45))
+    }
 }
 
 impl<'a> Described<'a> {
     /// Returns the descriptor, normally a code or a symbol.
     #[must_use]
     pub fn descriptor(&self) -> Value<'a> {
-        Reader(self.descriptor).value(0).unwrap_or_default()
+        Value::decode_trusted(self.descriptor)
+    }
+
+    /// Returns whether the descriptor is `code` or its symbolic form, `symbol`.
+    #[must_use]
+    pub fn is(&self, code: u64, symbol: &str) -> bool {
+        self.descriptor().is_descriptor(code, symbol)
     }
 
     /// Returns the described value.
     #[must_use]
     pub fn value(&self) -> Value<'a> {
-        Reader(self.value).value(0).unwrap_or_default()
+        Value::decode_trusted(self.value)
     }
 }
 
@@ -273,7 +364,7 @@ impl<'a> Reader<'a> {
         let mut contents = Reader(self.sized(format)?);
         Ok(Elements {
             count: contents.size(format)?,
-            format: None,
+            constructor_len: 0,
             bytes: contents.0,
         })
     }
@@ -281,20 +372,31 @@ impl<'a> Reader<'a> {
     /// Reads an array, whose elements share one constructor.
     fn uniform(&mut self, format: u8, depth: usize) -> Result<Elements<'a>, DecodeError> {
         let Elements { count, bytes, .. } = self.compound(format)?;
-        if count == 0 {
+        let mut contents = Reader(bytes);
+        let constructor = contents.skip_constructor(depth);
+        // Some encoders omit the constructor of an empty array.
+        if count == 0 && (constructor.is_err() || !contents.0.is_empty()) {
             return Ok(Elements::default());
         }
-        let mut contents = Reader(bytes);
-        let mut element_format = contents.u8()?;
-        while element_format == DESCRIBED {
-            contents.skip_value(depth + 1)?;
-            element_format = contents.u8()?;
-        }
+        constructor?;
         Ok(Elements {
             count,
-            format: Some(element_format),
-            bytes: contents.0,
+            constructor_len: (bytes.len() - contents.0.len()) as u32,
+            bytes,
         })
+    }
+
+    /// Advances past any descriptors and a defined format code.
+    fn skip_constructor(&mut self, depth: usize) -> Result<(), DecodeError> {
+        let mut format = self.u8()?;
+        while format == DESCRIBED {
+            self.skip_value(depth + 1)?;
+            format = self.u8()?;
+        }
+        match Reader(&[]).payload(format, depth) {
+            Err(unknown @ DecodeError::UnknownFormat(_)) => Err(unknown),
+            Ok(_) | Err(_) => Ok(()),
+        }
     }
 
     fn sized(&mut self, format: u8) -> Result<&'a [u8], DecodeError> {
