@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from amqp import Channel, Connection, ConnectionClosed
+from amqp import Channel, Connection, ConnectionClosed, refused
 from incidents import TIMEOUT, connect, findings
 from launcher import Cluster, listen
 from links import EVERYTHING, shovel
@@ -78,6 +79,10 @@ def test_lagging_node_keeps_its_clients_and_queues(cluster: Cluster) -> None:
     api.delete("users", "bob")
     assert "changed while the node lags" in bob.expect_close(320, timeout=TIMEOUT).text
     assert publisher.quiet(6, "basic.ack", "basic.nack") == [], "the publish outwaits limits.unroutable_wait_ms"
+
+    started = time.monotonic()
+    refused(near.connection, 405, "queue.declare", queue="kept", exclusive=True)
+    assert time.monotonic() - started < 5, "the refusal does not wait for the node to be marked down"
 
     assert findings(cluster, "node-down", leader) == []
     assert ["far is running, but lags" in finding["summary"] for finding in findings(cluster, "node-not-serving", leader)] == [True]

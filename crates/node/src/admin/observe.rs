@@ -298,6 +298,7 @@ pub(crate) async fn execute_request(
             serde_json::to_vec(&admin.set_own_log_level(&level, &user)).ok()
         }
         AdminRequest::Clock => serde_json::to_vec(&admin.cluster.clock.report()).ok(),
+        AdminRequest::IsStopping => serde_json::to_vec(&admin.cluster.local.is_stopping()).ok(),
         AdminRequest::IsServing => {
             let cluster = &admin.cluster;
             let is_serving = cluster.metadata().may_route() && !cluster.local.is_stopping();

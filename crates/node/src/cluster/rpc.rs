@@ -58,6 +58,8 @@ pub(crate) enum AdminRequest {
     /// Whether the node holds its lease and is not shutting down. Sent only to peers that support
     /// feature level 9.
     IsServing,
+    /// Whether a lagging node is shutting down. Sent only from feature level 9.
+    IsStopping,
     /// Whether an incarnation is up, and the access digest of each user and virtual host. Only a node
     /// with a lease responds. Sent only from feature level 9.
     Standing {
@@ -179,7 +181,8 @@ impl AdminRequest {
     /// Returns the class of this request and of its response.
     fn traffic_class(&self) -> TrafficClass {
         // A lagging node closes all connections if its standing waits behind their deliveries.
-        match matches!(self, Self::Standing { .. }) {
+        // Redeclares of its queues wait for the other request.
+        match matches!(self, Self::Standing { .. } | Self::IsStopping) {
             true => TrafficClass::Control,
             false => TrafficClass::Delivery,
         }

@@ -164,7 +164,8 @@ fn running_incarnation(cluster: &Cluster, peer: NodeId) -> Option<Incarnation> {
     record.map(|record| record.incarnation)
 }
 
-/// Asks a peer whether this incarnation holds its lease and is not shutting down.
+/// Asks a peer whether this incarnation holds its lease and is not shutting down. A peer that is
+/// marked as lagging needs no lease, because it keeps its clients and queues without one.
 async fn is_serving(cluster: &Cluster, peer: NodeId, incarnation: Incarnation) -> bool {
     let links = cluster.transport().map(|transport| transport.links());
     let link = (links.into_iter().flatten()).find(|link| link.hello.node == peer);
@@ -173,6 +174,11 @@ async fn is_serving(cluster: &Cluster, peer: NodeId, incarnation: Incarnation) -
         return false;
     };
     let until = Instant::now() + REQUEST_TIMEOUT;
+    let is_lagging = cluster.metadata().table().read().is_lagging(peer);
+    if is_lagging {
+        let response = cluster.admin_request::<bool>(peer, &AdminRequest::IsStopping, until);
+        return response.await == Some(false);
+    }
     if link.hello.level >= FeatureLevel::SERVING_CHECKS {
         let response = cluster.admin_request::<bool>(peer, &AdminRequest::IsServing, until);
         return response.await == Some(true);
