@@ -25,6 +25,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-host", &["warren-model"]),
     ("warren-session", &["warren-host"]),
     ("warren-amqp10", &["warren-model"]),
+    ("warren-amqp10-client", &["warren-amqp10"]),
     ("warren-stream-protocol", &["warren-amqp10", "warren-host"]),
     ("warren-backup", &["warren-model"]),
     ("warren-routing", &["warren-model"]),
@@ -88,7 +89,12 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "warren-bench",
-        &["warren-node", "warren-management", "warren-client"],
+        &[
+            "warren-node",
+            "warren-management",
+            "warren-client",
+            "warren-amqp10-client",
+        ],
     ),
     // Checks the server from outside, using only the wire protocol.
     ("warren-crash", &["warren-client", "warren-test-support"]),
@@ -103,6 +109,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "warren-simulations",
         &[
+            "warren-amqp10-client",
             "warren-node",
             "warren-management",
             "warren-client",

@@ -1,0 +1,166 @@
+//! Handles the frames that the broker sends.
+
+use super::{Client, Phase};
+use crate::link::Link;
+use crate::{Error, Event, Violation};
+use warren_amqp10::{
+    AMQP_HEADER, Attach, Disposition, Flow, Frame, FrameBody, Performative, Role, SASL_HEADER,
+    Sasl, SaslCode,
+};
+
+impl Client {
+    /// Consumes frames from the front of `input` until one yields an event. Returns `None` once no
+    /// complete frame remains.
+    ///
+    /// # Errors
+    /// Fails if the broker ends anything or violates the protocol. The client is then unusable.
+    pub fn handle_input<'a>(&mut self, input: &mut &'a [u8]) -> Result<Option<Event<'a>>, Error> {
+        while self.skip_header(input)?
+            && let Some((frame, len)) =
+                Frame::decode(input, self.max_frame_size).map_err(Violation::from)?
+        {
+            *input = &input[len..];
+            match frame.body {
+                FrameBody::Empty => {}
+                FrameBody::Sasl(sasl) => self.handle_sasl(&sasl)?,
+                FrameBody::Amqp(performative) => {
+                    if let Some(event) = self.handle_performative(performative, frame.payload)? {
+                        return Ok(Some(event));
+                    }
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Consumes a protocol header if one is due. Returns false if it is incomplete.
+    fn skip_header(&mut self, input: &mut &[u8]) -> Result<bool, Violation> {
+        let (expected, next) = match self.phase {
+            Phase::SaslHeader => (SASL_HEADER, Phase::SaslOutcome),
+            Phase::AmqpHeader => (AMQP_HEADER, Phase::Begin),
+            Phase::SaslOutcome | Phase::Begin | Phase::Open | Phase::Closing | Phase::Closed => {
+                return Ok(true);
+            }
+        };
+        if input.len() < expected.len() {
+            return Ok(false);
+        }
+        *input = input.strip_prefix(&expected).ok_or(Violation::Header)?;
+        self.phase = next;
+        Ok(true)
+    }
+
+    fn handle_sasl(&mut self, sasl: &Sasl<'_>) -> Result<(), Error> {
+        match (self.phase, sasl) {
+            (Phase::SaslOutcome, Sasl::Mechanisms(_)) => Ok(()),
+            (Phase::SaslOutcome, Sasl::Outcome(outcome)) if outcome.code == SaslCode::Ok => {
+                self.phase = Phase::AmqpHeader;
+                self.output.append(&mut self.opening);
+                Ok(())
+            }
+            (Phase::SaslOutcome, Sasl::Outcome(outcome)) => Err(Error::Login(outcome.code)),
+            _ => Err(Violation::Unexpected(sasl.name()).into()),
+        }
+    }
+
+    fn handle_performative<'a>(
+        &mut self,
+        performative: Performative<'a>,
+        payload: &'a [u8],
+    ) -> Result<Option<Event<'a>>, Error> {
+        let name = performative.name();
+        match (self.phase, performative) {
+            (Phase::Closing, Performative::Close(close)) if close.error.is_none() => {
+                self.phase = Phase::Closed;
+            }
+            (_, Performative::Close(close)) => return Err(Error::ended(name, None, close.error)),
+            (Phase::Closing, _) => {}
+            (Phase::Begin, Performative::Open(open)) => {
+                self.outgoing_frame_size = open.max_frame_size.min(self.max_frame_size);
+            }
+            (Phase::Begin, Performative::Begin(begin)) => {
+                self.phase = Phase::Open;
+                self.next_incoming_id = begin.next_outgoing_id;
+                self.remote_window = begin.incoming_window;
+            }
+            (Phase::Open, Performative::Attach(attach)) => self.handle_attach(&attach)?,
+            (Phase::Open, Performative::Flow(flow)) => self.handle_flow(&flow)?,
+            (Phase::Open, Performative::Transfer(transfer)) => {
+                self.use_window()?;
+                let link = self.link_of(transfer.handle)?;
+                return Ok(link
+                    .handle_transfer(&transfer, payload)?
+                    .map(Event::Delivered));
+            }
+            (Phase::Open, Performative::Disposition(disposition)) => {
+                return Ok(settlement_of(disposition));
+            }
+            (Phase::Open, Performative::Detach(detach)) => {
+                let link = self.link_of(detach.handle)?;
+                return Err(Error::ended(
+                    name,
+                    link.is_attached.then_some(link.id),
+                    detach.error,
+                ));
+            }
+            (Phase::Open, Performative::End(end)) => {
+                return Err(Error::ended(name, None, end.error));
+            }
+            _ => return Err(Violation::Unexpected(name).into()),
+        }
+        Ok(None)
+    }
+
+    fn handle_attach(&mut self, attach: &Attach<'_>) -> Result<(), Violation> {
+        let link = (attach.name.parse::<usize>().ok())
+            .and_then(|index| self.links.get_mut(index))
+            .filter(|link| !link.is_attached && link.role != attach.role)
+            .ok_or(Violation::Unexpected("attach"))?;
+        self.remote_handles.insert(attach.handle, link.id);
+        link.delivery_count = link.delivery_count.or(attach.initial_delivery_count);
+        // A refusal lacks the broker's terminus, and a detach follows it.
+        link.is_attached = match link.role {
+            Role::Sender => attach.target.is_some(),
+            Role::Receiver => attach.source.is_some(),
+        };
+        Ok(())
+    }
+
+    fn handle_flow(&mut self, flow: &Flow<'_>) -> Result<(), Violation> {
+        let in_flight = (self.next_outgoing_id).wrapping_sub(flow.next_incoming_id.unwrap_or(0));
+        self.remote_window = flow.incoming_window.saturating_sub(in_flight);
+        if let Some((transfer, rest)) = self.unsent.take() {
+            self.write_transfers(transfer, &rest);
+        }
+        match flow.handle {
+            Some(handle) => self.link_of(handle)?.handle_flow(flow),
+            None => Ok(()),
+        }
+    }
+
+    fn use_window(&mut self) -> Result<(), Violation> {
+        let remaining = self.incoming_window.checked_sub(1);
+        self.incoming_window = remaining.ok_or(Violation::WindowExceeded)?;
+        self.next_incoming_id = self.next_incoming_id.wrapping_add(1);
+        Ok(())
+    }
+
+    fn link_of(&mut self, remote_handle: u32) -> Result<&mut Link, Violation> {
+        let id = self.remote_handles.get(&remote_handle);
+        Ok(&mut self.links[id.ok_or(Violation::Unexpected("handle"))?.0 as usize])
+    }
+}
+
+/// Returns the event for a disposition that settles sent messages.
+fn settlement_of(disposition: Disposition<'_>) -> Option<Event<'_>> {
+    let Disposition {
+        role,
+        first,
+        last,
+        settled,
+        state,
+        ..
+    } = disposition;
+    let outcome = state.filter(|_| settled && role == Role::Receiver)?;
+    Some(Event::Settled(first..=last.unwrap_or(first), outcome))
+}

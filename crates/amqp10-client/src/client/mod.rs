@@ -1,0 +1,303 @@
+//! The client's state, and the frames that it sends.
+
+mod input;
+
+use crate::link::{CreditMode, Link, LinkId, SettleMode};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use warren_amqp10::{
+    AMQP_HEADER, Attach, AttachTarget, Begin, Close, DeliveryState, Disposition, Flow,
+    MIN_MAX_FRAME_SIZE, Open, ReceiverSettleMode, Role, SASL_HEADER, SaslInit, SenderSettleMode,
+    Source, Target, Transfer,
+};
+
+const CHANNEL: u16 = 0;
+/// A sender's count wraps around early, so that every run covers the broker's serial arithmetic.
+const INITIAL_DELIVERY_COUNT: u32 = u32::MAX - 20;
+
+/// The login and the limits of a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Options<'a> {
+    /// The name of the client.
+    pub container_id: &'a str,
+    /// The user, who logs in with `PLAIN`.
+    pub user: &'a str,
+    /// The user's password.
+    pub password: &'a str,
+    /// The virtual host.
+    pub vhost: &'a str,
+    /// The largest frame in either direction.
+    pub max_frame_size: u32,
+    /// The number of transfer frames that the broker may send ahead.
+    pub incoming_window: u32,
+}
+
+impl<'a> Options<'a> {
+    /// Returns the options of the default user, with generous limits.
+    #[must_use]
+    pub const fn guest(container_id: &'a str) -> Self {
+        Self {
+            container_id,
+            user: "guest",
+            password: "guest",
+            vhost: "/",
+            max_frame_size: 131_072,
+            incoming_window: 100_000,
+        }
+    }
+}
+
+/// The input that the client expects next.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Phase {
+    SaslHeader,
+    SaslOutcome,
+    AmqpHeader,
+    Begin,
+    Open,
+    Closing,
+    Closed,
+}
+
+/// One connection with one session. Attach links only after [`Self::is_waiting`] has become false.
+///
+/// Delivery ids do not wrap around, so a client carries at most 2³² messages in each direction.
+#[derive(Debug)]
+pub struct Client {
+    phase: Phase,
+    output: Vec<u8>,
+    /// The header, `open` and `begin`, which follow the login.
+    opening: Vec<u8>,
+    max_frame_size: u32,
+    outgoing_frame_size: u32,
+    full_window: u32,
+    incoming_window: u32,
+    next_incoming_id: u32,
+    remote_window: u32,
+    next_outgoing_id: u32,
+    next_delivery_id: u32,
+    links: Vec<Link>,
+    remote_handles: BTreeMap<u32, LinkId>,
+    /// The rest of a message that did not fit the broker's window.
+    unsent: Option<(Transfer<'static>, Vec<u8>)>,
+}
+
+impl Client {
+    /// Creates a client, whose first output starts the login.
+    #[must_use]
+    pub fn new(options: &Options<'_>) -> Self {
+        Self {
+            phase: Phase::SaslHeader,
+            output: login_frames(options),
+            opening: opening_frames(options),
+            max_frame_size: options.max_frame_size,
+            outgoing_frame_size: MIN_MAX_FRAME_SIZE,
+            full_window: options.incoming_window,
+            incoming_window: options.incoming_window,
+            next_incoming_id: 0,
+            remote_window: 0,
+            next_outgoing_id: 0,
+            next_delivery_id: 0,
+            links: Vec::new(),
+            remote_handles: BTreeMap::new(),
+            unsent: None,
+        }
+    }
+
+    /// Returns the bytes to send. The caller removes those that it has written.
+    pub fn poll_output(&mut self) -> &mut Vec<u8> {
+        if self.phase == Phase::Open && self.incoming_window <= self.full_window / 2 {
+            self.reopen_window().encode(CHANNEL, &mut self.output);
+        }
+        &mut self.output
+    }
+
+    /// Returns whether the handshake, an attach, a send or the close is incomplete.
+    #[must_use]
+    pub fn is_waiting(&self) -> bool {
+        !matches!(self.phase, Phase::Open | Phase::Closed)
+            || self.unsent.is_some()
+            || self.links.iter().any(|link| !link.is_attached)
+    }
+
+    /// Attaches a link that sends unsettled messages. Without an address, each message needs `to`.
+    pub fn attach_sender(&mut self, address: Option<&str>) -> LinkId {
+        self.attach(Attach {
+            role: Role::Sender,
+            snd_settle_mode: SenderSettleMode::Unsettled,
+            source: Some(Source::default()),
+            target: Some(AttachTarget::Node(Target {
+                address,
+                ..Target::default()
+            })),
+            initial_delivery_count: Some(INITIAL_DELIVERY_COUNT),
+            ..Attach::default()
+        })
+    }
+
+    /// Attaches a receiving link, without credit.
+    pub fn attach_receiver(&mut self, address: &str, mode: SettleMode) -> LinkId {
+        let (snd_settle_mode, rcv_settle_mode) = match mode {
+            SettleMode::Presettled => (SenderSettleMode::Settled, ReceiverSettleMode::First),
+            SettleMode::First => (SenderSettleMode::Unsettled, ReceiverSettleMode::First),
+            SettleMode::Second => (SenderSettleMode::Unsettled, ReceiverSettleMode::Second),
+        };
+        self.attach(Attach {
+            role: Role::Receiver,
+            snd_settle_mode,
+            rcv_settle_mode,
+            source: Some(Source {
+                address: Some(address),
+                ..Source::default()
+            }),
+            target: Some(AttachTarget::Node(Target::default())),
+            ..Attach::default()
+        })
+    }
+
+    /// Returns a link's remaining credit.
+    #[must_use]
+    pub fn credit(&self, link: LinkId) -> u32 {
+        self.links[link.0 as usize].credit
+    }
+
+    /// Returns whether a drain or an echo of this link is unanswered.
+    #[must_use]
+    pub fn awaits_flow(&self, link: LinkId) -> bool {
+        self.links[link.0 as usize].awaited != CreditMode::Plain
+    }
+
+    /// Replaces the credit of a receiving link, which must not [await a flow](Self::awaits_flow).
+    pub fn set_credit(&mut self, link: LinkId, credit: u32, mode: CreditMode) {
+        let state = &mut self.links[link.0 as usize];
+        state.set_credit(credit, mode);
+        let flow = Flow {
+            handle: Some(link.0),
+            delivery_count: state.delivery_count,
+            link_credit: Some(credit),
+            drain: mode == CreditMode::Drain,
+            echo: mode == CreditMode::Echo,
+            ..self.reopen_window()
+        };
+        flow.encode(CHANNEL, &mut self.output);
+    }
+
+    /// Sends a message and returns its delivery id, or `None` if credit or window is lacking.
+    pub fn try_send(&mut self, link: LinkId, message: &[u8]) -> Option<u32> {
+        if self.credit(link) == 0 || self.remote_window == 0 {
+            return None;
+        }
+        self.links[link.0 as usize].use_credit(1);
+        let id = self.next_delivery_id;
+        self.next_delivery_id = id.checked_add(1)?;
+        let first = Transfer {
+            handle: link.0,
+            delivery_id: Some(id),
+            delivery_tag: Some(&id.to_be_bytes()),
+            message_format: Some(0),
+            settled: Some(false),
+            ..Transfer::default()
+        };
+        self.write_transfers(first, message);
+        Some(id)
+    }
+
+    /// Sends the outcome of received deliveries, whose links have this `mode`.
+    pub fn settle(
+        &mut self,
+        ids: RangeInclusive<u32>,
+        outcome: DeliveryState<'_>,
+        mode: SettleMode,
+    ) {
+        let disposition = Disposition {
+            role: Role::Receiver,
+            first: *ids.start(),
+            last: Some(*ids.end()),
+            settled: mode != SettleMode::Second,
+            state: Some(outcome),
+            batchable: false,
+        };
+        disposition.encode(CHANNEL, &mut self.output);
+    }
+
+    /// Starts to close the connection. Frames that are in flight are ignored.
+    pub fn close(&mut self) {
+        (self.phase, self.unsent) = (Phase::Closing, None);
+        Close::default().encode(CHANNEL, &mut self.output);
+    }
+
+    /// Attaches a link, whose name is its handle.
+    fn attach(&mut self, attach: Attach<'_>) -> LinkId {
+        let handle = self.links.len() as u32;
+        let (id, name) = (LinkId(handle), &handle.to_string());
+        self.links
+            .push(Link::new(id, attach.role, attach.initial_delivery_count));
+        Attach {
+            name,
+            handle,
+            ..attach
+        }
+        .encode(CHANNEL, &mut self.output);
+        id
+    }
+
+    fn write_transfers(&mut self, mut transfer: Transfer<'_>, mut rest: &[u8]) {
+        let continuation = Transfer {
+            handle: transfer.handle,
+            ..Transfer::default()
+        };
+        while self.remote_window > 0 {
+            self.remote_window -= 1;
+            self.next_outgoing_id = self.next_outgoing_id.wrapping_add(1);
+            let size = self.outgoing_frame_size;
+            rest = &rest[transfer.encode_with_payload(CHANNEL, rest, size, &mut self.output)..];
+            if rest.is_empty() {
+                return;
+            }
+            transfer = continuation;
+        }
+        self.unsent = Some((continuation, rest.to_vec()));
+    }
+
+    /// Returns a flow that announces the full session window.
+    fn reopen_window(&mut self) -> Flow<'static> {
+        self.incoming_window = self.full_window;
+        Flow {
+            next_incoming_id: Some(self.next_incoming_id),
+            incoming_window: self.incoming_window,
+            next_outgoing_id: self.next_outgoing_id,
+            outgoing_window: u32::MAX,
+            ..Flow::default()
+        }
+    }
+}
+
+fn login_frames(options: &Options<'_>) -> Vec<u8> {
+    let mut frames = SASL_HEADER.to_vec();
+    let response = format!("\0{}\0{}", options.user, options.password);
+    let init = SaslInit {
+        mechanism: "PLAIN",
+        initial_response: Some(response.as_bytes()),
+        hostname: None,
+    };
+    init.encode(&mut frames);
+    frames
+}
+
+fn opening_frames(options: &Options<'_>) -> Vec<u8> {
+    let mut frames = AMQP_HEADER.to_vec();
+    let open = Open {
+        container_id: options.container_id,
+        hostname: Some(&format!("vhost:{}", options.vhost)),
+        max_frame_size: options.max_frame_size,
+        ..Open::default()
+    };
+    open.encode(CHANNEL, &mut frames);
+    let begin = Begin {
+        incoming_window: options.incoming_window,
+        outgoing_window: u32::MAX,
+        ..Begin::default()
+    };
+    begin.encode(CHANNEL, &mut frames);
+    frames
+}
