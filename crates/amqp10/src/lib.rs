@@ -27,6 +27,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod encode;
+pub mod filter;
 mod frame;
 mod from_amqp091;
 mod names;
