@@ -17,13 +17,19 @@ const CARGO_DENY_VERSION: &str = "0.19.0";
 pub fn clippy(repository: &Repository) -> Result<()> {
     let mut clippy = repository.compiler(&["clippy", "--workspace", "--all-targets"])?;
     run::execute(clippy.args(["--", "-D", "warnings"]))?;
-    // The default feature is the fuzzer itself, which needs nightly Rust.
-    let mut check = repository.compiler(&["check", "--no-default-features"])?;
-    check
-        .args(["--manifest-path", "crates/protocol/fuzz/Cargo.toml"])
-        .arg("--target-dir")
-        .arg(repository.target().join("fuzz"));
-    run::execute(&mut check)
+    for manifest in [
+        "crates/protocol/fuzz/Cargo.toml",
+        "crates/amqp10/fuzz/Cargo.toml",
+    ] {
+        // The default feature is the fuzzer itself, which needs nightly Rust.
+        let mut check = repository.compiler(&["check", "--no-default-features"])?;
+        check
+            .args(["--manifest-path", manifest])
+            .arg("--target-dir")
+            .arg(repository.target().join("fuzz"));
+        run::execute(&mut check)?;
+    }
+    Ok(())
 }
 
 /// Builds the documentation of all workspace crates, and fails on a warning.

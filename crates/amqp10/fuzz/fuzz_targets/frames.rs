@@ -1,0 +1,11 @@
+//! Fuzzes the frame decoder and encoder, treating the input as a receive buffer and as a frame body.
+#![no_main]
+
+#[path = "../../tests/frames/exercise.rs"]
+mod exercise;
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    exercise::stream(data);
+    exercise::stream(&exercise::framed(0, data));
+    exercise::stream(&exercise::framed(1, data));
+});
