@@ -4,11 +4,13 @@
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::client::target::Target;
+use crate::workloads::amqp10::Amqp10Options;
+use crate::workloads::amqp10_idle::Amqp10IdleOptions;
 use crate::workloads::queue_features::QueueFeature;
 use crate::workloads::stream::StreamPhase;
 use crate::workloads::{Workload, catalog};
 
-/// Benchmark an AMQP 0-9-1 broker and verify its deliveries. Only loopback addresses are accepted.
+/// Benchmark an AMQP broker and verify its deliveries. Only loopback addresses are accepted.
 #[derive(Debug, Parser)]
 #[command(name = "warren-bench", version, after_help = EXAMPLES, arg_required_else_help = true)]
 pub struct Cli {
@@ -44,6 +46,10 @@ pub enum Command {
     Calls(CallsOptions),
     /// Measure publishing to a stream over the stream protocol, or replaying it.
     Stream(StreamOptions),
+    /// Measure accepted messages over AMQP 1.0 on a quorum queue with one receiver.
+    Amqp10(Amqp10Options),
+    /// Measure the memory per idle AMQP 1.0 connection of a freshly started broker.
+    Amqp10Idle(Amqp10IdleOptions),
     /// Measure the CPU use of a broker without clients.
     Idle(IdleOptions),
     /// Run named workloads against two brokers alternately and print the ratios.
@@ -311,7 +317,7 @@ pub struct CompareOptions {
         requires = "base_pids"
     )]
     pub other_pids: Vec<u32>,
-    /// Workloads to run; defaults to all but those of streams.
+    /// Workloads to run; defaults to all but those of streams and AMQP 1.0.
     #[arg(value_parser = catalog::find, value_name = "NAME")]
     pub names: Vec<Workload>,
     /// Run the workloads of the manual's comparison with RabbitMQ.

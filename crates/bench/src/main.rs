@@ -1,15 +1,14 @@
-//! `warren-bench`: benchmarks an AMQP 0-9-1 broker and verifies its deliveries.
+//! `warren-bench`: benchmarks an AMQP broker and verifies its deliveries.
 //!
 //! Each subcommand is a module of [`workloads`]. In a load test, a plan in [`verify`] defines the
 //! queues and the expected destination of each message. The producers and consumers in [`client`]
 //! each have a connection and a thread. When the remaining deliveries have arrived, [`verify`]
 //! checks them against the publishes, and [`report`] prints a summary line and a line of JSON.
 //!
-//! The other workloads measure declarations, queue features, message groups, RPC, streams and idle
-//! CPU use, or run named command lines of this program against two brokers alternately.
+//! The other workloads measure declarations, queue features, message groups, RPC, streams, AMQP 1.0
+//! and idle CPU use, or run named command lines of this program against two brokers alternately.
 //!
-//! The only workspace crates it depends on are `warren-client` and `warren-protocol`, so it works
-//! with any broker.
+//! It uses only the workspace's clients and codecs, so it works with any broker.
 //!
 //! # Invariants
 //!
@@ -46,7 +45,9 @@ use std::process::ExitCode;
 use clap::Parser as _;
 
 use cli::{Cli, Command};
-use workloads::{compare, declare, groups, idle, load, queue_features, rpc, stream};
+use workloads::{
+    amqp10, amqp10_idle, compare, declare, groups, idle, load, queue_features, rpc, stream,
+};
 
 /// Exit code for lost confirmed messages.
 const EXIT_LOST: u8 = 1;
@@ -67,6 +68,12 @@ fn main() -> ExitCode {
         Command::Groups(options) => groups::run(&options).map(print_rate),
         Command::Calls(options) => rpc::run(&options).map(print_rate),
         Command::Stream(options) => stream::run(&options).map(print_rate),
+        Command::Amqp10(options) => amqp10::run(&options).map(print_rate),
+        Command::Amqp10Idle(options) => amqp10_idle::run(&options).map(|kib| {
+            let json = serde_json::json!({"kib_per_connection": kib});
+            println!("{kib:.1} KiB per connection\n{json}");
+            0
+        }),
         Command::Idle(options) => idle::run(&options).map(|cores| {
             println!(
                 "{cores:.3} cores\n{}",

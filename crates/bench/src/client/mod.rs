@@ -1,5 +1,6 @@
 //! The AMQP side of a benchmark: connections, producers, consumers and declarations.
 
+pub mod amqp10;
 pub mod connection;
 pub mod consumer;
 pub mod delivery_parser;

@@ -117,7 +117,10 @@ mod tests {
             (5673, "guest", "/")
         );
         let long: Target = "amqp://me:p%40ss@127.0.0.2/a%2Fb".parse().unwrap();
-        assert_eq!(long.address, "127.0.0.2:5672".parse().unwrap());
+        assert_eq!(
+            long.address,
+            "127.0.0.2:5672".parse::<SocketAddr>().unwrap()
+        );
         assert_eq!(
             (
                 long.user.as_str(),
@@ -128,7 +131,7 @@ mod tests {
         );
         assert_eq!(
             "[::1]:7".parse::<Target>().unwrap().address,
-            "[::1]:7".parse().unwrap()
+            "[::1]:7".parse::<SocketAddr>().unwrap()
         );
     }
 

@@ -1,7 +1,8 @@
 //! The named workloads of `warren-bench compare`.
 
 use super::Figure::{
-    Confirms, Cpu, Declarations, Deliveries, LatencyMedian, LatencyP99, Messages, RoundTrips,
+    Confirms, Cpu, Declarations, Deliveries, LatencyMedian, LatencyP99, Memory, Messages,
+    RoundTrips,
 };
 use super::Nodes::{All, First, Several};
 use super::{Figure, Nodes, Workload};
@@ -32,6 +33,7 @@ pub const MANUAL: &[Workload] = &[
     workload("replicated-1k-spread", "Six quorum queues, clients on all nodes, 1 KiB", Several, &[Confirms], replicated!("balanced", "--multi-ack --size 1024 --queues 6 --producers 6 --consumers 6")),
     workload("replicated-fanout-10", "Fanout to ten quorum queues, 1 KiB", First, &[Deliveries], replicated!("balanced", "--multi-ack --size 1024 --exchange-type fanout --queues 10 --consumers 10")),
     workload("replicated-topic-10k", "Topic, 10,000 bindings to ten quorum queues, 1 KiB", First, &[Confirms], replicated!("balanced", "--multi-ack --size 1024 --exchange-type topic --bindings 10000 --queues 10 --consumers 10")),
+    workload("amqp10-replicated-1k", "Quorum queue over AMQP 1.0, 1 KiB", First, &[Confirms], "amqp10"),
     workload("ordered-1k-keys", "1,000 keys in order, 16 consumers, 1 KiB", All, &[Deliveries], "groups"),
     workload("latency-200", "Quorum queue at 200 messages/s", First, LATENCY, replicated!("client-local", "--size 1024 --rate 200")),
     workload("latency-2000", "Quorum queue at 2,000 messages/s", First, LATENCY, replicated!("client-local", "--size 1024 --rate 2000")),
@@ -65,6 +67,7 @@ pub const OTHERS: &[Workload] = &[
     workload("priorities", "Five priorities", First, &[Messages], "rules priorities"),
     workload("calls-1", "Direct reply-to, one caller", All, &[RoundTrips], "calls"),
     workload("calls-100", "Direct reply-to, 100 callers", All, &[RoundTrips], "calls --callers 100"),
+    workload("amqp10-idle", "Idle AMQP 1.0 connections", First, &[Memory], "amqp10-idle"),
     workload("stream-replay-amqp-1k", "Stream replay over AMQP, 1 KiB", First, &[Deliveries], "stream replay-amqp --size 1024"),
 ];
 
@@ -129,7 +132,9 @@ mod tests {
                 }
                 Command::Compare(_) => panic!("{workload:?}"),
                 Command::Idle(_) => assert_eq!(workload.figures, [Cpu]),
-                Command::Declare(_)
+                Command::Amqp10Idle(_) => assert_eq!(workload.figures, [Memory]),
+                Command::Amqp10(_)
+                | Command::Declare(_)
                 | Command::Rules(_)
                 | Command::Groups(_)
                 | Command::Calls(_)

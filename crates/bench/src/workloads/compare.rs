@@ -79,8 +79,12 @@ fn select(options: &CompareOptions) -> Result<Vec<Workload>> {
     let obstacle = |workload: &Workload| {
         if workload.nodes == Nodes::Several && options.base.len().min(options.other.len()) < 2 {
             Some("several nodes of each broker")
-        } else if workload.figures == [Figure::Cpu] && options.base_pids.is_empty() {
+        } else if workload.needs_pids() && options.base_pids.is_empty() {
             Some("--base-pids and --other-pids")
+        } else if workload.figures == [Figure::Memory]
+            && (options.rounds > 1 || options.names.first() != Some(workload))
+        {
+            Some("--rounds 1 and the first place, because a broker reuses freed memory")
         } else {
             None
         }
@@ -93,9 +97,11 @@ fn select(options: &CompareOptions) -> Result<Vec<Workload>> {
     let mut workloads = if options.manual {
         catalog::MANUAL.to_vec()
     } else if options.names.is_empty() {
-        // Streams need a listener that a broker may not have.
-        let is_amqp = |workload: &Workload| !workload.command.starts_with("stream ");
-        catalog::all().filter(is_amqp).collect()
+        // A broker may support no other protocol than AMQP 0-9-1.
+        let is_amqp091 = |workload: &Workload| {
+            !workload.command.starts_with("stream ") && !workload.command.starts_with("amqp10")
+        };
+        catalog::all().filter(is_amqp091).collect()
     } else {
         options.names.clone()
     };
@@ -265,6 +271,18 @@ mod tests {
         let clusters = "--base 127.0.0.1:1,127.0.0.1:2 --other 127.0.0.1:3,127.0.0.1:4";
         let names = selected(&format!("{clusters} --base-pids 1 --other-pids 2 --manual"));
         assert_eq!(names.unwrap().len(), catalog::MANUAL.len());
+    }
+
+    #[test]
+    fn memory_is_measured_only_on_unused_brokers() {
+        let brokers = "--base 127.0.0.1:1 --other 127.0.0.1:2 --base-pids 1 --other-pids 2";
+        let runs = [
+            "amqp10-idle idle",
+            "idle amqp10-idle",
+            "amqp10-idle --rounds 2",
+        ];
+        let allowed = runs.map(|run| selected(&format!("{brokers} {run}")).is_ok());
+        assert_eq!(allowed, [true, false, false]);
     }
 
     #[test]

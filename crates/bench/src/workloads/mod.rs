@@ -1,6 +1,8 @@
 //! The subcommands, and the named workloads of `warren-bench compare`. Each workload is a command
 //! line of this program, so every measurement can be reproduced by hand.
 
+pub mod amqp10;
+pub mod amqp10_idle;
 pub mod catalog;
 pub mod compare;
 pub mod declare;
@@ -67,6 +69,8 @@ pub enum Figure {
     LatencyP99,
     /// The cores that the broker's processes keep busy.
     Cpu,
+    /// The memory that the broker's processes need for each connection.
+    Memory,
 }
 
 impl Figure {
@@ -81,12 +85,16 @@ impl Figure {
             Self::LatencyMedian => "median latency, ms",
             Self::LatencyP99 => "p99 latency, ms",
             Self::Cpu => "CPU, cores",
+            Self::Memory => "KiB/connection",
         }
     }
 
     /// Returns whether less is better.
     pub const fn is_cost(self) -> bool {
-        matches!(self, Self::LatencyMedian | Self::LatencyP99 | Self::Cpu)
+        matches!(
+            self,
+            Self::LatencyMedian | Self::LatencyP99 | Self::Cpu | Self::Memory
+        )
     }
 
     fn of_load(self, report: &LoadReport) -> Option<f64> {
@@ -99,7 +107,7 @@ impl Figure {
             Self::LatencyMedian => latency_ms(0.5),
             Self::LatencyP99 => latency_ms(0.99),
             Self::Cpu => report.cpu_cores,
-            Self::Declarations | Self::Messages | Self::RoundTrips => None,
+            Self::Declarations | Self::Messages | Self::RoundTrips | Self::Memory => None,
         }
     }
 }
@@ -180,12 +188,27 @@ impl Workload {
                 (options.urls.url, options.seconds) = (urls, settings.seconds);
                 stream::run(&options)?
             }
+            Command::Amqp10(mut options) => {
+                (options.urls.url, options.seconds) = (urls, settings.seconds);
+                options.warmup = settings.warmup;
+                amqp10::run(&options)?
+            }
+            Command::Amqp10Idle(mut options) => {
+                (options.urls.url, options.seconds) = (urls, settings.seconds);
+                options.pids = broker.pids.to_vec();
+                amqp10_idle::run(&options)?
+            }
             Command::Compare(_) => bail!("a workload cannot be a comparison"),
         };
         Ok(WorkloadResult {
             values: self.figures.iter().map(|figure| (*figure, value)).collect(),
             ..WorkloadResult::default()
         })
+    }
+
+    /// Returns whether the workload measures only the broker's processes.
+    pub const fn needs_pids(self) -> bool {
+        matches!(self.figures, [Figure::Cpu | Figure::Memory])
     }
 
     fn result_of_load(self, report: LoadReport) -> WorkloadResult {
@@ -200,7 +223,7 @@ impl Workload {
     fn parse(self) -> Result<Command> {
         let mut line = vec!["warren-bench"];
         line.extend(self.command.split_whitespace());
-        if self.command == "idle" {
+        if self.needs_pids() {
             // The option is required. `run` replaces its value.
             line.push("--pids=1");
         }

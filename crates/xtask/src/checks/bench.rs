@@ -8,8 +8,9 @@ use crate::bench::rabbitmq::Installation;
 use crate::repository::Repository;
 use crate::run;
 
-/// These workloads measure CPU use, latency and a rate, and use both protocols and the plugins.
-const WORKLOADS: [&str; 4] = [
+/// These workloads measure CPU use, latency and a rate, and use all protocols and the plugins.
+const WORKLOADS: [&str; 5] = [
+    "amqp10-replicated-1k",
     "latency-200",
     "ordered-1k-keys",
     "replicated-1k-remote",
