@@ -341,7 +341,7 @@ fn summary_line(report: &Report, took: Duration) -> String {
         operations => format!("; performed {}", operations.join(" ")),
     };
     format!(
-        "seed {}: {status}, {:.0} s in {:.1} s; {}{performed}; {} operations, {} deliveries ({} repeated), checks: {} drained, {} digests, {} declares, {} rings, {} exclusives, {} inspections",
+        "seed {}: {status}, {:.0} s in {:.1} s; {}{performed}; {} operations, {} deliveries ({} repeated), checks: {} drained, {} digests, {} declares, {} rings, {} exclusives, {} inspections, {} bare messages",
         report.options.seed,
         report.simulated.as_secs_f64(),
         took.as_secs_f64(),
@@ -354,7 +354,8 @@ fn summary_line(report: &Report, took: Duration) -> String {
         counts.declares,
         counts.rings,
         counts.exclusives,
-        counts.inspections
+        counts.inspections,
+        counts.bare_messages
     )
 }
 

@@ -9,9 +9,9 @@
 
 use crate::faults::Conditions;
 use crate::invariants::{
-    Availability, Breach, CommittedEntries, Declares, Digests, Exclusives, ForcedRecovery,
-    HashRing, Homes, Inspections, Levels, Messages, Moves, ObservedShard, Role, SettingsChecker,
-    SteadyState, UnackedTracker,
+    Availability, BareMessages, Breach, CommittedEntries, Declares, Digests, Exclusives,
+    ForcedRecovery, HashRing, Homes, Inspections, Levels, Messages, Moves, ObservedShard, Role,
+    SettingsChecker, SteadyState, UnackedTracker,
 };
 use crate::options::node_name;
 use crate::timeline::Timeline;
@@ -79,6 +79,7 @@ pub(crate) struct OracleState {
     pub(crate) digests: Digests,
     pub(crate) declares: Declares,
     pub(crate) messages: Messages,
+    pub(crate) bare_messages: BareMessages,
     pub(crate) homes: Homes,
     pub(crate) ring: HashRing,
     pub(crate) exclusives: Exclusives,
@@ -154,6 +155,7 @@ impl Oracle {
             digests: Digests::default(),
             declares: Declares::new(nodes),
             messages: Messages::default(),
+            bare_messages: BareMessages::default(),
             homes: Homes,
             ring: HashRing::default(),
             exclusives: Exclusives::default(),

@@ -89,6 +89,8 @@ pub struct RunCounts {
     pub drained: u64,
     /// Deliveries of a message that had been delivered before.
     pub repeated_deliveries: u64,
+    /// AMQP 1.0 deliveries that were compared with the sent bytes.
+    pub bare_messages: u64,
 }
 
 /// Runs one simulation.
@@ -118,6 +120,7 @@ pub fn run(
         inspections: state.inspections.checks(),
         drained: state.messages.drained(),
         repeated_deliveries: state.holds.repeated_deliveries(),
+        bare_messages: state.bare_messages.compared(),
         operations: 0,
     };
     let performed = (state.performed.iter())

@@ -5,7 +5,7 @@
 //! be in flight, they can legitimately be lost. The client therefore reports to the oracle which
 //! messages were at risk and when the connection ended.
 
-use super::{Client, ClientResult, OPERATION_TIMEOUT, WireDelivery, short};
+use super::{Client, ClientResult, Event, OPERATION_TIMEOUT, WireDelivery, short};
 use crate::invariants::{Delivery, Messages, NoAckRisk};
 use crate::message::MessageId;
 use crate::options::node_name;
@@ -38,6 +38,10 @@ impl Client {
         prefetch_count: u16,
         arguments: &OwnedTable,
     ) -> ClientResult<()> {
+        if let Some(links) = &mut self.links {
+            links.consume(queue, prefetch_count, false);
+            return self.complete("attach").await;
+        }
         self.prefetch(prefetch_count).await?;
         let arguments = arguments.to_bytes();
         let consume = BasicConsume {
@@ -56,6 +60,10 @@ impl Client {
     /// Starts a no-ack consumer, which runs until [`Client::cancel`].
     pub async fn consume_no_ack(&mut self, queue: &str) -> ClientResult<()> {
         self.mark_at_risk(queue, NoAckRisk::All);
+        if let Some(links) = &mut self.links {
+            links.consume(queue, 0, true);
+            return self.complete("attach").await;
+        }
         self.call(request::consume(queue, CONSUMER_TAG, true)).await
     }
 
@@ -66,7 +74,12 @@ impl Client {
             consumer_tag: short(CONSUMER_TAG),
             ..BasicCancel::default()
         };
-        self.call(cancel).await?;
+        if let Some(links) = &mut self.links {
+            links.cancel();
+            self.complete("cancel").await?;
+        } else {
+            self.call(cancel).await?;
+        }
         self.oracle.state().messages.finish_no_ack(self.publisher);
         Ok(())
     }
@@ -76,7 +89,6 @@ impl Client {
         if no_ack {
             self.mark_at_risk(queue, NoAckRisk::One);
         }
-        let (since, until) = (self.oracle.now(), Instant::now() + OPERATION_TIMEOUT);
         let get = BasicGet {
             queue: short(queue),
             no_ack,
@@ -86,12 +98,13 @@ impl Client {
             &self.host,
             format_args!("sends to {}: {get:?}", node_name(self.node)),
         );
-        let got = match self.send(get, until).await {
-            Ok(()) => self.wait_for_get(until).await,
-            Err(failure) => Err(failure),
+        let got = if let Some(links) = &mut self.links {
+            links.get(queue, no_ack);
+            self.complete("drain").await?;
+            self.take_delivery()
+        } else {
+            self.basic_get(get).await?
         };
-        let got = self.check_result("basic.get", since, got);
-        let got = self.reopen_if_closed(got).await?;
         self.oracle.state().messages.finish_no_ack(self.publisher);
         let trace = |text: Arguments<'_>| self.oracle.trace(&self.host, text);
         match got
@@ -104,6 +117,28 @@ impl Client {
             Some((None, _)) => {}
         }
         Ok(got)
+    }
+
+    async fn basic_get(&mut self, get: BasicGet<'_>) -> ClientResult<Option<WireDelivery>> {
+        let (since, until) = (self.oracle.now(), Instant::now() + OPERATION_TIMEOUT);
+        let got = match self.send(get, until).await {
+            Ok(()) => self.wait_for_get(until).await,
+            Err(failure) => Err(failure),
+        };
+        let got = self.check_result("basic.get", since, got);
+        self.reopen_if_closed(got).await
+    }
+
+    /// Removes the first delivery from the queued events.
+    fn take_delivery(&mut self) -> Option<WireDelivery> {
+        let at = self
+            .events
+            .iter()
+            .position(|event| matches!(event, Event::Delivered(_)))?;
+        let Event::Delivered(got) = self.events.remove(at)? else {
+            return None;
+        };
+        Some(got)
     }
 
     /// Waits for the response to `basic.get`.
@@ -225,6 +260,10 @@ impl Client {
     /// Acknowledges a delivery and, with `multiple`, all earlier ones.
     pub async fn ack(&mut self, delivery_tag: u64, multiple: bool) -> ClientResult<()> {
         self.record_settlement(delivery_tag, multiple, false);
+        if let Some(links) = &mut self.links {
+            links.ack(delivery_tag, multiple);
+            return self.complete("ack").await;
+        }
         self.send_one_way(request::ack(delivery_tag, multiple), "ack")
             .await
     }
@@ -237,6 +276,10 @@ impl Client {
     /// Rejects a delivery.
     pub async fn reject(&mut self, delivery_tag: u64, requeue: bool) -> ClientResult<()> {
         self.record_settlement(delivery_tag, false, requeue);
+        if let Some(links) = &mut self.links {
+            links.reject(delivery_tag, requeue);
+            return self.complete("reject").await;
+        }
         self.send_one_way(
             BasicReject {
                 delivery_tag,

@@ -12,6 +12,9 @@ use warren_protocol::{Method, write_heartbeat};
 impl Client {
     /// Reads one method. Returns a response, and queues any other method in `events`.
     pub(super) async fn next_method(&mut self, until: Instant) -> ClientResult<Option<Reply>> {
+        if self.links.is_some() {
+            return self.exchange_frames(until).await.map(|()| None);
+        }
         match self.read_event(until).await? {
             WireEvent::Reply(response) => return Ok(Some(response)),
             WireEvent::Delivered(incoming) => self.events.push_back(Event::Delivered(incoming)),

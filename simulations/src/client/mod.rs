@@ -1,5 +1,5 @@
 //! The AMQP client that workloads use: one connection with one channel, and a timeout on every
-//! operation.
+//! operation. It speaks AMQP 0-9-1, and can switch to AMQP 1.0.
 //!
 //! A call writes a method and reads until the response arrives. Deliveries, confirms and returns
 //! that arrive in between are queued in order for [`Client::next_event`]. After a channel error the
@@ -11,9 +11,11 @@
 //! - `no-internal-error`: the server never reports a protocol or internal error.
 //! - `calm`: the connection is not lost while the cluster is in steady state.
 
+mod amqp10;
 mod consume;
 mod half_open;
 mod incoming;
+mod publish;
 mod queues;
 
 use crate::cluster::AMQP_PORT;
@@ -21,6 +23,7 @@ use crate::message::MessageId;
 use crate::options::node_name;
 use crate::oracle::Oracle;
 use crate::oracle::STEADY_AFTER;
+use amqp10::Links;
 use bytes::BytesMut;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -30,11 +33,8 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout_at};
 use turmoil::net::TcpStream;
-use warren_client::{CHANNEL, Decoder, FRAME_MAX, Handshake, Limit, Login, Reply, request};
-use warren_protocol::{
-    BasicPublish, CLASS_BASIC, Method, OwnedTable, Properties, QueueDeclare, QueueUnbind, ShortStr,
-    write_content,
-};
+use warren_client::{Decoder, FRAME_MAX, Handshake, Limit, Login, Reply, request};
+use warren_protocol::{Method, OwnedTable, QueueDeclare, QueueUnbind, ShortStr};
 
 pub use warren_client::Delivery as WireDelivery;
 
@@ -124,6 +124,8 @@ pub struct Client {
     unacked: BTreeMap<u64, (String, MessageId)>,
     /// Drops the connection partway through a write, at random.
     disconnects: Option<DisconnectInjector>,
+    /// The links, if this is an AMQP 1.0 connection.
+    links: Option<Box<Links>>,
 }
 
 /// Decides when a client drops its connection partway through a write.
@@ -155,6 +157,12 @@ fn short(text: &str) -> ShortStr<'_> {
     ShortStr::truncated(text)
 }
 
+async fn dial(node: usize, until: Instant) -> ClientResult<TcpStream> {
+    let connected = timeout_at(until, TcpStream::connect((node_name(node), AMQP_PORT))).await;
+    let connected = connected.map_err(|_| ClientError::TimedOut)?;
+    connected.map_err(|error| ClientError::Lost(error.to_string()))
+}
+
 impl Client {
     /// Connects to a node as guest and opens the channel.
     ///
@@ -169,16 +177,14 @@ impl Client {
     ) -> ClientResult<Self> {
         let since = oracle.now();
         let until = Instant::now() + CONNECT_TIMEOUT;
-        let opened = match timeout_at(until, TcpStream::connect((node_name(node), AMQP_PORT))).await
-        {
-            Ok(Ok(stream)) => {
+        let opened = match dial(node, until).await {
+            Ok(stream) => {
                 let mut client =
                     Self::new(stream, oracle.clone(), host.to_owned(), node, heartbeat_s);
                 client.disconnects = disconnects;
                 client.open(heartbeat_s, until).await.map(|()| client)
             }
-            Ok(Err(error)) => Err(ClientError::Lost(error.to_string())),
-            Err(_) => Err(ClientError::TimedOut),
+            Err(failure) => Err(failure),
         };
         opened.inspect_err(|failure| check_error(oracle, host, node, "connect", since, failure))
     }
@@ -205,6 +211,7 @@ impl Client {
             unconfirmed: BTreeMap::new(),
             unacked: BTreeMap::new(),
             disconnects: None,
+            links: None,
         }
     }
 
@@ -296,98 +303,6 @@ impl Client {
         self.call(unbind).await
     }
 
-    /// Enables publisher confirms on the channel.
-    pub async fn confirm(&mut self) -> ClientResult<()> {
-        self.call(request::confirm()).await?;
-        self.confirming = true;
-        Ok(())
-    }
-
-    /// Makes this channel transactional.
-    pub(crate) async fn select_tx(&mut self) -> ClientResult<()> {
-        self.call(Method::TxSelect).await
-    }
-
-    /// Commits or rolls back the current transaction.
-    pub(crate) async fn end_transaction(&mut self, commits: bool) -> ClientResult<()> {
-        self.call(if commits {
-            Method::TxCommit
-        } else {
-            Method::TxRollback
-        })
-        .await
-    }
-
-    /// Publishes the next message.
-    pub async fn publish(
-        &mut self,
-        exchange: &str,
-        key: &str,
-        mandatory: bool,
-    ) -> ClientResult<MessageId> {
-        self.publish_with(exchange, key, mandatory, Properties::default())
-            .await
-    }
-
-    /// Returns the id of the next message that this client will publish.
-    pub(crate) fn next_id(&self) -> MessageId {
-        MessageId {
-            publisher: self.publisher,
-            number: self.published + 1,
-        }
-    }
-
-    /// Publishes the next message with `properties`. The message is always persistent.
-    pub(crate) async fn publish_with(
-        &mut self,
-        exchange: &str,
-        key: &str,
-        mandatory: bool,
-        mut properties: Properties<'_>,
-    ) -> ClientResult<MessageId> {
-        let id = self.next_id();
-        self.published += 1;
-        self.oracle
-            .state()
-            .messages
-            .published(id, exchange, key, self.oracle.now());
-        self.oracle.count_operation();
-        if !crate::workloads::traffic::is_drained(exchange, key) {
-            self.oracle.state().kept_bytes += id.body().len() as u64 + 200;
-        }
-        if self.confirming {
-            self.last_publish_tag += 1;
-            self.unconfirmed.insert(self.last_publish_tag, id);
-        }
-        let mut bytes = request::frame(BasicPublish {
-            exchange: short(exchange),
-            routing_key: short(key),
-            mandatory,
-            immediate: false,
-        });
-        let mut list = Vec::new();
-        properties.delivery_mode = Some(2);
-        properties.encode(&mut list);
-        write_content(
-            &mut bytes,
-            CHANNEL,
-            FRAME_MAX,
-            CLASS_BASIC,
-            &list,
-            &id.body(),
-        );
-        let since = self.oracle.now();
-        let written = self.write(&bytes, Instant::now() + OPERATION_TIMEOUT).await;
-        self.check_result("publish", since, written)?;
-        Ok(id)
-    }
-
-    /// Returns the number of unconfirmed publishes.
-    #[must_use]
-    pub fn unconfirmed(&self) -> usize {
-        self.unconfirmed.len()
-    }
-
     /// Returns whether any events are queued.
     pub(crate) fn has_events(&self) -> bool {
         !self.events.is_empty()
@@ -398,30 +313,6 @@ impl Client {
     pub fn report_timeout<T>(&self, operation: &str) -> ClientResult<T> {
         let since = self.oracle.now().saturating_sub(OPERATION_TIMEOUT);
         self.check_result(operation, since, Err(ClientError::TimedOut))
-    }
-
-    /// Publishes a mandatory message and waits for its confirm. Returns whether it was returned and
-    /// whether it was acked.
-    pub async fn publish_and_wait(
-        &mut self,
-        exchange: &str,
-        key: &str,
-    ) -> ClientResult<(bool, bool)> {
-        let since = self.oracle.now();
-        let id = self.publish(exchange, key, true).await?;
-        let until = Instant::now() + OPERATION_TIMEOUT;
-        let mut returned = false;
-        loop {
-            match self
-                .next_event(until.saturating_duration_since(Instant::now()))
-                .await?
-            {
-                Some(Event::Returned(returned_id)) if returned_id == id => returned = true,
-                Some(Event::Confirmed(ids, ok)) if ids.contains(&id) => return Ok((returned, ok)),
-                Some(_) => {}
-                None => return self.check_result("publish", since, Err(ClientError::TimedOut)),
-            }
-        }
     }
 
     /// Returns the next event, or `None` if there is none within `within`. Sends heartbeats while
@@ -451,6 +342,10 @@ impl Client {
 
     /// Closes the connection gracefully.
     pub async fn close(mut self) -> ClientResult<()> {
+        if let Some(links) = &mut self.links {
+            links.close();
+            return self.complete("close").await;
+        }
         let since = self.oracle.now();
         let until = Instant::now() + OPERATION_TIMEOUT;
         let sent = self.send(request::close(), until).await;

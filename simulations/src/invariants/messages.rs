@@ -192,6 +192,11 @@ impl Messages {
         self.losses.push((queue.to_owned(), since..Duration::MAX));
     }
 
+    /// Returns whether a lossy operation has begun.
+    pub(crate) fn has_losses(&self) -> bool {
+        !self.losses.is_empty()
+    }
+
     pub(crate) fn end_losses(&mut self, now: Duration) {
         // A requeued message may be among the lost ones.
         self.requeued.clear();

@@ -8,6 +8,7 @@
 
 mod availability;
 mod backups;
+mod bare_messages;
 mod cancellations;
 mod committed_entries;
 mod consumer_groups;
@@ -42,6 +43,7 @@ mod unacked;
 
 pub use availability::Availability;
 pub(crate) use backups::Backups;
+pub(crate) use bare_messages::BareMessages;
 pub(crate) use cancellations::Cancellations;
 pub use committed_entries::CommittedEntries;
 pub(crate) use committed_entries::{METADATA_GROUP, first_store_index};
@@ -77,8 +79,11 @@ pub(crate) use steady_state::{Breach, SteadyState, Verdict};
 pub(crate) use streams::{StreamModel, StreamReading};
 pub use unacked::UnackedTracker;
 
+pub(crate) const LINK_CREDIT: &str = "link-credit";
+pub(crate) const LINKS_CONTINUE: &str = "links-continue";
+
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 41] = [
+pub const ALL: [(&str, &str); 44] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -218,6 +223,18 @@ pub const ALL: [(&str, &str); 41] = [
     (
         StreamModel::NAME,
         "a stream's offsets have no gaps and never change, confirmed entries and stored offsets survive, and a repeated publishing id is stored once",
+    ),
+    (
+        BareMessages::NAME,
+        "from one AMQP 1.0 client to another, the bare message and the footer keep their bytes",
+    ),
+    (
+        LINK_CREDIT,
+        "no transfer exceeds the link credit or the session window, and a drain uses up exactly its credit; in steady state each drain and echo is answered, which is reported with the queue rules",
+    ),
+    (
+        LINKS_CONTINUE,
+        "an AMQP 1.0 link to an exchange or a durable queue stays attached for as long as its connection lasts",
     ),
     (
         "no-hang",

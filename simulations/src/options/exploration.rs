@@ -189,7 +189,7 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
     all.retain(|workload| *workload != Workload::Cancel || EXPLORED_CANCEL_SEEDS.contains(&seed));
     all.retain(|workload| *workload != Workload::Backup);
     all.retain(|workload| !matches!(workload, Workload::MessageGroups | Workload::AwaitSettled));
-    all.retain(|workload| *workload != Workload::Undo);
+    all.retain(|workload| !matches!(workload, Workload::Undo | Workload::DeadLetter));
     let share = *pick(rng, &[0.0, 0.15, 0.3]);
     let mut workloads = vec![Workload::Publish];
     for workload in subset(rng, &all, share) {
@@ -211,6 +211,7 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
             | Workload::Vhost
             | Workload::Backup
             | Workload::Undo
+            | Workload::DeadLetter
             | Workload::Cancel => 1,
         };
         workloads.extend(std::iter::repeat_n(workload, clients));
@@ -233,6 +234,7 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
     if UNDO_SEEDS.contains(&seed) || EXPLORED_UNDO_SEEDS.contains(&seed) && undoes {
         workloads.push(Workload::Undo);
     }
+    workloads.extend(super::amqp10::extra_workloads(seed));
     workloads
 }
 
@@ -266,7 +268,7 @@ mod tests {
     #[test]
     fn every_lossless_operation_meets_every_workload_and_fault() {
         let mut pairs = BTreeSet::new();
-        for seed in EXPLORED_RESTORE_SEEDS.take(2000) {
+        for seed in crate::options::EXPLORED_AMQP10_SEEDS.take(2000) {
             let options = Options::from_seed(seed, None);
             let workloads = options.workloads.iter().map(|workload| workload.name());
             for other in workloads.chain(options.kinds.iter().map(|kind| kind.name())) {

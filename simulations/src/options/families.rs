@@ -494,6 +494,7 @@ impl Options {
                 distinct.push(workload);
             }
         }
+        distinct.extend(super::amqp10::extra_workloads(seed));
         options.workloads = distinct;
         // Faster clients would add little coverage and cost time that is better spent on another
         // run.

@@ -8,12 +8,14 @@
 //! Existing seeds must keep their meaning. Do not change the order or number of random draws; give
 //! a new option its own generator.
 
+mod amqp10;
 mod draws;
 mod exploration;
 mod extra_faults;
 mod families;
 mod seeds;
 
+pub(crate) use amqp10::amqp10_share;
 pub(crate) use draws::pick;
 pub use exploration::{Exploration, HOSTS_MAX};
 pub use seeds::*;
@@ -283,6 +285,9 @@ impl fmt::Display for Options {
         }
         if self.consume_modes.contains(&ConsumeMode::Get) {
             write!(f, ", with basic.get")?;
+        }
+        if amqp10_share(self.seed) > 0.0 {
+            write!(f, ", with AMQP 1.0")?;
         }
         if let Some(run) = &self.exploration {
             let (replicas, zones, level) = (run.replicas, run.zones, run.level);

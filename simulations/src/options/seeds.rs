@@ -92,6 +92,13 @@ pub(super) const EXPLORED_UNDO_SEEDS: Range<u64> = 20_700_000..21_000_000;
 /// Those of them that always do.
 pub(super) const UNDO_SEEDS: Range<u64> = 20_780_000..20_781_000;
 
+/// Seeds of the main family that may have AMQP 1.0 clients.
+pub(super) const EXPLORED_AMQP10_SEEDS: Range<u64> = 20_800_000..21_000_000;
+/// Those of them that always do.
+pub(super) const AMQP10_SEEDS: Range<u64> = 20_800_000..20_801_000;
+/// The short runs with AMQP 1.0 clients: half of those that the standard tier runs.
+pub(super) const SHORT_AMQP10_SEEDS: Range<u64> = 6_000_050..6_000_100;
+
 /// Seeds of the main family in which light traffic is striped, and shard threads lose their packets.
 pub(super) const EXPLORED_STRIPING_SEEDS: Range<u64> = 20_200_000..21_000_000;
 /// The same for the other families, as a range within each million.

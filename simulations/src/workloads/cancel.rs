@@ -57,6 +57,7 @@ async fn publish(
     model: &mut Cancellations,
 ) -> Result<(), ClientError> {
     client.declare_with(queue, &OwnedTable::new()).await?;
+    client = ctx.pick_protocol(client).await?;
     client.confirm().await?;
     for _ in 0..3 {
         let delay_ms = DELAY_MS + ctx.pick(&[0, 0, 60_000]);

@@ -33,6 +33,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
 
 async fn consume(ctx: &mut WorkloadContext, mut client: Client) -> Result<(), ClientError> {
     traffic::declare(&ctx.oracle, &mut client).await?;
+    client = ctx.pick_protocol(client).await?;
     let queue = ctx.source();
     match ctx.consume_mode() {
         ConsumeMode::ManualAck => consume_with_acks(ctx, client, queue).await,

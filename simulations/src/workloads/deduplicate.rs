@@ -57,6 +57,7 @@ async fn publish(
     key_count: &mut usize,
     history: &mut Deduplication,
 ) -> Result<(), ClientError> {
+    client = ctx.pick_protocol(client).await?;
     client.confirm().await?;
     for _ in 0..8 {
         *key_count += 1;

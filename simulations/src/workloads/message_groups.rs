@@ -6,7 +6,7 @@ use crate::client::{Client, ClientError, Event};
 use crate::invariants::{Breach, MessageGroups};
 use crate::message::MessageId;
 use std::time::Duration;
-use warren_protocol::{OwnedTable, Properties, Table};
+use warren_protocol::{OwnedTable, Properties, ShortStr, Table};
 
 const KEYS: usize = 4;
 /// The client does not publish to a group that has this many messages.
@@ -58,7 +58,12 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
 }
 
 fn draw_arguments(ctx: &mut WorkloadContext, may_drop: bool) -> OwnedTable {
-    let mut arguments = OwnedTable::from_iter([("x-group-by", "header:group")]);
+    // The `group-id` of AMQP 1.0 is the `app_id` of AMQP 0-9-1.
+    let group_by = match ctx.uses_amqp10() && ctx.chance(0.7) {
+        true => "property:app_id",
+        false => "header:group",
+    };
+    let mut arguments = OwnedTable::from_iter([("x-group-by", group_by)]);
     if ctx.chance(0.5) {
         arguments
             .put("x-queue-type", "quorum")
@@ -84,6 +89,7 @@ fn draw_arguments(ctx: &mut WorkloadContext, may_drop: bool) -> OwnedTable {
 
 impl Visit<'_> {
     async fn run(mut self, ctx: &mut WorkloadContext) -> Result<(), ClientError> {
+        self.client = ctx.pick_protocol(self.client).await?;
         self.client.confirm().await?;
         for tag in ["first", "second"] {
             self.client
@@ -141,9 +147,10 @@ impl Visit<'_> {
         if ctx.chance(0.05) {
             headers.put("x-delivery-delay", DELAY_MS);
         }
-        let headers = headers.to_bytes();
+        let (headers, group) = (headers.to_bytes(), key.to_string());
         let properties = Properties {
             headers: Table::parse(&headers).ok(),
+            app_id: ctx.uses_amqp10().then(|| ShortStr::truncated(&group)),
             priority: *ctx.pick(&[None, None, Some(9)]),
             ..Properties::default()
         };

@@ -10,6 +10,7 @@ mod cancel;
 mod consume;
 mod consumer_group;
 mod contend;
+mod dead_letter;
 mod deduplicate;
 mod exclusive;
 mod hash;
@@ -27,7 +28,7 @@ mod vhost;
 
 use crate::client::{Client, ClientError, DisconnectInjector};
 use crate::cluster::Cluster;
-use crate::options::{Options, pick};
+use crate::options::{Options, amqp10_share, pick};
 use crate::oracle::Oracle;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -76,11 +77,13 @@ pub enum Workload {
     Backup,
     /// Undoes changes to private objects, and compares the nodes' routing histories.
     Undo,
+    /// Dead-letters messages of both AMQP versions from one private queue to another.
+    DeadLetter,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -100,6 +103,7 @@ impl Workload {
         Self::AwaitSettled,
         Self::Backup,
         Self::Undo,
+        Self::DeadLetter,
     ];
 
     /// Returns the name used in output.
@@ -125,6 +129,7 @@ impl Workload {
             Self::Cancel => "cancel",
             Self::Backup => "backup",
             Self::Undo => "undo",
+            Self::DeadLetter => "dead-letter",
         }
     }
 
@@ -150,6 +155,7 @@ impl Workload {
             | Self::Vhost
             | Self::Backup
             | Self::Undo
+            | Self::DeadLetter
             | Self::Cancel => true,
         }
     }
@@ -185,6 +191,9 @@ pub(crate) struct WorkloadContext {
     shovel_scenario: shovel::ShovelScenario,
     /// Generator for choices that were added later, so that existing seeds keep their meaning.
     extra_rng: StdRng,
+    /// The probability that a connection switches to AMQP 1.0.
+    amqp10_share: f64,
+    protocol_rng: StdRng,
 }
 
 /// Returns a client's name in the timeline.
@@ -211,6 +220,8 @@ impl WorkloadContext {
             deleted_source_weight: options.deleted_source_weight(),
             shovel_scenario: options.shovel_scenario(client),
             extra_rng: StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(24)),
+            amqp10_share: amqp10_share(options.seed),
+            protocol_rng: StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(52)),
         }
     }
 
@@ -238,6 +249,7 @@ impl WorkloadContext {
             Workload::AwaitSettled => await_settled::run(&mut self).await,
             Workload::Cancel => cancel::run(&mut self).await,
             Workload::Undo => undo::run(&mut self).await,
+            Workload::DeadLetter => dead_letter::run(&mut self).await,
             Workload::Backup => backup::run(&mut self).await,
         }
         self.oracle.client_done();
@@ -331,6 +343,20 @@ impl WorkloadContext {
             tokio::time::sleep(Duration::from_millis(pause)).await;
         }
         None
+    }
+
+    /// Returns whether this run has AMQP 1.0 clients.
+    pub(crate) fn uses_amqp10(&self) -> bool {
+        self.amqp10_share > 0.0
+    }
+
+    /// Keeps a connection, or replaces it with an AMQP 1.0 connection. The result can publish,
+    /// consume, get and settle, but cannot change the topology.
+    pub(crate) async fn pick_protocol(&mut self, client: Client) -> Result<Client, ClientError> {
+        match self.protocol_rng.random_bool(self.amqp10_share) {
+            true => client.switch_to_amqp10(self.protocol_rng.random()).await,
+            false => Ok(client),
+        }
     }
 
     /// Returns a random number in `0..end`.

@@ -26,6 +26,7 @@ async fn publish(
     bursts: usize,
 ) -> Result<(), ClientError> {
     traffic::declare(&ctx.oracle, &mut client).await?;
+    client = ctx.pick_protocol(client).await?;
     client.confirm().await?;
     for _ in 0..bursts {
         if ctx.oracle.is_stopping() {

@@ -2,7 +2,7 @@
 //! acknowledged. The restored queue must drop a duplicate of each, and a backup of it must equal the first.
 
 use super::create::{self, SavedBackup};
-use super::{declare, restore};
+use super::{declare, read_back, restore};
 use crate::client::{Client, Event, OPERATION_TIMEOUT};
 use crate::invariants::Backups;
 use crate::message::MessageId;
@@ -23,7 +23,8 @@ pub(super) async fn run(ctx: &mut WorkloadContext, names: &[String; 2]) -> Optio
         .put("x-queue-type", *ctx.pick(&["classic", "quorum"]))
         .put("x-message-deduplication", true)
         .put("x-cache-ttl", WEEK_MS);
-    let mut client = declare(ctx, names, &arguments).await?;
+    let client = declare(ctx, names, &arguments).await?;
+    let mut client = ctx.pick_protocol(client).await.ok()?;
     let published = publish(ctx, &mut client, original, 0.3).await?;
     let acked = ack_one_and_return_one(client, original).await?;
     let backup = create::run(ctx).await?.ok()?;
@@ -48,7 +49,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext, names: &[String; 2]) -> Optio
         &describe(&second, target),
     );
     ctx.oracle.report_if_failed(Backups::NAME, verdict);
-    Some(())
+    read_back(ctx, &names[1..]).await
 }
 
 /// Publishes a message for each key. If all are confirmed, returns them and whether each is delayed.

@@ -51,6 +51,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
                 .is_some()
         {
             restore::check_ready(ctx, &backup, &ring.queues, &targets).await;
+            read_back(ctx, &targets).await;
         }
         delete(ctx, &[ring.queues, targets].concat()).await;
         let names = ["", ".restored"].map(|suffix| format!("b.{}.{round}{suffix}", ctx.host));
@@ -76,6 +77,19 @@ async fn declare(
     Some(client)
 }
 
+/// Receives the ready messages of restored queues, so that the client checks their AMQP 1.0 bytes.
+async fn read_back(ctx: &mut WorkloadContext, queues: &[String]) -> Option<()> {
+    if !ctx.uses_amqp10() {
+        return Some(());
+    }
+    let client = ctx.connect().await?;
+    let mut client = ctx.pick_protocol(client).await.ok()?;
+    for queue in queues {
+        while client.get(queue, false).await.ok()?.is_some() {}
+    }
+    client.close().await.ok()
+}
+
 async fn delete(ctx: &mut WorkloadContext, queues: &[String]) -> Option<()> {
     let mut client = ctx.connect().await?;
     for queue in queues {
@@ -90,6 +104,7 @@ async fn circulate_and_back_up(ctx: &mut WorkloadContext, ring: &Ring) -> Option
         declare(ctx, &ring.queues, &OwnedTable::new()).await?,
         ctx.connect().await?,
     );
+    let mover = ctx.pick_protocol(mover).await.ok()?;
     let backups = async {
         let mut last = None;
         for _ in 0..BACKUPS_PER_ROUND {

@@ -1,0 +1,305 @@
+//! Maps the simulated client's operations to AMQP 1.0 links, without I/O.
+//!
+//! | Operation | Frames |
+//! |---|---|
+//! | Publish | An unsettled transfer, on a link for its address or on the anonymous link |
+//! | Consume | A receiver whose credit follows the prefetch count, with random drains and pauses |
+//! | Get | A drain with a credit of one |
+//! | Cancel | A drain, or no credit and an echo |
+//! | Ack, requeue, reject | `accepted`; `released` or `modified`; `rejected` or `modified` |
+//!
+//! A delivery's tag is its id plus one.
+
+use super::message;
+use super::receiver::{Demand, Receiver};
+use crate::client::Event;
+use crate::invariants::{BareMessages, Breach};
+use crate::message::MessageId;
+use crate::options::pick;
+use crate::oracle::Oracle;
+use crate::workloads::traffic::{self, MEMORY_QUEUE};
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+use warren_amqp10::{DeliveryState, Modified, OwnedMap, Value};
+use warren_amqp10_client::{
+    Client, Delivery, Error, Event as LinkEvent, LinkId, Options, SettleMode, Violation,
+};
+use warren_protocol::Properties;
+
+/// Pairs of a frame size and a session window. None delays a backlog by more than a few round trips.
+const LIMITS: [(u32, u32); 4] = [(512, 1_000), (4_096, 64), (65_536, 16), (131_072, 100_000)];
+/// In steady state, a node with an unanswered drain or echo must not be silent for this long.
+const SILENCE_MAX: Duration = Duration::from_secs(3);
+
+/// The links of one connection.
+pub(crate) struct Links {
+    client: Client,
+    oracle: Oracle,
+    host: String,
+    rng: StdRng,
+    is_anonymous: bool,
+    settle_mode: SettleMode,
+    senders: BTreeMap<Option<String>, LinkId>,
+    receivers: BTreeMap<LinkId, Receiver>,
+    /// A message that waits for credit.
+    unsent: Option<(LinkId, MessageId, Vec<u8>)>,
+    /// The messages without an outcome, by delivery id.
+    unconfirmed: BTreeMap<u32, MessageId>,
+    /// The time of the latest input or flow.
+    active_at: Duration,
+}
+
+impl Links {
+    pub(super) fn new(oracle: &Oracle, host: &str, seed: u64) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let (max_frame_size, incoming_window) = *pick(&mut rng, &LIMITS);
+        let options = Options {
+            max_frame_size,
+            incoming_window,
+            ..Options::guest(host)
+        };
+        oracle.trace(host, format_args!("switches to AMQP 1.0 with {options:?}"));
+        Self {
+            client: Client::new(&options),
+            oracle: oracle.clone(),
+            host: host.to_owned(),
+            is_anonymous: rng.random(),
+            settle_mode: *pick(&mut rng, &[SettleMode::First, SettleMode::Second]),
+            rng,
+            senders: BTreeMap::new(),
+            receivers: BTreeMap::new(),
+            unsent: None,
+            unconfirmed: BTreeMap::new(),
+            active_at: oracle.now(),
+        }
+    }
+
+    pub(crate) fn publish(
+        &mut self,
+        id: MessageId,
+        exchange: &str,
+        key: &str,
+        properties: &Properties<'_>,
+    ) {
+        let address = message::address(exchange, key);
+        let payload = message::encode(id, &address, properties, &mut self.rng);
+        let mut state = self.oracle.state();
+        state.bare_messages.sent(id, &payload);
+        if !traffic::is_drained(exchange, key) {
+            state.kept_bytes += (payload.len() - id.body().len()) as u64;
+        }
+        let sender = self.senders.entry((!self.is_anonymous).then_some(address));
+        let link =
+            sender.or_insert_with_key(|address| self.client.attach_sender(address.as_deref()));
+        self.unsent = Some((*link, id, payload));
+    }
+
+    pub(crate) fn unconfirmed(&self) -> usize {
+        self.unconfirmed.len()
+    }
+
+    pub(crate) fn consume(&mut self, queue: &str, prefetch_count: u16, no_ack: bool) {
+        self.receive(queue, no_ack, Demand::Prefetch(prefetch_count));
+    }
+
+    pub(crate) fn get(&mut self, queue: &str, no_ack: bool) {
+        self.receive(queue, no_ack, Demand::One);
+    }
+
+    /// Stops the receivers. They stay attached, because a detach would return their deliveries.
+    pub(crate) fn cancel(&mut self) {
+        (self.receivers.values_mut()).for_each(|receiver| receiver.demand = Demand::Stop);
+    }
+
+    pub(crate) fn ack(&mut self, tag: u64, multiple: bool) {
+        // The tag 0 stands for all deliveries.
+        let last = (tag as u32).wrapping_sub(1);
+        let first = if multiple { 0 } else { last };
+        self.settle(first..=last, DeliveryState::Accepted);
+    }
+
+    pub(crate) fn reject(&mut self, tag: u64, requeue: bool) {
+        let annotations = OwnedMap::new(|map| {
+            if self.rng.random() {
+                map.symbol("x-opt-tag").value(Value::Ulong(tag));
+            }
+        });
+        let outcome = match (self.rng.random(), requeue) {
+            (false, true) => DeliveryState::Released,
+            (false, false) => DeliveryState::Rejected(None),
+            (true, _) => DeliveryState::Modified(Modified {
+                delivery_failed: self.rng.random(),
+                undeliverable_here: !requeue,
+                message_annotations: annotations.elements(),
+            }),
+        };
+        let id = tag as u32 - 1;
+        self.settle(id..=id, outcome);
+    }
+
+    pub(crate) fn close(&mut self) {
+        self.receivers.clear();
+        self.client.close();
+    }
+
+    /// Returns whether the latest operation is incomplete.
+    pub(super) fn is_waiting(&self) -> bool {
+        let is_stopping = |(link, receiver): (&LinkId, &Receiver)| {
+            !matches!(receiver.demand, Demand::Prefetch(_)) && self.client.awaits_flow(*link)
+        };
+        self.client.is_waiting() || self.unsent.is_some() || self.receivers.iter().any(is_stopping)
+    }
+
+    /// Returns whether a drain or an echo is unanswered.
+    pub(super) fn awaits_flow(&self) -> bool {
+        self.receivers
+            .keys()
+            .any(|link| self.client.awaits_flow(*link))
+    }
+
+    /// Checks that no answer is overdue. The caller has just found the socket empty.
+    pub(super) fn check_silence(&mut self) {
+        let now = self.oracle.now();
+        if self.awaits_flow() && now > self.active_at + SILENCE_MAX {
+            self.oracle.report_breach(Breach {
+                description: format!("{} got no answer to a drain or an echo", self.host),
+                steady_from: Some(std::mem::replace(&mut self.active_at, now)),
+            });
+        }
+    }
+
+    /// Returns whether the node of a link survives every fault so far.
+    pub(super) fn must_continue(&self, link: LinkId) -> bool {
+        let is_in_memory = match self.receivers.get(&link) {
+            Some(receiver) => receiver.queue == MEMORY_QUEUE,
+            None => self.senders.get(&Some(message::address("", MEMORY_QUEUE))) == Some(&link),
+        };
+        !is_in_memory && !self.oracle.state().messages.has_losses()
+    }
+
+    /// Returns the frames to send, including a waiting message and renewed credit.
+    pub(super) fn take_output(&mut self) -> Vec<u8> {
+        if let Some((link, id, payload)) = &self.unsent
+            && let Some(delivery_id) = self.client.try_send(*link, payload)
+        {
+            self.unconfirmed.insert(delivery_id, *id);
+            self.unsent = None;
+        }
+        for (&link, receiver) in &mut self.receivers {
+            if !self.client.awaits_flow(link)
+                && let Some((credit, mode)) =
+                    receiver.next_flow(self.client.credit(link), &mut self.rng)
+            {
+                let event = format_args!(
+                    "gives {link:?} of '{}' credit {credit}, {mode:?}",
+                    receiver.queue
+                );
+                self.oracle.trace(&self.host, event);
+                self.client.set_credit(link, credit, mode);
+                self.active_at = self.oracle.now();
+            }
+        }
+        std::mem::take(self.client.poll_output())
+    }
+
+    /// Queues the events of all complete frames, and returns the number of bytes consumed.
+    pub(super) fn handle_input(
+        &mut self,
+        input: &[u8],
+        events: &mut VecDeque<Event>,
+    ) -> Result<usize, Error> {
+        self.active_at = self.oracle.now();
+        let mut rest = input;
+        while let Some(event) = self.client.handle_input(&mut rest)? {
+            match event {
+                LinkEvent::Delivered(delivery) => {
+                    events.push_back(self.handle_delivery(&delivery)?)
+                }
+                LinkEvent::Settled(ids, outcome) => self.handle_outcome(ids, outcome, events)?,
+            }
+        }
+        Ok(input.len() - rest.len())
+    }
+
+    fn handle_delivery(&mut self, delivery: &Delivery<'_>) -> Result<Event, Violation> {
+        let receiver = (self.receivers.get_mut(&delivery.link))
+            .filter(|receiver| delivery.is_settled == (receiver.mode == SettleMode::Presettled))
+            .ok_or(Violation::Unexpected("settle mode"))?;
+        receiver
+            .unsettled
+            .extend((!delivery.is_settled).then_some(delivery.id));
+        let got = message::decode(delivery).ok_or(Violation::Unexpected("message format"))?;
+        let verdict =
+            (self.oracle.state().bare_messages).check(&got.message.body, &delivery.payload);
+        let verdict = verdict.map_err(|error| format!("'{}' delivered {error}", receiver.queue));
+        self.oracle.report_if_failed(BareMessages::NAME, verdict);
+        Ok(Event::Delivered(got))
+    }
+
+    fn handle_outcome(
+        &mut self,
+        delivery_ids: RangeInclusive<u32>,
+        outcome: DeliveryState<'_>,
+        events: &mut VecDeque<Event>,
+    ) -> Result<(), Violation> {
+        let unexpected = Violation::Unexpected("disposition");
+        let ids = delivery_ids.map(|id| self.unconfirmed.remove(&id).ok_or(unexpected));
+        let ids = ids.collect::<Result<Vec<_>, _>>()?;
+        let is_acked = match outcome {
+            DeliveryState::Accepted => true,
+            DeliveryState::Rejected(_) => false,
+            // AMQP 0-9-1 returns and then confirms an unroutable message.
+            DeliveryState::Released => {
+                events.extend(ids.iter().copied().map(Event::Returned));
+                true
+            }
+            DeliveryState::Modified(_) | DeliveryState::Received(_) | DeliveryState::Other(_) => {
+                return Err(unexpected);
+            }
+        };
+        events.push_back(Event::Confirmed(ids, is_acked));
+        Ok(())
+    }
+
+    /// Sets the demand of an idle receiver, or attaches another.
+    fn receive(&mut self, queue: &str, no_ack: bool, demand: Demand) {
+        let mode = if no_ack {
+            SettleMode::Presettled
+        } else {
+            self.settle_mode
+        };
+        let is_suitable = |idle: &&mut Receiver| {
+            (&*idle.queue, idle.mode, idle.demand) == (queue, mode, Demand::Idle)
+        };
+        if let Some(idle) = self.receivers.values_mut().find(is_suitable) {
+            idle.demand = demand;
+            return;
+        }
+        let receiver = Receiver {
+            queue: queue.to_owned(),
+            mode,
+            demand,
+            restlessness: *pick(&mut self.rng, &[0.0, 0.1, 0.5]),
+            unsettled: Default::default(),
+        };
+        let link = self
+            .client
+            .attach_receiver(&message::address("", queue), mode);
+        self.receivers.insert(link, receiver);
+    }
+
+    /// Sends one disposition for the unsettled deliveries among `ids`.
+    fn settle(&mut self, ids: RangeInclusive<u32>, outcome: DeliveryState<'_>) {
+        let settled: Vec<u32> = (self.receivers.values_mut())
+            .flat_map(|receiver| receiver.unsettled.extract_if(ids.clone(), |_| true))
+            .collect();
+        if let Some((&first, &last)) = settled.iter().min().zip(settled.iter().max()) {
+            let event = format_args!("settles deliveries {first} to {last}: {outcome:?}");
+            self.oracle.trace(&self.host, event);
+            self.client.settle(first..=last, outcome, self.settle_mode);
+        }
+    }
+}

@@ -1,0 +1,145 @@
+//! AMQP 1.0 for the simulated client.
+//!
+//! A workload declares its objects over AMQP 0-9-1, and may then switch to an AMQP 1.0 connection.
+//! The client's methods that publish, consume, get, settle and close keep their meaning, so the same
+//! workloads and invariants cover both protocols. [`Links`] maps those methods to frames, and this
+//! module moves the frames over the socket.
+
+mod links;
+mod message;
+mod receiver;
+
+pub(super) use links::Links;
+
+use super::{CONNECT_TIMEOUT, Client, ClientError, ClientResult, OPERATION_TIMEOUT, check_error};
+use crate::invariants::{LINK_CREDIT, LINKS_CONTINUE};
+use bytes::Buf as _;
+use std::time::Duration;
+use tokio::io::AsyncReadExt as _;
+use tokio::time::{Instant, timeout_at};
+use warren_amqp10::condition;
+use warren_amqp10_client::{Error, Violation};
+use warren_model::FeatureLevel;
+
+/// The interval at which a waiting client checks for an overdue answer.
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// The conditions with which a broker blames the client for a protocol error.
+const PROTOCOL_ERRORS: [&str; 8] = [
+    condition::DECODE_ERROR,
+    condition::FRAMING_ERROR,
+    condition::HANDLE_IN_USE,
+    condition::INVALID_FIELD,
+    condition::MESSAGE_SIZE_EXCEEDED,
+    condition::TRANSFER_LIMIT_EXCEEDED,
+    condition::UNATTACHED_HANDLE,
+    condition::WINDOW_VIOLATION,
+];
+
+impl Client {
+    /// Replaces this connection with an AMQP 1.0 connection to the same node, if the cluster's
+    /// feature level allows it. `seed` determines the new connection's habits.
+    pub(crate) async fn switch_to_amqp10(mut self, seed: u64) -> ClientResult<Self> {
+        let (oracle, host, node) = (self.oracle.clone(), self.host.clone(), self.node);
+        let is_supported = oracle.running().iter().any(|(number, running)| {
+            *number == node && running.metadata().table().read().level() >= FeatureLevel::AMQP_1_0
+        });
+        if !is_supported {
+            return Ok(self);
+        }
+        let disconnects = self.disconnects.take();
+        self.close().await?;
+        let since = oracle.now();
+        let stream = (super::dial(node, Instant::now() + CONNECT_TIMEOUT).await)
+            .inspect_err(|failure| check_error(&oracle, &host, node, "connect", since, failure))?;
+        let links = Links::new(&oracle, &host, seed);
+        // No connection is silent for as long as the node's idle timeout, so none sends heartbeats.
+        let mut client = Self::new(stream, oracle, host, node, 0);
+        (client.links, client.disconnects) = (Some(Box::new(links)), disconnects);
+        client.complete("open").await?;
+        Ok(client)
+    }
+
+    /// Exchanges frames until the latest operation on [`Links`] is complete.
+    pub(super) async fn complete(&mut self, operation: &str) -> ClientResult<()> {
+        let (since, until) = (self.oracle.now(), Instant::now() + OPERATION_TIMEOUT);
+        let mut result = self.flush_links().await;
+        while result.is_ok() && self.links.as_deref().is_some_and(Links::is_waiting) {
+            result = self.exchange_frames(until).await;
+        }
+        // A drain may wait for as long as its queue has no leader. `Links` checks its deadline.
+        if result == Err(ClientError::TimedOut)
+            && self.links.as_deref().is_some_and(Links::awaits_flow)
+        {
+            result = Err(ClientError::Disconnected);
+        }
+        self.check_result(operation, since, result)
+    }
+
+    /// Reads once, queues the resulting events, and sends the resulting frames.
+    pub(super) async fn exchange_frames(&mut self, until: Instant) -> ClientResult<()> {
+        let Some(links) = &mut self.links else {
+            return Ok(());
+        };
+        let wake = until.min(Instant::now() + CHECK_INTERVAL);
+        match timeout_at(wake, self.stream.read_buf(&mut self.incoming)).await {
+            Ok(Ok(0)) => return Err(ClientError::Lost("closed by the node".into())),
+            Ok(Ok(_)) => {}
+            Ok(Err(error)) => return Err(ClientError::Lost(error.to_string())),
+            Err(_) => {
+                links.check_silence();
+                return (wake < until).then_some(()).ok_or(ClientError::TimedOut);
+            }
+        }
+        let consumed = links.handle_input(&self.incoming, &mut self.events);
+        let consumed = consumed.map_err(|error| self.check_link_error(&error))?;
+        self.incoming.advance(consumed);
+        self.flush_links().await
+    }
+
+    async fn flush_links(&mut self) -> ClientResult<()> {
+        let output = self.links.as_deref_mut().map(Links::take_output);
+        let Some(output) = output.filter(|output| !output.is_empty()) else {
+            return Ok(());
+        };
+        match self
+            .write(&output, Instant::now() + OPERATION_TIMEOUT)
+            .await
+        {
+            // A caller may continue after a timeout, but a part of a frame has been written.
+            Err(ClientError::TimedOut) => {
+                (self.report_timeout("write")).map_err(|_| ClientError::Disconnected)
+            }
+            written => written,
+        }
+    }
+
+    /// Reports a violation unless a fault can explain the error.
+    fn check_link_error(&self, error: &Error) -> ClientError {
+        let must_continue = |link| {
+            self.links
+                .as_ref()
+                .is_some_and(|links| links.must_continue(link))
+        };
+        let invariant = match error {
+            Error::Violation(
+                Violation::CreditExceeded
+                | Violation::WindowExceeded
+                | Violation::DeliveryCount { .. },
+            ) => Some(LINK_CREDIT),
+            Error::Violation(_) => return self.report_protocol_error(error),
+            Error::Ended { condition, .. } if PROTOCOL_ERRORS.contains(&condition.as_str()) => {
+                Some("no-internal-error")
+            }
+            Error::Ended {
+                link, performative, ..
+            } => (*performative == "end" || link.is_some_and(must_continue))
+                .then_some(LINKS_CONTINUE),
+            Error::Login(_) => None,
+        };
+        if let Some(invariant) = invariant {
+            self.oracle
+                .report_violation(invariant, format_args!("{}: {error}", self.host));
+        }
+        ClientError::Lost(error.to_string())
+    }
+}
