@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 use warren_model::command::{DeclareQueue, QueueLocation};
+use warren_model::message::Native;
 use warren_model::{Command, ShardId};
 use warren_node::audit::Actor;
 use warren_node::{Node, OutgoingMessage, Principal};
@@ -68,6 +69,7 @@ async fn publish(node: &Node, shard: ShardId) -> bool {
         routing_key: name.as_bytes(),
         properties: &[0, 0],
         body: b"probe",
+        native: Native::NONE,
     };
     let (user, actor) = (Principal::internal("guest"), Actor::default());
     let published = warren_node::publish(node, &user, &actor, "/", &message, PUBLISH_INTERVAL);

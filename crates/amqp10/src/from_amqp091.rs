@@ -2,6 +2,7 @@
 
 use crate::encode::Encoder;
 use crate::names::{self, header, property};
+use crate::outgoing::{DeliveryCounts, write_head};
 use crate::sections::{Body, SectionKind};
 use crate::value::{MAX_NESTING, Value};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
@@ -17,36 +18,64 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-/// Appends the AMQP 1.0 encoding of `message` to `out`.
+/// Appends the AMQP 1.0 encoding of `message` to `out`, for a consumer of the stream protocol.
 pub fn from_amqp091(message: &Message<'_>, out: &mut Vec<u8>) {
+    if !message.native.is_empty() {
+        let rest = write_head(message, DeliveryCounts::default(), out);
+        return rest.iter().for_each(|part| out.extend_from_slice(part));
+    }
     let properties = Properties::parse(message.properties).unwrap_or_default();
-    let has_encoded_body = bytes(properties.kind) == Some(names::ENCODED_BODY_TYPE)
-        && Body::parse(message.body).is_ok();
+    let (kind, needs_framing) = type_and_framing(&properties, message.body);
     let mut encoder = Encoder::new(out);
-    write_header(&properties, &mut encoder);
-    let kind = bytes(properties.kind).filter(|_| !has_encoded_body);
+    encoder
+        .descriptor(SectionKind::Header.descriptor())
+        .fields(&header_fields(&properties));
     write_annotations(message, kind, properties.headers, &mut encoder);
-    write_properties(&properties, &mut encoder);
-    write_application_properties(properties.headers.unwrap_or_default(), &mut encoder);
-    if has_encoded_body {
-        out.extend_from_slice(message.body);
-    } else {
-        encoder
+    write_bare_properties(&properties, out);
+    if needs_framing {
+        Encoder::new(out)
             .descriptor(SectionKind::Data.descriptor())
             .value(Value::Binary(message.body));
+    } else {
+        out.extend_from_slice(message.body);
     }
 }
 
-fn write_header(properties: &Properties<'_>, encoder: &mut Encoder<'_>) {
+/// Writes a field table as a map with string keys.
+pub fn table_to_map(table: Table<'_>, encoder: &mut Encoder<'_>) {
+    encoder.map(|map| {
+        for (name, value) in table {
+            write_field(value, 2, map.value(text(name.as_bytes())));
+        }
+    });
+}
+
+/// Returns the value for `x-basic-type`, and whether the body must be wrapped in a data section.
+pub(crate) fn type_and_framing<'a>(
+    properties: &Properties<'a>,
+    body: &[u8],
+) -> (Option<&'a [u8]>, bool) {
+    match bytes(properties.kind) {
+        Some(names::ENCODED_BODY_TYPE) if Body::parse(body).is_ok() => (None, false),
+        kind => (kind, true),
+    }
+}
+
+/// Appends the properties and application-properties sections, unless they are empty.
+pub(crate) fn write_bare_properties(properties: &Properties<'_>, out: &mut Vec<u8>) {
+    let mut encoder = Encoder::new(out);
+    write_properties(properties, &mut encoder);
+    write_application_properties(properties.headers.unwrap_or_default(), &mut encoder);
+}
+
+pub(crate) fn header_fields(properties: &Properties<'_>) -> [Value<'static>; header::FIELDS] {
     let mut fields = [Value::Null; header::FIELDS];
     fields[header::DURABLE] = Value::Bool(properties.delivery_mode == Some(2));
     fields[header::PRIORITY] = properties.priority.map(Value::Ubyte).unwrap_or_default();
     fields[header::TTL] = bytes(properties.expiration)
         .and_then(ttl)
         .unwrap_or_default();
-    encoder
-        .descriptor(SectionKind::Header.descriptor())
-        .fields(&fields);
+    fields
 }
 
 fn write_annotations(
@@ -123,7 +152,7 @@ fn write_application_properties(headers: Table<'_>, encoder: &mut Encoder<'_>) {
     }
 }
 
-fn write_deaths(deaths: Array<'_>, encoder: &mut Encoder<'_>) {
+pub(crate) fn write_deaths(deaths: Array<'_>, encoder: &mut Encoder<'_>) {
     let tables = deaths.iter().filter_map(|death| {
         let Field::Table(table) = death else {
             return None;
@@ -161,7 +190,7 @@ fn write_deaths(deaths: Array<'_>, encoder: &mut Encoder<'_>) {
 }
 
 /// Writes a header value that is nested `depth` levels deep.
-fn write_field(field: Field<'_>, depth: usize, encoder: &mut Encoder<'_>) {
+pub(crate) fn write_field(field: Field<'_>, depth: usize, encoder: &mut Encoder<'_>) {
     let decimal;
     let value = match field {
         // The section's descriptor and map take two levels.
@@ -216,7 +245,7 @@ fn bytes(property: Option<ShortStr<'_>>) -> Option<&[u8]> {
 }
 
 /// Returns a string if `bytes` is text, and a binary otherwise.
-fn text(bytes: &[u8]) -> Value<'_> {
+pub(crate) fn text(bytes: &[u8]) -> Value<'_> {
     if bytes.len() <= STRING_MAX && !bytes.contains(&0) && std::str::from_utf8(bytes).is_ok() {
         Value::String(bytes)
     } else {

@@ -7,6 +7,9 @@
 //! [`Value`] decodes the type system, [`Encoder`] encodes it, and [`Sections`] splits a message.
 //! [`Frame`] decodes and encodes the frames of a connection.
 //!
+//! A message from an AMQP 1.0 link is converted on arrival by [`IncomingMessage`], so that exchanges
+//! and queues read only AMQP 0-9-1 properties. [`encode_delivery`] restores its sections.
+//!
 //! # Invariants
 //!
 //! - Decoding never panics, and allocates only the box of an [`Attach`]. Values borrow from the
@@ -26,11 +29,16 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod annotations;
 mod encode;
 pub mod filter;
 mod frame;
 mod from_amqp091;
+mod headers;
+mod incoming;
 mod names;
+mod native;
+mod outgoing;
 mod owned_map;
 mod sections;
 mod to_amqp091;
@@ -38,7 +46,15 @@ mod value;
 
 pub use encode::Encoder;
 pub use frame::*;
-pub use from_amqp091::from_amqp091;
+pub use from_amqp091::{from_amqp091, table_to_map};
+pub use headers::map_to_table;
+pub use incoming::{
+    IncomingMessage, METADATA_BYTES_MAX, MessageError, ModifiedAnnotations, delivery_time_ms,
+    to_native_record,
+};
+pub use outgoing::{
+    DeliveryCounts, Payload, encode_delivery, filter_sections, has_valid_native_part,
+};
 pub use owned_map::OwnedMap;
 pub use sections::{Body, SectionKind, Sections};
 pub use to_amqp091::to_amqp091;

@@ -89,40 +89,52 @@ pub struct Body<'a> {
 }
 
 impl<'a> Sections<'a> {
+    pub(crate) fn empty() -> Self {
+        Self {
+            header: None,
+            annotations: Elements::default(),
+            properties: Elements::default(),
+            application_properties: Elements::default(),
+            body: Body {
+                kind: SectionKind::Data,
+                encoded: &[],
+            },
+        }
+    }
+
     /// Validates a message and locates its sections. The sections before the body may be in any
     /// order, because some stream clients write them so.
     ///
     /// # Errors
     /// Fails if a section is malformed, or if the message has no body.
     pub fn parse(message: &'a [u8]) -> Result<Self, DecodeError> {
-        let mut header = None;
-        let [mut annotations, mut properties, mut application_properties] =
-            [Elements::default(); 3];
-        let mut rest = message;
+        let head = Self::parse_head(message)?;
+        Ok(Self {
+            body: Body::parse(head.body.encoded)?,
+            ..head
+        })
+    }
+
+    /// Parses the sections before the body. The remaining bytes, if any, become the body unchecked.
+    pub(crate) fn parse_head(mut rest: &'a [u8]) -> Result<Self, DecodeError> {
+        let mut head = Self::empty();
         while !rest.is_empty() {
             let (kind, value, next) = read_section(rest)?;
             match (kind, value) {
-                (SectionKind::Data | SectionKind::Sequence | SectionKind::Value, _) => {
-                    return Ok(Self {
-                        header,
-                        annotations,
-                        properties,
-                        application_properties,
-                        body: Body::parse(rest)?,
-                    });
-                }
-                (SectionKind::Header, Value::List(fields)) => header = Some(fields),
-                (SectionKind::MessageAnnotations, Value::Map(map)) => annotations = map,
-                (SectionKind::Properties, Value::List(fields)) => properties = fields,
+                (SectionKind::Data | SectionKind::Sequence | SectionKind::Value, _) => break,
+                (SectionKind::Header, Value::List(fields)) => head.header = Some(fields),
+                (SectionKind::MessageAnnotations, Value::Map(map)) => head.annotations = map,
+                (SectionKind::Properties, Value::List(fields)) => head.properties = fields,
                 (SectionKind::ApplicationProperties, Value::Map(map)) => {
-                    application_properties = map;
+                    head.application_properties = map;
                 }
                 (SectionKind::DeliveryAnnotations, Value::Map(_)) | (_, Value::Null) => {}
                 _ => return Err(DecodeError::InvalidSection),
             }
             rest = next;
         }
-        Err(DecodeError::MissingBody)
+        head.body.encoded = rest;
+        Ok(head)
     }
 }
 
@@ -148,6 +160,12 @@ impl<'a> Body<'a> {
         Ok(Self { kind, encoded })
     }
 
+    /// Iterates the parts of the body that an AMQP 0-9-1 consumer receives.
+    pub(crate) fn parts(self) -> impl Iterator<Item = &'a [u8]> {
+        let still_encoded = (self.kind != SectionKind::Data).then_some(self.encoded);
+        self.data().chain(still_encoded)
+    }
+
     /// Iterates the contents of the data sections.
     pub fn data(self) -> impl Iterator<Item = &'a [u8]> {
         let mut rest = self.encoded;
@@ -161,7 +179,7 @@ impl<'a> Body<'a> {
     }
 }
 
-fn read_section(input: &[u8]) -> Result<(SectionKind, Value<'_>, &[u8]), DecodeError> {
+pub(crate) fn read_section(input: &[u8]) -> Result<(SectionKind, Value<'_>, &[u8]), DecodeError> {
     let (Value::Described(section), rest) = Value::decode(input)? else {
         return Err(DecodeError::InvalidSection);
     };

@@ -4,7 +4,7 @@
 
 use allocation_counter::measure;
 use warren_amqp10::{DecodeError, Encoder, SectionKind, Sections, Value, from_amqp091, to_amqp091};
-use warren_model::message::Message;
+use warren_model::message::{Message, Native};
 use warren_protocol::{OwnedTable, OwnedValue, Properties, Table};
 use warren_test_support::Rng;
 
@@ -24,6 +24,7 @@ fn encode(properties: Properties<'_>, headers: &OwnedTable, body: &[u8]) -> Vec<
         properties: &list,
         body,
         persistent: false,
+        native: Native::NONE,
     };
     from_amqp091(&message, &mut out);
     out

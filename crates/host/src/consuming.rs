@@ -56,8 +56,9 @@ pub trait ConsumerSession {
         delivery: &GetDelivery<'_>,
         host: &mut impl Host,
     );
-    /// Writes a message to a direct reply-to consumer. Drops the message if the consumer is gone.
-    fn deliver_reply(&mut self, consumer: u32, address: &str, properties: &[u8], body: &[u8]);
+    /// Writes a message to a direct reply-to consumer, whose address is the routing key. Drops the
+    /// message if the consumer is gone.
+    fn deliver_reply(&mut self, consumer: u32, message: &Message<'_>);
     /// Calls `each` with the consumer, position and delivery time of every unacked message. The
     /// host reports these to a queue's new leader, which has no record of them.
     fn for_each_unacked(&self, each: impl FnMut(u32, u64, u64));

@@ -33,7 +33,7 @@ pub use consuming::{
 pub use counts::MessageCounts;
 pub use host::{Host, NoLease};
 pub use identity::{Credentials, Identity, LoginError};
-pub use publishing::{Publish, PublishStatus, Publishing};
+pub use publishing::{Publish, PublishOutcome, PublishStatus, Publishing, RejectReason};
 pub use request::{CONNECTION_CHANNEL, HostReply, HostRequest};
 pub use session::{ProtocolSession, QueueSession, SessionView, Stage};
 pub use topology::{DeclareCheck, Topology};

@@ -1,6 +1,7 @@
 //! Publishes, as a session passes them to its host.
 
 use warren_model::Refusal;
+use warren_model::message::Native;
 
 /// Routes a session's publishes.
 pub trait Publishing {
@@ -37,6 +38,9 @@ pub struct Publish<'a> {
     pub properties: &'a [u8],
     /// Body.
     pub body: &'a [u8],
+    /// The data that only the publisher's protocol reads. Requires
+    /// [`warren_model::FeatureLevel::AMQP_1_0`] unless it is empty.
+    pub native: Native<'a>,
     /// Whether the session has buffered the message frame by frame, so that accepting it frees memory.
     pub was_buffered: bool,
 }
@@ -58,4 +62,40 @@ pub enum PublishStatus {
     Busy,
     /// The node may not route at present, and the wait for that to change has timed out.
     Unavailable(String),
+}
+
+/// The outcome of a publish at one of its destinations.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum PublishOutcome<'a> {
+    /// The queue has taken responsibility for the message.
+    Accepted,
+    /// The queue was deleted after the message had been routed to it.
+    QueueDeleted,
+    /// The queue did not accept the message.
+    Rejected {
+        /// The cause.
+        reason: RejectReason,
+        /// The queue's name.
+        queue: &'a str,
+    },
+}
+
+/// The reason why a queue did not accept a message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RejectReason {
+    /// The queue has reached its length limit.
+    MaxLength,
+    /// The queue has no reachable leader, or cannot store messages at present.
+    Unavailable,
+}
+
+impl RejectReason {
+    /// Returns RabbitMQ's name for the reason.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::MaxLength => "maxlen",
+            Self::Unavailable => "unavailable",
+        }
+    }
 }

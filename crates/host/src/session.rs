@@ -1,6 +1,6 @@
 //! The traits through which a host calls a session.
 
-use crate::{CloseCause, ConsumerSession, Host, HostReply};
+use crate::{CloseCause, ConsumerSession, Host, HostReply, PublishOutcome};
 
 /// The state machine of one connection of any protocol.
 pub trait ProtocolSession {
@@ -17,7 +17,7 @@ pub trait QueueSession: ProtocolSession + ConsumerSession {
     /// Completes request `id` of a channel.
     fn reply(&mut self, channel: u16, id: u64, reply: HostReply, host: &mut impl Host);
     /// Records one outcome of the publish `sequence` on a channel.
-    fn confirm(&mut self, channel: u16, sequence: u64, is_accepted: bool);
+    fn confirm(&mut self, channel: u16, sequence: u64, outcome: PublishOutcome<'_>);
     /// Writes the confirms that are due.
     fn flush_confirms(&mut self);
     /// Closes the connection on behalf of an operator or the node, and releases its consumers.

@@ -80,6 +80,8 @@ impl FeatureLevel {
     /// Shard logs record where a queue's dead letters go, so that they outlive the queue. The routing
     /// table records when each new virtual host was created.
     pub const DEAD_LETTER_SOURCES: FeatureLevel = FeatureLevel(9);
+    /// Enables AMQP 1.0 connections, with link credit and records that have a native part.
+    pub const AMQP_1_0: FeatureLevel = FeatureLevel(9);
     /// Enables direct reply-to between nodes.
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
     /// Enables [`Command::Ring`], and with it bounded loads, zones, pins and shard growth.

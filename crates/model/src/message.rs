@@ -10,6 +10,9 @@
 //! message's priority, TTL and delay; see [`crate::metadata`]. A message with none of these stays at
 //! version 1.
 //!
+//! Versions 3 and 4 are versions 1 and 2 with a [`Native`] part after the body: `length u32`, and
+//! then that many bytes.
+//!
 //! Cost: reading a record takes five bounds checks and copies nothing.
 
 /// The size of a record's fixed header.
@@ -18,6 +21,9 @@ const VERSION_AT: usize = 11;
 const VERSION_BASIC: u8 = 1;
 /// The version with a header extension. Requires feature level 4.
 const VERSION_EXTENDED: u8 = 2;
+/// The versions with a native part. They require feature level 9.
+const VERSION_NATIVE: u8 = 3;
+const VERSION_EXTENDED_NATIVE: u8 = 4;
 /// Offset of the flags byte. All bits except `PERSISTENT` are [`crate::metadata::RecordFlags`].
 pub(crate) const FLAGS_AT: usize = 10;
 /// The flag for delivery mode 2.
@@ -36,6 +42,90 @@ pub struct Message<'a> {
     pub body: &'a [u8],
     /// Delivery mode 2.
     pub persistent: bool,
+    /// The data that only the publisher's protocol reads.
+    pub native: Native<'a>,
+}
+
+/// The protocol that wrote a [`Native`] part. The discriminant is the part's first byte.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Origin {
+    /// AMQP 1.0.
+    Amqp10 = 1,
+}
+
+/// The part of a message that AMQP 0-9-1 properties cannot express: an [`Origin`] byte, followed by
+/// data from which that protocol restores the original message.
+///
+/// Code that rebuilds a record must copy it unchanged. It lies outside the properties and the body,
+/// so a publisher of another protocol cannot forge it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Native<'a>(&'a [u8]);
+
+impl<'a> Native<'a> {
+    /// The value for a message without a native part.
+    pub const NONE: Self = Self(&[]);
+
+    /// Wraps an encoded part, which must be smaller than 4 GiB.
+    #[inline]
+    pub const fn from_bytes(bytes: &'a [u8]) -> Self {
+        Self(bytes)
+    }
+
+    /// Returns the encoded part, including its origin.
+    #[inline]
+    pub const fn as_bytes(self) -> &'a [u8] {
+        self.0
+    }
+
+    /// Returns the size of the encoded part.
+    #[inline]
+    pub const fn len(self) -> usize {
+        self.0.len()
+    }
+
+    /// Whether the message has no native part.
+    #[inline]
+    pub const fn is_empty(self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns the data after the origin, if `origin` wrote it.
+    #[inline]
+    pub fn data_of(self, origin: Origin) -> Option<&'a [u8]> {
+        self.0.strip_prefix(&[origin as u8])
+    }
+
+    /// Adds this part to the record at `start`, which must be complete and the last in `block`. Does
+    /// nothing if it already has one.
+    #[inline]
+    pub fn append(self, block: &mut Vec<u8>, start: usize) {
+        if self.is_empty() {
+            return;
+        }
+        match block.get_mut(start + VERSION_AT) {
+            Some(version @ &mut VERSION_BASIC) => *version = VERSION_NATIVE,
+            Some(version @ &mut VERSION_EXTENDED) => *version = VERSION_EXTENDED_NATIVE,
+            _ => return,
+        }
+        block.extend_from_slice(&(self.len() as u32).to_le_bytes());
+        block.extend_from_slice(self.0);
+    }
+
+    /// Returns the number of bytes that this part adds to a record.
+    #[inline]
+    pub const fn stored_len(self) -> usize {
+        match self.len() {
+            0 => 0,
+            len => size_of::<u32>() + len,
+        }
+    }
+
+    #[inline]
+    fn read(after_body: &'a [u8]) -> Option<Self> {
+        let (len, rest) = after_body.split_first_chunk()?;
+        let bytes = rest.get(..u32::from_le_bytes(*len) as usize)?;
+        (!bytes.is_empty()).then_some(Self(bytes))
+    }
 }
 
 /// The error for a record that is truncated or has an unknown version.
@@ -55,12 +145,14 @@ impl<'a> Message<'a> {
             + self.routing_key.len()
             + self.properties.len()
             + self.body.len()
+            + self.native.stored_len()
     }
 
     /// Appends the record to `out`. The exchange and key must be at most 255 bytes, and the
     /// properties and body less than 4 GiB. AMQP framing and the broker's limits ensure this.
     #[inline]
     pub fn append(&self, out: &mut Vec<u8>) {
+        let start = out.len();
         out.reserve(self.record_len());
         append_head(
             out,
@@ -71,6 +163,9 @@ impl<'a> Message<'a> {
             self.persistent,
         );
         out.extend_from_slice(self.body);
+        if !crate::mutant!(NativePartDropped) {
+            self.native.append(out, start);
+        }
     }
 
     /// Decodes the record at `offset` in `block`.
@@ -82,20 +177,27 @@ impl<'a> Message<'a> {
         let body_len = u32::from_le_bytes([head[0], head[1], head[2], head[3]]) as usize;
         let properties_len = u32::from_le_bytes([head[4], head[5], head[6], head[7]]) as usize;
         let rest = match (head[VERSION_AT], rest) {
-            (VERSION_BASIC, _) => rest,
-            (VERSION_EXTENDED, [len, rest @ ..]) => rest.get(usize::from(*len)..).ok_or(bad)?,
+            (VERSION_BASIC | VERSION_NATIVE, _) => rest,
+            (VERSION_EXTENDED | VERSION_EXTENDED_NATIVE, [len, rest @ ..]) => {
+                rest.get(usize::from(*len)..).ok_or(bad)?
+            }
             _ => return Err(bad),
         };
         let (exchange, rest) = rest.split_at_checked(usize::from(head[8])).ok_or(bad)?;
         let (routing_key, rest) = rest.split_at_checked(usize::from(head[9])).ok_or(bad)?;
         let (properties, rest) = rest.split_at_checked(properties_len).ok_or(bad)?;
-        let body = rest.get(..body_len).ok_or(bad)?;
+        let (body, rest) = rest.split_at_checked(body_len).ok_or(bad)?;
+        let native = match head[VERSION_AT] {
+            VERSION_NATIVE.. => Native::read(rest).ok_or(bad)?,
+            _ => Native::NONE,
+        };
         Ok(Self {
             exchange,
             routing_key,
             properties,
             body,
             persistent: head[FLAGS_AT] & PERSISTENT != 0,
+            native,
         })
     }
 }
@@ -112,7 +214,7 @@ pub fn preload<'a>(records: impl Iterator<Item = (&'a [u8], u32)>) {
 #[inline]
 pub fn extension(record: &[u8]) -> &[u8] {
     match record.get(VERSION_AT..) {
-        Some([VERSION_EXTENDED, len, ..]) => record[RECORD_HEADER..]
+        Some([VERSION_EXTENDED | VERSION_EXTENDED_NATIVE, len, ..]) => record[RECORD_HEADER..]
             .get(..=usize::from(*len))
             .unwrap_or_default(),
         _ => &[],
@@ -122,11 +224,13 @@ pub fn extension(record: &[u8]) -> &[u8] {
 /// Inserts a header extension into the record at `start`, which must be the last in `block`. Does
 /// nothing if it already has one.
 pub(crate) fn insert_extension(block: &mut Vec<u8>, start: usize, extension: &[u8]) {
-    if let Some(version @ &mut VERSION_BASIC) = block.get_mut(start + VERSION_AT) {
-        *version = VERSION_EXTENDED;
-        let at = start + RECORD_HEADER;
-        block.splice(at..at, extension.iter().copied());
+    match block.get_mut(start + VERSION_AT) {
+        Some(version @ &mut VERSION_BASIC) => *version = VERSION_EXTENDED,
+        Some(version @ &mut VERSION_NATIVE) => *version = VERSION_EXTENDED_NATIVE,
+        _ => return,
     }
+    let at = start + RECORD_HEADER;
+    block.splice(at..at, extension.iter().copied());
 }
 
 /// Appends a record without its body. The caller must then append exactly `body_len` bytes as they
@@ -166,6 +270,7 @@ mod tests {
             properties: &[0x10, 0, 2],
             body: b"hello",
             persistent: true,
+            native: Native::NONE,
         };
         let mut block = vec![9, 9];
         m.append(&mut block);
@@ -179,5 +284,38 @@ mod tests {
             );
         }
         assert!(Message::read(&block, u32::MAX).is_err());
+    }
+
+    #[test]
+    fn records_with_a_native_part_keep_their_encoding() {
+        const PLAIN: &[u8] = b"\x02\0\0\0\x02\0\0\0\x01\x01\0\x03xk\0\0hi\x02\0\0\0\x01n";
+        const EXTENDED: &[u8] =
+            b"\x02\0\0\0\x02\0\0\0\x01\x01\0\x04\x02\x01\x07xk\0\0hi\x02\0\0\0\x01n";
+        let native = Native::from_bytes(b"\x01n");
+        let message = Message {
+            exchange: b"x",
+            routing_key: b"k",
+            properties: &[0, 0],
+            body: b"hi",
+            persistent: false,
+            native,
+        };
+        let (mut native_first, mut extension_first) = (vec![9], vec![9]);
+        message.append(&mut native_first);
+        assert_eq!(&native_first[1..], PLAIN);
+        insert_extension(&mut native_first, 1, &[2, 1, 7]);
+        Message {
+            native: Native::NONE,
+            ..message
+        }
+        .append(&mut extension_first);
+        insert_extension(&mut extension_first, 1, &[2, 1, 7]);
+        native.append(&mut extension_first, 1);
+        assert_eq!([&native_first[1..], &extension_first[1..]], [EXTENDED; 2]);
+        for record in [PLAIN, EXTENDED] {
+            assert_eq!(Message::read(record, 0), Ok(message));
+            assert_eq!(record.len(), message.record_len() + extension(record).len());
+            assert!((0..record.len()).all(|end| Message::read(&record[..end], 0).is_err()));
+        }
     }
 }

@@ -229,6 +229,7 @@ mod tests {
             properties: &[0, 0],
             body: b"body",
             persistent: false,
+            native: crate::message::Native::NONE,
         };
         for present in 1..8 {
             let metadata = RecordMetadata {

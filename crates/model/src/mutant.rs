@@ -106,6 +106,7 @@ mutants! {
     LaggingNodeMarkedDown "lagging-node-marked-down" "a node that lags behind the metadata log is treated as failed",
     RollbackIgnored "rollback-ignored" "rolled-back publishes are included in the next commit",
     RepliesDoubled "replies-doubled" "a direct reply from another node is delivered twice",
+    NativePartDropped "native-part-dropped" "a record that is rebuilt, such as a dead letter, loses its AMQP 1.0 sections",
     HungDiskIgnored "hung-disk-ignored" "a node does not notice that its disk hangs",
     BrokenLinkIgnored "broken-link-ignored" "a node does not notice a broken link to a running node",
     FloorsIgnored "floors-ignored" "a node with restored data ignores the vote lower bound reported by its peers",

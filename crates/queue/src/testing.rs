@@ -1,7 +1,7 @@
 //! Test support: a builder for message records, and a counter of steps.
 
 use std::cell::Cell;
-use warren_model::message::Message;
+use warren_model::message::{Message, Native};
 use warren_model::metadata::{RecordFlags, RecordMetadata};
 use warren_protocol::{OwnedTable, OwnedValue, Properties, ShortStr, Table};
 
@@ -72,6 +72,7 @@ impl TestMessage {
             properties: &properties,
             body: body.as_bytes(),
             persistent: true,
+            native: Native::NONE,
         };
         message.append(&mut record);
         (RecordFlags::for_publish(headers, true) | self.flags).set_in(&mut record);

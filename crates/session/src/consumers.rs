@@ -22,6 +22,7 @@ use warren_host::{
     ConsumerDelivery, ConsumerSession, ConsumerStatus, GetDelivery, Host, HostReply, OldestUnacked,
     QueueSession as _,
 };
+use warren_model::message::Message;
 use warren_model::{Credit, Settlement};
 use warren_protocol::{
     BasicCancel, BasicGetOk, CLASS_BASIC, Method, RESOURCE_ERROR, write_content, write_deliver,
@@ -463,7 +464,7 @@ impl ConsumerSession for Session {
         }
     }
 
-    fn deliver_reply(&mut self, consumer: u32, address: &str, properties: &[u8], body: &[u8]) {
+    fn deliver_reply(&mut self, consumer: u32, message: &Message<'_>) {
         let core = &mut self.core;
         let Some(entry) = core.consumers.get(&consumer) else {
             return;
@@ -479,10 +480,10 @@ impl ConsumerSession for Session {
             &entry.tag,
             channel.last_tag,
             false,
-            b"",
-            address.as_bytes(),
-            properties,
-            body,
+            message.exchange,
+            message.routing_key,
+            message.properties,
+            message.body,
         );
         channel.count(core, |counts| counts.deliver_no_ack += 1);
     }

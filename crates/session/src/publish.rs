@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use warren_host::{Host, Publish, PublishStatus};
 use warren_model::Refusal;
+use warren_model::message::Native;
 use warren_protocol::{
     BasicPublish, BasicReturn, CLASS_BASIC, DecodeError, FRAME_OVERHEAD, FrameKind, Method,
     NO_ROUTE, NOT_IMPLEMENTED, Properties, SYNTAX_ERROR, ShortStr, parse_content_header,
@@ -356,6 +357,7 @@ impl Channel {
             properties: addressed.as_deref().unwrap_or(message.properties),
             body: message.body,
             was_buffered: message.was_buffered,
+            native: Native::NONE,
         };
         if let Some(transaction) = &mut self.transaction {
             let staged = transaction.stage(core, message, &publish, host);

@@ -3,7 +3,7 @@
 
 use crate::connection::{Phase, Session};
 use std::sync::atomic::Ordering;
-use warren_host::{Host, HostReply, QueueSession};
+use warren_host::{Host, HostReply, PublishOutcome, QueueSession};
 use warren_protocol::{CONNECTION_FORCED, Method};
 
 impl QueueSession for Session {
@@ -29,11 +29,11 @@ impl QueueSession for Session {
     }
 
     #[inline]
-    fn confirm(&mut self, number: u16, sequence: u64, ok: bool) {
+    fn confirm(&mut self, number: u16, sequence: u64, outcome: PublishOutcome<'_>) {
         if let Some(channel) = self.channels.get_mut(number)
             && let Some(confirms) = &mut channel.confirms
         {
-            confirms.record_outcome(sequence, ok);
+            confirms.record_outcome(sequence, outcome == PublishOutcome::Accepted);
             channel.schedule_confirm_flush(&mut self.core);
         }
     }

@@ -2,7 +2,7 @@
 
 use super::codec::HEADER_BYTES;
 use super::*;
-use warren_model::message::Message;
+use warren_model::message::{Message, Native};
 
 /// The encoding of `every_frame` in format 1.
 const GOLDEN: &[u8] = include_bytes!("../../golden/format-1.frames");
@@ -26,6 +26,7 @@ pub(crate) fn message(placements: &[Placement]) -> Frame {
         properties: &[0, 0],
         body: b"body",
         persistent: true,
+        native: Native::NONE,
     };
     message.append(&mut record);
     Frame::Message(MessageFrame {

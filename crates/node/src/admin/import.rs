@@ -8,7 +8,6 @@ use tokio::sync::mpsc;
 use warren_model::message::Message;
 use warren_model::metadata::{RecordFlags, RecordMetadata};
 use warren_model::{FeatureLevel, QueueRef, Refusal};
-use warren_protocol::delivery_mode;
 use warren_session::check_properties;
 
 impl Admin {
@@ -64,13 +63,8 @@ impl Admin {
         // The user id was validated when the message was first published.
         check_properties(message.properties, "", || true)?;
         let mut record = Vec::new();
-        let stored = Message {
-            exchange: message.exchange,
-            routing_key: message.routing_key,
-            properties: message.properties,
-            body: message.body,
-            persistent: delivery_mode(message.properties) == Some(2),
-        };
+        let stored = Message::from(*message);
+        self.check_native_part(&stored)?;
         stored.append(&mut record);
         RecordFlags::MOVED.set_in(&mut record);
         let metadata = RecordMetadata {
@@ -82,5 +76,22 @@ impl Admin {
             metadata.write(&mut record, 0);
         }
         Ok(record)
+    }
+
+    fn check_native_part(&self, message: &Message<'_>) -> Result<(), Refusal> {
+        if message.native.is_empty() {
+            return Ok(());
+        }
+        if self.cluster.level() < FeatureLevel::AMQP_1_0 {
+            return Err(Refusal::precondition_failed(
+                "AMQP 1.0 messages can be imported once all nodes of the cluster are upgraded",
+            ));
+        }
+        if !warren_amqp10::has_valid_native_part(message) {
+            return Err(Refusal::precondition_failed(
+                "native_base64 is malformed or does not match the payload; remove it to import the AMQP 0-9-1 form",
+            ));
+        }
+        Ok(())
     }
 }

@@ -78,8 +78,8 @@ pub(crate) struct ReplyHeader {
 #[derive(Debug)]
 pub(crate) struct DirectReply {
     pub(crate) consumer: u32,
-    pub(crate) head: ReplyHeader,
-    pub(crate) body: Vec<u8>,
+    /// The message record. Its routing key is the reply address.
+    pub(crate) record: Vec<u8>,
     pub(crate) bytes: u64,
     pub(crate) waiting_bytes: Arc<AtomicU64>,
     pub(crate) memory: Weak<dyn MemoryAccount>,

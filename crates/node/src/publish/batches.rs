@@ -6,6 +6,7 @@
 
 use super::coalescing::{BatchLoad, STALLED_AFTER};
 use super::history::HistoryWrite;
+use super::outcomes::ItemOutcome;
 use super::routes::Hop;
 use super::{BATCH_BYTES, BatchTarget, PublishTag, Publisher};
 use crate::cluster::directory::assignment::WorkerAddress;
@@ -40,17 +41,38 @@ impl TaggedItems {
         self.0.push((item, tag.series, tag.sequence));
     }
 
+    /// Returns the outcomes of a batch that its leader has processed. `refused` is sorted.
     fn outcomes(
         self,
-        is_accepted: impl Fn(u32) -> bool,
-    ) -> impl Iterator<Item = (PublishTag, bool)> {
-        let outcome =
-            move |(item, series, sequence)| (PublishTag { series, sequence }, is_accepted(item));
-        self.0.into_iter().map(outcome)
+        refused: &[u32],
+        queue_of: impl Fn(usize) -> QueueId,
+    ) -> impl Iterator<Item = (PublishTag, ItemOutcome)> {
+        self.map(move |item| match refused.binary_search(&item) {
+            Ok(_) => ItemOutcome::Refused(queue_of(item as usize)),
+            Err(_) => ItemOutcome::Accepted,
+        })
     }
 
-    fn all_refused(self) -> impl Iterator<Item = (PublishTag, bool)> {
-        self.outcomes(|_| false)
+    fn all_unreachable(
+        self,
+        queue_of: impl Fn(usize) -> QueueId,
+    ) -> impl Iterator<Item = (PublishTag, ItemOutcome)> {
+        self.map(move |item| ItemOutcome::Unreachable(queue_of(item as usize)))
+    }
+
+    fn map(
+        self,
+        outcome: impl Fn(u32) -> ItemOutcome,
+    ) -> impl Iterator<Item = (PublishTag, ItemOutcome)> {
+        let tagged =
+            move |(item, series, sequence)| (PublishTag { series, sequence }, outcome(item));
+        self.0.into_iter().map(tagged)
+    }
+
+    /// Returns the queues of `items` up to the last tagged one.
+    fn queues(&self, items: &[PublishItem]) -> Vec<QueueId> {
+        let count = self.0.last().map_or(0, |(item, ..)| *item as usize + 1);
+        items[..count].iter().map(|item| item.queue).collect()
     }
 }
 
@@ -96,6 +118,8 @@ pub(super) struct WorkerInFlight {
     node: NodeId,
     bytes: usize,
     items: usize,
+    /// See [`TaggedItems::queues`].
+    queues: Vec<QueueId>,
     tagged: TaggedItems,
 }
 
@@ -185,6 +209,7 @@ impl Publisher {
                     node: address.node,
                     bytes,
                     items: items.len(),
+                    queues: tagged.queues(&items),
                     tagged,
                 },
             );
@@ -381,7 +406,8 @@ impl Publisher {
             for (_, batch) in refused {
                 self.in_flight_bytes -= batch.batch.block.len();
                 self.unfinished_items -= batch.batch.items.len();
-                self.outcomes.extend(batch.tagged.all_refused());
+                let queue_of = |item: usize| batch.batch.items[item].queue;
+                self.outcomes.extend(batch.tagged.all_unreachable(queue_of));
                 self.receipts
                     .extend(batch.receipts.iter().map(|&r| (r, false)));
             }
@@ -425,11 +451,16 @@ impl Publisher {
     /// Handles a batch's outcome. All items were accepted except those in `refused`, which is
     /// sorted.
     pub(crate) fn handle_outcome(&mut self, shard: Option<ShardId>, number: u64, refused: &[u32]) {
-        let (bytes, items, tagged) = match shard {
-            None => match self.in_flight.remove(&number) {
-                Some(batch) => (batch.bytes, batch.items, batch.tagged),
-                None => return,
-            },
+        let (bytes, items) = match shard {
+            None => {
+                let Some(batch) = self.in_flight.remove(&number) else {
+                    return;
+                };
+                let queue_of = |item: usize| batch.queues[item];
+                self.outcomes
+                    .extend(batch.tagged.outcomes(refused, queue_of));
+                (batch.bytes, batch.items)
+            }
             Some(shard) => {
                 let to = self.to_shards.get_mut(&shard);
                 let Some(batch) = to.and_then(|to| to.in_flight.remove(&number)) else {
@@ -437,18 +468,15 @@ impl Publisher {
                 };
                 self.receipts
                     .extend(batch.receipts.iter().map(|&r| (r, true)));
-                (
-                    batch.batch.block.len(),
-                    batch.batch.items.len(),
-                    batch.tagged,
-                )
+                let queue_of = |item: usize| batch.batch.items[item].queue;
+                self.outcomes
+                    .extend(batch.tagged.outcomes(refused, queue_of));
+                (batch.batch.block.len(), batch.batch.items.len())
             }
         };
         self.in_flight_bytes -= bytes;
         self.unfinished_items -= items;
         self.coalescing.record_outcome(items, self.unfinished_items);
-        let is_accepted = |item| refused.binary_search(&item).is_err();
-        self.outcomes.extend(tagged.outcomes(is_accepted));
     }
 
     /// Fails the in-flight batches for the workers of a node whose link was lost.
@@ -463,7 +491,8 @@ impl Publisher {
         if let Some(batch) = self.in_flight.remove(&number) {
             self.in_flight_bytes -= batch.bytes;
             self.unfinished_items -= batch.items;
-            self.outcomes.extend(batch.tagged.all_refused());
+            let queue_of = |item: usize| batch.queues[item];
+            self.outcomes.extend(batch.tagged.all_unreachable(queue_of));
         }
     }
 

@@ -8,8 +8,9 @@
 use super::routes::Hop;
 use super::{Hops, OutgoingMessage, Publisher, PublishingUser, cc_keys};
 use crate::events::encode_within_frame;
+use crate::stats::protocol::ClientProtocol;
 use warren_model::QueueId;
-use warren_model::message::Message;
+use warren_model::message::{Message, Native};
 use warren_model::metadata::RecordFlags;
 use warren_protocol::{OwnedTable, OwnedValue, Properties};
 use warren_routing::{RouteError, TRACE_EXCHANGE};
@@ -26,6 +27,7 @@ pub(crate) struct Firehose {
     is_on: bool,
     /// The name of the session's connection; empty if it has none.
     pub(crate) connection: String,
+    pub(crate) protocol: ClientProtocol,
     /// The channel of the current publish.
     pub(crate) channel: u16,
 }
@@ -99,6 +101,7 @@ impl Publisher {
             routing_key: delivery.message.routing_key,
             properties: delivery.message.properties,
             body: delivery.message.body,
+            native: delivery.message.native,
         };
         if message.exchange == TRACE_EXCHANGE.as_bytes() {
             return;
@@ -122,6 +125,7 @@ impl Publisher {
         channel: u16,
         message: &OutgoingMessage<'_>,
     ) -> OwnedTable {
+        let channel = self.firehose.protocol.channel_number(channel);
         let properties = Properties::parse(message.properties).unwrap_or_default();
         let cc = cc_keys::from_headers(properties.headers.unwrap_or_default()).unwrap_or_default();
         let keys = std::iter::once(message.routing_key).chain(cc_keys::keys(&cc));
@@ -156,6 +160,7 @@ impl Publisher {
             routing_key: &key[..key.len().min(u8::MAX.into())],
             properties: &encode_within_frame(Properties::default(), headers, frame_max),
             body,
+            native: Native::NONE,
         };
         if !self.publish_system_message(vhost, &copy) {
             self.handles.cluster.events.count_dropped();

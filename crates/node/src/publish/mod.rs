@@ -22,6 +22,7 @@ mod firehose;
 pub(crate) mod history;
 mod interceptors;
 pub(crate) mod internal;
+mod outcomes;
 pub(crate) mod replies;
 mod routes;
 mod routing;
@@ -50,13 +51,13 @@ use crate::stats::Counters;
 use crate::stats::traffic::SessionTraffic;
 use crate::stats::unroutable::UnroutableBatch;
 use batches::{OutgoingBatch, ShardBatches, WorkerInFlight};
+use outcomes::ItemOutcome;
 use replies::Recipients;
 use routes::{Hop, RouteCache};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::vec::Drain;
-use warren_model::message::append_head;
+use warren_model::message::{Message, Native, append_head};
 use warren_model::metadata::{RecordFlags, RecordMetadata};
 use warren_model::{FeatureLevel, SessionId, ShardId};
 use warren_protocol::delivery_mode;
@@ -76,6 +77,21 @@ pub struct OutgoingMessage<'a> {
     pub properties: &'a [u8],
     /// The body.
     pub body: &'a [u8],
+    /// The data that only the publisher's protocol reads.
+    pub native: Native<'a>,
+}
+
+impl<'a> From<OutgoingMessage<'a>> for Message<'a> {
+    fn from(message: OutgoingMessage<'a>) -> Self {
+        Self {
+            exchange: message.exchange,
+            routing_key: message.routing_key,
+            properties: message.properties,
+            body: message.body,
+            persistent: delivery_mode(message.properties) == Some(2),
+            native: message.native,
+        }
+    }
 }
 
 /// A caller-chosen identifier for a publish, returned with its outcomes.
@@ -133,7 +149,7 @@ pub(crate) struct Publisher {
     /// Whether memory was scarce at the last flush.
     is_memory_scarce: bool,
     last_batch: u64,
-    outcomes: Vec<(PublishTag, bool)>,
+    outcomes: Vec<(PublishTag, ItemOutcome)>,
     receipts: Vec<(u64, bool)>,
     /// The workers that hold state for this session.
     contacted_workers: BTreeSet<WorkerAddress>,
@@ -167,11 +183,6 @@ impl Publisher {
             contacted_workers: BTreeSet::new(),
             firehose: firehose::Firehose::default(),
         }
-    }
-
-    /// Drains the outcomes since the last call, one per publish and queue. True means accepted.
-    pub(crate) fn outcomes(&mut self) -> Drain<'_, (PublishTag, bool)> {
-        self.outcomes.drain(..)
     }
 
     /// Adds a settlement to the next batch.
@@ -248,7 +259,10 @@ impl Publisher {
             if let Some(head) = long_head {
                 head.write(block, start);
             }
+            // Growing the block again after a large body would double its capacity.
+            block.reserve(message.body.len() + message.native.stored_len());
             block.extend_from_slice(message.body);
+            message.native.append(block, start);
         })
     }
 
@@ -277,7 +291,8 @@ impl Publisher {
         let mut written: SmallVec<[(u16, (u32, u32)); 4]> = SmallVec::new();
         for hop in hops {
             let Some(index) = hop.outgoing else {
-                self.outcomes.extend(tag.map(|tag| (tag, false)));
+                let outcome = ItemOutcome::Unreachable(hop.queue);
+                self.outcomes.extend(tag.map(|tag| (tag, outcome)));
                 continue;
             };
             let out = &mut self.outgoing[usize::from(index)];

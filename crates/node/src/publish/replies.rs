@@ -7,7 +7,8 @@
 //!
 //! Between nodes, a reply is a frame of the publish traffic class. Its head is [`REPLY_TAG`]
 //! followed by an archived [`ReplyHeader`], and its bulk is the body. Sent as a request, the same
-//! frame checks whether the address exists.
+//! frame checks whether the address exists. A message with a native part has [`RECORD_TAG`] instead,
+//! and its bulk is the whole record.
 //!
 //! Invariant: the replies waiting for a connection or a link are bounded, and excess replies are
 //! dropped.
@@ -15,7 +16,7 @@
 use crate::alarms::Alarms;
 use crate::cluster::inbox::{DirectReply, InboxMessage, ReplyHeader};
 use crate::cluster::wire::MalformedFrame;
-use crate::publish::PublishHandles;
+use crate::publish::{OutgoingMessage, PublishHandles};
 use bytes::Bytes;
 use hashbrown::HashMap;
 use parking_lot::RwLock;
@@ -24,27 +25,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
+use warren_model::message::{Message, Native};
 use warren_model::{FeatureLevel, NodeId, Refusal, mutant};
 use warren_session::REPLY_TO;
 use warren_transport::{Frame, ReplyTo, TrafficClass, Transport};
 
 /// First byte of a reply frame's head, where other frames have a worker index.
 const REPLY_TAG: u8 = 254;
+/// Replaces [`REPLY_TAG`] if the bulk is a record. Requires [`FeatureLevel::AMQP_1_0`].
+const RECORD_TAG: u8 = 251;
 /// The response head indicating that an address exists.
 const ADDRESS_EXISTS: &[u8] = &[1];
 /// Replies are dropped while this many bytes are waiting for their connection or link.
 pub(crate) const WAITING_BYTES_MAX: u64 = 64 << 20;
-/// Memory used by a waiting reply in addition to its properties and body.
+/// Memory used by a waiting reply in addition to its record.
 const REPLY_OVERHEAD: usize = 512;
 /// An address is treated as nonexistent if its node does not respond within this time.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ReplyHeader {
-    fn encode(&self) -> Option<Vec<u8>> {
+    fn encode(&self, tag: u8) -> Option<Vec<u8>> {
         let archive = rkyv::to_bytes::<rancor::Error>(self)
             .inspect_err(|error| tracing::error!(%error, "failed to encode a direct reply"))
             .ok()?;
-        Some([&[REPLY_TAG], &archive[..]].concat())
+        Some([&[tag], &archive[..]].concat())
     }
 
     fn decode(head: &[u8]) -> Result<Self, MalformedFrame> {
@@ -67,11 +71,9 @@ pub(crate) struct Recipient {
 pub(crate) struct Recipients(RwLock<HashMap<String, Arc<Recipient>>>);
 
 impl Recipients {
-    fn find(&self, head: &ReplyHeader) -> Option<Arc<Recipient>> {
+    fn find(&self, vhost: &str, address: &str) -> Option<Arc<Recipient>> {
         let all = self.0.read();
-        all.get(&head.address)
-            .filter(|r| r.vhost == head.vhost)
-            .cloned()
+        all.get(address).filter(|r| r.vhost == vhost).cloned()
     }
 }
 
@@ -120,30 +122,64 @@ pub(crate) fn parse(key: &[u8]) -> Option<(NodeId, &str)> {
     Some((node, str::from_utf8(key).ok()?))
 }
 
-/// Sends a reply. Returns false if this node dropped it because a buffer is full. A reply to an
-/// unknown address counts as sent.
+/// Sends a reply to the address in its routing key. Returns false if this node dropped it because a
+/// buffer is full. A reply to an unknown address counts as sent.
 pub(crate) fn send(
     handles: &Arc<PublishHandles>,
     to: NodeId,
-    head: ReplyHeader,
-    body: &[u8],
+    vhost: &str,
+    reply: &Message<'_>,
 ) -> bool {
     if to == handles.cluster.id() {
-        return deliver_locally(handles, head, body);
+        return deliver_locally(handles, vhost, reply);
     }
-    let (Some(transport), Some(head)) = (transport_if_supported(handles), head.encode()) else {
+    let Some(transport) = transport_if_supported(handles) else {
         return false;
     };
     if transport.queued_bytes(to, TrafficClass::Publish) as u64 >= WAITING_BYTES_MAX {
         return false;
     }
+    let Some(frame) = encode_frame(vhost, reply) else {
+        return false;
+    };
     // If the node is not linked, its consumers cannot be reached, so the reply is discarded.
-    let _ = transport.send_striped(
-        to,
-        TrafficClass::Publish,
-        Frame::new(head, Bytes::copy_from_slice(body)),
-    );
+    let _ = transport.send_striped(to, TrafficClass::Publish, frame);
     true
+}
+
+fn encode_frame(vhost: &str, reply: &Message<'_>) -> Option<Frame> {
+    let (tag, properties, bulk) = match reply.native.is_empty() {
+        true => (REPLY_TAG, reply.properties.to_vec(), reply.body.to_vec()),
+        false => (RECORD_TAG, Vec::new(), record_of(reply)),
+    };
+    let head = ReplyHeader {
+        vhost: vhost.to_owned(),
+        address: str::from_utf8(reply.routing_key).ok()?.to_owned(),
+        properties,
+    };
+    Some(Frame::new(head.encode(tag)?, Bytes::from(bulk)))
+}
+
+fn decode_reply<'a>(
+    head: &'a ReplyHeader,
+    frame: &'a Frame,
+) -> Result<Message<'a>, MalformedFrame> {
+    if frame.head.first() == Some(&RECORD_TAG) {
+        return Ok(Message::read(&frame.bulk, 0).map_err(<rancor::Error as rancor::Source>::new)?);
+    }
+    Ok(Message::from(OutgoingMessage {
+        exchange: b"",
+        routing_key: head.address.as_bytes(),
+        properties: &head.properties,
+        body: &frame.bulk,
+        native: Native::NONE,
+    }))
+}
+
+fn record_of(reply: &Message<'_>) -> Vec<u8> {
+    let mut record = Vec::new();
+    reply.append(&mut record);
+    record
 }
 
 /// Returns whether an address has a consumer, querying its node if necessary.
@@ -157,9 +193,10 @@ pub(crate) async fn address_exists(handles: &PublishHandles, vhost: &str, addres
         properties: Vec::new(),
     };
     if at == handles.cluster.id() {
-        return handles.recipients.find(&head).is_some();
+        return handles.recipients.find(vhost, address).is_some();
     }
-    let (Some(transport), Some(head)) = (transport_if_supported(handles), head.encode()) else {
+    let (Some(transport), Some(head)) = (transport_if_supported(handles), head.encode(REPLY_TAG))
+    else {
         return false;
     };
     let pending = transport.request(
@@ -175,44 +212,47 @@ pub(crate) async fn address_exists(handles: &PublishHandles, vhost: &str, addres
 
 /// Returns whether a frame of the publish traffic class belongs to direct reply-to.
 pub(crate) fn is_reply_frame(frame: &Frame) -> bool {
-    frame.head.first() == Some(&REPLY_TAG)
+    matches!(frame.head.first(), Some(&(REPLY_TAG | RECORD_TAG)))
 }
 
 /// Handles a reply from a peer's [`send`].
 pub(crate) fn receive(handles: &Arc<PublishHandles>, frame: &Frame) -> Result<(), MalformedFrame> {
-    deliver_locally(handles, ReplyHeader::decode(&frame.head)?, &frame.bulk);
+    let head = ReplyHeader::decode(&frame.head)?;
+    let reply = decode_reply(&head, frame)?;
+    deliver_locally(handles, &head.vhost, &reply);
     if mutant!(RepliesDoubled) {
-        deliver_locally(handles, ReplyHeader::decode(&frame.head)?, &frame.bulk);
+        deliver_locally(handles, &head.vhost, &reply);
     }
     Ok(())
 }
 
 /// Handles a peer's [`address_exists`] request.
 pub(crate) fn handle_lookup(handles: &PublishHandles, frame: &Frame, to: ReplyTo) {
-    let exists =
-        ReplyHeader::decode(&frame.head).is_ok_and(|head| handles.recipients.find(&head).is_some());
+    let exists = ReplyHeader::decode(&frame.head).is_ok_and(|head| {
+        handles
+            .recipients
+            .find(&head.vhost, &head.address)
+            .is_some()
+    });
     to.send(Frame::from_head(if exists { ADDRESS_EXISTS } else { &[] }));
 }
 
-fn deliver_locally(handles: &Arc<PublishHandles>, head: ReplyHeader, body: &[u8]) -> bool {
-    let Some(recipient) = handles.recipients.find(&head) else {
+fn deliver_locally(handles: &Arc<PublishHandles>, vhost: &str, reply: &Message<'_>) -> bool {
+    let address = str::from_utf8(reply.routing_key).unwrap_or_default();
+    let Some(recipient) = handles.recipients.find(vhost, address) else {
         return true;
     };
     if recipient.waiting_bytes.load(Ordering::Relaxed) >= WAITING_BYTES_MAX {
-        tracing::debug!(
-            vhost = head.vhost,
-            "dropped a direct reply: the client is not reading"
-        );
+        tracing::debug!(vhost, "dropped a direct reply: the client is not reading");
         return false;
     }
-    let bytes = (head.properties.len() + body.len() + REPLY_OVERHEAD) as u64;
+    let bytes = (reply.record_len() + REPLY_OVERHEAD) as u64;
     recipient.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
     handles.alarms.account_memory(0, bytes);
     let reply = DirectReply {
         consumer: recipient.consumer,
-        head,
         // Copy, because a slice would keep the link's whole buffer alive.
-        body: body.to_vec(),
+        record: record_of(reply),
         bytes,
         waiting_bytes: recipient.waiting_bytes.clone(),
         memory: Arc::<Alarms>::downgrade(&handles.alarms),
@@ -248,6 +288,17 @@ mod tests {
         }
     }
 
+    fn message<'a>(address: &'a str, body: &'a [u8]) -> Message<'a> {
+        Message {
+            exchange: b"",
+            routing_key: address.as_bytes(),
+            properties: &[0, 0],
+            body,
+            persistent: false,
+            native: Native::NONE,
+        }
+    }
+
     fn recipient() -> (Recipient, mpsc::UnboundedReceiver<InboxMessage>) {
         let (inbox, mail) = mpsc::unbounded_channel();
         let recipient = Recipient {
@@ -262,10 +313,29 @@ mod tests {
     #[test]
     fn reply_header_encoding_is_stable() {
         let golden = b"\xfe\0\0/\xff\xff\xff\xff\xff\xff\xffa\xff\xff\xff\xff\xff\xff\xff\xee\xff\xff\xff\x02\0\0\0";
-        assert_eq!(head("/", "a").encode().unwrap(), golden);
+        assert_eq!(head("/", "a").encode(REPLY_TAG).unwrap(), golden);
         assert_eq!(ReplyHeader::decode(golden).unwrap(), head("/", "a"));
         for end in 0..golden.len() {
             assert!(ReplyHeader::decode(&golden[..end]).is_err(), "{end}");
+        }
+    }
+
+    #[test]
+    fn only_a_reply_with_a_native_part_is_sent_as_a_record() {
+        let plain = message("a", b"hi");
+        let native = Message {
+            native: Native::from_bytes(b"\x01n"),
+            ..plain
+        };
+        for (reply, tag, bulk) in [
+            (plain, 254, b"hi".to_vec()),
+            (native, 251, record_of(&native)),
+        ] {
+            let frame = encode_frame("/", &reply).unwrap();
+            assert!(is_reply_frame(&frame));
+            assert_eq!((frame.head[0], &frame.bulk[..]), (tag, &bulk[..]));
+            let head = ReplyHeader::decode(&frame.head).unwrap();
+            assert_eq!(decode_reply(&head, &frame).unwrap(), reply);
         }
     }
 
@@ -278,8 +348,8 @@ mod tests {
             send(
                 &node.publish,
                 node.cluster.id(),
-                head("/", &address.name),
-                &body,
+                "/",
+                &message(&address.name, &body),
             )
         };
         assert_eq!((0..70).filter(|_| reply()).count(), 64);
@@ -297,6 +367,6 @@ mod tests {
             .err()
             .unwrap();
         assert!(refusal.text.contains("upgraded"), "{refusal:?}");
-        assert!(!send(&node.publish, NodeId(1), head("/", "a"), b""));
+        assert!(!send(&node.publish, NodeId(1), "/", &message("a", b"")));
     }
 }

@@ -3,13 +3,13 @@
 //!
 //! Cost: a route and its permissions are looked up once per routing table version, and then cached.
 
+use super::outcomes::ItemOutcome;
 use super::routes::{CachedRoute, Hop, RouteCache, RouteKey};
 use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, cc_keys, interceptors};
 use crate::auth::audit::{self, Actor};
 use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
 use crate::cluster::directory::assignment::{RingAssignment, WorkerAddress, slot_of_queue};
-use crate::cluster::inbox::ReplyHeader;
 use crate::publish::replies;
 use crate::stats::protocol::ClientProtocol;
 use smallvec::SmallVec;
@@ -77,7 +77,7 @@ impl Publisher {
         message: &OutgoingMessage<'_>,
         then: impl FnOnce(&mut Self, &OutgoingMessage<'_>, &[Hop], HeaderRouting<'_>) -> R,
     ) -> Result<R, Refusal> {
-        let stamped = interceptors::stamp(&self.handles.cluster, message.properties);
+        let stamped = interceptors::apply(&self.handles.cluster, message);
         let message = &OutgoingMessage {
             properties: stamped.as_deref().unwrap_or(message.properties),
             ..*message
@@ -228,15 +228,17 @@ impl Publisher {
                     .ok()?
                     .without_header("BCC")
             });
-            let head = ReplyHeader {
-                vhost: vhost.to_owned(),
-                address: address.to_owned(),
-                properties: blind
-                    .flatten()
-                    .unwrap_or_else(|| message.properties.to_vec()),
+            let blind = blind.flatten();
+            let reply = OutgoingMessage {
+                routing_key: address.as_bytes(),
+                properties: blind.as_deref().unwrap_or(message.properties),
+                ..*message
             };
-            let is_sent = replies::send(&self.handles, node, head, message.body);
-            self.outcomes.extend(tag.map(|tag| (tag, is_sent)));
+            let outcome = match replies::send(&self.handles, node, vhost, &reply.into()) {
+                true => ItemOutcome::Accepted,
+                false => ItemOutcome::ReplyDropped,
+            };
+            self.outcomes.extend(tag.map(|tag| (tag, outcome)));
         }
         addresses.len() as u32
     }

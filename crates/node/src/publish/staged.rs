@@ -4,6 +4,7 @@ use super::routes::Hop;
 use super::routing::{HeaderRouting, reply_addresses};
 use super::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use warren_model::Refusal;
+use warren_model::message::Native;
 use warren_model::metadata::RecordFlags;
 
 /// A routed message. It is valid only for the publisher that created it.
@@ -12,6 +13,7 @@ pub(crate) struct StagedMessage {
     routing_key: Box<[u8]>,
     properties: Box<[u8]>,
     body: Box<[u8]>,
+    native: Box<[u8]>,
     cc_keys: Box<[u8]>,
     flags: RecordFlags,
     hops: Vec<Hop>,
@@ -39,6 +41,7 @@ impl Publisher {
                     routing_key: message.routing_key.into(),
                     properties: message.properties.into(),
                     body: message.body.into(),
+                    native: message.native.as_bytes().into(),
                     cc_keys: cc_keys.into(),
                     flags,
                     hops: hops.into(),
@@ -67,6 +70,7 @@ impl Publisher {
             routing_key: &staged.routing_key,
             properties: &staged.properties,
             body: &staged.body,
+            native: Native::from_bytes(&staged.native),
         };
         self.dispatch(
             vhost,

@@ -10,6 +10,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
+use warren_host::{PublishOutcome, RejectReason};
 use warren_model::command::QueueLocation;
 use warren_model::{QueueId, QueueRef};
 
@@ -91,6 +92,7 @@ fn enqueue(publisher: &mut Publisher, queue: QueueRef, body: &[u8], sequence: u6
         routing_key: b"k",
         properties: &[0, 0],
         body,
+        native: Native::NONE,
     };
     let hop = publisher.hop(
         &publisher.handles.cluster.current_assignment(),
@@ -162,6 +164,32 @@ async fn internal_publisher_refuses_pending_and_reopens_after_close() {
     assert_eq!(fixture.results(1).await, [(1, PublishResult::Refused)]);
     fixture.send(2, fixture.queue("a"));
     assert_eq!(fixture.results(1).await, [(2, PublishResult::Accepted)]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn refusal_names_its_queue_unless_that_was_deleted() {
+    let fixture = Fixture::new().await;
+    let mut session = StandalonePublisher::open(&fixture.node.publish);
+    // The shard has no leader, so the test supplies the outcome.
+    let shard = ShardId(9);
+    let location = QueueLocation::Shard(shard);
+    for id in [fixture.queue("a").id, QueueId(1), fixture.queue("b").id] {
+        enqueue(&mut session.publisher, QueueRef { id, location }, b"m", 0);
+    }
+    session.publisher.flush();
+    session.publisher.handle_outcome(Some(shard), 1, &[1, 2]);
+    let rejected = PublishOutcome::Rejected {
+        reason: RejectReason::Unavailable,
+        queue: "b",
+    };
+    let mut expected = [
+        PublishOutcome::Accepted,
+        PublishOutcome::QueueDeleted,
+        rejected,
+    ]
+    .into_iter();
+    (session.publisher).report_outcomes(|_, outcome| assert_eq!(Some(outcome), expected.next()));
+    assert_eq!(expected.next(), None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,6 +1,6 @@
 //! Tests for opening and closing channels, and for the frames that a closing channel ignores.
 
-use crate::peer::{Call, M, Peer, close_channel, consume, frame, publish, short};
+use crate::peer::{Call, M, Peer, close_channel, consume, frame, publish, publish_outcome, short};
 use warren_host::{HostReply, HostRequest, ProtocolSession as _, QueueSession as _};
 use warren_model::Refusal;
 use warren_protocol as wire;
@@ -38,7 +38,7 @@ fn frames_after_refused_publish_are_ignored_until_close_completes() {
     ));
     peer.send(&bytes);
     for sequence in 1..=4 {
-        peer.session.confirm(1, sequence, true);
+        peer.session.confirm(1, sequence, publish_outcome(true));
     }
     peer.expect_channel_close(
         1,
@@ -151,11 +151,11 @@ fn late_outcomes_do_not_confirm_on_reopened_channel() {
     peer.session.out().clear();
     for sequence in old {
         assert!(!new.contains(&sequence));
-        peer.session.confirm(1, sequence, true);
+        peer.session.confirm(1, sequence, publish_outcome(true));
     }
     peer.session.flush_confirms();
     peer.expect(&[]);
-    peer.session.confirm(1, new[0], true);
+    peer.session.confirm(1, new[0], publish_outcome(true));
     peer.session.flush_confirms();
     peer.expect(&[M(
         1,

@@ -2,8 +2,8 @@
 //! treats frames in the meantime.
 
 use crate::peer::{
-    B, Call, H, M, Peer, close_channel, close_connection, consume, frame, message, publish, short,
-    start_ok,
+    B, Call, H, M, Peer, close_channel, close_connection, consume, frame, message, publish,
+    publish_outcome, short, start_ok,
 };
 use warren_host::{
     ConsumerSession as _, GetDelivery, HostReply, HostRequest, LoginError, ProtocolSession as _,
@@ -223,7 +223,7 @@ fn close_flushes_due_confirms_and_ignores_later_outcomes() {
             }
             .into(),
         )]);
-        peer.session.confirm(1, 2, true);
+        peer.session.confirm(1, 2, publish_outcome(true));
         peer.session.flush_confirms();
         peer.expect(&[]);
         peer.reply(HostReply::Done);
@@ -244,10 +244,10 @@ fn close_flushes_due_confirms_and_ignores_later_outcomes() {
             panic!()
         };
         assert!(sequence > 2, "{sequence}");
-        peer.session.confirm(1, 2, true);
+        peer.session.confirm(1, 2, publish_outcome(true));
         peer.session.flush_confirms();
         peer.expect(&[]);
-        peer.session.confirm(1, sequence, true);
+        peer.session.confirm(1, sequence, publish_outcome(true));
         peer.session.flush_confirms();
         peer.expect(&[M(
             1,
@@ -421,7 +421,7 @@ fn connection_close_ok_waits_for_fence_and_ignores_other_events() {
     peer.send(b"no frame at all");
     peer.session.force_close("shutdown", &mut peer.host);
     peer.session.set_blocked(Some("low on memory"));
-    peer.session.confirm(2, 1, true);
+    peer.session.confirm(2, 1, publish_outcome(true));
     peer.session.flush_confirms();
     peer.session.resume(&mut peer.host);
     peer.deliver(consumer, 12, false);

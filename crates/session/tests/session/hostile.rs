@@ -2,8 +2,8 @@
 //! session must never panic and must write only complete frames.
 
 use crate::peer::{
-    B, H, M, Peer, consume, frame, frames, message, opening, publish, publish_in_pieces, queue_ref,
-    short,
+    B, H, M, Peer, consume, frame, frames, message, opening, publish, publish_in_pieces,
+    publish_outcome, queue_ref, short,
 };
 use warren_host::{
     ConsumerDelivery, ConsumerSession as _, GetDelivery, HostReply, HostRequest,
@@ -277,7 +277,11 @@ fn random_host_event(peer: &mut Peer, rng: &mut Rng) {
         6 => session.request_permits(consumer, host),
         7 => session.return_permits(consumer, rng.next_u64() as u32, host),
         8 => session.cancel_consumer(consumer, host),
-        9 => session.confirm(number, rng.below_usize(10) as u64, rng.one_in(2)),
+        9 => session.confirm(
+            number,
+            rng.below_usize(10) as u64,
+            publish_outcome(rng.one_in(2)),
+        ),
         10 => session.flush_confirms(),
         _ => {
             host.defer_all = rng.one_in(4);

@@ -3,9 +3,9 @@
 pub use crate::host::*;
 use warren_host::{
     ConsumerDelivery, ConsumerSession as _, HostReply, HostRequest, ProtocolSession as _,
-    QueueSession as _,
+    PublishOutcome, QueueSession as _, RejectReason,
 };
-use warren_model::message::Message;
+use warren_model::message::{Message, Native};
 use warren_model::{Command, CommandOutcome};
 use warren_protocol as wire;
 use warren_protocol::{
@@ -337,6 +337,14 @@ pub fn consume(tag: &str, no_ack: bool) -> wire::BasicConsume<'_> {
     }
 }
 
+pub fn publish_outcome(is_accepted: bool) -> PublishOutcome<'static> {
+    let (reason, queue) = (RejectReason::MaxLength, "q");
+    match is_accepted {
+        true => PublishOutcome::Accepted,
+        false => PublishOutcome::Rejected { reason, queue },
+    }
+}
+
 pub fn message(body: &[u8]) -> Message<'_> {
     Message {
         exchange: b"x",
@@ -344,6 +352,7 @@ pub fn message(body: &[u8]) -> Message<'_> {
         properties: &[0, 0],
         body,
         persistent: false,
+        native: Native::NONE,
     }
 }
 

@@ -1,6 +1,8 @@
 //! Tests for publishing: validation, returns, confirms, and back-pressure from the host.
 
-use crate::peer::{B, Call, H, M, Peer, frame, frames, publish, publish_in_pieces, short};
+use crate::peer::{
+    B, Call, H, M, Peer, frame, frames, publish, publish_in_pieces, publish_outcome, short,
+};
 use std::collections::BTreeMap;
 use warren_host::{ProtocolSession as _, QueueSession as _};
 use warren_protocol as wire;
@@ -52,7 +54,7 @@ fn return_is_complete_and_precedes_its_ack() {
     peer.send(&publish_in_pieces(1, method, &[0x10, 0, 2], &body, || 4000));
     peer.send(&publish(1, "void", "k", true, b""));
     peer.send(&publish(1, "void", "k", false, b"dropped"));
-    peer.session.confirm(1, 1, true);
+    peer.session.confirm(1, 1, publish_outcome(true));
     peer.session.flush_confirms();
     peer.session.flush_confirms();
     peer.expect(&[
@@ -117,7 +119,7 @@ fn random_outcomes_confirm_each_publish_exactly_once() {
                     .is_some_and(|(number, _)| *number <= offered)
                 {
                     let (number, ok) = outcomes.remove(index);
-                    peer.session.confirm(1, number, ok);
+                    peer.session.confirm(1, number, publish_outcome(ok));
                 }
             }
             peer.session.flush_confirms();

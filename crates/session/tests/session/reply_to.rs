@@ -3,6 +3,7 @@
 
 use crate::peer::*;
 use warren_host::ConsumerSession as _;
+use warren_model::message::Message;
 use warren_protocol::{self as wire, Properties};
 use warren_session::REPLY_TO;
 
@@ -46,6 +47,14 @@ fn request(peer: &mut Peer, channel: u16, reply_to: &str) {
     ));
 }
 
+fn direct_reply(body: &[u8]) -> Message<'_> {
+    Message {
+        exchange: b"",
+        routing_key: ADDRESS.as_bytes(),
+        ..message(body)
+    }
+}
+
 #[test]
 fn publish_on_consumer_channel_carries_reply_address() {
     let mut peer = caller();
@@ -65,7 +74,7 @@ fn publish_on_consumer_channel_carries_reply_address() {
 fn replies_are_dropped_after_consumer_is_cancelled() {
     let mut peer = caller();
     let consumer_tag = short("r");
-    peer.session.deliver_reply(1, ADDRESS, &[0, 0], b"pong");
+    peer.session.deliver_reply(1, &direct_reply(b"pong"));
     let deliver = wire::BasicDeliver {
         consumer_tag,
         delivery_tag: 1,
@@ -82,7 +91,7 @@ fn replies_are_dropped_after_consumer_is_cancelled() {
         },
     );
     peer.reply_all();
-    peer.session.deliver_reply(1, ADDRESS, &[0, 0], b"late");
+    peer.session.deliver_reply(1, &direct_reply(b"late"));
     request(&mut peer, 1, REPLY_TO);
     peer.expect_channel_close(1, 406, NO_CONSUMER, (60, 40));
 }

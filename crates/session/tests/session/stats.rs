@@ -1,6 +1,6 @@
 //! Tests for channel and consumer statistics.
 
-use crate::peer::{Peer, publish};
+use crate::peer::{Peer, publish, publish_outcome};
 use warren_host::{
     ConsumerSession as _, HostReply, MessageCounts, ProtocolSession as _, QueueSession as _,
 };
@@ -20,7 +20,7 @@ fn session_counts_include_closed_channels() {
     peer.send(&publish(1, "void", "k", true, b"2"));
     peer.send(&publish(1, "void", "k", false, b"3"));
     assert_eq!(channel(&peer, 1).unconfirmed, 1);
-    peer.session.confirm(1, 1, true);
+    peer.session.confirm(1, 1, publish_outcome(true));
     peer.session.flush_confirms();
     peer.session.out().clear();
 

@@ -22,6 +22,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 use warren_api_types::doctor::{Alarm, Alarms, CheckResult};
+use warren_model::message::Native;
 use warren_node::{Node, NodeInfo, SocketKind};
 use warren_routing::NodeRecord;
 
@@ -237,7 +238,8 @@ pub(crate) async fn protocol_listener(
 fn canonical_protocol(name: &str) -> String {
     match name.to_ascii_lowercase().as_str() {
         "amqp091" | "amqp0.9.1" | "amqp-0-9-1" | "amqp0-9-1" | "amqp0_9_1" => "amqp",
-        "amqps" | "amqp091/ssl" => "amqp/ssl",
+        "amqp10" | "amqp1.0" | "amqp-1-0" | "amqp1-0" | "amqp1_0" => "amqp",
+        "amqps" | "amqp091/ssl" | "amqp10/ssl" => "amqp/ssl",
         "prometheus" => "http/prometheus",
         "streams" => "stream",
         "management" | "management_ui" | "ui" | "http_api" | "http1" | "http1.1" => "http",
@@ -365,6 +367,7 @@ pub(crate) async fn aliveness(
         routing_key: ALIVENESS_QUEUE.as_bytes(),
         properties: &[0, 0],
         body: b"test_message",
+        native: Native::NONE,
     };
     let routed = crate::api::messages::publish_as(&node, &login, &vhost, &message).await?;
     let got = client.get(ALIVENESS_QUEUE).await?;

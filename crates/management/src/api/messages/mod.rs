@@ -37,6 +37,7 @@ use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
+use warren_model::message::Native;
 use warren_node::{Node, OutgoingMessage, PublishError};
 
 /// A request stops fetching messages once their bodies and decoded properties total this many bytes.
@@ -63,6 +64,7 @@ pub(crate) async fn publish(
         routing_key: key.as_bytes(),
         properties: &properties,
         body: &payload,
+        native: Native::NONE,
     };
     let routed = publish_as(&node, &login, &vhost, &message).await?;
     Ok(Json(json!({"routed": routed})))

@@ -2,7 +2,7 @@
 //!
 //! A row has the fields of a fetched message. Where JSON would change the exchange, the routing key
 //! or the properties, the row also has their exact bytes in a field that ends in `_base64`, which
-//! the import prefers.
+//! the import prefers. `native_base64` holds the native part of a message from an AMQP 1.0 sender.
 
 use super::{optional_u64, parse_properties, publish_error, take_payload};
 use crate::api::topology::queues;
@@ -18,7 +18,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use warren_model::QueueRef;
-use warren_model::message::{MalformedRecord, Message};
+use warren_model::message::{MalformedRecord, Message, Native};
 use warren_node::{OutgoingMessage, StoredMessage, audit};
 use warren_queue::headers::rewrite_for_delivery;
 
@@ -49,6 +49,9 @@ pub fn export_message(
     });
     for (name, value) in exact_fields(message.exchange, message.routing_key, message.properties) {
         row[name] = value;
+    }
+    if !message.native.is_empty() {
+        row["native_base64"] = STANDARD.encode(message.native.as_bytes()).into();
     }
     if let Some(due_ms) = stored.due_ms {
         row["deliver_at_ms"] = due_ms.into();
@@ -110,6 +113,7 @@ struct ImportedMessage {
     routing_key: Vec<u8>,
     properties: Vec<u8>,
     body: Vec<u8>,
+    native: Vec<u8>,
     due_ms: u64,
 }
 
@@ -123,6 +127,7 @@ impl ImportedMessage {
             exchange: short_string(&row, "exchange")?,
             routing_key: short_string(&row, "routing_key")?,
             properties: exact(&row, "properties")?.map_or_else(|| parse_properties(&row), Ok)?,
+            native: exact(&row, "native")?.unwrap_or_default(),
             due_ms: optional_u64(&row, "deliver_at_ms")?.unwrap_or(0),
             body: take_payload(&mut row)?,
         })
@@ -134,6 +139,7 @@ impl ImportedMessage {
             routing_key: &self.routing_key,
             properties: &self.properties,
             body: &self.body,
+            native: Native::from_bytes(&self.native),
         };
         (message, self.due_ms)
     }

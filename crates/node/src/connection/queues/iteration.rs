@@ -8,6 +8,7 @@ use crate::connection::driver::socket::ClientSocket;
 use crate::publish::replies;
 use tokio::time::Instant;
 use warren_host::QueueSession;
+use warren_model::message::Message;
 
 impl QueueClient {
     /// Starts the logs and events of a connection that has completed its handshake.
@@ -150,11 +151,13 @@ fn deliver_reply<S>(
     reply: &DirectReply,
     socket: &mut ClientSocket<S>,
 ) {
-    let (before, head) = (session.out().len(), &reply.head);
+    let before = session.out().len();
     // Other inbox messages flush waiting replies into the output, and unlike deliveries, replies
     // are not bounded by credit.
-    if (socket.pending(session.out()) as u64) < replies::WAITING_BYTES_MAX {
-        session.deliver_reply(reply.consumer, &head.address, &head.properties, &reply.body);
+    if (socket.pending(session.out()) as u64) < replies::WAITING_BYTES_MAX
+        && let Ok(message) = Message::read(&reply.record, 0)
+    {
+        session.deliver_reply(reply.consumer, &message);
     }
     socket.record_deliveries(session.out().len() - before);
 }

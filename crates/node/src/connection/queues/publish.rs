@@ -7,7 +7,7 @@ use crate::connection::driver::BLOCKED_RETRY_DELAY;
 use crate::publish::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_host::{NoLease, Publish, PublishStatus, Publishing, QueueSession};
+use warren_host::{NoLease, Publish, PublishOutcome, PublishStatus, Publishing, QueueSession};
 use warren_routing::RouteError;
 
 /// How long a publish waits for an exchange to finish replaying its history.
@@ -94,6 +94,7 @@ impl QueueClient {
             routing_key: publish.routing_key,
             properties: publish.properties,
             body: publish.body,
+            native: publish.native,
         };
         let series = publish.channel;
         self.publisher.firehose.channel = series;
@@ -257,12 +258,14 @@ impl QueueClient {
         // Frames that were queued behind a get have now been processed, and there may be no further
         // iteration to flush them.
         self.flush_or_hold();
-        for (tag, is_accepted) in self.publisher.outcomes() {
-            match tag.series {
-                COMMITS => self.transactions.record_outcome(tag.sequence, is_accepted),
-                channel => session.confirm(channel, tag.sequence, is_accepted),
-            }
-        }
+        self.publisher
+            .report_outcomes(|tag, outcome| match tag.series {
+                COMMITS => {
+                    let is_accepted = outcome == PublishOutcome::Accepted;
+                    self.transactions.record_outcome(tag.sequence, is_accepted);
+                }
+                channel => session.confirm(channel, tag.sequence, outcome),
+            });
         for reply in self.transactions.take_replies() {
             // The connection owns the receiver, so this cannot fail.
             let _ = self.inbox.send(reply);

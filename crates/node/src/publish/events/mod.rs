@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
+use warren_model::message::Native;
 use warren_model::{Incarnation, NodeId, SessionId};
 use warren_routing::{EVENT_EXCHANGE, RecordChange};
 
@@ -289,6 +290,7 @@ impl EventTask {
                     routing_key: waiting.event.key().as_bytes(),
                     properties: &waiting.event.properties(waiting.at_ms, frame_max),
                     body: &[],
+                    native: Native::NONE,
                 };
                 for vhost in &vhosts {
                     if !self.published_in.contains(vhost)

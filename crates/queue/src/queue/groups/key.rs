@@ -100,6 +100,7 @@ mod tests {
             properties: &properties,
             body: b"",
             persistent: true,
+            native: warren_model::message::Native::NONE,
         };
         message.append(&mut record);
         for (setting, key) in [

@@ -9,7 +9,7 @@ use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use std::collections::BTreeMap;
 use std::ops::Range;
-use warren_model::message::Message;
+use warren_model::message::{Message, Native};
 use warren_model::metadata::RecordMetadata;
 use warren_model::{FeatureLevel, QueueId, QueueSettings};
 use warren_queue::{OrderProperties, stored};
@@ -69,6 +69,7 @@ fn record(metadata: RecordMetadata, body: &[u8]) -> Vec<u8> {
         properties: &[0, 0],
         body,
         persistent: true,
+        native: Native::NONE,
     };
     let mut record = Vec::new();
     message.append(&mut record);

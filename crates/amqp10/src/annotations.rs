@@ -1,0 +1,116 @@
+//! Builds the message annotations of a delivery.
+//!
+//! Queues record deaths, delays, offsets and the annotations of `modified` only in a record's AMQP
+//! 0-9-1 headers. To find those changes, the publisher's sections are converted again and compared
+//! with the headers. A header that differs replaces the publisher's annotation, and every other
+//! annotation keeps its value and type.
+
+use crate::encode::Encoder;
+use crate::from_amqp091::{text, write_deaths, write_field};
+use crate::headers::HeaderWriter;
+use crate::names;
+use crate::native::NativeSections;
+use crate::sections::SectionKind;
+use crate::value::{Elements, Value};
+use std::collections::BTreeMap;
+use warren_model::message::Message;
+use warren_protocol::{Table, Value as Field};
+
+/// The annotations of a stored message.
+#[derive(Default)]
+pub(crate) struct Annotations<'a> {
+    /// The map that an AMQP 1.0 publisher sent.
+    published: Elements<'a>,
+    /// Header values by the name of their annotation. They take precedence.
+    headers: BTreeMap<&'a [u8], Field<'a>>,
+}
+
+impl<'a> Annotations<'a> {
+    /// Returns the annotations of an AMQP 0-9-1 message whose `type` property is `kind`.
+    pub(crate) fn convert(kind: Option<&'a [u8]>, headers: Table<'a>) -> Self {
+        let mut headers = by_annotation_name(headers);
+        headers.extend(kind.map(|kind| (names::BASIC_TYPE, Field::LongStr(kind))));
+        Self {
+            headers,
+            ..Self::default()
+        }
+    }
+
+    /// Returns the annotations of an AMQP 1.0 message whose record now has these headers.
+    pub(crate) fn merge(native: NativeSections<'a>, headers: Table<'a>) -> Self {
+        let mut headers = by_annotation_name(headers);
+        if headers.is_empty() && !native.has_annotations() {
+            return Self::default();
+        }
+        let sections = native.sections();
+        let mut converted = HeaderWriter::for_link(&sections);
+        converted.put_sections(&sections);
+        let original = by_annotation_name(converted.table());
+        // A client that copies a stream may have sent an equal offset as an application property.
+        headers.retain(|name, value| {
+            matches!((*name, *value), (names::STREAM_OFFSET, Field::I64(_)))
+                || original.get(name).is_none_or(|old| *old != *value)
+        });
+        Self {
+            published: sections.annotations,
+            headers,
+        }
+    }
+
+    /// Appends the section, with the message's route and the number of times that it was returned.
+    pub(crate) fn write(&self, message: &Message<'_>, returns: u32, out: &mut Vec<u8>) {
+        let is_replaced =
+            |name: &[u8]| names::PER_DELIVERY.contains(&name) || self.headers.contains_key(name);
+        let mut encoder = Encoder::new(out);
+        encoder.descriptor(SectionKind::MessageAnnotations.descriptor());
+        encoder.map(|map| {
+            map.value(Value::Symbol(names::EXCHANGE))
+                .value(text(message.exchange));
+            map.value(Value::Symbol(names::ROUTING_KEY))
+                .value(text(message.routing_key));
+            if returns > 0 {
+                map.value(Value::Symbol(names::ACQUIRED_COUNT))
+                    .value(Value::Long(returns.into()));
+            }
+            for (key, value) in self.published.pairs() {
+                if !key.as_text().is_some_and(is_replaced) {
+                    map.value(key.as_text().map_or(key, Value::Symbol))
+                        .value(value);
+                }
+            }
+            for (name, value) in &self.headers {
+                write_header(name, *value, map);
+            }
+        });
+    }
+}
+
+fn write_header(name: &[u8], value: Field<'_>, map: &mut Encoder<'_>) {
+    map.value(Value::Symbol(name));
+    match (name, value) {
+        (names::DEATH_ANNOTATION, Field::Array(deaths)) => write_deaths(deaths, map),
+        (names::RECEIVED_TIME_ANNOTATION, Field::I64(ms)) => {
+            map.value(Value::Timestamp(ms));
+        }
+        _ => write_field(value, 0, map),
+    }
+}
+
+/// Returns the headers that correspond to annotations. If a name repeats, the last value applies,
+/// because the broker appends its headers.
+fn by_annotation_name(headers: Table<'_>) -> BTreeMap<&[u8], Field<'_>> {
+    let mut found = BTreeMap::new();
+    for (header, value) in headers {
+        let name = match (header.as_bytes(), value) {
+            (b"CC", Field::Array(_)) => names::CC,
+            (names::DEATH_HEADER, Field::Array(_)) => names::DEATH_ANNOTATION,
+            (names::RECEIVED_TIME_HEADER, Field::I64(_)) => names::RECEIVED_TIME_ANNOTATION,
+            (names::BASIC_TYPE | names::CC, _) => continue,
+            (name, _) if names::PER_DELIVERY.contains(&name) => continue,
+            (name @ [b'x', b'-', ..], _) if header.is_utf8() => name,
+            _ => continue,
+        };
+        found.insert(name, value);
+    }
+    found
+}

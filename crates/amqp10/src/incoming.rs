@@ -1,0 +1,224 @@
+//! Validates a message from an AMQP 1.0 sender, and converts it to the parts of a record: AMQP 0-9-1
+//! properties, a body and a [native part](crate::native).
+
+use crate::headers::{Dialect, HeaderWriter};
+use crate::names::{self, property};
+use crate::native::{self, NativeSections};
+use crate::sections::Sections;
+use crate::to_amqp091::{append_record, encode_properties, to_amqp091};
+use crate::value::{DecodeError, Elements, Value};
+use std::borrow::Cow;
+use warren_model::message::Native;
+use warren_protocol::{ShortStr, header_frame_len};
+
+/// Maximum size of a message's annotations, properties, footer and section headers together.
+pub const METADATA_BYTES_MAX: usize = 128 << 10;
+/// Room in the content header for the delay that the node derives from `x-opt-delivery-time`.
+const DELAY_HEADER_BYTES: usize = 32;
+
+/// The reason why a message, or the annotations of a `modified` outcome, are refused.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum MessageError {
+    /// The bytes are not a message.
+    #[error("failed to decode the message: {0}")]
+    Decode(#[from] DecodeError),
+    /// The additional routing keys are malformed.
+    #[error("the annotation x-cc must be a list of strings of at most 255 bytes")]
+    InvalidCc,
+    /// An annotation has a key that the standard reserves.
+    #[error("the key of a message annotation must begin with 'x-'")]
+    InvalidAnnotationKey,
+    /// The metadata is too large, as received or after its conversion to AMQP 0-9-1.
+    #[error("the message's annotations and properties exceed {max} bytes")]
+    MetadataTooLarge {
+        /// The limit in bytes.
+        max: usize,
+    },
+}
+
+/// A valid message that is ready to be published.
+#[derive(Clone, Debug)]
+pub struct IncomingMessage<'a> {
+    /// The `to` property.
+    pub to: Option<&'a [u8]>,
+    /// The `subject` property.
+    pub subject: Option<&'a [u8]>,
+    /// The `user-id` property, unless it is empty. The caller must check it against the sender.
+    pub user_id: Option<&'a [u8]>,
+    cc: Elements<'a>,
+    properties: Vec<u8>,
+    body: Cow<'a, [u8]>,
+    native: Vec<u8>,
+}
+
+impl<'a> IncomingMessage<'a> {
+    /// Validates and converts a message. The body is copied only if it has several data sections.
+    ///
+    /// AMQP 0-9-1 consumers receive the properties in one frame, so they must fit in `frame_max`
+    /// bytes unless that is 0.
+    ///
+    /// # Errors
+    /// See [`MessageError`].
+    pub fn parse(payload: &'a [u8], frame_max: u32) -> Result<Self, MessageError> {
+        let sections = Sections::parse(payload)?;
+        let native = native::encode(payload, &sections)?;
+        check_size(native.len(), METADATA_BYTES_MAX)?;
+        let cc = check_annotations(sections.annotations)?;
+        let mut headers = HeaderWriter::for_link(&sections);
+        let properties = encode_properties(&sections, &mut headers);
+        if let Some(max) = headers.exceeded_limit() {
+            return Err(MessageError::MetadataTooLarge { max });
+        }
+        if frame_max != 0 {
+            let overhead = header_frame_len(DELAY_HEADER_BYTES);
+            check_size(
+                properties.len(),
+                (frame_max as usize).saturating_sub(overhead),
+            )?;
+        }
+        let fields: [_; property::SUBJECT + 1] = sections.properties.fields();
+        Ok(Self {
+            to: fields[property::TO].as_text(),
+            subject: fields[property::SUBJECT].as_text(),
+            user_id: user_id(fields[property::USER_ID])?,
+            cc,
+            properties,
+            body: join(sections.body.parts()),
+            native,
+        })
+    }
+
+    /// Returns the AMQP 0-9-1 property list.
+    #[must_use]
+    pub fn properties(&self) -> &[u8] {
+        &self.properties
+    }
+
+    /// Returns the body as an AMQP 0-9-1 consumer receives it.
+    #[must_use]
+    pub fn body(&self) -> &[u8] {
+        &self.body
+    }
+
+    /// Returns the part from which a delivery restores the sections.
+    #[must_use]
+    pub fn native(&self) -> Native<'_> {
+        Native::from_bytes(&self.native)
+    }
+
+    /// Iterates the routing keys of `x-cc`, which are also in the `CC` header of the properties.
+    pub fn cc_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+        self.cc.iter().filter_map(|key| key.as_text())
+    }
+}
+
+/// Like [`to_amqp091`], but the record also has a native part, so that an AMQP 1.0 receiver gets
+/// the bare message of a stream entry unchanged.
+pub fn to_native_record(encoded: &[u8], default_routing_key: &[u8], out: &mut Vec<u8>) {
+    let parsed = Sections::parse(encoded)
+        .and_then(|sections| Ok((sections, native::encode(encoded, &sections)?)));
+    let Ok((sections, native)) = parsed else {
+        return to_amqp091(encoded, default_routing_key, out);
+    };
+    let start = out.len();
+    append_record(
+        &sections,
+        HeaderWriter::for_link(&sections),
+        default_routing_key,
+        out,
+    );
+    Native::from_bytes(&native).append(out, start);
+}
+
+/// Returns the `x-opt-delivery-time` of a message from an AMQP 1.0 sender, in Unix milliseconds.
+#[must_use]
+pub fn delivery_time_ms(native: Native<'_>) -> Option<u64> {
+    let native = NativeSections::decode(native).filter(|native| native.has_annotations())?;
+    delivery_time(native.sections().annotations)
+}
+
+/// The `message-annotations` of a `modified` outcome.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct ModifiedAnnotations {
+    /// The field table entries to merge into the message's headers.
+    pub headers: Vec<u8>,
+    /// The `x-opt-delivery-time`, in Unix milliseconds.
+    pub delivery_time_ms: Option<u64>,
+}
+
+impl ModifiedAnnotations {
+    /// Converts the annotations to headers of at most `bytes_max` bytes. Integers become longs. The
+    /// annotations that the broker maintains are left out, so a receiver cannot reroute a message
+    /// or change its history.
+    ///
+    /// # Errors
+    /// Fails if a key is reserved, or if the headers are too large.
+    pub fn parse(map: Elements<'_>, bytes_max: usize) -> Result<Self, MessageError> {
+        let mut headers = HeaderWriter::new(Dialect::Link, bytes_max);
+        for (key, value) in map.pairs() {
+            let name = annotation_name(key)?;
+            if !names::is_maintained_by_broker(name) {
+                headers.put(
+                    name,
+                    value.as_integer().map_or(value, |n| Value::Long(n as i64)),
+                );
+            }
+        }
+        if let Some(max) = headers.exceeded_limit() {
+            return Err(MessageError::MetadataTooLarge { max });
+        }
+        Ok(Self {
+            headers: headers.table().as_bytes().to_vec(),
+            delivery_time_ms: delivery_time(map),
+        })
+    }
+}
+
+/// Validates the keys and `x-cc`, and returns the elements of the latter.
+fn check_annotations(annotations: Elements<'_>) -> Result<Elements<'_>, MessageError> {
+    let is_key = |key| matches!(key, Value::String(key) if key.len() <= ShortStr::MAX);
+    let mut cc = None;
+    for (key, value) in annotations.pairs() {
+        match (annotation_name(key)?, value, cc) {
+            (names::CC, Value::List(keys), None) if keys.iter().all(is_key) => cc = Some(keys),
+            (names::CC, ..) => return Err(MessageError::InvalidCc),
+            _ => {}
+        }
+    }
+    Ok(cc.unwrap_or_default())
+}
+
+fn annotation_name(key: Value<'_>) -> Result<&[u8], MessageError> {
+    let name = key.as_text().filter(|name| name.starts_with(b"x-"));
+    name.ok_or(MessageError::InvalidAnnotationKey)
+}
+
+/// Any other type is refused, because it would reach the receiver unchecked.
+fn user_id(field: Value<'_>) -> Result<Option<&[u8]>, DecodeError> {
+    if let Value::Binary(id) | Value::String(id) | Value::Symbol(id) = field {
+        return Ok(Some(id).filter(|id| !id.is_empty()));
+    }
+    (field == Value::Null)
+        .then_some(None)
+        .ok_or(DecodeError::InvalidSection)
+}
+
+fn delivery_time(annotations: Elements<'_>) -> Option<u64> {
+    let time = annotations.get(names::DELIVERY_TIME)?;
+    if let Value::Timestamp(ms) = time {
+        return ms.try_into().ok();
+    }
+    time.as_integer()?.min(i64::MAX.into()).try_into().ok()
+}
+
+fn check_size(bytes: usize, max: usize) -> Result<(), MessageError> {
+    (bytes <= max)
+        .then_some(())
+        .ok_or(MessageError::MetadataTooLarge { max })
+}
+
+fn join<'a>(mut parts: impl Iterator<Item = &'a [u8]>) -> Cow<'a, [u8]> {
+    let mut joined = Cow::Borrowed(parts.next().unwrap_or_default());
+    parts.for_each(|part| joined.to_mut().extend_from_slice(part));
+    joined
+}
