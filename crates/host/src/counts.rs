@@ -78,3 +78,24 @@ impl Sub for MessageCounts {
         self.zip_with(earlier, u64::saturating_sub)
     }
 }
+
+/// Current counters and their last two samples, from which the host computes rates.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct SampledCounts {
+    /// The current values.
+    pub now: MessageCounts,
+    last: MessageCounts,
+    before_last: MessageCounts,
+}
+
+impl SampledCounts {
+    /// Takes a sample.
+    pub fn sample(&mut self) {
+        self.before_last = std::mem::replace(&mut self.last, self.now);
+    }
+
+    /// Returns the increase since the second most recent sample.
+    pub fn recent(&self) -> MessageCounts {
+        self.now - self.before_last
+    }
+}

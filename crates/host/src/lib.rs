@@ -13,27 +13,40 @@
 //! A *channel* is a number under which a session groups its publishes, requests and consumers. The
 //! node gives it no meaning, except that [`CONNECTION_CHANNEL`] is reserved.
 //!
+//! The bookkeeping that sessions have in common is here too, such as [`UnackedTags`] and
+//! [`ConsumerProgress`].
+//!
 //! The crate does no I/O, and may depend only on `warren-model`. All calls are statically
 //! dispatched.
 
+mod buffered;
 mod close;
 mod consuming;
 mod counts;
 mod host;
 mod identity;
+mod progress;
 mod publishing;
 mod request;
 mod session;
+mod shrink;
 mod topology;
+mod unacked;
+mod user_name;
 
+pub use buffered::{BufferedBytes, BufferedTotal};
 pub use close::{CloseCause, CloseInitiator};
 pub use consuming::{
     ConsumerDelivery, ConsumerSession, ConsumerStatus, Consuming, GetDelivery, OldestUnacked,
 };
-pub use counts::MessageCounts;
+pub use counts::{MessageCounts, SampledCounts};
 pub use host::{Host, NoLease};
 pub use identity::{Credentials, Identity, LoginError};
+pub use progress::ConsumerProgress;
 pub use publishing::{Publish, PublishOutcome, PublishStatus, Publishing, RejectReason};
 pub use request::{CONNECTION_CHANNEL, HostReply, HostRequest};
 pub use session::{ProtocolSession, QueueSession, SessionView, Stage};
+pub use shrink::{BYTES_KEPT, shrink_if_sparse};
 pub use topology::{DeclareCheck, Topology};
+pub use unacked::{LOST_POSITION, Unacked, UnackedTags};
+pub use user_name::{LoginRefusal, check_user_id, password_login};

@@ -26,6 +26,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-session", &["warren-host"]),
     ("warren-amqp10", &["warren-model"]),
     ("warren-amqp10-client", &["warren-amqp10"]),
+    ("warren-amqp10-session", &["warren-amqp10", "warren-host"]),
     ("warren-stream-protocol", &["warren-amqp10", "warren-host"]),
     ("warren-backup", &["warren-model"]),
     ("warren-routing", &["warren-model"]),
@@ -52,6 +53,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         "warren-node",
         &[
             "warren-session",
+            "warren-amqp10-session",
             "warren-stream-protocol",
             "warren-consensus",
             "warren-backup",
@@ -128,6 +130,7 @@ const PURE: &[&str] = &[
     "warren-host",
     "warren-session",
     "warren-amqp10",
+    "warren-amqp10-session",
     "warren-stream-protocol",
     "warren-routing",
     "warren-queue",

@@ -1,0 +1,135 @@
+//! Back-pressure on a connection that must keep reading, because its receivers' settlements and
+//! flows arrive between its senders' transfers.
+//!
+//! A message that the host cannot take waits in its link's backlog. The brakes then apply in this
+//! order:
+//! 1. The link gets no more credit.
+//! 2. When the backlogs are nearly full, no session's window is renewed. An alarm closes the windows
+//!    at once.
+//! 3. When they are full, input stops at the next transfer.
+
+use super::{Connection, ConnectionCore};
+use crate::limits::{ALARM_BACKLOG_BYTES_MAX, BACKLOG_BYTES_MAX, EXHAUSTED_BACKLOG_BYTES_MAX};
+use warren_amqp10::Transfer;
+use warren_host::Host;
+
+/// The unconfirmed bytes at which the host's window counts as full. The host reports its window only
+/// once per iteration, in which a whole backlog could be published.
+const UNCONFIRMED_BYTES_MAX: u64 = 2 << 20;
+/// The unconfirmed bytes up to which a link ignores a full window, so that a slow queue does not
+/// stop the other links.
+const LINK_RESERVE_BYTES: u64 = 64 << 10;
+/// The reserves of all links together, in addition to one message.
+const RESERVE_BYTES_MAX: u64 = 8 << 20;
+
+/// The reasons why the host wants fewer messages.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Pressure {
+    /// A resource alarm blocks publishes.
+    pub is_alarm: bool,
+    /// Too many of the connection's publishes wait for their outcomes.
+    pub is_window_full: bool,
+    /// The node's connections together buffer too much.
+    pub is_memory_exhausted: bool,
+}
+
+impl Connection {
+    /// Updates the host's state. The start and the end of an alarm send a `flow` on each session.
+    pub fn set_pressure(&mut self, pressure: Pressure) {
+        let before = std::mem::replace(&mut self.core.pressure, pressure);
+        if before.is_alarm != pressure.is_alarm {
+            for session in self.sessions.values_mut() {
+                session.core.follow_alarm(&mut self.core);
+            }
+        }
+    }
+
+    /// Returns whether any of the client's work waits for [`Connection::resume`].
+    pub fn has_backlog(&self) -> bool {
+        self.is_input_stalled || !self.core.blocked.is_empty() || self.has_blocked_partial()
+    }
+
+    /// Returns whether [`Connection::resume`] and [`Connection::input`] should be called now, because
+    /// a reply or an outcome may have ended a wait.
+    pub fn can_resume(&self) -> bool {
+        self.has_host_progressed && self.has_backlog()
+    }
+
+    /// Retries the work that has waited for the host.
+    pub fn resume(&mut self, host: &mut impl Host) {
+        self.has_host_progressed = false;
+        for id in std::mem::take(&mut self.core.blocked) {
+            self.with_link(id, host, |_, _| Ok(()));
+        }
+        self.let_partial_transfers_finish(host);
+    }
+
+    /// Publishes the backlogs regardless of the host's window, after the socket has closed.
+    pub fn finish_publishes(&mut self, host: &mut impl Host) {
+        self.core.is_ending = true;
+        self.resume(host);
+    }
+
+    /// Returns the size of the complete messages that wait for the host.
+    pub fn backlog_bytes(&self) -> u64 {
+        self.core.buffered.backlog.get()
+    }
+
+    /// Returns the size of the messages that wait for the client's session windows.
+    pub fn waiting_delivery_bytes(&self) -> u64 {
+        self.core.buffered.deliveries.get() + self.core.buffered.responses.get()
+    }
+
+    /// Returns how many bytes of waiting deliveries were written since the last call.
+    pub fn take_delivery_bytes(&mut self) -> usize {
+        std::mem::take(&mut self.core.delivery_bytes)
+    }
+
+    fn has_blocked_partial(&self) -> bool {
+        self.core.pressure.is_alarm && self.core.buffered.partial.get() > 0
+    }
+
+    /// Partly received messages may be the cause of an alarm, which then ends only if they finish.
+    /// Their sessions get one frame at a time, so that no further message follows.
+    pub(super) fn let_partial_transfers_finish(&mut self, host: &mut impl Host) {
+        if self.has_blocked_partial() && !self.is_input_stalled {
+            for session in self.sessions.values_mut() {
+                if session.core.incoming_window() == 0
+                    && session.links.values().any(|link| link.has_partial())
+                    && host.can_buffer_content(true)
+                {
+                    session.core.set_incoming_window(1, &mut self.core);
+                }
+            }
+        }
+    }
+}
+
+impl ConnectionCore {
+    /// Returns whether there is memory for a transfer, in case it must be buffered.
+    #[inline]
+    pub(super) fn can_buffer(&self, transfer: &Transfer<'_>, host: &mut impl Host) -> bool {
+        let limit = match (self.pressure.is_memory_exhausted, self.pressure.is_alarm) {
+            (true, _) if transfer.more && !host.can_buffer_content(true) => return false,
+            (true, _) => EXHAUSTED_BACKLOG_BYTES_MAX,
+            (false, true) => ALARM_BACKLOG_BYTES_MAX,
+            (false, false) => BACKLOG_BYTES_MAX,
+        };
+        self.buffered.backlog.get() < limit
+    }
+
+    /// Returns whether the sessions' incoming windows may be renewed.
+    pub(crate) fn may_renew_windows(&self) -> bool {
+        !self.pressure.is_alarm && self.buffered.backlog.get() < BACKLOG_BYTES_MAX / 4 * 3
+    }
+
+    /// Returns whether the host's window has room for a link with `link_bytes` unconfirmed.
+    #[inline]
+    pub(crate) fn has_room_to_publish(&self, link_bytes: u64) -> bool {
+        let total = self.unconfirmed.bytes();
+        let reserves = RESERVE_BYTES_MAX.saturating_add(self.config.message_max);
+        (!self.pressure.is_window_full && total < UNCONFIRMED_BYTES_MAX)
+            || (link_bytes < LINK_RESERVE_BYTES && total < reserves)
+            || self.is_ending
+    }
+}

@@ -1,0 +1,118 @@
+//! The errors that end a link, a session or the connection.
+
+use crate::terminus::TerminusError;
+use warren_amqp10::{AmqpError, OwnedMap, condition};
+use warren_host::NoLease;
+use warren_model::Refusal;
+use warren_protocol as amqp091;
+
+/// Maximum length in bytes of a description, which may quote the client's input.
+const DESCRIPTION_BYTES_MAX: usize = 1024;
+/// The most that a frame needs besides the description and the `info` of its error.
+const FRAME_OVERHEAD: usize = 128;
+
+/// An error for the client.
+#[derive(Debug, thiserror::Error)]
+#[error("{condition} - {description}")]
+pub(crate) struct Failure {
+    condition: &'static str,
+    description: String,
+    info: OwnedMap,
+}
+
+impl Failure {
+    #[cold]
+    pub(crate) fn new(condition: &'static str, description: impl Into<String>) -> Box<Self> {
+        Box::new(Self {
+            condition,
+            description: truncated(&description.into(), DESCRIPTION_BYTES_MAX).to_owned(),
+            info: OwnedMap::default(),
+        })
+    }
+
+    pub(crate) fn of_refusal(refusal: Refusal) -> Box<Self> {
+        let error = TerminusError::from(refusal);
+        Self::new(error.condition, error.description)
+    }
+
+    pub(crate) fn with_info(mut self: Box<Self>, info: OwnedMap) -> Box<Self> {
+        self.info = info;
+        self
+    }
+
+    /// Returns the error with a description that fits a frame of `frame_max` bytes.
+    pub(crate) fn to_wire(&self, frame_max: u32) -> AmqpError<'_> {
+        let info = self.info.elements();
+        let room = (frame_max as usize).saturating_sub(FRAME_OVERHEAD + info.encoded_len());
+        AmqpError {
+            condition: self.condition,
+            description: Some(truncated(&self.description, room)),
+            info,
+        }
+    }
+
+    /// Returns the nearest AMQP 0-9-1 reply code, by which the host classifies errors.
+    pub(crate) fn code(&self) -> u16 {
+        match self.condition {
+            condition::UNAUTHORIZED_ACCESS => amqp091::ACCESS_REFUSED,
+            condition::NOT_FOUND | condition::RESOURCE_DELETED => amqp091::NOT_FOUND,
+            condition::RESOURCE_LOCKED => amqp091::RESOURCE_LOCKED,
+            condition::FRAMING_ERROR => amqp091::FRAME_ERROR,
+            condition::DECODE_ERROR => amqp091::SYNTAX_ERROR,
+            condition::RESOURCE_LIMIT_EXCEEDED => amqp091::RESOURCE_ERROR,
+            condition::NOT_ALLOWED => amqp091::NOT_ALLOWED,
+            condition::NOT_IMPLEMENTED => amqp091::NOT_IMPLEMENTED,
+            condition::INTERNAL_ERROR => amqp091::INTERNAL_ERROR,
+            condition::CONNECTION_FORCED => amqp091::CONNECTION_FORCED,
+            _ => amqp091::PRECONDITION_FAILED,
+        }
+    }
+}
+
+/// A failure with the endpoint that it ends. Each level handles its own variant, and passes the
+/// others upwards.
+#[derive(Debug)]
+pub(crate) enum ProtocolError {
+    Link(Box<Failure>),
+    Session(Box<Failure>),
+    Connection(Box<Failure>),
+}
+
+pub(crate) type Result<T = ()> = std::result::Result<T, ProtocolError>;
+
+impl ProtocolError {
+    pub(crate) fn link(condition: &'static str, description: impl Into<String>) -> Self {
+        Self::Link(Failure::new(condition, description))
+    }
+
+    pub(crate) fn session(condition: &'static str, description: impl Into<String>) -> Self {
+        Self::Session(Failure::new(condition, description))
+    }
+
+    pub(crate) fn connection(condition: &'static str, description: impl Into<String>) -> Self {
+        Self::Connection(Failure::new(condition, description))
+    }
+}
+
+impl From<TerminusError> for ProtocolError {
+    fn from(error: TerminusError) -> Self {
+        Self::link(error.condition, error.description)
+    }
+}
+
+impl From<Refusal> for ProtocolError {
+    fn from(refusal: Refusal) -> Self {
+        Self::Link(Failure::of_refusal(refusal))
+    }
+}
+
+impl From<NoLease> for ProtocolError {
+    fn from(error: NoLease) -> Self {
+        Self::connection(condition::CONNECTION_FORCED, error.to_string())
+    }
+}
+
+/// Returns the longest prefix of `text` that has at most `bytes` bytes.
+pub(crate) fn truncated(text: &str, bytes: usize) -> &str {
+    &text[..text.floor_char_boundary(bytes)]
+}

@@ -1,0 +1,100 @@
+//! The publishes of a connection that wait for their queues, settled ones included.
+//!
+//! An entry outlives its link and its session, so that the total stays true. Sequence numbers are
+//! never reused. A link or session therefore recognizes the entries of its predecessor with the same
+//! number by their lower sequence numbers.
+
+use crate::error::Failure;
+use std::collections::BTreeMap;
+use warren_amqp10::{OwnedMap, condition};
+use warren_host::{PublishOutcome, RejectReason};
+
+/// The outcome of a message that the client sent.
+#[derive(Debug)]
+pub(crate) enum Outcome {
+    Accepted,
+    Released,
+    Rejected(Box<Failure>),
+}
+
+impl Outcome {
+    #[cold]
+    fn refused_by(queue: &str, reason: RejectReason) -> Self {
+        let failure = match reason {
+            RejectReason::MaxLength => Failure::new(
+                condition::RESOURCE_LIMIT_EXCEEDED,
+                format!("queue '{queue}' exceeded maximum length"),
+            ),
+            RejectReason::Unavailable => Failure::new(
+                condition::PRECONDITION_FAILED,
+                format!("queue '{queue}' is unavailable"),
+            ),
+        };
+        Self::Rejected(failure.with_info(OwnedMap::new(|info| {
+            info.symbol("queue").string(queue);
+            info.symbol("reason").symbol(reason.name());
+        })))
+    }
+}
+
+/// A publish for which the host has outcomes to report.
+#[derive(Debug)]
+pub(crate) struct PendingPublish {
+    pub(crate) handle: u32,
+    /// The delivery id, unless the client has settled the message.
+    pub(crate) delivery_id: Option<u32>,
+    pub(crate) bytes: u64,
+    pub(crate) outcomes_left: u32,
+    /// False if only an exchange's history keeps the message, which then counts as unroutable.
+    pub(crate) has_queue: bool,
+    /// The result of the outcomes so far. It starts as `Released`.
+    pub(crate) outcome: Outcome,
+}
+
+/// The pending publishes by sequence number. A list would grow behind the entry of a slow queue.
+#[derive(Debug, Default)]
+pub(crate) struct Unconfirmed {
+    publishes: BTreeMap<u64, PendingPublish>,
+    last_sequence: u64,
+    bytes: u64,
+}
+
+impl Unconfirmed {
+    pub(crate) fn next_sequence(&self) -> u64 {
+        self.last_sequence + 1
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Adds the publish that has the next sequence number.
+    pub(crate) fn push(&mut self, publish: PendingPublish) {
+        self.last_sequence += 1;
+        self.bytes += publish.bytes;
+        self.publishes.insert(self.last_sequence, publish);
+    }
+
+    /// Records one queue's outcome. Returns the publish if that was its last.
+    pub(crate) fn record(
+        &mut self,
+        sequence: u64,
+        outcome: PublishOutcome<'_>,
+    ) -> Option<PendingPublish> {
+        let publish = self.publishes.get_mut(&sequence)?;
+        match (outcome, &publish.outcome) {
+            (PublishOutcome::QueueDeleted, _) | (_, Outcome::Rejected(_)) => {}
+            (PublishOutcome::Accepted, _) if !publish.has_queue => {}
+            (PublishOutcome::Accepted, _) => publish.outcome = Outcome::Accepted,
+            (PublishOutcome::Rejected { reason, queue }, _) => {
+                publish.outcome = Outcome::refused_by(queue, reason);
+            }
+        }
+        publish.outcomes_left -= 1;
+        if publish.outcomes_left > 0 {
+            return None;
+        }
+        self.bytes -= publish.bytes;
+        self.publishes.remove(&sequence)
+    }
+}
