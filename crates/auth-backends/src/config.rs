@@ -40,7 +40,7 @@ impl InvalidKey {
 
 /// A configured password, which `Debug` does not show.
 #[derive(Clone, Deserialize)]
-pub struct Secret(pub(crate) String);
+pub struct Secret(pub String);
 
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

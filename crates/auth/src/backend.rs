@@ -1,5 +1,6 @@
 //! Backends, and the ordered list in which a node tries them.
 
+use crate::credentials::AnonymousLogin;
 use crate::sign_on::SingleSignOn;
 use crate::{Authorizer, Credentials, Identity};
 use futures::future::BoxFuture;
@@ -16,6 +17,8 @@ pub struct AuthSettings {
     pub sign_on: Option<Arc<dyn SingleSignOn>>,
     /// Whether the HTTP API refuses passwords.
     pub disable_basic_auth: bool,
+    /// The login of clients without credentials, unless they are refused.
+    pub anonymous: Option<AnonymousLogin>,
 }
 
 impl Default for AuthSettings {
@@ -27,6 +30,7 @@ impl Default for AuthSettings {
             }],
             sign_on: None,
             disable_basic_auth: false,
+            anonymous: Some(AnonymousLogin::default()),
         }
     }
 }

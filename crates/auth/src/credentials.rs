@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::Value;
+use std::fmt;
 
 /// A client's proof of its identity. It has no `Debug` implementation, so it cannot be logged.
 #[derive(Clone, Copy)]
@@ -18,6 +19,31 @@ pub enum Credentials<'a> {
     Token(&'a str),
     /// A user whom a client certificate or another backend has already authenticated.
     Verified(&'a str),
+}
+
+/// The credentials of clients that send none. They are checked like any others, so the default admits
+/// only clients that could log in with the well-known password.
+#[derive(Clone)]
+pub struct AnonymousLogin {
+    /// The user name.
+    pub user: String,
+    /// The password, which `Debug` does not show.
+    pub password: String,
+}
+
+impl Default for AnonymousLogin {
+    fn default() -> Self {
+        Self {
+            user: "guest".to_owned(),
+            password: "guest".to_owned(),
+        }
+    }
+}
+
+impl fmt::Debug for AnonymousLogin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("AnonymousLogin").field(&self.user).finish()
+    }
 }
 
 /// Returns `secret` as text if it has the form of a signed JSON Web Token: three parts, of which

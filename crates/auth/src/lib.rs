@@ -16,6 +16,6 @@ pub mod sign_on;
 mod wildcard;
 
 pub use backend::{AuthSettings, Backend, BackendEntry, BackendError, ExternalBackend};
-pub use credentials::{Credentials, as_token};
+pub use credentials::{AnonymousLogin, Credentials, as_token};
 pub use identity::{Access, Authorizer, Grants, Identity, Question};
 pub use scopes::{ScopeError, Scopes};

@@ -9,6 +9,10 @@ use warren_model::{QueueId, Refusal};
 pub trait Identity {
     /// Returns whether to offer a certificate login to this user.
     fn accepts_certificate(&self, user: &str) -> bool;
+    /// Returns whether to offer a login without credentials.
+    fn accepts_anonymous(&self) -> bool {
+        false
+    }
     /// Checks a login. Returns `None` if the check continues asynchronously; the host then passes
     /// the result to the session later.
     fn authenticate(&mut self, credentials: Credentials<'_>) -> Option<Result<(), LoginError>>;
@@ -47,6 +51,8 @@ pub enum Credentials<'a> {
     },
     /// The user that the client's verified TLS certificate names.
     Certificate(&'a str),
+    /// No credentials. The host logs in with the ones that are configured for such clients.
+    Anonymous,
 }
 
 /// Why the host refused a login or a renewal. The text is for the log only, because it may reveal

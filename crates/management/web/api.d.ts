@@ -139,6 +139,8 @@ export type Client = Named & { user: string; node: string; state?: string };
 export type Connection = Client &
   Stats & {
     user_provided_name?: unknown;
+    protocol: string;
+    container_id?: string;
     channels?: number;
     ssl_protocol: string | null;
     auth_mechanism: string;
@@ -146,6 +148,29 @@ export type Connection = Client &
     connected_at: number;
     client_properties: Fields;
   };
+export type AmqpLink = {
+  handle: number;
+  link_name: string;
+  credit: number;
+  delivery_count: number;
+};
+export type AmqpSession = {
+  channel_number: number;
+  incoming_window: number;
+  remote_incoming_window: number;
+  outgoing_unsettled_deliveries: number;
+  incoming_links: (AmqpLink & {
+    target_address: string | null;
+    snd_settle_mode: string;
+    unconfirmed_messages: number;
+  })[];
+  outgoing_links: (AmqpLink & {
+    source_address: string;
+    queue_name: string;
+    send_settled: boolean;
+    filter: { name: unknown; value: unknown }[];
+  })[];
+};
 export type Channel = Client & {
   confirm: boolean;
   transactional: boolean;
@@ -163,7 +188,7 @@ export type Consumer = {
   ack_required: boolean;
   prefetch_count: number;
   activity_status: string;
-  channel_details: { name: string; user: string; node: string };
+  channel_details: Record<"name" | "connection_name" | "protocol" | "user" | "node", string>;
 };
 
 export type Vhost = Totals & {

@@ -132,6 +132,7 @@ pub use stats::publish_totals::PublishTotals;
 pub use stats::queue_rows::QueueStats;
 pub use stats::queue_totals::{MessageTotals, NodeQueueTotals};
 pub use stats::repairs::{DamagedReplica, QuarantinedMessages, RepairReport};
+pub use stats::sessions::{FilterInfo, IncomingLinkInfo, OutgoingLinkInfo, SessionInfo};
 pub use stats::unroutable::UnroutableMessages;
 pub use streams::super_streams;
 pub use warren_consensus::{ElectionLog, LogPosition, RollbackStatus, ShardStatus};

@@ -11,7 +11,9 @@ use crate::{Error, Plugins, Variables};
 use warren_model::units::Quantity;
 
 /// Settings whose text is copied, each with Warren's key. Of several for one key, the first counts.
-const TEXTS: [(&str, &str); 9] = [
+const TEXTS: [(&str, &str); 11] = [
+    ("anonymous_login_user", "auth.anonymous_user"),
+    ("anonymous_login_pass", "auth.anonymous_password"),
     ("cluster_name", "cluster.name"),
     ("default_user", "default.user"),
     ("default_pass", "default.password"),
@@ -117,6 +119,7 @@ impl Conversion {
         }
         conversion.convert_integers()?;
         conversion.convert_watermarks()?;
+        conversion.restrict_anonymous_login();
         conversion.convert_logins()?;
         conversion.convert_auth()?;
         conversion.convert_log()?;

@@ -14,6 +14,7 @@ pub(crate) const PROMETHEUS: &[&str] = &[
 ];
 /// The other plugins whose features Warren has.
 const BUILT_IN: &[&str] = &[
+    "rabbitmq_amqp1_0",
     "rabbitmq_auth_backend_cache",
     "rabbitmq_auth_backend_http",
     "rabbitmq_auth_backend_ldap",

@@ -54,8 +54,12 @@ const REASONS: &[(&[&str], &str)] = &[
         "Warren always offers PLAIN and AMQPLAIN, and EXTERNAL to clients whose certificate names a user",
     ),
     (
-        &["anonymous_login"],
-        "Warren does not offer the ANONYMOUS mechanism",
+        &["session_max", "link_max"],
+        "an AMQP 1.0 connection always has up to 64 sessions, each with up to 256 links",
+    ),
+    (
+        &["amqp1_0."],
+        "it configures the plugin of RabbitMQ 3; Warren's AMQP 1.0 follows RabbitMQ 4",
     ),
     (
         &["auth_ldap.queries"],
@@ -204,16 +208,8 @@ const REASONS: &[(&[&str], &str)] = &[
         "it tunes RabbitMQ's storage or replication; Warren keeps durable queues on three replicas in its own format",
     ),
     (
-        &[
-            "mqtt.",
-            "web_mqtt.",
-            "stomp.",
-            "web_stomp.",
-            "amqp1_0.",
-            "session_max",
-            "link_max",
-        ],
-        "Warren speaks only AMQP 0-9-1 and the stream protocol",
+        &["mqtt.", "web_mqtt.", "stomp.", "web_stomp."],
+        "Warren speaks only AMQP 0-9-1, AMQP 1.0 and the stream protocol",
     ),
     (
         &["stream."],

@@ -37,6 +37,19 @@ impl Conversion {
         Err(Error::invalid(&lost.setting.location, problem))
     }
 
+    /// Turns anonymous logins off if RabbitMQ does not offer them, or if their credentials are
+    /// unusable. Call this before any of `auth_mechanisms` is converted.
+    pub(crate) fn restrict_anonymous_login(&mut self) {
+        let is_listed = (self.settings.remaining.iter())
+            .any(|s| s.is_under("auth_mechanisms") && s.value == "ANONYMOUS");
+        if (self.settings.has_under("auth_mechanisms") && !is_listed)
+            || self.is_skipped("anonymous_login_user")
+            || self.is_skipped("anonymous_login_pass")
+        {
+            self.set("auth.anonymous_user", "none");
+        }
+    }
+
     /// Records the restrictions among the settings that no conversion has taken.
     pub(crate) fn find_restrictions(&mut self) {
         let remaining = self.settings.remaining.iter();

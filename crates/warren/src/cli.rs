@@ -3,7 +3,7 @@
 use clap::{Parser, Subcommand};
 use std::path::PathBuf;
 
-/// A clustered AMQP 0-9-1 message broker, compatible with RabbitMQ clients.
+/// A clustered AMQP message broker, compatible with RabbitMQ clients.
 #[derive(Parser)]
 #[command(
     version,

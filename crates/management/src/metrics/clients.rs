@@ -60,7 +60,7 @@ pub(super) async fn write(out: &mut Exposition, node: &Node, process: &NodeInfo)
         "Consumers on this node's connections",
         |protocol| sum(&connections, protocol, |status| status.consumer_count),
     );
-    let help = "Open channels that have published, or declared stream publishers";
+    let help = "Open channels that have published, AMQP 1.0 senders, or declared stream publishers";
     write_global(out, "publishers", help, |protocol| {
         sum(&connections, protocol, |status| status.publisher_count)
     });

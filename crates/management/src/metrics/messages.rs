@@ -81,7 +81,11 @@ pub(super) const MESSAGES: [(&str, &str, &str, &str); 11] = [
 pub(super) fn write(out: &mut Exposition, node: &Node) {
     write_message_counters(out, node);
     write_publish_counters(out, node);
-    write_sizes(out, node, ClientProtocol::Amqp091);
+    let name = "rabbitmq_message_size_bytes";
+    out.family(name, "histogram", "Body sizes of published messages");
+    for protocol in [ClientProtocol::Amqp091, ClientProtocol::Amqp10] {
+        write_sizes(out, name, node, protocol);
+    }
     let name = "warren_queue_writes_denied_total";
     let help = "Destination queues skipped because the publisher lacks write permission on them";
     out.counter(name, help, node.queue_writes_denied());
@@ -122,7 +126,9 @@ fn write_publish_counters(out: &mut Exposition, node: &Node) {
         "messages_received_confirm_total",
         help,
         |protocol| match protocol {
-            ClientProtocol::Amqp091 => counters.publish_totals(protocol).to_confirm,
+            ClientProtocol::Amqp091 | ClientProtocol::Amqp10 => {
+                counters.publish_totals(protocol).to_confirm
+            }
             // The stream protocol confirms every publish.
             ClientProtocol::Stream => counters.message_counts(protocol).publish,
         },
@@ -134,13 +140,9 @@ fn write_publish_counters(out: &mut Exposition, node: &Node) {
 }
 
 /// Writes the body sizes of a protocol whose messages are routed.
-fn write_sizes(out: &mut Exposition, node: &Node, protocol: ClientProtocol) {
+fn write_sizes(out: &mut Exposition, name: &str, node: &Node, protocol: ClientProtocol) {
     let totals = node.counters().publish_totals(protocol);
-    let (name, label) = (
-        "rabbitmq_message_size_bytes",
-        ("protocol", protocol.metric_label()),
-    );
-    out.family(name, "histogram", "Body sizes of published messages");
+    let label = ("protocol", protocol.metric_label());
     let bounds = PublishTotals::SIZES.iter().map(|(_, label)| *label);
     let mut count = 0;
     for (bound, bucket_count) in bounds.chain(["+Inf"]).zip(totals.by_size) {

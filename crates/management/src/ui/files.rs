@@ -61,6 +61,7 @@ const FILES: &[(&str, &str)] = embedded![
     "parts/routing-history.js",
     "parts/shell.js",
     "parts/stream.js",
+    "parts/sessions.js",
     "parts/table.js",
     "parts/traffic.js",
     "parts/widgets.js",

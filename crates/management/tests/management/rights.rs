@@ -37,7 +37,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         ["--", "--", "++", "++"],
         "get nodes, get nodes/{node}, get nodes/{node}/memory, get nodes/{node}/memory/relative,
         get auth/attempts/{node}, get auth/attempts/{node}/source, get user-limits/{user},
-        get connections/{name}, get connections/{name}/channels, get channels/{name}, get connections/username/{user}, get users/{user}/connections,
+        get connections/{name}, get connections/{name}/channels, get connections/{name}/sessions, get channels/{name}, get connections/username/{user}, get users/{user}/connections,
         get cluster, get ring, get ring/plan, get routing/diff, get ring/what-if/{node},
         get shovels, get shovels/{vhost}, get federation-links, get federation-links/{vhost}, get federation-links/state/down,
         get federation-links/{vhost}/state/down, get federation-upstreams, get health/checks/links,

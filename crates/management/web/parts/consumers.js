@@ -18,8 +18,8 @@ export const consumerColumns = (withVhost) => [
   withVhost && { title: "Virtual host", cell: (c) => c.queue.vhost, sort: "queue.vhost" },
   {
     title: "Channel",
-    cell: ({ channel_details: { name, user, node } }) => [
-      link("channels", name),
+    cell: ({ channel_details: { name, connection_name, protocol, user, node } }) => [
+      protocol === "AMQP 0-9-1" ? link("channels", name) : link("connections", connection_name),
       h("small", "", `${user} at ${node}`),
     ],
     sort: "channel_details.name",

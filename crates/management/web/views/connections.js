@@ -1,6 +1,6 @@
 // The connection list and the connection detail view.
 
-/** @import { Channel, Connection, Page } from "../api.js" */
+/** @import { AmqpSession, Channel, Connection, Page } from "../api.js" */
 /** @import { Column } from "../parts/table.js" */
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
@@ -9,6 +9,7 @@ import { has, scope, session } from "../lib/session.js";
 import { address, View } from "../lib/view.js";
 import { destroyButton } from "../parts/dialog.js";
 import { Listing } from "../parts/listing.js";
+import { AMQP_1_0, sessionCards } from "../parts/sessions.js";
 import { vhostColumn } from "../parts/table.js";
 import { card, facts, fieldTable, heading, link, state } from "../parts/widgets.js";
 import { channelColumns } from "./channels.js";
@@ -44,6 +45,7 @@ const columns = () => [
   vhostColumn(),
   { title: "User name", cell: (c) => c.user, sort: "user" },
   { title: "Node", cell: (c) => c.node, sort: "node", wide: true },
+  { title: "Protocol", cell: (c) => c.protocol, sort: "protocol", wide: true },
   { title: "State", cell: (c) => state(c.state), sort: "state" },
   { title: "Channels", count: (c) => c.channels, sort: "channels", wide: true },
   {
@@ -62,17 +64,21 @@ const columns = () => [
   },
 ];
 
-/** @extends {View<[Connection, Page<Channel>]>} */
+/** @extends {View<[Connection, Page<Channel> | AmqpSession[]]>} */
 export class ConnectionView extends View {
   /** @type {Listing<Channel>} */
   #channels = new Listing(this);
 
+  /** @returns {Promise<[Connection, Page<Channel> | AmqpSession[]]>} */
   async load() {
     const target = path`connections/${this.names[0]}`;
-    return Promise.all([get(target), this.#channels.load(`${target}/channels`)]);
+    /** @type {Connection} */
+    const connection = await get(target);
+    if (connection.protocol === AMQP_1_0) return [connection, await get(`${target}/sessions`)];
+    return [connection, await this.#channels.load(`${target}/channels`)];
   }
 
-  /** @param {[Connection, Page<Channel>]} data */
+  /** @param {[Connection, Page<Channel> | AmqpSession[]]} data */
   render([connection, channels]) {
     const { name, user, vhost } = connection;
     const consequence =
@@ -86,6 +92,8 @@ export class ConnectionView extends View {
     );
     const details = facts({
       Node: connection.node,
+      Protocol: connection.protocol,
+      "Container id": connection.container_id ?? false,
       "Connected at": new Date(connection.connected_at).toLocaleString(),
       Authentication: connection.auth_mechanism,
       "SSL / TLS": connection.ssl_protocol ?? "none",
@@ -105,11 +113,13 @@ export class ConnectionView extends View {
         card("Details", details),
         card("Client properties", fieldTable(connection.client_properties)),
       ),
-      card(
-        "Channels",
-        this.#channels.table(channels, "channels", channelColumns()),
-        this.#channels.pager(channels),
-      ),
+      Array.isArray(channels)
+        ? sessionCards(channels, vhost)
+        : card(
+            "Channels",
+            this.#channels.table(channels, "channels", channelColumns()),
+            this.#channels.pager(channels),
+          ),
     ];
   }
 }

@@ -90,6 +90,24 @@ impl Admin {
             .await
     }
 
+    /// Lists the AMQP 1.0 connection `number` of `node` with its sessions, unless it has ended.
+    /// Returns `None` on timeout.
+    pub async fn sessions(
+        &self,
+        node: NodeId,
+        number: u64,
+        timeout: Duration,
+    ) -> Option<Vec<ConnectionInfo>> {
+        let request = AdminRequest::Connections {
+            after: 0,
+            detail: ConnectionDetail::Sessions,
+            only: Some([number].into()),
+        };
+        let until = Instant::now() + timeout;
+        let page: ConnectionPage = self.cluster.admin_request(node, &request, until).await?;
+        Some(page.items)
+    }
+
     /// Returns process information from all nodes that respond within `timeout`.
     pub async fn processes(&self, timeout: Duration) -> NodeResponses<NodeInfo> {
         let until = Instant::now() + timeout;

@@ -25,12 +25,15 @@ const TURN_IDLE_MAX: Duration = Duration::from_millis(200);
 const TURN_MAX: Duration = Duration::from_secs(5);
 /// The buffers of links that do not count, unless half of the watermark is more.
 const LINK_BYTES_MIN: u64 = 256 << 20;
+/// The limit on all backlogs, unless a quarter of the watermark is more.
+const BACKLOG_BYTES_MIN: u64 = 16 << 20;
 
 /// The totals of a node's connections.
 #[derive(Debug, Default)]
 pub(super) struct BufferTotals {
     unfinished_of_clients: AtomicU64,
     unfinished_of_links: AtomicU64,
+    backlogs: AtomicU64,
     /// Both kinds of buffer of all links, as they were last added to the node's memory.
     links: Mutex<MemoryUse>,
     turn: Mutex<Option<Turn>>,
@@ -171,6 +174,41 @@ impl BufferCharge {
 impl Drop for BufferCharge {
     fn drop(&mut self) {
         self.resize(0, 0);
+    }
+}
+
+/// The blocked publishes that one connection has read in order to reach the frames behind them.
+///
+/// Only the end of an alarm frees them, so they must not prolong it. They count as reclaimable, and
+/// share a limit of their own.
+pub(crate) struct BacklogCharge {
+    alarms: Arc<Alarms>,
+    bytes: u64,
+}
+
+impl BacklogCharge {
+    pub(crate) fn new(alarms: Arc<Alarms>) -> Self {
+        Self { alarms, bytes: 0 }
+    }
+
+    pub(crate) fn set(&mut self, bytes: u64) {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        if before != bytes {
+            self.alarms.account_reclaimable(before, bytes);
+            (self.alarms.buffers.backlogs).fetch_add(bytes.wrapping_sub(before), Relaxed);
+        }
+    }
+
+    /// Returns whether the backlogs of all connections have reached their limit.
+    pub(crate) fn is_exhausted(&self) -> bool {
+        let limit = BACKLOG_BYTES_MIN.max(self.alarms.watermarks.memory_budget() / 4);
+        self.alarms.buffers.backlogs.load(Relaxed) >= limit
+    }
+}
+
+impl Drop for BacklogCharge {
+    fn drop(&mut self) {
+        self.set(0);
     }
 }
 

@@ -200,6 +200,8 @@ pub enum ConnectionDetail {
     Channels,
     /// Connections and their consumers, without channels.
     Consumers,
+    /// Connections and their AMQP 1.0 sessions. Releases without that protocol do not respond.
+    Sessions,
 }
 
 /// An amount of memory or disk space.

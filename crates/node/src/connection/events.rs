@@ -111,6 +111,9 @@ fn describe(key: &'static str, id: SessionId, info: &ConnectionInfo) -> Event {
     if let Some(local) = info.local {
         event = event.with_local(local);
     }
+    if let Some(container_id) = &info.container_id {
+        event = event.with("container_id", container_id.as_str());
+    }
     let properties = Table::parse(&info.client_properties).unwrap_or_default();
     if let Some(Value::LongStr(name)) = properties.get("connection_name") {
         event = event.with("user_provided_name", name);

@@ -84,6 +84,9 @@ pub struct ConnectionInfo {
     pub vhost: String,
     /// SASL mechanism.
     pub mechanism: String,
+    /// The container id of an AMQP 1.0 client.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub container_id: Option<String>,
     /// Client properties, as raw field table entries.
     pub client_properties: Vec<u8>,
     /// Connection time in milliseconds since the Unix epoch.

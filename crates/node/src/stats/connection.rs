@@ -1,6 +1,7 @@
 //! The status of a connection, its channels and its consumers, as its task reports them.
 
 use super::meter::{CountAndRate, MessageStats};
+use super::sessions::SessionInfo;
 use serde::{Deserialize, Serialize};
 
 /// The current state and statistics of a connection.
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct ConnectionStatus {
     /// `running`, `blocked` or `closing`.
     pub state: String,
-    /// Open channels.
+    /// Open channels or AMQP 1.0 sessions.
     pub channel_count: u64,
     /// Declared publishers, or else open channels that have published. Only the node's own metrics
     /// use it, so it is not sent to peers.
@@ -34,6 +35,9 @@ pub struct ConnectionStatus {
     pub channels: Vec<ChannelInfo>,
     /// The connection's consumers, if requested.
     pub consumers: Vec<ConsumerInfo>,
+    /// The sessions of an AMQP 1.0 connection, if requested.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub sessions: Vec<SessionInfo>,
     /// The publishers of a stream protocol connection, if consumers were requested.
     pub stream_publishers: Vec<StreamPublisherInfo>,
     /// The subscriptions of a stream protocol connection, if consumers were requested.
@@ -76,7 +80,7 @@ pub struct ChannelInfo {
 pub struct ConsumerInfo {
     /// The number by which its queue's leader knows it. Earlier releases do not report it.
     pub number: Option<u32>,
-    /// Channel number.
+    /// The host's channel; see [`crate::ClientProtocol::channel_number`].
     pub channel: u16,
     /// Consumer tag.
     pub tag: String,

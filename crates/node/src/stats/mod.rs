@@ -11,6 +11,7 @@ pub(crate) mod publish_totals;
 pub(crate) mod queue_rows;
 pub(crate) mod queue_totals;
 pub(crate) mod repairs;
+pub(crate) mod sessions;
 pub(crate) mod traffic;
 pub(crate) mod unroutable;
 

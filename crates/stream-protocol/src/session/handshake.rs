@@ -112,6 +112,7 @@ impl Session {
                 String::from_utf8_lossy(&user[..user.len().min(NAME_MAX)]).into_owned()
             }
             Credentials::Certificate(user) => user.to_owned(),
+            Credentials::Anonymous => String::new(),
         };
         (self.phase, self.mechanism) = (Phase::Login, mechanism.to_owned());
         if let Some(result) = host.identity().authenticate(credentials) {

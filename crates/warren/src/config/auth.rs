@@ -5,9 +5,9 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_auth::{AuthSettings, Backend, BackendEntry};
+use warren_auth::{AnonymousLogin, AuthSettings, Backend, BackendEntry};
 use warren_auth_backends::config::{
-    Common, HttpBackendSection, InvalidKey, LdapSection, Oauth2Section, SsoSection,
+    Common, HttpBackendSection, InvalidKey, LdapSection, Oauth2Section, Secret, SsoSection,
 };
 use warren_auth_backends::{
     HttpBackend, LdapBackend, Oauth2Backend, OpenIdSignOn, PROVIDER_POOL_SIZE,
@@ -23,6 +23,10 @@ pub struct AuthSection {
     pub permissions_from: BTreeMap<BackendName, BackendName>,
     /// Whether the HTTP API accepts only tokens of the identity provider.
     pub disable_basic_auth: bool,
+    /// The user of clients that send no credentials, or `none` to refuse them.
+    pub anonymous_user: String,
+    /// That user's password.
+    pub anonymous_password: Secret,
     /// How long a service may take to respond, in milliseconds.
     #[serde(deserialize_with = "units::milliseconds")]
     pub timeout_ms: u64,
@@ -47,10 +51,13 @@ pub struct AuthSection {
 
 impl Default for AuthSection {
     fn default() -> Self {
+        let anonymous = AnonymousLogin::default();
         Self {
             backends: vec![BackendName::Internal],
             permissions_from: BTreeMap::new(),
             disable_basic_auth: false,
+            anonymous_user: anonymous.user,
+            anonymous_password: Secret(anonymous.password),
             timeout_ms: 4000,
             cache_s: 15,
             key_refresh_s: 300,
@@ -127,6 +134,10 @@ impl ConfigFile {
             backends: auth.backends.iter().map(entry).collect::<Result<_, _>>()?,
             sign_on: sso.map(|sso| sso as _),
             disable_basic_auth: auth.disable_basic_auth,
+            anonymous: (!matches!(&*auth.anonymous_user, "" | "none")).then(|| AnonymousLogin {
+                user: auth.anonymous_user.clone(),
+                password: auth.anonymous_password.0.clone(),
+            }),
         })
     }
 

@@ -79,7 +79,7 @@ pub enum ListenerKind {
 /// The messaging protocol that a listener accepts.
 #[derive(Clone)]
 pub enum Service {
-    /// AMQP 0-9-1.
+    /// AMQP 0-9-1 and AMQP 1.0.
     Amqp,
     /// The stream protocol.
     Stream(Arc<StreamListener>),
@@ -267,7 +267,7 @@ async fn accept_tls(
     None
 }
 
-/// Says whose certificate has expired, which the errors of rustls leave to the reader.
+/// Returns the remedy for an error of rustls whose text leaves the cause unclear.
 fn tls_remedy(error: &std::io::Error) -> Option<&'static str> {
     use rustls::CertificateError::{Expired, ExpiredContext};
     use rustls::Error::{AlertReceived, InvalidCertificate};
@@ -276,6 +276,10 @@ fn tls_remedy(error: &std::io::Error) -> Option<&'static str> {
         Some("the client's certificate has expired; renew it")
     } else if *error == AlertReceived(rustls::AlertDescription::CertificateExpired) {
         Some("this node's certificate has expired; renew client_tls.certificate")
+    } else if *error == rustls::PeerMisbehaved::ServerNameMustContainOneHostName.into() {
+        Some(
+            "the client's TLS server name is not a host name, perhaps `vhost:NAME`; set it to this node's",
+        )
     } else {
         None
     }

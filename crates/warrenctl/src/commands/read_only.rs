@@ -176,7 +176,7 @@ pub(super) fn is_read_only(noun: &Noun) -> bool {
         Noun::Connection(verb) => {
             use connection::Verb::*;
             match verb {
-                List(_) | Show(_) => true,
+                List(_) | Show(_) | Links(_) => true,
                 Close(_) | CloseAll(_) => false,
             }
         }

@@ -12,13 +12,14 @@ use anyhow::{Context as _, Result};
 const CONNECTION: &str = "crates/node/src/connection";
 
 /// Each adapter's directory, and the crate of its protocol.
-const ADAPTERS: [(&str, &str); 2] = [
+const ADAPTERS: [(&str, &str); 3] = [
     ("amqp091", "warren_session"),
+    ("amqp10", "warren_amqp10_session"),
     ("stream", "warren_stream_protocol"),
 ];
 
-/// The crates of the protocols that have no adapter.
-const CODECS: [&str; 1] = ["warren_amqp10"];
+/// The codecs that are crates of their own, each after the adapter that may import it.
+const CODECS: [(&str, &str); 1] = [("amqp10", "warren_amqp10")];
 
 /// Returns a message for each forbidden import in the repository at `root`.
 pub fn violations(root: &Path) -> Result<Vec<String>> {
@@ -56,7 +57,10 @@ fn forbidden_imports(file: &Path, text: &str) -> Vec<&'static str> {
             (line.match_indices(path)).any(|(at, _)| !line[at + path.len()..].starts_with(is_name))
         })
     };
-    let mut found: Vec<_> = CODECS.into_iter().filter(|codec| names(codec)).collect();
+    let mut found: Vec<_> = (CODECS.into_iter())
+        .filter(|(adapter, codec)| !file.starts_with(adapter) && names(codec))
+        .map(|(_, codec)| codec)
+        .collect();
     for (adapter, protocol) in ADAPTERS {
         if !file.starts_with(adapter) {
             let parents = ["connection", "super"];

@@ -8,7 +8,7 @@
 use crate::auth::access::{Access, current_actor};
 use crate::error::Error;
 use crate::json::arguments;
-use crate::json::stats::put_counter;
+use crate::json::stats::{channel_stats_json, put_counter};
 use crate::limits::PEER_TIMEOUT;
 use crate::server::extract::{NodeState, PathParams, QueryParams};
 use crate::server::listing::Listing;
@@ -20,7 +20,7 @@ use serde_json::{Map, Value, json};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use warren_model::NodeId;
-use warren_node::{ConnectionDetail, ConnectionInfo, ConnectionStatus, Node};
+use warren_node::{ClientProtocol, ConnectionDetail, ConnectionInfo, ConnectionStatus, Node};
 
 /// Response header that lists the nodes that did not respond.
 pub(crate) const UNRESPONSIVE_NODES_HEADER: HeaderName =
@@ -240,8 +240,10 @@ pub(super) fn decode_path_name(name: &str) -> String {
 /// Returns the numbers of connections and channels that the user may see, for the overview.
 pub(crate) async fn totals(node: &Arc<Node>, access: &Access) -> (u64, u64) {
     let (all, _) = visible_connections(node, access, ConnectionDetail::Connections, |_| true).await;
+    // The list of channels omits AMQP 1.0 sessions.
     let channels = all
         .iter()
+        .filter(|conn| conn.info.protocol != ClientProtocol::Amqp10)
         .filter_map(|conn| conn.info.live.as_ref())
         .map(|live| live.channel_count);
     (all.len() as u64, channels.sum())
@@ -280,6 +282,9 @@ pub(crate) fn connection_json(conn: &NodeConnection) -> Value {
     if let Some(name) = client_name {
         fields.insert("user_provided_name".into(), name);
     }
+    if let Some(container_id) = &info.container_id {
+        fields.insert("container_id".into(), json!(container_id));
+    }
     // RabbitMQ sends null without TLS, but rabbitmqadmin fails to print a table that contains null.
     if let Some(tls) = &info.tls {
         fields.insert("ssl_protocol".into(), json!(tls.protocol));
@@ -290,6 +295,10 @@ pub(crate) fn connection_json(conn: &NodeConnection) -> Value {
     }
     if let Some(live) = &info.live {
         add_live(&mut fields, live);
+        // Such a connection has no channels that could show its messages.
+        if info.protocol == ClientProtocol::Amqp10 {
+            fields.insert("message_stats".into(), channel_stats_json(&live.stats));
+        }
     }
     Value::Object(fields)
 }

@@ -85,6 +85,7 @@ fn consumer_json(
 ) -> Option<Value> {
     let queue = table.queue_by_id(QueueId(consumer.queue))?;
     let (peer_host, peer_port) = host_and_port(conn.info.peer);
+    let channel = conn.info.protocol.channel_number(consumer.channel);
     Some(json!({
         "consumer_tag": consumer.tag,
         "queue": {"name": queue.name, "vhost": queue.vhost},
@@ -103,9 +104,10 @@ fn consumer_json(
         },
         "channel_details": {
             "connection_name": conn.info.name,
-            "name": channel_name(conn, consumer.channel),
+            "name": channel_name(conn, channel),
             "node": conn.node_name,
-            "number": consumer.channel,
+            "number": channel,
+            "protocol": conn.info.protocol.name(),
             "peer_host": peer_host,
             "peer_port": peer_port,
             "user": conn.info.user,

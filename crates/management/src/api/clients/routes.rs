@@ -1,6 +1,6 @@
 //! The routes for connections, channels and consumers.
 
-use super::{channels, connections, consumers, schemas, suspension};
+use super::{channels, connections, consumers, schemas, sessions, suspension};
 use crate::auth::rights::AccessRule::{
     Administrator, SelfOrAdministrator, SelfOrMonitor, User, Vhost, VhostOrMonitor,
 };
@@ -23,6 +23,8 @@ pub(crate) fn routes() -> Vec<Route> {
         get("/api/connections/{name}/channels", channels::list_by_connection, SelfOrMonitor, Local)
             .describe("List a connection's channels", List(schemas::channel))
             .samples(&[MessageRates]),
+        get("/api/connections/{name}/sessions", sessions::list_by_connection, SelfOrMonitor, Local)
+            .describe("List an AMQP 1.0 connection's sessions, with their links", List(schemas::session)),
         get("/api/connections/username/{user}", connections::list_by_user, SelfOrMonitor, Local)
             .describe("List a user's connections", List(schemas::connection))
             .samples(&[DataRates]),

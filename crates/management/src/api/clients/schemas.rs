@@ -1,13 +1,17 @@
 //! The schemas of connections, channels and consumers.
 
 use crate::api::schemas::{counters, message_stats, queue_name};
-use crate::route::schema::{Schema, any, array, boolean, integer, object, table, text};
+use crate::route::schema::{
+    Schema, any, array, boolean, choice, either, int64, integer, object, table, text,
+};
 
 #[rustfmt::skip]
 pub(crate) fn connection() -> Schema {
     client()
         .field("type protocol state auth_mechanism", text())
         .field("client_properties", table())
+        .explained("container_id", text(), "Only for AMQP 1.0")
+        .field("message_stats", message_stats())
         .field("user_provided_name", any())
         .flatten(peer())
         .field("host", text().nullable())
@@ -36,9 +40,37 @@ pub(crate) fn channel() -> Schema {
         .named("Channel")
 }
 
+#[rustfmt::skip]
+pub(crate) fn session() -> Schema {
+    let incoming = link()
+        .field("snd_settle_mode", choice(&["mixed", "settled", "unsettled"]))
+        .field("target_address", text().nullable())
+        .field("unconfirmed_messages", int64());
+    let outgoing = link()
+        .field("source_address queue_name", text())
+        .field("send_settled", boolean())
+        .field("filter", array(object().field("name descriptor value", any())));
+    object()
+        .field("channel_number handle_max next_incoming_id incoming_window next_outgoing_id", int64())
+        .field("remote_incoming_window remote_outgoing_window outgoing_unsettled_deliveries", int64())
+        .field("incoming_links", array(incoming))
+        .field("outgoing_links", array(outgoing))
+        .named("AmqpSession")
+}
+
+fn link() -> Schema {
+    object()
+        .field("link_name", text())
+        .field("handle delivery_count credit", int64())
+        .field(
+            "max_message_size",
+            either(integer(), choice(&["unlimited"])),
+        )
+}
+
 pub(crate) fn consumer() -> Schema {
     let channel = peer()
-        .field("name connection_name node user", text())
+        .field("name connection_name node user protocol", text())
         .field("number", integer());
     object()
         .field("consumer_tag activity_status", text())

@@ -82,6 +82,18 @@ impl AccessControl {
         report.await.into_result()
     }
 
+    /// Authenticates a client without credentials as the user that is configured for such clients.
+    pub(crate) async fn authenticate_anonymous(
+        self: &Arc<Self>,
+        peer: IpAddr,
+    ) -> Result<Principal, LoginError> {
+        let Some(login) = &self.cluster.settings().auth.anonymous else {
+            return Err(LoginError(Vec::new()));
+        };
+        self.authenticate(login.user.as_bytes(), login.password.as_bytes(), peer)
+            .await
+    }
+
     /// Authenticates the user that a verified client certificate names.
     ///
     /// # Errors

@@ -18,6 +18,8 @@ use warren_model::NodeId;
 pub enum LoginProtocol {
     /// AMQP 0-9-1.
     Amqp,
+    /// AMQP 1.0.
+    Amqp10,
     /// The HTTP API.
     Http,
     /// The stream protocol.
@@ -29,6 +31,7 @@ impl LoginProtocol {
     fn name(self) -> &'static str {
         match self {
             Self::Amqp => "amqp091",
+            Self::Amqp10 => "amqp10",
             Self::Http => "http",
             Self::Stream => "stream",
         }

@@ -9,7 +9,7 @@ mod tests;
 
 use super::ConnectionHandles;
 use super::driver::socket::{ClientSocket, READ_MAX};
-use super::driver::{self, Profile, Protocol, Wakeup};
+use super::driver::{self, Accepted, Profile, Protocol, Wakeup};
 use super::identity::ClientIdentity;
 use super::queues::QueueClient;
 use super::registry::{ConnectionInfo, ConnectionOrigin};
@@ -38,13 +38,14 @@ pub(crate) struct LinkSession {
     pub(crate) target_queue: Option<String>,
 }
 
-/// Serves one accepted connection, or the session of a link, until it ends.
+/// Serves one accepted connection, or the session of a link, until it ends. Returns the connection
+/// of a client that speaks AMQP 1.0 instead, which a link never does.
 pub(crate) fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     handles: Arc<ConnectionHandles>,
     stream: S,
     origin: ConnectionOrigin,
     link: Option<LinkSession>,
-) -> impl Future<Output = ()> {
+) -> impl Future<Output = Option<Box<Accepted<S>>>> {
     driver::serve(handles, stream, origin, |identity, origin| {
         Amqp091::new(identity, origin, link)
     })

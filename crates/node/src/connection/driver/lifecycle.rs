@@ -60,7 +60,7 @@ pub(crate) enum Timeout {
 /// One connection's relation to the rest of the node.
 pub(crate) struct Lifecycle {
     handles: Arc<ConnectionHandles>,
-    profile: &'static Profile,
+    pub(crate) profile: &'static Profile,
     id: SessionId,
     pub(crate) origin: ConnectionOrigin,
     /// The sending end of the inbox.
@@ -107,7 +107,7 @@ impl Lifecycle {
     }
 
     /// Returns the identity with which the connection starts.
-    pub(crate) fn anonymous_identity(&self) -> ClientIdentity {
+    pub(crate) fn initial_identity(&self) -> ClientIdentity {
         let (handles, inbox) = (self.handles.clone(), self.sender.clone());
         ClientIdentity::new(
             handles,

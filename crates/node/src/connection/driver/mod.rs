@@ -53,27 +53,60 @@ use warren_host::{LoginError, ProtocolSession as _, Stage};
 /// Delay before input that the node could not accept is retried.
 pub(super) const BLOCKED_RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// Serves one accepted connection until it ends. `start` creates the protocol's state.
-pub(super) async fn serve<S: AsyncRead + AsyncWrite + Unpin, P: Protocol>(
+/// A connection whose input no protocol has consumed yet.
+pub(crate) struct Accepted<S> {
+    handles: Arc<ConnectionHandles>,
+    socket: ClientSocket<S>,
+    lifecycle: Lifecycle,
+    inbox: SessionInbox,
+}
+
+/// Registers one accepted connection, and serves it until it ends. `start` creates the protocol's
+/// state.
+///
+/// Returns the connection if the protocol [declines](Protocol::declines) it. It is then still
+/// registered, and must be passed to [`take_over`].
+pub(super) fn serve<S: AsyncRead + AsyncWrite + Unpin, P: Protocol>(
     handles: Arc<ConnectionHandles>,
     stream: S,
     origin: ConnectionOrigin,
     start: impl FnOnce(ClientIdentity, &ConnectionOrigin) -> P,
-) {
+) -> impl Future<Output = Option<Box<Accepted<S>>>> {
+    let (lifecycle, inbox) = Lifecycle::start(handles.clone(), P::PROFILE, origin);
+    // The box keeps a second copy of these parts out of the connection's future.
+    let accepted = Box::new(Accepted {
+        handles,
+        socket: ClientSocket::new(stream),
+        lifecycle,
+        inbox: SessionInbox::new(inbox),
+    });
+    take_over(accepted, start)
+}
+
+/// Like [`serve`], but keeps the connection's input, inbox and handshake timeout.
+pub(super) async fn take_over<S: AsyncRead + AsyncWrite + Unpin, P: Protocol>(
+    accepted: Box<Accepted<S>>,
+    start: impl FnOnce(ClientIdentity, &ConnectionOrigin) -> P,
+) -> Option<Box<Accepted<S>>> {
     // The session is fully released before the lingering close, so a slow client delays nothing
     // else.
     let stream = {
-        let mut connection = Connection::new(handles, stream, origin, start);
+        // The braces free the box now, instead of when the connection ends.
+        let mut connection = Connection::new(*{ accepted }, start);
         let end = tokio::select! {
             biased;
-            end = connection.lifecycle.killed() => end,
+            end = connection.lifecycle.killed() => Some(end),
             end = connection.run() => end,
+        };
+        let Some(end) = end else {
+            return Some(Box::new(connection.hand_over()));
         };
         connection.finish(end)
     };
     if let Some(stream) = stream {
         lingering_close(stream, CLOSE_TIMEOUT).await;
     }
+    None
 }
 
 struct Connection<S, P> {
@@ -87,29 +120,38 @@ struct Connection<S, P> {
 
 impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     fn new(
-        handles: Arc<ConnectionHandles>,
-        stream: S,
-        origin: ConnectionOrigin,
+        accepted: Accepted<S>,
         start: impl FnOnce(ClientIdentity, &ConnectionOrigin) -> P,
     ) -> Self {
-        let (lifecycle, inbox) = Lifecycle::start(handles.clone(), P::PROFILE, origin);
+        let mut lifecycle = accepted.lifecycle;
+        lifecycle.profile = P::PROFILE;
         Self {
-            protocol: start(lifecycle.anonymous_identity(), &lifecycle.origin),
-            reader_output: ReaderOutput::new(handles.streams.clone()),
-            handles,
-            socket: ClientSocket::new(stream),
+            protocol: start(lifecycle.initial_identity(), &lifecycle.origin),
+            reader_output: ReaderOutput::new(accepted.handles.streams.clone()),
+            handles: accepted.handles,
+            socket: accepted.socket,
             lifecycle,
-            inbox: SessionInbox::new(inbox),
+            inbox: accepted.inbox,
         }
     }
 
-    /// Runs the event loop and returns the event that ended it.
-    async fn run(&mut self) -> LoopEnd {
+    fn hand_over(self) -> Accepted<S> {
+        Accepted {
+            handles: self.handles,
+            socket: self.socket,
+            lifecycle: self.lifecycle,
+            inbox: self.inbox,
+        }
+    }
+
+    /// Runs the event loop. Returns the event that ended the connection, or `None` if the protocol
+    /// has declined it.
+    async fn run(&mut self) -> Option<LoopEnd> {
         let mut messages = Vec::new();
         loop {
             let ready = match self.wait(&mut messages).await {
                 Ok(ready) => ready,
-                Err(error) => return LoopEnd::Io(error),
+                Err(error) => return Some(LoopEnd::Io(error)),
             };
             let wakeup = Wakeup {
                 now: Instant::now(),
@@ -117,8 +159,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
                 is_timer: ready.timer,
             };
             self.iterate(&mut messages, wakeup);
+            if self.protocol.declines() {
+                return None;
+            }
             if let Some(end) = self.check_end(wakeup) {
-                return end;
+                return Some(end);
             }
         }
     }
@@ -228,6 +273,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             (Revocation::UserDeleted(user), Stage::Login) => {
                 (self.protocol).complete_login(Err(LoginError::UserDeleted(user)))
             }
+            (expired @ Revocation::Expired, _) => self.protocol.close_expired(&expired.to_string()),
             (revocation, _) => self.protocol.close(&revocation.to_string()),
         }
     }
@@ -294,7 +340,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     fn report_memory(&mut self) {
         let socket = self.socket.memory(self.protocol.session().out());
         let messages = Buffered {
-            unread: socket.required + self.inbox.deferred_bytes(),
+            unread: socket.required
+                + self.inbox.deferred_bytes()
+                + self.protocol.waiting_delivery_bytes(),
             unfinished: self.protocol.unfinished_bytes(),
             is_link: self.protocol.is_link(),
         };
@@ -318,14 +366,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         urgent
             .or_else(|| self.lifecycle.deadline())
             .unwrap_or_else(|| {
-                let heartbeat_s = self.protocol.session().view().heartbeat_s;
                 let deadlines = [
                     self.protocol.deadline(),
                     self.protocol.identity().principal().expires_at(),
                     self.reader_output.deadline(),
                     self.lifecycle.memory.deadline(),
                 ];
-                let heartbeat = self.socket.heartbeat_deadline(heartbeat_s);
+                let heartbeat = self.socket.heartbeat_deadline(self.protocol.heartbeats());
                 deadlines
                     .into_iter()
                     .flatten()
@@ -339,10 +386,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         if self.stage() != Stage::Running {
             return self.lifecycle.check_timeout(wants_input);
         }
-        let session = self.protocol.session();
-        let heartbeat_s = session.view().heartbeat_s;
-        if (self.socket).check_heartbeats(session.out(), heartbeat_s, wants_input)? {
-            session.heartbeat();
+        let (heartbeats, session) = (self.protocol.heartbeats(), self.protocol.session());
+        match (self.socket).check_heartbeats(session.out(), heartbeats, wants_input) {
+            Ok(true) => session.heartbeat(),
+            Ok(false) => {}
+            Err(timeout) => self.protocol.close_silent().then_some(()).ok_or(timeout)?,
         }
         Ok(())
     }

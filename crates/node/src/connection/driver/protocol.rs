@@ -1,6 +1,6 @@
 //! The interface between the driver and a protocol's adapter.
 
-use super::socket::ClientSocket;
+use super::socket::{ClientSocket, Heartbeats};
 use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
@@ -39,11 +39,16 @@ pub(crate) trait Protocol {
         false
     }
 
+    /// Returns whether the client speaks another protocol of the same port. The session must not have
+    /// consumed input or written output.
+    fn declines(&self) -> bool {
+        false
+    }
     /// Returns the limit on unprocessed bytes in the read buffer, or `None` to stop reading.
     fn input_max(&self) -> Option<usize>;
     /// Returns whether input waits for the node, for example for the end of an alarm.
     fn is_blocked(&self) -> bool;
-    /// Returns whether the session paused its input only to let other tasks run.
+    /// Returns whether the session has paused its input, and can continue without an event.
     fn has_yielded(&self) -> bool {
         false
     }
@@ -53,6 +58,10 @@ pub(crate) trait Protocol {
     }
     /// Returns when an open connection needs its next iteration.
     fn deadline(&self) -> Option<Instant>;
+    /// Returns the heartbeat rules of an open connection.
+    fn heartbeats(&mut self) -> Heartbeats {
+        Heartbeats::negotiated(self.session().view().heartbeat_s)
+    }
     /// Returns whether an iteration must follow as soon as the output is written.
     fn awaits_empty_output(&self, _output: &ReaderOutput) -> bool {
         false
@@ -89,6 +98,15 @@ pub(crate) trait Protocol {
     fn opened(&mut self);
     /// Closes the connection on behalf of an operator or the node.
     fn close(&mut self, reason: &str);
+    /// Closes the connection because its credentials have expired.
+    fn close_expired(&mut self, reason: &str) {
+        self.close(reason);
+    }
+    /// Closes the connection because the client has missed its heartbeats. Returns false if the
+    /// protocol only drops the socket.
+    fn close_silent(&mut self) -> bool {
+        false
+    }
     /// Releases the session's resources after the event loop has ended, including its usage count.
     fn disconnect(&mut self);
 
@@ -107,6 +125,10 @@ pub(crate) trait Protocol {
     fn report_routing(&mut self, _now: Instant) {}
     /// Returns the bytes that the session buffers for incomplete publishes.
     fn unfinished_bytes(&self) -> u64 {
+        0
+    }
+    /// Returns the bytes of deliveries that the client's flow control keeps out of the output.
+    fn waiting_delivery_bytes(&self) -> u64 {
         0
     }
     /// Returns the size of the buffers and caches that [`Self::release_spare_memory`] frees.

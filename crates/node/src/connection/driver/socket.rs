@@ -55,6 +55,29 @@ pub(crate) struct Readiness {
     pub(crate) timer: bool,
 }
 
+/// The rules that keep an idle connection alive.
+#[derive(Clone, Copy)]
+pub(crate) struct Heartbeats {
+    /// The time without output after which a heartbeat is sent.
+    pub(crate) send_after: Option<Duration>,
+    /// The client may be silent for twice this number of seconds, or forever if it is 0.
+    pub(crate) interval_s: u16,
+}
+
+impl Heartbeats {
+    /// Returns the rules for an interval that applies to both sides.
+    pub(crate) fn negotiated(interval_s: u16) -> Self {
+        Self {
+            send_after: (interval_s > 0).then(|| Duration::from_secs(interval_s.into()) / 2),
+            interval_s,
+        }
+    }
+
+    fn silence_max(self) -> Option<Duration> {
+        (self.interval_s > 0).then(|| 2 * Duration::from_secs(self.interval_s.into()))
+    }
+}
+
 /// Byte and system call counts of a connection.
 #[derive(Clone, Copy, Default)]
 struct SocketTraffic {
@@ -227,12 +250,13 @@ impl<S> ClientSocket<S> {
     }
 
     /// Returns when [`Self::check_heartbeats`] is next due.
-    pub(crate) fn heartbeat_deadline(&self, heartbeat_s: u16) -> Instant {
-        if heartbeat_s == 0 {
-            return Instant::now() + Duration::from_secs(3600);
-        }
-        let interval = Duration::from_secs(heartbeat_s.into());
-        (self.last_write + interval / 2).min(self.last_read + 2 * interval)
+    pub(crate) fn heartbeat_deadline(&self, heartbeats: Heartbeats) -> Instant {
+        let deadlines = [
+            heartbeats.send_after.map(|after| self.last_write + after),
+            heartbeats.silence_max().map(|max| self.last_read + max),
+        ];
+        let earliest = deadlines.into_iter().flatten().min();
+        earliest.unwrap_or_else(|| Instant::now() + Duration::from_secs(3600))
     }
 
     /// Returns whether a heartbeat must be sent, or fails if the client has been silent.
@@ -240,20 +264,17 @@ impl<S> ClientSocket<S> {
     pub(crate) fn check_heartbeats(
         &mut self,
         out: &[u8],
-        heartbeat_s: u16,
+        heartbeats: Heartbeats,
         wants_input: bool,
     ) -> Result<bool, Timeout> {
-        if heartbeat_s == 0 {
-            return Ok(false);
-        }
-        let (now, interval) = (Instant::now(), Duration::from_secs(heartbeat_s.into()));
-        if now >= self.last_read + 2 * interval {
+        let now = Instant::now();
+        if (heartbeats.silence_max()).is_some_and(|max| now >= self.last_read + max) {
             if wants_input {
-                return Err(Timeout::Heartbeats(heartbeat_s));
+                return Err(Timeout::Heartbeats(heartbeats.interval_s));
             }
             self.last_read = now;
         }
-        let is_due = now >= self.last_write + interval / 2;
+        let is_due = (heartbeats.send_after).is_some_and(|after| now >= self.last_write + after);
         if is_due {
             self.last_write = now;
         }

@@ -21,6 +21,10 @@ impl Identity for ClientIdentity {
             || self.handles.access.admit(user, self.peer.ip()).is_ok()
     }
 
+    fn accepts_anonymous(&self) -> bool {
+        self.handles.cluster.settings().auth.anonymous.is_some()
+    }
+
     fn authenticate(&mut self, credentials: Credentials<'_>) -> Option<Result<(), LoginError>> {
         if self.principal.is_preauthenticated()
             && matches!(credentials, Credentials::Certificate(_))
@@ -129,11 +133,14 @@ impl ClientIdentity {
         let login = match credentials {
             Credentials::Password { user, password } => {
                 let (user, password) = (user.to_vec(), password.to_vec());
-                async move { access.authenticate(&user, &password, peer).await }.left_future()
+                async move { access.authenticate(&user, &password, peer).await }.boxed()
             }
             Credentials::Certificate(user) => {
                 let user = user.to_owned();
-                async move { access.authenticate_certificate(&user, peer).await }.right_future()
+                async move { access.authenticate_certificate(&user, peer).await }.boxed()
+            }
+            Credentials::Anonymous => {
+                async move { access.authenticate_anonymous(peer).await }.boxed()
             }
         };
         login.map(|result| result.map_err(|error| LoginError::Credentials(error.to_string())))

@@ -23,12 +23,13 @@ impl QueueClient {
         }
     }
 
-    pub(super) fn report_channel(&self, number: u16, is_new: bool) {
+    pub(super) fn report_channel(&self, channel: u16, is_new: bool) {
+        let number = self.identity.protocol.channel_number(channel);
         self.events
-            .report_opened(ClientObject::Channel(number), is_new, |info| {
+            .report_opened(ClientObject::Channel(channel), is_new, |info| {
                 ["channel.created", "channel.closed"].map(|key| {
                     (self.client_event(key))
-                        .with("pid", self.channel_pid(number))
+                        .with("pid", self.channel_pid(channel))
                         .with("name", format!("{} ({number})", info.name))
                         .with("number", i32::from(number))
                         .with("connection", self.id.to_string())

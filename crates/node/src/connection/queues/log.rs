@@ -5,6 +5,7 @@
 //! Consumers are checked by a timer, four times per `stuck_consumer_after`.
 
 use super::QueueClient;
+use crate::stats::protocol::ClientProtocol;
 use std::collections::BTreeMap;
 use tokio::time::Instant;
 use warren_host::{Publish, QueueSession};
@@ -48,10 +49,15 @@ impl QueueClient {
     }
 
     pub(super) fn log_channel_error(&self, channel: u16, code: u16, reason: &str) {
+        let protocol = self.identity.protocol;
+        let object = match protocol {
+            ClientProtocol::Amqp091 | ClientProtocol::Stream => "channel",
+            ClientProtocol::Amqp10 => "session or link",
+        };
         tracing::warn!(
             peer = %self.identity.peer, user = self.identity.user(), vhost = self.identity.vhost(), client = self.log.name,
-            session = %self.id, channel, code, reason,
-            "channel closed by the broker with an error"
+            session = %self.id, channel = protocol.channel_number(channel), code, reason,
+            "{object} closed by the broker with an error"
         );
     }
 
@@ -129,7 +135,7 @@ impl QueueClient {
                 waiting.is_logged = true;
                 tracing::warn!(
                     peer = %self.identity.peer, user = self.identity.user(), vhost = self.identity.vhost(), client = self.log.name,
-                    session = %self.id, channel = oldest.channel,
+                    session = %self.id, channel = self.identity.protocol.channel_number(oldest.channel),
                     queue = self.queue_name_of(consumer),
                     consumer_tag = &*String::from_utf8_lossy(oldest.consumer_tag),
                     unacked = oldest.unacked,

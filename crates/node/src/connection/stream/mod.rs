@@ -31,6 +31,7 @@ use crate::stats::connection::ConnectionStatus;
 use crate::stats::meter::Meter;
 use crate::stats::protocol::ClientProtocol;
 use crate::streams::output::ReaderOutput;
+use futures::FutureExt as _;
 use host::{Completion, StreamHost};
 use std::sync::Arc;
 use std::task::Context;
@@ -79,6 +80,7 @@ pub(crate) fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         completions: Vec::new(),
         counts: Meter::default(),
     })
+    .map(drop)
 }
 
 fn session_config(

@@ -1,6 +1,7 @@
 //! `warrenctl connection`: lists, shows and closes client connections across the cluster.
 
 use clap::Subcommand;
+use serde_json::{Value, json};
 
 use crate::client::{Method, Request, segment};
 use crate::commands::{Context, listing};
@@ -18,6 +19,15 @@ const COLUMNS: [&str; 9] = [
     "user_provided_name",
 ];
 const WIDE_ONLY: [&str; 2] = ["recv_oct", "send_oct"];
+const LINK_COLUMNS: [&str; 7] = [
+    "session",
+    "handle",
+    "direction",
+    "address",
+    "credit",
+    "delivery_count",
+    "link_name",
+];
 
 /// Subcommands of `warrenctl connection`.
 #[derive(Debug, Subcommand)]
@@ -27,9 +37,12 @@ pub enum Verb {
         after_help = "Example: warrenctl connection list --of-user alice --columns name,state"
     )]
     List(List),
-    /// Show a connection with its channels.
+    /// Show a connection with its channels, or with its AMQP 1.0 sessions.
     #[command(after_help = "Example: warrenctl connection show '10.0.0.7:40012 -> 10.0.0.1:5672'")]
     Show(ConnectionArg),
+    /// List the links of an AMQP 1.0 connection.
+    #[command(after_help = "Example: warrenctl connection links '10.0.0.7:40012 -> 10.0.0.1:5672'")]
+    Links(ConnectionArg),
     /// Close a connection and send the reason to the client.
     #[command(
         after_help = "Example: warrenctl connection close '10.0.0.7:40012 -> 10.0.0.1:5672' --reason 'maintenance' --yes"
@@ -95,8 +108,12 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             let path = format!("/api/connections/{}", segment(name));
             let mut response = context.client.get(&path, &[])?;
             response["channel_list"] = context.client.get(&format!("{path}/channels"), &[])?;
+            if response["protocol"] == "AMQP 1-0" {
+                response["sessions"] = context.client.get(&format!("{path}/sessions"), &[])?;
+            }
             context.print_object(&response)
         }
+        Verb::Links(ConnectionArg { name }) => list_links(context, name),
         Verb::Close(Close { name, reason }) => {
             context.confirm(&format!("Close connection '{name}'"))?;
             close(context, name, reason)
@@ -106,6 +123,26 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             close_user_connections(context, of_user, reason)
         }
     }
+}
+
+fn list_links(context: &Context, connection: &str) -> Result<(), Failure> {
+    let path = format!("/api/connections/{}/sessions", segment(connection));
+    let (response, mut rows) = (context.client.get(&path, &[])?, Vec::new());
+    for session in listing::rows(&response, &path)? {
+        for (direction, address) in [
+            ("incoming", "target_address"),
+            ("outgoing", "source_address"),
+        ] {
+            for link in listing::rows(&session[format!("{direction}_links")], &path)? {
+                let mut row = link.as_object().cloned().unwrap_or_default();
+                row.insert("session".into(), session["channel_number"].clone());
+                row.insert("direction".into(), json!(direction));
+                row.insert("address".into(), link[address].clone());
+                rows.push(Value::Object(row));
+            }
+        }
+    }
+    context.print_narrowed_list(&Value::Array(rows), &path, &LINK_COLUMNS, &[])
 }
 
 /// Closes a connection without prompting.

@@ -143,7 +143,7 @@ fn protocol_notes(connections: &[Value]) -> Vec<String> {
     let mut counts = BTreeMap::<&str, usize>::new();
     for protocol in connections.iter().map(|row| text(row, "protocol")) {
         // RabbitMQ's own shovels and links report `Direct 0-9-1`.
-        if !protocol.is_empty() && !protocol.ends_with("0-9-1") && protocol != "stream" {
+        if !protocol.ends_with("0-9-1") && !["", "stream", "AMQP 1-0"].contains(&protocol) {
             *counts.entry(protocol).or_default() += 1;
         }
     }
@@ -199,7 +199,13 @@ mod tests {
 
     #[test]
     fn unsupported_protocols_are_counted() {
-        let protocols = ["AMQP 0-9-1", "MQTT 3.1.1", "Direct 0-9-1", "MQTT 3.1.1"];
+        let protocols = [
+            "AMQP 0-9-1",
+            "MQTT 3.1.1",
+            "Direct 0-9-1",
+            "AMQP 1-0",
+            "MQTT 3.1.1",
+        ];
         assert_eq!(
             protocol_notes(&protocols.map(|protocol| json!({"protocol": protocol}))),
             ["Warren does not support MQTT 3.1.1, the protocol of 2 connections"]
