@@ -4,7 +4,7 @@
 //! node through [`Host`], whose services are grouped into [`Identity`], [`Topology`],
 //! [`Publishing`] and [`Consuming`]. These calls never block. An operation that must wait, such as
 //! a Raft proposal or a call to a queue leader, is started as a [`HostRequest`] and completed later
-//! with a [`HostReply`].
+//! with a [`HostReply`]. An [`Operation`] runs the requests of a declare, bind or delete.
 //!
 //! The node calls back through [`ProtocolSession`], which every session implements, and through
 //! [`QueueSession`] and [`ConsumerSession`] if the protocol uses queues. A protocol without queues
@@ -25,8 +25,10 @@ mod consuming;
 mod counts;
 mod host;
 mod identity;
+mod operation;
 mod progress;
 mod publishing;
+mod reply_to;
 mod request;
 mod session;
 mod shrink;
@@ -42,11 +44,16 @@ pub use consuming::{
 pub use counts::{MessageCounts, SampledCounts};
 pub use host::{Host, NoLease};
 pub use identity::{Credentials, Identity, LoginError};
+pub use operation::{
+    Action, Completion, DeclareMode, Operation, PendingAction, Progress, QueueDeclaration,
+    QueueStatus, Step, is_provisional,
+};
 pub use progress::ConsumerProgress;
 pub use publishing::{Publish, PublishOutcome, PublishStatus, Publishing, RejectReason};
+pub use reply_to::{REPLY_TO, is_reply_address};
 pub use request::{CONNECTION_CHANNEL, HostReply, HostRequest};
 pub use session::{ProtocolSession, QueueSession, SessionView, Stage};
 pub use shrink::{BYTES_KEPT, shrink_if_sparse};
-pub use topology::{DeclareCheck, Topology};
+pub use topology::{DeclareCheck, QueueDescription, Topology};
 pub use unacked::{LOST_POSITION, Unacked, UnackedTags};
 pub use user_name::{LoginRefusal, check_user_id, password_login};

@@ -18,6 +18,11 @@ pub trait Topology {
     fn find_exchange(&self, name: &str) -> Result<(), Refusal>;
     /// Returns 403 unless the user may delete the exchange, whether or not it exists.
     fn check_exchange_deletion(&self, name: &str) -> Result<(), Refusal>;
+    /// Returns 403 unless the user may publish to the exchange, or through the default exchange to
+    /// the queue, whether or not it exists. Topic permissions are checked for each message.
+    fn check_write_permission(&self, target: &Destination) -> Result<(), Refusal>;
+    /// Returns 404 if the exchange does not exist, and 403 if it is internal.
+    fn check_publishable(&self, exchange: &str) -> Result<(), Refusal>;
     /// Checks a queue declaration against the local routing table.
     fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck;
     /// Notifies the host of an equivalent queue redeclaration, for which no command is proposed.
@@ -35,6 +40,8 @@ pub trait Topology {
     /// Looks up a queue in the session's virtual host. Returns 404 if it does not exist, and 405 if
     /// it is exclusive to another connection.
     fn find_queue(&self, name: &str) -> Result<QueueRef, Refusal>;
+    /// Describes a queue, without checking permissions or exclusive ownership.
+    fn describe_queue(&self, name: &str) -> Option<QueueDescription>;
     /// Returns whether the queue is exclusive to a connection on another node, which may have
     /// failed.
     fn is_locked_elsewhere(&self, queue: &str) -> bool;
@@ -56,9 +63,33 @@ pub trait Topology {
     fn check_bind(&self, command: &Binding) -> DeclareCheck;
     /// Checks the removal of a binding against the local routing table.
     fn check_unbind(&self, command: &Binding) -> DeclareCheck;
+    /// Returns the arguments of the bindings that have the source, destination and key of `binding`.
+    /// Returns 403 unless the user may remove them, and 406 if they are too large to list.
+    fn binding_arguments(&self, binding: &Binding) -> Result<Vec<Vec<u8>>, Refusal>;
     /// Chooses the shard or node for a queue that is about to be declared. The result replaces the
     /// location in `queue`.
     fn choose_queue_location(&mut self, queue: &DeclareQueue) -> QueueLocation;
+}
+
+/// The definition and placement of a queue.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct QueueDescription {
+    /// The queue's id and location.
+    pub queue: QueueRef,
+    /// The queue type: `classic`, `quorum` or `stream`.
+    pub kind: &'static str,
+    /// Whether the queue was declared durable.
+    pub durable: bool,
+    /// Whether the queue is deleted when it loses its last consumer.
+    pub auto_delete: bool,
+    /// Whether the queue is exclusive to a connection.
+    pub exclusive: bool,
+    /// The declared arguments, as raw field table entries.
+    pub arguments: Vec<u8>,
+    /// The name of the node that serves the queue, if one is known.
+    pub leader: Option<String>,
+    /// The names of the nodes that should store the queue, including those that are down.
+    pub replicas: Vec<String>,
 }
 
 /// The result of checking a declaration against the local routing table before proposing it.

@@ -37,6 +37,13 @@ pub struct Refusal {
 }
 
 impl Refusal {
+    /// The code for a missing permission or a reserved name.
+    pub const ACCESS_REFUSED: u16 = 403;
+    /// The code for a missing or unavailable object.
+    pub const NOT_FOUND: u16 = 404;
+    /// The code for another connection's exclusive queue.
+    pub const RESOURCE_LOCKED: u16 = 405;
+
     /// Creates a refusal with `code` and `text`.
     pub fn new(code: u16, text: impl Into<String>) -> Self {
         Self {
@@ -47,7 +54,7 @@ impl Refusal {
 
     /// Creates a 404 `NOT_FOUND` refusal.
     pub fn not_found(text: impl Into<String>) -> Self {
-        Self::new(404, text)
+        Self::new(Self::NOT_FOUND, text)
     }
 
     /// Creates the 404 refusal for a request whose queue was deleted before its leader could
@@ -56,18 +63,43 @@ impl Refusal {
         Self::not_found("the queue was deleted meanwhile")
     }
 
+    /// Creates the 404 refusal for a queue that exists but is unavailable, in wording that clients
+    /// recognize from RabbitMQ.
+    pub fn queue_down() -> Self {
+        Self::not_found(
+            "the home node of the durable queue is down or inaccessible; try again when it is back",
+        )
+    }
+
     /// Creates a 403 `ACCESS_REFUSED` refusal.
     pub fn access_refused(text: impl Into<String>) -> Self {
-        Self::new(403, text)
+        Self::new(Self::ACCESS_REFUSED, text)
     }
 
     /// Creates a 405 `RESOURCE_LOCKED` refusal.
     pub fn resource_locked(text: impl Into<String>) -> Self {
-        Self::new(405, text)
+        Self::new(Self::RESOURCE_LOCKED, text)
     }
 
     /// Creates a 406 `PRECONDITION_FAILED` refusal.
     pub fn precondition_failed(text: impl Into<String>) -> Self {
         Self::new(406, text)
+    }
+
+    /// Creates the 406 refusal for a queue beyond its virtual host's limit.
+    pub fn queue_limit(vhost: &str, name: &str, limit: u64) -> Self {
+        Self::precondition_failed(format!(
+            "cannot declare queue '{name}': queue limit in vhost '{vhost}' ({limit}) is reached"
+        ))
+    }
+
+    /// Returns whether this is a [`Self::queue_limit`], which has no code of its own.
+    pub fn is_queue_limit(&self) -> bool {
+        self.text.starts_with("cannot declare queue '") && self.text.ends_with(") is reached")
+    }
+
+    /// Creates a 541 `INTERNAL_ERROR` refusal.
+    pub fn internal_error(text: impl Into<String>) -> Self {
+        Self::new(541, text)
     }
 }

@@ -27,12 +27,6 @@ pub(crate) fn default_exchange() -> Refusal {
     Refusal::access_refused("operation not permitted on the default exchange")
 }
 
-pub(crate) fn queue_limit(vhost: &str, name: &str, limit: u64) -> Refusal {
-    Refusal::precondition_failed(format!(
-        "cannot declare queue '{name}': queue limit in vhost '{vhost}' ({limit}) is reached"
-    ))
-}
-
 pub(crate) fn system_exchange(vhost: &str, name: &str) -> Refusal {
     Refusal::access_refused(format!(
         "deletion of system {} not allowed",

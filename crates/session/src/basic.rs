@@ -7,10 +7,9 @@
 use crate::channel::{Channel, MIN_GETTER_LIMIT};
 use crate::connection::SessionCore;
 use crate::consumers::ConsumerEntry;
-use crate::reply_to::{REPLY_TO, is_reply_address};
 use crate::requests::{Continuation, PipelineClass};
 use crate::{FrameOutcome, ProtocolError};
-use warren_host::{Host, HostRequest, Topology as _};
+use warren_host::{Host, HostRequest, REPLY_TO, Topology as _, is_reply_address};
 use warren_model::{ConsumerOptions, Refusal, Settlement, Subscription};
 use warren_protocol as wire;
 use warren_protocol::{Method, NOT_ALLOWED, NOT_IMPLEMENTED, ShortStr};

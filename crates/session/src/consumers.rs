@@ -457,7 +457,7 @@ impl ConsumerSession for Session {
         };
         // If this channel is deleting the queue, basic.cancel must wait for delete-ok.
         let first = channel.pending.front_mut().map(|p| &mut p.continuation);
-        if let Some(Continuation::Deleted(lost)) = first {
+        if let Some(lost) = first.and_then(Continuation::deferred_cancels) {
             lost.push(consumer);
         } else {
             channel.cancel_by_server(&mut self.core, consumer, host);

@@ -54,8 +54,9 @@ mod unacked;
 pub use config::{Limits, ServerIdentity};
 pub use connection::{Phase, Session};
 pub use publish::{check_properties, check_size};
-pub use reply_to::{REPLY_TO, with_reply_address};
+pub use reply_to::with_reply_address;
 pub use stats::ChannelStatus;
+pub use warren_host::REPLY_TO;
 
 use warren_host::NoLease;
 use warren_model::Refusal;

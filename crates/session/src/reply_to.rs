@@ -9,28 +9,18 @@ use crate::basic::short;
 use crate::channel::Channel;
 use crate::connection::SessionCore;
 use crate::consumers::ConsumerEntry;
-use crate::requests::{Continuation, PipelineClass};
+use crate::topology::OkMethod;
 use crate::{FrameOutcome, ProtocolError};
-use warren_host::{Host, HostRequest};
+use warren_host::{Action, Host, REPLY_TO};
 use warren_model::Refusal;
 use warren_protocol as wire;
 use warren_protocol::{Properties, property_flags};
-
-/// The name of the direct reply-to pseudo-queue. An address consists of this name, a dot, and a
-/// suffix chosen by the host.
-pub const REPLY_TO: &str = "amq.rabbitmq.reply-to";
 
 /// A channel's direct reply-to consumer.
 #[derive(Debug)]
 pub(crate) struct ReplyConsumer {
     pub(crate) number: u32,
     address: String,
-}
-
-/// Returns whether `name` has the syntax of a direct reply-to address.
-pub(crate) fn is_reply_address(name: &str) -> bool {
-    name.strip_prefix(REPLY_TO)
-        .is_some_and(|rest| rest.starts_with('.'))
 }
 
 /// Returns a copy of the property list with `reply_to` set to `address`, or `None` if `reply_to`
@@ -119,16 +109,7 @@ impl Channel {
             };
             return self.write_reply(core, no_wait, ok.into());
         }
-        let waiting = Continuation::Counts(name.to_owned());
-        let request = HostRequest::FindReplyAddress(name.to_owned());
-        self.send_request(
-            core,
-            PipelineClass::Serial,
-            (50, 10),
-            no_wait,
-            waiting,
-            request,
-            host,
-        )
+        let action = Action::FindReplyAddress(name.to_owned());
+        self.start_action(core, action, OkMethod::ReplyAddress, no_wait, host)
     }
 }

@@ -11,13 +11,11 @@ use crate::channel::{Channel, ChannelState};
 use crate::connection::SessionCore;
 use crate::publish::BufferedBytes;
 use crate::shrink::shrink_if_sparse;
+use crate::topology::OkMethod;
 use crate::{FrameOutcome, ProtocolError};
-use warren_host::{DeclareCheck, Host, HostReply, HostRequest, Topology as _};
-use warren_model::command::{DeclareExchange, DeclareQueue};
-use warren_model::{Command, CommandOutcome, QueueRef, Refusal};
-use warren_protocol::{
-    BasicCancelOk, BasicConsumeOk, Method, QueueDeclareOk, QueueDeleteOk, QueuePurgeOk, ShortStr,
-};
+use warren_host::{Host, HostReply, HostRequest, PendingAction, Progress};
+use warren_model::{Command, Refusal};
+use warren_protocol::{BasicCancelOk, BasicConsumeOk, Method};
 
 /// Number of pending requests per connection at which pipelining stops.
 const PIPELINE_MAX: usize = 2048;
@@ -28,23 +26,8 @@ const PIPELINED_ARGUMENTS_MAX: usize = 4096;
 /// The action to take when a request completes.
 #[derive(Debug)]
 pub(crate) enum Continuation {
-    /// Write this method if the command succeeds.
-    WriteMethod(Method<'static>),
-    /// Write queue.declare-ok for a proposed declaration.
-    DeclareQueue(Box<DeclareQueue>),
-    /// Write queue.declare-ok with the counts of an existing queue.
-    Counts(String),
-    /// Like `Counts`, but propose the declaration if the queue has expired meanwhile.
-    Redeclared(Box<DeclareQueue>),
-    /// Fetch the counts for queue.declare-ok once all nodes have applied the queue's declaration.
-    Barrier(String, QueueRef),
-    /// Check the declaration again once it is known whether the existing queue stays.
-    RecheckQueue(Box<DeclareQueue>),
-    /// Check the declaration again once it is known whether the existing exchange stays.
-    RecheckExchange(Box<DeclareExchange>),
-    /// Write queue.delete-ok, then cancel these consumers, which lost their queue meanwhile.
-    Deleted(Vec<u32>),
-    Purged,
+    /// Continue a method of the `exchange` or `queue` class.
+    Action(PendingAction, OkMethod),
     /// Handle the frames in the backlog, the first of which needed an authorization.
     Authorized,
     Consumer(u32),
@@ -56,6 +39,17 @@ pub(crate) enum Continuation {
         _unfinished: BufferedBytes,
     },
     Get(u32, bool),
+}
+
+impl Continuation {
+    /// Returns the consumers whose basic.cancel must follow this request's reply, if it deletes a
+    /// queue.
+    pub(crate) fn deferred_cancels(&mut self) -> Option<&mut Vec<u32>> {
+        let Self::Action(_, OkMethod::QueueDelete(lost)) = self else {
+            return None;
+        };
+        Some(lost)
+    }
 }
 
 /// Determines which requests can be pipelined. `Binding` and `Queue` requests may follow pending
@@ -70,6 +64,18 @@ pub(crate) enum PipelineClass {
     Serial,
 }
 
+impl PipelineClass {
+    pub(crate) fn of(request: &HostRequest) -> Self {
+        if let HostRequest::Propose(Command::Bind(_) | Command::Unbind(_)) = request {
+            Self::Binding
+        } else if let HostRequest::Propose(Command::DeclareQueue(_)) = request {
+            Self::Queue
+        } else {
+            Self::Serial
+        }
+    }
+}
+
 #[derive(Debug)]
 pub(crate) struct PendingRequest {
     pub(crate) id: u64,
@@ -79,11 +85,6 @@ pub(crate) struct PendingRequest {
     pub(crate) no_wait: bool,
     pub(crate) continuation: Continuation,
     pub(crate) reply: Option<HostReply>,
-}
-
-fn redeclare(command: Box<DeclareQueue>) -> Box<(Continuation, HostRequest)> {
-    let request = HostRequest::Propose(Command::DeclareQueue((*command).clone()));
-    Box::new((Continuation::DeclareQueue(command), request))
 }
 
 impl Channel {
@@ -176,44 +177,21 @@ impl Channel {
                 let (continuation, request) = *request;
                 let id = core.next_request();
                 core.pending_requests += 1;
+                // Only queue declarations are pipelined and have follow-up requests.
                 let class = if self.pending.is_empty() {
-                    PipelineClass::Serial
+                    PipelineClass::of(&request)
                 } else {
                     PipelineClass::Queue
                 };
-                if let (Continuation::DeclareQueue(command), true) =
-                    (&continuation, matches!(request, HostRequest::Propose(_)))
-                {
-                    // The node chosen for the queue may have gone down meanwhile, so choose again.
-                    let location = host.topology().choose_queue_location(command);
-                    let command = DeclareQueue {
-                        location,
-                        ..(**command).clone()
-                    };
-                    self.pending.push_front(PendingRequest {
-                        id,
-                        class: PipelineClass::Queue,
-                        method,
-                        no_wait,
-                        continuation: Continuation::DeclareQueue(Box::new(command.clone())),
-                        reply: None,
-                    });
-                    host.request(
-                        self.number,
-                        id,
-                        HostRequest::Propose(Command::DeclareQueue(command)),
-                    );
-                } else {
-                    self.pending.push_front(PendingRequest {
-                        id,
-                        class,
-                        method,
-                        no_wait,
-                        continuation,
-                        reply: None,
-                    });
-                    host.request(self.number, id, request);
-                }
+                self.pending.push_front(PendingRequest {
+                    id,
+                    class,
+                    method,
+                    no_wait,
+                    continuation,
+                    reply: None,
+                });
+                host.request(self.number, id, request);
             }
         }
         Ok(())
@@ -232,126 +210,21 @@ impl Channel {
             // The transaction's settlements take effect even if a queue refused its publishes.
             self.settle_committed(core, host);
         }
-        let continuation = if let Continuation::Redeclared(command) = continuation {
-            if matches!(&reply, HostReply::Refused(why) if *why == Refusal::queue_deleted()) {
-                return Ok(Some(redeclare(command)));
-            }
-            Continuation::Counts(command.name)
-        } else {
-            continuation
-        };
-        if let HostReply::Refused(refusal) | HostReply::Outcome(CommandOutcome::Refused(refusal)) =
-            reply
-        {
-            if let Continuation::Consumer(number) = continuation {
-                core.consumers.remove(&number);
-                self.tags.retain(|_, n| *n != number);
-            }
-            return Err(refusal.into());
-        }
         match (continuation, reply) {
+            (Continuation::Action(pending, ok), reply) => match pending.resume(reply, host)? {
+                Progress::Done(completion) => self.write_ok(core, ok, completion, no_wait, host)?,
+                Progress::Waiting(pending, request) => {
+                    return Ok(Some(Box::new((Continuation::Action(pending, ok), request))));
+                }
+            },
+            (continuation, HostReply::Refused(refusal)) => {
+                if let Continuation::Consumer(number) = continuation {
+                    core.consumers.remove(&number);
+                    self.tags.retain(|_, n| *n != number);
+                }
+                return Err(refusal.into());
+            }
             (Continuation::Authorized, HostReply::Done) => FrameOutcome::Done,
-            (
-                Continuation::WriteMethod(method),
-                HostReply::Outcome(CommandOutcome::Done | CommandOutcome::Queue { .. }),
-            ) => self.write_reply(core, no_wait, method)?,
-            (Continuation::DeclareQueue(command), HostReply::Outcome(CommandOutcome::Retry)) => {
-                return Ok(Some(redeclare(command)));
-            }
-            (
-                Continuation::DeclareQueue(command),
-                HostReply::Outcome(CommandOutcome::Queue {
-                    created: false,
-                    id,
-                    location: place,
-                }),
-            ) => {
-                self.last_queue = Some(command.name.clone());
-                if no_wait && !host.topology().may_expire(&command.name) {
-                    return Ok(None);
-                }
-                return Ok(Some(Box::new((
-                    Continuation::Redeclared(command),
-                    HostRequest::Count(QueueRef {
-                        id,
-                        location: place,
-                    }),
-                ))));
-            }
-            (Continuation::RecheckQueue(command), HostReply::Done) => {
-                return match host.topology().check_queue(&command) {
-                    DeclareCheck::Refused(refusal) => Err(refusal.into()),
-                    DeclareCheck::Equivalent(outcome) => {
-                        host.topology().queue_declared();
-                        let (declared, reply) = (
-                            Continuation::DeclareQueue(command),
-                            HostReply::Outcome(outcome),
-                        );
-                        self.complete_request(core, declared, no_wait, reply, host)
-                    }
-                    DeclareCheck::New => Ok(Some(redeclare(command))),
-                };
-            }
-            (Continuation::RecheckExchange(command), HostReply::Done) => {
-                let ok = Method::ExchangeDeclareOk;
-                match host.topology().check_exchange(&command) {
-                    DeclareCheck::Refused(refusal) => return Err(refusal.into()),
-                    DeclareCheck::Equivalent(_) => self.write_reply(core, no_wait, ok)?,
-                    DeclareCheck::New => {
-                        let request = HostRequest::Propose(Command::DeclareExchange(*command));
-                        return Ok(Some(Box::new((Continuation::WriteMethod(ok), request))));
-                    }
-                }
-            }
-            (Continuation::Barrier(name, queue), HostReply::Outcome(CommandOutcome::Done)) => {
-                let (continuation, request) =
-                    (Continuation::Counts(name), HostRequest::Count(queue));
-                return Ok(Some(Box::new((continuation, request))));
-            }
-            (
-                Continuation::DeclareQueue(command),
-                HostReply::Outcome(CommandOutcome::Queue { .. } | CommandOutcome::Done),
-            ) => {
-                let ok = QueueDeclareOk {
-                    queue: ShortStr::truncated(&command.name),
-                    message_count: 0,
-                    consumer_count: 0,
-                };
-                let flow = self.write_reply(core, no_wait, Method::QueueDeclareOk(ok))?;
-                self.last_queue = Some(command.name);
-                flow
-            }
-            (
-                Continuation::Counts(name),
-                HostReply::Counts {
-                    messages,
-                    consumers,
-                },
-            ) => {
-                let ok = QueueDeclareOk {
-                    queue: ShortStr::truncated(&name),
-                    message_count: clamp(messages),
-                    consumer_count: consumers,
-                };
-                self.write_reply(core, no_wait, Method::QueueDeclareOk(ok))?
-            }
-            (Continuation::Deleted(lost), HostReply::MessageCount(n)) => {
-                let ok = QueueDeleteOk {
-                    message_count: clamp(n),
-                };
-                let flow = self.write_reply(core, no_wait, Method::QueueDeleteOk(ok))?;
-                for consumer in lost {
-                    self.cancel_by_server(core, consumer, host);
-                }
-                flow
-            }
-            (Continuation::Purged, HostReply::MessageCount(n)) => self.write_reply(
-                core,
-                no_wait,
-                Method::QueuePurgeOk(QueuePurgeOk {
-                    message_count: clamp(n),
-                }),
-            )?,
             (Continuation::Consumer(number), HostReply::Done) => {
                 let Some(entry) = core.consumers.get_mut(&number) else {
                     return Ok(None);
@@ -395,10 +268,9 @@ impl Channel {
             // `Session::deliver_get` has already written get-ok.
             (Continuation::Get(..), HostReply::Done) => FrameOutcome::Done,
             (continuation, reply) => {
-                return Err(Refusal::new(
-                    warren_protocol::INTERNAL_ERROR,
-                    format!("host reply {reply:?} does not match pending request {continuation:?}"),
-                )
+                return Err(Refusal::internal_error(format!(
+                    "host reply {reply:?} does not match pending request {continuation:?}"
+                ))
                 .into());
             }
         };

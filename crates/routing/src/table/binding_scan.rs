@@ -130,6 +130,27 @@ impl Table {
         Some(self.copy_binding(number))
     }
 
+    /// Returns the arguments of the bindings that have the source, destination and key of `binding`.
+    /// Scans the bindings of the end that has fewer.
+    pub fn binding_arguments(&self, binding: &Binding) -> impl Iterator<Item = &[u8]> {
+        let scan = || {
+            let resolve = |filter| self.resolve_filter(&binding.vhost, filter);
+            let ends = [
+                resolve(BindingFilter::From(&binding.source))?,
+                resolve(BindingFilter::To(&binding.destination))?,
+            ];
+            let key = self.names.find(&binding.key)?;
+            let lists = ends.iter().filter_map(|end| self.list_for_filter(*end));
+            let (list, chain) = lists.min_by_key(|(_, chain)| chain.len)?;
+            Some(self.bindings.iter(list, chain.head).filter(move |number| {
+                self.bindings.get(*number).key == key
+                    && ends.iter().all(|end| self.matches_filter(*number, *end))
+            }))
+        };
+        let numbers = scan().into_iter().flatten();
+        numbers.map(|number| self.names.get(self.bindings.get(number).arguments))
+    }
+
     fn resolve_filter(&self, vhost: &str, filter: BindingFilter<'_>) -> Option<ResolvedFilter> {
         let vhost = self.find_vhost(vhost)?;
         let exchange = |name: &str| self.find_exchange(vhost, name.as_bytes());

@@ -7,7 +7,6 @@
 use crate::command::apply::{ApplyOutput, TableEvent};
 use crate::record;
 use crate::table::Table;
-use crate::text;
 use std::collections::BTreeMap;
 use warren_model::Refusal;
 use warren_model::command::{UserLimit, VhostLimit};
@@ -161,7 +160,7 @@ impl Table {
         let vhost = &self.vhosts[vhost];
         match effective_limit(&vhost.limits, VhostLimit::MaxQueues) {
             Some(limit) if vhost.queues.len() as u64 >= limit => {
-                Err(text::queue_limit(&vhost.name, queue, limit))
+                Err(Refusal::queue_limit(&vhost.name, queue, limit))
             }
             Some(_) | None => Ok(()),
         }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use warren_host::{
     Consuming, Credentials, DeclareCheck, Host, HostRequest, Identity, LoginError, NoLease,
-    Publish, PublishStatus, Publishing, Topology,
+    Publish, PublishStatus, Publishing, QueueDescription, Topology,
 };
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::{
@@ -154,6 +154,7 @@ impl Identity for FakeHost {
                 (user, (user, password) == (b"guest", b"secret"))
             }
             Credentials::Certificate(user) => (user.as_bytes(), self.accepts_certificate(user)),
+            Credentials::Anonymous => unreachable!("AMQP 0-9-1 offers no anonymous login"),
         };
         self.user = String::from_utf8_lossy(user).into_owned();
         (user != b"slow").then(|| is_valid.then_some(()).ok_or_else(wrong_password))
@@ -222,6 +223,22 @@ impl Topology for FakeHost {
 
     fn check_exchange_deletion(&self, _: &str) -> Result<(), Refusal> {
         Ok(())
+    }
+
+    fn check_write_permission(&self, _: &Destination) -> Result<(), Refusal> {
+        unreachable!("AMQP 0-9-1 names an exchange only in a publish");
+    }
+
+    fn check_publishable(&self, _: &str) -> Result<(), Refusal> {
+        unreachable!("AMQP 0-9-1 names an exchange only in a publish");
+    }
+
+    fn describe_queue(&self, _: &str) -> Option<QueueDescription> {
+        unreachable!("AMQP 0-9-1 cannot describe a queue");
+    }
+
+    fn binding_arguments(&self, _: &Binding) -> Result<Vec<Vec<u8>>, Refusal> {
+        unreachable!("AMQP 0-9-1 cannot list bindings");
     }
 
     fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck {

@@ -11,13 +11,18 @@ mod locks;
 use super::identity::ClientIdentity;
 use crate::auth::permissions::Access;
 use crate::stats::churn::ChurnEvent;
-use warren_host::{DeclareCheck, Topology};
+use warren_host::{DeclareCheck, QueueDescription, Topology, is_reply_address};
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::{QueueRef, Refusal, ShardId};
 use warren_routing::{
-    CheckResult, Table, binding_record_key, check_not_default, exchange_record_key,
+    CheckResult, RouteError, Table, binding_record_key, check_not_default, exchange_record_key,
     queue_record_key,
 };
+
+/// Maximum size of the bindings that a session may list at once.
+const LISTED_BYTES_MAX: usize = 1 << 20;
+/// The size of a listed binding without its names, key and arguments.
+const LISTED_OVERHEAD: usize = 64;
 
 impl Topology for ClientIdentity {
     fn translate_exchange(&self, command: &mut DeclareExchange) {
@@ -56,6 +61,34 @@ impl Topology for ClientIdentity {
         self.principal()
             .check_exchange_deletion(&table, self.vhost(), name)
             .map_err(|refusal| self.audit_refusal("exchange.delete", name, refusal))
+    }
+
+    fn check_write_permission(&self, target: &Destination) -> Result<(), Refusal> {
+        let may = |kind, name: &str| {
+            self.may(Access::Write, kind, name)
+                .map_err(|refusal| self.audit_refusal("exchange.publish", name, refusal))
+        };
+        match target {
+            Destination::Exchange(name) => may("exchange", name),
+            Destination::Queue(name) => {
+                may("exchange", "")?;
+                if self.handles.cluster.settings().queue_write_checks && !is_reply_address(name) {
+                    may("queue", name)?;
+                }
+                Ok(())
+            }
+        }
+    }
+
+    fn check_publishable(&self, exchange: &str) -> Result<(), Refusal> {
+        let table = self.handles.cluster.metadata().table().read();
+        let found = table.exchange(self.vhost(), exchange);
+        let (vhost, exchange) = (self.vhost().to_owned(), exchange.to_owned());
+        match found {
+            Some(view) if view.internal => Err(RouteError::Internal { vhost, exchange }.refusal()),
+            Some(_) => Ok(()),
+            None => Err(RouteError::NoExchange { vhost, exchange }.refusal()),
+        }
     }
 
     fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck {
@@ -112,6 +145,33 @@ impl Topology for ClientIdentity {
         Ok(QueueRef {
             id: view.id,
             location: view.place,
+        })
+    }
+
+    fn describe_queue(&self, name: &str) -> Option<QueueDescription> {
+        let cluster = &self.handles.cluster;
+        let table = cluster.metadata().table().read();
+        let view = table.queue(self.vhost(), name)?;
+        let leader = cluster.leader_of(&cluster.assignment(&table), view.place);
+        let replicas = match &view.place {
+            QueueLocation::Node(node, _) => std::slice::from_ref(node),
+            QueueLocation::Shard(shard) => table
+                .placement(*shard)
+                .map_or(&[][..], |placed| &placed.replicas),
+        };
+        let name_of = |id| table.node(id).map(|node| node.name.clone());
+        Some(QueueDescription {
+            queue: QueueRef {
+                id: view.id,
+                location: view.place,
+            },
+            kind: view.kind,
+            durable: view.durable,
+            auto_delete: view.auto_delete,
+            exclusive: view.exclusive.is_some(),
+            arguments: view.arguments.to_vec(),
+            leader: leader.and_then(name_of),
+            replicas: replicas.iter().copied().filter_map(name_of).collect(),
         })
     }
 
@@ -181,6 +241,25 @@ impl Topology for ClientIdentity {
             || binding_record_key(command),
             |table| table.check_unbind(command),
         )
+    }
+
+    fn binding_arguments(&self, binding: &Binding) -> Result<Vec<Vec<u8>>, Refusal> {
+        self.may_bind(binding)
+            .map_err(|refusal| self.audit_refusal("binding.read", &binding.source, refusal))?;
+        let (Destination::Queue(name) | Destination::Exchange(name)) = &binding.destination;
+        let fixed_bytes = LISTED_OVERHEAD + binding.source.len() + name.len() + binding.key.len();
+        let table = self.handles.cluster.metadata().table().read();
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        for arguments in table.binding_arguments(binding) {
+            bytes += fixed_bytes + arguments.len();
+            if bytes > LISTED_BYTES_MAX {
+                return Err(Refusal::precondition_failed(format!(
+                    "the bindings with this source, destination and key exceed {LISTED_BYTES_MAX} bytes; use the HTTP API"
+                )));
+            }
+            found.push(arguments.to_vec());
+        }
+        Ok(found)
     }
 
     fn choose_queue_location(&mut self, queue: &DeclareQueue) -> QueueLocation {
