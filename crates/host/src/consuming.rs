@@ -4,7 +4,7 @@
 //! A consumer is identified by a number that is unique within its session. *Credit* is a window in
 //! bytes per consumer. *Prefetch permits* implement a limit that consumers of several queues share.
 
-use crate::Host;
+use crate::{CancelCause, DeliveryHistory, Host, LinkFlow, LinkReport, Modification};
 use std::collections::BTreeMap;
 use warren_model::message::Message;
 use warren_model::{QueueId, Refusal, Settlement};
@@ -27,6 +27,22 @@ pub trait Consuming {
     /// Discards the state of a cancelled consumer that has no unacked messages. Its number is never
     /// reused.
     fn forget(&mut self, consumer: u32);
+    /// Replaces a link consumer's credit, which then survives changes of the queue's leader. After
+    /// a reduction, the deliveries in flight still arrive.
+    ///
+    /// A drain or an echo is answered through [`ConsumerSession::report_link`]. If further calls
+    /// precede the answer, there is one report, and the last call decides whether it ends a drain.
+    fn set_link_credit(&mut self, consumer: u32, flow: LinkFlow);
+    /// Like [`Self::settle`], for a link consumer that returns or rejects a message.
+    fn modify(&mut self, consumer: u32, position: u64, modification: &Modification<'_>);
+    /// Like [`Self::release`], but the link's unacked deliveries do not count as failed.
+    fn detach_link(&mut self, consumer: u32);
+    /// Resumes deliveries after [`ConsumerSession::handle_link_timeout`].
+    fn resume_link(&mut self, consumer: u32);
+    /// Requests one call of [`ConsumerSession::handle_queue_deleted`] once the queue is gone.
+    fn watch_queue(&mut self, queue: QueueId);
+    /// Undoes one call of [`Self::watch_queue`].
+    fn unwatch_queue(&mut self, queue: QueueId);
     /// Creates a direct reply-to address, which exists until the consumer is cancelled or released.
     fn open_reply_address(&mut self, consumer: u32) -> Result<String, Refusal>;
     /// Returns the queues of all consumers, for [`crate::Identity::update_secret`].
@@ -48,6 +64,11 @@ pub trait ConsumerSession {
     /// Writes a delivery to a consumer. Returns false and drops the delivery if the consumer or its
     /// channel is gone; the queue leader requeues the message when it processes the close.
     fn deliver(&mut self, delivery: &ConsumerDelivery<'_>, host: &mut impl Host) -> bool;
+    /// Returns whether the session can take another delivery for a stream's consumer, which has no
+    /// byte credit.
+    fn has_room(&self, _consumer: u32) -> bool {
+        true
+    }
     /// Writes the message that a [`crate::HostRequest::Get`] returned, and completes that request.
     fn deliver_get(
         &mut self,
@@ -75,6 +96,20 @@ pub trait ConsumerSession {
     fn return_permits(&mut self, consumer: u32, unused: u32, host: &mut impl Host);
     /// Cancels a consumer whose queue or queue leader is gone.
     fn cancel_consumer(&mut self, consumer: u32, host: &mut impl Host);
+    /// Like [`Self::cancel_consumer`], for a protocol that reports the cause to its client.
+    fn cancel_with_cause(&mut self, consumer: u32, _: CancelCause, host: &mut impl Host) {
+        self.cancel_consumer(consumer, host);
+    }
+    /// Answers a link consumer's drain or echo, after the deliveries that precede the answer.
+    fn report_link(&mut self, _consumer: u32, _: LinkReport, _: &mut impl Host) {}
+    /// Reports whether a link is the single active consumer of a quorum queue, initially and on
+    /// each change.
+    fn handle_link_activity(&mut self, _consumer: u32, _is_active: bool, _: &mut impl Host) {}
+    /// Handles a link's deliveries that have timed out and were marked as lost. The link keeps its
+    /// credit, but receives nothing until [`Consuming::resume_link`].
+    fn handle_link_timeout(&mut self, _consumer: u32, _positions: &[u64], _: &mut impl Host) {}
+    /// Handles the deletion of a queue that was passed to [`Consuming::watch_queue`].
+    fn handle_queue_deleted(&mut self, _: QueueId, _: &mut impl Host) {}
     /// Returns whether the client learns of a consumer that the server cancels.
     fn supports_cancel_notify(&self) -> bool;
     /// Returns whether the session has a consumer, or has used a get on an open channel.
@@ -100,6 +135,15 @@ pub struct ConsumerDelivery<'a> {
     /// Minimum number of bytes of credit to return at a time. It must be well below the consumer's
     /// window.
     pub credit_batch: u32,
+    /// The message's earlier deliveries. Only link consumers of queues get them.
+    pub history: DeliveryHistory,
+}
+
+impl ConsumerDelivery<'_> {
+    /// Whether no link or consumer can have received the message before.
+    pub fn is_first_acquirer(&self) -> bool {
+        !self.redelivered && self.history == DeliveryHistory::default()
+    }
 }
 
 /// A message returned by a get.

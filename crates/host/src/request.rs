@@ -31,6 +31,9 @@ pub enum HostRequest {
         /// Whether to cancel the consumer when the queue's leader changes
         /// (`x-cancel-on-ha-failover`).
         cancel_on_failover: bool,
+        /// Whether this is a link consumer, which gets nothing until
+        /// [`crate::Consuming::set_link_credit`]. Requires feature level 9.
+        link_credit: bool,
     },
     /// Cancels a consumer. Reply: [`HostReply::Done`]. If this auto-deletes the queue, the reply
     /// waits until all nodes have applied the deletion.
@@ -56,6 +59,9 @@ pub enum HostRequest {
     /// On [`CONNECTION_CHANNEL`] it means that the client has closed the connection: the host first
     /// deletes everything that is exclusive to the session.
     Fence,
+    /// Waits until the session's earlier settlements in replicated queues are committed. Reply:
+    /// [`HostReply::Done`], or a refusal if some were given up for lack of a leader.
+    AwaitSettlements,
     /// Gets the open questions answered; see [`crate::Identity::has_open_questions`]. Reply:
     /// [`HostReply::Done`].
     Authorize,

@@ -70,6 +70,39 @@ pub enum Settlement {
     Requeue,
     /// Like `Requeue`, but the delivery counts as failed. Requires feature level 3.
     Fail,
+    /// Like `Discard`, but the delivery counts as failed. Requires feature level 9.
+    FailAndDiscard,
+    /// Stands for a [`Modification`] in a shard batch. In place of a position, its item has the
+    /// offset of the details in the batch's block. Requires feature level 9.
+    Modify,
+}
+
+/// The maximum size of the annotations that consumers add to one message in one queue.
+pub const ANNOTATION_BYTES_MAX: usize = 4096;
+
+/// A settlement that returns or rejects a message, and may change it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Modification<'a> {
+    /// Whether the delivery counts as failed.
+    pub failed: bool,
+    /// Whether the message is dead-lettered instead of requeued.
+    pub undeliverable: bool,
+    /// The headers to add or replace, as raw field table entries.
+    pub annotations: &'a [u8],
+    /// The Unix time before which the message is not delivered again.
+    pub due_ms: Option<u64>,
+}
+
+impl Modification<'_> {
+    /// Returns the settlement without the annotations and the due time.
+    pub fn settlement(&self) -> Settlement {
+        match (self.undeliverable, self.failed) {
+            (false, false) => Settlement::Requeue,
+            (false, true) => Settlement::Fail,
+            (true, false) => Settlement::Discard,
+            (true, true) => Settlement::FailAndDiscard,
+        }
+    }
 }
 
 /// Flow-control credit: how many more bytes a session can buffer for one consumer.

@@ -6,6 +6,8 @@
 //! bit per field, lowest bit first. Further bytes are reserved for later feature levels. For a
 //! record without an extension, such as one written before feature level 4, the properties are
 //! parsed instead.
+//!
+//! From feature level 9, a fourth field holds the [`DeliveryCounts`]: `failures (4) returns (4)`.
 
 use crate::message::{FLAGS_AT, Message, extension, insert_extension};
 use warren_protocol::{Properties, Table, Value, priority_and_expiration};
@@ -117,7 +119,41 @@ pub struct RecordMetadata {
     pub delay_ms: u64,
 }
 
+/// The earlier deliveries of a message. Only a queue writes them, into a dead letter or into the copy
+/// that it delivers to a link consumer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct DeliveryCounts {
+    /// The failed deliveries, in all queues.
+    pub failures: u32,
+    /// How often the delivering queue has requeued the message.
+    pub returns: u32,
+}
+
+impl DeliveryCounts {
+    /// Reads the counts of the record at the start of `record`.
+    #[inline]
+    pub fn of(record: &[u8]) -> Self {
+        let [_, present, fields @ ..] = extension(record) else {
+            return Self::default();
+        };
+        let bit = |number: u8| usize::from(present >> number & 1);
+        let field = fields
+            .get(bit(0) + 8 * (bit(1) + bit(2))..)
+            .filter(|_| bit(3) == 1);
+        let packed = field
+            .and_then(<[u8]>::first_chunk)
+            .map_or(0, |bytes| u64::from_le_bytes(*bytes));
+        Self {
+            failures: packed as u32,
+            returns: (packed >> 32) as u32,
+        }
+    }
+}
+
 impl RecordMetadata {
+    /// The size of a header extension with all fields.
+    pub const EXTENSION_BYTES_MAX: usize = 2 + 1 + 8 + 8 + 8;
+
     /// Reads the metadata of a record. A malformed record yields the defaults; the consumer's
     /// session reports the error.
     // Inlined because a value returned through memory is written by field and read whole, which
@@ -179,12 +215,19 @@ impl RecordMetadata {
 
     /// Writes the header extension into the record at `start`, which must be the last in `block`.
     pub fn write(&self, block: &mut Vec<u8>, start: usize) {
-        let (mut bytes, mut end) = ([0; 2 + 1 + 8 + 8], 2);
+        self.write_with_counts(DeliveryCounts::default(), block, start);
+    }
+
+    /// Like [`Self::write`], with delivery counts.
+    pub fn write_with_counts(&self, counts: DeliveryCounts, block: &mut Vec<u8>, start: usize) {
+        let (mut bytes, mut end) = ([0; Self::EXTENSION_BYTES_MAX], 2);
+        let counts = u64::from(counts.returns) << 32 | u64::from(counts.failures);
         let delay_ms = Some(self.delay_ms).filter(|ms| *ms > 0);
         let fields = [
             (self.priority.map(u64::from), 1),
             (self.ttl_ms, 8),
             (delay_ms, 8),
+            ((counts > 0).then_some(counts), 8),
         ];
         for (bit, (value, len)) in fields.into_iter().enumerate() {
             if let Some(value) = value {
@@ -231,7 +274,12 @@ mod tests {
             persistent: false,
             native: crate::message::Native::NONE,
         };
-        for present in 1..8 {
+        for present in 1..16 {
+            let count = present as u32 & 8;
+            let counts = DeliveryCounts {
+                failures: count,
+                returns: 2 * count,
+            };
             let metadata = RecordMetadata {
                 body_bytes: 4,
                 flags: RecordFlags::default(),
@@ -241,9 +289,10 @@ mod tests {
             };
             let mut block = vec![9];
             message.append(&mut block);
-            metadata.write(&mut block, 1);
+            metadata.write_with_counts(counts, &mut block, 1);
             metadata.write(&mut block, 1);
             let record = &block[1..];
+            assert_eq!(DeliveryCounts::of(record), counts);
             assert_eq!(
                 (RecordMetadata::of(record), Message::read(record, 0)),
                 (metadata, Ok(message))

@@ -123,6 +123,9 @@ mutants! {
     PublishersForgotten "publishers-forgotten" "a stream's checkpoint omits the sequences of its publishers",
     PeersNotAsked "peers-not-asked" "a replica takes its damaged messages for lost without asking its peers",
     DelayedCountAsFinished "delayed-count-as-finished" "`queue await-settled` does not wait for delayed messages",
+    LinkCreditExceeded "link-credit-exceeded" "a queue delivers one message beyond a link's credit",
+    LinkCreditForgotten "link-credit-forgotten" "a link loses its credit when it reattaches",
+    DrainUnanswered "drain-unanswered" "an empty queue does not answer a drain",
 }
 
 #[cfg(feature = "mutants")]

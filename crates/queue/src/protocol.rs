@@ -9,6 +9,7 @@
 // rkyv's derive generates public archived types that cannot be documented.
 #![allow(missing_docs)]
 
+use crate::link::{LinkNotice, LinkRequest};
 use crate::load::{LoadRequest, LoadResponse};
 use crate::stats::GroupStats;
 use crate::stream::{StreamRequest, StreamResponse};
@@ -133,6 +134,8 @@ pub enum ControlAction {
     SetNeedsPermits(bool),
     /// Removes the consumer and requeues its unacked messages, because its channel has closed.
     Release,
+    /// Like `Release`, but the deliveries do not count as failed. Requires feature level 9.
+    Detach,
 }
 
 /// A request to a queue's leader, which replies with [`ToSession::Response`] and the same `id`.
@@ -203,6 +206,8 @@ pub enum QueueRequestKind {
     },
     /// An operation on a stream. Requires feature level 8.
     Stream(Box<StreamRequest>),
+    /// Attaches a link consumer or sets its credit. Requires feature level 9.
+    Link(Box<LinkRequest>),
 }
 
 /// How long a delivered message has been unacked.
@@ -243,6 +248,7 @@ impl QueueRequestKind {
             | QueueRequestKind::Get { consumer, .. }
             | QueueRequestKind::InitialCredit { consumer, .. }
             | QueueRequestKind::ConsumerOptions { consumer, .. } => Some(*consumer),
+            QueueRequestKind::Link(link) => Some(link.consumer),
             QueueRequestKind::Count
             | QueueRequestKind::Cancel { .. }
             | QueueRequestKind::Purge
@@ -271,6 +277,7 @@ impl QueueRequestKind {
             | QueueRequestKind::Get { .. }
             | QueueRequestKind::Purge
             | QueueRequestKind::Stream(_)
+            | QueueRequestKind::Link(_)
             | QueueRequestKind::Admin(_) => {
                 let warren_model::Refusal { code, text } = warren_model::Refusal::queue_deleted();
                 QueueResponse::Refused { code, text }
@@ -297,6 +304,7 @@ impl QueueRequestKind {
             | QueueRequestKind::Fence
             | QueueRequestKind::ConsumerOptions { .. }
             | QueueRequestKind::InitialCredit { .. }
+            | QueueRequestKind::Link(_)
             | QueueRequestKind::UnackedAges { .. } => false,
         }
     }
@@ -332,6 +340,7 @@ impl QueueRequestKind {
             | QueueRequestKind::Fence
             | QueueRequestKind::ConsumerOptions { .. }
             | QueueRequestKind::InitialCredit { .. }
+            | QueueRequestKind::Link(_)
             | QueueRequestKind::UnackedAges { .. } => false,
         }
     }
@@ -377,6 +386,8 @@ pub enum ToSession {
         positions: Vec<u64>,
         timeout_ms: u64,
     },
+    /// An event for a link consumer. Requires feature level 9.
+    Link(Box<LinkNotice>),
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Default, Debug)]

@@ -1,5 +1,6 @@
 //! Test support: a builder for message records, and a counter of steps.
 
+use crate::Annotations;
 use std::cell::Cell;
 use warren_model::message::{Message, Native};
 use warren_model::metadata::{RecordFlags, RecordMetadata};
@@ -78,6 +79,11 @@ impl TestMessage {
         (RecordFlags::for_publish(headers, true) | self.flags).set_in(&mut record);
         record
     }
+}
+
+pub(crate) fn annotations(name: &str, value: impl Into<OwnedValue>) -> Annotations {
+    let entries = plain(0).with_header(name, value).headers.to_bytes();
+    Annotations::merge(None, Table::parse(&entries).unwrap()).0
 }
 
 pub(crate) fn number_of(record: &[u8]) -> u64 {

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
 use warren_host::{HostReply, LoginError};
-use warren_model::{NodeId, ShardId};
+use warren_model::{NodeId, QueueId, ShardId};
 use warren_queue::stream::StreamBatch;
 
 /// A message to a session from the rest of the broker.
@@ -46,6 +46,8 @@ pub(crate) enum InboxMessage {
     UserDeleted(String),
     /// Close the connection if it uses this virtual host.
     VhostDeleted(String),
+    /// A queue that the session watches was deleted.
+    QueueDeleted(QueueId),
     /// The routing table was replaced by a snapshot. Close the connection if its user or virtual
     /// host no longer exists.
     TableReplaced,

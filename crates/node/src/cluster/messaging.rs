@@ -7,11 +7,11 @@ use super::directory::leaders::ReattachGuard;
 use super::inbox::InboxMessage;
 use super::wire::{ToQueueLeader, ToSession, encode_to_session, encode_to_worker};
 use parking_lot::RwLock;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::mpsc;
-use warren_model::{NodeId, SessionId, ShardId};
+use warren_model::{NodeId, QueueId, SessionId, ShardId};
 use warren_transport::TrafficClass;
 
 /// Close reason for connections that belong to an ended incarnation.
@@ -44,6 +44,8 @@ pub(crate) struct Messenger {
     pub(crate) cluster: Arc<Cluster>,
     workers: Box<dyn LocalWorkers>,
     pub(crate) sessions: RwLock<BTreeMap<u64, mpsc::UnboundedSender<InboxMessage>>>,
+    /// The sessions to notify of the deletion of each queue.
+    pub(crate) queue_watchers: RwLock<BTreeSet<(QueueId, SessionId)>>,
     last_session: AtomicU64,
     /// Set while the node starts a new incarnation after being marked down.
     pub(crate) resetting: AtomicBool,
@@ -59,6 +61,7 @@ impl Messenger {
             cluster,
             workers,
             sessions: RwLock::default(),
+            queue_watchers: RwLock::default(),
             last_session: AtomicU64::new(0),
             resetting: AtomicBool::new(false),
             withdrawal: RwLock::new(None),
@@ -165,6 +168,17 @@ impl Messenger {
         {
             // The receiver is dropped when the session ends.
             let _ = inbox.send(message);
+        }
+    }
+
+    /// Notifies the sessions that watch any of these queues.
+    pub(crate) fn queues_deleted(&self, queues: &[QueueId]) {
+        let watchers = self.queue_watchers.read();
+        for &queue in queues {
+            let from = watchers.range((queue, SessionId::default())..);
+            for (_, session) in from.take_while(|(watched, _)| *watched == queue) {
+                self.notify_local_session(*session, InboxMessage::QueueDeleted(queue));
+            }
         }
     }
 

@@ -298,6 +298,7 @@ fn deliveries_of(event: &mut ToSession) -> Option<&mut Deliveries> {
         | ToSession::RequestPermits { .. }
         | ToSession::ReturnPermits { .. }
         | ToSession::Activity { .. }
+        | ToSession::Link(_)
         | ToSession::TimedOut { .. }
         | ToSession::Cancelled { .. } => None,
     }

@@ -109,6 +109,7 @@ impl MetadataHooks for NodeCallbacks {
         }
         if !deleted.is_empty() {
             node.streams().queues_deleted(&deleted);
+            node.messenger.queues_deleted(&deleted);
             node.workers
                 .broadcast(|| WorkerMessage::Deleted(deleted.clone()));
         }

@@ -503,6 +503,20 @@ impl Publisher {
         last.map(|(number, _)| *number)
     }
 
+    /// Requests `receipt` for each shard's last in-flight batch with a settlement. Returns the number
+    /// of those batches.
+    pub(crate) fn request_receipts(&mut self, receipt: u64) -> usize {
+        let mut count = 0;
+        for to in self.to_shards.values_mut() {
+            let mut batches = to.in_flight.values_mut();
+            if let Some(last) = batches.rfind(|sent| !sent.batch.settled.is_empty()) {
+                last.receipts.push(receipt);
+                count += 1;
+            }
+        }
+        count
+    }
+
     /// Returns whether a shard's batch still awaits its outcome.
     pub(crate) fn is_in_flight(&self, shard: ShardId, number: u64) -> bool {
         let to = self.to_shards.get(&shard);

@@ -22,6 +22,7 @@ mod firehose;
 pub(crate) mod history;
 mod interceptors;
 pub(crate) mod internal;
+mod modifications;
 mod outcomes;
 pub(crate) mod replies;
 mod routes;

@@ -101,6 +101,9 @@ impl StoredShard {
         live.map(move |(extent, n)| {
             let position = extent.first + u64::from(n);
             let record = records.read(queue, extent, n).map_err(io::Error::other)?;
+            let annotated =
+                index.and_then(|index| index.annotations_of(position)?.apply_to(record.as_ref()?));
+            let record = annotated.or(record);
             let state = index.and_then(|index| index.states().get(position));
             let delayed = state.filter(|state| state.phase == DeliveryPhase::Delayed);
             Ok(StoredMessage {

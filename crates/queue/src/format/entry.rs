@@ -41,6 +41,7 @@
 //! from feature level 9:
 //! source    17 queue (8) source                      see `DeadLetterSource`
 //! load      18 queue (8) change                      see `LoadChange`
+//! annotated 19 queue (8) position (8) annotations    see `Annotations`
 //! ```
 //!
 //! The runs of a queue are in arrival order. A record is written once, however many queues of the shard receive
@@ -52,6 +53,7 @@
 
 use crate::codec::{ByteReader, put_consumer, put_session, put_u32, put_u64};
 use crate::stream::StreamChange;
+use crate::types::annotations::Annotations;
 use crate::types::cause::ChangeCause;
 use crate::types::dead_letter_source::DeadLetterSource;
 use crate::types::delivery_state::DeliveryState;
@@ -83,6 +85,7 @@ const HORIZON: u8 = 15;
 const KEYS: u8 = 16;
 const DEAD_LETTER_SOURCE: u8 = 17;
 const LOAD: u8 = 18;
+const ANNOTATED: u8 = 19;
 const STREAM: u8 = 24;
 /// Size of a batch header, excluding the op code.
 const BATCH_HEADER_BYTES: usize = 24 + 8 + 4 * 4;
@@ -160,6 +163,8 @@ pub enum EntryOp<'a> {
     Keys(QueueId, KeyUpdate),
     /// A restore changed the queue.
     Load(QueueId, LoadChange),
+    /// Replaces the annotations of the message at this position.
+    Annotated(QueueId, u64, Annotations),
     /// Says where the queue's dead letters go, in case it is deleted.
     DeadLetterSource(QueueId, Arc<DeadLetterSource>),
 }
@@ -422,6 +427,14 @@ impl EntryBuilder {
         change.encode(bytes);
     }
 
+    /// Records all annotations of a message.
+    pub fn annotated(&mut self, queue: QueueId, position: u64, annotations: &Annotations) {
+        let bytes = self.op(ANNOTATED);
+        put_u64(bytes, queue.0);
+        put_u64(bytes, position);
+        annotations.encode(bytes);
+    }
+
     /// Returns the encoded entry and resets the builder.
     pub fn take(&mut self) -> Bytes {
         std::mem::take(self).bytes.into()
@@ -576,6 +589,11 @@ impl<'a> EntryReader<'a> {
             [DEAD_LETTER_SOURCE] => EntryOp::DeadLetterSource(
                 QueueId(self.read(ByteReader::u64)?),
                 self.read(DeadLetterSource::decode)?.into(),
+            ),
+            [ANNOTATED] => EntryOp::Annotated(
+                QueueId(self.read(ByteReader::u64)?),
+                self.read(ByteReader::u64)?,
+                self.read(Annotations::decode)?,
             ),
             [LOAD] => EntryOp::Load(
                 QueueId(self.read(ByteReader::u64)?),

@@ -1,6 +1,8 @@
 //! Golden tests for the stored and inter-node formats, which must never change once released.
 //! `golden.txt` has one line for each format; add a line for each new one.
 
+mod links;
+
 use crate::format::entry::{EntryBuilder, MessageSpan};
 use crate::protocol::*;
 use crate::replica::index::QueueIndex;
@@ -469,7 +471,10 @@ fn formats_match_golden_bytes() {
         .into_iter()
         .chain(wire_messages())
         .chain(remaining_wire_messages())
-        .chain(dead_letter_source_formats());
+        .chain(dead_letter_source_formats())
+        .chain(links::stored_formats())
+        .chain(links::requests())
+        .chain(links::notices());
     let actual: String = formats
         .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
         .collect();

@@ -137,16 +137,19 @@ impl QueueLeader {
     /// Handles a consumer's settlements that are part of waiting batches, ahead of those batches.
     pub(super) fn settle_waiting(&mut self, consumer: ConsumerId, step: &mut StepContext<'_>) {
         let Some(term) = &mut self.term else { return };
-        let mut items = Vec::new();
+        let mut due = Vec::new();
         for batch in &mut term.intake.waiting {
             if batch.session == consumer.session {
                 let is_due = |item: &mut SettlementItem| {
                     item.consumer == consumer.number && step.now.has_applied_declaration(item.queue)
                 };
-                items.extend(batch.settled.extract_if(.., is_due));
+                let items = Vec::from_iter(batch.settled.extract_if(.., is_due));
+                due.push((items, batch.block.clone()));
             }
         }
-        self.settle(consumer.session, &items, step);
+        for (items, block) in due {
+            self.settle_batch(consumer.session, (&items, &block), step);
+        }
     }
 
     /// Adds a batch to the next log entry, unless it is a duplicate or an earlier batch is missing.
@@ -247,7 +250,7 @@ impl QueueLeader {
     }
 
     fn accept_batch(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) {
-        self.settle(batch.session, &batch.settled, step);
+        self.settle_batch(batch.session, (&batch.settled, &batch.block), step);
         let admitted = self.admit(batch, step);
         let Some(term) = &mut self.term else { return };
         let (session, number) = (batch.session, batch.number);

@@ -39,6 +39,7 @@ impl ServedQueue {
             && self.waiting.is_empty()
             && self.consumer_options.is_empty()
             && self.initial_credit.is_empty()
+            && self.link_grants.is_empty()
             && self.reattaches.is_empty()
             && !self.idle.is_resetting
     }
@@ -63,6 +64,7 @@ impl ServedQueue {
             waiting: _,
             consumer_options: _,
             initial_credit: _,
+            link_grants: _,
             reattaches: _,
             had_consumers: _,
             key_bytes: _,

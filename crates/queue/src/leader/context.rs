@@ -8,6 +8,7 @@ use super::served::ServedQueue;
 use super::{DeadLetterBatch, LeaderEnv, LeaderOutput, Outbox, StepContext, StepTime};
 use crate::format::entry::record_at;
 use crate::format::stored;
+use crate::link::{LinkEvent, LinkNotice};
 use crate::protocol::{Deliveries, ToSession};
 use crate::queue::{
     DeadLetter, Delivery, EventSink, QueueEnv, Record, RecordBuffer, WantedRecords,
@@ -68,10 +69,6 @@ impl<'a> QueueContext<'a> {
                 letters: self.dead_letters,
             });
         }
-    }
-
-    pub(super) fn level(&self) -> FeatureLevel {
-        self.now.level
     }
 
     pub(super) fn outbox(&mut self) -> &mut Outbox {
@@ -169,6 +166,10 @@ impl QueueEnv for QueueContext<'_> {
     #[inline]
     fn now_ms(&self) -> u64 {
         self.now.wall_ms
+    }
+
+    fn level(&self) -> FeatureLevel {
+        self.now.level
     }
 
     fn settings_are_current(&self) -> bool {
@@ -278,6 +279,16 @@ impl EventSink for QueueContext<'_> {
                 timeout_ms,
             },
         );
+    }
+
+    fn link_event(&mut self, to: ConsumerId, generation: u64, event: LinkEvent) {
+        let notice = LinkNotice {
+            consumer: to.number,
+            generation,
+            event,
+        };
+        self.outbox()
+            .push(to.session, ToSession::Link(notice.into()));
     }
 
     fn dead_letter(&mut self, dead_letter: DeadLetter) {

@@ -35,6 +35,7 @@ mod deletion;
 mod groups;
 mod idle;
 mod keys;
+mod links;
 mod load;
 mod outbox;
 mod proposals;

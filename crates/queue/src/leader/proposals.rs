@@ -115,6 +115,7 @@ impl EntryPipeline {
                 };
                 spans(queue, run).for_each(|span| entry.set_state(&span, &state));
             }
+            QueueChange::Annotated(at, added) => self.lazily().annotated(queue, at, &added),
             QueueChange::Paused(paused) => self.urgently().paused(queue, paused),
             QueueChange::Active(consumer) => self.urgently().active(queue, consumer),
             QueueChange::Horizon(horizon) => self.urgently().horizon(queue, &horizon),

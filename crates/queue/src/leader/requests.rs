@@ -14,8 +14,9 @@ use super::proposals::DeferredAction;
 use super::served::ServedQueue;
 use super::term::ShardTerm;
 use super::{QueueLeader, StepContext};
+use crate::link::LinkEvent;
 use crate::protocol::{QueueOperation, QueueRequest, QueueRequestKind, QueueResponse, ToSession};
-use crate::queue::{QueueEnv, ServiceMode, consumers_of};
+use crate::queue::{EventSink, QueueEnv, ServiceMode, consumers_of};
 use crate::replica::index::{QueueIndex, USED_BY_CONSUMERS, USED_BY_GETS};
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -56,6 +57,9 @@ impl QueueLeader {
         {
             return self.handle_load((session, request.id), load, step);
         }
+        let Some(request) = self.intercept_link_request(request, step) else {
+            return;
+        };
         let Some(request) = self.intercept_stream_request(request, step) else {
             return;
         };
@@ -90,6 +94,7 @@ impl QueueLeader {
             | QueueRequestKind::InitialCredit { .. }
             | QueueRequestKind::UnackedAges { .. }
             | QueueRequestKind::Stream(_)
+            | QueueRequestKind::Link(_)
             | QueueRequestKind::Admin(_) => 0,
         };
         if let Some(term) = &mut self.term
@@ -285,6 +290,7 @@ impl ServedQueue {
             }
             QueueRequestKind::Cancel { .. }
             | QueueRequestKind::Fence
+            | QueueRequestKind::Link(_)
             | QueueRequestKind::Stream(_) => Disposition::Now(QueueResponse::Done),
             QueueRequestKind::Get { consumer, no_ack } => {
                 self.last_gets.insert(id(consumer), request.id);
@@ -321,6 +327,14 @@ impl ServedQueue {
         let options = self.consumer_options.remove(&consumer).unwrap_or_default();
         if let Some(credit) = self.initial_credit.remove(&consumer) {
             self.queue.set_initial_credit(consumer, credit);
+        }
+        if let Some(grant) = self
+            .link_grants
+            .remove(&consumer)
+            .filter(|_| subscription.is_some())
+        {
+            self.queue.set_initial_grant(grant);
+            context.link_event(consumer, grant.generation, LinkEvent::Attached);
         }
         // A message whose get response is still in flight is requeued now, so allow that get to be
         // repeated.
@@ -461,6 +475,8 @@ impl ServedQueue {
             .initial_credit
             .extract_if(consumers.clone(), |_, _| true);
         credits.for_each(drop);
+        let grants = self.link_grants.extract_if(consumers.clone(), |_, _| true);
+        grants.for_each(drop);
         let last_gets = self.last_gets.extract_if(consumers.clone(), |_, _| true);
         last_gets.for_each(drop);
         let session = consumers.start().session;

@@ -8,6 +8,7 @@ use super::term::ShardTerm;
 use super::totals::IdleStats;
 use super::waiting::WaitingRequests;
 use super::{QueueDefinition, StepContext};
+use crate::link::LinkGrant;
 use crate::protocol::QueueResponse;
 use crate::queue::{HeadLookup, MemoryUse, Queue, QueueEnv, ServiceMode};
 use crate::replica::index::{ExtentLocation, QueueIndex};
@@ -34,6 +35,8 @@ pub(super) struct ServedQueue {
     pub(super) consumer_options: BTreeMap<ConsumerId, ConsumerOptions>,
     /// Initial credit of consumers that are about to be attached, if it is not the full window.
     pub(super) initial_credit: BTreeMap<ConsumerId, Credit>,
+    /// Grants of link consumers that are about to be attached.
+    pub(super) link_grants: BTreeMap<ConsumerId, LinkGrant>,
     /// The id of each consumer's reattach request, kept while claims are unresolved.
     pub(super) reattaches: BTreeMap<ConsumerId, u64>,
     /// The id of each getter's last served request.
@@ -116,6 +119,7 @@ impl ServedQueue {
             waiting: WaitingRequests::default(),
             consumer_options: BTreeMap::new(),
             initial_credit: BTreeMap::new(),
+            link_grants: BTreeMap::new(),
             reattaches: BTreeMap::new(),
             last_gets: BTreeMap::new(),
             was_consumed_from: false,

@@ -16,7 +16,7 @@ impl QueueLeader {
     /// Handles a flow-control or release message for a consumer.
     pub fn handle_control(&mut self, call: &ConsumerControl, step: &mut StepContext<'_>) {
         let id = call.consumer;
-        if matches!(call.action, ControlAction::Release) {
+        if matches!(call.action, ControlAction::Release | ControlAction::Detach) {
             // The release would otherwise requeue messages that the consumer has already settled.
             self.settle_waiting(id, step);
         }
@@ -30,6 +30,10 @@ impl QueueLeader {
                 }
                 ControlAction::SetNeedsPermits(needs_permits) => {
                     served.queue.set_needs_permits(id, needs_permits, context)
+                }
+                ControlAction::Detach => {
+                    served.discard_requests(id..=id);
+                    return served.queue.detach(id, context);
                 }
                 ControlAction::Release => {
                     served.discard_requests(id..=id);

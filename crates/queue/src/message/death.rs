@@ -8,7 +8,7 @@
 use crate::message::headers::{HEADER_BYTES, copy_headers, encode_record};
 use crate::types::delivery_state::DeathReason;
 use warren_model::message::Message;
-use warren_model::metadata::RecordFlags;
+use warren_model::metadata::{DeliveryCounts, RecordFlags, RecordMetadata};
 use warren_model::queue_settings::DeadLetterTarget;
 use warren_protocol::{Array, Properties, Table, TableBuilder, Value};
 
@@ -99,7 +99,7 @@ impl Death<'_> {
         if letter.exchange.len().max(letter.routing_key.len()) > usize::from(u8::MAX) {
             return None;
         }
-        let expiration = None;
+        let (expiration, counts) = (None, DeliveryCounts::of(record));
         let mut record = encode_record(
             letter,
             Properties {
@@ -114,6 +114,10 @@ impl Death<'_> {
         }
         if is_replaced || target.routing_key.is_some() {
             RecordFlags::KEYS_REPLACED.set_in(&mut record);
+        }
+        if counts.failures > 0 {
+            record.reserve_exact(RecordMetadata::EXTENSION_BYTES_MAX);
+            RecordMetadata::of(&record).write_with_counts(counts, &mut record, 0);
         }
         let excluded_queues = self.cycle_queues(&history);
         Some(DeadLetterPublish {

@@ -291,7 +291,7 @@ impl Queue {
             redelivered: self.is_redelivery(info),
             age_ms: context.now_ms().saturating_sub(since_ms),
             reason: parked.map(|parked| parked.reason),
-            record: self.records.get(info.position)?.bytes().to_vec(),
+            record: self.annotated_record(info.position)?.to_vec(),
         })
     }
 

@@ -12,6 +12,7 @@ use super::ready::ReadyMessages;
 use super::replicated::ReplicatedState;
 use super::{Queue, RecordBuffer};
 use crate::stats::{Flow, GroupStats};
+use crate::types::annotations::AnnotationMap;
 use crate::types::delivery_state::DeliveryStateMap;
 use std::sync::Arc;
 use warren_model::{ConsumerId, QueueSettings};
@@ -37,7 +38,7 @@ pub(crate) struct ClosedState {
     horizon: Option<Box<HorizonState>>,
     load: Option<Box<QueueLoad>>,
     records: Option<Box<RecordBuffer>>,
-    states: Option<Box<DeliveryStateMap>>,
+    states: Option<Box<(DeliveryStateMap, AnnotationMap)>>,
     active_consumer: Option<Box<ConsumerId>>,
     group_deliveries: Option<Box<GroupDeliveries>>,
 }
@@ -86,6 +87,7 @@ impl Queue {
             ready,
             consumers,
             states,
+            annotations,
             expiry,
             replicated,
             has_priorities,
@@ -130,7 +132,8 @@ impl Queue {
             horizon: keeps_horizon.then(|| Box::new(replicated.horizon)),
             load: replicated.load,
             records: (records.bytes() > 0).then(|| Box::new(records)),
-            states: (!states.is_empty()).then(|| Box::new(states)),
+            // An annotated message has been requeued, so it has a state.
+            states: (!states.is_empty()).then(|| Box::new((states, annotations))),
             active_consumer: consumers.active.map(Box::new),
             group_deliveries: groups.map(|groups| Box::new(groups.deliveries)),
         }
@@ -166,6 +169,7 @@ impl ClosedState {
             replicated.load = self.load;
             replicated
         });
+        let (states, annotations) = unbox(self.states);
         let mut queue = Queue {
             name,
             flow: self.flow,
@@ -177,7 +181,8 @@ impl ClosedState {
             has_delays: self.has_delays,
             replicated,
             records: unbox(self.records),
-            states: unbox(self.states),
+            states,
+            annotations,
             ..Queue::new(settings)
         };
         queue.expiry.message_ttl_end = self.message_ttl_end;

@@ -1,8 +1,10 @@
 //! The consumers of one queue, and the choice of which one receives the next message.
 //!
 //! `rotation` lists the consumers that can take a message, by priority and then round-robin. A
-//! consumer drops out when it runs out of byte credit, prefetch or permits, and rejoins when it
-//! gets more. *Permits* implement a channel-wide prefetch limit: the queue must request them from
+//! consumer drops out when it runs out of byte credit, link credit, prefetch or permits, and rejoins
+//! when it gets more.
+//!
+//! *Permits* implement a channel-wide prefetch limit: the queue must request them from
 //! the consumer's session. A *getter* is an unsubscribed entry that holds the unacked messages of
 //! `basic.get`.
 //!
@@ -10,8 +12,16 @@
 //!
 //! Cost: adding, removing or electing a consumer takes O(log consumers), amortised.
 
+mod election;
+mod links;
+
+pub(super) use links::Supply;
+
 use super::unacked::UnackedSet;
 use super::{ConsumeError, EventSink};
+use crate::link::LinkGrant;
+use election::Seniority;
+use links::Link;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -24,9 +34,6 @@ pub(crate) fn consumers_of(session: SessionId) -> RangeInclusive<ConsumerId> {
     let id = |number| ConsumerId { session, number };
     id(0)..=id(u32::MAX)
 }
-
-/// A consumer's priority and attach order. The greatest is the next single active consumer.
-type Seniority = (i32, Reverse<u64>);
 
 /// A consumer or getter, with its flow-control state.
 #[derive(Debug)]
@@ -45,6 +52,7 @@ pub(super) struct Consumer {
     /// Remaining byte credit. It may go negative by one message, so that a message larger than the
     /// window can still be delivered.
     credit: i64,
+    link: Option<Box<Link>>,
     permits: u32,
     permits_requested: bool,
     in_rotation: bool,
@@ -64,6 +72,7 @@ impl Consumer {
             && !self.disconnected
             && !self.standby
             && self.credit > 0
+            && self.link_credit() > 0
             && (!self.subscription.needs_permits || self.permits > 0)
             && self.below_prefetch()
     }
@@ -120,12 +129,16 @@ pub(super) struct Consumers {
     contenders: BTreeSet<u32>,
     /// Consumers that may have to request permits.
     permit_seekers: BTreeSet<u32>,
+    /// Links that may be waiting for a report.
+    report_seekers: BTreeSet<u32>,
     /// The number of subscribed consumers that need permits.
     permit_consumers: u32,
     exclusive: bool,
     arrivals: u64,
     /// The credit of the consumer that is added next, if it is not the full window.
     pub(super) initial_credit: Option<(ConsumerId, Credit)>,
+    /// The grant of the consumer that is added next, if it is a link consumer.
+    pub(super) initial_grant: Option<Box<LinkGrant>>,
     /// The last elected single active consumer, which may no longer exist.
     pub(super) active: Option<ConsumerId>,
     /// Whether consumers have changed since the last election, or one of higher priority is
@@ -177,6 +190,7 @@ impl Consumers {
         options: ConsumerOptions,
         settings: &QueueSettings,
     ) -> Result<(), ConsumeError> {
+        let grant = self.initial_grant.take();
         let single_active = settings.single_active_consumer;
         if self.exclusive || (subscription.exclusive && (self.len() > 0 || single_active)) {
             return Err(ConsumeError::ExclusiveUse);
@@ -188,13 +202,16 @@ impl Consumers {
         if let Some(consumer) = self.get_mut(index) {
             (consumer.options, consumer.standby) = (options, single_active);
             consumer.default_prefetch = settings.default_prefetch.unwrap_or(0);
-            consumer.seniority.0 = options.priority;
+            consumer.seniority.priority = options.priority;
         }
         self.by_seniority.insert(self.get(index).seniority, index);
         self.contenders.insert(index);
         self.election_due = true;
         self.permit_consumers += u32::from(subscription.needs_permits);
         self.exclusive = subscription.exclusive;
+        if let Some(grant) = grant {
+            self.begin_link(index, *grant);
+        }
         self.join_rotation(index);
         Ok(())
     }
@@ -212,6 +229,7 @@ impl Consumers {
         let mut sum = 0;
         for consumer in candidates.filter(|consumer| consumer.can_receive()) {
             let by_credit = (consumer.credit as u64).div_ceil(Credit::cost(len) as u64);
+            let by_credit = by_credit.min(consumer.link_credit());
             let by_prefetch = consumer.prefetch().map(|max| max - consumer.unacked.len());
             sum += by_credit.min(by_prefetch.map_or(u64::MAX, u64::from));
             if sum >= max {
@@ -219,53 +237,6 @@ impl Consumers {
             }
         }
         sum
-    }
-
-    /// Elects the single active consumer and returns it if it has changed. If `preemptive`, a
-    /// consumer of higher priority takes over once the active one has no unacked messages.
-    pub(super) fn elect(
-        &mut self,
-        preemptive: bool,
-        sink: &mut impl EventSink,
-    ) -> Option<ConsumerId> {
-        if !self.election_due {
-            return None;
-        }
-        let (_, &senior) = self.by_seniority.last_key_value()?;
-        self.contenders.insert(senior);
-        let best = self.get(senior);
-        // Prefer a consumer with unacked messages: a leader may have delivered to it and failed
-        // before logging its election.
-        let incumbent = (self.contenders.iter().map(|index| self.get(*index)))
-            .filter(|c| c.unacked.len() > 0 || Some(c.id) == self.active)
-            .max_by_key(|c| (c.unacked.len() > 0, Some(c.id) == self.active, c.id))
-            .unwrap_or(best);
-        let yields = preemptive && best.options.priority > incumbent.options.priority;
-        let drains = yields && incumbent.unacked.len() > 0;
-        let chosen = if yields && !drains {
-            best.id
-        } else {
-            incumbent.id
-        };
-        self.election_due = drains;
-        for index in std::mem::take(&mut self.contenders) {
-            let Some(consumer) = self.get_mut(index) else {
-                continue;
-            };
-            let is_active = consumer.id == chosen;
-            consumer.standby = drains || !is_active;
-            if mutant!(AllConsumersActive) {
-                consumer.standby = false;
-            }
-            if consumer.reported_active.replace(is_active) != Some(is_active) {
-                sink.activity(consumer.id, is_active);
-            }
-            if is_active || consumer.unacked.len() > 0 {
-                self.contenders.insert(index);
-            }
-            self.join_rotation(index);
-        }
-        (self.active.replace(chosen) != Some(chosen)).then_some(chosen)
     }
 
     /// Returns the index of a consumer, creating a getter if the id is unknown.
@@ -296,11 +267,16 @@ impl Consumers {
             subscription,
             options: ConsumerOptions::default(),
             unacked: UnackedSet::default(),
-            seniority: (0, Reverse(self.arrivals)),
+            seniority: Seniority {
+                is_responsive: true,
+                priority: 0,
+                arrival: Reverse(self.arrivals),
+            },
             default_prefetch: 0,
             standby: false,
             reported_active: None,
             credit: i64::from(credit),
+            link: None,
             permits: 0,
             permits_requested: false,
             in_rotation: false,
@@ -452,6 +428,9 @@ impl Consumers {
             );
             debug_assert!(consumer.below_prefetch(), "delivery beyond the prefetch");
             consumer.credit -= Credit::cost(len);
+            if let Some(link) = &mut consumer.link {
+                link.sent += 1;
+            }
             consumer.permits -= u32::from(consumer.subscription.needs_permits);
         }
         if self.rotation.len() > 1

@@ -2,14 +2,16 @@
 //! implements them, which keeps the queue free of I/O.
 
 use super::{DeadLetter, RecordBuffer, WantedRecords};
+use crate::link::LinkEvent;
+use crate::types::annotations::Annotations;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::horizon::DeliveryHorizon;
 use crate::types::keys::KeyUpdate;
 use bytes::Bytes;
 use std::ops::Range;
-use warren_model::ConsumerId;
 use warren_model::metadata::RecordMetadata;
+use warren_model::{ConsumerId, FeatureLevel};
 
 /// Receives a queue's events, in order.
 pub(crate) trait EventSink {
@@ -27,6 +29,8 @@ pub(crate) trait EventSink {
     /// Reports that a consumer was cancelled because these messages were unacked for longer than
     /// `timeout_ms`. They have been requeued.
     fn timed_out(&mut self, to: ConsumerId, positions: Vec<u64>, timeout_ms: u64);
+    /// Sends an event to one generation of a link consumer.
+    fn link_event(&mut self, to: ConsumerId, generation: u64, event: LinkEvent);
     /// Emits a message for the dead-letter exchange. Report the outcome through
     /// [`super::Queue::complete_dead_letter`].
     fn dead_letter(&mut self, letter: DeadLetter);
@@ -36,6 +40,8 @@ pub(crate) trait EventSink {
 pub(crate) trait QueueEnv: EventSink {
     /// Returns the milliseconds since the Unix epoch.
     fn now_ms(&self) -> u64;
+    /// Returns the cluster's feature level.
+    fn level(&self) -> FeatureLevel;
     /// Whether the queue's settings are known to be up to date. No message is dropped under
     /// settings that may be stale.
     fn settings_are_current(&self) -> bool;
@@ -68,6 +74,7 @@ pub(crate) struct Delivery<'a> {
 pub(crate) enum QueueChange {
     Removed(Range<u64>, ChangeCause),
     StateSet(Range<u64>, DeliveryState, ChangeCause),
+    Annotated(u64, Annotations),
     Paused(bool),
     Active(ConsumerId),
     Horizon(DeliveryHorizon),

@@ -9,14 +9,15 @@
 
 use super::lookup::LookupMiss;
 use super::{MemoryUse, Queue, QueueEnv, RecordBuffer};
+use crate::message::amend::add_failures;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use bytes::Bytes;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
-use warren_model::mutant;
 use warren_model::queue_settings::DeadLetterStrategy;
+use warren_model::{FeatureLevel, mutant};
 
 /// Maximum parked messages per queue. Beyond this, the oldest is dropped.
 pub const PARKED_MAX: usize = 100_000;
@@ -32,6 +33,8 @@ const DEAD_LETTER_OVERHEAD: u32 = 256;
 const UNSENT_RUN_BYTES: u64 = 64;
 /// The approximate memory of a parked message without its record, including node slack.
 const PARKED_ENTRY_BYTES: u64 = 48;
+/// The approximate memory of a count of failures, including node slack.
+const FAILURE_ENTRY_BYTES: u64 = 32;
 /// Set in the sequence number of a run that waits for the end of a restore, so that it sorts last.
 const HELD: u64 = 1 << 63;
 
@@ -40,14 +43,14 @@ const STUCK_MS: u64 = 1000;
 /// The number of stuck dead letters that a queue holds even if its length limit is lower.
 const STUCK_LETTERS_MIN: u64 = 1000;
 
-/// A message to publish to the dead-letter exchange, as it was stored in its queue.
+/// A message to publish to the dead-letter exchange.
 #[derive(Clone, Debug)]
 pub struct DeadLetter {
     /// The message's position in its queue.
     pub position: u64,
     /// Why the message is dead-lettered.
     pub reason: DeathReason,
-    /// The unmodified record.
+    /// The record, with its annotations and its count of failed deliveries.
     pub record: Bytes,
 }
 
@@ -93,6 +96,8 @@ pub(super) struct DeadLetterState {
     unlogged: VecDeque<(u64, u64, DeathReason)>,
     /// Runs waiting to be sent. Maps sequence number and end position to start position and reason.
     unsent: BTreeMap<(u64, u64), (u64, DeathReason)>,
+    /// The failed deliveries of the unlogged and unsent messages that have had any.
+    failures: BTreeMap<u64, u32>,
     /// Reason, window cost and send time of each in-flight dead letter, by position.
     in_flight: BTreeMap<u64, (DeathReason, u32, u64)>,
     in_flight_bytes: u64,
@@ -107,12 +112,20 @@ impl DeadLetterState {
     pub(super) fn restore_dead_lettering(
         &mut self,
         position: u64,
-        number: u64,
+        state: DeliveryState,
         reason: DeathReason,
     ) {
+        let number = state.at;
+        self.set_failures(position, state.failures);
         self.dead_lettering += 1;
         self.latest.0 = self.latest.0.max(number + 1);
         self.queue_for_sending(position..position + 1, number, reason);
+    }
+
+    fn set_failures(&mut self, position: u64, failures: u32) {
+        if failures > 0 {
+            self.failures.insert(position, failures);
+        }
     }
 
     pub(super) fn restore_parked(&mut self, position: u64, since_ms: u64, reason: DeathReason) {
@@ -139,6 +152,7 @@ impl DeadLetterState {
     pub(super) fn memory(&self) -> MemoryUse {
         let mut memory = MemoryUse::of_records(self.in_flight_bytes, !self.is_final_window);
         memory.required += self.unsent.len() as u64 * UNSENT_RUN_BYTES
+            + self.failures.len() as u64 * FAILURE_ENTRY_BYTES
             + self.parked.len() as u64 * PARKED_ENTRY_BYTES;
         memory
     }
@@ -170,13 +184,15 @@ impl DeadLetterState {
         }
     }
 
-    fn pop_unsent(&mut self) {
-        if let Some(mut run) = self.unsent.first_entry() {
-            run.get_mut().0 += 1;
-            if run.get().0 == run.key().1 {
-                run.remove();
-            }
+    /// Removes the next message to send, and returns its failures if it has had any.
+    fn pop_unsent(&mut self) -> Option<u32> {
+        let mut run = self.unsent.first_entry()?;
+        let position = run.get().0;
+        run.get_mut().0 += 1;
+        if run.get().0 == run.key().1 {
+            run.remove();
         }
+        self.failures.remove(&position)
     }
 
     /// Returns those of `positions` that are waiting to be sent.
@@ -189,6 +205,7 @@ impl DeadLetterState {
 
     /// Detaches those of `positions` that are waiting to be sent.
     pub(super) fn withdraw_unsent(&mut self, positions: &BTreeSet<u64>) {
+        self.failures.retain(|at, _| !positions.contains(at));
         for ((number, end), (mut start, reason)) in std::mem::take(&mut self.unsent) {
             for &until in positions.range(start..end).chain([&end]) {
                 if start < until {
@@ -269,15 +286,24 @@ impl Queue {
             return self.release_key(position);
         }
         self.release_key(position);
+        let failures = self.states.get(position).map_or(0, |state| state.failures);
         self.states.remove(position..position + 1);
         let (number, latest) = self.dead_letter_state().latest;
-        self.add_dead_letter(position, number + u64::from(position != latest + 1), reason);
+        let number = number + u64::from(position != latest + 1);
+        self.add_dead_letter(position, number, reason, failures);
     }
 
     /// Marks a message as dead-lettering. Dead letters are sent in the order of their `number`.
-    pub(super) fn add_dead_letter(&mut self, position: u64, number: u64, reason: DeathReason) {
+    pub(super) fn add_dead_letter(
+        &mut self,
+        position: u64,
+        number: u64,
+        reason: DeathReason,
+        failures: u32,
+    ) {
         let is_replicated = self.replicated.is_some();
         let dead = self.dead_letter_state();
+        dead.set_failures(position, failures);
         dead.latest = dead.latest.max((number, position));
         dead.dead_lettering += 1;
         if is_replicated {
@@ -285,11 +311,13 @@ impl Queue {
         } else {
             dead.queue_for_sending(position..position + 1, number, reason);
         }
-        self.log_state(
-            position,
-            DeliveryState::default().with_phase(DeliveryPhase::DeadLettering(reason), number),
-            reason.into(),
-        );
+        let state = DeliveryState {
+            phase: DeliveryPhase::DeadLettering(reason),
+            at: number,
+            returns: 0,
+            failures,
+        };
+        self.log_state(position, state, reason.into());
     }
 
     fn discard(&mut self, position: u64, cause: ChangeCause) {
@@ -341,13 +369,16 @@ impl Queue {
                 });
                 return SendStop::Reading;
             }
-            let Some(record) = self.records.get(position) else {
+            let Some(record) = self.annotated_record(position) else {
                 return SendStop::Unreadable;
             };
-            let cost = record.len.saturating_add(DEAD_LETTER_OVERHEAD);
-            let record = record.block.slice_ref(record.bytes());
+            let cost = (record.len() as u32).saturating_add(DEAD_LETTER_OVERHEAD);
             let dead = self.dead_letter_state();
-            dead.pop_unsent();
+            let record = dead
+                .pop_unsent()
+                .filter(|_| context.level() >= FeatureLevel::AMQP_1_0)
+                .and_then(|failures| add_failures(&record, failures))
+                .unwrap_or(record);
             dead.in_flight
                 .insert(position, (reason, cost, context.now_ms()));
             dead.in_flight_bytes += u64::from(cost);
@@ -458,6 +489,7 @@ impl Queue {
             has_delays: queue.is_scattered(),
             next: queue.next,
             records: queue.records,
+            annotations: queue.annotations,
             dead_letters: queue.dead_letters,
             replicated: queue.replicated,
             ..Self::new(queue.settings)
@@ -470,6 +502,7 @@ impl Queue {
         self.records = RecordBuffer::default();
         let dead = self.dead_letter_state();
         dead.unsent.clear();
+        dead.failures.clear();
         dead.is_final_window = true;
         let sent = dead.in_flight.len() as u64;
         std::mem::replace(&mut dead.dead_lettering, sent) - sent

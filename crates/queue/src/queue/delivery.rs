@@ -7,22 +7,33 @@ use super::{
     ConsumeError, Delivery, EventSink, MessageInfo, Queue, QueueChange, QueueEnv, Record,
     ServiceMode,
 };
+use crate::message::amend::rewrite_for_link;
 use crate::message::headers::rewrite_for_delivery;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeathReason, DeliveryState};
+use bytes::Bytes;
 use warren_model::message::extension;
 use warren_model::{ConsumerId, ConsumerOptions, Credit, Subscription};
 
-/// Passes a message to the sink, with its headers rewritten for the consumer. Returns the number of
-/// bytes for which the session will return credit.
+/// Returns the record to deliver, or `None` if this one needs no change.
+#[inline]
+fn rewrite(record: &[u8], state: Option<DeliveryState>, is_link: bool) -> Option<Bytes> {
+    if is_link {
+        rewrite_for_link(record, state.unwrap_or_default())
+    } else {
+        rewrite_for_delivery(record, state.as_ref())
+    }
+}
+
+/// Passes a message to the sink, in its rewritten form if it has one. Returns the number of bytes
+/// for which the session will return credit.
 #[inline]
 fn send(
     to: ConsumerId,
     (position, record): (u64, &Record<'_>),
-    (redelivered, counts): (bool, Option<&DeliveryState>),
+    (redelivered, rewritten): (bool, Option<Bytes>),
     sink: &mut impl EventSink,
 ) -> u32 {
-    let rewritten = rewrite_for_delivery(record.bytes(), counts);
     let (block, offset, len) = match &rewritten {
         Some(rewritten) => (rewritten, 0, rewritten.len() as u32),
         None => (record.block, record.offset, record.len),
@@ -54,6 +65,10 @@ impl Queue {
         options: ConsumerOptions,
         context: &mut impl QueueEnv,
     ) -> Result<(), ConsumeError> {
+        if self.consumers.initial_grant.is_some() {
+            // A session that repeats a link's request drops the deliveries of its earlier attempt.
+            self.remove_consumer(id, ChangeCause::LinkLost, context);
+        }
         self.reset_if_disconnected(id, context);
         self.consumers
             .add(id, subscription, options, &self.settings)?;
@@ -137,7 +152,7 @@ impl Queue {
         };
         self.flow.get += u64::from(!no_ack);
         self.flow.get_no_ack += u64::from(no_ack);
-        self.send_detached(id, &info, context);
+        self.send_detached((id, false), &info, context);
         if no_ack && self.replicated.is_none() {
             self.remove(info.position, ChangeCause::Taken);
         } else {
@@ -203,7 +218,8 @@ impl Queue {
         info: &MessageInfo,
         context: &mut impl QueueEnv,
     ) {
-        let len = self.send_detached(self.consumers.get(index).id, info, context);
+        let to = self.consumers.get(index);
+        let len = self.send_detached((to.id, to.is_link()), info, context);
         if !self.record_delivery(index, info, len, context.now_ms()) {
             self.remove(info.position, ChangeCause::Taken);
         }
@@ -230,8 +246,9 @@ impl Queue {
             return false;
         };
         self.count_taken(info);
-        let to = self.consumers.get(index).id;
-        let len = send(to, (info.position, record), (false, None), context);
+        let to = self.consumers.get(index);
+        let rewritten = rewrite(record.bytes(), None, to.is_link());
+        let len = send(to.id, (info.position, record), (false, rewritten), context);
         if !self.record_delivery(index, info, len, context.now_ms()) {
             self.log(QueueChange::Removed(
                 info.position..info.position + 1,
@@ -266,17 +283,21 @@ impl Queue {
     #[inline]
     fn send_detached(
         &mut self,
-        to: ConsumerId,
+        (to, is_link): (ConsumerId, bool),
         info: &MessageInfo,
         sink: &mut impl EventSink,
     ) -> u32 {
         let (position, redelivered) = (info.position, self.is_redelivery(info));
         self.flow.redeliver += u64::from(redelivered);
-        let counts = self.states.get(position).filter(|_| self.settings.quorum);
+        let has_counts = is_link || self.settings.quorum;
+        let state = self.states.get(position).filter(|_| has_counts);
+        let annotations = self.annotations.get(position);
         let record = self.records.get(position);
         record.map_or(0, |record| {
-            let counts = counts.as_ref();
-            send(to, (position, &record), (redelivered, counts), sink)
+            let annotated = annotations.and_then(|added| added.apply_to(record.bytes()));
+            let contents = annotated.as_deref().unwrap_or(record.bytes());
+            let rewritten = rewrite(contents, state, is_link).or(annotated);
+            send(to, (position, &record), (redelivered, rewritten), sink)
         })
     }
 

@@ -415,7 +415,7 @@ impl Queue {
         }
     }
 
-    /// Cancels consumers that have exceeded their timeout and requeues the overdue messages.
+    /// Requeues the messages that have exceeded their timeout, and stops their consumers.
     pub(super) fn enforce_consumer_timeouts(&mut self, context: &mut impl QueueEnv) {
         let now_ms = context.now_ms();
         if self.expiry.timeout_ms.take_if(|at| *at <= now_ms).is_none() {
@@ -446,15 +446,15 @@ impl Queue {
             (self.expiry.timeout_ms).map(|at| at.max(now_ms + TIMEOUT_SCAN_INTERVAL_MS));
         for (id, mut positions, timeout_ms) in late {
             positions.sort_unstable();
-            self.consumers.cancel(id);
             let holder = self.consumers.index_or_insert(id);
             for position in &positions {
                 if let Some(unacked) = self.take_unacked(holder, *position) {
-                    self.requeue(&unacked, ChangeCause::TimedOut, context);
+                    self.requeue(&unacked, (ChangeCause::TimedOut, None), context);
                 }
             }
+            self.consumers
+                .time_out(holder, (positions, timeout_ms), context);
             self.consumers.refresh(holder);
-            context.timed_out(id, positions, timeout_ms);
         }
     }
 }

@@ -129,7 +129,7 @@ impl Queue {
             self.reserve(0, false);
             self.replicated.as_mut()?.rejected.insert(position);
             self.release_key(position);
-            self.add_dead_letter(position, state.at, reason);
+            self.add_dead_letter(position, state.at, reason, state.failures);
             return None;
         }
         let metadata = RecordMetadata::of(record);

@@ -99,6 +99,7 @@ impl Queue {
         let bookkeeping = MemoryUse {
             required: self.unacked * UNACKED_BYTES
                 + entries * ENTRY_BYTES
+                + self.annotations.bytes()
                 + self
                     .keyed
                     .as_ref()

@@ -28,6 +28,7 @@ mod expiry;
 mod groups;
 mod horizon;
 mod keyed;
+mod links;
 mod load;
 mod lookup;
 mod memory;
@@ -64,6 +65,7 @@ pub(crate) use window::{RecordWindow, WINDOW_OVERHEAD, WindowBuilder};
 
 use crate::stats::{Flow, MessageCounts};
 use crate::types::FIRST_POSITION;
+use crate::types::annotations::AnnotationMap;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::delivery_state::DeliveryStateMap;
@@ -138,6 +140,7 @@ pub(crate) struct Queue {
     claims: Option<Box<Claims>>,
     /// Delivery states of ready, unacked and delayed messages.
     states: DeliveryStateMap,
+    annotations: AnnotationMap,
     /// Delayed messages, as due time and position.
     delayed: BTreeSet<(u64, u64)>,
     /// Body bytes of the delayed messages; an estimate for those delayed by an earlier leader.
@@ -234,6 +237,7 @@ impl Queue {
         self.enforce_consumer_timeouts(context);
         self.end_grace_if_due(context);
         let expiry_ms = self.catch_up(true, context);
+        self.report_to_links(context);
         let len = self.ready.len();
         self.min_len_while_behind = match self.min_len_while_behind {
             Some(shortest) if self.is_behind || self.is_busy() => Some(shortest.min(len)),

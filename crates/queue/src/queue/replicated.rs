@@ -103,6 +103,7 @@ impl Queue {
         // Building the set from a sorted vector is faster and packs the tree's nodes.
         let mut delayed = Vec::new();
         queue.states = index.states().clone();
+        queue.annotations = index.annotations().clone();
         let mut extents = index.extents_from(0).peekable();
         for (position, state) in index.states().iter() {
             while extents.next_if(|extent| extent.end() <= position).is_some() {}
@@ -145,7 +146,7 @@ impl Queue {
             }
             DeliveryPhase::DeadLettering(reason) => self
                 .dead_letter_state()
-                .restore_dead_lettering(position, state.at, reason),
+                .restore_dead_lettering(position, state, reason),
             DeliveryPhase::Parked(reason) => self
                 .dead_letter_state()
                 .restore_parked(position, state.at, reason),
@@ -188,8 +189,11 @@ impl Queue {
     /// Records a change. Every removal passes through here, also in an unreplicated queue.
     #[inline]
     pub(super) fn log(&mut self, change: QueueChange) {
-        if let (Some(keyed), QueueChange::Removed(run, _)) = (&mut self.keyed, &change) {
-            keyed.messages_removed(run.clone());
+        if let QueueChange::Removed(run, _) = &change {
+            self.annotations.remove(run.clone());
+            if let Some(keyed) = &mut self.keyed {
+                keyed.messages_removed(run.clone());
+            }
         }
         if self.is_grouped() {
             self.finish_in_groups(&change);

@@ -24,30 +24,9 @@ impl Queue {
         let holder = self.consumers.index_or_insert(id);
         let mut settled = 0;
         for &position in positions {
-            // A message delivered by an earlier leader may be settled before its consumer has
-            // reattached.
-            let unacked = self.take_unacked(holder, position).or_else(|| {
-                let is_claimed = self.replicated.is_some() && self.claim(holder, position, context);
-                is_claimed.then(|| self.take_unacked(holder, position))?
-            });
-            // A final settlement also applies if an earlier recipient reattached first and claimed
-            // the message.
-            let is_final = !matches!(settlement, Settlement::Requeue | Settlement::Fail);
-            let unacked = unacked.or_else(|| is_final.then(|| self.take_claimed(position))?);
-            let Some(unacked) = unacked else { continue };
-            settled += 1;
-            match settlement {
-                Settlement::Accept => self.remove(position, ChangeCause::Accepted),
-                Settlement::AutoAck | Settlement::AutoAckGet => {
-                    self.remove(position, ChangeCause::Taken)
-                }
-                Settlement::Discard => self.dead_letter(
-                    position,
-                    DeathReason::Rejected,
-                    context.settings_are_current(),
-                ),
-                Settlement::Requeue => self.requeue(&unacked, ChangeCause::Returned, context),
-                Settlement::Fail => self.requeue(&unacked, ChangeCause::Failed, context),
+            if let Some(unacked) = self.take_to_settle(holder, position, settlement, context) {
+                settled += 1;
+                self.apply_settlement(&unacked, (settlement, None), context);
             }
         }
         if settlement == Settlement::Accept {
@@ -56,6 +35,56 @@ impl Queue {
         self.consumers.refresh(holder);
         self.dispatch(context);
         settled
+    }
+
+    /// Detaches the message that a consumer settles, unless it has passed to another.
+    #[inline(always)]
+    pub(super) fn take_to_settle(
+        &mut self,
+        holder: u32,
+        position: u64,
+        settlement: Settlement,
+        context: &mut impl QueueEnv,
+    ) -> Option<UnackedMessage> {
+        // A message delivered by an earlier leader may be settled before its consumer has
+        // reattached.
+        let unacked = self.take_unacked(holder, position).or_else(|| {
+            let is_claimed = self.replicated.is_some() && self.claim(holder, position, context);
+            is_claimed.then(|| self.take_unacked(holder, position))?
+        });
+        // A final settlement also applies if an earlier recipient reattached first and claimed
+        // the message.
+        let is_final = !matches!(settlement, Settlement::Requeue | Settlement::Fail);
+        unacked.or_else(|| is_final.then(|| self.take_claimed(position))?)
+    }
+
+    /// Settles a detached message. If it is requeued, it waits until `due_ms`.
+    #[inline(always)]
+    pub(super) fn apply_settlement(
+        &mut self,
+        unacked: &UnackedMessage,
+        (settlement, due_ms): (Settlement, Option<u64>),
+        context: &mut impl QueueEnv,
+    ) {
+        let position = unacked.position;
+        match settlement {
+            Settlement::Accept => self.remove(position, ChangeCause::Accepted),
+            Settlement::AutoAck | Settlement::AutoAckGet => {
+                self.remove(position, ChangeCause::Taken)
+            }
+            Settlement::Discard | Settlement::FailAndDiscard => {
+                if settlement == Settlement::FailAndDiscard {
+                    let state = self.state_after_return(position, ChangeCause::Failed);
+                    self.states.insert(position, state);
+                }
+                let is_current = context.settings_are_current();
+                self.dead_letter(position, DeathReason::Rejected, is_current);
+            }
+            Settlement::Requeue | Settlement::Modify => {
+                self.requeue(unacked, (ChangeCause::Returned, due_ms), context)
+            }
+            Settlement::Fail => self.requeue(unacked, (ChangeCause::Failed, due_ms), context),
+        }
     }
 
     /// Detaches an unacked message from its consumer.
@@ -98,29 +127,29 @@ impl Queue {
     }
 
     /// Requeues a detached message at its original position, unless the settings delay or
-    /// dead-letter it.
+    /// dead-letter it. A future `due_ms` replaces the delay of the settings.
     pub(super) fn requeue(
         &mut self,
         unacked: &UnackedMessage,
-        cause: ChangeCause,
+        (cause, due_ms): (ChangeCause, Option<u64>),
         context: &mut impl QueueEnv,
     ) {
         let position = unacked.position;
-        let mut state = self.states.get(position).unwrap_or_default();
-        state.returns = state.returns.saturating_add(1);
-        state.failures = state.failures.saturating_add(u32::from(cause.is_failure()));
+        let state = self.state_after_return(position, cause);
         if self
             .settings
             .delivery_limit
             .is_some_and(|limit| state.failures > limit)
         {
+            self.states.insert(position, state);
             return self.dead_letter(
                 position,
                 DeathReason::DeliveryLimit,
                 context.settings_are_current(),
             );
         }
-        if let Some(delay_ms) = self.requeue_delay_ms(&state, cause) {
+        let requested_ms = due_ms.and_then(|due_ms| due_ms.checked_sub(context.now_ms()));
+        if let Some(delay_ms) = requested_ms.or_else(|| self.requeue_delay_ms(&state, cause)) {
             let state = state.delayed(context.now_ms(), delay_ms);
             self.log_state(position, state, cause);
             return self.delay(position, state, unacked.body_bytes);
@@ -131,6 +160,13 @@ impl Queue {
             self.schedule_recount_of(position, unacked.body_bytes);
         }
         self.track_deadline_at(position);
+    }
+
+    fn state_after_return(&self, position: u64, cause: ChangeCause) -> DeliveryState {
+        let mut state = self.states.get(position).unwrap_or_default();
+        state.returns = state.returns.saturating_add(1);
+        state.failures = state.failures.saturating_add(u32::from(cause.is_failure()));
+        state
     }
 
     /// Returns how long a requeued message is delayed, if at all.
@@ -200,12 +236,12 @@ impl Queue {
         for unacked in messages {
             self.unacked -= 1;
             self.unacked_bytes -= u64::from(unacked.body_bytes);
-            self.requeue(&unacked, cause, context);
+            self.requeue(&unacked, (cause, None), context);
         }
     }
 
     /// Removes consumers and getters. Returns true if that removed the queue's last consumer.
-    fn remove_consumers(
+    pub(super) fn remove_consumers(
         &mut self,
         ids: &[ConsumerId],
         cause: ChangeCause,

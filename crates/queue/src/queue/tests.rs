@@ -42,6 +42,7 @@ impl EventSink for RecordingSink {
     }
     fn activity(&mut self, _: ConsumerId, _: bool) {}
     fn timed_out(&mut self, _: ConsumerId, _: Vec<u64>, _: u64) {}
+    fn link_event(&mut self, _: ConsumerId, _: u64, _: crate::link::LinkEvent) {}
     fn dead_letter(&mut self, _: DeadLetter) {}
 }
 
@@ -49,6 +50,9 @@ impl EventSink for RecordingSink {
 impl QueueEnv for RecordingSink {
     fn now_ms(&self) -> u64 {
         1
+    }
+    fn level(&self) -> warren_model::FeatureLevel {
+        warren_model::FeatureLevel::NEWEST
     }
     fn settings_are_current(&self) -> bool {
         true

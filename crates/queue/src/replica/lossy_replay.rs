@@ -170,7 +170,7 @@ impl ExactEnds {
             EntryOp::StateSet(span, state) => {
                 ops.extend(self.clip(span).map(|span| EntryOp::StateSet(span, state)));
             }
-            EntryOp::Returned(queue, position) => {
+            EntryOp::Returned(queue, position) | EntryOp::Annotated(queue, position, _) => {
                 ops.extend((position < self.position(queue)).then_some(op));
             }
             EntryOp::Keys(queue, mut update) => {

@@ -16,6 +16,7 @@ use crate::replica::index::{ExtentLocation, ExtentSummary, IndexUsage, QueueInde
 use crate::replica::index_table::IndexTable;
 use crate::replica::refusals::Refusals;
 use crate::stream::StreamIndex;
+use crate::types::annotations::Annotations;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::keys::KeyUpdate;
@@ -324,6 +325,7 @@ impl ShardState {
                         effects(ApplyEffect::StreamChanged(queue, 0));
                     }
                 }
+                EntryOp::Annotated(queue, position, added) => self.annotate(queue, position, added),
                 EntryOp::Cause(next) => cause = Some(next),
                 EntryOp::Unused(queue, ms) => self.queues.get_or_create(queue).set_unused_ms(ms),
                 EntryOp::Time(time) => at_ms = time,
@@ -389,6 +391,13 @@ impl ShardState {
             self.removed_bytes += before - index.bytes();
             self.changes += IndexUsage::steps_of(span.count.into());
             effects(ApplyEffect::Removed(*span));
+        }
+    }
+
+    fn annotate(&mut self, queue: QueueId, position: u64, annotations: Annotations) {
+        if let Some(index) = self.queues.get_mut(queue) {
+            self.changes += annotations.bytes().div_ceil(IndexUsage::bytes_of(1));
+            index.annotate(position, annotations);
         }
     }
 

@@ -1,5 +1,6 @@
 //! The values that log entries, replicas and the leader share, with their stored formats.
 
+pub(crate) mod annotations;
 pub mod cause;
 pub(crate) mod dead_letter_source;
 pub mod delivery_state;

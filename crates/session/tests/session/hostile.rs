@@ -226,6 +226,7 @@ fn random_reply(rng: &mut Rng, request: &HostRequest) -> HostReply {
         | HostRequest::Cancel { .. }
         | HostRequest::Fence
         | HostRequest::Commit
+        | HostRequest::AwaitSettlements
         | HostRequest::Authorize
         | HostRequest::AwaitCleanup(_)
         | HostRequest::AwaitLock(_) => HostReply::Done,

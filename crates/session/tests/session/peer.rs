@@ -289,6 +289,7 @@ impl Peer {
             | HostRequest::Cancel { .. }
             | HostRequest::Fence
             | HostRequest::Commit
+            | HostRequest::AwaitSettlements
             | HostRequest::Authorize
             | HostRequest::AwaitCleanup(_)
             | HostRequest::AwaitLock(_) => HostReply::Done,

@@ -36,6 +36,7 @@ impl InboxMessage {
                 | ToSession::RequestPermits { .. }
                 | ToSession::ReturnPermits { .. }
                 | ToSession::TimedOut { .. }
+                | ToSession::Link(_)
                 | ToSession::Cancelled { .. },
             )
             | Self::DirectReply(_) => InboxPolicy::Defer,
@@ -48,6 +49,7 @@ impl InboxMessage {
             | Self::Describe(..)
             | Self::UserDeleted(_)
             | Self::VhostDeleted(_)
+            | Self::QueueDeleted(_)
             | Self::EventBindingsChanged
             | Self::TableReplaced => InboxPolicy::Overtake,
             Self::Queue(ToSession::Response { .. })

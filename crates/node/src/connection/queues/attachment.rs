@@ -1,6 +1,7 @@
 //! The state of a consumer's registration with its queue leader.
 
 use super::credit::CreditWindow;
+use super::link_credit::LinkCredit;
 use crate::cluster::directory::assignment::WorkerAddress;
 use warren_host::QueueSession;
 use warren_model::command::QueueLocation;
@@ -18,6 +19,8 @@ pub(super) struct Attachment {
     pub(super) address: Option<WorkerAddress>,
     pub(super) subscription: Subscription,
     pub(super) window: CreditWindow,
+    /// Set for a link consumer.
+    pub(super) link: Option<Box<LinkCredit>>,
     pub(super) terms: ConsumerOptions,
     /// Whether this is the active consumer, if the queue uses single active consumer.
     pub(super) single_active: Option<bool>,
@@ -57,6 +60,7 @@ impl Attachment {
                 needs_permits: false,
             },
             window,
+            link: None,
             terms: ConsumerOptions::default(),
             single_active: None,
             tag: Vec::new(),

@@ -3,7 +3,10 @@
 
 use super::QueueClient;
 use super::attachment::ATTACHMENT_SHIFT;
+use super::link_consumers::history_of;
+use super::link_credit::LinkCredit;
 use crate::auth::permissions::Access;
+use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::wire::{
     ConsumerControl, ControlAction, Deliveries, QueueRequestKind, SettlementItem, ToQueueLeader,
 };
@@ -11,7 +14,10 @@ use crate::events::ClientObject;
 use crate::publish::BatchTarget;
 use crate::publish::replies::{Recipient, ReplyAddress};
 use crate::stats::connection::ConsumerInfo;
-use warren_host::{ConsumerDelivery, ConsumerStatus, Consuming, QueueSession};
+use warren_host::{
+    CancelCause, ConsumerDelivery, ConsumerStatus, Consuming, DeliveryHistory, LinkFlow,
+    Modification, QueueSession,
+};
 use warren_model::command::QueueLocation;
 use warren_model::message::{Message, preload};
 use warren_model::{ConsumerId, QueueId, Refusal, Settlement};
@@ -78,12 +84,34 @@ impl Consuming for QueueClient {
     }
 
     fn release(&mut self, consumer: u32) {
-        self.events.report_closed(ClientObject::Consumer(consumer));
-        self.flush();
-        self.consumer_call(consumer, ControlAction::Release);
-        self.streams.remove(consumer, None);
-        self.attachments.remove(&consumer);
-        self.reply_addresses.remove(&consumer);
+        self.remove_consumer(consumer, ControlAction::Release);
+    }
+
+    fn set_link_credit(&mut self, consumer: u32, flow: LinkFlow) {
+        self.update_link(consumer, flow);
+    }
+
+    fn modify(&mut self, consumer: u32, position: u64, modification: &Modification<'_>) {
+        self.send_modification(consumer, position, modification);
+    }
+
+    fn detach_link(&mut self, consumer: u32) {
+        self.remove_consumer(consumer, ControlAction::Detach);
+    }
+
+    fn resume_link(&mut self, consumer: u32) {
+        if let Some(link) = self.link_of(consumer) {
+            link.resume();
+            self.changed_links.insert(consumer);
+        }
+    }
+
+    fn watch_queue(&mut self, queue: QueueId) {
+        self.add_watch(queue);
+    }
+
+    fn unwatch_queue(&mut self, queue: QueueId) {
+        self.remove_watch(queue);
     }
 
     fn forget(&mut self, consumer: u32) {
@@ -177,13 +205,23 @@ impl Consuming for QueueClient {
 }
 
 impl QueueClient {
+    fn remove_consumer(&mut self, consumer: u32, action: ControlAction) {
+        self.events.report_closed(ClientObject::Consumer(consumer));
+        self.flush();
+        self.consumer_call(consumer, action);
+        self.abandon_link(consumer);
+        self.streams.remove(consumer, None);
+        self.attachments.remove(&consumer);
+        self.reply_addresses.remove(&consumer);
+    }
+
     /// Passes deliveries from a queue leader to the session's consumers.
     pub(super) fn handle_deliveries(
         &mut self,
         session: &mut impl QueueSession,
         deliveries: &Deliveries,
     ) {
-        let mut attached: Option<(u32, u64, bool, u32)> = None;
+        let mut attached: Option<(u32, u64, bool, u32, bool)> = None;
         let term = deliveries.term;
         preload(deliveries.items.iter().filter_map(|item| {
             let block = deliveries.blocks.get(item.block as usize)?;
@@ -204,11 +242,15 @@ impl QueueClient {
                     attachment.epoch << ATTACHMENT_SHIFT,
                     attachment.auto_settle,
                     attachment.window.next_batch(),
+                    attachment.link.is_some(),
                 ));
             }
-            let Some((_, epoch_bits, auto_settle, credit_batch)) = attached else {
+            let Some((_, epoch_bits, auto_settle, credit_batch, is_link)) = attached else {
                 continue;
             };
+            if is_link && !(self.link_of(item.consumer)).is_some_and(LinkCredit::admit_delivery) {
+                continue;
+            }
             let Some(block) = deliveries.blocks.get(item.block as usize) else {
                 continue;
             };
@@ -220,6 +262,10 @@ impl QueueClient {
                         redelivered: item.redelivered,
                         message,
                         credit_batch,
+                        history: match is_link {
+                            true => history_of(&block[item.offset as usize..]),
+                            false => DeliveryHistory::default(),
+                        },
                     };
                     if session.deliver(&delivered, self) && auto_settle {
                         self.settle(item.consumer, delivered.position, Settlement::AutoAck);
@@ -296,9 +342,26 @@ impl QueueClient {
     }
 
     pub(super) fn handle_cancelled(&mut self, session: &mut impl QueueSession, consumer: u32) {
+        self.end_consumer(session, consumer, CancelCause::QueueDeleted);
+    }
+
+    pub(super) fn handle_refused_reattach(
+        &mut self,
+        session: &mut impl QueueSession,
+        consumer: u32,
+        code: u16,
+    ) {
+        let cause = match code {
+            404 => CancelCause::QueueDeleted,
+            _ => CancelCause::Refused,
+        };
+        self.end_consumer(session, consumer, cause);
+    }
+
+    fn end_consumer(&mut self, session: &mut impl QueueSession, consumer: u32, cause: CancelCause) {
         self.attachments.remove(&consumer);
         self.streams.remove(consumer, None);
-        session.cancel_consumer(consumer, self);
+        session.cancel_with_cause(consumer, cause, self);
     }
 
     /// Records whether the client is reading. While it is not, its consumers get no credit, so its
@@ -313,16 +376,20 @@ impl QueueClient {
         }
     }
 
-    pub(super) fn consumer_call(&mut self, consumer: u32, call: ControlAction) {
-        let Some(attachment) = self.attachments.get(&consumer) else {
-            return;
-        };
-        let queue = attachment.queue.id;
+    /// Returns the worker that leads a consumer's queue, and that queue.
+    pub(super) fn leader_of(&self, consumer: u32) -> Option<(WorkerAddress, QueueId)> {
+        let attachment = self.attachments.get(&consumer)?;
         let address = match attachment.shard() {
             Some(shard) => self.handles.cluster.worker_for_shard(shard),
             None => attachment.address,
         };
-        let Some(address) = address else { return };
+        Some((address?, attachment.queue.id))
+    }
+
+    pub(super) fn consumer_call(&mut self, consumer: u32, call: ControlAction) {
+        let Some((address, queue)) = self.leader_of(consumer) else {
+            return;
+        };
         let call = ConsumerControl {
             consumer: ConsumerId {
                 session: self.id,

@@ -10,7 +10,7 @@ use crate::cluster::messaging::RECOVERED_REASON;
 use crate::cluster::wire::{QueueRequestKind, UnackedAge};
 use std::collections::{BTreeMap, BTreeSet};
 use tokio::time::Instant;
-use warren_host::{CONNECTION_CHANNEL, QueueSession};
+use warren_host::{CONNECTION_CHANNEL, CancelCause, QueueSession};
 use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_routing::QUORUM;
@@ -125,7 +125,7 @@ impl QueueClient {
             attachment.is_consuming = false;
         }
         self.send_reattach(consumer, unacked);
-        session.cancel_consumer(consumer, self);
+        session.cancel_with_cause(consumer, CancelCause::QueueUnavailable, self);
     }
 
     /// Returns the consumers whose initial request still awaits a response. This visits all pending

@@ -53,6 +53,7 @@ impl Host for QueueClient {
         match request {
             HostRequest::Propose(command) => self.propose(channel, id, command),
             HostRequest::Fence => self.fence(channel, id),
+            HostRequest::AwaitSettlements => self.await_settlements(channel, id),
             HostRequest::Authorize => self.identity.authorize(channel, id),
             HostRequest::Commit => self.transactions.commit(channel, id),
             HostRequest::AwaitLock(name) => self.identity.await_lock(channel, id, &name),
@@ -80,6 +81,7 @@ impl Host for QueueClient {
                 terms,
                 tag,
                 cancel_on_failover,
+                link_credit,
                 arguments: _,
             } => {
                 // A failover must not cancel the last consumer of an auto-delete queue, which would
@@ -88,6 +90,7 @@ impl Host for QueueClient {
                 let attachment = Attachment {
                     terms,
                     tag,
+                    link: link_credit.then(Box::default),
                     cancel_after_term: ends_with_leader.then_some(0),
                     ..Attachment::consumer(queue, subscription, self.open_window())
                 };

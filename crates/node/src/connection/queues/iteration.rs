@@ -56,6 +56,8 @@ impl QueueClient {
                 self.leader_announced(session, guard.shard, guard.leader.term)
             }
             InboxMessage::ShardRecovered(shard) => self.shard_recovered(session, shard),
+            InboxMessage::QueueDeleted(queue) => self.queue_deleted(session, queue),
+            InboxMessage::TableReplaced => self.review_watches(),
             // Every iteration checks the alarms and the bindings.
             InboxMessage::AlarmsChanged | InboxMessage::EventBindingsChanged => {}
             // These consumers belong to no consumer group.
@@ -65,8 +67,7 @@ impl QueueClient {
             | InboxMessage::Close(_)
             | InboxMessage::Describe(..)
             | InboxMessage::UserDeleted(_)
-            | InboxMessage::VhostDeleted(_)
-            | InboxMessage::TableReplaced => {}
+            | InboxMessage::VhostDeleted(_) => {}
         }
     }
 
@@ -93,6 +94,7 @@ impl QueueClient {
                 session.return_permits(consumer, unused, self)
             }
             ToSession::Cancelled { consumer } => self.handle_cancelled(session, consumer),
+            ToSession::Link(notice) => self.handle_link_notice(session, *notice),
             ToSession::Activity { consumer, active } => self.set_single_active(consumer, active),
             ToSession::TimedOut {
                 consumer,
@@ -117,6 +119,7 @@ impl QueueClient {
             self.cancel_unavailable_consumers(session);
         }
         self.dispatch_outcomes(session);
+        self.send_changed_grants();
     }
 
     /// Returns the earliest deadline of any pending publish, request or check of the consumers.
@@ -124,6 +127,7 @@ impl QueueClient {
         let deadlines = [
             self.publisher.next_deadline(),
             self.request_deadline(),
+            (!self.changed_links.is_empty()).then(Instant::now),
             self.consumer_check_deadline(session),
         ];
         deadlines.into_iter().flatten().min()

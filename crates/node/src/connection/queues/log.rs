@@ -26,6 +26,7 @@ pub(super) struct ClientLog {
     next_unroutable_sample_ms: u64,
     /// The exchanges and keys that were recently logged as unroutable, and when.
     unroutable: Vec<(Vec<u8>, Vec<u8>, u64)>,
+    has_logged_dropped_annotations: bool,
     /// `None` if stuck consumers are not logged.
     next_consumer_check: Option<Instant>,
     /// The consumers that had unsettled deliveries at the last check.
@@ -67,6 +68,25 @@ impl QueueClient {
             session = %self.id, queue = self.queue_name_of(consumer), timeout_ms,
             "cancelling consumer: delivery acknowledgement timed out; its messages are requeued; fix the consumer or raise its consumer timeout"
         );
+    }
+
+    pub(super) fn log_link_timeout(&self, consumer: u32, timeout_ms: u64) {
+        tracing::warn!(
+            peer = %self.identity.peer, user = self.identity.user(), vhost = self.identity.vhost(), client = self.log.name,
+            session = %self.id, queue = self.queue_name_of(consumer), timeout_ms,
+            "suspending link: settlement timed out; its messages are requeued; fix the receiver or raise its consumer timeout"
+        );
+    }
+
+    /// Logs once per connection.
+    pub(super) fn log_dropped_annotations(&mut self, consumer: u32) {
+        if !std::mem::replace(&mut self.log.has_logged_dropped_annotations, true) {
+            tracing::warn!(
+                peer = %self.identity.peer, user = self.identity.user(), vhost = self.identity.vhost(), client = self.log.name,
+                session = %self.id, queue = self.queue_name_of(consumer),
+                "dropping annotations of modified messages: they exceed a size limit, or memory or disk space is short"
+            );
+        }
     }
 
     #[inline]

@@ -17,12 +17,16 @@ mod failover;
 mod fences;
 mod host;
 mod iteration;
+mod link_consumers;
+mod link_credit;
 mod log;
 mod publish;
+mod receipts;
 mod requests;
 mod retries;
 mod streams;
 mod transactions;
+mod watches;
 
 use super::ConnectionHandles;
 use super::events::ConnectionEvents;
@@ -41,14 +45,14 @@ use fences::Fence;
 use hashbrown::HashMap;
 use log::ClientLog;
 use retries::Retries;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use transactions::Transactions;
-use warren_model::{QueueRef, SessionId, ShardId};
+use warren_model::{QueueId, QueueRef, SessionId, ShardId};
 
 /// Delay between attempts to reach a queue leader that was lost or has moved.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -140,7 +144,12 @@ pub(super) struct QueueClient {
     reply_bytes: Arc<AtomicU64>,
     /// Gets that await their settlement, keyed by request id.
     pending_gets: BTreeMap<u64, PendingGet>,
+    /// Requests that await the commit of settlements, keyed by receipt.
+    awaited_receipts: BTreeMap<u64, receipts::AwaitedReceipts>,
     attachments: HashMap<u32, Attachment>,
+    /// The link consumers whose grants have yet to be sent.
+    changed_links: BTreeSet<u32>,
+    watches: BTreeMap<QueueId, watches::QueueWatch>,
     streams: streams::StreamConsumers,
     pending: BTreeMap<u64, PendingQueueRequest>,
     /// Pending requests that are held back until the given batch has an outcome, because their
@@ -184,7 +193,10 @@ impl QueueClient {
             reply_addresses: BTreeMap::new(),
             reply_bytes: Arc::default(),
             pending_gets: BTreeMap::new(),
+            awaited_receipts: BTreeMap::new(),
             attachments: HashMap::new(),
+            changed_links: BTreeSet::new(),
+            watches: BTreeMap::new(),
             streams: Default::default(),
             pending: BTreeMap::new(),
             held_back: BTreeMap::new(),

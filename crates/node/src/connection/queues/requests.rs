@@ -54,6 +54,10 @@ impl QueueClient {
             self.pending.insert(id, request);
             return;
         };
+        if self.is_stale_attach(&request.kind, &response) {
+            self.pending.insert(id, request);
+            return;
+        }
         match (response, &request.on_response) {
             (QueueResponse::NotLeader, _) => self.schedule_retry(id, request),
             (QueueResponse::Counts { messages: had, .. }, ResponseAction::Delete { .. }) => {
@@ -62,8 +66,8 @@ impl QueueClient {
                 }
                 self.pending.insert(id, request);
             }
-            (QueueResponse::Refused { .. }, &ResponseAction::Reattached(consumer)) => {
-                self.handle_cancelled(session, consumer)
+            (QueueResponse::Refused { code, .. }, &ResponseAction::Reattached(consumer)) => {
+                self.handle_refused_reattach(session, consumer, code)
             }
             (response, &ResponseAction::Reattached(consumer)) => {
                 let Some(attachment) = self.attachments.get_mut(&consumer) else {
@@ -296,6 +300,7 @@ impl QueueClient {
             | QueueRequestKind::UnackedAges { .. }
             | QueueRequestKind::Admin(_)
             | QueueRequestKind::Stream(_)
+            | QueueRequestKind::Link(_)
             | QueueRequestKind::Fence => return None,
         }
         let number = self.publisher.last_batch_for(shard, request.queue.id)?;
@@ -383,7 +388,7 @@ impl QueueClient {
             session: self.id,
             id: request.retries.id(id),
             queue: request.queue.id,
-            kind: request.kind.clone(),
+            kind: (self.attach_link(&request.kind)).unwrap_or_else(|| request.kind.clone()),
         };
         if self
             .handles
@@ -542,6 +547,7 @@ impl QueueClient {
             | QueueRequestKind::UnackedAges { .. }
             | QueueRequestKind::Admin(_)
             | QueueRequestKind::Stream(_)
+            | QueueRequestKind::Link(_)
             | QueueRequestKind::Fence => {
                 if let QueueRequestKind::Consume { consumer, .. } = request.kind {
                     // The leader may have registered the consumer.

@@ -317,6 +317,7 @@ impl Rig {
             | ToSession::ReturnPermits { .. }
             | ToSession::Cancelled { .. }
             | ToSession::Activity { .. }
+            | ToSession::Link(_)
             | ToSession::TimedOut { .. } => self.other_events.push(event),
         }
     }
@@ -638,7 +639,7 @@ impl Rig {
         self.control(number, ControlAction::Release);
     }
 
-    fn control(&mut self, number: u32, action: ControlAction) {
+    pub(super) fn control(&mut self, number: u32, action: ControlAction) {
         let consumer = ConsumerId {
             session: SESSION,
             number,

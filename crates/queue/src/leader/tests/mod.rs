@@ -12,8 +12,11 @@ mod groups_model;
 mod growth;
 mod harness;
 mod idle_queues;
+mod links;
+mod links_model;
 mod load;
 mod memory;
+mod modifications;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod naive;

@@ -11,6 +11,7 @@ const MUTANT_ENV_VAR: &str = "WARREN_MUTANT";
 const MODULES: &[&str] = &[
     "deleted",
     "causes",
+    "links",
     "settings",
     "failover",
     "settings_combined",
@@ -65,6 +66,8 @@ fn each_mutant_fails_a_test() {
         GroupReleasedEarly,
         GroupsNotRebuilt,
         RetryOvertaken,
+        LinkCreditExceeded,
+        DrainUnanswered,
     ];
     survivors.retain(|&mutant| MODULES.iter().all(|module| passes(module, mutant)));
     assert_eq!(survivors, []);

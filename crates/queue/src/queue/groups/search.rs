@@ -73,6 +73,19 @@ impl Queue {
         }
     }
 
+    /// Whether the last dispatch found that no read and no commit will make a message deliverable.
+    pub(in crate::queue) fn are_groups_blocked(&self) -> bool {
+        self.groups
+            .as_ref()
+            .is_some_and(|groups| match groups.unread.first() {
+                Some(position) => self.is_unreadable(*position),
+                None => matches!(
+                    groups.obstacle,
+                    Some(Obstacle::Blocked | Obstacle::SkipLimit)
+                ),
+            })
+    }
+
     /// Whether the last search stopped at a record that waits for its repair.
     pub(in crate::queue) fn search_awaits_repair(&self) -> bool {
         (self.groups.as_ref()).is_some_and(|groups| groups.obstacle == Some(Obstacle::Unreadable))

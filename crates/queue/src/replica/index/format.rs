@@ -19,6 +19,8 @@
 //!               and is used only if the queue has had dead letters at feature level 9
 //! version 9   9 load state, then an index of version 1 to 5; used only if a restore has used the
 //!               queue, which requires feature level 9
+//! version 10  10 annotations, then an index of version 1 to 4; it follows all other prefixes, and is
+//!               used only if a message has annotations, which requires feature level 9
 //! version 16  16 stream index, then an index of an earlier version; used only for streams
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
 //!               has gaps (1) [bitmap of removed messages]
@@ -32,6 +34,7 @@ use super::journal::Journal;
 use super::{DeliveryHorizon, Extent, ExtentLocation, ExtentSummary, QueueIndex};
 use crate::codec::{ByteReader, put_consumer, put_u32, put_u64};
 use crate::stream::StreamIndex;
+use crate::types::annotations::AnnotationMap;
 use crate::types::dead_letter_source::DeadLetterSource;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::delivery_state::DeliveryStateMap;
@@ -54,6 +57,8 @@ const WITH_JOURNAL: u8 = 7;
 const WITH_SOURCE: u8 = 8;
 /// The version that prefixes an index with the state that a restore gave it.
 const WITH_LOAD: u8 = 9;
+/// The version that prefixes an index with the annotations of its messages.
+const WITH_ANNOTATIONS: u8 = 10;
 
 impl QueueIndex {
     /// Encodes the index in a format that a cluster at `level` can read.
@@ -104,14 +109,18 @@ impl QueueIndex {
         out
     }
 
-    /// Appends an index of version 1 to 4 with the messages at `positions`, which must not divide an
-    /// extent.
+    /// Appends an index of version 1 to 4 or 10 with the messages at `positions`, which must not
+    /// divide an extent.
     pub(super) fn encode_messages(
         &self,
         level: FeatureLevel,
         positions: Range<u64>,
         out: &mut Vec<u8>,
     ) {
+        if self.annotations.range(positions.clone()).next().is_some() {
+            out.push(WITH_ANNOTATIONS);
+            self.annotations.encode(positions.clone(), out);
+        }
         let is_paged = level >= FeatureLevel::PAGED_DELIVERY_STATES
             && self.needs_v2
             && !self.states.is_empty();
@@ -178,9 +187,13 @@ impl QueueIndex {
             [WITH_LOAD] => (Some(Box::new(LoadState::decode(&mut read)?)), read.take()?),
             version => (None, version),
         };
-        let (horizon, [version]) = match version {
+        let (horizon, version) = match version {
             [WITH_HORIZON] => (DeliveryHorizon::decode(&mut read)?, read.take()?),
             version => (DeliveryHorizon::default(), version),
+        };
+        let (annotations, [version]) = match version {
+            [WITH_ANNOTATIONS] => (AnnotationMap::decode(&mut read)?, read.take()?),
+            version => (AnnotationMap::default(), version),
         };
         let (is_v2, unused_ms) = match version {
             1 => (false, 0),
@@ -192,6 +205,7 @@ impl QueueIndex {
             next: read.u64()?,
             delivered_to: read.u64()?,
             horizon,
+            annotations,
             stream,
             keys,
             load,

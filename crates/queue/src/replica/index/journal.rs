@@ -13,6 +13,7 @@
 //!           4 key index                   replaces all keys
 //!           5 key update
 //!           6 position (8) count (4)      the keys that end with these messages were removed
+//!           7 position (8) annotations
 //! ```
 //!
 //! Invariant: replaying the journal yields the keys and the messages before [`Journal::end`], as
@@ -23,6 +24,7 @@
 
 use super::{ExtentLocation, QueueIndex};
 use crate::codec::{ByteReader, put_u32, put_u64};
+use crate::types::annotations::Annotations;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::keys::{KeyIndex, KeyUpdate};
 use warren_model::FeatureLevel;
@@ -33,6 +35,7 @@ const STATE: u8 = 3;
 const KEYS: u8 = 4;
 const KEY_UPDATE: u8 = 5;
 const KEYS_REMOVED: u8 = 6;
+const ANNOTATED: u8 = 7;
 /// An index with less to put into a journal is stored as one record.
 const JOURNAL_BYTES_MIN: u64 = 512;
 
@@ -77,6 +80,13 @@ impl Journal {
         }
     }
 
+    pub(super) fn annotated(&mut self, position: u64, annotations: &Annotations) {
+        if position < self.end && self.begin(ANNOTATED) {
+            put_u64(&mut self.pending, position);
+            annotations.encode(&mut self.pending);
+        }
+    }
+
     pub(super) fn keys_updated(&mut self, update: &KeyUpdate) {
         if self.begin(KEY_UPDATE) {
             update.encode(&mut self.pending);
@@ -108,7 +118,9 @@ impl QueueIndex {
         let (end, extent_bytes) = stored.fold((0, 0), |(_, bytes), extent| {
             (extent.end(), bytes + extent.encoded_bytes())
         });
+        let annotations = self.annotations.range(0..end);
         let needed_bytes = extent_bytes
+            + annotations.map(|(_, added)| added.bytes()).sum::<u64>()
             + self.states.encoded_bytes_before(end)
             + self.keys().map_or(0, KeyIndex::encoded_bytes);
         // A journal proves the cluster's level, even if the routing table lags after a start.
@@ -168,6 +180,7 @@ impl QueueIndex {
                     keys.messages_removed(position..position.saturating_add(count.into()));
                 }
                 STATE => all.set_state(read.u64()?, 1, DeliveryState::decode(&mut read)?),
+                ANNOTATED => all.annotate(read.u64()?, Annotations::decode(&mut read)?),
                 KEYS => keys = KeyIndex::decode(&mut read)?,
                 KEY_UPDATE => keys.apply(&KeyUpdate::decode(&mut read)?),
                 _ => return None,
@@ -181,6 +194,7 @@ impl QueueIndex {
             bytes: all.bytes,
             empty_extents: all.empty_extents,
             states: all.states,
+            annotations: all.annotations,
             keys: (keys.len() > 0).then(|| Box::new(keys)),
             journal: Some(Box::new(Journal {
                 end,
@@ -216,6 +230,10 @@ impl QueueIndex {
         self.extents.append(&mut part.extents);
         self.states.remove(from..u64::MAX);
         self.states.append(std::mem::take(&mut part.states));
+        self.annotations.remove(from..u64::MAX);
+        for (position, annotations) in part.annotations.range(from..u64::MAX) {
+            self.annotations.insert(position, annotations.clone());
+        }
         Some(())
     }
 }

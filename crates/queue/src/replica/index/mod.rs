@@ -11,6 +11,7 @@
 //! Cost: amortised O(1) to append a run or to remove messages in order, and O(log extents) to
 //! remove them anywhere else.
 
+mod annotations;
 mod extent;
 mod format;
 mod journal;
@@ -25,6 +26,7 @@ pub use usage::IndexUsage;
 
 use crate::stream::StreamIndex;
 use crate::types::FIRST_POSITION;
+use crate::types::annotations::AnnotationMap;
 use crate::types::dead_letter_source::DeadLetterSource;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::delivery_state::DeliveryStateMap;
@@ -57,6 +59,7 @@ pub struct QueueIndex {
     bytes: u64,
     empty_extents: usize,
     states: DeliveryStateMap,
+    annotations: AnnotationMap,
     delivered_to: u64,
     horizon: DeliveryHorizon,
     /// `None` while there are no keys.
@@ -89,6 +92,7 @@ impl Default for QueueIndex {
             bytes: 0,
             empty_extents: 0,
             states: DeliveryStateMap::default(),
+            annotations: AnnotationMap::default(),
             delivered_to: 0,
             horizon: DeliveryHorizon::default(),
             keys: None,
@@ -259,6 +263,7 @@ impl QueueIndex {
             self.trim();
             self.debug_assert_totals();
             self.states.remove(position..end);
+            self.annotations.remove(position..end);
             if let Some(journal) = &mut self.journal {
                 journal.removed(position, count);
             }

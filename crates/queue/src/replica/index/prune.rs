@@ -25,9 +25,12 @@ impl QueueIndex {
             .sum()
     }
 
-    /// Estimates the encoded size of the keys and delivery states, which dominate a large index.
+    /// Estimates the encoded size of the keys, delivery states and annotations, which dominate a
+    /// large index.
     pub fn keys_and_states_bytes(&self) -> u64 {
-        self.states.encoded_bytes_before(u64::MAX) + self.keys().map_or(0, KeyIndex::encoded_bytes)
+        self.states.encoded_bytes_before(u64::MAX)
+            + self.annotations.bytes()
+            + self.keys().map_or(0, KeyIndex::encoded_bytes)
     }
 
     /// Removes messages without a log entry that says so.

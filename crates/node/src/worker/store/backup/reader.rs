@@ -19,8 +19,8 @@ use std::sync::Arc;
 use warren_backup::{Frame, MessageFrame, Placement};
 use warren_model::stream::StreamPayload;
 use warren_model::{QueueId, ShardId};
-use warren_queue::ExportedKey;
 use warren_queue::index::{Extent, ExtentLocation};
+use warren_queue::{Annotations, ExportedKey};
 use warren_storage::StorageError;
 
 const KEYS_PER_FRAME: usize = 16_384;
@@ -43,6 +43,8 @@ pub(crate) struct BackupReader {
     steps: [VecDeque<Step>; 3],
     /// The rest of the chunk or entry that was read last.
     records: SharedRecords,
+    /// Messages of the last record that need frames of their own, because they have annotations.
+    annotated: Vec<(TimedRecord, MessageKey, Annotations)>,
     lookup: Lookup,
     /// The offsets of the stream entries that follow a gap.
     offsets: BTreeMap<MessageKey, u64>,
@@ -105,6 +107,7 @@ impl BackupReader {
             ],
             copy,
             records: SharedRecords::default(),
+            annotated: Vec::new(),
             lookup: Lookup::default(),
             offsets: BTreeMap::new(),
             returned: 0,
@@ -125,7 +128,7 @@ impl BackupReader {
     /// Returns the next frame of a pass. A pass must end before another begins.
     pub(crate) fn next(&mut self, pass: Pass) -> Result<Option<Frame>, StorageError> {
         loop {
-            if let Some((timed, keys)) = self.records.next() {
+            if let Some((timed, keys)) = self.next_record() {
                 return Ok(Some(self.message_frame(timed, &keys)));
             }
             self.records = SharedRecords::default();
@@ -136,6 +139,25 @@ impl BackupReader {
                 return Ok(Some(frame));
             }
         }
+    }
+
+    /// Returns the next record that has been read, with the messages that share it.
+    fn next_record(&mut self) -> Option<(TimedRecord, Vec<MessageKey>)> {
+        if self.annotated.is_empty() {
+            let (timed, mut keys) = self.records.next()?;
+            keys.retain(|&key| {
+                let index = self.copy.state.queue(key.0);
+                let added = index.and_then(|index| index.annotations_of(key.1));
+                (self.annotated).extend(added.map(|added| (timed.clone(), key, added.clone())));
+                added.is_none()
+            });
+            if !keys.is_empty() {
+                return Some((timed, keys));
+            }
+        }
+        let (mut timed, key, added) = self.annotated.pop()?;
+        timed.record = added.apply_to(&timed.record).unwrap_or(timed.record);
+        Some((timed, vec![key]))
     }
 
     /// Returns a step's frame, or puts its messages into `self.records`.

@@ -71,7 +71,13 @@ impl Replica {
                 }
             }
             2 => self.index.moved_to_store(random.below(self.entry + 1)),
-            3 => self.index.record_requeue(position),
+            3 => {
+                self.index.record_requeue(position);
+                self.index.annotate(
+                    position,
+                    crate::testing::annotations("x-entry", self.entry as i64),
+                );
+            }
             4 => {
                 let state = DeliveryState::default().delayed(random.below(1000), 1);
                 (self.index).set_state(position, random.below(100) as u32, state);
@@ -97,6 +103,7 @@ fn assert_equivalent(loaded: &QueueIndex, index: &QueueIndex) {
     assert_eq!(totals(loaded), totals(index));
     assert!(messages(loaded) == messages(index), "the messages differ");
     assert!(loaded.states == index.states, "the delivery states differ");
+    assert_eq!(loaded.annotations, index.annotations);
     assert!(loaded.keys == index.keys, "the keys differ");
 }
 

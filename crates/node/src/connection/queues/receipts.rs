@@ -1,0 +1,50 @@
+//! Serves [`warren_host::HostRequest::AwaitSettlements`].
+
+use super::QueueClient;
+use std::collections::btree_map::Entry;
+use warren_host::HostReply;
+use warren_model::Refusal;
+
+/// A request that waits for one receipt from each of several shards.
+pub(super) struct AwaitedReceipts {
+    channel: u16,
+    id: u64,
+    remaining: usize,
+}
+
+impl QueueClient {
+    pub(super) fn await_settlements(&mut self, channel: u16, id: u64) {
+        self.flush();
+        self.last_internal_request += 1;
+        let receipt = self.last_internal_request;
+        match self.publisher.request_receipts(receipt) {
+            0 => self.reply_through_inbox(channel, id, HostReply::Done),
+            remaining => {
+                self.awaited_receipts.insert(
+                    receipt,
+                    AwaitedReceipts {
+                        channel,
+                        id,
+                        remaining,
+                    },
+                );
+            }
+        }
+    }
+
+    pub(super) fn handle_receipt(&mut self, receipt: u64, is_settled: bool) {
+        let Entry::Occupied(mut awaited) = self.awaited_receipts.entry(receipt) else {
+            return;
+        };
+        awaited.get_mut().remaining -= 1;
+        let reply = match (is_settled, awaited.get().remaining) {
+            (true, 0) => HostReply::Done,
+            (true, _) => return,
+            (false, _) => HostReply::Refused(Refusal::not_found(
+                "the queue has no leader; its settled messages will be delivered again",
+            )),
+        };
+        let AwaitedReceipts { channel, id, .. } = awaited.remove();
+        self.reply_through_inbox(channel, id, reply);
+    }
+}

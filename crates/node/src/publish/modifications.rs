@@ -1,0 +1,41 @@
+//! Adds settlements with annotations or a due time to a shard's batches, so that they are ordered
+//! and resent like all others.
+
+use super::{BATCH_BYTES, BatchTarget, Publisher};
+use crate::cluster::wire::SettlementItem;
+use warren_model::consumer::Modification;
+use warren_model::{QueueId, Settlement, ShardId};
+use warren_queue::link::encode_modification;
+
+/// Annotations are dropped while this many bytes have no outcome. The publish window does not hold
+/// settlements back, so it cannot bound them.
+const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
+
+impl Publisher {
+    /// Settles a message of a replicated queue. Returns false if its annotations were dropped.
+    pub(crate) fn modify(
+        &mut self,
+        (shard, queue): (ShardId, QueueId),
+        (consumer, position): (u32, u64),
+        mut modification: Modification<'_>,
+    ) -> bool {
+        let fits =
+            modification.annotations.is_empty() || self.in_flight_bytes < IN_FLIGHT_BYTES_MAX;
+        if !fits {
+            modification.annotations = &[];
+        }
+        let index = self.outgoing_index(BatchTarget::Shard(shard));
+        let batch = &mut self.outgoing[index];
+        batch.settled.push(SettlementItem {
+            queue,
+            consumer,
+            position: batch.block.len() as u64,
+            settlement: Settlement::Modify,
+        });
+        encode_modification(position, &modification, &mut batch.block);
+        if batch.block.len() >= BATCH_BYTES {
+            self.flush_one(index);
+        }
+        fits
+    }
+}

@@ -1,0 +1,124 @@
+//! Serves link consumers: applies their grants, decides when a drain is complete, and keeps the
+//! annotations of the messages that they return.
+
+use super::consumers::Supply;
+use super::{Queue, QueueChange, QueueEnv, ServiceMode};
+use crate::link::LinkGrant;
+use crate::types::annotations::Annotations;
+use crate::types::cause::ChangeCause;
+use bytes::Bytes;
+use warren_model::ConsumerId;
+use warren_model::consumer::Modification;
+use warren_protocol::Table;
+
+/// A queue's annotations may take this multiple of its cache limit. The memory alarm does not stop
+/// consumers, so it cannot bound them.
+const ANNOTATION_BUDGET_FACTOR: u64 = 4;
+
+impl Queue {
+    /// Makes the consumer that the next call adds or reattaches a link consumer.
+    pub(crate) fn set_initial_grant(&mut self, grant: LinkGrant) {
+        self.consumers.initial_grant = Some(Box::new(grant));
+    }
+
+    pub(crate) fn update_link(
+        &mut self,
+        id: ConsumerId,
+        grant: LinkGrant,
+        context: &mut impl QueueEnv,
+    ) {
+        self.consumers.update_link(id, grant);
+        self.dispatch(context);
+    }
+
+    /// Like [`Self::release`], but the unacked deliveries do not count as failed.
+    pub(crate) fn detach(&mut self, id: ConsumerId, context: &mut impl QueueEnv) -> bool {
+        self.remove_consumers(&[id], ChangeCause::Returned, context)
+    }
+
+    /// Sends the reports that are due. A dispatch must precede this.
+    #[inline]
+    pub(super) fn report_to_links(&mut self, context: &mut impl QueueEnv) {
+        if self.consumers.owes_reports() {
+            let supply = self.supply();
+            self.consumers
+                .send_reports(supply, self.ready.len(), context);
+        }
+    }
+
+    fn supply(&self) -> Supply {
+        if self.paused || self.is_restoring() {
+            Supply::Exhausted
+        } else if self.is_busy() || self.is_behind {
+            Supply::Pending
+        } else if self.ready.len() == 0 {
+            Supply::Exhausted
+        // A repair may take any time, and clients give up on a drain without a response.
+        } else if self.mode == ServiceMode::Full
+            && (self.is_head_unreadable() || self.are_groups_blocked())
+        {
+            Supply::Blocked
+        } else {
+            Supply::Pending
+        }
+    }
+
+    /// Settles a message with annotations or a due time. As in RabbitMQ, only a quorum queue applies
+    /// them. `claim_log_space` returns whether the disk has room for that many bytes.
+    pub(crate) fn modify(
+        &mut self,
+        id: ConsumerId,
+        (position, modification): (u64, Modification<'_>),
+        claim_log_space: impl FnOnce(u64) -> bool,
+        context: &mut impl QueueEnv,
+    ) {
+        let (holder, settlement) = (
+            self.consumers.index_or_insert(id),
+            modification.settlement(),
+        );
+        if let Some(unacked) = self.take_to_settle(holder, position, settlement, context) {
+            if self.settings.quorum
+                && !self.annotate(position, modification.annotations, claim_log_space)
+            {
+                self.consumers.report_dropped_annotations(holder, context);
+            }
+            let due_ms = modification.due_ms.filter(|_| self.settings.quorum);
+            self.apply_settlement(&unacked, (settlement, due_ms), context);
+        }
+        self.consumers.refresh(holder);
+    }
+
+    /// Adds annotations to a message. Returns false if any were dropped.
+    fn annotate(
+        &mut self,
+        position: u64,
+        added: &[u8],
+        claim_log_space: impl FnOnce(u64) -> bool,
+    ) -> bool {
+        let Some(added) = Table::parse(added).ok().filter(|added| !added.is_empty()) else {
+            return added.is_empty();
+        };
+        let earlier = self.annotations.get(position);
+        let (merged, is_complete) = Annotations::merge(earlier, added);
+        let growth = merged
+            .bytes()
+            .saturating_sub(earlier.map_or(0, Annotations::bytes));
+        let budget = self.cache_limit.bytes() * ANNOTATION_BUDGET_FACTOR;
+        if growth > budget.saturating_sub(self.annotations.bytes())
+            || !claim_log_space(merged.bytes())
+        {
+            return false;
+        }
+        self.annotations.insert(position, merged.clone());
+        self.log(QueueChange::Annotated(position, merged));
+        is_complete
+    }
+
+    /// Returns a message's record with its annotations, if the record is in memory.
+    pub(super) fn annotated_record(&mut self, position: u64) -> Option<Bytes> {
+        let record = self.records.get(position)?;
+        let annotated =
+            (self.annotations.get(position)).and_then(|added| added.apply_to(record.bytes()));
+        Some(annotated.unwrap_or_else(|| record.block.slice_ref(record.bytes())))
+    }
+}
