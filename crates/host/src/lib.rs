@@ -25,6 +25,7 @@ mod consuming;
 mod counts;
 mod host;
 mod identity;
+mod links;
 mod operation;
 mod progress;
 mod publishing;
@@ -44,6 +45,7 @@ pub use consuming::{
 pub use counts::{MessageCounts, SampledCounts};
 pub use host::{Host, NoLease};
 pub use identity::{Credentials, Identity, LoginError};
+pub use links::{CancelCause, DeliveryHistory, LinkFlow, LinkReport};
 pub use operation::{
     Action, Completion, DeclareMode, Operation, PendingAction, Progress, QueueDeclaration,
     QueueStatus, Step, is_provisional,
@@ -57,3 +59,4 @@ pub use shrink::{BYTES_KEPT, shrink_if_sparse};
 pub use topology::{DeclareCheck, QueueDescription, Topology};
 pub use unacked::{LOST_POSITION, Unacked, UnackedTags};
 pub use user_name::{LoginRefusal, check_user_id, password_login};
+pub use warren_model::consumer::{ANNOTATION_BYTES_MAX, Modification};

@@ -98,6 +98,7 @@ impl Channel {
         let consumer = core.add_consumer(entry.with_arguments(m.arguments.as_bytes()))?;
         self.tags.insert(tag.clone(), consumer);
         let request = HostRequest::Consume {
+            link_credit: false,
             consumer,
             queue,
             subscription,

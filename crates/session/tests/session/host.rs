@@ -426,4 +426,28 @@ impl Consuming for FakeHost {
     fn forget(&mut self, consumer: u32) {
         self.forgotten.push(consumer);
     }
+
+    fn set_link_credit(&mut self, _: u32, _: warren_host::LinkFlow) {
+        unreachable!("AMQP 0-9-1 has no links")
+    }
+
+    fn modify(&mut self, _: u32, _: u64, _: &warren_host::Modification<'_>) {
+        unreachable!("AMQP 0-9-1 has no links")
+    }
+
+    fn detach_link(&mut self, _: u32) {
+        unreachable!("AMQP 0-9-1 has no links")
+    }
+
+    fn resume_link(&mut self, _: u32) {
+        unreachable!("AMQP 0-9-1 has no links")
+    }
+
+    fn watch_queue(&mut self, _: QueueId) {
+        unreachable!("AMQP 0-9-1 has no links")
+    }
+
+    fn unwatch_queue(&mut self, _: QueueId) {
+        unreachable!("AMQP 0-9-1 has no links")
+    }
 }
