@@ -64,6 +64,12 @@ pub(crate) enum StreamEvent {
         offset: u64,
         batch: StreamBatch,
     },
+    /// The offsets that the stream has for a consumer, in response to its query of this number.
+    Bounds {
+        consumer: u32,
+        query: u64,
+        offsets: std::ops::Range<u64>,
+    },
     /// Deliveries were interrupted so that the output could be written.
     Resume,
 }

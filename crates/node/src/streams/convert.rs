@@ -1,4 +1,4 @@
-//! Turns a stream's entries into messages for AMQP 0-9-1 consumers.
+//! Turns a stream's entries into messages for AMQP 0-9-1 and AMQP 1.0 consumers.
 //!
 //! A sub-batch of a few kilobytes can unpack to 64 MiB. A consumer therefore keeps only a *window* of
 //! its messages, and unpacks the sub-batch again for the next window. Windows grow while the consumer
@@ -16,6 +16,8 @@ const WINDOW_FACTOR: usize = 4;
 /// The state of one consumer that outlives its batches.
 pub(crate) struct Converter {
     stream_name: String,
+    /// Appends the record for an encoded message and a default routing key.
+    to_record: fn(&[u8], &[u8], &mut Vec<u8>),
     /// A window ends with the message that reaches this size.
     window_bytes: usize,
     /// The bytes that were unpacked since the last call of [`Self::take_unpacked_bytes`].
@@ -45,8 +47,17 @@ impl Converter {
     pub(crate) fn new(stream_name: String) -> Self {
         Self {
             stream_name,
+            to_record: warren_amqp10::to_amqp091,
             window_bytes: FIRST_WINDOW_BYTES,
             unpacked_bytes: 0,
+        }
+    }
+
+    /// Returns a converter whose messages also keep their AMQP 1.0 encoding.
+    pub(crate) fn native(stream_name: String) -> Self {
+        Self {
+            to_record: warren_amqp10::to_native_record,
+            ..Self::new(stream_name)
         }
     }
 
@@ -61,7 +72,7 @@ impl Converter {
 
     fn convert<'a>(&self, encoded: &[u8], record: &'a mut Vec<u8>) -> Option<Message<'a>> {
         record.clear();
-        warren_amqp10::to_amqp091(encoded, self.stream_name.as_bytes(), record);
+        (self.to_record)(encoded, self.stream_name.as_bytes(), record);
         Message::read(record, 0).ok()
     }
 

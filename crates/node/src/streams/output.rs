@@ -4,6 +4,8 @@
 //! half of the memory watermark, the node is *congested*: a connection writes only a little, and only
 //! while its socket accepts it, and large entries wait. A connection that keeps others waiting and reads
 //! nothing is closed, so that they do not wait for ever.
+//!
+//! Messages that an AMQP 1.0 session *holds* until its client opens the window count as unread output.
 
 use super::Streams;
 use crate::alarms::charge::round_down;
@@ -22,6 +24,8 @@ const LARGE_BYTES: usize = 128 << 10;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// How long a client may read nothing while its output keeps others waiting.
 const STALL_TIMEOUT: Duration = Duration::from_secs(15);
+/// An upper bound for the heartbeats within that time.
+const HEARTBEAT_BYTES_MAX: u64 = 256;
 
 /// The totals of a node's connections.
 #[derive(Default)]
@@ -37,6 +41,16 @@ pub(crate) struct Allowance {
     /// No further entry is written once the new output has this size.
     pub(crate) bytes: usize,
     pub(crate) is_congested: bool,
+}
+
+impl OutputTotals {
+    /// Changes one connection's part of the unread bytes.
+    #[inline]
+    fn replace(&self, before: u64, bytes: u64) {
+        if bytes != before {
+            (self.unread_bytes).fetch_add(bytes.wrapping_sub(before), Relaxed);
+        }
+    }
 }
 
 impl Allowance {
@@ -61,6 +75,7 @@ impl Allowance {
 pub(crate) struct ReaderOutput {
     streams: Arc<Streams>,
     unread_bytes: u64,
+    held_bytes: u64,
     is_congested: bool,
     retry_at: Option<Instant>,
     stall: Option<StallCheck>,
@@ -79,6 +94,7 @@ impl ReaderOutput {
         Self {
             streams,
             unread_bytes: 0,
+            held_bytes: 0,
             is_congested: false,
             retry_at: None,
             stall: None,
@@ -92,7 +108,7 @@ impl ReaderOutput {
         let limit = UNREAD_BYTES_MIN.max(watermark / WATERMARK_DIVISOR);
         self.is_congested = self.streams.output.unread_bytes.load(Relaxed) >= limit;
         Allowance {
-            bytes: match (self.is_congested, is_full) {
+            bytes: match (self.is_congested, is_full || self.held_bytes > 0) {
                 (false, _) => bytes,
                 (true, false) => PIECE_BYTES,
                 (true, true) => 0,
@@ -117,6 +133,17 @@ impl ReaderOutput {
         self.set_unread(self.unread_bytes.min(round_down(bytes as u64)));
     }
 
+    /// Records the size of the messages that the connection's sessions hold.
+    pub(crate) fn set_held(&mut self, bytes: u64) {
+        let before = std::mem::replace(&mut self.held_bytes, round_down(bytes));
+        if self.held_bytes >= before {
+            (self.streams.output).replace(before, self.held_bytes);
+        } else {
+            // These bytes have moved to the output, until `record_remaining` finds them written.
+            self.unread_bytes += before - self.held_bytes;
+        }
+    }
+
     /// Records whether one of the connection's readers waits with a large entry.
     pub(crate) fn set_waiting(&mut self, is_waiting: bool, now: Instant) {
         self.retry_at = is_waiting.then(|| now + RETRY_DELAY);
@@ -128,7 +155,7 @@ impl ReaderOutput {
     /// Returns a reason to close the connection if it has kept others waiting without reading.
     /// `sent_bytes` is the total that its socket has accepted.
     pub(crate) fn check_stall(&mut self, now: Instant, sent_bytes: u64) -> Option<String> {
-        if self.unread_bytes <= LARGE_BYTES as u64 {
+        if self.unread_bytes + self.held_bytes <= LARGE_BYTES as u64 {
             self.stall = None;
             return None;
         }
@@ -141,7 +168,9 @@ impl ReaderOutput {
             sent_bytes,
             waits,
         })?;
-        (before.sent_bytes == sent_bytes && before.waits != waits).then(|| {
+        // A client that keeps its window closed still reads heartbeats.
+        let negligible = self.held_bytes.min(HEARTBEAT_BYTES_MAX);
+        (sent_bytes - before.sent_bytes <= negligible && before.waits != waits).then(|| {
             format!(
                 "the client has not read its stream messages for {} s, and other readers wait for that memory",
                 STALL_TIMEOUT.as_secs()
@@ -158,14 +187,13 @@ impl ReaderOutput {
     #[inline]
     fn set_unread(&mut self, bytes: u64) {
         let before = std::mem::replace(&mut self.unread_bytes, bytes);
-        if bytes != before {
-            (self.streams.output.unread_bytes).fetch_add(bytes.wrapping_sub(before), Relaxed);
-        }
+        self.streams.output.replace(before, bytes);
     }
 }
 
 impl Drop for ReaderOutput {
     fn drop(&mut self) {
+        self.set_held(0);
         self.set_unread(0);
     }
 }
@@ -174,6 +202,21 @@ impl Drop for ReaderOutput {
 mod tests {
     use super::*;
     use crate::testing::start;
+
+    #[tokio::test]
+    async fn held_messages_congest_the_node_despite_heartbeats() {
+        let node = start().await;
+        let [mut holding, mut other] = [(); 2].map(|()| ReaderOutput::new(node.streams().clone()));
+        holding.set_held(node.alarms.watermarks.memory_limit());
+        assert_eq!(holding.allowance(false, 1 << 20).bytes, 0);
+        assert!(!other.allowance(false, 1 << 20).admits(1 << 20));
+        let now = Instant::now();
+        assert_eq!(holding.check_stall(now, 0), None);
+        other.set_waiting(true, now);
+        assert!(holding.check_stall(now + STALL_TIMEOUT, 16).is_some());
+        drop(holding);
+        assert!(other.allowance(false, 1 << 20).admits(1 << 20));
+    }
 
     #[tokio::test]
     async fn stalled_output_holds_back_large_entries_until_its_connection_is_closed() {

@@ -39,6 +39,7 @@ pub struct StreamSubscription {
     batch_cursor: Option<StreamCursor>,
     filter: Option<StreamFilter>,
     reads_chunks: bool,
+    returns_empty_batches: bool,
     progress: StreamProgress,
     /// The read in flight. The mutex only makes the subscription `Sync`.
     read: Mutex<Option<PendingRead>>,
@@ -118,6 +119,7 @@ impl StreamSubscription {
             batch_cursor: None,
             filter,
             reads_chunks: false,
+            returns_empty_batches: false,
             progress,
             read: Mutex::new(None),
         };
@@ -145,6 +147,11 @@ impl StreamSubscription {
         if !std::mem::replace(&mut self.reads_chunks, true) {
             self.session.streams.chunks.add_reader(self.stream.id);
         }
+    }
+
+    /// Makes [`Self::next`] return after each scan, even if no entry has matched the filter.
+    pub fn return_empty_batches(&mut self) {
+        self.returns_empty_batches = true;
     }
 
     /// Returns the offset at which the next batch starts.
@@ -181,7 +188,7 @@ impl StreamSubscription {
             self.batch_cursor = self.cursor;
             (self.offset, self.cursor) = (self.offset.max(batch.next.offset), Some(batch.next));
             self.known_end = self.known_end.max(batch.end_offset);
-            if !batch.is_empty() {
+            if !batch.is_empty() || self.returns_empty_batches {
                 return Ok(batch);
             }
             // Entries that the filter skips do not count as lag.

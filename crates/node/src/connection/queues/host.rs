@@ -65,8 +65,10 @@ impl Host for QueueClient {
                 subscription,
                 arguments,
                 tag,
+                link_credit,
                 ..
             } if self.is_stream(queue) => {
+                let subscription = (!link_credit).then_some(subscription);
                 let (request, consumer) = ((channel, id), (consumer, queue));
                 let started =
                     self.consume_stream(request, consumer, subscription, (&tag, &arguments));

@@ -1,0 +1,290 @@
+//! Writes the batches of a connection's stream consumers to its session.
+//!
+//! Consumers take turns within one allowance per iteration. A message that a filter excludes uses the
+//! allowance too, so a selective filter delays other consumers no more than a busy one does.
+
+use super::task::TaskCommand;
+use super::{BATCH_BYTES_MIN, QueueClient, StreamConsumer};
+use crate::cluster::inbox::{InboxMessage, StreamEvent};
+use crate::streams::convert::BatchMessages;
+use crate::streams::output::{Allowance, ReaderOutput};
+use warren_host::{ConsumerDelivery, Consuming as _, DeliveryHistory, QueueSession};
+use warren_model::message::Message;
+use warren_model::stream::OFFSET;
+use warren_protocol::{Properties, TableBuilder, Value};
+
+/// The bytes, written, unpacked or filtered, after which the connection writes to its socket before
+/// it delivers more.
+const OUTPUT_BYTES_MAX: usize = 256 << 10;
+
+impl QueueClient {
+    /// Writes deliveries for the consumers that are ready, if the client is reading. `is_full` is the
+    /// state of its socket. Returns whether a consumer waits for the node's congestion to end.
+    pub(crate) fn deliver_from_streams(
+        &mut self,
+        session: &mut impl QueueSession,
+        output: &mut ReaderOutput,
+        is_full: bool,
+    ) -> bool {
+        let streams = &mut self.streams;
+        let has_work =
+            !(streams.ready.is_empty() && streams.waiting.is_empty() && streams.parked.is_empty());
+        let may_deliver = has_work && self.withheld.is_none();
+        let mut is_held_back = false;
+        if may_deliver {
+            let allowance = output.allowance(is_full, OUTPUT_BYTES_MAX);
+            if !allowance.is_congested {
+                streams.ready.append(&mut streams.waiting);
+            }
+            is_held_back = allowance.bytes == 0;
+            self.take_turns(session, allowance);
+        }
+        for number in self.streams.arrived.drain(..) {
+            let consumer = self.streams.consumers.get_mut(&number);
+            if let Some(batch) = consumer.and_then(|consumer| consumer.batch.as_mut()) {
+                batch.set_idle(&self.handles.alarms, BatchMessages::bytes);
+            }
+        }
+        may_deliver && !is_full && (is_held_back || !self.streams.waiting.is_empty())
+    }
+
+    /// Lets the ready consumers deliver until the allowance is used up.
+    fn take_turns(&mut self, session: &mut impl QueueSession, mut allowance: Allowance) {
+        if allowance.bytes == 0 {
+            return;
+        }
+        self.serve_parked(session, &mut allowance);
+        while allowance.bytes > 0 {
+            let streams = &mut self.streams;
+            let later = streams
+                .ready
+                .range(streams.last_served..)
+                .find(|n| **n != streams.last_served);
+            let Some(&number) = later.or(streams.ready.first()) else {
+                return;
+            };
+            streams.ready.remove(&number);
+            streams.last_served = number;
+            self.serve_consumer(session, number, &mut allowance);
+        }
+        if !std::mem::replace(&mut self.streams.is_resuming, true) {
+            self.schedule_resume();
+        }
+    }
+
+    /// Serves the parked links whose sessions have room again, longest waiting first.
+    fn serve_parked(&mut self, session: &mut impl QueueSession, allowance: &mut Allowance) {
+        let mut parked = std::mem::take(&mut self.streams.parked);
+        parked.retain(|&number| {
+            let Some(link) = self.streams.links.get_mut(&number) else {
+                return false;
+            };
+            if allowance.bytes == 0 || !session.has_room(number) {
+                return true;
+            }
+            link.is_parked = false;
+            self.serve_consumer(session, number, allowance);
+            false
+        });
+        parked.append(&mut self.streams.parked);
+        self.streams.parked = parked;
+    }
+
+    fn schedule_resume(&self) {
+        let resume = InboxMessage::Stream(Box::new(StreamEvent::Resume));
+        // Sending fails only after the connection has ended.
+        if !self.has_stream_links() {
+            return drop(self.inbox.send(resume));
+        }
+        // Filtering writes nothing, so no full socket would make the connection yield its thread.
+        let inbox = self.inbox.clone();
+        tokio::spawn(async move {
+            tokio::task::yield_now().await;
+            drop(inbox.send(resume));
+        });
+    }
+
+    /// Gives a consumer its turn, and then answers its drain or echo if that is due.
+    fn serve_consumer(
+        &mut self,
+        session: &mut impl QueueSession,
+        number: u32,
+        allowance: &mut Allowance,
+    ) {
+        // The session calls back into this client, so the consumer cannot stay borrowed.
+        let Some(mut consumer) = self.streams.consumers.remove(&number) else {
+            return;
+        };
+        self.streams.delivering = Some(consumer.stream);
+        self.take_turn(session, number, &mut consumer, allowance);
+        self.streams.delivering = None;
+        let report = match self.streams.links.get_mut(&number) {
+            Some(link) => link.take_report(consumer.next_offset),
+            // A delivery has made the session detach the link.
+            None if consumer.prefetch.is_none() => return,
+            None => None,
+        };
+        self.streams.consumers.insert(number, consumer);
+        if let Some(report) = report {
+            session.report_link(number, report, self);
+        }
+    }
+
+    /// Returns whether a consumer may receive a message. Parks a link whose session has no room.
+    #[inline]
+    fn may_receive(
+        &mut self,
+        session: &impl QueueSession,
+        number: u32,
+        consumer: &StreamConsumer,
+    ) -> bool {
+        if let Some(prefetch) = &consumer.prefetch {
+            return prefetch.unacked < prefetch.unacked_max;
+        }
+        let link = self.streams.links.get_mut(&number);
+        let Some(link) = link.filter(|link| link.has_credit()) else {
+            return false;
+        };
+        let has_room = session.has_room(number);
+        if !has_room && !std::mem::replace(&mut link.is_parked, true) {
+            self.streams.parked.push(number);
+        }
+        has_room
+    }
+
+    /// Delivers from a consumer's batch, and fetches another if it is finished or was evicted.
+    fn take_turn(
+        &mut self,
+        session: &mut impl QueueSession,
+        number: u32,
+        consumer: &mut StreamConsumer,
+        allowance: &mut Allowance,
+    ) {
+        let may_receive = self.may_receive(session, number, consumer);
+        let Some(mut batch) = consumer.batch.take_if(|_| may_receive) else {
+            return;
+        };
+        // If the task has ended, the consumer's cancellation is in the inbox.
+        if let Some(messages) = batch.get() {
+            let delivered = self.deliver_to(session, (number, consumer), messages, allowance);
+            let finished_at = messages.finished_at();
+            consumer.next_offset = consumer.next_offset.max(finished_at.unwrap_or(0));
+            let _ = consumer.task.send(TaskCommand::Delivered {
+                next_offset: consumer.next_offset,
+                messages: delivered,
+            });
+            if finished_at.is_none() {
+                batch.set_idle(&self.handles.alarms, BatchMessages::bytes);
+                consumer.batch = Some(batch);
+                return;
+            }
+        } else {
+            consumer.converter.record_eviction();
+            let _ = (consumer.task).send(TaskCommand::Rewind(consumer.next_offset));
+        }
+        let _ = consumer.task.send(self.streams.fetch_command());
+    }
+
+    /// Returns the number of messages that were delivered.
+    fn deliver_to(
+        &mut self,
+        session: &mut impl QueueSession,
+        (number, consumer): (u32, &mut StreamConsumer),
+        messages: &mut BatchMessages,
+        allowance: &mut Allowance,
+    ) -> u64 {
+        let (mut record, mut sections, mut delivered) = (Vec::new(), Vec::new(), 0);
+        while self.may_receive(session, number, consumer) {
+            if allowance.bytes == 0 {
+                self.streams.ready.insert(number);
+                break;
+            }
+            let (from, before) = (consumer.next_offset, session.out().len());
+            let Some((offset, message)) = messages.peek(from, &mut consumer.converter, &mut record)
+            else {
+                break;
+            };
+            let mut work = 0;
+            if let Some(message) = message.filter(|_| offset >= from) {
+                work = message.properties.len() + message.native.len() + message.body.len();
+                if !allowance.admits(work) {
+                    self.streams.waiting.insert(number);
+                    break;
+                }
+                let verdict = consumer.condition.as_ref().map(|condition| {
+                    let sections = warren_amqp10::filter_sections(&message, &mut sections);
+                    condition.evaluate(&sections, self.handles.cluster.clock.now_ms())
+                });
+                if verdict.is_none_or(|verdict| verdict.is_match) {
+                    self.use_credit(number, consumer, work);
+                    self.write_delivery(session, number, offset, message);
+                    delivered += 1;
+                }
+                work += verdict.map_or(0, |verdict| verdict.steps);
+            }
+            consumer.next_offset = from.max(offset + 1);
+            messages.advance();
+            let work =
+                work.max(session.out().len() - before) + consumer.converter.take_unpacked_bytes();
+            allowance.bytes = allowance.bytes.saturating_sub(work);
+        }
+        delivered
+    }
+
+    #[inline]
+    fn use_credit(&mut self, number: u32, consumer: &mut StreamConsumer, bytes: usize) {
+        if let Some(prefetch) = &mut consumer.prefetch {
+            prefetch.unacked += 1;
+            prefetch.unacked_max = prefetch.count.min(self.unacked_max(bytes));
+        } else if let Some(link) = self.streams.links.get_mut(&number) {
+            link.record_delivery();
+        }
+    }
+
+    fn write_delivery(
+        &mut self,
+        session: &mut impl QueueSession,
+        consumer: u32,
+        offset: u64,
+        message: Message<'_>,
+    ) {
+        let mut properties = std::mem::take(&mut self.streams.properties);
+        encode_with_offset(message.properties, offset, &mut properties);
+        let delivery = ConsumerDelivery {
+            consumer,
+            position: offset,
+            redelivered: false,
+            message: Message {
+                properties: &properties,
+                ..message
+            },
+            // Stream consumers use no byte credit.
+            credit_batch: 0,
+            history: DeliveryHistory::default(),
+        };
+        session.deliver(&delivery, self);
+        if properties.capacity() <= BATCH_BYTES_MIN {
+            self.streams.properties = properties;
+        }
+    }
+}
+
+/// Replaces the contents of `out` with `encoded` properties, without `BCC` and with the offset as a
+/// header.
+fn encode_with_offset(encoded: &[u8], offset: u64, out: &mut Vec<u8>) {
+    let properties = Properties::parse(encoded).unwrap_or_default();
+    let original = properties.headers.unwrap_or_default();
+    let mut headers = TableBuilder::with_capacity(original.as_bytes().len() + 32);
+    for (name, value) in original.iter() {
+        if ![OFFSET.as_bytes(), b"BCC"].contains(&name.as_bytes()) {
+            headers.put_value(name.as_bytes(), &value);
+        }
+    }
+    headers.put_value(OFFSET.as_bytes(), &Value::I64(offset.cast_signed()));
+    out.clear();
+    Properties {
+        headers: Some(headers.as_table()),
+        ..properties
+    }
+    .encode(out);
+}
