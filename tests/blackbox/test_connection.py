@@ -123,11 +123,11 @@ def test_server_properties(nodes):
 
 @pytest.mark.parametrize(
     "greeting",
-    [b"AMQP\x00\x01\x00\x00", b"AMQP\x01\x01\x08\x00", b"AMQP\x02\x01\x00\x00", b"AMQP\x00\x00\x09\x02", b"AMQPjunk", b"GET / HT"],
-    ids=["1.0", "0-8", "TLS of 1.0", "0-9-2", "junk", "HTTP"],
+    [b"AMQP\x00\x01\x01\x00", b"AMQP\x01\x01\x08\x00", b"AMQP\x00\x00\x09\x02", b"AMQPjunk", b"GET / HT"],
+    ids=["1.1", "0-8", "0-9-2", "junk", "HTTP"],
 )
 def test_a25_wrong_protocol_header(nodes, target, greeting):
-    """Anything but 0-9-1's header is answered with the server's own header, and the socket is closed."""
+    """A header of neither 0-9-1 nor 1.0 is answered with that of 0-9-1, and the socket is closed."""
     if greeting[6:] == b"\x08\x00":
         target.skip_on("rabbitmq", "3.10.8 still speaks 0-8")
     connection = nodes.raw(2)

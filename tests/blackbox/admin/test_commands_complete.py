@@ -119,7 +119,7 @@ CASES = {
     "federation list": Case(), "federation upstreams": Case(), "federation pause": Case(f"gone {IN}", **NONE), "federation resume": Case(f"gone {IN}", **NONE),
     "federation restart": Case("0", **NONE), "shovel_status": Case(), "restart_shovel": Case("-p complete gone", **NONE), "delete_shovel": Case("-p complete gone", **NONE),
     "federation_status": Case(), "restart_federation_link": Case("0", **NONE),
-    "connection list": Case(), "connection show": Case("{connection}"), "connection close": Case("none --yes", **NONE), "connection close-all": Case("--of-user one --yes"),
+    "connection list": Case(), "connection show": Case("{connection}"), "connection links": Case("{connection}"), "connection close": Case("none --yes", **NONE), "connection close-all": Case("--of-user one --yes"),
     "channel list": Case(), "channel show": Case("{channel}"), "consumer list": Case(), "node list": Case(), "node show": Case("node3"),
     "migrate start": Case("--from=", CONFIG, CONFIG), "migrate status": Case("--from=", CONFIG, CONFIG), "migrate drain": Case("--from=", CONFIG, CONFIG),
     "migrate finish": Case("--from=", CONFIG, CONFIG), "migrate unlink": Case("--yes"),

@@ -114,6 +114,21 @@ def test_password_from_variable_never_becomes_guest(tmp_path: Path) -> None:
     assert "WARREN_DEFAULT_PASSWORD" in run(WARREN, "--check", "--config", "warren.toml", cwd=tmp_path, status=78).stderr
 
 
+@pytest.mark.parametrize(
+    ("text", "auth"),
+    [
+        ("anonymous_login_user = app\nanonymous_login_pass = p", {"anonymous_user": "app", "anonymous_password": "p"}),
+        ("auth_mechanisms.1 = PLAIN\nauth_mechanisms.2 = ANONYMOUS", None),
+        ("auth_mechanisms.1 = PLAIN\nanonymous_login_user = app", {"anonymous_user": "none"}),
+        ("anonymous_login_user = $(UNSET_VARIABLE)", {"anonymous_user": "none"}),
+        ("anonymous_login_pass = encrypted:abc", {"anonymous_user": "none"}),
+    ],
+)
+def test_anonymous_login_admits_no_more_than_rabbitmq(tmp_path: Path, text: str, auth: dict[str, str] | None) -> None:
+    (tmp_path / "r.conf").write_text(text)
+    assert convert(tmp_path, "r.conf")[0].get("auth") == auth
+
+
 def test_enabled_plugins_decide_listeners(tmp_path: Path) -> None:
     (tmp_path / "r.conf").write_text("prometheus.tcp.port = 9419\nloopback_users.a = a\nloopback_users.b = true")
     config, _ = convert(tmp_path, "r.conf")

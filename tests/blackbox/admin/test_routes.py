@@ -154,7 +154,7 @@ def test_what_needs_no_login(cluster, path):
 
 
 #: What names a client connection.
-OF_CONNECTIONS = ["connections/{name}", "connections/{name}/channels", "channels/{name}"]
+OF_CONNECTIONS = ["connections/{name}", "connections/{name}/channels", "connections/{name}/sessions", "channels/{name}"]
 
 
 @pytest.mark.parametrize("path", OF_CONNECTIONS)

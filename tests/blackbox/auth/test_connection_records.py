@@ -7,6 +7,8 @@ import pytest
 import stream_client
 import wire
 from amqp import Connection
+from amqp10_client import AMQP_HEADER, SASL_HEADER, frame
+from amqp10_types import composite
 from identity import node_with
 from launcher import TIMEOUT_S, listen
 from stream_client import pairs, sized, text
@@ -21,6 +23,11 @@ def amqp_session() -> bytes:
         ("close", {"reply_code": 200, "reply_text": "", "class_id": 0, "method_id": 0}),
     ]
     return wire.PROTOCOL_HEADER + b"".join(wire.method_frame(0, f"connection.{name}", **arguments) for name, arguments in methods)
+
+
+def amqp10_session() -> bytes:
+    login = frame(composite("sasl_init", mechanism="ANONYMOUS"), is_sasl=True)
+    return SASL_HEADER + login + AMQP_HEADER + frame(composite("open", container_id="c")) + frame(composite("close"))
 
 
 def stream_session() -> bytes:
@@ -44,16 +51,17 @@ def listening(tmp_path_factory):
         yield node, ports
 
 
-@pytest.mark.parametrize(("protocol", "session"), [("amqp", amqp_session), ("stream", stream_session)])
+@pytest.mark.parametrize(("protocol", "session"), [("amqp", amqp_session), ("amqp", amqp10_session), ("stream", stream_session)])
 def test_connection_that_opens_and_closes_in_one_write_is_audited(listening, protocol, session):
     node, ports = listening
     client = Connection((HOST, ports[protocol]), handshake=False)
+    peer = "{}:{}".format(*client.sock.getsockname())
     client.send_raw(session())
 
     def recorded():
         # The last line may be incomplete.
         lines = (node.folder / "audit.log").read_text().split("\n")[:-1]
-        return [(record["event"], record["vhost"]) for record in map(json.loads, lines) if record.get("via") == protocol]
+        return [(record["event"], record["vhost"]) for record in map(json.loads, lines) if record.get("via") == protocol and peer in record.values()]
 
     try:
         eventually(lambda: recorded() == [("connect", "/"), ("disconnect", "/")], TIMEOUT_S, "the connection is audited")

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pika
 import pytest
+from amqp10_client import Client
 from identity import explain, is_permitted, last_details, logs_in, node_from_file, node_with, server_certificate, with_token, written_by
 from launcher import as_toml
 from ports import free_ports
@@ -108,6 +109,12 @@ def test_groups_become_tags_and_permissions(node):
     assert (bob["name"], bob["tags"], sorted(bob["permissions"])) == ("Bob", ["management"], ["configure:%2F/Bob.*", "read:%2F/*", "write:shop/*"])
     with node.connect("bob", "ldap-secret") as connection:
         assert [is_permitted(connection, lambda channel: channel.queue_declare(name)) for name in ("Bob.q", "ann.q")] == [True, False]
+
+
+def test_groups_apply_to_amqp10_clients(node):
+    with Client((HOST, node.amqp), "bob", "ldap-secret") as client:
+        management = client.session().management()
+        assert [management.request("PUT", f"/queues/{name}", {})[0] for name in ("Bob.amqp10", "ann.amqp10")] == [201, 403]
 
 
 def test_group_names_a_virtual_host_in_any_letter_case(node):

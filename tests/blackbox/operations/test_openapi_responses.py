@@ -16,6 +16,8 @@ import jsonschema
 import pytest
 
 from amqp import Connection
+from amqp10_client import Client
+from amqp10_types import Described, Symbol
 from stream_client import OK, data_section
 from stream_nodes import stream_cluster
 from targets import HOST, eventually
@@ -120,7 +122,8 @@ class Broker:
         if "stream" in path:
             values["queue"] = "s"
         if kind := re.search(r"(stream/connections|connections|channels)/(\{vhost\}/)?\{name\}", path):
-            names = [row["name"] for row in self.api.get(*kind[1].split("/")) if row.get("type") != "direct" and row.get("consumer_count") != 0]
+            rows = [row for row in self.api.get(*kind[1].split("/")) if ("container_id" in row) == path.endswith("/sessions")]
+            names = [row["name"] for row in rows if row.get("type") != "direct" and row.get("consumer_count") != 0]
             assert names, f"no node has reported its {kind[1]}"
             values["name"] = names[0]
         return path.format_map({name: quote(value, safe="") for name, value in values.items()})
@@ -139,10 +142,13 @@ class Broker:
 
 @pytest.fixture(scope="module")
 def broker(tmp_path_factory):
-    with stream_cluster(tmp_path_factory.mktemp("responses"), 3) as (cluster, connect):
+    with stream_cluster(tmp_path_factory.mktemp("responses"), 3) as (cluster, connect), contextlib.ExitStack() as clients:
         api = cluster.api(1)
         for path, body in OBJECTS.items():
             api.put(*path.split("/"), body=body)
+        session = clients.enter_context(Client(cluster.amqp(2), vhost="v")).session()
+        session.sender(None)
+        session.receiver("/queues/s", source={"filter": {Symbol("f"): Described(Symbol("rabbitmq:stream-offset-spec"), "first")}})
         for kind, destination in (("q", "q"), ("q", "unique"), ("e", "amq.topic")):
             api.post("bindings", "v", "e", "x", kind, destination, body={"routing_key": "k"})
         for _ in range(3):

@@ -19,6 +19,8 @@ from typing import Any
 import backups
 import wire
 from amqp import Channel, Connection
+from amqp10_client import Client, Closed, Session
+from amqp10_types import Message
 from launcher import Cluster
 from stream_client import OK, StreamClient, data_section, sized, sub_batch
 from targets import HOST, eventually
@@ -50,6 +52,12 @@ class Driver:
         channel = connection.channel()
         channel.confirm_select()
         return channel
+
+    def session(self, **fields: Any) -> Session:
+        """Returns a session of a new AMQP 1.0 connection."""
+        client = self.clients.enter_context(Client(self.cluster.amqp(1), timeout=TIMEOUT_S))
+        client.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 * KIB)
+        return client.session(**fields)
 
     def stream_client(self) -> StreamClient:
         client = StreamClient((HOST, self.stream_port))
@@ -372,6 +380,53 @@ def unread_replies(driver: Driver) -> None:
         address = driver.control.get("requests").properties["reply_to"]
         if not driver.flood("", address, total=LOAD // 20):
             return
+
+
+@workload(may_block=True)
+def amqp10_receivers_without_window_or_reads(driver: Driver) -> None:
+    driver.declare("q")
+    driver.flood("", "q")
+    for window in (0, 1_000_000) * 50:
+        driver.session(incoming_window=window).receiver("/queues/q", credit=1_000_000)
+
+
+@workload()
+def amqp10_stream_receivers_without_window(driver: Driver) -> None:
+    driver.declare("s", arguments=STREAM)
+    for _ in range(100):
+        driver.session(incoming_window=0).receiver("/queues/s", credit=1_000_000)
+    assert driver.flood("", "s", total=WATERMARK)
+
+
+def transfer_regardless_of_alarms(driver: Driver, is_complete: bool) -> None:
+    """Uses the window and credit that 24 connections were granted before any alarm, while the node reads."""
+    payload = Message(bytes(96 * KIB)).encode()
+    for sender in [driver.session().sender("/queues/q") for _ in range(24)]:
+        sender.client.timeout = 1
+        with contextlib.suppress(TimeoutError, Closed):
+            for number in range(LOAD // 24 // len(payload)):
+                sender.frame(payload, more=not is_complete, **sender.start_delivery() if is_complete or number == 0 else {})
+
+
+@workload(may_block=True)
+def amqp10_transfers_during_an_alarm(driver: Driver) -> None:
+    driver.declare("q", durable=False)
+    transfer_regardless_of_alarms(driver, is_complete=True)
+
+
+@workload(may_block=True)
+def amqp10_partial_transfers(driver: Driver) -> None:
+    driver.declare("q")
+    transfer_regardless_of_alarms(driver, is_complete=False)
+
+
+@workload()
+def amqp10_idle_connections_after_bursts(driver: Driver) -> None:
+    driver.declare("q")
+    for _ in range(LOAD // (2 * MIB)):
+        session = driver.session()
+        session.sender("/queues/q").send(bytes(MIB))
+        session.receiver("/queues/q", credit=1).receive().accept()
 
 
 @workload("Backups")

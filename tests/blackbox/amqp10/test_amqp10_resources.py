@@ -1,0 +1,146 @@
+"""AMQP 1.0 connections under the node's alarms, limits, timeouts and shutdown."""
+
+import contextlib
+import signal
+
+import pytest
+
+from amqp10_client import SASL_HEADER, Client, Terminated, bodies
+from amqp10_types import ACCEPTED, Message
+from launcher import TIMEOUT_S, Cluster, Node, logged
+from targets import HOST, eventually
+
+LIMIT_EXCEEDED = "amqp:resource-limit-exceeded"
+#: The watermarks that raise each alarm, and that end it.
+WATERMARKS = {"memory": ({"bytes": 0}, {"of_memory": 0.6}), "disk_free": ({"bytes": 1 << 50}, {"bytes": 1 << 20})}
+
+
+@contextlib.contextmanager
+def alarm(api, session, kind="memory"):
+    """Raises an alarm, and waits until it has closed the session's window."""
+    path, (raising, normal) = ("nodes", api.get("overview")["node"], "watermarks"), WATERMARKS[kind]
+    api.put(*path, body={kind: raising})
+    try:
+        session.wait(lambda: session.remote_window <= 0)
+        yield
+    finally:
+        api.put(*path, body={kind: normal})
+
+
+def send_late(sender, body):
+    """Sends a message as if it had been in flight when the window closed."""
+    fields = sender.start_delivery()
+    sender.frame(Message(body).encode(), **fields)
+    return fields["delivery_id"]
+
+
+def states(broker):
+    return {row["container_id"]: row.get("state") for row in broker.api.get("vhosts", broker.vhost, "connections") if "container_id" in row}
+
+
+@pytest.mark.parametrize("kind", WATERMARKS)
+def test_alarm_holds_transfers_while_receivers_continue(broker, kind):
+    address, session = broker.queue(), broker.session()
+    sender, late = session.sender(address), [bytes([n]) * 100_000 for n in range(30)]
+    broker.connect(container_id="idle").session()
+    assert sender.send_all([b"1", b"2"]) == [ACCEPTED] * 2
+    with alarm(broker.api, session, kind):
+        eventually(lambda: states(broker) == {"test": "blocked", "idle": "running"}, TIMEOUT_S, "only the sender is blocked")
+        assert broker.session().sync().incoming_window == 0
+        held = [send_late(sender, body) for body in late]
+        receiver = session.receiver(address)
+        deliveries = receiver.drain()
+        assert bodies(deliveries) == [b"1", b"2"]
+        session.settle(deliveries[0].id, deliveries[1].id, ACCEPTED)
+        eventually(lambda: broker.api.get("queues", broker.vhost, "q")["messages"] == 0, TIMEOUT_S, "the settlements apply")
+        assert not session.outcomes.keys() & held
+    assert [sender.outcome(delivery) for delivery in held] + [sender.send(b"last")] == [ACCEPTED] * 31
+    assert bodies(receiver.drain()) == [*late, b"last"]
+
+
+def test_blocked_client_that_disconnects_releases_its_deliveries(broker):
+    address, session = broker.queue(), broker.session()
+    sender = session.sender(address)
+    assert sender.send(b"m") == ACCEPTED and session.receiver(address, credit=1).receive()
+    with alarm(broker.api, session):
+        send_late(sender, b"held")
+        session.client.drop()
+        assert broker.session().receiver(address, credit=1).receive().body == b"m"
+
+
+def test_messages_beyond_the_publish_window_arrive_before_the_close(broker):
+    address, client, sent = broker.queue(), broker.connect(), [bytes([n]) * 200_000 for n in range(100)]
+    sender = client.session().sender(address, settled=True)
+    for body in sent:
+        sender.transfer(body)
+    closed = client.close()
+    assert closed.frame and not closed.condition
+    assert bodies(broker.session().receiver(address, credit=100).take(100)) == sent
+
+
+def test_connection_limit_covers_both_versions(broker):
+    broker.api.put("vhost-limits", broker.vhost, "max-connections", body={"value": 2})
+    broker.channel()
+    first = broker.connect()
+    refusal = broker.connect().wait_closed()
+    assert refusal.condition == LIMIT_EXCEEDED and "limit" in refusal.description
+    first.close()
+    assert broker.session().remote
+
+
+def test_sessions_count_towards_the_channel_limit(broker):
+    broker.api.put("users", "limited", body={"password": "p", "tags": ""})
+    broker.api.put("permissions", broker.vhost, "limited", body={"configure": "", "write": "", "read": ""})
+    broker.api.put("user-limits", "limited", "max-channels", body={"value": 1})
+    client = broker.connect(user="limited", password="p")
+    client.session().end()
+    client.session().sync()
+    with pytest.raises(Terminated, match=LIMIT_EXCEEDED):
+        broker.connect(user="limited", password="p").session().sync()
+
+
+def test_empty_frames_follow_the_clients_idle_timeout(broker):
+    quiet, client = broker.connect(), broker.connect(idle_time_out=1000)
+    client.wait(lambda: client.heartbeats >= 3)
+    assert quiet.session().remote and quiet.heartbeats == 0
+
+
+def test_silent_client_is_closed(tmp_path):
+    with Node(tmp_path, {"limits.heartbeat_s": 1}) as node, Client((HOST, node.amqp)) as client:
+        assert (client.remote.idle_time_out, client.wait_closed().condition) == (500, LIMIT_EXCEEDED)
+        logged(node, "connection closed", LIMIT_EXCEEDED)
+
+
+def test_shutdown_closes_connections_of_the_default_virtual_host(tmp_path):
+    with Node(tmp_path, {"default.vhost": "main"}) as node, Client((HOST, node.amqp), hostname="localhost") as client:
+        assert [row["vhost"] for row in node.api().get("connections")] == ["main"]
+        node.process.send_signal(signal.SIGTERM)
+        assert "shutdown" in client.wait_closed().description
+        client.drop()
+        assert node.process.wait(TIMEOUT_S) == 0
+
+
+@pytest.mark.suite("scenarios")
+def test_incomplete_handshakes_time_out(broker):
+    clients = [broker.connect(handshake=False) for _ in range(3)]
+    clients[0].write(SASL_HEADER[:6])
+    clients[1].write(SASL_HEADER)
+    clients[2].login()
+    assert [client.wait_closed().frame for client in clients] == [None] * 3
+    logged(broker.node, "handshake timed out")
+
+
+@pytest.mark.suite("scenarios")
+def test_links_continue_while_their_queues_leader_is_drained(tmp_path):
+    with Cluster(tmp_path, shards=3) as cluster:
+        cluster.settle()
+        api = cluster.api(1)
+        api.put("queues", "/", "q", body={"durable": True})
+        leader = eventually(lambda: api.get("queues", "/", "q")["leader"], TIMEOUT_S)
+        with Client(cluster.amqp(cluster.number_of(leader) % 3 + 1)) as client:
+            session = client.session()
+            sender, receiver = session.sender("/queues/q"), session.receiver("/queues/q", credit=5)
+            assert (sender.send(b"1"), receiver.receive().body) == (ACCEPTED, b"1")
+            api.post("cluster", "drain", leader)
+            eventually(lambda: api.get("queues", "/", "q").get("leader") not in (leader, None), TIMEOUT_S, "the leader moves")
+            assert (sender.send(b"2"), receiver.receive().body) == (ACCEPTED, b"2")
