@@ -30,6 +30,7 @@ fn delivery_body_is_split_at_frame_max() {
         let body = vec![3; len];
         peer.session.deliver(
             &ConsumerDelivery {
+                history: Default::default(),
                 credit_batch: warren_model::Credit::WINDOW.bytes / 8,
                 consumer,
                 position: 1,
@@ -667,6 +668,7 @@ fn credit_waits_while_too_many_deliveries_are_unacked() {
     let cost = message(b"body").record_len() as u32 + warren_model::Credit::OVERHEAD;
     for position in 0..3 {
         let delivery = ConsumerDelivery {
+            history: Default::default(),
             credit_batch: 1,
             consumer,
             position,
@@ -697,6 +699,7 @@ fn credit_for_written_deliveries_is_returned_in_batches() {
     let mut written = 0u64;
     for position in 0..200 {
         let delivered = ConsumerDelivery {
+            history: Default::default(),
             credit_batch: warren_model::Credit::WINDOW.bytes / 8,
             consumer,
             position,

@@ -30,6 +30,7 @@ fn deliver(own_bytes: usize) -> (usize, usize, Vec<String>) {
 
     let mut peer = Peer::open_with(&[], FRAME_MAX as u32);
     let delivery = ConsumerDelivery {
+        history: Default::default(),
         credit_batch: warren_model::Credit::WINDOW.bytes / 8,
         consumer: peer.consume(1, "t", false),
         position: 1,

@@ -267,6 +267,7 @@ fn random_host_event(peer: &mut Peer, rng: &mut Rng) {
         }
         4 | 5 => {
             let delivered = ConsumerDelivery {
+                history: Default::default(),
                 credit_batch: warren_model::Credit::WINDOW.bytes / 8,
                 consumer,
                 position: rng.next_u64(),

@@ -319,6 +319,7 @@ impl Peer {
 
     pub fn deliver(&mut self, consumer: u32, position: u64, redelivered: bool) {
         let delivered = ConsumerDelivery {
+            history: Default::default(),
             credit_batch: warren_model::Credit::WINDOW.bytes / 8,
             consumer,
             position,

@@ -364,6 +364,7 @@ impl PrefetchModel {
             ToSession::Deliver(position) => {
                 session.deliver(
                     &ConsumerDelivery {
+                        history: Default::default(),
                         credit_batch: warren_model::Credit::WINDOW.bytes / 8,
                         consumer: number,
                         position,

@@ -18,11 +18,6 @@ use warren_model::command::QueueLocation;
 use warren_model::message::Message;
 use warren_model::{Command, ConsumerOptions, QueueId, QueueRef, Refusal, Settlement, ShardId};
 
-/// The refusal for a queue that exists but is unavailable, in wording that clients recognize from
-/// RabbitMQ.
-const QUEUE_DOWN: &str =
-    "the home node of the durable queue is down or inaccessible; try again when it is back";
-
 /// The refusal for a purge or deletion that reached a leader without a response. The operation may
 /// still commit.
 const OUTCOME_UNKNOWN: &str = "timed out waiting for the queue leader; the queue may or may not be purged or deleted; connect to another node to check";
@@ -203,7 +198,7 @@ impl QueueClient {
     ) {
         let (channel, id) = (get.channel, get.id);
         if !is_settled {
-            let reply = HostReply::Refused(Refusal::not_found(QUEUE_DOWN));
+            let reply = HostReply::Refused(Refusal::queue_down());
             return session.reply(channel, id, reply, self);
         }
         match Message::read(&get.block, get.offset) {
@@ -556,7 +551,7 @@ impl QueueClient {
                 HostReply::Refused(if gone {
                     Refusal::queue_deleted()
                 } else {
-                    Refusal::not_found(QUEUE_DOWN)
+                    Refusal::queue_down()
                 })
             }
         };
