@@ -68,6 +68,12 @@ pub struct FakeHost {
     pub impersonates: bool,
     /// Whether other nodes may lag behind this node's routing table.
     pub is_ahead: bool,
+    /// Whether lookups must wait.
+    pub lacks_lease: bool,
+    /// Whether the permissions on queues await an authorization backend.
+    pub is_undecided: bool,
+    /// Whether another node's failure could delete any object.
+    pub depends_on_others: bool,
     /// Consumers whose queues the user may no longer read.
     pub revoked: Vec<u32>,
     /// The number of unacknowledged deliveries at which credit waits.
@@ -134,7 +140,7 @@ impl Host for FakeHost {
     }
 
     fn may_look_up(&mut self) -> Result<bool, NoLease> {
-        Ok(true)
+        Ok(!self.lacks_lease)
     }
 
     fn request(&mut self, channel: u16, id: u64, request: HostRequest) {
@@ -173,7 +179,7 @@ impl Identity for FakeHost {
     }
 
     fn has_open_questions(&self) -> bool {
-        false
+        self.is_undecided
     }
 
     fn open_vhost(&mut self, vhost: &str) -> Result<(), Refusal> {
@@ -233,8 +239,21 @@ impl Topology for FakeHost {
         unreachable!("AMQP 0-9-1 names an exchange only in a publish");
     }
 
-    fn describe_queue(&self, _: &str) -> Option<QueueDescription> {
-        unreachable!("AMQP 0-9-1 cannot describe a queue");
+    fn describe_queue(&self, name: &str) -> Option<QueueDescription> {
+        Some(QueueDescription {
+            queue: *self.queues.get(name)?,
+            kind: "classic",
+            durable: true,
+            auto_delete: false,
+            exclusive: false,
+            arguments: Vec::new(),
+            leader: None,
+            replicas: Vec::new(),
+        })
+    }
+
+    fn depends_on_other_nodes(&self, _: &Destination) -> bool {
+        self.depends_on_others
     }
 
     fn binding_arguments(&self, _: &Binding) -> Result<Vec<Vec<u8>>, Refusal> {
@@ -242,6 +261,9 @@ impl Topology for FakeHost {
     }
 
     fn check_queue(&self, command: &DeclareQueue) -> DeclareCheck {
+        if self.is_undecided {
+            return DeclareCheck::Refused(Refusal::access_refused("undecided"));
+        }
         if command.name.starts_with("amq.") && !command.server_named {
             return DeclareCheck::Refused(Refusal::access_refused(format!(
                 "queue name '{}' contains reserved prefix 'amq.*'",
@@ -267,7 +289,7 @@ impl Topology for FakeHost {
     }
 
     fn check_configure_permission(&self, queue: &str) -> Result<(), Refusal> {
-        if queue.starts_with("secret") {
+        if self.is_undecided || queue.starts_with("secret") {
             return Err(Refusal::access_refused(format!(
                 "access to queue '{queue}' in vhost '/' refused for user 'guest'"
             )));

@@ -12,6 +12,7 @@ mod handshake;
 mod header_fit;
 mod host;
 mod hostile;
+mod operations;
 mod peer;
 mod pipeline;
 mod prefetch;

@@ -1,0 +1,148 @@
+//! Finds or creates the queue from which a link receives.
+
+use super::{LinkContext, Resolution, Terminus, TerminusError};
+use crate::address::Address;
+use warren_amqp10::condition;
+use warren_host::{
+    Action, Completion, Host, HostReply, HostRequest, NoLease, Step, is_reply_address,
+};
+use warren_model::QueueRef;
+use warren_model::command::{Binding, Destination};
+
+/// A resolved source.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Source {
+    /// A queue from which the connection may consume.
+    Queue {
+        name: String,
+        queue: QueueRef,
+        is_stream: bool,
+    },
+    /// A direct reply-to address, which the session must open.
+    DirectReplies,
+}
+
+/// The resolution of a source.
+#[derive(Debug)]
+pub(crate) struct ResolveSource {
+    resolution: Resolution,
+    /// `None` for a new direct reply-to address.
+    queue: Option<String>,
+}
+
+impl ResolveSource {
+    pub(crate) fn new(
+        terminus: Terminus<'_>,
+        link: LinkContext<'_>,
+        host: &mut impl Host,
+    ) -> Result<Self, TerminusError> {
+        Ok(match terminus.parse_address()? {
+            None if terminus.is_dynamic && terminus.is_volatile => {
+                Self::direct_replies(terminus, link)?
+            }
+            None if terminus.is_dynamic => {
+                let name = link.dynamic_name(host);
+                Self::queue([Action::DeclareQueue(link.own_queue(&name, host))], name)
+            }
+            Some(Address::Queue(name) | Address::DeclaredQueue(name))
+                if is_reply_address(&name) =>
+            {
+                Self {
+                    resolution: Resolution::new(vec![Action::FindReplyAddress(name.clone())]),
+                    queue: Some(name),
+                }
+            }
+            Some(Address::Queue(name)) => Self::queue([], name),
+            Some(Address::DeclaredQueue(name)) => Self::queue(
+                [link.declare_if_missing(&name, terminus.is_durable, host)],
+                name,
+            ),
+            Some(Address::ExchangeV1 { name, key }) if !name.is_empty() => {
+                Self::subscription(name, key.unwrap_or_default(), link, host)
+            }
+            None | Some(Address::Exchange { .. } | Address::ExchangeV1 { .. }) => {
+                let description = "invalid source address: expected /queues/QUEUE";
+                return Err(TerminusError::new(condition::INVALID_FIELD, description));
+            }
+        })
+    }
+
+    /// Runs until the source is resolved or must wait.
+    pub(crate) fn advance(
+        &mut self,
+        reply: Option<HostReply>,
+        host: &mut impl Host,
+    ) -> Result<Step<Result<Source, TerminusError>>, NoLease> {
+        let step = self.resolution.advance(reply, host)?;
+        Ok(step.map(|result| match (self.queue.clone(), result?) {
+            (None, _) => Ok(Source::DirectReplies),
+            (Some(name), Completion::Description(found)) => Ok(Source::Queue {
+                name,
+                queue: found.queue,
+                is_stream: found.kind == "stream",
+            }),
+            // An existing direct reply-to address has no description.
+            (Some(name), _) => Err(TerminusError::new(
+                condition::RESOURCE_LOCKED,
+                format!("only its creator may consume from queue '{name}'"),
+            )),
+        }))
+    }
+
+    /// Returns the request that deletes the link's own queue, if one may exist.
+    pub(crate) fn cleanup(&self) -> Option<HostRequest> {
+        self.resolution.cleanup.clone()
+    }
+
+    fn direct_replies(
+        terminus: Terminus<'_>,
+        link: LinkContext<'_>,
+    ) -> Result<Self, TerminusError> {
+        if !link.is_settled || !terminus.ends_with_link || terminus.is_durable {
+            return Err(TerminusError::new(
+                condition::NOT_IMPLEMENTED,
+                "a volatile queue needs settled transfers, the expiry policy link-detach, and no durability or timeout",
+            ));
+        }
+        Ok(Self {
+            resolution: Resolution::new(Vec::new()),
+            queue: None,
+        })
+    }
+
+    /// Consumes from a new queue that is bound to `exchange`.
+    fn subscription(
+        exchange: String,
+        key: String,
+        link: LinkContext<'_>,
+        host: &mut impl Host,
+    ) -> Self {
+        let name = format!("amq.gen-{}", host.unique_name_suffix());
+        let mut declaration = link.own_queue(&name, host);
+        declaration.command.auto_delete = true;
+        let binding = Binding {
+            vhost: link.vhost.to_owned(),
+            source: exchange.clone(),
+            destination: Destination::Queue(name.clone()),
+            key: key.into_bytes(),
+            arguments: Vec::new(),
+            session: host.session(),
+        };
+        let setup = [
+            Action::FindExchange(exchange),
+            Action::DeclareQueue(declaration),
+            Action::Bind(binding),
+        ];
+        Self::queue(setup, name)
+    }
+
+    fn queue(setup: impl IntoIterator<Item = Action>, name: String) -> Self {
+        let mut actions = vec![Action::CheckRead(name.clone())];
+        actions.extend(setup);
+        actions.push(Action::CheckConsume(name.clone()));
+        Self {
+            resolution: Resolution::new(actions),
+            queue: Some(name),
+        }
+    }
+}
