@@ -20,7 +20,7 @@ import backups
 import wire
 from amqp import Channel, Connection
 from amqp10_client import Client, Closed, Session
-from amqp10_types import Message
+from amqp10_types import Message, Symbol, modified
 from launcher import Cluster
 from stream_client import OK, StreamClient, data_section, sized, sub_batch
 from targets import HOST, eventually
@@ -429,6 +429,18 @@ def amqp10_idle_connections_after_bursts(driver: Driver) -> None:
         session.receiver("/queues/q", credit=1).receive().accept()
 
 
+@workload(may_block=True)
+def amqp10_annotations_of_returned_messages(driver: Driver) -> None:
+    queues, size = names(12), 4000
+    count, session = LOAD // len(queues) // size // 2000 * 2000, driver.session()
+    driver.declare(*queues, arguments={"x-queue-type": "quorum"}, bound_to="amq.fanout")
+    assert driver.flood("amq.fanout", "", size=1, total=count)
+    for queue in queues:
+        first, *_, last = session.receiver(f"/queues/{queue}", credit=count).take(count)
+        session.settle(first.id, last.id, modified(message_annotations={Symbol("x-note"): "n" * size}), True)
+    session.sync()
+
+
 @workload("Backups")
 def stalled_and_complete_backup(driver: Driver) -> None:
     driver.declare(*names(2), bound_to="amq.fanout")
@@ -439,6 +451,18 @@ def stalled_and_complete_backup(driver: Driver) -> None:
         connection.request("POST", "/api/backup", headers={"Authorization": api.authorization})
         responses.append(connection.getresponse())
     assert sum(map(len, iter(lambda: responses[1].read(MIB), b""))) > LOAD
+
+
+@workload(may_block=True)
+def amqp10_annotations_of_returned_messages(driver: Driver) -> None:
+    queues, size = names(12), 4000
+    count, session = LOAD // len(queues) // size // 2000 * 2000, driver.session()
+    driver.declare(*queues, arguments={"x-queue-type": "quorum"}, bound_to="amq.fanout")
+    assert driver.flood("amq.fanout", "", size=1, total=count)
+    for queue in queues:
+        first, *_, last = session.receiver(f"/queues/{queue}", credit=count).take(count)
+        session.settle(first.id, last.id, modified(message_annotations={Symbol("x-note"): "n" * size}), True)
+    session.sync()
 
 
 @workload("Backups")
