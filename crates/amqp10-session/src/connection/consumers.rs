@@ -135,13 +135,15 @@ impl ConsumerSession for Connection {
         let mut oldest = BTreeMap::new();
         for (&channel, session) in &self.sessions {
             for held in session.core.held() {
-                let entry = oldest.entry(held.consumer).or_insert_with(|| OldestUnacked {
-                    channel: host_channel(channel),
-                    consumer_tag: (self.consumer(held.consumer)).map_or(&[], |(_, l)| &l.tag),
-                    delivery_tag: held.delivery_id.into(),
-                    since_ms: held.since_ms,
-                    unacked: 0,
-                });
+                let entry = oldest
+                    .entry(held.consumer)
+                    .or_insert_with(|| OldestUnacked {
+                        channel: host_channel(channel),
+                        consumer_tag: (self.consumer(held.consumer)).map_or(&[], |(_, l)| &l.tag),
+                        delivery_tag: held.delivery_id.into(),
+                        since_ms: held.since_ms,
+                        unacked: 0,
+                    });
                 entry.unacked += 1;
             }
         }

@@ -94,7 +94,10 @@ impl Connection {
         };
         for consumer in revoked {
             self.with_consumer(consumer, host, |link, _| {
-                let text = format!("the new token does not permit reading queue '{}'", link.queue);
+                let text = format!(
+                    "the new token does not permit reading queue '{}'",
+                    link.queue
+                );
                 Err(ProtocolError::link(condition, text))
             });
         }

@@ -96,7 +96,11 @@ fn response_to<'a>(attach: &Attach<'a>) -> Attach<'a> {
     Attach {
         name: attach.name,
         handle: attach.handle,
-        role: if is_outgoing { Role::Sender } else { Role::Receiver },
+        role: if is_outgoing {
+            Role::Sender
+        } else {
+            Role::Receiver
+        },
         snd_settle_mode: attach.snd_settle_mode,
         rcv_settle_mode: attach.rcv_settle_mode,
         source: attach.source.filter(|_| !is_outgoing),
@@ -191,7 +195,10 @@ fn write(response: &Attach<'_>, scope: &mut LinkScope<'_, impl Host>) -> Result 
     }
     let size = scope.connection.frame_max;
     let text = format!("the response to 'attach' does not fit the max-frame-size of {size} bytes");
-    Err(ProtocolError::session(condition::FRAME_SIZE_TOO_SMALL, text))
+    Err(ProtocolError::session(
+        condition::FRAME_SIZE_TOO_SMALL,
+        text,
+    ))
 }
 
 fn dynamic_node_properties() -> OwnedMap {

@@ -165,7 +165,8 @@ impl IncomingLink {
         }
         if !self.backlog.is_empty() || scope.has_request() || !self.publish(&message, scope)? {
             let total = &scope.connection.buffered.backlog;
-            self.backlog.push_back(BufferedMessage::new(&message, total));
+            self.backlog
+                .push_back(BufferedMessage::new(&message, total));
         }
         Ok(())
     }
@@ -183,7 +184,10 @@ impl IncomingLink {
         };
         if self.credit == 0 {
             let text = "a transfer exceeds the link's credit";
-            return Err(ProtocolError::link(condition::TRANSFER_LIMIT_EXCEEDED, text));
+            return Err(ProtocolError::link(
+                condition::TRANSFER_LIMIT_EXCEEDED,
+                text,
+            ));
         }
         self.credit -= 1;
         self.delivery_count = self.delivery_count.wrapping_add(1);
@@ -226,7 +230,10 @@ impl IncomingLink {
         let limit = PARTIAL_BYTES_MAX.max(connection.config.message_max.saturating_mul(2));
         if connection.buffered.partial.get() > limit {
             let text = format!("the connection's incomplete messages exceed {limit} bytes");
-            return Err(ProtocolError::link(condition::RESOURCE_LIMIT_EXCEEDED, text));
+            return Err(ProtocolError::link(
+                condition::RESOURCE_LIMIT_EXCEEDED,
+                text,
+            ));
         }
         self.partial = Some(message);
         Ok(())
@@ -269,7 +276,11 @@ impl IncomingLink {
     }
 
     #[inline]
-    fn publish_backlog(&mut self, is_leaving: bool, scope: &mut LinkScope<'_, impl Host>) -> Result {
+    fn publish_backlog(
+        &mut self,
+        is_leaving: bool,
+        scope: &mut LinkScope<'_, impl Host>,
+    ) -> Result {
         // An alarm may last for hours, so a leaving client gets its unsettled messages back instead.
         let may_release = is_leaving && scope.connection.pressure.is_alarm;
         while let Some(message) = self.backlog.pop_front() {

@@ -142,7 +142,11 @@ impl Link {
 
     /// Refuses or detaches the link.
     #[cold]
-    pub(crate) fn fail(&mut self, failure: &Failure, scope: &mut LinkScope<'_, impl Host>) -> Result {
+    pub(crate) fn fail(
+        &mut self,
+        failure: &Failure,
+        scope: &mut LinkScope<'_, impl Host>,
+    ) -> Result {
         scope.session.log_failure(failure, scope.host);
         if let Some(opening) = &self.opening {
             attach::write_refusal(&opening.attach.get(), scope)?;

@@ -27,7 +27,10 @@ pub(super) struct Opening {
 impl Link {
     /// Takes the next steps. Returns whether the `attach` has been answered.
     #[inline(never)]
-    pub(super) fn continue_opening(&mut self, scope: &mut LinkScope<'_, impl Host>) -> Result<bool> {
+    pub(super) fn continue_opening(
+        &mut self,
+        scope: &mut LinkScope<'_, impl Host>,
+    ) -> Result<bool> {
         let is_open = match (&mut self.opening, &mut self.endpoint) {
             (Some(opening), Endpoint::Incoming(link)) => {
                 opening.open_incoming(link, &mut self.cleanup, scope)?
@@ -185,7 +188,10 @@ impl OutgoingLink {
 fn admit<'a>(attach: &Attach<'a>, connection: &'a ConnectionCore) -> Result<LinkContext<'a>> {
     if connection.buffered.attaches.get() > ATTACH_BYTES_MAX {
         let text = format!("the connection's attach frames exceed {ATTACH_BYTES_MAX} bytes");
-        return Err(ProtocolError::link(condition::RESOURCE_LIMIT_EXCEEDED, text));
+        return Err(ProtocolError::link(
+            condition::RESOURCE_LIMIT_EXCEEDED,
+            text,
+        ));
     }
     Ok(LinkContext {
         vhost: &connection.vhost,

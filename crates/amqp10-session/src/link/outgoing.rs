@@ -117,7 +117,8 @@ impl OutgoingLink {
         if let Some(credit) = flow.link_credit {
             let in_flight = (self.delivery_count).wrapping_sub(flow.delivery_count.unwrap_or(0));
             // A count that is ahead of the broker's adds no credit.
-            self.flow.credit = credit.saturating_sub(in_flight.cast_signed().max(0).cast_unsigned());
+            self.flow.credit =
+                credit.saturating_sub(in_flight.cast_signed().max(0).cast_unsigned());
         }
         self.flow.drain = flow.drain;
         self.flow.echo |= flow.echo;
@@ -154,11 +155,19 @@ impl OutgoingLink {
     }
 
     /// Reports whether a single active consumer is the active one.
-    pub(crate) fn report_activity(&mut self, is_active: bool, scope: &mut LinkScope<'_, impl Host>) {
+    pub(crate) fn report_activity(
+        &mut self,
+        is_active: bool,
+        scope: &mut LinkScope<'_, impl Host>,
+    ) {
         self.send_report(|report| report.is_active = Some(is_active), scope);
     }
 
-    fn send_report(&mut self, update: impl FnOnce(&mut Report), scope: &mut LinkScope<'_, impl Host>) {
+    fn send_report(
+        &mut self,
+        update: impl FnOnce(&mut Report),
+        scope: &mut LinkScope<'_, impl Host>,
+    ) {
         let report = self.report.get_or_insert_default();
         report.behind = self.waiting;
         (report.delivery_count, report.credit) = (self.delivery_count, self.flow.credit);
@@ -211,8 +220,13 @@ impl OutgoingLink {
             returns: delivery.history.returns,
         };
         let (message, channel) = (&delivery.message, scope.host_channel());
-        let is_written =
-            self.send_message(message, counts, Some(custody), scope.session, scope.connection)?;
+        let is_written = self.send_message(
+            message,
+            counts,
+            Some(custody),
+            scope.session,
+            scope.connection,
+        )?;
         scope.connection.counts.now.redeliver += u64::from(delivery.redelivered);
         (scope.host).delivered(delivery.consumer, channel, delivery.redelivered, message);
         self.progress.record_delivery(custody.since_ms);
@@ -229,7 +243,8 @@ impl OutgoingLink {
         session: &mut SessionCore,
         connection: &mut ConnectionCore,
     ) {
-        let has_room = session.can_send() || connection.buffered.responses.get() < RESPONSE_BYTES_MAX;
+        let has_room =
+            session.can_send() || connection.buffered.responses.get() < RESPONSE_BYTES_MAX;
         if self.flow.credit > 0 && has_room {
             let counts = DeliveryCounts {
                 is_first_acquirer: true,
@@ -251,11 +266,19 @@ impl OutgoingLink {
             return Err(ProtocolError::session(condition::PRECONDITION_FAILED, text));
         }
         connection.response_bytes += response.len() as u64;
-        if connection.response_bytes.max(connection.buffered.responses.get()) > RESPONSE_BYTES_MAX {
+        if connection
+            .response_bytes
+            .max(connection.buffered.responses.get())
+            > RESPONSE_BYTES_MAX
+        {
             let text = format!("unread management responses exceed {RESPONSE_BYTES_MAX} bytes");
-            return Err(ProtocolError::session(condition::RESOURCE_LIMIT_EXCEEDED, text));
+            return Err(ProtocolError::session(
+                condition::RESOURCE_LIMIT_EXCEEDED,
+                text,
+            ));
         }
-        self.send(&mut [response], None, session, connection).map(drop)
+        self.send(&mut [response], None, session, connection)
+            .map(drop)
     }
 
     /// Encodes, sends and counts a message. Returns whether all its frames were written.

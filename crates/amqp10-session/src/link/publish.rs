@@ -250,17 +250,24 @@ impl NotPublished {
             }
             // A settled message has no outcome, so only an error can report its loss.
             Self::Rejected(failure) if id.is_none() => {
-                return Err(ProtocolError::Link(failure.with_info(OwnedMap::new(|info| {
-                    info.symbol("delivery-tag").value(Value::Binary(message.tag));
-                }))));
+                return Err(ProtocolError::Link(failure.with_info(OwnedMap::new(
+                    |info| {
+                        info.symbol("delivery-tag")
+                            .value(Value::Binary(message.tag));
+                    },
+                ))));
             }
             Self::Unavailable(reason) if id.is_none() => {
-                return Err(ProtocolError::connection(condition::CONNECTION_FORCED, reason));
+                return Err(ProtocolError::connection(
+                    condition::CONNECTION_FORCED,
+                    reason,
+                ));
             }
             Self::Rejected(failure) => failure,
             Self::Unavailable(reason) => Failure::new(condition::PRECONDITION_FAILED, reason)
                 .with_info(OwnedMap::new(|info| {
-                    info.symbol("reason").symbol(RejectReason::Unavailable.name());
+                    info.symbol("reason")
+                        .symbol(RejectReason::Unavailable.name());
                 })),
         };
         (scope.session).report_outcome(id, Outcome::Rejected(rejection), scope.connection);

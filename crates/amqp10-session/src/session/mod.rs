@@ -302,8 +302,12 @@ impl Session {
 
     /// Starts the requests that the links share. Returns whether the session has finished.
     #[inline]
-    pub(crate) fn advance(&mut self, connection: &mut ConnectionCore, host: &mut impl Host) -> bool {
-        let (core, channel) = (&mut self.core, host_channel(self.core.channel));
+    pub(crate) fn advance(
+        &mut self,
+        connection: &mut ConnectionCore,
+        host: &mut impl Host,
+    ) -> bool {
+        let (channel, core) = (host_channel(self.core.channel), &mut self.core);
         if let Some(id) = core.settled_responses.start(|| connection.next_request()) {
             host.request(channel, id, HostRequest::AwaitSettlements);
         }

@@ -182,7 +182,8 @@ impl SessionCore {
             let len = transfer.encode_head(self.channel, left, frame_max, out);
             move_front(parts, len, out);
             self.windows.count_outgoing_frame();
-            let has_timed_out = |c: Custody| c.awaits_disposition && c.position == TIMED_OUT_POSITION;
+            let has_timed_out =
+                |c: Custody| c.awaits_disposition && c.position == TIMED_OUT_POSITION;
             if is_first && delivery.custody.is_some_and(has_timed_out) {
                 timeout_notice(delivery_id, delivery_id).encode(self.channel, out);
             }
@@ -235,7 +236,11 @@ impl SessionCore {
     }
 
     /// Marks a consumer's lost deliveries as timed out, and notifies the client. Returns their number.
-    pub(crate) fn time_out_lost(&mut self, consumer: u32, connection: &mut ConnectionCore) -> usize {
+    pub(crate) fn time_out_lost(
+        &mut self,
+        consumer: u32,
+        connection: &mut ConnectionCore,
+    ) -> usize {
         let mut ids = Vec::new();
         for unacked in self.outbox.unsettled.iter_mut() {
             if unacked.consumer == consumer && unacked.position == LOST_POSITION {

@@ -8,7 +8,8 @@ use crate::connection::ConnectionCore;
 use crate::error::{ProtocolError, Result};
 use std::collections::BTreeSet;
 use warren_amqp10::{
-    DeliveryState, Disposition, Frame, FrameBody, Performative, MessageError, Modified, ModifiedAnnotations, Role, condition,
+    DeliveryState, Disposition, Frame, FrameBody, MessageError, Modified, ModifiedAnnotations,
+    Performative, Role, condition,
 };
 use warren_host::{ANNOTATION_BYTES_MAX, Host, HostReply, Modification};
 use warren_model::Settlement;
@@ -103,7 +104,8 @@ impl Session {
         // The broker settles the client's transfers first, so a sender's disposition has no effect.
         let effect = Effect::of(disposition).filter(|_| disposition.role == Role::Receiver);
         let last = disposition.last.unwrap_or(disposition.first);
-        let Some((effect, tags)) = effect.zip(self.core.outbox.tags(disposition.first, last)) else {
+        let Some((effect, tags)) = effect.zip(self.core.outbox.tags(disposition.first, last))
+        else {
             return Ok(());
         };
         let mut refused = BTreeSet::new();
