@@ -169,8 +169,10 @@ impl Action {
             Self::DescribeQueue(name) => describe(&name, topology).map(described),
             Self::CheckRead(name) => topology.check_read_permission(&name).map(done),
             Self::CheckConsume(name) => {
-                readable_queue(&name, topology)?;
-                describe(&name, topology).map(described)
+                // The table may change between the lookups, and only the first checks the owner.
+                let queue = readable_queue(&name, topology)?;
+                let found = describe(&name, topology)?;
+                Ok(described(QueueDescription { queue, ..found }))
             }
             Self::CheckPublish(target) => check_publish(&target, topology).map(done),
             Self::PurgeQueue(name) => {
