@@ -22,13 +22,11 @@ use crate::consumers::GlobalPrefetch;
 use crate::publish::PartialPublish;
 use crate::reply_to::ReplyConsumer;
 use crate::requests::PendingRequest;
-use crate::stats::SampledCounts;
 use crate::transaction::Transaction;
-use crate::unacked::UnackedTags;
 use crate::{FrameOutcome, ProtocolError};
 use bytes::BytesMut;
 use std::collections::{BTreeMap, VecDeque};
-use warren_host::{Host, HostRequest, MessageCounts};
+use warren_host::{Host, HostRequest, MessageCounts, SampledCounts, UnackedTags};
 use warren_model::{Refusal, Settlement};
 use warren_protocol::{
     CHANNEL_ERROR, ChannelClose, ChannelFlowOk, FrameKind, Method, NOT_IMPLEMENTED, RawFrame,

@@ -15,8 +15,8 @@
 //!   a closed channel is never attributed to a new channel that reuses its number. Clients see
 //!   delivery tags that start at 1.
 
-use crate::shrink::shrink_if_sparse;
 use std::collections::VecDeque;
+use warren_host::shrink_if_sparse;
 use warren_protocol::{BasicAck, BasicNack, Method};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -210,7 +210,7 @@ mod tests {
         (0..10_000).for_each(|_| confirms.push(0));
         assert_eq!(flushed(&mut confirms), [(true, 10_000, true)]);
         let bytes = confirms.open.capacity() * size_of::<ConfirmState>();
-        assert!(bytes <= crate::shrink::BYTES_KEPT, "{bytes}");
+        assert!(bytes <= warren_host::BYTES_KEPT, "{bytes}");
     }
 
     #[test]

@@ -19,9 +19,7 @@ use crate::channels::Channels;
 use crate::config::{Limits, ServerIdentity};
 use crate::consumers::ConsumerEntry;
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
-use warren_host::{CloseCause, MessageCounts, ProtocolSession, SessionView, Stage};
+use warren_host::{BufferedTotal, CloseCause, MessageCounts, ProtocolSession, SessionView, Stage};
 use warren_model::SessionId;
 use warren_protocol as wire;
 use warren_protocol::{Method, ShortStr, write_heartbeat};
@@ -74,7 +72,7 @@ pub(crate) struct SessionCore {
     /// The message counts of all channels.
     pub(crate) counts: MessageCounts,
     /// Total bytes, over all channels, of publishes that are partially received or uncommitted.
-    pub(crate) unfinished: Arc<AtomicU64>,
+    pub(crate) unfinished: BufferedTotal,
     /// Total bytes in all channels' backlogs.
     pub(crate) backlog: usize,
     last_request: u64,
@@ -136,7 +134,7 @@ impl Session {
             last_sequence: 0,
             pending_requests: 0,
             counts: MessageCounts::default(),
-            unfinished: Arc::default(),
+            unfinished: BufferedTotal::default(),
             backlog: 0,
             last_request: 0,
         };

@@ -16,14 +16,13 @@ use crate::channel::{Channel, ChannelState};
 use crate::connection::{Session, SessionCore};
 use crate::header_fit::fit_properties;
 use crate::requests::Continuation;
-use crate::unacked::{LOST_POSITION, Unacked};
 use std::collections::{BTreeMap, VecDeque};
 use warren_host::{
-    ConsumerDelivery, ConsumerSession, ConsumerStatus, GetDelivery, Host, HostReply, OldestUnacked,
-    QueueSession as _,
+    ConsumerDelivery, ConsumerProgress, ConsumerSession, ConsumerStatus, GetDelivery, Host,
+    HostReply, LOST_POSITION, OldestUnacked, QueueSession as _, Unacked,
 };
+use warren_model::Settlement;
 use warren_model::message::Message;
-use warren_model::{Credit, Settlement};
 use warren_protocol::{
     BasicCancel, BasicGetOk, CLASS_BASIC, Method, RESOURCE_ERROR, write_content, write_deliver,
 };
@@ -49,12 +48,7 @@ pub(crate) struct ConsumerEntry {
     pub(crate) queue_lost: bool,
     /// Whether this entry tracks basic.get deliveries, which are exempt from prefetch limits.
     getter: bool,
-    pub(crate) unacked: u32,
-    /// The time of the last settlement, or of the first delivery after all were settled.
-    pub(crate) progress_ms: u64,
-    credit_due: u32,
-    /// The credit that is due is returned when `unacked` falls below this. 0 unless it waits.
-    credit_resumes_below: u32,
+    progress: ConsumerProgress,
     /// Prefetch permits that were granted and are neither used nor returned.
     granted: u32,
     /// Whether the consumer is in the channel's list of consumers waiting for permits.
@@ -73,10 +67,7 @@ impl ConsumerEntry {
             consume_ok_sent: false,
             queue_lost: false,
             getter: false,
-            unacked: 0,
-            progress_ms: 0,
-            credit_due: 0,
-            credit_resumes_below: 0,
+            progress: ConsumerProgress::default(),
             granted: 0,
             waiting: false,
         }
@@ -88,14 +79,6 @@ impl ConsumerEntry {
             self.arguments = arguments.into();
         }
         self
-    }
-
-    #[inline]
-    fn return_credit(&mut self, number: u32, host: &mut impl Host) {
-        if self.unacked < self.credit_resumes_below {
-            self.credit_resumes_below = 0;
-            host.credit(number, std::mem::take(&mut self.credit_due));
-        }
     }
 
     pub(crate) fn getter(channel: u16) -> Self {
@@ -113,13 +96,13 @@ impl ConsumerEntry {
             tag: &self.tag,
             arguments: &self.arguments,
             no_ack: self.no_ack,
-            unacked: self.unacked,
-            stalled_since_ms: (self.unacked > 0).then_some(self.progress_ms),
+            unacked: self.progress.unacked(),
+            stalled_since_ms: self.progress.stalled_since_ms(),
         }
     }
 
     pub(crate) fn has_unacked(&self) -> bool {
-        self.unacked > 0
+        self.progress.unacked() > 0
     }
 
     /// Sets whether the consumer needs prefetch permits, and discards its permits. The queue leader
@@ -231,12 +214,10 @@ impl SessionCore {
         let Some(entry) = self.consumers.get_mut(&number) else {
             return;
         };
-        entry.unacked = entry.unacked.saturating_sub(1);
-        entry.progress_ms = host.now_ms();
-        entry.return_credit(number, host);
+        entry.progress.record_settlement(number, host);
         if !entry.getter {
             prefetch.used = prefetch.used.saturating_sub(1);
-            if !entry.active && entry.unacked == 0 {
+            if !entry.active && !entry.has_unacked() {
                 self.consumers.remove(&number);
                 host.forget(number);
             }
@@ -271,10 +252,7 @@ impl ConsumerSession for Session {
             channel
                 .unacked
                 .push(tag, d.consumer, d.position, host.now_ms());
-            if entry.unacked == 0 {
-                entry.progress_ms = host.now_ms();
-            }
-            entry.unacked += 1;
+            entry.progress.record_delivery(host.now_ms());
             channel.global_prefetch.used += 1;
         }
         let mut frees_permits = false;
@@ -297,12 +275,7 @@ impl ConsumerSession for Session {
             &fit_properties(m.properties, core.frame_max),
             m.body,
         );
-        let cost = m.record_len() as u32 + Credit::OVERHEAD;
-        entry.credit_due = entry.credit_due.saturating_add(cost);
-        if entry.credit_due >= d.credit_batch {
-            entry.credit_resumes_below = host.unacked_max(m.record_len());
-            entry.return_credit(d.consumer, host);
-        }
+        (entry.progress).record_written(d.consumer, m.record_len(), d.credit_batch, host);
         if frees_permits {
             core.grant_permits(&mut channel.global_prefetch, host);
         }
@@ -338,7 +311,7 @@ impl ConsumerSession for Session {
             ch.unacked
                 .push(tag, consumer, delivery.position, host.now_ms());
             if let Some(entry) = core.consumers.get_mut(&consumer) {
-                entry.unacked += 1;
+                entry.progress.record_delivery(host.now_ms());
             }
         }
         let m = &delivery.message;

@@ -8,7 +8,10 @@ use crate::authorization::WaitingMethod;
 use crate::config::ServerIdentity;
 use crate::connection::{Phase, Session};
 use crate::input::Step;
-use warren_host::{CloseCause, Credentials, Host, HostRequest, Identity as _, LoginError};
+use warren_host::{
+    CloseCause, Credentials, Host, HostRequest, Identity as _, LoginError, LoginRefusal,
+    password_login,
+};
 use warren_model::Refusal;
 use warren_protocol as wire;
 use warren_protocol::{
@@ -19,20 +22,6 @@ use warren_protocol::{
 /// The protocol header of AMQP 0-9. Like RabbitMQ, the server treats such clients as 0-9-1 clients,
 /// since the two versions are close enough.
 const HEADER_0_9: [u8; 8] = *b"AMQP\x01\x01\0\x09";
-
-/// Maximum length of a user name in bytes.
-const USER_BYTES_MAX: usize = 255;
-
-/// Why a login was refused, for the log.
-#[derive(Debug, thiserror::Error)]
-enum LoginRefusal {
-    #[error("malformed response for mechanism {0}")]
-    Malformed(String),
-    #[error("user name is too long ({0} bytes)")]
-    UserTooLong(usize),
-    #[error(transparent)]
-    Host(#[from] LoginError),
-}
 
 impl Session {
     pub(crate) fn protocol_header(&mut self, buf: &[u8], host: &mut impl Host) -> Step {
@@ -109,7 +98,7 @@ impl Session {
                 return Ok(());
             }
             _ => {
-                let reason = format!("unknown authentication mechanism '{}'", m.mechanism);
+                let reason = LoginRefusal::UnknownMechanism(self.mechanism.clone()).to_string();
                 let text = format!("COMMAND_INVALID - {reason}");
                 (self.login_succeeded, self.refused_login) = (Some(false), Some(reason));
                 return Err(ProtocolError::Connection(COMMAND_INVALID, text));
@@ -129,20 +118,11 @@ impl Session {
     }
 
     fn log_in(&mut self, credentials: Option<(&[u8], &[u8])>, host: &mut impl Host) {
-        let Some((user, password)) = credentials else {
-            let reason = LoginRefusal::Malformed(self.mechanism.clone());
-            return self.apply_login_result(Err(reason), host);
+        let credentials = match password_login(&self.mechanism, credentials, &mut self.core.user) {
+            Ok(credentials) => credentials,
+            Err(reason) => return self.apply_login_result(Err(reason), host),
         };
-        // Truncate the name so that a client cannot flood the log.
-        let shown = &user[..user.len().min(USER_BYTES_MAX)];
-        self.core.user = String::from_utf8_lossy(shown).into_owned();
-        // A client may send its token in both fields. The token then names the user.
-        if shown.len() < user.len() && user != password {
-            let reason = LoginRefusal::UserTooLong(user.len());
-            return self.apply_login_result(Err(reason), host);
-        }
         self.phase = Phase::Login;
-        let credentials = Credentials::Password { user, password };
         if let Some(result) = host.identity().authenticate(credentials) {
             self.complete_login(result, host);
         }

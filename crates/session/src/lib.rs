@@ -45,11 +45,9 @@ mod replies;
 mod reply_to;
 mod requests;
 mod secret;
-mod shrink;
 mod stats;
 mod topology;
 mod transaction;
-mod unacked;
 
 pub use config::{Limits, ServerIdentity};
 pub use connection::{Phase, Session};

@@ -9,9 +9,7 @@ use crate::channel::{Channel, ChannelState, unexpected};
 use crate::connection::SessionCore;
 use crate::reply_to::with_reply_address;
 use crate::{FrameOutcome, ProtocolError};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use warren_host::{Host, Publish, PublishStatus};
+use warren_host::{BufferedBytes, Host, Publish, PublishStatus, check_user_id};
 use warren_model::Refusal;
 use warren_model::message::Native;
 use warren_protocol::{
@@ -50,41 +48,6 @@ struct ReceivedContent {
 impl ReceivedContent {
     fn update_buffered_bytes(&mut self) {
         self.unfinished.set(self.properties.len() + self.body.len());
-    }
-}
-
-/// Accounts for the bytes of a partial publish or a transaction. They count towards the session's
-/// total until this guard is dropped.
-#[derive(Debug, Default)]
-pub(crate) struct BufferedBytes {
-    session_total: Arc<AtomicU64>,
-    bytes: u64,
-}
-
-impl BufferedBytes {
-    pub(crate) fn new(core: &SessionCore) -> Self {
-        Self {
-            session_total: core.unfinished.clone(),
-            bytes: 0,
-        }
-    }
-
-    pub(crate) fn add(&mut self, bytes: usize) {
-        self.set(self.bytes as usize + bytes);
-    }
-
-    fn set(&mut self, bytes: usize) {
-        let (before, now) = (self.bytes, bytes as u64);
-        self.bytes = now;
-        // A decrease relies on wrapping addition.
-        self.session_total
-            .fetch_add(now.wrapping_sub(before), Ordering::Relaxed);
-    }
-}
-
-impl Drop for BufferedBytes {
-    fn drop(&mut self) {
-        self.set(0);
     }
 }
 
@@ -255,7 +218,7 @@ impl Channel {
             properties: header.properties.to_vec(),
             body: Vec::with_capacity(header.body_size.min(64 * 1024) as usize),
             size: header.body_size,
-            unfinished: BufferedBytes::new(core),
+            unfinished: core.unfinished.charge(0),
         };
         received.update_buffered_bytes();
         content.received = Some(received);
@@ -502,13 +465,8 @@ pub fn check_properties(
         let text = format!("invalid expiration '{expiration}': {reason}");
         return Err(Refusal::precondition_failed(text));
     }
-    if let Some(claimed) = properties.user_id
-        && claimed.as_bytes() != user.as_bytes()
-        && !may_impersonate()
-    {
-        return Err(Refusal::precondition_failed(format!(
-            "user_id property set to '{claimed}' but authenticated user was '{user}'"
-        )));
+    if let Some(claimed) = properties.user_id {
+        check_user_id(claimed.as_bytes(), user, may_impersonate)?;
     }
     Ok(())
 }

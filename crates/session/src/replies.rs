@@ -2,7 +2,6 @@
 //! publishes, and the order to close.
 
 use crate::connection::{Phase, Session};
-use std::sync::atomic::Ordering;
 use warren_host::{Host, HostReply, PublishOutcome, QueueSession};
 use warren_protocol::{CONNECTION_FORCED, Method};
 
@@ -57,7 +56,7 @@ impl QueueSession for Session {
     }
 
     fn unfinished_bytes(&self) -> u64 {
-        self.core.unfinished.load(Ordering::Relaxed)
+        self.core.unfinished.get()
     }
 
     fn channel_numbers(&self) -> impl Iterator<Item = u16> {

@@ -9,11 +9,11 @@
 use crate::basic::short;
 use crate::channel::{Channel, ChannelState};
 use crate::connection::SessionCore;
-use crate::publish::BufferedBytes;
-use crate::shrink::shrink_if_sparse;
 use crate::topology::OkMethod;
 use crate::{FrameOutcome, ProtocolError};
-use warren_host::{Host, HostReply, HostRequest, PendingAction, Progress};
+use warren_host::{
+    BufferedBytes, Host, HostReply, HostRequest, PendingAction, Progress, shrink_if_sparse,
+};
 use warren_model::{Command, Refusal};
 use warren_protocol::{BasicCancelOk, BasicConsumeOk, Method};
 

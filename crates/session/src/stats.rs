@@ -7,20 +7,6 @@ use crate::channel::ChannelState;
 use crate::connection::Session;
 use warren_host::MessageCounts;
 
-/// A channel's current counters and their last two samples.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub(crate) struct SampledCounts {
-    pub(crate) now: MessageCounts,
-    last: MessageCounts,
-    before_last: MessageCounts,
-}
-
-impl SampledCounts {
-    fn sample(&mut self) {
-        self.before_last = std::mem::replace(&mut self.last, self.now);
-    }
-}
-
 /// The current state of a channel.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ChannelStatus {
@@ -80,7 +66,7 @@ impl Session {
             global_prefetch: channel.global_prefetch.limit,
             closing: channel.state == ChannelState::Closing,
             counts: channel.counts.now,
-            recent: channel.counts.now - channel.counts.before_last,
+            recent: channel.counts.recent(),
         })
     }
 }

@@ -13,11 +13,10 @@
 use crate::basic::unknown_tag;
 use crate::channel::Channel;
 use crate::connection::SessionCore;
-use crate::publish::{BufferedBytes, CompletePublish, unavailable};
+use crate::publish::{CompletePublish, unavailable};
 use crate::requests::{Continuation, PipelineClass};
 use crate::{FrameOutcome, ProtocolError};
-use std::sync::atomic::Ordering;
-use warren_host::{Host, HostRequest, Publish, PublishStatus};
+use warren_host::{BufferedBytes, Host, HostRequest, Publish, PublishStatus};
 use warren_model::{Refusal, Settlement};
 use warren_protocol::Method;
 
@@ -47,7 +46,7 @@ impl Transaction {
             returns: Vec::new(),
             returned: 0,
             dropped: 0,
-            unfinished: BufferedBytes::new(core),
+            unfinished: core.unfinished.charge(0),
         })
     }
 
@@ -60,7 +59,7 @@ impl Transaction {
         host: &mut impl Host,
     ) -> Result<FrameOutcome, ProtocolError> {
         let max = UNCOMMITTED_BYTES_MAX.max(core.message_max.saturating_mul(2));
-        if core.unfinished.load(Ordering::Relaxed) > max {
+        if core.unfinished.get() > max {
             let text =
                 format!("transaction too large: a connection may have {max} bytes uncommitted");
             return Err(Refusal::precondition_failed(text).into());
