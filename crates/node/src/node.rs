@@ -132,7 +132,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Serves one client connection until it ends.
+    /// Serves one connection of either version of AMQP until it ends.
     pub async fn serve<S: AsyncRead + AsyncWrite + Unpin>(
         self: Arc<Self>,
         stream: S,
@@ -152,7 +152,12 @@ impl Node {
         stream: S,
         origin: ConnectionOrigin,
     ) {
-        crate::connection::amqp091::serve(self.connections.clone(), stream, origin, None).await;
+        let declined =
+            crate::connection::amqp091::serve(self.connections.clone(), stream, origin, None).await;
+        if let Some(accepted) = declined {
+            // Without the box, every connection's task would have room for the larger session.
+            Box::pin(crate::connection::amqp10::serve(accepted)).await;
+        }
     }
 
     /// Like [`Node::serve`], but the EXTERNAL mechanism logs in as `operator`, who must be a

@@ -199,10 +199,13 @@ impl BacklogCharge {
         }
     }
 
-    /// Returns whether the backlogs of all connections have reached their limit.
+    /// Returns whether the backlogs of all connections have reached their limit. During an alarm, the
+    /// same limit applies to partly received publishes, which must then take turns.
     pub(crate) fn is_exhausted(&self) -> bool {
         let limit = BACKLOG_BYTES_MIN.max(self.alarms.watermarks.memory_budget() / 4);
-        self.alarms.buffers.backlogs.load(Relaxed) >= limit
+        let totals = &self.alarms.buffers;
+        totals.backlogs.load(Relaxed) >= limit
+            || (self.alarms.is_active() && totals.unfinished_of_clients.load(Relaxed) >= limit)
     }
 }
 

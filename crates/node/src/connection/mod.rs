@@ -2,9 +2,10 @@
 //! state of one connection.
 //!
 //! A protocol is a state machine in a crate without I/O, and an adapter that runs it here:
-//! [`amqp091`] or [`stream`]. The other modules import no protocol and no adapter, which the rules
-//! check of `xtask` enforces:
+//! [`amqp091`], [`amqp10`] or [`stream`]. The other modules import no protocol and no adapter, which
+//! the rules check of `xtask` enforces:
 //! - [`driver`] is the connection's task: socket, inbox, timers, heartbeats and shutdown.
+//! - [`header`] distinguishes the versions of AMQP, which share their ports.
 //! - [`identity`] has the login, its renewal and expiry, and the connection limits.
 //! - [`topology`] checks permissions and declarations.
 //! - [`queues`] has publishes, requests to queues, consumers and their failover.
@@ -12,8 +13,10 @@
 //! - [`registry`] lists the open connections for the admin API, and [`sockets`] limits their number.
 
 pub(crate) mod amqp091;
+pub(crate) mod amqp10;
 mod driver;
 mod events;
+mod header;
 mod identity;
 mod lease;
 mod queues;

@@ -49,8 +49,7 @@ impl ClientProtocol {
     /// Returns the protocol's name in the audit log.
     pub(crate) fn audit_name(self) -> &'static str {
         match self {
-            Self::Amqp091 => "amqp",
-            Self::Amqp10 => "amqp10",
+            Self::Amqp091 | Self::Amqp10 => "amqp",
             Self::Stream => "stream",
         }
     }

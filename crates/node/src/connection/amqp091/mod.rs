@@ -10,6 +10,7 @@ mod tests;
 use super::ConnectionHandles;
 use super::driver::socket::{ClientSocket, READ_MAX};
 use super::driver::{self, Accepted, Profile, Protocol, Wakeup};
+use super::header::ProtocolHeader;
 use super::identity::ClientIdentity;
 use super::queues::QueueClient;
 use super::registry::{ConnectionInfo, ConnectionOrigin};
@@ -26,7 +27,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use warren_host::{LoginError, MessageCounts, QueueSession as _};
+use warren_host::{LoginError, MessageCounts, ProtocolSession as _, QueueSession as _, Stage};
 use warren_protocol::{CONNECTION_FORCED, Table, Value};
 use warren_session::Session;
 
@@ -54,6 +55,7 @@ pub(crate) fn serve<S: AsyncRead + AsyncWrite + Unpin>(
 struct Amqp091 {
     session: Session,
     queues: QueueClient,
+    header: ProtocolHeader,
 }
 
 impl Amqp091 {
@@ -64,12 +66,18 @@ impl Amqp091 {
             session.set_certificate_user(user);
         }
         let mut queues = QueueClient::new(identity);
+        let mut header = ProtocolHeader::Incomplete;
         if let Some(link) = link {
+            header = ProtocolHeader::Other;
             session.set_certificate_user(link.principal.name().to_owned());
             queues.identity.set_principal(link.principal);
             queues.target_queue = link.target_queue;
         }
-        Self { session, queues }
+        Self {
+            session,
+            queues,
+            header,
+        }
     }
 
     /// Passes buffered input to the session.
@@ -112,6 +120,10 @@ impl Protocol for Amqp091 {
 
     fn parts(&mut self) -> (&mut Session, &mut ClientIdentity) {
         (&mut self.session, &mut self.queues.identity)
+    }
+
+    fn declines(&self) -> bool {
+        self.header == ProtocolHeader::Amqp10 && self.session.view().stage == Stage::Connected
     }
 
     /// The limit is a complete single-frame publish plus a margin.
@@ -157,7 +169,10 @@ impl Protocol for Amqp091 {
     }
 
     fn process<S>(&mut self, socket: &mut ClientSocket<S>, wakeup: Wakeup) {
-        if wakeup.has_input || wakeup.is_timer {
+        if self.header == ProtocolHeader::Incomplete {
+            self.header = ProtocolHeader::of(socket.input());
+        }
+        if self.header == ProtocolHeader::Other && (wakeup.has_input || wakeup.is_timer) {
             self.process_input(socket);
         }
         self.queues.advance(&mut self.session, wakeup.is_timer);

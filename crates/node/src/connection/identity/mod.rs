@@ -21,8 +21,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 use warren_host::{SessionView, Stage};
 use warren_model::command::UserLimit;
-use warren_model::{Refusal, SessionId};
-use warren_protocol::NOT_ALLOWED;
+use warren_model::{FeatureLevel, Refusal, SessionId};
+use warren_protocol::{NOT_ALLOWED, NOT_IMPLEMENTED};
 
 /// The identity of one connection.
 pub(crate) struct ClientIdentity {
@@ -162,6 +162,7 @@ impl ClientIdentity {
 
     /// Checks the connection limits and the user's access, and counts the connection.
     fn admit(&self, vhost: &str) -> Result<Option<CountedConnection>, Refusal> {
+        self.check_feature_level()?;
         let table = self.handles.cluster.metadata().table().read();
         if !table.vhost_exists(vhost) {
             return Err(Refusal::new(
@@ -186,6 +187,21 @@ impl ClientIdentity {
         }
         access.usage_changed();
         Ok(counted)
+    }
+
+    /// Refuses a protocol that some node of the cluster may not know.
+    fn check_feature_level(&self) -> Result<(), Refusal> {
+        let (level, needed) = (
+            self.handles.cluster.metadata().table().level(),
+            FeatureLevel::AMQP_1_0,
+        );
+        if self.protocol != ClientProtocol::Amqp10 || level >= needed {
+            return Ok(());
+        }
+        let text = format!(
+            "AMQP 1.0 needs feature level {needed}, but the cluster is at level {level}; finish the upgrade of all nodes"
+        );
+        Err(Refusal::new(NOT_IMPLEMENTED, text))
     }
 
     /// Checks the user's channel limit, and counts a channel in addition to the `open` ones.
