@@ -1,0 +1,102 @@
+//! Alarms, a full publish window, and a node without its lease.
+
+use crate::peer::{Peer, message, receiver, sender, settled};
+use warren_host::QueueSession;
+
+#[test]
+fn receivers_continue_during_an_alarm() {
+    let mut peer = Peer::with_links(&[sender(0, "/queues/q"), receiver(1, "/queues/q")]);
+    assert_eq!(
+        peer.set_alarm(true).send_many(0, 170, 100_000).run(),
+        "window 0"
+    );
+    assert_eq!(peer.deliver(1, b"m").accept(0, 0).run(), "transfer 0");
+    assert_eq!(peer.host.take_calls(), "Accept 0");
+    assert!(peer.host.published.is_empty());
+    assert_eq!(peer.set_alarm(false).run(), "", "the backlog is still full");
+    assert!(peer.host.published.len() < 25);
+    let output = String::from_iter((0..10).map(|_| peer.confirm_all().run()));
+    assert!(
+        output.contains("window 400") && output.contains("credit 170+170"),
+        "{output}"
+    );
+    assert_eq!(peer.monitor.accepted.len(), 170);
+}
+
+#[test]
+fn closed_window_tolerates_one_window_of_frames() {
+    let mut peer = Peer::with_links(&[sender(0, "")]);
+    (0..400).fold(peer.set_alarm(true), |peer, _| peer.send_part(0, b"."));
+    assert_eq!(peer.run(), "window 0");
+    assert_eq!(peer.send_part(0, b".").run(), "end window-violation");
+    assert_eq!(peer.end().begin().run(), "begin 0");
+    assert_eq!(peer.set_alarm(false).run(), "window 400");
+}
+
+#[test]
+fn buffer_alarm_lets_only_partial_messages_finish() {
+    let (mut peer, payload) = (
+        Peer::with_links(&[sender(0, "/queues/q")]),
+        message(&[], b"m"),
+    );
+    peer.send_part(0, &payload[..1]).run();
+    assert_eq!(peer.set_alarm(true).run(), "window 0");
+    peer.host.is_buffer_alarm = true;
+    assert_eq!(peer.run(), "window 1");
+    assert_eq!(peer.send_part(0, &payload[1..2]).run(), "window 1");
+    assert_eq!(peer.send(0, &payload[2..]).run(), "");
+    assert_eq!(peer.confirm_all().run(), "Accepted 0..=0");
+}
+
+#[test]
+fn slow_queue_stops_only_its_link() {
+    let mut peer = Peer::with_links(&[sender(0, "/queues/slow"), sender(1, "/queues/fast")]);
+    peer.pressure.is_window_full = true;
+    peer.send_many(0, 20, 100_000).send_many(1, 1, 1).run();
+    assert!(
+        peer.host
+            .published
+            .iter()
+            .map(|(key, _)| key)
+            .eq(["slow", "fast"])
+    );
+}
+
+#[test]
+fn input_pauses_when_the_backlog_is_full() {
+    for (is_memory_exhausted, limit) in [(false, 8 << 20), (true, 64 << 10)] {
+        let mut peer = Peer::with_links(&[sender(0, "/queues/q")]);
+        (peer.host.lacks_lease, peer.pressure.is_memory_exhausted) = (true, is_memory_exhausted);
+        assert_eq!(peer.send_many(0, 100, 100_000).run(), "");
+        assert!((limit..limit + 101_000).contains(&peer.connection.backlog_bytes()));
+        peer.host.lacks_lease = false;
+        (0..10).for_each(|_| drop(peer.confirm_all().run()));
+        assert_eq!(peer.monitor.accepted.len(), 100);
+    }
+}
+
+#[test]
+fn close_during_an_alarm_waits_only_for_settled_messages() {
+    let mut peer = Peer::with_links(&[sender(0, "/queues/q"), settled(sender(1, "/queues/q"))]);
+    peer.set_alarm(true).send_many(0, 2, 1).send_many(1, 3, 1);
+    assert_eq!(
+        peer.detach(0).detach(1).close().run(),
+        "window 0; Released 0..=1; detach 0"
+    );
+    assert_eq!(peer.set_alarm(false).run(), "window 400; detach 1; close");
+    assert_eq!(peer.host.published.len(), 3);
+}
+
+#[test]
+fn backlog_is_published_after_a_disconnect_but_not_after_a_forced_close() {
+    for (is_forced, published) in [(false, 5), (true, 1)] {
+        let mut peer = Peer::with_links(&[settled(sender(0, "/queues/q"))]);
+        peer.pressure.is_window_full = true;
+        peer.send_many(0, 5, 100_000).run();
+        if is_forced {
+            peer.connection.force_close("user deleted", &mut peer.host);
+        }
+        peer.connection.finish_publishes(&mut peer.host);
+        assert_eq!(peer.host.published.len(), published);
+    }
+}
