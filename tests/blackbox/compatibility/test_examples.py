@@ -25,7 +25,10 @@ ENVIRONMENT = {
     **{name: value for name, value in os.environ.items() if name not in ("WARREN_URL", "WARREN_USER", "WARREN_PASSWORD")},
 }
 #: The pages with examples for a running cluster, in the order in which a new user reads them.
-PAGES = [REPOSITORY / "README.md", *(DOCS / f"{page}.md" for page in ("use/routing", "use/streams", "use/stream-protocol", "operate/routing-history", "examples/README"))]
+PAGES = [
+    REPOSITORY / "README.md",
+    *(DOCS / f"{page}.md" for page in ("use/routing", "use/streams", "use/stream-protocol", "use/amqp-1.0", "operate/routing-history", "examples/README")),
+]
 #: The doctor's findings about the test machine are not part of the documented output.
 PROGRAMS = """
 python() { "$PYTHON" -B "$@"; }

@@ -20,7 +20,7 @@ import backups
 import wire
 from amqp import Channel, Connection
 from amqp10_client import Client, Closed, Session
-from amqp10_types import Message, Symbol, modified
+from amqp10_types import Described, Message, Ulong, Symbol, modified
 from launcher import Cluster
 from stream_client import OK, StreamClient, data_section, sized, sub_batch
 from targets import HOST, eventually
@@ -382,7 +382,7 @@ def unread_replies(driver: Driver) -> None:
             return
 
 
-@workload(may_block=True)
+@workload("Receiving", may_block=True)
 def amqp10_receivers_without_window_or_reads(driver: Driver) -> None:
     driver.declare("q")
     driver.flood("", "q")
@@ -398,6 +398,15 @@ def amqp10_stream_receivers_without_window(driver: Driver) -> None:
     assert driver.flood("", "s", total=WATERMARK)
 
 
+@workload("Stream filters")
+def amqp10_filtered_receivers_of_large_messages(driver: Driver) -> None:
+    driver.declare("s", arguments=STREAM)
+    for condition in ("TRUE", "TRUE", "TRUE", "missing = 1") * 40:
+        source = {"filter": {"sql-filter": Described(Ulong(0x120), condition)}}
+        driver.session(incoming_window=1).receiver("/queues/s", credit=1_000_000, source=source)
+    assert driver.flood("", "s", size=MIB, total=8 * MIB)
+
+
 def transfer_regardless_of_alarms(driver: Driver, is_complete: bool) -> None:
     """Uses the window and credit that 24 connections were granted before any alarm, while the node reads."""
     payload = Message(bytes(96 * KIB)).encode()
@@ -408,7 +417,7 @@ def transfer_regardless_of_alarms(driver: Driver, is_complete: bool) -> None:
                 sender.frame(payload, more=not is_complete, **sender.start_delivery() if is_complete or number == 0 else {})
 
 
-@workload(may_block=True)
+@workload("Sending", may_block=True)
 def amqp10_transfers_during_an_alarm(driver: Driver) -> None:
     driver.declare("q", durable=False)
     transfer_regardless_of_alarms(driver, is_complete=True)
@@ -496,10 +505,10 @@ BOUNDED = {
         *("Arguments and policies", "Durable exchanges", "Leader placement", "Update a secret", "URIs", "x-expires", "x-consumer-*", "x-cancel-on-ha-failover"),
         *("x-queue-*-locator", "x-initial-cluster-size", "x-quorum-initial-group-size"),
     ),
-    "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages",),
+    "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages", "The management link"),
     "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating streams", "Find blocked groups"),
     "The section describes no state of a node.": (
         *("Example", "Limits", "Guarantees", "Ordering", "Error codes", "Reconnect to another node"),
-        *("What clients see during a failure", "Addresses and load balancers"),
+        *("What clients see during a failure", "Addresses", "Addresses and load balancers"),
     ),
 }

@@ -41,6 +41,7 @@ pub fn environment(repository: &Repository) -> Result<PathBuf> {
             .args(["-m", "venv", "--clear"])
             .arg(&directory),
     )?;
+    ensure_build_tools(&python)?;
     install(repository, &python, &requirements)?;
     fs::write(&stamp, wanted).with_context(|| format!("failed to write {}", stamp.display()))?;
     Ok(python)
@@ -60,6 +61,17 @@ fn interpreter() -> Result<&'static str> {
     let purpose = "Python with venv, for the tests";
     system_packages::ensure(&[Requirement::package("python3-venv", purpose)])?;
     found().context("Python 3.11 or newer with venv was not found")
+}
+
+/// Installs the tools with which pip compiles Qpid Proton.
+fn ensure_build_tools(python: &Path) -> Result<()> {
+    let probe = "import sysconfig; open(sysconfig.get_path('include') + '/Python.h')";
+    let headers = Requirement {
+        purpose: "Python's headers, for the tests' AMQP 1.0 client",
+        package: "python3-dev".to_owned(),
+        present: run::capture(&python.to_string_lossy(), &["-c", probe]).is_some(),
+    };
+    system_packages::ensure(&[headers, Requirement::program("gcc", "gcc", "a C compiler")])
 }
 
 fn install(repository: &Repository, python: &Path, requirements: &Path) -> Result<()> {
