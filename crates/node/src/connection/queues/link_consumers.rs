@@ -107,7 +107,7 @@ impl QueueClient {
     }
 
     /// Withdraws the pending requests of a link that ends. A retry would attach a consumer without
-    /// any limit, whose deliveries nobody settles.
+    /// any limit, whose deliveries would stay unacked.
     pub(super) fn abandon_link(&mut self, consumer: u32) {
         if self.link_of(consumer).is_none() {
             return;

@@ -1,0 +1,88 @@
+"""Links on surviving nodes continue through a change of their queue's leader."""
+
+import contextlib
+import secrets
+import signal
+
+import pytest
+
+from amqp10_client import Client
+from amqp10_types import ACCEPTED, Symbol, modified
+from launcher import TIMEOUT_S, Cluster
+from replicated import bodies
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with Cluster(tmp_path_factory.mktemp("failover"), 3, shards=1) as cluster:
+        yield cluster
+
+
+@contextlib.contextmanager
+def survivors(cluster, kind="quorum", replicas=3, **arguments):
+    """Yields a new queue's address, its leader, and a session on each other node."""
+    cluster.heal()
+    cluster.settle(replicas)
+    name = secrets.token_hex(4)
+    cluster.api(1).put("queues", "/", name, body={"durable": True, "arguments": {"x-queue-type": kind} | arguments})
+    leader = cluster.number_of(cluster.api(1).get("queues", "/", name)["leader"])
+    with contextlib.ExitStack() as stack:
+        clients = [stack.enter_context(Client(cluster.amqp(node), timeout=TIMEOUT_S)) for node in cluster.all() if node != leader]
+        yield f"/queues/{name}", leader, [client.session() for client in clients]
+
+
+def bodies_of(deliveries):
+    return [delivery.body for delivery in deliveries]
+
+
+@pytest.mark.parametrize("kind", ["quorum", pytest.param("classic", marks=pytest.mark.slow)])
+def test_links_keep_their_credit_and_unsettled_deliveries(cluster, kind):
+    with survivors(cluster, kind) as (address, leader, (first, second)):
+        sender, receiver, other = second.sender(address), first.receiver(address, credit=5), second.receiver(address)
+        assert sender.send_all(bodies(1, 3)) == [ACCEPTED] * 3
+        held = receiver.take(3)
+        # The frozen leader swallows a settlement and a drain.
+        cluster.signal(leader, signal.SIGSTOP)
+        held[0].accept()
+        other.flow(9, drain=True)
+        first.sync()
+        second.sync()
+        cluster.kill(leader)
+        other.wait(lambda: other.credit == 0)
+        assert sender.send_all(bodies(4, 8)) == [ACCEPTED] * 5
+        held += receiver.take(2)
+        assert receiver.echo().available == 3
+        assert bodies_of(other.drain()) == bodies(6, 8)
+        assert bodies_of(held) == bodies(1, 5)
+        held[1].accept()
+        receiver.detach()
+        returned = first.receiver(address).drain()
+        assert bodies_of(returned) == bodies(3, 5)
+        assert not any(each.message.header.get("delivery_count") for each in returned)
+
+
+@pytest.mark.slow
+def test_modification_in_flight_takes_effect_once_and_the_active_link_stays(cluster):
+    with survivors(cluster, **{"x-single-active-consumer": True}) as (address, leader, (first, second)):
+        active, standby = first.receiver(address, credit=5), second.receiver(address, credit=5)
+        assert first.sender(address).send(b"job") == ACCEPTED
+        active.receive().settle(modified(delivery_failed=True, message_annotations={Symbol("x-a"): 1}), settled=False)
+        delivery = active.receive()
+        active.wait(lambda: any(disposition.role is False for disposition in first.dispositions))
+        cluster.signal(leader, signal.SIGSTOP)
+        delivery.settle(modified(delivery_failed=True, message_annotations={Symbol("x-b"): 2}))
+        first.sync()
+        cluster.kill(leader)
+        message = active.receive().message
+        assert (message.header["delivery_count"], message.annotations["x-a"], message.annotations["x-b"]) == (2, 1, 2)
+        assert standby.drain() == []
+        for link, expected in (active, True), (standby, False):
+            assert {flow.properties["rabbitmq:active"] for flow in link.flows if flow.properties} == {expected}
+
+
+@pytest.mark.slow
+def test_link_to_a_classic_queue_whose_only_node_is_down_is_detached(tmp_path):
+    with Cluster(tmp_path, 3, {"cluster.replicas": 1}, shards=1) as cluster, survivors(cluster, "classic", replicas=1) as (address, leader, (first, _)):
+        receiver = first.receiver(address, credit=1)
+        cluster.kill(leader)
+        assert receiver.wait_detached().condition == "amqp:illegal-state"
