@@ -14,7 +14,7 @@ pub(crate) struct LinkId {
     pub(crate) handle: u32,
 }
 
-/// The surroundings of a link while it handles one event.
+/// The state that a link may use while it handles one event.
 pub(crate) struct LinkScope<'a, H> {
     pub(crate) connection: &'a mut ConnectionCore,
     pub(crate) session: &'a mut SessionCore,

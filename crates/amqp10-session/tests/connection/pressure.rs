@@ -100,3 +100,25 @@ fn backlog_is_published_after_a_disconnect_but_not_after_a_forced_close() {
         assert_eq!(peer.host.published.len(), published);
     }
 }
+
+#[test]
+fn new_message_never_overtakes_the_backlog() {
+    let mut peer = Peer::with_links(&[sender(0, "/queues/q")]);
+    peer.host.is_busy = true;
+    peer.send_many(0, 1, 1).run();
+    // The host recovers between `resume` and `input`.
+    peer.send_many(0, 1, 2).host.is_busy = false;
+    peer.connection.input(&peer.input, &mut peer.host);
+    let lengths = peer.host.published.iter().map(|(_, body)| body.len());
+    assert!(lengths.eq([1, 2]));
+}
+
+#[test]
+fn idle_session_gets_its_window_once_the_backlog_of_another_shrinks() {
+    let mut peer = Peer::with_links(&[sender(0, "/queues/q")]);
+    peer.set_alarm(true).send_many(0, 100, 100_000).channel = 1;
+    assert_eq!(peer.begin().run(), "window 0; begin 0");
+    assert_eq!(peer.set_alarm(false).run(), "");
+    (0..5).for_each(|_| drop(peer.confirm_all().run()));
+    assert_eq!(peer.connection.sessions()[1].incoming_window, 400);
+}
