@@ -1,6 +1,7 @@
 //! The interface between QUIC and the operating system: sockets, name resolution, timers and tasks.
 //! The simulator replaces only this layer.
 
+mod congestion;
 pub(crate) mod offload;
 pub(crate) mod quic;
 pub(crate) mod restart;

@@ -1,6 +1,7 @@
 //! Creates QUIC endpoints, and holds their protocol parameters.
 
 use crate::link::thread_links::KEEP_ALIVE;
+use crate::network::congestion::CongestionConfig;
 use crate::network::offload::Offload;
 use crate::network::restart;
 use crate::network::socket::PeerSocket;
@@ -137,6 +138,10 @@ fn quic_config(config: &Config, role: EndpointRole) -> Result<Arc<TransportConfi
         .initial_rtt(config.round_trip_max.duration())
         .packet_threshold(REORDERED_PACKETS_MAX)
         .time_threshold(REORDERED_ROUND_TRIPS_MAX)
+        .congestion_controller_factory(Arc::new(CongestionConfig {
+            saturation_delay: config.round_trip_max.duration(),
+            keep_alive,
+        }))
         .mtu_discovery_config(Some(mtu));
     Ok(Arc::new(quic))
 }

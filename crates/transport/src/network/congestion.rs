@@ -1,0 +1,205 @@
+//! [`CongestionControl`], which keeps links from starving at a shared bottleneck.
+//!
+//! It is quinn's CUBIC, with two more rules while the path is *saturated*, which means that its
+//! queues delay packets by more than the timers allow for.
+//!
+//! 1. A loss shrinks the window to the bytes delivered in one round trip. CUBIC alone takes many
+//!    round trips to give up a window from a faster time, and keeps the queue full meanwhile.
+//! 2. A connection may send a packet after each keep-alive interval of silence. With a full window,
+//!    quinn sends neither keep-alives nor acknowledgements, and its loss probes back off. Losing one
+//!    flight and the first probes would then exceed the peer's idle timeout.
+//!
+//! # Cost
+//! Other paths only update counters. On a saturated path, the packets of rule 2 postpone the smaller
+//! loss probes, so a link may have to reconnect if the path's MTU falls at that time.
+
+use quinn::congestion::{Controller, ControllerFactory, Cubic};
+use quinn_proto::RttEstimator;
+use std::any::Any;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+#[derive(Clone, Copy)]
+pub(crate) struct CongestionConfig {
+    /// The queueing delay from which a path is saturated.
+    pub saturation_delay: Duration,
+    /// The connection's keep-alive interval. Its timer makes quinn read the window again.
+    pub keep_alive: Duration,
+}
+
+impl ControllerFactory for CongestionConfig {
+    fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
+        Box::new(CongestionControl::new(*self, now, mtu))
+    }
+}
+
+/// The congestion controller of one connection.
+#[derive(Clone)]
+struct CongestionControl {
+    config: CongestionConfig,
+    cubic: Cubic,
+    mtu: u16,
+    is_saturated: bool,
+    /// An estimate between acknowledgements, because quinn reports no MTU probes.
+    bytes_in_flight: u64,
+    last_sent: Instant,
+    /// A round trip ends when a packet sent after its start is acknowledged.
+    round_start: Instant,
+    delivered_this_round: u64,
+    delivered_last_round: u64,
+}
+
+impl CongestionControl {
+    fn new(config: CongestionConfig, now: Instant, mtu: u16) -> Self {
+        Self {
+            config,
+            cubic: Cubic::new(Arc::default(), now, mtu),
+            mtu,
+            is_saturated: false,
+            bytes_in_flight: 0,
+            last_sent: now,
+            round_start: now,
+            delivered_this_round: 0,
+            delivered_last_round: 0,
+        }
+    }
+
+    /// Repeats CUBIC's reduction, which is the only way to set its window.
+    fn shrink_to_delivered(&mut self, now: Instant) {
+        let delivered = self.delivered_last_round.max(self.delivered_this_round);
+        // CUBIC ignores the loss of packets sent up to its last reduction.
+        let sent = now + Duration::from_nanos(1);
+        while self.cubic.window() > delivered {
+            if !self.reduce(now, sent, false, 0) {
+                return;
+            }
+        }
+    }
+
+    /// Reports a loss to CUBIC, and returns whether its window has shrunk.
+    fn reduce(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost: u64) -> bool {
+        let before = self.cubic.window();
+        (self.cubic).on_congestion_event(now, sent, is_persistent, lost);
+        self.cubic.window() < before
+    }
+
+    /// Returns a window with room for one packet per keep-alive interval of silence.
+    fn keep_alive_window(&self) -> u64 {
+        // quinn passes no time here. Its runtimes use tokio's clock, also in the simulator.
+        let silence = tokio::time::Instant::from_std(self.last_sent).elapsed();
+        match silence.div_duration_f64(self.config.keep_alive) as u64 {
+            0 => 0,
+            // quinn sends no packet that would fill the window exactly.
+            packets => self.bytes_in_flight + packets * u64::from(self.mtu) + 1,
+        }
+    }
+}
+
+impl Controller for CongestionControl {
+    fn window(&self) -> u64 {
+        match self.is_saturated {
+            true => self.cubic.window().max(self.keep_alive_window()),
+            false => self.cubic.window(),
+        }
+    }
+
+    fn on_sent(&mut self, now: Instant, bytes: u64, last_packet: u64) {
+        self.cubic.on_sent(now, bytes, last_packet);
+        self.bytes_in_flight += bytes;
+        self.last_sent = now;
+    }
+
+    fn on_ack(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        bytes: u64,
+        app_limited: bool,
+        rtt: &RttEstimator,
+    ) {
+        self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
+        self.is_saturated = now >= sent + rtt.min() + self.config.saturation_delay;
+        self.delivered_this_round += bytes;
+        if sent >= self.round_start {
+            self.delivered_last_round = std::mem::take(&mut self.delivered_this_round);
+            self.round_start = now;
+        }
+    }
+
+    fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, last: Option<u64>) {
+        self.cubic.on_end_acks(now, in_flight, app_limited, last);
+        self.bytes_in_flight = in_flight;
+    }
+
+    fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost: u64) {
+        self.bytes_in_flight = self.bytes_in_flight.saturating_sub(lost);
+        if self.reduce(now, sent, is_persistent, lost) && self.is_saturated {
+            self.shrink_to_delivered(now);
+        }
+    }
+
+    fn on_mtu_update(&mut self, mtu: u16) {
+        self.cubic.on_mtu_update(mtu);
+        self.mtu = mtu;
+    }
+
+    fn initial_window(&self) -> u64 {
+        self.cubic.initial_window()
+    }
+
+    fn clone_box(&self) -> Box<dyn Controller> {
+        Box::new(self.clone())
+    }
+
+    fn into_any(self: Box<Self>) -> Box<dyn Any> {
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const CONFIG: CongestionConfig = CongestionConfig {
+        saturation_delay: Duration::from_millis(50),
+        keep_alive: Duration::from_millis(200),
+    };
+
+    fn now() -> Instant {
+        tokio::time::Instant::now().into_std()
+    }
+
+    /// Returns a controller whose window of ten packets is full.
+    fn blocked(is_saturated: bool) -> CongestionControl {
+        let mut control = CongestionControl::new(CONFIG, now(), 1_200);
+        control.is_saturated = is_saturated;
+        control.on_sent(now(), 12_000, 9);
+        control
+    }
+
+    #[test]
+    fn loss_shrinks_only_a_saturated_window_to_the_delivered_bytes() {
+        for (is_saturated, delivered, window) in [
+            (false, 0, 8_400),
+            (true, 9_000, 8_400),
+            (true, 6_000, 5_880),
+            (true, 0, 2_400),
+        ] {
+            let mut control = blocked(is_saturated);
+            control.delivered_last_round = delivered;
+            control.on_congestion_event(now(), control.last_sent, false, 1_200);
+            assert_eq!(control.cubic.window(), window);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn silence_opens_only_a_saturated_window_for_one_packet() {
+        for (is_saturated, window) in [(false, 12_000), (true, 13_201)] {
+            let mut control = blocked(is_saturated);
+            tokio::time::advance(CONFIG.keep_alive).await;
+            assert_eq!(control.window(), window);
+            control.on_sent(now(), 1_200, 10);
+            assert_eq!(control.window(), 12_000);
+        }
+    }
+}

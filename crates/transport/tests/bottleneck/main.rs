@@ -1,0 +1,132 @@
+//! Tests of links whose senders share one saturated bottleneck. They run in simulated time.
+#![allow(clippy::unwrap_used, missing_docs)]
+
+#[path = "../common/mod.rs"]
+mod common;
+mod network;
+
+use common::{Ca, Node, config, text, until};
+use network::{MemoryNetwork, Path};
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+use warren_transport::{Frame, TrafficClass};
+
+const HEARTBEAT: Duration = Duration::from_millis(60);
+const DURATION: Duration = Duration::from_secs(24);
+const MESSAGE_BYTES: usize = 25_000;
+/// The number of messages that the bottleneck carries in [`DURATION`].
+const CAPACITY: usize = 240;
+const TWO_MEGABITS: Path = Path {
+    mtu: 9_000,
+    bytes_per_second: 250_000,
+    buffer_bytes: 100_000,
+    keeps_batches: true,
+};
+
+#[tokio::test(start_paused = true)]
+async fn two_senders_share_a_bottleneck() {
+    for (mtu, buffer_bytes) in [(9_000, 100_000), (9_000, 150_000), (1_472, 100_000)] {
+        assert_no_sender_starves(
+            Path {
+                mtu,
+                buffer_bytes,
+                ..TWO_MEGABITS
+            },
+            2,
+        )
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn four_senders_share_a_bottleneck() {
+    for keeps_batches in [false, true] {
+        assert_no_sender_starves(
+            Path {
+                keeps_batches,
+                ..TWO_MEGABITS
+            },
+            4,
+        )
+        .await;
+    }
+}
+
+async fn assert_no_sender_starves(path: Path, count: usize) {
+    for warm in 0..=2 {
+        println!("{path:?}, {warm} of {count} senders with a large window");
+        let network = MemoryNetwork::new(path);
+        let (receiver, senders) = start(&network, count).await;
+        for sender in &senders[..warm] {
+            send(
+                sender,
+                &receiver,
+                TrafficClass::Publish,
+                Frame::new("", vec![0; 1 << 20]),
+            );
+        }
+        sleep(Duration::from_secs(1)).await;
+        network.throttle(receiver.transport.local_address());
+        let transfers = senders.iter().map(|sender| transfer(sender, &receiver));
+        let delivered = futures::future::join_all(transfers).await;
+        assert!(
+            delivered.iter().sum::<usize>() > CAPACITY * 8 / 10,
+            "{delivered:?}"
+        );
+        assert!(
+            delivered.iter().all(|share| *share > CAPACITY / count / 3),
+            "{delivered:?}"
+        );
+    }
+}
+
+/// Starts a receiver and `count` senders, and waits for their links and MTU discovery.
+async fn start(network: &MemoryNetwork, count: usize) -> (Node, Vec<Node>) {
+    let ca = Ca::new();
+    let start = |id: u8, peers| {
+        let name = format!("node{id}");
+        let mut config = config(ca.tls(&name), &name, id.into(), peers);
+        config.rng_seed = Some([id; 32]);
+        Node::start_on(config, Arc::new(network.clone()))
+    };
+    let (receiver, mut senders) = (start(1, vec![]).await, Vec::new());
+    for id in (2..).take(count) {
+        senders.push(start(id, vec![receiver.peer()]).await);
+    }
+    until("all are linked", || receiver.log.ups() == count).await;
+    sleep(Duration::from_secs(2)).await;
+    (receiver, senders)
+}
+
+/// Sends a backlog and exchanges heartbeats. Returns the number of messages that have arrived.
+async fn transfer(sender: &Node, receiver: &Node) -> usize {
+    for message in std::iter::repeat_n(Frame::new("", vec![0; MESSAGE_BYTES]), CAPACITY) {
+        send(sender, receiver, TrafficClass::Delivery, message);
+    }
+    let started = Instant::now();
+    let (mut datagrams, mut heard_at) = (None, started);
+    while started.elapsed() < DURATION {
+        send(sender, receiver, TrafficClass::Raft, text("heartbeat"));
+        send(receiver, sender, TrafficClass::Raft, text("heartbeat"));
+        sleep(HEARTBEAT).await;
+        let received = receiver.transport.datagrams_received(sender.id);
+        if received != datagrams {
+            (datagrams, heard_at) = (received, Instant::now());
+        }
+        assert!(
+            heard_at.elapsed() < Duration::from_secs(1),
+            "{} is silent",
+            sender.name
+        );
+        assert_eq!(receiver.log.downs(), 0);
+    }
+    let messages = receiver.log.messages().into_iter();
+    messages
+        .filter(|(from, class, _)| (*from, *class) == (sender.id, TrafficClass::Delivery))
+        .count()
+}
+
+fn send(from: &Node, to: &Node, class: TrafficClass, frame: Frame) {
+    from.transport.send(to.id, class, frame).unwrap();
+}
