@@ -21,6 +21,7 @@ use super::{
 };
 use crate::arguments::{as_float, as_text};
 use crate::table::bindings::DestinationSlot;
+use crate::table::slab::Slab;
 use crate::text;
 use smallvec::SmallVec;
 use subsets::SubsetIndex;
@@ -33,8 +34,8 @@ const LINEAR_SEARCH_MAX: usize = 8;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Headers {
-    /// One entry per binding. A binding's matcher data is its index in this vector.
-    rules: Vec<HeadersRule>,
+    /// One entry per binding. A binding's matcher data is its slot here.
+    rules: Slab<HeadersRule>,
     /// The bindings' numbers, by the fingerprints that they require. Boxed, because every exchange
     /// has the size of the largest matcher.
     index: Box<SubsetIndex>,
@@ -42,7 +43,6 @@ pub(crate) struct Headers {
 
 #[derive(Clone, Debug)]
 struct HeadersRule {
-    number: u32,
     destination: DestinationSlot,
     any: bool,
     conditions: Box<[(Box<[u8]>, ExpectedValue)]>,
@@ -221,7 +221,6 @@ impl ExchangeType for Headers {
                 .filter(|(key, _)| is_condition(key))
         };
         let rule = HeadersRule {
-            number: binding.number,
             destination: binding.destination,
             any,
             conditions: conditions()
@@ -230,21 +229,16 @@ impl ExchangeType for Headers {
             fingerprints: fingerprint::of_conditions(conditions()).into(),
         };
         for set in rule.required_sets() {
-            self.index.insert(set, rule.number);
+            self.index.insert(set, binding.number);
         }
-        store
-            .bindings
-            .set_matcher_data(binding.number, self.rules.len() as u32);
-        self.rules.push(rule);
+        let slot = self.rules.insert(rule);
+        store.bindings.set_matcher_data(binding.number, slot);
     }
 
     fn remove(&mut self, store: &mut MatcherStore<'_>, number: u32) {
-        let index = store.bindings.matcher_data(number);
-        for set in self.rules.swap_remove(index as usize).required_sets() {
+        let slot = store.bindings.matcher_data(number);
+        for set in self.rules.remove(slot).required_sets() {
             self.index.remove(set, number);
-        }
-        if let Some(moved) = self.rules.get(index as usize) {
-            store.bindings.set_matcher_data(moved.number, index);
         }
     }
 
@@ -254,15 +248,17 @@ impl ExchangeType for Headers {
         _: &mut Scratch,
         hits: &mut Vec<DestinationSlot>,
     ) -> Result<(), BadProperties> {
-        if self.rules.is_empty() {
+        if self.rules.len() == 0 {
             return Ok(());
         }
         let message = lookup.message.parsed()?;
         let destination = |rule: &HeadersRule| rule.evaluate(message).0.then_some(rule.destination);
-        if self.rules.len() <= LINEAR_SEARCH_MAX.max(message.headers.len()) {
-            hits.extend(self.rules.iter().filter_map(destination));
+        // A linear search also visits the free slots.
+        if self.rules.end() as usize <= LINEAR_SEARCH_MAX.max(message.headers.len()) {
+            let rules = (0..self.rules.end()).filter_map(|slot| self.rules.get(slot));
+            hits.extend(rules.filter_map(destination));
         } else {
-            let rule = |number| &self.rules[lookup.bindings.matcher_data(number) as usize];
+            let rule = |number| &self.rules[lookup.bindings.matcher_data(number)];
             let candidates = self.candidates(message).into_iter();
             hits.extend(candidates.map(rule).filter_map(destination));
         }
@@ -275,7 +271,7 @@ impl ExchangeType for Headers {
         number: u32,
     ) -> Result<(bool, String), BadProperties> {
         let message = lookup.message.parsed()?;
-        let rule = &self.rules[lookup.bindings.matcher_data(number) as usize];
+        let rule = &self.rules[lookup.bindings.matcher_data(number)];
         let (matched, deciding) = rule.evaluate(message);
         let why = match (matched, deciding) {
             (true, Some(key)) => format!("header '{}' matches", String::from_utf8_lossy(key)),
