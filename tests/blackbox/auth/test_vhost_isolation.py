@@ -3,8 +3,8 @@
 The routes come from the OpenAPI document. A new route is therefore tested at once, and a new path
 parameter or request schema fails the test until the tables below have a value for it.
 
-All virtual hosts have objects named `known`, so that requests find something. Everything else in
-the other virtual hosts contains the word `hush`, which no response to the tenant may contain.
+All virtual hosts have objects named `known`, so that requests find something. Almost everything else
+in the other virtual hosts contains the word `hush`, which no response to the tenant may contain.
 """
 
 import contextlib
@@ -16,6 +16,8 @@ from urllib.parse import quote, urlencode
 
 import pytest
 from amqp import Connection, ConnectionClosed
+from amqp10_client import Client, Closed, Detached
+from amqp10_types import ACCEPTED, RELEASED, Message, Symbol
 from identity import node_with
 from links import EVERYTHING, until
 from ports import free_ports
@@ -26,6 +28,10 @@ SECRET = "hush"
 OWN, VICTIM, MISSING = "tenant", "victim", "absent"
 #: The default virtual host is a victim too, because routes and URIs fall back to it.
 OTHERS = [VICTIM, "/"]
+#: A queue and an exchange that only the others have. The tenant names them, so they cannot be secret.
+FOREIGN = "foreign"
+#: The number of protocols, each with one connection to each virtual host.
+PROTOCOLS = 3
 
 PATH_VALUES = {
     "queue": ["known", "known-stream"],
@@ -74,6 +80,8 @@ class Broker:
         self.admin.put("users", OWN, body={"password": "p", "tags": "management,policymaker"})
         self.admin.put("users", "owner", body={"password": "p", "tags": "policymaker"})
         self.channels = {vhost: self.furnish(vhost, SECRET, "owner") for vhost in OTHERS}
+        for channel in self.channels.values():
+            channel.exchange_declare(FOREIGN, "direct"), channel.queue_declare(FOREIGN), channel.queue_bind(FOREIGN, "known", "key")
         self.own = self.furnish(OWN, "open", OWN)
         until(lambda: all(shovel["state"] != "starting" for shovel in self.admin.get("shovels")))
 
@@ -82,6 +90,11 @@ class Broker:
         channel = self.clients[-1].channel()
         channel.confirm_select()
         return channel
+
+    def session(self, vhost, user, **options):
+        """Returns an AMQP 1.0 session on a new connection."""
+        self.clients.append(Client((HOST, self.node.amqp), user, "p", vhost, timeout=60, **options))
+        return self.clients[-1].session()
 
     def furnish(self, vhost, word, user):
         put = self.admin.put
@@ -99,6 +112,8 @@ class Broker:
         assert channel.routed("known", "key", word.encode())
         assert not channel.routed("known", word)
         channel.consume(f"{word}-idle", word)
+        session = self.session(vhost, user, container_id=word)
+        session.sender(f"/exchanges/{word}", name=word), session.receiver(f"/queues/{word}-idle", name=word)
         stream = StreamClient(self.stream_address, vhost, user, "p")
         self.clients.append(stream)
         assert stream.create_super_stream(f"{word}-super", {f"{word}-0": "0"}) == OK
@@ -227,7 +242,36 @@ def test_protocols_stay_in_their_vhost(broker):
     own.consume("trace", no_ack=True)
     assert [message.body for message in own.deliveries(2)] == [b"forged", b"dead"]
     victim.queue_delete(inbox), victim.connection.close(), own.queue_delete("trace")
-    until(lambda: len(broker.other_connections()) == 2 * len(OTHERS))
+    until(lambda: len(broker.other_connections()) == PROTOCOLS * len(OTHERS))
+
+
+def test_amqp_1_0_stays_in_its_vhost(broker):
+    for vhost in OTHERS:
+        with pytest.raises(Closed, match="unauthorized-access|not-allowed"):
+            broker.session(vhost, OWN)
+    own, victim = broker.session(OWN, OWN), broker.session(VICTIM, "owner")
+    call, anonymous = own.management().request, own.sender(None)
+    volatile = {"dynamic": True, "expiry_policy": "link-detach", "capabilities": Symbol("rabbitmq:volatile-queue")}
+    receivers = [victim.receiver(None, credit=2, settled=True, source=source) for source in (volatile, {"dynamic": True})]
+    victim.sync()
+    for address in [f"/queues/{FOREIGN}", *(receiver.remote.source.address for receiver in receivers)]:
+        for attach in own.sender, own.receiver:
+            with pytest.raises(Detached, match="not-found"):
+                attach(address)
+        assert anonymous.send(Message(b"forged", properties={"to": address})) == (ACCEPTED if "reply-to" in address else RELEASED)
+        assert call("GET", f"{address}?vhost={VICTIM}")[0] == call("DELETE", f"{address}/messages")[0] == 404
+        assert call("DELETE", address) == (200, {"message_count": 0})
+    for receiver in receivers:
+        victim.sender(receiver.remote.source.address).send(b"genuine")
+        assert receiver.receive().body == b"genuine"
+    assert SECRET not in str(call("GET", "/queues/known"))
+    assert call("GET", f"/bindings?src=known&dstq={FOREIGN}&key=key") == (200, [])
+    assert call("POST", "/bindings", {"source": FOREIGN, "destination_queue": "known", "binding_key": ""})[0] == 400
+    assert call("PUT", "/queues/planted", {"vhost": VICTIM})[0] == 400
+    assert call("DELETE", f"/bindings/src=known;dstq={FOREIGN};key=key;args=") == call("DELETE", f"/exchanges/{FOREIGN}") == (204, None)
+    assert own.sender("/exchanges/known/key").send(b"own") == own.sender("known").send(b"own") == ACCEPTED
+    own.client.close(), victim.client.close()
+    until(lambda: len(broker.other_connections()) == PROTOCOLS * len(OTHERS))
 
 
 def operations(document):
