@@ -1,0 +1,44 @@
+"""The parts of AMQP 1.0 that Warren lacks, like RabbitMQ: transactions, link resumption and selectors on queues."""
+
+import pytest
+
+from amqp10_client import SETTLED, Detached, bodies
+from amqp10_types import ACCEPTED, Described, Symbol, Ulong, composite
+
+
+def test_transaction_coordinator_is_refused(broker):
+    session = broker.session()
+    with pytest.raises(Detached, match="amqp:not-implemented") as refused:
+        session.sender(None, settled=True, target=composite("coordinator", capabilities=["amqp:local-transactions"]))
+    assert (refused.value.attach.target, refused.value.attach.snd_settle_mode, refused.value.frame.closed) == (None, SETTLED, True)
+    assert session.sender(broker.queue()).send(b"m") == ACCEPTED
+
+
+def test_transactional_outcome_detaches_the_link_and_keeps_the_message(broker):
+    queue, session = broker.queue(), broker.session()
+    session.sender(queue).send(b"m")
+    receiver = session.receiver(queue, credit=1)
+    receiver.receive().settle(composite("transactional_state", txn_id=b"t", outcome=ACCEPTED))
+    assert receiver.wait_detached().condition == "amqp:not-implemented"
+    assert session.receiver(queue, credit=1).receive().body == b"m"
+
+
+@pytest.mark.parametrize("fields", [{"unsettled": {b"tag": None}}, {"incomplete_unsettled": True}])
+def test_link_resumption_is_refused(broker, fields):
+    queue, session = broker.queue(), broker.session()
+    for attach in (session.sender, session.receiver):
+        with pytest.raises(Detached, match="amqp:not-implemented"):
+            attach(queue, **fields)
+
+
+def test_queue_neither_filters_nor_copies(broker):
+    queue, session = broker.queue(), broker.session()
+    session.sender(queue).send(b"m")
+    filters = {
+        "jms-selector": Described(Symbol("apache.org:selector-filter:string"), "n = 1"),
+        "sql-filter": Described(Ulong(0x120), "n = 1"),
+        "properties": Described(Ulong(0x174), {"n": 1}),
+    }
+    receiver = session.receiver(queue, source={"filter": filters, "distribution_mode": "copy"})
+    assert not receiver.remote.source.filter and not receiver.remote.offered_capabilities
+    assert (receiver.remote.source.distribution_mode, bodies(receiver.drain())) == ("move", [b"m"])
