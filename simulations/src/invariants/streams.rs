@@ -59,7 +59,7 @@ impl StreamModel {
         }
         let mut due = reading.from;
         for &(offset, number) in &reading.entries {
-            if !(due..=due.max(self.truncated)).contains(&offset) {
+            if !self.may_follow(due, offset) {
                 return Err(format!("a reader got offset {offset} instead of {due}"));
             }
             if number != Some(offset) {
@@ -68,6 +68,11 @@ impl StreamModel {
             due = offset + 1;
         }
         Ok(())
+    }
+
+    /// Returns whether a reader that is at `due` may receive `offset` next.
+    pub(crate) fn may_follow(&self, due: u64, offset: u64) -> bool {
+        (due..=due.max(self.truncated)).contains(&offset)
     }
 }
 

@@ -1,6 +1,7 @@
 //! The stream workload: a named publisher appends to a private stream through changing nodes and
 //! repeats earlier entries, while a reader on another node follows from a random offset. The client
 //! also stores offsets and truncates. It calls the node's stream API, which all protocols share.
+//! In a run with AMQP 1.0 clients, it also drains the stream over a link.
 
 use super::WorkloadContext;
 use crate::invariants::{StreamModel, StreamReading};
@@ -41,6 +42,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         match ctx.below(20) {
             0 => truncate(ctx, &name, &mut model).await,
             1..3 => store_offset(ctx, &name, &mut model).await,
+            3..9 if ctx.uses_amqp10() => _ = drain_over_link(ctx, &name, &model).await,
             _ => {
                 let from = model.confirmed - below(ctx, model.confirmed.min(READ_BACK_MAX) + 1);
                 append_and_read(ctx, &name, &mut model, None, from).await;
@@ -99,6 +101,26 @@ pub(super) async fn append_and_read(
     let verdict = (model.check(confirmed, &reading)).map_err(|error| format!("'{name}': {error}"));
     ctx.oracle.report_if_failed(StreamModel::NAME, verdict);
     true
+}
+
+/// Reads one message per drain, until a drain finds none. The entries have no properties, so a filter
+/// selects all of them or none.
+async fn drain_over_link(ctx: &mut WorkloadContext, name: &str, model: &StreamModel) -> Option<()> {
+    let mut due = model.confirmed - below(ctx, model.confirmed.min(READ_BACK_MAX) + 1);
+    let (client, is_selected) = (ctx.connect().await?, ctx.below(4) > 0);
+    let mut client = ctx.pick_protocol(client).await.ok()?;
+    client.select_from_stream(due, if is_selected { "n IS NULL" } else { "n = 1" })?;
+    let verdict = loop {
+        let got = client.get(name, false).await.ok()?;
+        match got.map(|got| number_of(&got.message.body)) {
+            Some(Some(number)) if is_selected && model.may_follow(due, number) => due = number + 1,
+            None if !is_selected || due.max(model.truncated) >= model.confirmed => break Ok(()),
+            got => break Err(format!("'{name}': a drain at offset {due} got {got:?}")),
+        }
+    };
+    (ctx.oracle).record(&ctx.host, format_args!("'{name}': drained up to {due}"));
+    ctx.oracle.report_if_failed(StreamModel::NAME, verdict);
+    client.close().await.ok()
 }
 
 pub(super) async fn store_offset(
@@ -185,7 +207,8 @@ async fn read(
         }
         let mut chunks = into_chunks(reader.next(64 << 10).await.ok()?);
         while let Some(chunk) = chunks.take(ONE_ENTRY) {
-            entries.push((chunk.first_offset, number_of(chunk.data)));
+            // In a chunk, an entry follows its length.
+            entries.push((chunk.first_offset, chunk.data.get(4..).and_then(number_of)));
         }
     }
     Some(StreamReading {
@@ -203,9 +226,8 @@ fn contents(number: u64) -> Vec<u8> {
         .repeat(20 + (number * 37 % 150) as usize)
 }
 
-/// Returns the number of an entry as a chunk holds it, if it is intact.
-fn number_of(entry: &[u8]) -> Option<u64> {
-    let data = entry.get(4..)?;
+/// Returns the number of an entry, if it is intact.
+fn number_of(data: &[u8]) -> Option<u64> {
     let number = u64::from_be_bytes(*data.first_chunk()?);
     (data == contents(number)).then_some(number)
 }

@@ -6,7 +6,7 @@ use crate::link::{CreditMode, Link, LinkId, SettleMode};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use warren_amqp10::{
-    AMQP_HEADER, Attach, AttachTarget, Begin, Close, DeliveryState, Disposition, Flow,
+    AMQP_HEADER, Attach, AttachTarget, Begin, Close, DeliveryState, Disposition, Elements, Flow,
     MIN_MAX_FRAME_SIZE, Open, ReceiverSettleMode, Role, SASL_HEADER, SaslInit, SenderSettleMode,
     Source, Target, Transfer,
 };
@@ -137,6 +137,16 @@ impl Client {
 
     /// Attaches a receiving link, without credit.
     pub fn attach_receiver(&mut self, address: &str, mode: SettleMode) -> LinkId {
+        self.attach_filtered(address, mode, Elements::default())
+    }
+
+    /// Like [`Self::attach_receiver`], with a filter set for the source.
+    pub fn attach_filtered(
+        &mut self,
+        address: &str,
+        mode: SettleMode,
+        filter: Elements<'_>,
+    ) -> LinkId {
         let (snd_settle_mode, rcv_settle_mode) = match mode {
             SettleMode::Presettled => (SenderSettleMode::Settled, ReceiverSettleMode::First),
             SettleMode::First => (SenderSettleMode::Unsettled, ReceiverSettleMode::First),
@@ -148,6 +158,7 @@ impl Client {
             rcv_settle_mode,
             source: Some(Source {
                 address: Some(address),
+                filter,
                 ..Source::default()
             }),
             target: Some(AttachTarget::Node(Target::default())),

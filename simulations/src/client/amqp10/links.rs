@@ -42,6 +42,8 @@ pub(crate) struct Links {
     rng: StdRng,
     is_anonymous: bool,
     settle_mode: SettleMode,
+    /// The filter set of new receivers.
+    pub(super) filter: OwnedMap,
     senders: BTreeMap<Option<String>, LinkId>,
     receivers: BTreeMap<LinkId, Receiver>,
     /// A message that waits for credit.
@@ -69,6 +71,7 @@ impl Links {
             is_anonymous: rng.random(),
             settle_mode: *pick(&mut rng, &[SettleMode::First, SettleMode::Second]),
             rng,
+            filter: OwnedMap::default(),
             senders: BTreeMap::new(),
             receivers: BTreeMap::new(),
             unsent: None,
@@ -285,9 +288,9 @@ impl Links {
             restlessness: *pick(&mut self.rng, &[0.0, 0.1, 0.5]),
             unsettled: Default::default(),
         };
-        let link = self
-            .client
-            .attach_receiver(&message::address("", queue), mode);
+        let link =
+            self.client
+                .attach_filtered(&message::address("", queue), mode, self.filter.elements());
         self.receivers.insert(link, receiver);
     }
 

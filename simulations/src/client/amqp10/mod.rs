@@ -17,7 +17,7 @@ use bytes::Buf as _;
 use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, timeout_at};
-use warren_amqp10::condition;
+use warren_amqp10::{OwnedMap, Value, condition};
 use warren_amqp10_client::{Error, Violation};
 use warren_model::FeatureLevel;
 
@@ -57,6 +57,20 @@ impl Client {
         (client.links, client.disconnects) = (Some(Box::new(links)), disconnects);
         client.complete("open").await?;
         Ok(client)
+    }
+
+    /// Makes later gets read a stream from `offset` on, with an SQL filter. Returns `None` on an
+    /// AMQP 0-9-1 connection.
+    pub(crate) fn select_from_stream(&mut self, offset: u64, sql: &str) -> Option<()> {
+        self.links.as_mut()?.filter = OwnedMap::new(|map| {
+            map.symbol("start")
+                .descriptor(Value::Symbol(b"rabbitmq:stream-offset-spec"))
+                .value(Value::Ulong(offset));
+            map.symbol("sql-filter")
+                .descriptor(Value::Symbol(b"amqp:sql-filter"))
+                .string(sql);
+        });
+        Some(())
     }
 
     /// Exchanges frames until the latest operation on [`Links`] is complete.
