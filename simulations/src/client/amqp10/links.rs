@@ -235,6 +235,10 @@ impl Links {
             .unsettled
             .extend((!delivery.is_settled).then_some(delivery.id));
         let got = message::decode(delivery).ok_or(Violation::Unexpected("message format"))?;
+        // Only streams are filtered. Their entries have no message ids, and their workload checks them.
+        if !self.filter.elements().is_empty() {
+            return Ok(Event::Delivered(got));
+        }
         let verdict =
             (self.oracle.state().bare_messages).check(&got.message.body, &delivery.payload);
         let verdict = verdict.map_err(|error| format!("'{}' delivered {error}", receiver.queue));
