@@ -495,6 +495,9 @@ impl Options {
             }
         }
         distinct.extend(super::amqp10::extra_workloads(seed));
+        if SHORT_AMQP10_SEEDS.contains(&seed) && !distinct.contains(&Workload::Publish) {
+            distinct.push(Workload::DeadLetter);
+        }
         options.workloads = distinct;
         // Faster clients would add little coverage and cost time that is better spent on another
         // run.
