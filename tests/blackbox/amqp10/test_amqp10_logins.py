@@ -148,6 +148,7 @@ def test_anonymous_login_can_be_turned_off(tmp_path):
         with pytest.raises(LoginRefused):
             client.login(mechanism="ANONYMOUS")
         assert "ANONYMOUS" not in client.mechanisms
+        assert [row["name"] for row in node.api().get("nodes")[0]["auth_mechanisms"] if not row["enabled"]] == ["ANONYMOUS"]
 
 
 def test_http_backend_decides_virtual_hosts_and_links(log_in):

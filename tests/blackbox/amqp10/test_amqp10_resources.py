@@ -2,6 +2,7 @@
 
 import contextlib
 import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -118,6 +119,15 @@ def test_shutdown_closes_connections_of_the_default_virtual_host(tmp_path):
         assert "shutdown" in client.wait_closed().description
         client.drop()
         assert node.process.wait(TIMEOUT_S) == 0
+
+
+@pytest.mark.suite("scenarios")
+def test_partial_messages_that_raise_the_alarm_are_finished(tmp_path):
+    with Node(tmp_path, {"limits.memory_watermark": "48MiB"}) as node, contextlib.ExitStack() as clients, ThreadPoolExecutor(16) as pool:
+        node.api().put("queues", "/", "q", body={"durable": True})
+        senders = [clients.enter_context(Client((HOST, node.amqp), timeout=120)).session().sender("/queues/q") for _ in range(16)]
+        assert list(pool.map(lambda sender: sender.send_all([bytes(12 << 20)] * 2), senders)) == [[ACCEPTED] * 2] * 16
+        assert "memory alarm raised" in node.log
 
 
 @pytest.mark.suite("scenarios")

@@ -47,7 +47,7 @@ async fn node_reports_fields_used_by_monitoring_tools() {
     assert!(names(&node["exchange_types"]).contains(&"x-consistent-hash"));
     assert_eq!(
         names(&node["auth_mechanisms"]),
-        ["PLAIN", "AMQPLAIN", "EXTERNAL"]
+        ["PLAIN", "AMQPLAIN", "EXTERNAL", "ANONYMOUS"]
     );
     assert_eq!(
         node["applications"][0]["version"],

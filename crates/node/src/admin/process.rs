@@ -53,6 +53,8 @@ pub struct NodeInfo {
     pub received_bytes: u64,
     /// Bytes sent to clients.
     pub sent_bytes: u64,
+    /// Whether clients are offered a login without credentials.
+    pub offers_anonymous_login: bool,
     /// Message statistics of the node's clients.
     pub stats: MessageStats,
     /// Protocol and address of listeners other than those in the routing table.
@@ -216,6 +218,7 @@ impl Admin {
             churn: self.counters.churn.stats(),
             received_bytes,
             sent_bytes,
+            offers_anonymous_login: self.cluster.settings().auth.anonymous.is_some(),
             stats: self.counters.message_stats(),
             listeners: self.cluster.local.config.listeners.clone(),
             is_serving: self.cluster.metadata().may_route()

@@ -33,10 +33,11 @@ pub(crate) const EXCHANGE_TYPES: [&str; 11] = [
     "x-recent-history",
 ];
 /// The supported SASL mechanisms and their descriptions.
-const AUTH_MECHANISMS: [(&str, &str); 3] = [
+const AUTH_MECHANISMS: [(&str, &str); 4] = [
     ("PLAIN", "User name and password"),
     ("AMQPLAIN", "User name and password in a field table"),
     ("EXTERNAL", "Client certificate over TLS"),
+    ("ANONYMOUS", "The configured anonymous user, for AMQP 1.0"),
 ];
 
 pub(crate) fn exchange_types() -> Value {
@@ -45,10 +46,11 @@ pub(crate) fn exchange_types() -> Value {
     ))
 }
 
-fn auth_mechanisms() -> Value {
-    json!(AUTH_MECHANISMS.map(
-        |(name, description)| json!({"name": name, "description": description, "enabled": true})
-    ))
+fn auth_mechanisms(process: &NodeInfo) -> Value {
+    json!(AUTH_MECHANISMS.map(|(name, description)| {
+        let is_enabled = name != "ANONYMOUS" || process.offers_anonymous_login;
+        json!({"name": name, "description": description, "enabled": is_enabled})
+    }))
 }
 
 pub(crate) async fn list(
@@ -257,7 +259,7 @@ fn process_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value
         "partitions": [],
         "enabled_plugins": [],
         "exchange_types": exchange_types(),
-        "auth_mechanisms": auth_mechanisms(),
+        "auth_mechanisms": auth_mechanisms(process),
         "applications": [{"name": "warren", "description": "Warren", "version": process.version}],
         "contexts": contexts(Some(member), process),
         "cluster_links": peer_links_json(member, table, process),
