@@ -444,10 +444,14 @@ def amqp10_annotations_of_returned_messages(driver: Driver) -> None:
     count, session = LOAD // len(queues) // size // 2000 * 2000, driver.session()
     driver.declare(*queues, arguments={"x-queue-type": "quorum"}, bound_to="amq.fanout")
     assert driver.flood("amq.fanout", "", size=1, total=count)
-    for queue in queues:
-        first, *_, last = session.receiver(f"/queues/{queue}", credit=count).take(count)
-        session.settle(first.id, last.id, modified(message_annotations={Symbol("x-note"): "n" * size}), True)
-    session.sync()
+    outcome = modified(message_annotations={Symbol("x-note"): "n" * size})
+    # Whole backlogs reach the connection's limit, and short ranges reach those of the queues.
+    for queue, step in zip(queues, itertools.cycle((count, 500, 50))):
+        deliveries = session.receiver(f"/queues/{queue}", credit=count).take(count)
+        for first in deliveries[::step]:
+            session.dispositions.clear()
+            session.settle(first.id, first.id + step - 1, outcome, False)
+            session.wait(lambda: session.dispositions)
 
 
 @workload("Backups")
@@ -460,18 +464,6 @@ def stalled_and_complete_backup(driver: Driver) -> None:
         connection.request("POST", "/api/backup", headers={"Authorization": api.authorization})
         responses.append(connection.getresponse())
     assert sum(map(len, iter(lambda: responses[1].read(MIB), b""))) > LOAD
-
-
-@workload(may_block=True)
-def amqp10_annotations_of_returned_messages(driver: Driver) -> None:
-    queues, size = names(12), 4000
-    count, session = LOAD // len(queues) // size // 2000 * 2000, driver.session()
-    driver.declare(*queues, arguments={"x-queue-type": "quorum"}, bound_to="amq.fanout")
-    assert driver.flood("amq.fanout", "", size=1, total=count)
-    for queue in queues:
-        first, *_, last = session.receiver(f"/queues/{queue}", credit=count).take(count)
-        session.settle(first.id, last.id, modified(message_annotations={Symbol("x-note"): "n" * size}), True)
-    session.sync()
 
 
 @workload("Backups")

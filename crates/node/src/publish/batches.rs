@@ -84,6 +84,7 @@ pub(super) struct OutgoingBatch {
     pub(super) tagged: TaggedItems,
     pub(super) settled: Vec<SettlementItem>,
     pub(super) receipts: Vec<u64>,
+    pub(super) annotation_bytes: usize,
     pub(super) history_writes: Vec<HistoryWrite>,
 }
 
@@ -96,6 +97,7 @@ impl OutgoingBatch {
             tagged: TaggedItems::default(),
             settled: Vec::new(),
             receipts: Vec::new(),
+            annotation_bytes: 0,
             history_writes: Vec::new(),
         }
     }
@@ -128,6 +130,7 @@ struct ShardInFlight {
     batch: ShardBatch,
     tagged: TaggedItems,
     receipts: Vec<u64>,
+    annotation_bytes: usize,
     _history_writes: Vec<HistoryWrite>,
     since: Instant,
     /// Whether the batch was sent to a leader. If so, only the shard's log can determine its
@@ -279,6 +282,7 @@ impl Publisher {
             batch,
             tagged,
             receipts,
+            annotation_bytes: std::mem::take(&mut out.annotation_bytes),
             _history_writes,
             since: Instant::now(),
             sent: false,
@@ -408,6 +412,7 @@ impl Publisher {
                 self.unfinished_items -= batch.batch.items.len();
                 let queue_of = |item: usize| batch.batch.items[item].queue;
                 self.outcomes.extend(batch.tagged.all_unreachable(queue_of));
+                self.annotation_bytes -= batch.annotation_bytes;
                 self.receipts
                     .extend(batch.receipts.iter().map(|&r| (r, false)));
             }
@@ -466,6 +471,7 @@ impl Publisher {
                 let Some(batch) = to.and_then(|to| to.in_flight.remove(&number)) else {
                     return;
                 };
+                self.annotation_bytes -= batch.annotation_bytes;
                 self.receipts
                     .extend(batch.receipts.iter().map(|&r| (r, true)));
                 let queue_of = |item: usize| batch.batch.items[item].queue;

@@ -144,6 +144,8 @@ pub(crate) struct Publisher {
     in_flight: BTreeMap<u64, WorkerInFlight>,
     to_shards: BTreeMap<ShardId, ShardBatches>,
     in_flight_bytes: usize,
+    /// The bytes of the annotations in all batches without an outcome.
+    annotation_bytes: usize,
     /// The items that are in flight or in a batch that is being assembled.
     unfinished_items: usize,
     memory: MemoryCharge,
@@ -176,6 +178,7 @@ impl Publisher {
             in_flight: BTreeMap::new(),
             to_shards: BTreeMap::new(),
             in_flight_bytes: 0,
+            annotation_bytes: 0,
             unfinished_items: 0,
             history_count: 0,
             last_batch: 0,

@@ -7,9 +7,9 @@ use warren_model::consumer::Modification;
 use warren_model::{QueueId, Settlement, ShardId};
 use warren_queue::link::encode_modification;
 
-/// Annotations are dropped while this many bytes have no outcome. The publish window does not hold
-/// settlements back, so it cannot bound them.
-const IN_FLIGHT_BYTES_MAX: usize = 32 << 20;
+/// The maximum bytes of annotations without an outcome. The publish window cannot bound them: it does
+/// not hold settlements back, and one frame can annotate any number of messages.
+const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
 
 impl Publisher {
     /// Settles a message of a replicated queue. Returns false if its annotations were dropped.
@@ -19,13 +19,15 @@ impl Publisher {
         (consumer, position): (u32, u64),
         mut modification: Modification<'_>,
     ) -> bool {
-        let fits =
-            modification.annotations.is_empty() || self.in_flight_bytes < IN_FLIGHT_BYTES_MAX;
+        let room = (self.limit(IN_FLIGHT_BYTES_MAX)).saturating_sub(self.annotation_bytes);
+        let fits = modification.annotations.len() <= room;
         if !fits {
             modification.annotations = &[];
         }
         let index = self.outgoing_index(BatchTarget::Shard(shard));
         let batch = &mut self.outgoing[index];
+        batch.annotation_bytes += modification.annotations.len();
+        self.annotation_bytes += modification.annotations.len();
         batch.settled.push(SettlementItem {
             queue,
             consumer,

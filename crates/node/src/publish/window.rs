@@ -66,7 +66,7 @@ impl Publisher {
     }
 
     #[inline]
-    fn limit(&self, plentiful: usize) -> usize {
+    pub(super) fn limit(&self, plentiful: usize) -> usize {
         if self.is_memory_scarce {
             plentiful / SCARCE_DIVISOR
         } else {
