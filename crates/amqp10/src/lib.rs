@@ -56,6 +56,6 @@ pub use outgoing::{
     DeliveryCounts, Payload, encode_delivery, filter_sections, has_valid_native_part,
 };
 pub use owned_map::OwnedMap;
-pub use sections::{Body, SectionKind, Sections};
+pub use sections::{Body, SectionKind, Sections, read_section};
 pub use to_amqp091::to_amqp091;
 pub use value::{DecodeError, Described, Elements, MAX_NESTING, Value};

@@ -179,7 +179,11 @@ impl<'a> Body<'a> {
     }
 }
 
-pub(crate) fn read_section(input: &[u8]) -> Result<(SectionKind, Value<'_>, &[u8]), DecodeError> {
+/// Decodes the section at the start of `input`. Returns its kind, its value and the remaining bytes.
+///
+/// # Errors
+/// Fails if the section is malformed or unknown.
+pub fn read_section(input: &[u8]) -> Result<(SectionKind, Value<'_>, &[u8]), DecodeError> {
     let (Value::Described(section), rest) = Value::decode(input)? else {
         return Err(DecodeError::InvalidSection);
     };

@@ -2,19 +2,11 @@
 
 use super::error::RequestError;
 use crate::address::{NAME_MAX, within_limit};
-use warren_amqp10::{Body, Elements, Value, map_to_table};
+use warren_amqp10::{Elements, Value, map_to_table};
 
 /// Maximum size of converted arguments. It is the default frame size, which limits them in AMQP
 /// 0-9-1.
 const ARGUMENTS_MAX: usize = 128 << 10;
-
-/// Returns the value in the first body section.
-pub(super) fn value(body: Body<'_>) -> Value<'_> {
-    let Ok((Value::Described(section), _)) = Value::decode(body.encoded) else {
-        return Value::Null;
-    };
-    section.value()
-}
 
 /// A body that is a map of known fields. A null field counts as absent.
 pub(super) struct Fields<'a>(Elements<'a>);

@@ -16,7 +16,7 @@ mod tests;
 use error::RequestError;
 use response::Content;
 use route::{Purpose, Scope};
-use warren_amqp10::{DecodeError, Encoder, SectionKind, Sections, Value};
+use warren_amqp10::{DecodeError, Elements, Encoder, SectionKind, Value, read_section};
 use warren_host::{Action, Completion, Host, HostReply, NoLease, Operation, Step};
 
 /// A request that is being executed.
@@ -45,15 +45,14 @@ impl ManagementRequest {
     }
 
     fn parse(message: &[u8], scope: Scope<'_>) -> Self {
-        let mut completed = Vec::new();
-        let sections = parse_sections(message, &mut completed);
-        let properties = sections.map(|sections| sections.properties);
-        let [message_id, _user_id, to, subject] = properties.unwrap_or_default().fields();
-        let routed = sections.map_err(RequestError::from).and_then(|sections| {
+        let sections = properties_and_body(message);
+        let (properties, _) = sections.unwrap_or_default();
+        let [message_id, _user_id, to, subject] = properties.fields();
+        let routed = sections.map_err(RequestError::from).and_then(|(_, body)| {
             let (method, path) = subject.as_str().zip(to.as_str()).ok_or_else(|| {
                 RequestError::bad_request("a request needs a method in subject and a path in to")
             })?;
-            scope.route(method, path, body::value(sections.body))
+            scope.route(method, path, body)
         });
         let (action, purpose) = routed.unwrap_or_else(|error| (None, Purpose::Fail(error)));
         let mut id = Vec::new();
@@ -131,18 +130,18 @@ impl ManagementRequest {
     }
 }
 
-/// Locates a request's sections. Qpid Proton omits a null body, which is then added to a `copy`.
-fn parse_sections<'a>(
-    message: &'a [u8],
-    copy: &'a mut Vec<u8>,
-) -> Result<Sections<'a>, DecodeError> {
-    let sections = Sections::parse(message);
-    if !matches!(sections, Err(DecodeError::MissingBody)) {
-        return sections;
+/// Reads a request's sections in any order. Qpid Proton omits a null body, and RabbitMQ's Python
+/// client writes it before the properties.
+fn properties_and_body(mut message: &[u8]) -> Result<(Elements<'_>, Value<'_>), DecodeError> {
+    let (mut properties, mut body) = (Elements::default(), Value::Null);
+    while !message.is_empty() {
+        let (kind, value, rest) = read_section(message)?;
+        match (kind, value) {
+            (SectionKind::Properties, Value::List(fields)) => properties = fields,
+            (SectionKind::Value | SectionKind::Data | SectionKind::Sequence, _) => body = value,
+            _ => {}
+        }
+        message = rest;
     }
-    copy.extend_from_slice(message);
-    Encoder::new(copy)
-        .descriptor(SectionKind::Value.descriptor())
-        .value(Value::Null);
-    Sections::parse(copy)
+    Ok((properties, body))
 }

@@ -1,9 +1,11 @@
 //! Tests of parsing requests and of choosing statuses, without a host.
 
 use super::*;
+use warren_amqp10::Sections;
 use warren_model::command::{Binding, Destination};
 use warren_model::{Incarnation, NodeId, Refusal, SessionId};
 
+const NULL_BODY: &[u8] = &[0x00, 0x53, 0x77, 0x40];
 const SCOPE: Scope<'static> = Scope {
     vhost: "/",
     session: SessionId {
@@ -50,7 +52,13 @@ fn request_without_body_section_gets_a_correlated_response() {
     let [_, _, _, subject, _, correlation_id] = sections.properties.fields();
     assert_eq!(subject, Value::String(b"204"));
     assert_eq!(correlation_id, Value::Uuid([7; 16]));
-    assert_eq!(body::value(sections.body), Value::Null);
+    assert_eq!(sections.body.encoded, NULL_BODY);
+}
+
+#[test]
+fn body_may_precede_the_properties() {
+    let message = [NULL_BODY, &request("DELETE", "/exchanges/x")].concat();
+    assert_eq!(status(&message), 204);
 }
 
 #[test]
