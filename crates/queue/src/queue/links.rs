@@ -11,9 +11,9 @@ use warren_model::ConsumerId;
 use warren_model::consumer::Modification;
 use warren_protocol::Table;
 
-/// A queue's annotations may take this multiple of its cache limit. The memory alarm does not stop
-/// consumers, so it cannot bound them.
-const ANNOTATION_BUDGET_FACTOR: u64 = 4;
+/// A queue's annotations may take as much as its cache limit, and at least this. The memory alarm does
+/// not stop consumers, so it cannot bound them.
+const ANNOTATION_BUDGET_MIN: u64 = 128 << 10;
 
 impl Queue {
     /// Makes the consumer that the next call adds or reattaches a link consumer.
@@ -103,7 +103,7 @@ impl Queue {
         let growth = merged
             .bytes()
             .saturating_sub(earlier.map_or(0, Annotations::bytes));
-        let budget = self.cache_limit.bytes() * ANNOTATION_BUDGET_FACTOR;
+        let budget = self.cache_limit.bytes().max(ANNOTATION_BUDGET_MIN);
         if growth > budget.saturating_sub(self.annotations.bytes())
             || !claim_log_space(merged.bytes())
         {

@@ -188,7 +188,7 @@ fn annotations_are_counted_and_stop_growing_when_memory_or_disk_is_short() {
         rig.advance(5);
         assert_eq!(rig.stats().0.ready, 100);
         assert!(expected.contains(&rig.leader.memory().required));
-        assert!(expected.contains(&rig.state.index_usage().backlog_bytes));
+        assert!(expected.contains(&(rig.state.index_usage().backlog_bytes / 3)));
         assert_eq!(link.events(&mut rig)[1..], [LinkEvent::AnnotationsDropped]);
     }
 }

@@ -14,6 +14,8 @@ use std::ops::{Add, Sub};
 const EXTENT_BYTES: u64 = size_of::<Extent>() as u64 * 3 / 2;
 /// A delivery state, with its share of its page.
 const STATE_BYTES: u64 = 24;
+/// Annotations are in the index, and during a checkpoint also in its record and the store's buffers.
+const ANNOTATION_COPIES: u64 = 3;
 /// This many messages take about as much memory, and time to measure, as one extent.
 const MESSAGES_PER_STEP: u64 = 8;
 
@@ -48,7 +50,8 @@ impl IndexUsage {
     /// Measures one index, without its message keys.
     pub(crate) fn of(index: &QueueIndex) -> Self {
         let (states, mut usage) = (index.states.count() as u64, Self::default());
-        let mut backlog_bytes = states * STATE_BYTES + index.annotations.bytes();
+        let mut backlog_bytes =
+            states * STATE_BYTES + index.annotations.bytes() * ANNOTATION_COPIES;
         for extent in &index.extents {
             let priorities = &extent.summary.priorities;
             let spilled = usize::from(priorities.spilled()) * size_of_val(&priorities[..]);
