@@ -401,10 +401,10 @@ def amqp10_stream_receivers_without_window(driver: Driver) -> None:
 @workload("Stream filters")
 def amqp10_filtered_receivers_of_large_messages(driver: Driver) -> None:
     driver.declare("s", arguments=STREAM)
+    assert driver.flood("", "s", size=2 * MIB, total=4 * MIB)
     for condition in ("TRUE", "TRUE", "TRUE", "missing = 1") * 40:
-        source = {"filter": {"sql-filter": Described(Ulong(0x120), condition)}}
+        source = {"filter": {"rabbitmq:stream-offset-spec": "first", "sql-filter": Described(Ulong(0x120), condition)}}
         driver.session(incoming_window=1).receiver("/queues/s", credit=1_000_000, source=source)
-    assert driver.flood("", "s", size=MIB, total=8 * MIB)
 
 
 def transfer_regardless_of_alarms(driver: Driver, is_complete: bool) -> None:
