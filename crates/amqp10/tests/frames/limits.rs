@@ -102,7 +102,9 @@ fn arrays_of_zero_width_elements_cost_only_their_bytes() {
 }
 
 #[test]
-fn nesting_is_limited_in_the_descriptor_of_array_elements() {
+fn descriptor_of_array_elements_is_validated() {
+    let miscounted = [0xe0, 7, 1, 0, 0xc0, 2, 0, 0x40, 0x40];
+    assert_eq!(Value::decode(&miscounted), Err(DecodeError::CountMismatch));
     let mut value = vec![0x40];
     for _ in 0..=MAX_NESTING {
         value = [&[0xe0, value.len() as u8 + 3, 1, 0], &value[..], &[0x40]].concat();
