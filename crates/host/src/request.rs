@@ -76,6 +76,9 @@ pub enum HostRequest {
     AwaitCleanup(Destination),
     /// Checks whether a direct reply-to address exists. Reply: [`HostReply::Counts`] or a refusal.
     FindReplyAddress(String),
+    /// Deletes one of the session's exclusive queues, whose name is never used again. Reply:
+    /// [`HostReply::Done`] after the first attempt. If that has failed, the host keeps trying.
+    DeleteTemporary(String),
     /// Deletes a queue. Reply: [`HostReply::MessageCount`] with the number of deleted messages, or
     /// a refusal.
     Delete {

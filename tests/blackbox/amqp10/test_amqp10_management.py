@@ -118,6 +118,8 @@ REFUSALS = [
     (400, "string keys", "PUT", "/queues/new", {"arguments": {1: 2}}),
     (400, "255 bytes", "PUT", "/queues/new", {"arguments": {"k" * 256: 2}}),
     (400, "255 bytes", "PUT", "/queues/" + "n" * 256, {}),
+    (400, "can express", "PUT", "/queues/new", {"arguments": {"x-max-length": float("nan")}}),
+    (400, "distinct keys", "PUT", "/queues/new", {"arguments": {"k": 1, Raw(encode("k")): 2}}),
     (400, "line breaks", "PUT", "/queues/a%0Ab", {}),
     (400, "percent-encoded", "PUT", "/queues/a b", {}),
     (400, "stream", "DELETE", "/queues/s/messages", None),

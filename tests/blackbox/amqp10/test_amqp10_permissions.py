@@ -157,6 +157,17 @@ def test_user_without_permissions_cannot_learn_which_names_exist(broker):
             assert not is_permitted(session, lambda session: session.receiver(address))
 
 
+def test_name_of_a_forbidden_virtual_host_does_not_change_the_condition(broker):
+    broker.api.put("vhosts", "no limit here")
+    assert broker.connect(user="local", password="p", vhost="no limit here").wait_closed().condition == UNAUTHORIZED
+
+
+def test_subscription_to_events_needs_the_monitoring_tag(broker):
+    broker.api.put("permissions", "/", "local", body={"configure": ".*", "write": ".*", "read": ".*"})
+    sessions = broker.connect(user="local", password="p", vhost="/").session(), broker.connect(vhost="/").session()
+    assert [is_permitted(each, lambda session: session.receiver("/exchange/amq.rabbitmq.event/#")) for each in sessions] == [False, True]
+
+
 def test_attach_waits_for_the_backend_while_other_sessions_continue(broker, service):
     client = broker.connect(user="remote")
     waiting = Receiver(client.session(), {"role": RECEIVER, "source": composite("source", address="slow"), "target": composite("target")})

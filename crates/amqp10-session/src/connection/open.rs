@@ -122,7 +122,7 @@ fn admission_condition(refusal: &Refusal) -> &'static str {
         condition::NOT_IMPLEMENTED
     } else if refusal.text.ends_with("not found") {
         condition::NOT_ALLOWED
-    } else if refusal.text.contains(" limit ") {
+    } else if refusal.text.ends_with(") is reached") {
         condition::RESOURCE_LIMIT_EXCEEDED
     } else {
         condition::UNAUTHORIZED_ACCESS

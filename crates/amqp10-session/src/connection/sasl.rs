@@ -70,8 +70,8 @@ impl Connection {
         Some(received.len())
     }
 
-    /// Some clients choose a mechanism without a password whenever it is offered, so those are
-    /// offered only if they can succeed.
+    /// Some clients choose `EXTERNAL` whenever it is offered, so it is offered only if it can succeed.
+    /// The offer of `ANONYMOUS` does not reveal whether its user exists.
     fn offer_mechanisms(&mut self, host: &mut impl Host) {
         let identity = host.identity();
         let certified = self.login.certificate_user.as_ref();

@@ -22,6 +22,8 @@ pub(super) struct Opening {
     pub(super) attach: OwnedAttach,
     target: Option<ResolveTarget>,
     source: Option<ResolveSource>,
+    /// The host's reply, if it arrived during a token renewal.
+    deferred_reply: Option<HostReply>,
 }
 
 impl Link {
@@ -53,7 +55,20 @@ impl Opening {
             attach: OwnedAttach::new(attach),
             target: None,
             source: None,
+            deferred_reply: None,
         }
+    }
+
+    /// Returns whether the resolution must wait for a token renewal. The review after a renewal
+    /// knows the new permissions only for the consumers that preceded it.
+    fn awaits_renewal(&mut self, scope: &mut LinkScope<'_, impl Host>) -> bool {
+        scope.reply = scope.reply.take().or(self.deferred_reply.take());
+        let is_renewing = scope.connection.renewal.is_some();
+        if is_renewing {
+            self.deferred_reply = scope.reply.take();
+            scope.retry_later();
+        }
+        is_renewing
     }
 
     fn open_incoming(
@@ -62,6 +77,9 @@ impl Opening {
         cleanup: &mut Cleanup,
         scope: &mut LinkScope<'_, impl Host>,
     ) -> Result<bool> {
+        if self.awaits_renewal(scope) {
+            return Ok(false);
+        }
         let attach = self.attach.get();
         if self.target.is_none() {
             let context = admit(&attach, scope.connection)?;
@@ -81,6 +99,7 @@ impl Opening {
         } else {
             link.destination = Destination::Management(None);
             link.credit = MANAGEMENT_CREDIT;
+            scope.session.expect_requests(scope.connection);
             link.message_max = scope.connection.config.max_frame_size().into();
         }
         write_incoming(&attach, link, scope)?;
@@ -94,6 +113,9 @@ impl Opening {
         cleanup: &mut Cleanup,
         scope: &mut LinkScope<'_, impl Host>,
     ) -> Result<bool> {
+        if matches!(link.origin, Origin::Unresolved) && self.awaits_renewal(scope) {
+            return Ok(false);
+        }
         let attach = self.attach.get();
         if self.source.is_none() {
             let context = admit(&attach, scope.connection)?;

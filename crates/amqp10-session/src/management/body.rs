@@ -2,7 +2,9 @@
 
 use super::error::RequestError;
 use crate::address::{NAME_MAX, within_limit};
+use std::collections::BTreeSet;
 use warren_amqp10::{Elements, Value, map_to_table};
+use warren_protocol::Table;
 
 /// Maximum size of converted arguments. It is the default frame size, which limits them in AMQP
 /// 0-9-1.
@@ -48,9 +50,19 @@ impl<'a> Fields<'a> {
         let map = as_map(self.get(FIELD).unwrap_or_default())
             .filter(|map| map.pairs().all(|(key, _)| is_name(key)))
             .ok_or_else(|| invalid(FIELD, "a map with string keys of at most 255 bytes"))?;
-        map_to_table(map)
+        let table = map_to_table(map)
             .filter(|table| table.len() <= ARGUMENTS_MAX)
-            .ok_or_else(|| invalid(FIELD, "at most 128 KiB as an AMQP 0-9-1 table"))
+            .ok_or_else(|| invalid(FIELD, "at most 128 KiB as an AMQP 0-9-1 table"))?;
+        // The conversion omits some values, which would lift a limit or widen a binding unnoticed.
+        let entries = Table::parse(&table).unwrap_or_default();
+        let keys: BTreeSet<_> = entries.iter().map(|(key, _)| key.as_bytes()).collect();
+        if keys.len() < map.pairs().count() {
+            return Err(invalid(
+                FIELD,
+                "a map with distinct keys and values that AMQP 0-9-1 can express",
+            ));
+        }
+        Ok(table)
     }
 
     fn get(&self, name: &str) -> Option<Value<'a>> {

@@ -47,6 +47,7 @@ impl Session {
     pub(crate) fn flush(&mut self, connection: &mut ConnectionCore) {
         self.core.flush_outcomes(connection);
         self.core.renew_window(connection);
+        self.admit_requests(connection);
         while let Some(handle) = self.core.outcomes.renewals.pop() {
             if let Some(link) = self.links.get_mut(&handle).and_then(|link| link.incoming()) {
                 link.renew_credit(&self.core, connection);

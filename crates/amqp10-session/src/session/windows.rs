@@ -1,9 +1,9 @@
 //! Session flow control, which counts transfer frames in each direction (part 2, section 2.5.6).
 
-use super::SessionCore;
+use super::{Session, SessionCore};
 use crate::connection::ConnectionCore;
 use crate::error::{ProtocolError, Result};
-use crate::limits::INCOMING_WINDOW;
+use crate::limits::{INCOMING_WINDOW, MANAGEMENT_CREDIT};
 use warren_amqp10::{Begin, Flow, condition};
 
 #[derive(Debug, Default)]
@@ -14,6 +14,8 @@ pub(super) struct Windows {
     pub(super) next_outgoing_id: u32,
     pub(super) remote_incoming: u32,
     pub(super) remote_outgoing: u32,
+    /// Whether the client has attached a link for management requests.
+    expects_requests: bool,
 }
 
 impl Windows {
@@ -24,6 +26,7 @@ impl Windows {
             next_outgoing_id: 0,
             remote_incoming: begin.incoming_window,
             remote_outgoing: begin.outgoing_window,
+            expects_requests: false,
         }
     }
 
@@ -47,7 +50,27 @@ impl Windows {
     }
 }
 
+impl Session {
+    /// Admits a few management requests during an alarm, unless the session also publishes. The
+    /// consumers that end an alarm must be able to declare their queues and renew their tokens.
+    pub(super) fn admit_requests(&mut self, connection: &mut ConnectionCore) {
+        if connection.pressure.is_alarm
+            && self.core.windows.expects_requests
+            && self.core.incoming_window() == 0
+            && !self.links.values().any(|link| link.is_publisher())
+        {
+            (self.core).set_incoming_window(MANAGEMENT_CREDIT.cast_signed(), connection);
+        }
+    }
+}
+
 impl SessionCore {
+    /// Makes the session eligible for [`Session::admit_requests`].
+    pub(crate) fn expect_requests(&mut self, connection: &mut ConnectionCore) {
+        self.windows.expects_requests = true;
+        self.mark_dirty(connection);
+    }
+
     pub(crate) fn incoming_window(&self) -> u32 {
         self.windows.incoming.max(0).cast_unsigned()
     }
@@ -79,6 +102,7 @@ impl SessionCore {
 
     /// Closes the window at the start of an alarm, and reopens it at the end.
     pub(crate) fn follow_alarm(&mut self, connection: &mut ConnectionCore) {
+        self.mark_dirty(connection);
         match connection.pressure.is_alarm {
             true => self.set_incoming_window(0, connection),
             false => self.renew_window(connection),

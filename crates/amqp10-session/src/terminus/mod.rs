@@ -70,13 +70,7 @@ impl Resolution {
         if let Step::Request(HostRequest::Propose(Command::DeclareQueue(queue))) = &step
             && queue.exclusive
         {
-            // Proposals keep their order, so the deletion need not wait for the queue's id.
-            self.cleanup = Some(HostRequest::Propose(Command::DeleteQueue {
-                vhost: queue.vhost.clone(),
-                name: queue.name.clone(),
-                only: None,
-                session: queue.session,
-            }));
+            self.cleanup = Some(HostRequest::DeleteTemporary(queue.name.clone()));
         }
         Ok(step.map(|result| result.map_err(TerminusError::from)))
     }

@@ -65,11 +65,10 @@ impl FakeHost {
                     created: self.declared.insert(queue.name.clone()),
                 })
             }
-            HostRequest::Propose(command) => {
-                if let Command::DeleteQueue { name, .. } = command {
-                    self.declared.remove(name);
-                }
-                HostReply::Outcome(CommandOutcome::Done)
+            HostRequest::Propose(_) => HostReply::Outcome(CommandOutcome::Done),
+            HostRequest::DeleteTemporary(name) => {
+                self.declared.remove(name);
+                HostReply::Done
             }
             HostRequest::Count(_) | HostRequest::FindReplyAddress(_) => HostReply::Counts {
                 messages: 0,

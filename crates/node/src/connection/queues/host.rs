@@ -58,6 +58,10 @@ impl Host for QueueClient {
             HostRequest::Commit => self.transactions.commit(channel, id),
             HostRequest::AwaitLock(name) => self.identity.await_lock(channel, id, &name),
             HostRequest::AwaitCleanup(object) => self.identity.await_cleanup(channel, id, object),
+            HostRequest::DeleteTemporary(name) => {
+                self.flush();
+                self.identity.delete_temporary(channel, id, name);
+            }
             HostRequest::FindReplyAddress(address) => self.find_reply_address(channel, id, address),
             HostRequest::Consume {
                 consumer,

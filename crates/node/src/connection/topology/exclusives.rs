@@ -1,12 +1,15 @@
-//! Deletes the exclusive queues of ended sessions.
+//! Deletes the exclusive queues of ended sessions and links.
 
 use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::cluster::inbox::InboxMessage;
 use crate::connection::ConnectionHandles;
+use crate::connection::identity::ClientIdentity;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use warren_consensus::ProposeError;
+use warren_host::HostReply;
 use warren_model::change::Cause;
 use warren_model::mutant;
 use warren_model::{Command, SessionId};
@@ -16,6 +19,35 @@ use warren_model::{Command, SessionId};
 const DELETE_BATCH_MAX: usize = 512;
 /// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Delay between attempts for a link's queue. One connection may have thousands of them.
+const TEMPORARY_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+impl ClientIdentity {
+    /// Deletes a link's queue, and replies after the first attempt. Further attempts end with the
+    /// connection, whose exclusive queues are then deleted together.
+    pub(in crate::connection) fn delete_temporary(&self, channel: u16, id: u64, name: String) {
+        // Proposals keep their order, so the deletion need not wait for the queue's id.
+        let command = Command::DeleteQueue {
+            vhost: self.vhost().to_owned(),
+            name,
+            only: None,
+            session: self.id,
+        };
+        let (proposer, actor) = (self.handles.proposer.clone(), self.actor());
+        let attempt =
+            move || proposer.propose_for(&|| actor.clone(), command.clone(), COMMAND_TIMEOUT);
+        let (first, inbox) = (attempt(), self.inbox.clone());
+        tokio::spawn(async move {
+            let mut has_failed = first.await.is_err();
+            let reply = HostReply::Done;
+            let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
+            while has_failed && !inbox.is_closed() {
+                tokio::time::sleep(TEMPORARY_RETRY_DELAY).await;
+                has_failed = attempt().await.is_err();
+            }
+        });
+    }
+}
 
 impl ConnectionHandles {
     /// Deletes a session's exclusive queues, retrying until it succeeds. If this node dies first,
