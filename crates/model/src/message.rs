@@ -15,6 +15,10 @@
 //!
 //! Cost: reading a record takes five bounds checks and copies nothing.
 
+/// The capability with which the HTTP API's own AMQP 0-9-1 client requests a message's whole record as
+/// the body of each `basic.get-ok`.
+pub const GET_RECORDS_CAPABILITY: &str = "warren.get_records";
+
 /// The size of a record's fixed header.
 pub const RECORD_HEADER: usize = 12;
 const VERSION_AT: usize = 11;
@@ -166,6 +170,13 @@ impl<'a> Message<'a> {
         if !crate::mutant!(NativePartDropped) {
             self.native.append(out, start);
         }
+    }
+
+    /// Like [`Self::append`], into a new buffer.
+    pub fn to_record(&self) -> Vec<u8> {
+        let mut record = Vec::new();
+        self.append(&mut record);
+        record
     }
 
     /// Decodes the record at `offset` in `block`.

@@ -61,6 +61,8 @@ pub(crate) struct SessionCore {
     pub(crate) consumers: BTreeMap<u32, ConsumerEntry>,
     pub(crate) last_consumer: u32,
     pub(crate) consumer_cancel_notify: bool,
+    /// Whether the client has [`warren_model::message::GET_RECORDS_CAPABILITY`].
+    pub(crate) gets_records: bool,
     /// Channels with confirms to flush.
     pub(crate) dirty: Vec<u16>,
     /// Set by a channel that has just been closed.
@@ -129,6 +131,7 @@ impl Session {
             consumers: BTreeMap::new(),
             last_consumer: 0,
             consumer_cancel_notify: false,
+            gets_records: false,
             dirty: Vec::new(),
             channel_closed: false,
             last_sequence: 0,

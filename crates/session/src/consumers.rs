@@ -323,6 +323,7 @@ impl ConsumerSession for Session {
             routing_key: short(m.routing_key),
             message_count: crate::requests::clamp(delivery.remaining),
         };
+        let record = core.gets_records.then(|| m.to_record());
         Method::BasicGetOk(ok).write(channel, &mut core.out);
         write_content(
             &mut core.out,
@@ -330,7 +331,7 @@ impl ConsumerSession for Session {
             core.frame_max,
             CLASS_BASIC,
             &fit_properties(m.properties, core.frame_max),
-            m.body,
+            record.as_deref().unwrap_or(m.body),
         );
         self.reply(channel, id, HostReply::Done, host);
     }

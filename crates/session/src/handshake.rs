@@ -13,6 +13,7 @@ use warren_host::{
     password_login,
 };
 use warren_model::Refusal;
+use warren_model::message::GET_RECORDS_CAPABILITY;
 use warren_protocol as wire;
 use warren_protocol::{
     COMMAND_INVALID, FRAME_MIN_SIZE, Method, NOT_ALLOWED, OwnedTable, OwnedValue, PROTOCOL_HEADER,
@@ -70,6 +71,7 @@ impl Session {
             self.authentication_failure_close = has("authentication_failure_close");
             self.connection_blocked = has("connection.blocked");
             self.core.consumer_cancel_notify = has("consumer_cancel_notify");
+            self.core.gets_records = has(GET_RECORDS_CAPABILITY);
         }
         for key in ["connection_name", "product"] {
             if let Some(wire::Value::LongStr(name)) = m.client_properties.get(key) {

@@ -150,7 +150,7 @@ pub(crate) fn send(
 fn encode_frame(vhost: &str, reply: &Message<'_>) -> Option<Frame> {
     let (tag, properties, bulk) = match reply.native.is_empty() {
         true => (REPLY_TAG, reply.properties.to_vec(), reply.body.to_vec()),
-        false => (RECORD_TAG, Vec::new(), record_of(reply)),
+        false => (RECORD_TAG, Vec::new(), reply.to_record()),
     };
     let head = ReplyHeader {
         vhost: vhost.to_owned(),
@@ -174,12 +174,6 @@ fn decode_reply<'a>(
         body: &frame.bulk,
         native: Native::NONE,
     }))
-}
-
-fn record_of(reply: &Message<'_>) -> Vec<u8> {
-    let mut record = Vec::new();
-    reply.append(&mut record);
-    record
 }
 
 /// Returns whether an address has a consumer, querying its node if necessary.
@@ -252,7 +246,7 @@ fn deliver_locally(handles: &Arc<PublishHandles>, vhost: &str, reply: &Message<'
     let reply = DirectReply {
         consumer: recipient.consumer,
         // Copy, because a slice would keep the link's whole buffer alive.
-        record: record_of(reply),
+        record: reply.to_record(),
         bytes,
         waiting_bytes: recipient.waiting_bytes.clone(),
         memory: Arc::<Alarms>::downgrade(&handles.alarms),
@@ -329,7 +323,7 @@ mod tests {
         };
         for (reply, tag, bulk) in [
             (plain, 254, b"hi".to_vec()),
-            (native, 251, record_of(&native)),
+            (native, 251, native.to_record()),
         ] {
             let frame = encode_frame("/", &reply).unwrap();
             assert!(is_reply_frame(&frame));

@@ -21,6 +21,7 @@ use warren_client::{
     Closed, Decoder, Event, Handshake, Login, Mechanism, Reply, Termination, request,
 };
 use warren_model::Refusal;
+use warren_model::message::{GET_RECORDS_CAPABILITY, Message};
 use warren_node::Node;
 use warren_protocol::{
     BasicGet, BasicNack, CONNECTION_FORCED, INTERNAL_ERROR, Method, NOT_ALLOWED, QueueDeclare,
@@ -40,6 +41,7 @@ pub(crate) struct LocalClient {
     decoder: Decoder,
     deadline: Instant,
     state: SessionState,
+    gets_records: bool,
 }
 
 /// The state in which the last operation left the session.
@@ -61,6 +63,8 @@ pub(crate) struct FetchedMessage {
     /// The encoded property list, starting at the property flags.
     pub(crate) properties: Bytes,
     pub(crate) body: Vec<u8>,
+    /// The native part, if any, after [`LocalClient::open_lossless`].
+    pub(crate) native: Vec<u8>,
 }
 
 /// How to settle fetched messages.
@@ -107,6 +111,27 @@ impl LocalClient {
         login: &HttpLogin,
         vhost: &str,
     ) -> Result<Self, Error> {
+        Self::connect(node, login, vhost, false).await
+    }
+
+    /// Like [`Self::open`], for a session that also fetches the native part of each message.
+    pub(crate) async fn open_lossless(
+        node: &Arc<Node>,
+        login: &HttpLogin,
+        vhost: &str,
+    ) -> Result<Self, Error> {
+        Self::connect(node, login, vhost, true).await
+    }
+
+    async fn connect(
+        node: &Arc<Node>,
+        login: &HttpLogin,
+        vhost: &str,
+        gets_records: bool,
+    ) -> Result<Self, Error> {
+        // Otherwise a refused login would close the pipe without giving a reason.
+        let mut capabilities = vec!["authentication_failure_close"];
+        capabilities.extend(gets_records.then_some(GET_RECORDS_CAPABILITY));
         let is_operator = login.principal.is_local_operator();
         let mut handshake = Handshake::new(Login {
             user: &login.user,
@@ -114,8 +139,7 @@ impl LocalClient {
             mechanisms: is_operator.then_some(&[Mechanism::External]),
             vhost: to_short_str("virtual host name", vhost)?,
             properties: &[("connection_name", "HTTP API")],
-            // Otherwise a refused login would close the pipe without giving a reason.
-            capabilities: &["authentication_failure_close"],
+            capabilities: &capabilities,
             ..Login::guest()
         });
         let (stream, server_end) = tokio::io::duplex(PIPE_BYTES);
@@ -132,6 +156,7 @@ impl LocalClient {
             decoder: Decoder::strict(),
             deadline: Instant::now() + SESSION_TIMEOUT,
             state: SessionState::Idle,
+            gets_records,
         };
         while let Some((bytes, reply)) = handshake.step() {
             client.write(&bytes).await?;
@@ -177,15 +202,23 @@ impl LocalClient {
         let Event::GetOk(got) = event else {
             return Err(unexpected_reply("basic.get-ok"));
         };
+        let message = got.message;
+        let (body, native) = if self.gets_records {
+            let record =
+                Message::read(&message.body, 0).map_err(|_| unexpected_reply("a record"))?;
+            (record.body.to_vec(), record.native.as_bytes().to_vec())
+        } else {
+            (message.body.into(), Vec::new())
+        };
         // Copied, because each message would otherwise keep a whole read buffer.
-        let message = &got.message;
         Ok(Some(FetchedMessage {
             redelivered: got.redelivered,
             exchange: message.exchange.to_vec(),
             routing_key: message.key.to_vec(),
             message_count: got.remaining,
             properties: Bytes::copy_from_slice(&message.properties),
-            body: got.message.body.into(),
+            body,
+            native,
         }))
     }
 

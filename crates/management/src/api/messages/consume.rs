@@ -83,7 +83,7 @@ pub(crate) async fn consume(
     let mut session = if key.receipt.is_empty() {
         idle.check_limits(&key.user)?;
         Session {
-            client: Some(LocalClient::open(&node, &login, &key.vhost).await?),
+            client: Some(LocalClient::open_lossless(&node, &login, &key.vhost).await?),
             queue: key.queue.clone(),
             acknowledged: 0,
             unacknowledged: 0,
@@ -110,7 +110,12 @@ pub(crate) async fn consume(
 
 /// Formats a message so that an import can restore it, because the row may become its only copy.
 fn importable_row(fetched: FetchedMessage, key: &SessionKey) -> Value {
-    let exact = exact_fields(&fetched.exchange, &fetched.routing_key, &fetched.properties);
+    let exact = exact_fields(
+        &fetched.exchange,
+        &fetched.routing_key,
+        &fetched.properties,
+        &fetched.native,
+    );
     let mut row = message_json(fetched, false, None);
     row["vhost"] = key.vhost.as_str().into();
     row["queue"] = key.queue.as_str().into();

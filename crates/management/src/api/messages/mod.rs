@@ -185,6 +185,7 @@ pub(crate) fn message_json(
         message_count,
         properties,
         mut body,
+        native: _,
     } = fetched;
     let payload_bytes = body.len();
     body.truncate(truncate.unwrap_or(usize::MAX));
@@ -268,7 +269,7 @@ async fn fetch(
         let Some(fetched) = client.get(queue).await? else {
             break;
         };
-        let (body_bytes, row) = (fetched.body.len(), format(fetched));
+        let (body_bytes, row) = (fetched.body.len() + fetched.native.len(), format(fetched));
         let size = body_bytes + footprint::heap_size(&row["properties"]);
         let permit = bounds.reserve_memory(size);
         if let (Err(error), true) = (&permit, rows.is_empty()) {
@@ -368,6 +369,7 @@ mod tests {
                 message_count: 0,
                 properties: Bytes::from_static(&[0, 0]),
                 body: bytes.to_vec(),
+                native: Vec::new(),
             };
             let row = parse_options(change).unwrap().format_message(fetched);
             (

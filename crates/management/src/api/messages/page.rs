@@ -87,6 +87,7 @@ fn record_json(record: &[u8], truncate: Option<usize>) -> Option<Value> {
         message_count: 0,
         properties: Bytes::copy_from_slice(message.properties),
         body: message.body.to_vec(),
+        native: Vec::new(),
     };
     // Truncate at a character boundary; otherwise the text would be shown as base64.
     let text = std::str::from_utf8(message.body).ok();

@@ -53,6 +53,7 @@ pub(crate) fn consumed() -> Schema {
         .field("vhost queue", text())
         .explained("properties_base64", text(), "The exact bytes, if JSON would change them")
         .field("exchange_base64 routing_key_base64", text())
+        .explained("native_base64", text(), "The sections of a message from an AMQP 1.0 sender")
         .required(&format!("{CONTENT} message_count vhost queue"))
         .named("ConsumedMessage");
     object()

@@ -47,11 +47,14 @@ pub fn export_message(
         "exchange": String::from_utf8_lossy(message.exchange),
         "routing_key": String::from_utf8_lossy(message.routing_key),
     });
-    for (name, value) in exact_fields(message.exchange, message.routing_key, message.properties) {
+    let exact = exact_fields(
+        message.exchange,
+        message.routing_key,
+        message.properties,
+        message.native.as_bytes(),
+    );
+    for (name, value) in exact {
         row[name] = value;
-    }
-    if !message.native.is_empty() {
-        row["native_base64"] = STANDARD.encode(message.native.as_bytes()).into();
     }
     if let Some(due_ms) = stored.due_ms {
         row["deliver_at_ms"] = due_ms.into();
@@ -60,7 +63,12 @@ pub fn export_message(
 }
 
 /// Returns the `_base64` fields for the parts of a message that JSON would change.
-pub(super) fn exact_fields(exchange: &[u8], key: &[u8], list: &[u8]) -> Vec<(&'static str, Value)> {
+pub(super) fn exact_fields(
+    exchange: &[u8],
+    key: &[u8],
+    list: &[u8],
+    native: &[u8],
+) -> Vec<(&'static str, Value)> {
     // Go through text, in which floating-point numbers may change slightly.
     let parsed = serde_json::from_str(&properties::to_json(list).to_string()).ok();
     let encoded = parsed.and_then(|fields| properties::encode(&fields).ok());
@@ -72,6 +80,7 @@ pub(super) fn exact_fields(exchange: &[u8], key: &[u8], list: &[u8]) -> Vec<(&'s
             str::from_utf8(exchange).is_err(),
         ),
         ("routing_key_base64", key, str::from_utf8(key).is_err()),
+        ("native_base64", native, !native.is_empty()),
     ];
     let changed = parts.into_iter().filter(|(.., is_changed)| *is_changed);
     changed

@@ -29,7 +29,7 @@ const COLUMNS: [&str; 6] = [
     "payload_encoding",
     "payload",
 ];
-const OTHER_COLUMNS: [&str; 7] = [
+const OTHER_COLUMNS: [&str; 8] = [
     "payload_bytes",
     "message_count",
     "vhost",
@@ -37,6 +37,7 @@ const OTHER_COLUMNS: [&str; 7] = [
     "properties_base64",
     "exchange_base64",
     "routing_key_base64",
+    "native_base64",
 ];
 /// Maximum messages per request.
 const BATCH_MAX: u64 = 100;
