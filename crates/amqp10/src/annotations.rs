@@ -6,7 +6,7 @@
 //! annotation keeps its value and type.
 
 use crate::encode::Encoder;
-use crate::from_amqp091::{text, write_deaths, write_field};
+use crate::from_amqp091::{symbol_or_text, text, write_deaths, write_field};
 use crate::headers::HeaderWriter;
 use crate::names;
 use crate::native::NativeSections;
@@ -74,7 +74,7 @@ impl<'a> Annotations<'a> {
             }
             for (key, value) in self.published.pairs() {
                 if !key.as_text().is_some_and(is_replaced) {
-                    map.value(key.as_text().map_or(key, Value::Symbol))
+                    map.value(key.as_text().map_or(key, symbol_or_text))
                         .value(value);
                 }
             }
@@ -107,7 +107,7 @@ fn by_annotation_name(headers: Table<'_>) -> BTreeMap<&[u8], Field<'_>> {
             (names::RECEIVED_TIME_HEADER, Field::I64(_)) => names::RECEIVED_TIME_ANNOTATION,
             (names::BASIC_TYPE | names::CC, _) => continue,
             (name, _) if names::PER_DELIVERY.contains(&name) => continue,
-            (name @ [b'x', b'-', ..], _) if header.is_utf8() => name,
+            (name, _) if names::is_annotation(name) => name,
             _ => continue,
         };
         found.insert(name, value);

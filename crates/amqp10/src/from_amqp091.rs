@@ -11,6 +11,9 @@ use warren_protocol::{Array, Properties, ShortStr, Table, Value as Field};
 
 /// Longer header values become binary, which saves checking them for UTF-8.
 const STRING_MAX: usize = 4096;
+/// A decimal with more places gets an exponent. Its zeros could otherwise make a delivery 40 times
+/// larger than the record that flow control has counted.
+const PLAIN_SCALE_MAX: u8 = 18;
 /// The characters that are escaped in a segment of an address.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
@@ -118,16 +121,16 @@ fn write_properties(properties: &Properties<'_>, encoder: &mut Encoder<'_>) {
         let prefix = names::QUEUE_ADDRESS_PREFIX.iter().copied();
         prefix.chain(escaped).collect::<Vec<u8>>()
     });
+    let utf8 = |property: Option<_>| bytes(property.filter(ShortStr::is_utf8));
     let mut fields = [None; property::FIELDS];
     fields[property::MESSAGE_ID] = bytes(properties.message_id).map(identifier);
     fields[property::USER_ID] = bytes(properties.user_id).map(Value::Binary);
     fields[property::REPLY_TO] = reply_to.as_deref().map(Value::String);
     fields[property::CORRELATION_ID] = bytes(properties.correlation_id).map(identifier);
-    fields[property::CONTENT_TYPE] = bytes(properties.content_type).map(Value::Symbol);
-    fields[property::CONTENT_ENCODING] = bytes(properties.content_encoding).map(Value::Symbol);
+    fields[property::CONTENT_TYPE] = utf8(properties.content_type).map(Value::Symbol);
+    fields[property::CONTENT_ENCODING] = utf8(properties.content_encoding).map(Value::Symbol);
     fields[property::CREATION_TIME] = properties.timestamp.map(timestamp);
-    let app_id = properties.app_id.filter(ShortStr::is_utf8);
-    fields[property::GROUP_ID] = bytes(app_id).map(Value::String);
+    fields[property::GROUP_ID] = utf8(properties.app_id).map(Value::String);
     if fields.iter().any(Option::is_some) {
         encoder
             .descriptor(SectionKind::Properties.descriptor())
@@ -139,7 +142,7 @@ fn write_properties(properties: &Properties<'_>, encoder: &mut Encoder<'_>) {
 fn write_application_properties(headers: Table<'_>, encoder: &mut Encoder<'_>) {
     let is_application_property = |(name, value): &(ShortStr<'_>, Field<'_>)| {
         let is_compound = matches!(value, Field::Array(_) | Field::Table(_));
-        !is_compound && !name.as_bytes().starts_with(b"x-") && *name != "BCC" && name.is_utf8()
+        !is_compound && !names::is_annotation(name.as_bytes()) && *name != "BCC" && name.is_utf8()
     };
     let mut simple = headers.iter().filter(is_application_property).peekable();
     if simple.peek().is_some() {
@@ -160,12 +163,12 @@ pub(crate) fn write_deaths(deaths: Array<'_>, encoder: &mut Encoder<'_>) {
         Some(table)
     });
     encoder.map_array(tables, |death, map| {
-        for (name, value) in death {
+        for (name, value) in named_entries(death) {
             let mut put = |name: &[u8], value| {
                 map.value(Value::Symbol(name)).value(value);
             };
             match (name.as_bytes(), value) {
-                (b"reason", Field::LongStr(reason)) => put(b"reason", Value::Symbol(reason)),
+                (b"reason", Field::LongStr(reason)) => put(b"reason", symbol_or_text(reason)),
                 (b"count", Field::I64(count)) => put(b"count", Value::Ulong(count.cast_unsigned())),
                 (b"time", Field::Timestamp(seconds)) => {
                     put(b"first-time", timestamp(seconds));
@@ -183,7 +186,7 @@ pub(crate) fn write_deaths(deaths: Array<'_>, encoder: &mut Encoder<'_>) {
                     });
                     map.value(Value::Symbol(b"routing-keys")).string_array(keys);
                 }
-                (name, _) => write_field(value, 2, map.value(Value::Symbol(name))),
+                (name, _) => write_field(value, 2, map.value(symbol_or_text(name))),
             }
         }
     });
@@ -204,8 +207,8 @@ pub(crate) fn write_field(field: Field<'_>, depth: usize, encoder: &mut Encoder<
         }
         Field::Table(table) => {
             return encoder.map(|map| {
-                for (name, value) in table {
-                    write_field(value, depth + 1, map.value(Value::Symbol(name.as_bytes())));
+                for (name, value) in named_entries(table) {
+                    write_field(value, depth + 1, map.value(symbol_or_text(name.as_bytes())));
                 }
             });
         }
@@ -231,7 +234,17 @@ pub(crate) fn write_field(field: Field<'_>, depth: usize, encoder: &mut Encoder<
     encoder.value(value);
 }
 
+/// Iterates the entries whose names are text. Proton cannot decode a map with a binary key.
+fn named_entries(table: Table<'_>) -> impl Iterator<Item = (ShortStr<'_>, Field<'_>)> {
+    table
+        .into_iter()
+        .filter(|(name, _)| text(name.as_bytes()).as_text().is_some())
+}
+
 fn decimal_text(scale: u8, value: u32) -> String {
+    if scale > PLAIN_SCALE_MAX {
+        return format!("{value}E-{scale}");
+    }
     let scale = usize::from(scale);
     let mut digits = format!("{value:0width$}", width = scale + 1);
     if scale > 0 {
@@ -250,6 +263,15 @@ pub(crate) fn text(bytes: &[u8]) -> Value<'_> {
         Value::String(bytes)
     } else {
         Value::Binary(bytes)
+    }
+}
+
+/// Returns a symbol if `name` is ASCII. Proton cannot decode a message with any other symbol.
+pub(crate) fn symbol_or_text(name: &[u8]) -> Value<'_> {
+    if name.is_ascii() {
+        Value::Symbol(name)
+    } else {
+        text(name)
     }
 }
 

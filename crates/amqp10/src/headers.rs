@@ -5,6 +5,7 @@ use crate::sections::Sections;
 use crate::value::{Elements, Value};
 use std::borrow::Cow;
 use std::collections::BTreeSet;
+use warren_model::long_id::LongId;
 use warren_protocol::{ShortStr, Table, Value as Field};
 
 /// The converted headers may be this many times larger than the message, plus [`HEADERS_SLACK`].
@@ -80,9 +81,12 @@ impl HeaderWriter {
         &mut self,
         sections: &Sections<'a>,
     ) -> [Option<Cow<'a, [u8]>>; 2] {
-        let fields: [_; property::CORRELATION_ID + 1] = sections.properties.fields();
-        let message_id = self.identifier(b"x-message-id", fields[property::MESSAGE_ID]);
-        let correlation_id = self.identifier(b"x-correlation-id", fields[property::CORRELATION_ID]);
+        let fields: [_; property::FIELDS] = sections.properties.fields();
+        let message_id = self.identifier(LongId::Message, fields[property::MESSAGE_ID]);
+        let correlation_id = self.identifier(LongId::Correlation, fields[property::CORRELATION_ID]);
+        if let (Dialect::Link, Some(group)) = (self.dialect, fields[property::GROUP_ID].as_text()) {
+            self.identifier(LongId::Group, Value::String(group));
+        }
         match self.dialect {
             Dialect::Stream => self.put_all(sections.application_properties),
             Dialect::Link => self.put_application_properties(sections),
@@ -91,9 +95,10 @@ impl HeaderWriter {
         [message_id, correlation_id]
     }
 
-    /// Returns the property for a message or correlation id. An id that does not fit in a short
-    /// string becomes the header `name` instead.
-    fn identifier<'a>(&mut self, name: &[u8], id: Value<'a>) -> Option<Cow<'a, [u8]>> {
+    /// Returns the property for an identifier. One that does not fit in a short string becomes a
+    /// header instead.
+    fn identifier<'a>(&mut self, kind: LongId, id: Value<'a>) -> Option<Cow<'a, [u8]>> {
+        let name = kind.header().as_bytes();
         if let Value::Uuid(uuid) = id {
             return Some(uuid_text(uuid).into_bytes().into());
         }
@@ -158,10 +163,17 @@ impl HeaderWriter {
     }
 
     pub(crate) fn put(&mut self, name: &[u8], value: Value<'_>) {
-        self.entry(name, |writer| writer.value(value));
+        if self.can_express(value) {
+            self.entry(name, |writer| writer.value(value));
+        }
     }
 
-    /// Appends a table entry, unless `write` finds no form for its value.
+    fn can_express(&self, value: Value<'_>) -> bool {
+        self.dialect == Dialect::Stream || !is_non_finite(value)
+    }
+
+    /// Appends a table entry, unless `write` exceeds the limit. It must not fail for another reason,
+    /// because the limit would not bound the work for discarded bytes.
     fn entry(&mut self, name: &[u8], write: impl FnOnce(&mut Self) -> Option<()>) {
         let Ok(len) = u8::try_from(name.len()) else {
             return;
@@ -198,8 +210,8 @@ impl HeaderWriter {
     }
 
     fn value(&mut self, value: Value<'_>) -> Option<()> {
-        if self.dialect == Dialect::Link && is_non_finite(value) {
-            return None;
+        if !self.can_express(value) {
+            return self.field(Field::Void);
         }
         let text;
         let field = match value {

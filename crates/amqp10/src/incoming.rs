@@ -45,7 +45,6 @@ pub struct IncomingMessage<'a> {
     pub subject: Option<&'a [u8]>,
     /// The `user-id` property, unless it is empty. The caller must check it against the sender.
     pub user_id: Option<&'a [u8]>,
-    cc: Elements<'a>,
     properties: Vec<u8>,
     body: Cow<'a, [u8]>,
     native: Vec<u8>,
@@ -63,7 +62,7 @@ impl<'a> IncomingMessage<'a> {
         let sections = Sections::parse(payload)?;
         let native = native::encode(payload, &sections)?;
         check_size(native.len(), METADATA_BYTES_MAX)?;
-        let cc = check_annotations(sections.annotations)?;
+        check_annotations(sections.annotations)?;
         let mut headers = HeaderWriter::for_link(&sections);
         let properties = encode_properties(&sections, &mut headers);
         if let Some(max) = headers.exceeded_limit() {
@@ -81,7 +80,6 @@ impl<'a> IncomingMessage<'a> {
             to: fields[property::TO].as_text(),
             subject: fields[property::SUBJECT].as_text(),
             user_id: user_id(fields[property::USER_ID])?,
-            cc,
             properties,
             body: join(sections.body.parts()),
             native,
@@ -104,11 +102,6 @@ impl<'a> IncomingMessage<'a> {
     #[must_use]
     pub fn native(&self) -> Native<'_> {
         Native::from_bytes(&self.native)
-    }
-
-    /// Iterates the routing keys of `x-cc`, which are also in the `CC` header of the properties.
-    pub fn cc_keys(&self) -> impl Iterator<Item = &'a [u8]> + use<'a> {
-        self.cc.iter().filter_map(|key| key.as_text())
     }
 }
 
@@ -147,9 +140,8 @@ pub struct ModifiedAnnotations {
 }
 
 impl ModifiedAnnotations {
-    /// Converts the annotations to headers of at most `bytes_max` bytes. Integers become longs. The
-    /// annotations that the broker maintains are left out, so a receiver cannot reroute a message
-    /// or change its history.
+    /// Converts the annotations to headers of at most `bytes_max` bytes. The annotations that the
+    /// broker maintains are left out, so a receiver cannot reroute a message or change its history.
     ///
     /// # Errors
     /// Fails if a key is reserved, or if the headers are too large.
@@ -158,10 +150,7 @@ impl ModifiedAnnotations {
         for (key, value) in map.pairs() {
             let name = annotation_name(key)?;
             if !names::is_maintained_by_broker(name) {
-                headers.put(
-                    name,
-                    value.as_integer().map_or(value, |n| Value::Long(n as i64)),
-                );
+                headers.put(name, widen(value));
             }
         }
         if let Some(max) = headers.exceeded_limit() {
@@ -174,18 +163,27 @@ impl ModifiedAnnotations {
     }
 }
 
-/// Validates the keys and `x-cc`, and returns the elements of the latter.
-fn check_annotations(annotations: Elements<'_>) -> Result<Elements<'_>, MessageError> {
+/// Converts an integer or a timestamp to a long, as RabbitMQ does. A timestamp header would lose the
+/// milliseconds.
+fn widen(value: Value<'_>) -> Value<'_> {
+    if let Value::Timestamp(ms) = value {
+        return Value::Long(ms);
+    }
+    value.as_integer().map_or(value, |n| Value::Long(n as i64))
+}
+
+/// Validates the keys and `x-cc`.
+fn check_annotations(annotations: Elements<'_>) -> Result<(), MessageError> {
     let is_key = |key| matches!(key, Value::String(key) if key.len() <= ShortStr::MAX);
-    let mut cc = None;
+    let mut has_cc = false;
     for (key, value) in annotations.pairs() {
-        match (annotation_name(key)?, value, cc) {
-            (names::CC, Value::List(keys), None) if keys.iter().all(is_key) => cc = Some(keys),
-            (names::CC, ..) => return Err(MessageError::InvalidCc),
+        match (annotation_name(key)?, value) {
+            (names::CC, Value::List(keys)) if !has_cc && keys.iter().all(is_key) => has_cc = true,
+            (names::CC, _) => return Err(MessageError::InvalidCc),
             _ => {}
         }
     }
-    Ok(cc.unwrap_or_default())
+    Ok(())
 }
 
 fn annotation_name(key: Value<'_>) -> Result<&[u8], MessageError> {

@@ -13,6 +13,8 @@ pub(crate) const DEATH_ANNOTATION: &[u8] = b"x-opt-deaths";
 /// The `type` of an AMQP 0-9-1 message whose body consists of encoded AMQP 1.0 sections.
 pub(crate) const ENCODED_BODY_TYPE: &[u8] = b"amqp-1.0";
 pub(crate) const QUEUE_ADDRESS_PREFIX: &[u8] = b"/queues/";
+/// The `reply_to` with which an AMQP 0-9-1 publisher refers to its own direct reply-to consumer.
+pub(crate) const REPLY_PSEUDO_QUEUE: &[u8] = b"amq.rabbitmq.reply-to";
 pub(crate) const UUID_PREFIX: &str = "urn:uuid:";
 pub(crate) const ACQUIRED_COUNT: &[u8] = b"x-acquired-count";
 pub(crate) const DELIVERY_TIME: &[u8] = b"x-opt-delivery-time";
@@ -24,6 +26,11 @@ pub(crate) const BASIC_PREFIX: &[u8] = b"x-basic-";
 /// The annotations that describe one delivery. A stored value never reaches a receiver.
 pub(crate) const PER_DELIVERY: [&[u8]; 4] =
     [EXCHANGE, ROUTING_KEY, ACQUIRED_COUNT, b"x-delivery-count"];
+
+/// Whether a header becomes an annotation. Its key is a symbol, and must therefore be ASCII.
+pub(crate) fn is_annotation(header: &[u8]) -> bool {
+    header.starts_with(b"x-") && header.is_ascii()
+}
 
 /// Whether the annotation holds a message's route, history or delay.
 pub(crate) fn is_maintained_by_broker(name: &[u8]) -> bool {

@@ -1,6 +1,6 @@
 //! Splits an AMQP 1.0 message into its sections (part 3, section 3.2).
 
-use crate::value::{DecodeError, Elements, Value};
+use crate::value::{DESCRIBED, DecodeError, Elements, Value};
 
 /// The kind of a section. The discriminant is its descriptor code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -119,9 +119,12 @@ impl<'a> Sections<'a> {
     pub(crate) fn parse_head(mut rest: &'a [u8]) -> Result<Self, DecodeError> {
         let mut head = Self::empty();
         while !rest.is_empty() {
-            let (kind, value, next) = read_section(rest)?;
+            let (kind, contents) = read_descriptor(rest)?;
+            if let SectionKind::Data | SectionKind::Sequence | SectionKind::Value = kind {
+                break;
+            }
+            let (value, next) = Value::decode_in_section(contents)?;
             match (kind, value) {
-                (SectionKind::Data | SectionKind::Sequence | SectionKind::Value, _) => break,
                 (SectionKind::Header, Value::List(fields)) => head.header = Some(fields),
                 (SectionKind::MessageAnnotations, Value::Map(map)) => head.annotations = map,
                 (SectionKind::Properties, Value::List(fields)) => head.properties = fields,
@@ -170,7 +173,10 @@ impl<'a> Body<'a> {
     pub fn data(self) -> impl Iterator<Item = &'a [u8]> {
         let mut rest = self.encoded;
         std::iter::from_fn(move || {
-            let Ok((SectionKind::Data, Value::Binary(bytes), next)) = read_section(rest) else {
+            let (_, contents) = read_descriptor(rest)
+                .ok()
+                .filter(|(kind, _)| *kind == SectionKind::Data)?;
+            let Ok((Value::Binary(bytes), next)) = Value::decode_in_section(contents) else {
                 return None;
             };
             rest = next;
@@ -184,9 +190,15 @@ impl<'a> Body<'a> {
 /// # Errors
 /// Fails if the section is malformed or unknown.
 pub fn read_section(input: &[u8]) -> Result<(SectionKind, Value<'_>, &[u8]), DecodeError> {
-    let (Value::Described(section), rest) = Value::decode(input)? else {
-        return Err(DecodeError::InvalidSection);
-    };
-    let kind = SectionKind::of(section.descriptor()).ok_or(DecodeError::InvalidSection)?;
-    Ok((kind, section.value(), rest))
+    let (kind, contents) = read_descriptor(input)?;
+    let (value, rest) = Value::decode_in_section(contents)?;
+    Ok((kind, value, rest))
+}
+
+/// Returns the kind of the section at the start of `input`, and the bytes after its descriptor.
+fn read_descriptor(input: &[u8]) -> Result<(SectionKind, &[u8]), DecodeError> {
+    let described = input.strip_prefix(&[DESCRIBED]);
+    let (descriptor, rest) = Value::decode(described.ok_or(DecodeError::InvalidSection)?)?;
+    let kind = SectionKind::of(descriptor).ok_or(DecodeError::InvalidSection)?;
+    Ok((kind, rest))
 }

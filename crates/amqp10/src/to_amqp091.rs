@@ -59,6 +59,8 @@ pub(crate) fn encode_properties(sections: &Sections<'_>, headers: &mut HeaderWri
     let [message_id, correlation_id] = headers.put_sections(sections);
     let is_link = headers.dialect == Dialect::Link;
     let reply_to = fields[property::REPLY_TO].as_text().map(queue_name);
+    // The pseudo-queue names no requester here, and a shovel could never publish such a message.
+    let reply_to = reply_to.filter(|queue| **queue != *names::REPLY_PSEUDO_QUEUE);
     let ttl_max = if is_link { u32::MAX.into() } else { u64::MAX };
     let expiration = unsigned(header[header::TTL]).map(|ms| ms.min(ttl_max).to_string());
     let kind = if sections.body.kind == SectionKind::Data {

@@ -10,6 +10,9 @@ pub const MAX_NESTING: usize = 32;
 /// The number of zero-width array elements that [`Elements::iter_bounded`] yields.
 const MAX_ZERO_WIDTH_ELEMENTS: usize = 16;
 
+/// The format codes of the values that have no payload.
+const ZERO_WIDTH: std::ops::RangeInclusive<u8> = 0x40..=0x45;
+
 /// The format code that introduces a descriptor.
 pub(crate) const DESCRIBED: u8 = 0x00;
 
@@ -117,10 +120,22 @@ impl<'a> Value<'a> {
     /// # Errors
     /// Fails if the value or anything nested in it is malformed.
     pub fn decode(input: &'a [u8]) -> Result<(Self, &'a [u8]), DecodeError> {
+        Self::decode_at(input, 0, EmptyArrays::Lenient)
+    }
+
+    /// Like [`Self::decode`], for the value of a message section.
+    pub(crate) fn decode_in_section(input: &'a [u8]) -> Result<(Self, &'a [u8]), DecodeError> {
+        Self::decode_at(input, 1, EmptyArrays::Strict)
+    }
+
+    fn decode_at(
+        input: &'a [u8],
+        depth: usize,
+        empty_arrays: EmptyArrays,
+    ) -> Result<(Self, &'a [u8]), DecodeError> {
+        Reader(input).validate(None, depth, empty_arrays)?;
         let mut reader = Reader(input);
-        let value = reader.value(0)?;
-        value.validate(0)?;
-        Ok((value, reader.0))
+        Ok((reader.value(0)?, reader.0))
     }
 
     /// Decodes a value that was validated or encoded earlier.
@@ -167,33 +182,6 @@ impl<'a> Value<'a> {
     /// Returns whether this is the numeric or the symbolic form of a descriptor.
     pub(crate) fn is_descriptor(&self, code: u64, symbol: &str) -> bool {
         matches!(self, Self::Ulong(n) if *n == code) || self.as_text() == Some(symbol.as_bytes())
-    }
-
-    fn validate(self, depth: usize) -> Result<(), DecodeError> {
-        if depth > MAX_NESTING {
-            return Err(DecodeError::NestingTooDeep);
-        }
-        if let Self::Described(described) = self {
-            described.descriptor().validate(depth + 1)?;
-            return described.value().validate(depth + 1);
-        }
-        let (Self::List(elements) | Self::Map(elements) | Self::Array(elements)) = self else {
-            return Ok(());
-        };
-        let (format, mut reader) = (elements.format(), Reader(elements.bytes));
-        while format.is_some() && reader.u8()? == DESCRIBED {
-            reader.value(0)?.validate(depth + 1)?;
-        }
-        if !elements.is_zero_width() {
-            for _ in 0..elements.count {
-                reader.element(format)?.validate(depth + 1)?;
-            }
-        }
-        if reader.0.is_empty() {
-            Ok(())
-        } else {
-            Err(DecodeError::CountMismatch)
-        }
     }
 }
 
@@ -262,7 +250,8 @@ impl<'a> Elements<'a> {
 
     /// Returns whether the elements occupy no bytes, so that the input does not bound their count.
     fn is_zero_width(self) -> bool {
-        matches!(self.format(), Some(0x40..=0x45))
+        self.format()
+            .is_some_and(|format| ZERO_WIDTH.contains(&format))
     }
 }
 
@@ -286,10 +275,87 @@ impl<'a> Described<'a> {
     }
 }
 
-/// Reads values from the front of a slice. It does not look inside lists, maps and arrays.
+/// The contents that an array without elements may have.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EmptyArrays {
+    /// Any bytes, because some encoders omit the constructor.
+    Lenient,
+    /// Exactly one constructor. A message is forwarded unchanged, and some clients ignore an array's
+    /// size. They would read other contents as further fields, such as an unchecked `user-id`.
+    Strict,
+}
+
+/// Reads values from the front of a slice. Only validation looks inside lists, maps and arrays.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
+    /// Advances past one value, and checks it at every depth in a single pass. `format` is the format
+    /// code of an array's element.
+    fn validate(
+        &mut self,
+        format: Option<u8>,
+        depth: usize,
+        empty_arrays: EmptyArrays,
+    ) -> Result<(), DecodeError> {
+        if depth > MAX_NESTING {
+            return Err(DecodeError::NestingTooDeep);
+        }
+        match format.map_or_else(|| self.u8(), Ok)? {
+            DESCRIBED => (0..2).try_for_each(|_| self.validate(None, depth + 1, empty_arrays)),
+            format @ (0xe0 | 0xf0) => {
+                let Elements { count, bytes, .. } = self.compound(format)?;
+                Reader(bytes).validate_array(count, depth + 1, empty_arrays)
+            }
+            format => {
+                let (Value::List(elements) | Value::Map(elements)) = self.payload(format, 0)?
+                else {
+                    return Ok(());
+                };
+                Reader(elements.bytes).validate_rest(elements.count, None, depth + 1, empty_arrays)
+            }
+        }
+    }
+
+    /// Checks that the input consists of a constructor and `count` elements.
+    fn validate_array(
+        mut self,
+        count: u32,
+        depth: usize,
+        empty_arrays: EmptyArrays,
+    ) -> Result<(), DecodeError> {
+        if count == 0 && empty_arrays == EmptyArrays::Lenient {
+            return Ok(());
+        }
+        while let Some(descriptor) = self.0.strip_prefix(&[DESCRIBED]) {
+            self.0 = descriptor;
+            self.validate(None, depth, empty_arrays)?;
+        }
+        let format = self.constructor(depth)?;
+        let count = if ZERO_WIDTH.contains(&format) {
+            0
+        } else {
+            count
+        };
+        self.validate_rest(count, Some(format), depth, empty_arrays)
+    }
+
+    /// Checks that the input consists of `count` values.
+    fn validate_rest(
+        mut self,
+        count: u32,
+        format: Option<u8>,
+        depth: usize,
+        empty_arrays: EmptyArrays,
+    ) -> Result<(), DecodeError> {
+        for _ in 0..count {
+            self.validate(format, depth, empty_arrays)?;
+        }
+        self.0
+            .is_empty()
+            .then_some(())
+            .ok_or(DecodeError::CountMismatch)
+    }
+
     fn element(&mut self, format: Option<u8>) -> Result<Value<'a>, DecodeError> {
         match format {
             Some(format) => self.payload(format, 0),
@@ -373,7 +439,7 @@ impl<'a> Reader<'a> {
     fn uniform(&mut self, format: u8, depth: usize) -> Result<Elements<'a>, DecodeError> {
         let Elements { count, bytes, .. } = self.compound(format)?;
         let mut contents = Reader(bytes);
-        let constructor = contents.skip_constructor(depth);
+        let constructor = contents.constructor(depth);
         // Some encoders omit the constructor of an empty array.
         if count == 0 && (constructor.is_err() || !contents.0.is_empty()) {
             return Ok(Elements::default());
@@ -386,8 +452,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Advances past any descriptors and a defined format code.
-    fn skip_constructor(&mut self, depth: usize) -> Result<(), DecodeError> {
+    /// Skips any descriptors, and reads a defined format code.
+    fn constructor(&mut self, depth: usize) -> Result<u8, DecodeError> {
         let mut format = self.u8()?;
         while format == DESCRIBED {
             self.skip_value(depth + 1)?;
@@ -395,7 +461,7 @@ impl<'a> Reader<'a> {
         }
         match Reader(&[]).payload(format, depth) {
             Err(unknown @ DecodeError::UnknownFormat(_)) => Err(unknown),
-            Ok(_) | Err(_) => Ok(()),
+            Ok(_) | Err(_) => Ok(format),
         }
     }
 

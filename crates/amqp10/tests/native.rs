@@ -340,7 +340,6 @@ fn properties_for_amqp091_omit_values_without_a_counterpart() {
         ["x-both", "timestamp_in_ms"].map(|name| headers.get(name)),
         [Some(Field::I32(1)), Some(Field::I64(1234))]
     );
-    assert_eq!(incoming.cc_keys().collect::<Vec<_>>(), [b"c"]);
     assert_eq!(delivery_time_ms(incoming.native()), Some(5678));
 }
 
@@ -384,6 +383,71 @@ fn invalid_or_oversized_metadata_is_refused() {
         IncomingMessage::parse(SUBJECT, 0).err(),
         Some(DecodeError::MissingBody.into())
     );
+}
+
+/// rhea reads the contents of an array without regard to its size.
+#[test]
+fn empty_array_cannot_hide_a_user_id() {
+    let hidden = with_user_id(Value::Binary(b"admin"));
+    let in_body = [
+        &[0, 0x53, 0x77, 0xe0, hidden.len() as u8 + 2, 0, 0x40][..],
+        &hidden,
+    ]
+    .concat();
+    let after_constructor = b"\0\x53\x73\xc0\x0d\x02\xe0\x09\0\x40\xa0\x05admin\x40";
+    let without_constructor = b"\0\x53\x73\xc0\x0c\x03\xe0\x01\0\x40\xa0\x05admin";
+    for (sent, expected) in [
+        (in_body, DecodeError::CountMismatch),
+        (
+            [after_constructor, DATA].concat(),
+            DecodeError::CountMismatch,
+        ),
+        ([without_constructor, DATA].concat(), DecodeError::Truncated),
+    ] {
+        assert!(Value::decode(&sent).is_ok());
+        assert_eq!(
+            IncomingMessage::parse(&sent, 0).err(),
+            Some(expected.into())
+        );
+    }
+    assert!(IncomingMessage::parse(b"\0\x53\x77\xe0\x02\0\xa3", 0).is_ok());
+}
+
+#[test]
+fn list_that_ends_in_nan_counts_towards_the_limit() {
+    let nulls_and_nan = value(b"\xc0\x10\x02\xf0\0\0\0\x05\0\0\x0f\0\x40\x72\x7f\xc0\0\0");
+    for (entries, fits) in [(1, true), (2, false)] {
+        let sent = [&annotations(&vec![("x-a", nulls_and_nan); entries]), DATA].concat();
+        assert_eq!(IncomingMessage::parse(&sent, 0).is_ok(), fits);
+    }
+}
+
+#[test]
+fn tiny_decimal_has_a_short_form() {
+    let decimal = OwnedValue::Decimal {
+        scale: 255,
+        value: 5,
+    };
+    let received = deliver(&Message {
+        properties: &with_headers(&OwnedTable::from_iter([("x-a", decimal)])),
+        native: Native::NONE,
+        ..stored(&IncomingMessage::parse(DATA, 0).unwrap())
+    });
+    let annotations = Sections::parse(&received).unwrap().annotations;
+    assert_eq!(annotations.get(b"x-a"), Some(Value::String(b"5E-255")));
+}
+
+#[test]
+fn names_and_content_types_that_are_not_text_are_left_out() {
+    let properties = b"\xa0\0\x01\xff\0\0\0\x0c\x03x-tF\0\0\0\x03\x01\xffV";
+    let received = deliver(&Message {
+        properties,
+        native: Native::NONE,
+        ..stored(&IncomingMessage::parse(DATA, 0).unwrap())
+    });
+    let sections = Sections::parse(&received).unwrap();
+    assert_eq!(sections.annotations.get(b"x-t"), Some(value(&map(&[]))));
+    assert!(sections.properties.is_empty());
 }
 
 #[test]
@@ -442,7 +506,7 @@ fn modified_outcome_cannot_change_the_route_or_history() {
         "x-delay",
     ];
     let mut entries = reserved.map(|key| (key, Value::Null)).to_vec();
-    entries.push(("x-opt-delivery-time", Value::Uint(5)));
+    entries.push(("x-opt-delivery-time", Value::Timestamp(5)));
     let encoded = map(&entries);
     let headers = OwnedTable::from_iter([("x-opt-delivery-time", OwnedValue::I64(5))]).to_bytes();
     let expected = ModifiedAnnotations {

@@ -26,6 +26,7 @@ pub mod feature_level;
 pub mod group_by;
 pub mod ids;
 pub mod link;
+pub mod long_id;
 pub mod message;
 pub mod metadata;
 pub mod mutant;

@@ -117,9 +117,14 @@ def test_stream_keeps_the_bytes_between_amqp10_and_the_stream_protocol(broker):
         assert receive_intact(session, stream).annotations["x-stream-offset"] == 0
 
 
-def test_group_id_is_the_key_of_a_message_group(broker):
-    session, address = broker.session(), broker.queue(arguments={"x-group-by": "property:app_id"})
-    messages = [Message(name.encode(), properties={"group_id": name[0]}) for name in ("a1", "a2", "b1")]
+@pytest.mark.parametrize(
+    ("key", "field", "identifier"),
+    [("app_id", "group_id", str), ("app_id", "group_id", lambda name: name.rjust(300)), ("correlation_id", "correlation_id", str.encode)],
+    ids=["short", "long", "binary"],
+)
+def test_identifier_is_the_key_of_a_message_group(broker, key, field, identifier):
+    session, address = broker.session(), broker.queue(arguments={"x-group-by": f"property:{key}"})
+    messages = [Message(name.encode(), properties={field: identifier(name[0])}) for name in ("a1", "a2", "b1")]
     assert session.sender(address).send_all(messages) == [ACCEPTED] * 3
     receiver = session.receiver(address)
     first, second = receiver.drain(3)
@@ -127,6 +132,31 @@ def test_group_id_is_the_key_of_a_message_group(broker):
     first.accept()
     receiver.flow(1)
     assert receiver.receive().body == b"a2"
+
+
+def test_consistent_hash_exchange_spreads_binary_identifiers(broker):
+    channel = broker.channel()
+    channel.exchange_declare("hash", "x-consistent-hash", arguments={"hash-property": "message_id"})
+    for queue in "ab":
+        broker.queue(queue)
+        channel.queue_bind(queue, "hash", "1")
+    broker.session().sender("/exchanges/hash").send_all([Message(properties={"message_id": bytes([n])}) for n in range(40)])
+    assert all(channel.bodies(queue) for queue in "ab")
+
+
+def test_reply_to_of_the_pseudo_queue_does_not_stop_a_shovel(broker):
+    session, uri, target = broker.session(), f"amqp:///{broker.vhost}", broker.queue("to")
+    assert session.sender(broker.queue("from")).send(Message(b"m", properties={"reply_to": "amq.rabbitmq.reply-to"})) == ACCEPTED
+    broker.api.put("parameters", "shovel", broker.vhost, "s", body={"value": {"src-uri": uri, "src-queue": "from", "dest-uri": uri, "dest-queue": "to"}})
+    assert session.receiver(target, credit=1).receive().body == b"m"
+
+
+def test_message_is_intact_after_consuming_to_a_file_and_importing(broker, tmp_path):
+    session, saved = broker.session(), tmp_path / "saved.jsonl"
+    send(session, broker.queue())
+    saved.write_text(warrenctl(broker.node, "--vhost", broker.vhost, "-o", "json", "message", "consume", "q", "--count", "1").stdout)
+    warrenctl(broker.node, "message", "import", saved)
+    receive_intact(session, "q")
 
 
 def test_amqp091_publisher_cannot_supply_properties_in_an_encoded_body(broker):

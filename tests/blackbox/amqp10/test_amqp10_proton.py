@@ -24,3 +24,11 @@ def test_proton_sends_releases_and_accepts(broker):
     assert (received.first_acquirer, received.annotations[symbol("x-routing-key")]) == (False, "orders")
     connection.close()
     assert broker.channel().get("orders") is None
+
+
+def test_proton_decodes_amqp091_headers_whose_names_are_not_ascii(broker):
+    address, headers = broker.queue(), {"x-größe": 1, "x-prices": {"café": 2}, "x-death": [{"reason": "refusé", "é": 3}]}
+    broker.channel().publish_confirmed("", "q", b"m", properties={"headers": headers})
+    received = Message()
+    received.decode(broker.session().receiver(address, credit=1).receive().payload)
+    assert (received.properties, received.annotations["x-prices"]) == ({"x-größe": 1}, {"café": 2})

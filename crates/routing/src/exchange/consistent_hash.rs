@@ -25,6 +25,7 @@ use crate::text;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use warren_model::Refusal;
+use warren_model::long_id::LongId;
 use warren_protocol::{Table, Value};
 
 /// RabbitMQ's limit.
@@ -170,6 +171,8 @@ impl ConsistentHash {
     fn key(&self, lookup: &MatchContext<'_, '_>) -> Result<u64, BadProperties> {
         let mut hash = StableHasher::new();
         let parsed = || lookup.message.parsed();
+        let id =
+            |id: LongId| parsed().map(|parsed| id.read(&parsed.properties).unwrap_or_default());
         match &self.input {
             HashInput::RoutingKey => hash.write(lookup.message.first_key()),
             HashInput::Header(name) => {
@@ -177,20 +180,8 @@ impl ConsistentHash {
                     hash_value(&mut hash, value);
                 }
             }
-            HashInput::MessageId => hash.write(
-                parsed()?
-                    .properties
-                    .message_id
-                    .unwrap_or_default()
-                    .as_bytes(),
-            ),
-            HashInput::CorrelationId => hash.write(
-                parsed()?
-                    .properties
-                    .correlation_id
-                    .unwrap_or_default()
-                    .as_bytes(),
-            ),
+            HashInput::MessageId => hash.write(id(LongId::Message)?),
+            HashInput::CorrelationId => hash.write(id(LongId::Correlation)?),
             HashInput::Timestamp => {
                 if let Some(seconds) = parsed()?.properties.timestamp {
                     hash.write(seconds.to_string().as_bytes());

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use warren_model::group_by::{GroupBy, GroupProperty};
+use warren_model::long_id::LongId;
 use warren_model::message::Message;
 use warren_protocol::{Properties, Value};
 
@@ -45,12 +46,12 @@ fn header_key(value: Value<'_>) -> Option<Cow<'_, [u8]>> {
 fn property_key<'a>(properties: &Properties<'a>, property: GroupProperty) -> Option<Cow<'a, [u8]>> {
     let value = match property {
         GroupProperty::Timestamp => return properties.timestamp.map(text),
-        GroupProperty::MessageId => properties.message_id,
-        GroupProperty::CorrelationId => properties.correlation_id,
+        GroupProperty::MessageId => return LongId::Message.read(properties).map(Cow::from),
+        GroupProperty::CorrelationId => return LongId::Correlation.read(properties).map(Cow::from),
         GroupProperty::Type => properties.kind,
         GroupProperty::ReplyTo => properties.reply_to,
         GroupProperty::UserId => properties.user_id,
-        GroupProperty::AppId => properties.app_id,
+        GroupProperty::AppId => return LongId::Group.read(properties).map(Cow::from),
     };
     Some(value?.as_bytes().into())
 }
