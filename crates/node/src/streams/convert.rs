@@ -8,6 +8,10 @@ use super::StreamBatch;
 use warren_model::message::Message;
 use warren_model::stream::{Amqp10Entry, StreamPayload};
 
+// Filters apply to the AMQP 1.0 form of a message, whichever protocol has published it.
+pub(crate) use warren_amqp10::filter::{Condition, Selection};
+pub(crate) use warren_amqp10::filter_sections;
+
 const WINDOW_BYTES_MIN: usize = 16 << 10;
 const FIRST_WINDOW_BYTES: usize = 64 << 10;
 /// The factor by which a window grows or shrinks.

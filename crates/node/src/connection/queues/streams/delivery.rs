@@ -6,7 +6,7 @@
 use super::task::TaskCommand;
 use super::{BATCH_BYTES_MIN, QueueClient, StreamConsumer};
 use crate::cluster::inbox::{InboxMessage, StreamEvent};
-use crate::streams::convert::BatchMessages;
+use crate::streams::convert::{BatchMessages, filter_sections};
 use crate::streams::output::{Allowance, ReaderOutput};
 use warren_host::{ConsumerDelivery, Consuming as _, DeliveryHistory, QueueSession};
 use warren_model::message::Message;
@@ -212,7 +212,7 @@ impl QueueClient {
                     break;
                 }
                 let verdict = consumer.condition.as_ref().map(|condition| {
-                    let sections = warren_amqp10::filter_sections(&message, &mut sections);
+                    let sections = filter_sections(&message, &mut sections);
                     condition.evaluate(&sections, self.handles.cluster.clock.now_ms())
                 });
                 if verdict.is_none_or(|verdict| verdict.is_match) {
