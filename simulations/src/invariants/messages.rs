@@ -3,7 +3,7 @@
 //! - Every delivered message was published with the same exchange, routing key and body, and
 //!   matches a binding that existed at some point.
 //! - A message is delivered twice only with the redelivered flag.
-//! - Messages arrive in the order in which their publisher sent them.
+//! - Messages arrive in the order in which their publisher sent them, on one channel or link.
 //! - A nacked message is never delivered.
 //! - Every confirmed message has been delivered and acked once the queues are drained.
 //!
@@ -18,6 +18,7 @@ use crate::message::MessageId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
+use warren_amqp10_client::LinkId;
 
 /// How long after a disturbance in-flight messages may still arrive late.
 const LATE_MAX: Duration = Duration::from_secs(4);
@@ -74,8 +75,10 @@ pub struct Messages {
     delivered_new: BTreeSet<(String, MessageId)>,
     /// Messages that were requeued and not yet redelivered, with the time of the requeue, by queue.
     requeued: BTreeMap<String, BTreeMap<MessageId, Duration>>,
-    /// The latest message delivered, by consumer and publisher.
-    latest: BTreeMap<(u32, u32), MessageId>,
+    /// The latest message delivered, by consumer, publisher and link.
+    latest: BTreeMap<(u32, u32, Option<LinkId>), MessageId>,
+    /// The link of each AMQP 1.0 message.
+    links: BTreeMap<MessageId, LinkId>,
     no_ack_losses: NoAckLosses,
     /// The publish times of the messages that a lossy operation may have cost each queue.
     losses: Vec<(String, Range<Duration>)>,
@@ -110,6 +113,11 @@ impl Messages {
                 confirm: ConfirmState::Unknown,
             },
         );
+    }
+
+    /// Records the link of a publish. AMQP 1.0 orders only the messages of one link.
+    pub(crate) fn sent_on(&mut self, id: MessageId, link: LinkId) {
+        self.links.insert(id, link);
     }
 
     /// Records a publisher confirm.
@@ -231,6 +239,7 @@ impl Messages {
         let first = MessageId { number: 0, ..id };
         let overtaken = waiting
             .range(first..id)
+            .filter(|(earlier, _)| self.links.get(earlier) == self.links.get(&id))
             .find(|(_, at)| **at + REQUEUE_TIME < now && disturbed + LATE_MAX <= **at);
         match overtaken {
             None => Ok(()),
@@ -384,7 +393,11 @@ impl Messages {
         }
         let latest = self
             .latest
-            .entry((delivery.consumer, id.publisher))
+            .entry((
+                delivery.consumer,
+                id.publisher,
+                self.links.get(&id).copied(),
+            ))
             .or_insert(id);
         if latest.number > id.number && (delivery.durable || disturbed + LATE_MAX <= at) {
             return Err(format!(

@@ -97,6 +97,7 @@ impl Links {
         let sender = self.senders.entry((!self.is_anonymous).then_some(address));
         let link =
             sender.or_insert_with_key(|address| self.client.attach_sender(address.as_deref()));
+        state.messages.sent_on(id, *link);
         self.unsent = Some((*link, id, payload));
     }
 
