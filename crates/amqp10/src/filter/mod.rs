@@ -34,6 +34,9 @@ pub const CAPABILITIES: Symbols<'static> =
 /// The consumer argument that holds the encoded filter set.
 const ARGUMENT: &str = "filter-set";
 
+/// The memory of a filter value besides its text, in the copies of a reader and its waiting read.
+const VALUE_OVERHEAD: usize = 128;
+
 /// The result of negotiating the filters of a link from a stream.
 #[derive(Clone, Debug, Default)]
 pub struct StreamSource {
@@ -66,6 +69,21 @@ struct FilterSet {
 }
 
 impl StreamSource {
+    /// Estimates the memory that the filter values of a set take beyond their encoded size.
+    #[must_use]
+    pub fn overhead(filter_set: Elements<'_>) -> usize {
+        let values = filter_set.pairs().map(|(_, mut filter)| {
+            if let Value::Described(described) = filter {
+                filter = described.value();
+            }
+            let (Value::List(values) | Value::Array(values)) = filter else {
+                return 0;
+            };
+            values.len()
+        });
+        values.sum::<usize>() * VALUE_OVERHEAD
+    }
+
     /// Keeps the valid filters. Of two that exclude each other, the later one applies.
     #[must_use]
     pub fn new(filter_set: Elements<'_>) -> Self {
