@@ -141,3 +141,16 @@ def test_timed_out_link_resumes_when_the_client_settles(session):
     assert (receiver.echo().available, receiver.deliveries) == (1, [])
     delivery.accept()
     assert receiver.receive().body == b"m"
+
+
+def test_delayed_exchange_delays_a_dead_letter_with_failed_deliveries(broker):
+    broker.queue("dead")
+    broker.queue("q", "quorum", {"x-dead-letter-exchange": "later"})
+    broker.api.put("exchanges", broker.vhost, "later", body={"type": "x-delayed-message", "arguments": {"x-delayed-type": "fanout"}})
+    broker.api.post("bindings", broker.vhost, "e", "later", "q", "dead", body={})
+    session = broker.session()
+    for body, delay_ms in (b"late", 3_600_000), (b"soon", 1):
+        assert session.sender(QUEUE).send(Message(body, annotations={"x-delay": delay_ms})) == ACCEPTED
+        receive(session).settle(REJECTED)
+    letter = receive(session, DEAD)
+    assert (letter.body, letter.message.header["delivery_count"]) == (b"soon", 1)

@@ -32,8 +32,7 @@ use warren_model::message::Message;
 use warren_model::metadata::RecordFlags;
 use warren_model::queue_settings::{DeadLetterStrategy, Overflow};
 use warren_model::{NodeId, QueueId, QueueRef, mutant};
-use warren_protocol::Properties;
-use warren_queue::death::{DeadLetterPublish, Death};
+use warren_queue::death::{DeadLetterPublish, Death, with_exchange_delay};
 use warren_queue::delivery_state::DeathReason;
 use warren_queue::leader::{DeadLetterBatch, QueueDefinition};
 use warren_queue::{DeadLetter, DeadLetterOutcome};
@@ -412,12 +411,7 @@ impl ForwarderTask {
         if ids.is_empty() {
             return None;
         }
-        let headers = Properties::parse(Message::read(record, 0).ok()?.properties)
-            .ok()?
-            .headers?;
-        let mut record = record.to_vec();
-        RecordFlags::for_publish(headers, true).set_in(&mut record);
-        Some((record.into(), ids))
+        Some((with_exchange_delay(record)?.into(), ids))
     }
 
     /// Adds a dead letter to the backlogs of the targets in `self.route`. The routing table must

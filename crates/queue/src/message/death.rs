@@ -47,6 +47,27 @@ pub struct DeadLetterPublish {
     pub excluded_queues: Vec<Vec<u8>>,
 }
 
+/// Returns the copy of a [`DeadLetterPublish::record`] for the queues behind a delayed-message
+/// exchange, or `None` if it has no headers.
+pub fn with_exchange_delay(record: &[u8]) -> Option<Vec<u8>> {
+    let message = Message::read(record, 0).ok()?;
+    let headers = Properties::parse(message.properties).ok()?.headers?;
+    // The header extension must be rebuilt, because it has no delay and overrides the headers.
+    let mut copy = Vec::with_capacity(record.len());
+    message.append(&mut copy);
+    (RecordFlags::of(record) | RecordFlags::for_publish(headers, true)).set_in(&mut copy);
+    write_counts(DeliveryCounts::of(record), &mut copy);
+    Some(copy)
+}
+
+/// Stores the failed deliveries, if there are any, in a record that has its final flags.
+fn write_counts(counts: DeliveryCounts, record: &mut Vec<u8>) {
+    if counts.failures > 0 {
+        record.reserve_exact(RecordMetadata::EXTENSION_BYTES_MAX);
+        RecordMetadata::of(record).write_with_counts(counts, record, 0);
+    }
+}
+
 impl Death<'_> {
     /// Builds the dead letter for `record`. Returns `None` if the record is malformed.
     pub fn dead_letter(
@@ -115,10 +136,7 @@ impl Death<'_> {
         if is_replaced || target.routing_key.is_some() {
             RecordFlags::KEYS_REPLACED.set_in(&mut record);
         }
-        if counts.failures > 0 {
-            record.reserve_exact(RecordMetadata::EXTENSION_BYTES_MAX);
-            RecordMetadata::of(&record).write_with_counts(counts, &mut record, 0);
-        }
+        write_counts(counts, &mut record);
         let excluded_queues = self.cycle_queues(&history);
         Some(DeadLetterPublish {
             record,
