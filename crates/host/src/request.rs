@@ -60,7 +60,8 @@ pub enum HostRequest {
     /// deletes everything that is exclusive to the session.
     Fence,
     /// Waits until the session's earlier settlements in replicated queues are committed. Reply:
-    /// [`HostReply::Done`], or a refusal if some were given up for lack of a leader.
+    /// [`HostReply::Done`]. After the first such request, the host closes the connection if it must
+    /// give up any settlement for lack of a leader.
     AwaitSettlements,
     /// Gets the open questions answered; see [`crate::Identity::has_open_questions`]. Reply:
     /// [`HostReply::Done`].

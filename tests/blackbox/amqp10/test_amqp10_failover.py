@@ -6,10 +6,11 @@ import signal
 
 import pytest
 
-from amqp10_client import Client
+from amqp10_client import SECOND, Client, Closed
 from amqp10_types import ACCEPTED, Symbol, modified
 from launcher import TIMEOUT_S, Cluster
 from replicated import bodies
+from targets import eventually
 
 
 @pytest.fixture(scope="module")
@@ -86,3 +87,19 @@ def test_link_to_a_classic_queue_whose_only_node_is_down_is_detached(tmp_path):
         receiver = first.receiver(address, credit=1)
         cluster.kill(leader)
         assert receiver.wait_detached().condition == "amqp:illegal-state"
+
+
+@pytest.mark.slow
+def test_connection_ends_if_outcomes_in_mode_second_find_no_leader(tmp_path):
+    with Cluster(tmp_path, 3, {"cluster.replicas": 1}, shards=1) as cluster, survivors(cluster, replicas=1) as (address, leader, (first, _)):
+        assert first.sender(address).send_all(bodies(1, 2)) == [ACCEPTED] * 2
+        deliveries = first.receiver(address, credit=2, rcv_settle_mode=SECOND).take(2)
+        first.dispositions.clear()
+        cluster.kill(leader)
+        others = [cluster.nodes[node - 1] for node in cluster.all() if node != leader]
+        eventually(lambda: all("warren_links 1" in node.metrics().splitlines() for node in others), TIMEOUT_S, "the links to the leader are down")
+        for delivery in deliveries:
+            delivery.settle(ACCEPTED, settled=False)
+        with pytest.raises(Closed, match="internal-error"):
+            first.client.wait(lambda: first.dispositions)
+        assert first.dispositions == []

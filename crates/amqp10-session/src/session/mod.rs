@@ -198,7 +198,7 @@ impl Session {
         connection: &mut ConnectionCore,
         host: &mut impl Host,
     ) -> Result {
-        self.core.write_settled_responses(id, &reply, connection);
+        self.core.write_settled_responses(id, connection);
         for handle in self.core.releases.complete(id) {
             self.with_link(handle, connection, host, |link, _| {
                 link.complete_release();

@@ -8,10 +8,9 @@ use crate::connection::ConnectionCore;
 use crate::error::{ProtocolError, Result};
 use std::collections::BTreeSet;
 use warren_amqp10::{
-    DeliveryState, Disposition, Frame, FrameBody, MessageError, Modified, ModifiedAnnotations,
-    Performative, Role, condition,
+    DeliveryState, Disposition, MessageError, Modified, ModifiedAnnotations, Role, condition,
 };
-use warren_host::{ANNOTATION_BYTES_MAX, Host, HostReply, Modification};
+use warren_host::{ANNOTATION_BYTES_MAX, Host, Modification};
 use warren_model::Settlement;
 
 /// The size of a session's waiting responses to unsettled dispositions at which input pauses.
@@ -140,25 +139,11 @@ impl SessionCore {
         self.settled_responses.next.len() >= SETTLED_RESPONSE_BYTES_MAX
     }
 
-    /// Writes the responses that have waited for request `id`. If the host has given up on their
-    /// settlements, the messages may be delivered again, so the responses say `released`.
-    pub(super) fn write_settled_responses(
-        &mut self,
-        id: u64,
-        reply: &HostReply,
-        connection: &mut ConnectionCore,
-    ) {
+    /// Writes the responses that have waited for request `id`.
+    pub(super) fn write_settled_responses(&mut self, id: u64, connection: &mut ConnectionCore) {
         let responses = self.settled_responses.complete(id);
-        let mut rest = if self.has_failed { &[] } else { &responses[..] };
-        if !matches!(reply, HostReply::Refused(_)) {
-            return connection.out.extend_from_slice(rest);
-        }
-        while let Ok(Some((frame, len))) = Frame::decode(rest, u32::MAX) {
-            if let FrameBody::Amqp(Performative::Disposition(mut response)) = frame.body {
-                response.state = Some(DeliveryState::Released);
-                response.encode(self.channel, &mut connection.out);
-            }
-            rest = &rest[len..];
+        if !self.has_failed {
+            connection.out.extend_from_slice(&responses);
         }
     }
 

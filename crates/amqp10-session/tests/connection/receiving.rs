@@ -136,7 +136,7 @@ fn unsettled_disposition_is_answered_after_its_own_commit() {
     assert_eq!(peer.step(), "");
     peer.complete_request(0);
     assert_eq!(peer.step(), "Accepted 0..=0");
-    assert_eq!(peer.refuse_request().run(), "Released 1..=1");
+    assert_eq!(peer.run(), "Accepted 1..=1");
 }
 
 #[test]

@@ -21,14 +21,18 @@ use warren_model::{NodeId, QueueId, ShardId, mutant};
 /// How long to wait for the outcome of a batch that a leader may have received.
 pub(crate) const OUTCOME_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A batch that was sent to a leader of this shard got no outcome in time.
+/// Why the session cannot report the outcome of a batch for this shard.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error(
-    "shard {} has not responded for {} s; the outcome of the last publishes is unknown",
-    (.0).0,
-    OUTCOME_TIMEOUT.as_secs()
-)]
-pub(crate) struct OutcomeUnknown(ShardId);
+pub(crate) enum OutcomeUnknown {
+    #[error(
+        "shard {} has not responded for {} s; the outcome of the last publishes is unknown",
+        (.0).0,
+        OUTCOME_TIMEOUT.as_secs()
+    )]
+    NoResponse(ShardId),
+    #[error("shard {} has no leader; the last settled messages may be delivered again", (.0).0)]
+    SettlementsDropped(ShardId),
+}
 
 /// The items of a batch that await an outcome, in order. Each item index is stored with its tag's
 /// fields inline, which takes a third less memory than a nested [`PublishTag`].
@@ -381,7 +385,8 @@ impl Publisher {
     }
 
     /// Refuses batches that timed out waiting for a leader. Returns an error if a leader may have
-    /// received an overdue batch: its outcome is then unknown, and the session must end.
+    /// received an overdue batch: its outcome is then unknown, and the session must end. The same
+    /// applies to overdue settlements that the session confirms to its client.
     pub(crate) fn expire_batches(&mut self) -> Result<(), OutcomeUnknown> {
         if self.to_shards.values().all(|to| to.in_flight.is_empty()) {
             debug_assert!(!self.in_flight.is_empty() || self.in_flight_bytes == 0);
@@ -396,7 +401,7 @@ impl Publisher {
                 continue;
             };
             if first.sent && now >= first.since + OUTCOME_TIMEOUT {
-                return Err(OutcomeUnknown(*shard));
+                return Err(OutcomeUnknown::NoResponse(*shard));
             }
             let unsent = to
                 .in_flight
@@ -407,6 +412,7 @@ impl Publisher {
             // all.
             let refused = to.in_flight.split_off(&from);
             to.last = from - 1;
+            let has_settlements = refused.values().any(|b| !b.batch.settled.is_empty());
             for (_, batch) in refused {
                 self.in_flight_bytes -= batch.batch.block.len();
                 self.unfinished_items -= batch.batch.items.len();
@@ -415,6 +421,10 @@ impl Publisher {
                 self.annotation_bytes -= batch.annotation_bytes;
                 self.receipts
                     .extend(batch.receipts.iter().map(|&r| (r, false)));
+            }
+            // The next receipt would otherwise confirm these settlements too.
+            if has_settlements && self.confirms_settlements {
+                return Err(OutcomeUnknown::SettlementsDropped(*shard));
             }
         }
         Ok(())
@@ -512,6 +522,7 @@ impl Publisher {
     /// Requests `receipt` for each shard's last in-flight batch with a settlement. Returns the number
     /// of those batches.
     pub(crate) fn request_receipts(&mut self, receipt: u64) -> usize {
+        self.confirms_settlements = true;
         let mut count = 0;
         for to in self.to_shards.values_mut() {
             let mut batches = to.in_flight.values_mut();

@@ -154,6 +154,8 @@ pub(crate) struct Publisher {
     last_batch: u64,
     outcomes: Vec<(PublishTag, ItemOutcome)>,
     receipts: Vec<(u64, bool)>,
+    /// Whether the session has used [`Self::request_receipts`].
+    confirms_settlements: bool,
     /// The workers that hold state for this session.
     contacted_workers: BTreeSet<WorkerAddress>,
     pub(crate) firehose: firehose::Firehose,
@@ -184,6 +186,7 @@ impl Publisher {
             last_batch: 0,
             outcomes: Vec::new(),
             receipts: Vec::new(),
+            confirms_settlements: false,
             contacted_workers: BTreeSet::new(),
             firehose: firehose::Firehose::default(),
         }

@@ -253,8 +253,8 @@ impl QueueClient {
         for (id, is_settled) in self.publisher.receipts() {
             if let Some(get) = self.pending_gets.remove(&id) {
                 self.complete_get(session, &get, is_settled);
-            } else {
-                self.handle_receipt(id, is_settled);
+            } else if is_settled {
+                self.handle_receipt(id);
             }
         }
         // Frames that were queued behind a get have now been processed, and there may be no further

@@ -3,7 +3,6 @@
 use super::QueueClient;
 use std::collections::btree_map::Entry;
 use warren_host::HostReply;
-use warren_model::Refusal;
 
 /// A request that waits for one receipt from each of several shards.
 pub(super) struct AwaitedReceipts {
@@ -32,19 +31,14 @@ impl QueueClient {
         }
     }
 
-    pub(super) fn handle_receipt(&mut self, receipt: u64, is_settled: bool) {
+    pub(super) fn handle_receipt(&mut self, receipt: u64) {
         let Entry::Occupied(mut awaited) = self.awaited_receipts.entry(receipt) else {
             return;
         };
         awaited.get_mut().remaining -= 1;
-        let reply = match (is_settled, awaited.get().remaining) {
-            (true, 0) => HostReply::Done,
-            (true, _) => return,
-            (false, _) => HostReply::Refused(Refusal::not_found(
-                "the queue has no leader; its settled messages will be delivered again",
-            )),
-        };
-        let AwaitedReceipts { channel, id, .. } = awaited.remove();
-        self.reply_through_inbox(channel, id, reply);
+        if awaited.get().remaining == 0 {
+            let AwaitedReceipts { channel, id, .. } = awaited.remove();
+            self.reply_through_inbox(channel, id, HostReply::Done);
+        }
     }
 }
