@@ -10,7 +10,7 @@
 //!   the queue's settings. It works on positions and reads a record only when it needs one.
 //! - [`stream`] adds a stream's offsets, retention and deduplication. [`stream_read`] plans and
 //!   performs its reads on any replica.
-//! - [`link`] has the messages of consumers with link credit.
+//! - [`protocol::link`] has the messages of consumers with link credit.
 //! - [`load`] has the requests with which a restore fills queues.
 //! - [`leader`] contains `QueueLeader`, which serves all queues of a shard, or all unreplicated
 //!   queues of one queue worker. It turns messages from sessions ([`protocol`]) into log
@@ -26,7 +26,6 @@
 mod codec;
 mod format;
 pub mod leader;
-pub mod link;
 pub mod load;
 mod message;
 pub mod protocol;

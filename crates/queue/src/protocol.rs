@@ -9,12 +9,14 @@
 // rkyv's derive generates public archived types that cannot be documented.
 #![allow(missing_docs)]
 
-use crate::link::{LinkNotice, LinkRequest};
+pub mod link;
+
 use crate::load::{LoadRequest, LoadResponse};
 use crate::stats::GroupStats;
 use crate::stream::{StreamRequest, StreamResponse};
 use crate::types::delivery_state::DeathReason;
 use bytes::Bytes;
+use link::{LinkNotice, LinkRequest};
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::{

@@ -5,7 +5,7 @@ use super::{BATCH_BYTES, BatchTarget, Publisher};
 use crate::cluster::wire::SettlementItem;
 use warren_model::consumer::Modification;
 use warren_model::{QueueId, Settlement, ShardId};
-use warren_queue::link::encode_modification;
+use warren_queue::protocol::link::encode_modification;
 
 /// The maximum bytes of annotations without an outcome. The publish window cannot bound them: it does
 /// not hold settlements back, and one frame can annotate any number of messages.

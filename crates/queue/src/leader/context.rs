@@ -8,7 +8,7 @@ use super::served::ServedQueue;
 use super::{DeadLetterBatch, LeaderEnv, LeaderOutput, Outbox, StepContext, StepTime};
 use crate::format::entry::record_at;
 use crate::format::stored;
-use crate::link::{LinkEvent, LinkNotice};
+use crate::protocol::link::{LinkEvent, LinkNotice};
 use crate::protocol::{Deliveries, ToSession};
 use crate::queue::{
     DeadLetter, Delivery, EventSink, QueueEnv, Record, RecordBuffer, WantedRecords,

@@ -1,7 +1,7 @@
-//! Handles the requests and the modifying settlements of link consumers; see [`crate::link`].
+//! Handles the requests and the modifying settlements of link consumers; see [`crate::protocol::link`].
 
 use super::{QueueLeader, StepContext};
-use crate::link::{LinkRequest, decode_modification};
+use crate::protocol::link::{LinkRequest, decode_modification};
 use crate::protocol::{QueueRequest, QueueRequestKind, SettlementItem};
 use warren_model::{ConsumerId, SessionId, Settlement};
 

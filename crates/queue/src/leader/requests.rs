@@ -14,7 +14,7 @@ use super::proposals::DeferredAction;
 use super::served::ServedQueue;
 use super::term::ShardTerm;
 use super::{QueueLeader, StepContext};
-use crate::link::LinkEvent;
+use crate::protocol::link::LinkEvent;
 use crate::protocol::{QueueOperation, QueueRequest, QueueRequestKind, QueueResponse, ToSession};
 use crate::queue::{EventSink, QueueEnv, ServiceMode, consumers_of};
 use crate::replica::index::{QueueIndex, USED_BY_CONSUMERS, USED_BY_GETS};

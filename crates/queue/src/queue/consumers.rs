@@ -19,7 +19,7 @@ pub(super) use links::Supply;
 
 use super::unacked::UnackedSet;
 use super::{ConsumeError, EventSink};
-use crate::link::LinkGrant;
+use crate::protocol::link::LinkGrant;
 use election::Seniority;
 use links::Link;
 use std::cmp::Reverse;

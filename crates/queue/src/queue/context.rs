@@ -2,7 +2,7 @@
 //! implements them, which keeps the queue free of I/O.
 
 use super::{DeadLetter, RecordBuffer, WantedRecords};
-use crate::link::LinkEvent;
+use crate::protocol::link::LinkEvent;
 use crate::types::annotations::Annotations;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::DeliveryState;

@@ -3,7 +3,7 @@
 
 use super::consumers::Supply;
 use super::{Queue, QueueChange, QueueEnv, ServiceMode};
-use crate::link::LinkGrant;
+use crate::protocol::link::LinkGrant;
 use crate::types::annotations::Annotations;
 use crate::types::cause::ChangeCause;
 use bytes::Bytes;

@@ -10,7 +10,7 @@ use crate::cluster::wire::{QueueRequestKind, QueueResponse};
 use warren_host::{Consuming, DeliveryHistory, HostReply, LinkFlow, Modification, QueueSession};
 use warren_model::Refusal;
 use warren_model::metadata::{DeliveryCounts, RecordFlags};
-use warren_queue::link::{LinkAttach, LinkEvent, LinkNotice, LinkRequest};
+use warren_queue::protocol::link::{LinkAttach, LinkEvent, LinkNotice, LinkRequest};
 
 /// Reads the history of the record at the start of `record`.
 pub(super) fn history_of(record: &[u8]) -> DeliveryHistory {

@@ -1,12 +1,12 @@
 //! The session's side of a link consumer's credit, which outlives the queue's leaders. The protocol
-//! is described in [`warren_queue::link`].
+//! is described in [`warren_queue::protocol::link`].
 //!
 //! Invariant: at most one report is requested at a time, so a client that sends echoes without
 //! reading cannot fill its inbox.
 
 use warren_host::{LinkFlow, LinkReport};
 use warren_model::mutant;
-use warren_queue::link::LinkGrant;
+use warren_queue::protocol::link::LinkGrant;
 
 #[derive(Debug, Default)]
 pub(super) struct LinkCredit {

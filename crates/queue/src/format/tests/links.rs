@@ -1,8 +1,8 @@
 //! The formats of link consumers and annotations.
 
 use super::*;
-use crate::link::*;
 use crate::message::amend::rewrite_for_link;
+use crate::protocol::link::*;
 use crate::testing::annotations;
 use warren_model::consumer::Modification;
 

@@ -1,7 +1,7 @@
 //! Tests of link credit, drains, echoes and the timeouts of links.
 
 use super::harness::*;
-use crate::link::*;
+use crate::protocol::link::*;
 use crate::protocol::*;
 use crate::testing::plain;
 use warren_model::group_by::GroupBy;

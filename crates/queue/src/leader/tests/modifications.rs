@@ -3,7 +3,7 @@
 use super::harness::*;
 use super::links::TestLink;
 use crate::death::Death;
-use crate::link::{LinkEvent, encode_modification};
+use crate::protocol::link::{LinkEvent, encode_modification};
 use crate::protocol::*;
 use crate::testing::{annotations, headers_of, plain};
 use crate::{CacheLimit, DeadLetterOutcome};

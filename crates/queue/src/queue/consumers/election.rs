@@ -1,7 +1,7 @@
 //! Elects a queue's single active consumer.
 
 use super::Consumers;
-use crate::link::LinkEvent;
+use crate::protocol::link::LinkEvent;
 use crate::queue::EventSink;
 use std::cmp::Reverse;
 use warren_model::{ConsumerId, mutant};

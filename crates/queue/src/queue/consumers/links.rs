@@ -1,9 +1,9 @@
-//! The credit of link consumers; see [`crate::link`].
+//! The credit of link consumers; see [`crate::protocol::link`].
 //!
 //! Cost: each tick visits the links that wait for a report.
 
 use super::{Consumer, Consumers};
-use crate::link::{LinkEvent, LinkGrant};
+use crate::protocol::link::{LinkEvent, LinkGrant};
 use crate::queue::EventSink;
 use warren_model::{ConsumerId, mutant};
 

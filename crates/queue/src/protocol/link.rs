@@ -6,9 +6,6 @@
 //! generation, whose first event is [`LinkEvent::Attached`]. The session drops all deliveries between
 //! its request and that event, and the leader requeues them. Both therefore count the same ones.
 
-// rkyv's derive generates public archived types that cannot be documented.
-#![allow(missing_docs)]
-
 use crate::codec::{ByteReader, put_u32, put_u64};
 use crate::protocol::QueueRequestKind;
 use rkyv::{Archive, Deserialize, Serialize};
