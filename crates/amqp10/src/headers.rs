@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use warren_model::long_id::LongId;
 use warren_protocol::{ShortStr, Table, Value as Field};
 
-/// The converted headers may be this many times larger than the message, plus [`HEADERS_SLACK`].
+/// The converted headers may be this many times larger than their source, plus [`HEADERS_SLACK`].
 /// Only an array whose elements occupy no bytes can exceed that.
 const HEADERS_GROWTH: usize = 10;
 const HEADERS_SLACK: usize = 4096;

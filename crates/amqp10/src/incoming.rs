@@ -59,7 +59,13 @@ impl<'a> IncomingMessage<'a> {
     /// # Errors
     /// See [`MessageError`].
     pub fn parse(payload: &'a [u8], frame_max: u32) -> Result<Self, MessageError> {
-        let sections = Sections::parse(payload)?;
+        let sections = match Sections::parse(payload) {
+            Err(DecodeError::ExcessiveMetadata) => {
+                let max = METADATA_BYTES_MAX;
+                return Err(MessageError::MetadataTooLarge { max });
+            }
+            result => result?,
+        };
         let native = native::encode(payload, &sections)?;
         check_size(native.len(), METADATA_BYTES_MAX)?;
         check_annotations(sections.annotations)?;

@@ -2,6 +2,12 @@
 
 use crate::value::{DESCRIBED, DecodeError, Elements, Value};
 
+/// Maximum size of the sections before the body. They are converted for each delivery, and a
+/// compressed stream entry could otherwise hold 64 MiB of them.
+const HEAD_BYTES_MAX: usize = 1 << 20;
+/// Maximum number of body sections, for the same reason.
+const BODY_SECTIONS_MAX: usize = 1 << 16;
+
 /// The kind of a section. The discriminant is its descriptor code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SectionKind {
@@ -106,11 +112,17 @@ impl<'a> Sections<'a> {
     /// order, because some stream clients write them so.
     ///
     /// # Errors
-    /// Fails if a section is malformed, or if the message has no body.
+    /// Fails if a section is malformed, or if the message has no body or too much metadata.
     pub fn parse(message: &'a [u8]) -> Result<Self, DecodeError> {
-        let head = Self::parse_head(message)?;
+        let start = &message[..message.len().min(HEAD_BYTES_MAX)];
+        let head = match Self::parse_head(start) {
+            Err(DecodeError::Truncated) if start.len() < message.len() => {
+                Err(DecodeError::ExcessiveMetadata)
+            }
+            result => result,
+        }?;
         Ok(Self {
-            body: Body::parse(head.body.encoded)?,
+            body: Body::parse(&message[start.len() - head.body.encoded.len()..])?,
             ..head
         })
     }
@@ -145,10 +157,14 @@ impl<'a> Body<'a> {
     /// Validates body sections of one kind, followed by an optional footer.
     ///
     /// # Errors
-    /// Fails if `encoded` holds anything else.
+    /// Fails if `encoded` holds anything else, or too many sections.
     pub fn parse(encoded: &'a [u8]) -> Result<Self, DecodeError> {
-        let (mut body_kind, mut rest) = (None, encoded);
+        let (mut body_kind, mut rest, mut count) = (None, encoded, 0);
         while !rest.is_empty() {
+            count += 1;
+            if count > BODY_SECTIONS_MAX {
+                return Err(DecodeError::ExcessiveMetadata);
+            }
             let (kind, value, next) = read_section(rest)?;
             match (kind, value, body_kind) {
                 (SectionKind::Data, Value::Binary(_), None | Some(SectionKind::Data))

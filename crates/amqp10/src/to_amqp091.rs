@@ -25,7 +25,8 @@ pub fn to_amqp091(encoded: &[u8], default_routing_key: &[u8], out: &mut Vec<u8>)
         };
         return opaque.append(out);
     };
-    let headers = HeaderWriter::for_input(Dialect::Stream, encoded.len());
+    let head_len = encoded.len() - sections.body.encoded.len();
+    let headers = HeaderWriter::for_input(Dialect::Stream, head_len);
     append_record(&sections, headers, default_routing_key, out);
 }
 

@@ -37,6 +37,9 @@ pub enum DecodeError {
     /// A message has no body section.
     #[error("message has no body")]
     MissingBody,
+    /// The sections before a message's body are too large, or the body has too many sections.
+    #[error("message has too much metadata")]
+    ExcessiveMetadata,
     /// A mandatory field is null, or a field has the wrong type.
     #[error("{field} is missing or has the wrong type")]
     InvalidField {
@@ -135,12 +138,12 @@ impl<'a> Value<'a> {
     ) -> Result<(Self, &'a [u8]), DecodeError> {
         Reader(input).validate(None, depth, empty_arrays)?;
         let mut reader = Reader(input);
-        Ok((reader.value(0)?, reader.0))
+        Ok((reader.value()?, reader.0))
     }
 
     /// Decodes a value that was validated or encoded earlier.
     pub(crate) fn decode_trusted(encoded: &'a [u8]) -> Self {
-        Reader(encoded).value(0).unwrap_or_default()
+        Reader(encoded).value().unwrap_or_default()
     }
 
     /// Returns the bytes of a string or symbol.
@@ -291,28 +294,44 @@ struct Reader<'a>(&'a [u8]);
 impl<'a> Reader<'a> {
     /// Advances past one value, and checks it at every depth in a single pass. `format` is the format
     /// code of an array's element.
+    #[inline]
     fn validate(
         &mut self,
         format: Option<u8>,
         depth: usize,
         empty_arrays: EmptyArrays,
     ) -> Result<(), DecodeError> {
+        #[cfg(test)]
+        tests::VALIDATED.set(tests::VALIDATED.get() + 1);
         if depth > MAX_NESTING {
             return Err(DecodeError::NestingTooDeep);
         }
         match format.map_or_else(|| self.u8(), Ok)? {
-            DESCRIBED => (0..2).try_for_each(|_| self.validate(None, depth + 1, empty_arrays)),
-            format @ (0xe0 | 0xf0) => {
+            format @ (DESCRIBED | 0xc0..) => self.validate_nested(format, depth + 1, empty_arrays),
+            format => self.skip_payload(format),
+        }
+    }
+
+    /// Checks the contents of a described or compound value. The recursion is kept here so that the
+    /// loop over simple elements needs no calls.
+    #[inline(never)]
+    fn validate_nested(
+        &mut self,
+        format: u8,
+        depth: usize,
+        empty_arrays: EmptyArrays,
+    ) -> Result<(), DecodeError> {
+        match format {
+            DESCRIBED => (0..2).try_for_each(|_| self.validate(None, depth, empty_arrays)),
+            0xc0 | 0xd0 | 0xc1 | 0xd1 => {
                 let Elements { count, bytes, .. } = self.compound(format)?;
-                Reader(bytes).validate_array(count, depth + 1, empty_arrays)
+                Reader(bytes).validate_rest(count, None, depth, empty_arrays)
             }
-            format => {
-                let (Value::List(elements) | Value::Map(elements)) = self.payload(format, 0)?
-                else {
-                    return Ok(());
-                };
-                Reader(elements.bytes).validate_rest(elements.count, None, depth + 1, empty_arrays)
+            0xe0 | 0xf0 => {
+                let Elements { count, bytes, .. } = self.compound(format)?;
+                Reader(bytes).validate_array(count, depth, empty_arrays)
             }
+            unknown => Err(DecodeError::UnknownFormat(unknown)),
         }
     }
 
@@ -330,7 +349,7 @@ impl<'a> Reader<'a> {
             self.0 = descriptor;
             self.validate(None, depth, empty_arrays)?;
         }
-        let format = self.constructor(depth)?;
+        let format = self.constructor()?;
         let count = if ZERO_WIDTH.contains(&format) {
             0
         } else {
@@ -358,33 +377,56 @@ impl<'a> Reader<'a> {
 
     fn element(&mut self, format: Option<u8>) -> Result<Value<'a>, DecodeError> {
         match format {
-            Some(format) => self.payload(format, 0),
-            None => self.value(0),
+            Some(format) => self.payload(format),
+            None => self.value(),
         }
     }
 
-    /// Reads a constructor and its payload. `depth` counts the enclosing descriptors.
-    fn value(&mut self, depth: usize) -> Result<Value<'a>, DecodeError> {
+    /// Reads a constructor and its payload.
+    fn value(&mut self) -> Result<Value<'a>, DecodeError> {
         match self.u8()? {
             DESCRIBED => Ok(Value::Described(Described {
-                descriptor: self.skip_value(depth + 1)?,
-                value: self.skip_value(depth + 1)?,
+                descriptor: self.skip_value()?,
+                value: self.skip_value()?,
             })),
-            format => self.payload(format, depth),
+            format => self.payload(format),
         }
     }
 
     /// Advances past one value and returns its encoding.
-    fn skip_value(&mut self, depth: usize) -> Result<&'a [u8], DecodeError> {
-        if depth > MAX_NESTING {
-            return Err(DecodeError::NestingTooDeep);
+    fn skip_value(&mut self) -> Result<&'a [u8], DecodeError> {
+        let (start, mut values_left) = (self.0, 1_usize);
+        while values_left > 0 {
+            match self.u8()? {
+                DESCRIBED => values_left += 1,
+                format => {
+                    self.skip_payload(format)?;
+                    values_left -= 1;
+                }
+            }
         }
-        let start = self.0;
-        self.value(depth)?;
         Ok(&start[..start.len() - self.0.len()])
     }
 
-    fn payload(&mut self, format: u8, depth: usize) -> Result<Value<'a>, DecodeError> {
+    /// Advances like [`Self::payload`], without the cost of building a value.
+    #[inline]
+    fn skip_payload(&mut self, format: u8) -> Result<(), DecodeError> {
+        let len = match format {
+            0x40..=0x45 => 0,
+            0x50..=0x56 => 1,
+            0x60 | 0x61 => 2,
+            0x70..=0x74 => 4,
+            0x80..=0x84 => 8,
+            0x94 | 0x98 => 16,
+            0xa0 | 0xa1 | 0xa3 | 0xc0 | 0xc1 | 0xe0 | 0xb0 | 0xb1 | 0xb3 | 0xd0 | 0xd1 | 0xf0 => {
+                self.size(format)?
+            }
+            unknown => return Err(DecodeError::UnknownFormat(unknown)),
+        };
+        self.bytes(len as usize).map(|_| ())
+    }
+
+    fn payload(&mut self, format: u8) -> Result<Value<'a>, DecodeError> {
         Ok(match format {
             0x40 => Value::Null,
             0x41 => Value::Bool(true),
@@ -417,29 +459,30 @@ impl<'a> Reader<'a> {
             0xa1 | 0xb1 => Value::String(self.sized(format)?),
             0xa3 | 0xb3 => Value::Symbol(self.sized(format)?),
             0xc0 | 0xd0 => Value::List(self.compound(format)?),
-            0xc1 | 0xd1 => match self.compound(format)? {
-                elements if elements.count.is_multiple_of(2) => Value::Map(elements),
-                _ => return Err(DecodeError::CountMismatch),
-            },
-            0xe0 | 0xf0 => Value::Array(self.uniform(format, depth)?),
+            0xc1 | 0xd1 => Value::Map(self.compound(format)?),
+            0xe0 | 0xf0 => Value::Array(self.uniform(format)?),
             unknown => return Err(DecodeError::UnknownFormat(unknown)),
         })
     }
 
     fn compound(&mut self, format: u8) -> Result<Elements<'a>, DecodeError> {
         let mut contents = Reader(self.sized(format)?);
+        let count = contents.size(format)?;
+        if matches!(format, 0xc1 | 0xd1) && !count.is_multiple_of(2) {
+            return Err(DecodeError::CountMismatch);
+        }
         Ok(Elements {
-            count: contents.size(format)?,
+            count,
             constructor_len: 0,
             bytes: contents.0,
         })
     }
 
     /// Reads an array, whose elements share one constructor.
-    fn uniform(&mut self, format: u8, depth: usize) -> Result<Elements<'a>, DecodeError> {
+    fn uniform(&mut self, format: u8) -> Result<Elements<'a>, DecodeError> {
         let Elements { count, bytes, .. } = self.compound(format)?;
         let mut contents = Reader(bytes);
-        let constructor = contents.constructor(depth);
+        let constructor = contents.constructor();
         // Some encoders omit the constructor of an empty array.
         if count == 0 && (constructor.is_err() || !contents.0.is_empty()) {
             return Ok(Elements::default());
@@ -453,15 +496,15 @@ impl<'a> Reader<'a> {
     }
 
     /// Skips any descriptors, and reads a defined format code.
-    fn constructor(&mut self, depth: usize) -> Result<u8, DecodeError> {
+    fn constructor(&mut self) -> Result<u8, DecodeError> {
         let mut format = self.u8()?;
         while format == DESCRIBED {
-            self.skip_value(depth + 1)?;
+            self.skip_value()?;
             format = self.u8()?;
         }
-        match Reader(&[]).payload(format, depth) {
+        match Reader(&[]).skip_payload(format) {
             Err(unknown @ DecodeError::UnknownFormat(_)) => Err(unknown),
-            Ok(_) | Err(_) => Ok(format),
+            Ok(()) | Err(_) => Ok(format),
         }
     }
 
@@ -493,5 +536,42 @@ impl<'a> Reader<'a> {
         let (head, rest) = self.0.split_at_checked(len).ok_or(DecodeError::Truncated)?;
         self.0 = rest;
         Ok(head)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Reader;
+    use crate::IncomingMessage;
+    use std::cell::Cell;
+
+    thread_local! {
+        /// The number of values that were validated.
+        pub(super) static VALIDATED: Cell<usize> = const { Cell::new(0) };
+    }
+
+    #[test]
+    fn each_value_of_a_body_is_validated_once() {
+        let validated = |nulls: u8| {
+            let descriptors = b"\0\x53\x77".repeat(20);
+            let list = [vec![0xc0, nulls + 1, nulls], vec![0x40; nulls.into()]].concat();
+            IncomingMessage::parse(&[descriptors, list].concat(), 0).unwrap();
+            VALIDATED.take()
+        };
+        assert_eq!(validated(200) - validated(100), 100);
+    }
+
+    #[test]
+    fn skipping_and_decoding_agree_on_every_format() {
+        for format in 0..=u8::MAX {
+            let mut input = [0; 20];
+            input[if format & 0x10 == 0 { 0 } else { 3 }] = 4;
+            let (mut skipped, mut decoded) = (Reader(&input), Reader(&input));
+            assert_eq!(
+                skipped.skip_payload(format).err(),
+                decoded.payload(format).err()
+            );
+            assert_eq!(skipped.0, decoded.0, "{format:#x}");
+        }
     }
 }

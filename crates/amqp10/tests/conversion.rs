@@ -3,7 +3,10 @@
 #![allow(clippy::unwrap_used)]
 
 use allocation_counter::measure;
-use warren_amqp10::{DecodeError, Encoder, SectionKind, Sections, Value, from_amqp091, to_amqp091};
+use warren_amqp10::{
+    DecodeError, Encoder, IncomingMessage, MessageError, SectionKind, Sections, Value,
+    from_amqp091, to_amqp091,
+};
 use warren_model::message::{Message, Native};
 use warren_protocol::{OwnedTable, OwnedValue, Properties, Table};
 use warren_test_support::Rng;
@@ -229,6 +232,31 @@ fn array_of_four_billion_nulls_is_left_out() {
         properties.headers.unwrap().to_owned_table(),
         OwnedTable::from_iter([("x-a", true)])
     );
+}
+
+#[test]
+fn large_body_does_not_raise_the_limit_on_headers() {
+    let million_nulls = b"\0\x53\x72\xc1\x10\x02\xa3\x03x-a\xf0\0\0\0\x05\0\x10\0\0\x40";
+    let body = vec![7; 2 << 20];
+    let record = record(&[&million_nulls[..], b"\0\x53\x75\xb0\0\x20\0\0", &body].concat());
+    let (message, properties) = read(&record);
+    assert!(properties.headers.is_none());
+    assert!(message.body == body);
+}
+
+#[test]
+fn entry_with_excessive_metadata_becomes_the_body() {
+    let mut large_head = b"\0\x53\x71".to_vec();
+    put_compound(0xd1, 1 << 20, &vec![0x40; 1 << 20], &mut large_head);
+    large_head.extend(DATA);
+    for entry in [large_head, DATA.repeat(65_537)] {
+        assert!(read(&record(&entry)).0.body == entry);
+        let refusal = IncomingMessage::parse(&entry, 0).err();
+        assert!(matches!(
+            refusal,
+            Some(MessageError::MetadataTooLarge { .. })
+        ));
+    }
 }
 
 #[test]
