@@ -133,8 +133,7 @@ impl ShardGroup {
 
     /// Lets openraft renew its own lease, without which it rejects writes. That lease runs out in an
     /// idle group, because openraft does not see node heartbeats. Renewing it takes no round trip if
-    /// the followers are settled. Gives up after one lease period, or at once if the real lease
-    /// has expired, unless a reported stall explains that.
+    /// the followers are settled. Gives up after one lease period.
     pub(super) async fn renew_raft_lease(&self) {
         let lease = self.config.lease;
         // The limit is fixed now, so that the reply to the heartbeat counts however slow it is.
@@ -148,13 +147,23 @@ impl ShardGroup {
         if self.with_metrics(is_renewed) {
             return;
         }
-        while !self.has_leader_lease(lease) && self.has_stalled_voter() {
-            tokio::time::sleep(self.config.heartbeat / 4).await;
-        }
+        self.wait_for_leader_lease().await;
         if self.has_leader_lease(lease) && self.raft.trigger().heartbeat().await.is_ok() {
             let renewed = |metrics: &Metrics| is_renewed(metrics).then_some(());
             // After a timeout, openraft decides whether it accepts the write.
             let _ = self.wait_for_metrics(lease, renewed).await;
+        }
+    }
+
+    /// Gives an expired lease one period to return, or longer while a voter reports a stall. After a
+    /// short pause the next heartbeat restores it, whereas a rejected write would force an election.
+    async fn wait_for_leader_lease(&self) {
+        let (lease, began) = (self.config.lease, tokio::time::Instant::now());
+        while self.feed.leading().is_some()
+            && !self.is_acked_within(lease)
+            && (began.elapsed() < lease || self.has_stalled_voter())
+        {
+            tokio::time::sleep(self.config.heartbeat / 4).await;
         }
     }
 }

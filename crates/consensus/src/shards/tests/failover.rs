@@ -165,7 +165,8 @@ async fn rejected_entry_fences_term() {
             (replica.seen.lock().entries.len() == round + 1).then_some(())
         })
         .await;
-        world.isolate(old);
+        // The followers respond too late for a lease, but elect no successor.
+        (world.net).set_extra_latency(NodeId(old), Duration::from_millis(120));
         let lease = Duration::from_millis(200);
         eventually("the leader lease expires", || {
             (!world.at(old).has_leader_lease(SHARD, lease)).then_some(())
@@ -183,11 +184,13 @@ async fn rejected_entry_fences_term() {
                     .propose(SHARD, term, bytes(&format!("{round} {n}")))
             );
         }
-        world.net.heal();
+        let proposed = Instant::now();
         eventually("the old leader steps down", || {
             world.leading(old).is_none().then_some(())
         })
         .await;
+        assert!(proposed.elapsed() < lease * 2);
+        world.net.set_extra_latency(NodeId(old), Duration::ZERO);
         assert!(!world.at(old).propose(SHARD, term, bytes("refused")));
         let (_, newer) = world.leader().await;
         assert!(newer > term);
