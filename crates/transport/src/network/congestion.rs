@@ -4,7 +4,8 @@
 //! queues delay packets by more than the timers allow for.
 //!
 //! 1. A loss shrinks the window to the bytes delivered in one round trip. CUBIC alone takes many
-//!    round trips to give up a window from a faster time, and keeps the queue full meanwhile.
+//!    round trips to give up a window from a faster time, and keeps the queue full meanwhile. A light
+//!    sender is exempt: a longer route or a stalled host also looks like a saturated path.
 //! 2. A connection may send a packet after each keep-alive interval of silence. With a full window,
 //!    quinn sends neither keep-alives nor acknowledgements, and its loss probes back off. Losing one
 //!    flight and the first probes would then exceed the peer's idle timeout.
@@ -40,6 +41,7 @@ struct CongestionControl {
     cubic: Cubic,
     mtu: u16,
     is_saturated: bool,
+    is_app_limited: bool,
     /// An estimate between acknowledgements, because quinn reports no MTU probes.
     bytes_in_flight: u64,
     last_sent: Instant,
@@ -56,6 +58,7 @@ impl CongestionControl {
             cubic: Cubic::new(Arc::default(), now, mtu),
             mtu,
             is_saturated: false,
+            is_app_limited: false,
             bytes_in_flight: 0,
             last_sent: now,
             round_start: now,
@@ -64,12 +67,22 @@ impl CongestionControl {
         }
     }
 
+    /// Whether the delivered bytes measure the path, and not just a sender with little to send. quinn
+    /// also counts a sender as application-limited once an oversized window has taken all its data.
+    fn is_limited_by_path(&self) -> bool {
+        !self.is_app_limited || self.bytes_in_flight > 2 * self.delivered() + self.initial_window()
+    }
+
+    /// Returns the bytes delivered in one round trip.
+    fn delivered(&self) -> u64 {
+        self.delivered_last_round.max(self.delivered_this_round)
+    }
+
     /// Repeats CUBIC's reduction, which is the only way to set its window.
     fn shrink_to_delivered(&mut self, now: Instant) {
-        let delivered = self.delivered_last_round.max(self.delivered_this_round);
         // CUBIC ignores the loss of packets sent up to its last reduction.
         let sent = now + Duration::from_nanos(1);
-        while self.cubic.window() > delivered {
+        while self.cubic.window() > self.delivered() {
             if !self.reduce(now, sent, false, 0) {
                 return;
             }
@@ -129,11 +142,13 @@ impl Controller for CongestionControl {
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, last: Option<u64>) {
         self.cubic.on_end_acks(now, in_flight, app_limited, last);
         self.bytes_in_flight = in_flight;
+        self.is_app_limited = app_limited;
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost: u64) {
+        let shrinks = self.is_saturated && self.is_limited_by_path();
         self.bytes_in_flight = self.bytes_in_flight.saturating_sub(lost);
-        if self.reduce(now, sent, is_persistent, lost) && self.is_saturated {
+        if self.reduce(now, sent, is_persistent, lost) && shrinks {
             self.shrink_to_delivered(now);
         }
     }

@@ -19,6 +19,7 @@ const MESSAGE_BYTES: usize = 25_000;
 const CAPACITY: usize = 240;
 const TWO_MEGABITS: Path = Path {
     mtu: 9_000,
+    latency: Duration::from_millis(1),
     bytes_per_second: 250_000,
     buffer_bytes: 100_000,
     keeps_batches: true,
@@ -51,6 +52,32 @@ async fn four_senders_share_a_bottleneck() {
         )
         .await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn lost_heartbeat_on_a_longer_route_keeps_the_throughput() {
+    let path = |latency_ms, mtu| Path {
+        latency: Duration::from_millis(latency_ms),
+        mtu,
+        ..TWO_MEGABITS
+    };
+    let network = MemoryNetwork::new(path(10, 1_472));
+    let (receiver, senders) = start(&network, 1).await;
+    let time_megabyte = async || {
+        let (before, started) = (receiver.log.messages().len(), Instant::now());
+        let frame = Frame::new("", vec![0; 1 << 20]);
+        send(&senders[0], &receiver, TrafficClass::Publish, frame);
+        until("it arrives", || receiver.log.messages().len() > before).await;
+        started.elapsed()
+    };
+    time_megabyte().await;
+    for beat in 0..30 {
+        network.set_path(path(40, if beat == 20 { 0 } else { 1_472 }));
+        send(&senders[0], &receiver, TrafficClass::Raft, text("beat"));
+        sleep(HEARTBEAT).await;
+    }
+    let took = time_megabyte().await;
+    assert!(took < Duration::from_secs(1), "{took:?}");
 }
 
 async fn assert_no_sender_starves(path: Path, count: usize) {

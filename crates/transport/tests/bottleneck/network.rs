@@ -15,13 +15,14 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep_until};
 use warren_transport::Network;
 
-const LATENCY: Duration = Duration::from_millis(1);
 /// The Ethernet, IP and UDP headers of a packet.
 const HEADER_BYTES: usize = 42;
 
 #[derive(Clone, Copy, Debug)]
 pub struct Path {
     pub mtu: usize,
+    /// The one-way delay without queueing.
+    pub latency: Duration,
     pub bytes_per_second: u32,
     pub buffer_bytes: usize,
     /// Whether a batch is queued or dropped as a whole, as on the sending host.
@@ -77,6 +78,10 @@ impl MemoryNetwork {
             throttled: None,
             drained_at: Instant::now(),
         })))
+    }
+
+    pub fn set_path(&self, path: Path) {
+        self.0.lock().path = path;
     }
 
     /// Sends all further packets for `address` through the queue.
@@ -144,7 +149,8 @@ impl AsyncUdpSocket for MemorySocket {
                     contents: contents.to_vec(),
                     stride,
                 };
-                let _ = state.wires[&transmit.destination].send((leaves_at + LATENCY, batch));
+                let arrival = leaves_at + state.path.latency;
+                let _ = state.wires[&transmit.destination].send((arrival, batch));
             }
         }
         Ok(())
