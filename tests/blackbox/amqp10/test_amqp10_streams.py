@@ -4,8 +4,8 @@ import gzip
 
 import pytest
 
-from amqp10_client import UINT_MAX, Ended, bodies
-from amqp10_types import ACCEPTED, REJECTED, RELEASED, Described, Message, Symbol, Timestamp, Ulong, modified
+from amqp10_client import UINT_MAX, Detached, Ended, bodies
+from amqp10_types import ACCEPTED, REJECTED, RELEASED, Described, Message, Raw, Symbol, Timestamp, Ulong, encode, modified
 from helpers import spread_only
 from stream_client import OK, StreamClient, sized, sub_batch
 from targets import HOST, eventually
@@ -149,13 +149,22 @@ def test_links_take_turns_in_a_small_session_window(broker, session):
 
 
 def test_expensive_filter_does_not_stall_other_links(broker, session, stream_client):
-    # Each message exhausts the budget of an evaluation, so the whole scan would take minutes.
-    append_sub_batch(stream_client, [Message(application={"s": "a" * 10_000}).encode()] * 3000)
+    # Each message uses most of the budget of an evaluation, so the whole scan would take minutes.
+    append_sub_batch(stream_client, [Message(application={"s": "a" * 5000}).encode()] * 6000)
     scanning = reader(session, filters=sql(f"s LIKE '%{'a_' * 2000}b%'"), credit=1)
-    eventually(lambda: scanning.echo().available < 3000, 30)
+    eventually(lambda: scanning.echo().available < 6000, 30)
     assert offsets(reader(session).drain(2)) == [0, 1]
     assert scanning.echo().available > 0
     assert scanning.detach().error is None
+
+
+def test_filter_values_count_towards_the_connections_limit(session):
+    filters = named("rabbitmq:stream-filter", Raw(encode([str(n) for n in range(10_000)])))
+    receivers = [reader(session, filters=filters) for _ in range(12)]
+    with pytest.raises(Detached, match="resource-limit-exceeded"):
+        reader(session, filters=filters)
+    receivers[0].detach()
+    assert reader(session, filters=filters).drain() == []
 
 
 def test_reader_ends_with_its_link(broker, session):

@@ -1,6 +1,6 @@
 //! Measures and limits the work of evaluating a filter for one message.
 
-/// The steps after which an evaluation is abandoned, and the message does not match. A step is about
+/// The steps after which an evaluation is abandoned, and the message is delivered. A step is about
 /// the work of comparing one byte.
 pub const STEPS_MAX: usize = 1 << 24;
 

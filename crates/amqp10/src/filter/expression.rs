@@ -18,7 +18,8 @@ pub struct Condition(pub(super) Expression);
 /// The result of evaluating a [`Condition`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Verdict {
-    /// Whether the condition is true, as opposed to false or unknown.
+    /// Whether the condition is true, as opposed to false or unknown. An abandoned evaluation
+    /// matches too: a client can discard a surplus message, but cannot notice a missing one.
     pub is_match: bool,
     /// The work that the evaluation took, so that the caller can yield in time.
     pub steps: usize,
@@ -73,7 +74,7 @@ impl Condition {
         };
         let is_true = evaluation.value(&self.0) == Scalar::Bool(true);
         Verdict {
-            is_match: is_true && !evaluation.budget.is_exhausted(),
+            is_match: is_true || evaluation.budget.is_exhausted(),
             steps: evaluation.budget.spent,
         }
     }
