@@ -82,6 +82,8 @@ impl FeatureLevel {
     pub const DEAD_LETTER_SOURCES: FeatureLevel = FeatureLevel(9);
     /// Enables AMQP 1.0 connections, with link credit and records that have a native part.
     pub const AMQP_1_0: FeatureLevel = FeatureLevel(9);
+    /// Reads of a stream that stop before a large entry.
+    pub const LARGE_STREAM_ENTRIES: FeatureLevel = FeatureLevel(9);
     /// Enables direct reply-to between nodes.
     pub const DIRECT_REPLIES: FeatureLevel = FeatureLevel(3);
     /// Enables [`Command::Ring`], and with it bounded loads, zones, pins and shard growth.

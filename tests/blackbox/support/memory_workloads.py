@@ -326,6 +326,13 @@ def large_entry_for_many_waiting_readers(driver: Driver) -> None:
     driver.flood("", "s", size=2 * MIB, total=2 * MIB)
 
 
+@workload(nodes=3)
+def large_entry_for_many_waiting_connections(driver: Driver) -> None:
+    driver.cluster.api(2).put("queues", "/", "s", body={"durable": True, "arguments": STREAM | {"x-queue-leader-locator": "client-local"}})
+    driver.stall("s", 300, prefetch=1)
+    assert driver.flood("", "s", size=MIB, total=2 * MIB)
+
+
 @workload("Delayed messages")
 def cancelled_delayed_messages(driver: Driver) -> None:
     driver.declare("q")
@@ -401,10 +408,10 @@ def amqp10_stream_receivers_without_window(driver: Driver) -> None:
 @workload("Stream filters")
 def amqp10_filtered_receivers_of_large_messages(driver: Driver) -> None:
     driver.declare("s", arguments=STREAM)
-    assert driver.flood("", "s", size=2 * MIB, total=4 * MIB)
     for condition in ("TRUE", "TRUE", "TRUE", "missing = 1") * 40:
-        source = {"filter": {"rabbitmq:stream-offset-spec": "first", "sql-filter": Described(Ulong(0x120), condition)}}
+        source = {"filter": {"sql-filter": Described(Ulong(0x120), condition)}}
         driver.session(incoming_window=1).receiver("/queues/s", credit=1_000_000, source=source)
+    assert driver.flood("", "s", size=MIB, total=8 * MIB)
 
 
 def transfer_regardless_of_alarms(driver: Driver, is_complete: bool) -> None:

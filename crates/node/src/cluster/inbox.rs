@@ -55,6 +55,9 @@ pub(crate) enum InboxMessage {
     EventBindingsChanged,
 }
 
+/// Allows a reader to fetch a large entry of a stream. Dropping it admits the next reader.
+pub(crate) type ReadPermit = oneshot::Sender<std::convert::Infallible>;
+
 /// An event for a connection's consumers of streams.
 #[derive(Debug)]
 pub(crate) enum StreamEvent {
@@ -63,6 +66,7 @@ pub(crate) enum StreamEvent {
         consumer: u32,
         offset: u64,
         batch: StreamBatch,
+        permit: Option<ReadPermit>,
     },
     /// The offsets that the stream has for a consumer, in response to its query of this number.
     Bounds {

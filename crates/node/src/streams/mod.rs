@@ -9,6 +9,7 @@
 mod browser;
 pub(crate) mod chunks;
 pub(crate) mod convert;
+mod large_reads;
 pub(crate) mod output;
 mod session;
 mod subscription;
@@ -58,6 +59,7 @@ pub struct Streams {
     watched: Mutex<BTreeMap<QueueId, watch::Sender<()>>>,
     pub(crate) chunks: Arc<chunks::SharedChunks>,
     output: output::OutputTotals,
+    large_reads: large_reads::LargeReads,
 }
 
 impl Streams {
@@ -67,6 +69,7 @@ impl Streams {
             handles,
             watched: Mutex::default(),
             output: output::OutputTotals::default(),
+            large_reads: large_reads::LargeReads::new(),
         }
     }
 

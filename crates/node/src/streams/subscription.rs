@@ -8,17 +8,19 @@
 //! A reader that is behind reads from this node's replica if there is one, so a replay causes no
 //! traffic between nodes. At the end of the stream it waits at the leader, which applies entries first.
 
+use super::large_reads::SMALL_ENTRY_BYTES;
 use super::task::{Command, Target};
 use super::{StreamBatch, StreamError, StreamSession};
 use crate::alarms::evictable::Evictable;
+use crate::cluster::inbox::ReadPermit;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use warren_model::stream::StreamFilter;
-use warren_model::{ConsumerId, QueueRef};
+use warren_model::{ConsumerId, FeatureLevel, QueueRef};
 use warren_queue::stream::{
     ReadRequest, ReaderLabel, ReaderProgress, StreamCursor, StreamRequest, StreamResponse,
 };
@@ -43,6 +45,10 @@ pub struct StreamSubscription {
     progress: StreamProgress,
     /// The read in flight. The mutex only makes the subscription `Sync`.
     read: Mutex<Option<PendingRead>>,
+    /// Set while the reader waits for its turn to fetch a [large entry](super::large_reads).
+    awaited_permit: Option<oneshot::Receiver<ReadPermit>>,
+    /// The permit of the read in flight.
+    permit: Option<ReadPermit>,
     deletion: watch::Receiver<()>,
 }
 
@@ -122,6 +128,8 @@ impl StreamSubscription {
             returns_empty_batches: false,
             progress,
             read: Mutex::new(None),
+            awaited_permit: None,
+            permit: None,
         };
         attached.await.map(|_| subscription)
     }
@@ -168,7 +176,19 @@ impl StreamSubscription {
     /// most. A sub-batch that holds the start offset is returned whole. If retention has removed
     /// the next offset, the reader continues at the oldest. This method is cancel safe.
     pub async fn next(&mut self, bytes_max: usize) -> Result<StreamBatch, StreamError> {
+        Ok(self.next_with_permit(bytes_max).await?.0)
+    }
+
+    /// Like [`Self::next`], for a caller that passes the batch to another task.
+    pub(crate) async fn next_with_permit(
+        &mut self,
+        bytes_max: usize,
+    ) -> Result<(StreamBatch, Option<ReadPermit>), StreamError> {
         loop {
+            if let Some(awaited) = &mut self.awaited_permit {
+                self.permit = awaited.await.ok();
+                self.awaited_permit = None;
+            }
             let read = self
                 .read
                 .get_mut()
@@ -181,7 +201,13 @@ impl StreamSubscription {
                 response = read => response,
             };
             *self.read.get_mut() = None;
+            let permit = self.permit.take();
             let Some(response) = response else { continue };
+            if let Ok(StreamResponse::LargeEntry(bytes)) = response {
+                self.awaited_permit = Some(self.session.streams.large_reads.request(bytes));
+                self.known_end = self.known_end.max(self.offset.saturating_add(1));
+                continue;
+            }
             let StreamResponse::Batch(batch) = response? else {
                 return Err(StreamError::Unavailable);
             };
@@ -189,7 +215,7 @@ impl StreamSubscription {
             (self.offset, self.cursor) = (self.offset.max(batch.next.offset), Some(batch.next));
             self.known_end = self.known_end.max(batch.end_offset);
             if !batch.is_empty() || self.returns_empty_batches {
-                return Ok(batch);
+                return Ok((batch, permit));
             }
             // Entries that the filter skips do not count as lag.
             self.progress.delivered(self.offset, 0);
@@ -199,7 +225,7 @@ impl StreamSubscription {
     /// Starts reading the batch that [`Self::next`] will return, if the stream is known to have it.
     /// The batch is evictable until then.
     pub fn read_ahead(&mut self, bytes_max: usize) {
-        if !self.is_behind() || self.read.get_mut().is_some() {
+        if !self.is_behind() || self.read.get_mut().is_some() || self.awaited_permit.is_some() {
             return;
         }
         let (read, handles) = (self.start_read(bytes_max), &self.session.streams.handles);
@@ -218,6 +244,7 @@ impl StreamSubscription {
     /// Makes the next batch start at `offset`, which must not precede the request for the last one.
     pub fn rewind(&mut self, offset: u64) {
         (self.offset, self.cursor) = (offset, self.batch_cursor);
+        (self.awaited_permit, self.permit) = (None, None);
         *self.read.get_mut() = None;
     }
 
@@ -226,19 +253,27 @@ impl StreamSubscription {
     }
 
     fn start_read(&self, bytes_max: usize) -> impl Future<Output = ReadResult> + Send + use<> {
-        let mut bytes_max = (self.session.streams.chunks.batch_bytes_max()).min(bytes_max as u64);
+        let share = self.session.streams.chunks.batch_bytes_max();
+        let mut bytes_max = share.min(bytes_max as u64);
         if self.reads_chunks {
             // Only reads of the same size are shared, and the limits change with every new reader.
             bytes_max = 1 << bytes_max.max(1).ilog2();
         }
-        let request = StreamRequest::Read(ReadRequest {
+        let read = ReadRequest {
             reader: self.progress.reader,
             offset: self.offset,
             cursor: self.cursor,
             bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
             filter: self.filter.clone(),
             is_encoded: self.reads_chunks,
-        });
+        };
+        let level = self.session.streams.handles.cluster.level();
+        let request = if self.permit.is_some() || level < FeatureLevel::LARGE_STREAM_ENTRIES {
+            StreamRequest::Read(read)
+        } else {
+            let entry_bytes_max = u32::try_from(share.max(SMALL_ENTRY_BYTES)).unwrap_or(u32::MAX);
+            StreamRequest::ReadWithin(Box::new(read), entry_bytes_max)
+        };
         let target = if self.is_behind() {
             Target::LocalReplica
         } else {

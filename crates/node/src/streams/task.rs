@@ -272,7 +272,7 @@ impl SessionTask {
         self.last_request += 1;
         let (id, mut timeout) = (self.last_request, Some(COMMAND_TIMEOUT));
         match &request {
-            StreamRequest::Read(_) => timeout = None,
+            StreamRequest::Read(_) | StreamRequest::ReadWithin(..) => timeout = None,
             StreamRequest::Detach { reader } => {
                 if !self.remove_reader(*reader) {
                     return drop(reply.send(Ok(StreamResponse::Done)));

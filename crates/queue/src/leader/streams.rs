@@ -33,8 +33,9 @@ pub(super) struct ServedStream {
     /// Whether this leader has accepted an entry, which may still be in flight.
     pub(super) was_written: bool,
     pub(super) readers: BTreeMap<ConsumerId, (ReaderProgress, ReaderLabel)>,
-    /// The reads of offsets that the stream has not reached, with their request ids.
-    reads: BTreeMap<ConsumerId, (u64, ReadRequest)>,
+    /// The reads of offsets that the stream has not reached, with their request ids and their
+    /// limits on the size of an entry.
+    reads: BTreeMap<ConsumerId, (u64, ReadRequest, u32)>,
     /// The stream's next offset when `reads` was last checked.
     reads_checked_at: u64,
     /// Queries that wait for a valid lease.
@@ -128,7 +129,7 @@ impl QueueLeader {
         if request.reader().is_some() {
             self.track_session_queue(to.0, queue);
         }
-        let (session, id) = to;
+        let (session, _) = to;
         let consumer = |number| ConsumerId { session, number };
         let (change, query) = match request {
             StreamRequest::Attach {
@@ -151,17 +152,9 @@ impl QueueLeader {
                 }
                 return respond(to, StreamResponse::Done, step);
             }
-            StreamRequest::Read(read) => {
-                let source = self.read_source(queue, step);
-                match source.filter(|source| source.has_reached(&read)) {
-                    Some(source) => step.out.stream_reads.push(source.read(to, read)),
-                    None => {
-                        if let Some(stream) = self.stream_mut(queue) {
-                            stream.reads.insert(consumer(read.reader), (id, read));
-                        }
-                    }
-                }
-                return;
+            StreamRequest::Read(read) => return self.read_stream(queue, to, read, u32::MAX, step),
+            StreamRequest::ReadWithin(read, entry_bytes_max) => {
+                return self.read_stream(queue, to, *read, entry_bytes_max, step);
             }
             StreamRequest::SetOffset { name, offset } => (
                 Some(StreamChange::Offset(name.clone(), offset)),
@@ -177,6 +170,24 @@ impl QueueLeader {
         }
         let query = PendingQuery { queue, to, query };
         self.defer_until_applied(DeferredAction::StreamQuery(query), step);
+    }
+
+    /// Plans a read, or keeps it until the stream has reached its offset.
+    fn read_stream(
+        &mut self,
+        queue: QueueId,
+        (session, id): (SessionId, u64),
+        read: ReadRequest,
+        entry_bytes_max: u32,
+        step: &mut StepContext<'_>,
+    ) {
+        let source = self.read_source(queue, step);
+        if let Some(source) = source.filter(|source| source.has_reached(&read)) {
+            (step.out.stream_reads).push(source.read((session, id), read, entry_bytes_max));
+        } else if let Some(stream) = self.stream_mut(queue) {
+            let number = read.reader;
+            (stream.reads).insert(ConsumerId { session, number }, (id, read, entry_bytes_max));
+        }
     }
 
     /// Responds to a query, or keeps it until the leader's lease is valid.
@@ -275,8 +286,10 @@ impl QueueLeader {
         let (served, stream) = (self.stream_mut(id)?, source.stream);
         if served.reads_checked_at != stream.next_offset() {
             served.reads_checked_at = stream.next_offset();
-            let due = (served.reads).extract_if(.., |_, (_, read)| source.has_reached(read));
-            let reads = due.map(|(reader, (id, read))| source.read((reader.session, id), read));
+            let due = (served.reads).extract_if(.., |_, (_, read, _)| source.has_reached(read));
+            let reads = due.map(|(reader, (id, read, entry_bytes_max))| {
+                source.read((reader.session, id), read, entry_bytes_max)
+            });
             step.out.stream_reads.extend(reads);
         }
         let (offset, wake_ms) = stream.retention(settings, start_ms, step.now.wall_ms);

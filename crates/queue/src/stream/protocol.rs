@@ -36,6 +36,9 @@ pub enum StreamRequest {
         before: u64,
     },
     Query(StreamQuery),
+    /// Like [`Self::Read`], but the batch ends before an entry above this size. If the scan starts
+    /// at such an entry, the response is [`StreamResponse::LargeEntry`]. Requires feature level 9.
+    ReadWithin(Box<ReadRequest>, u32),
 }
 
 /// A query, whose response reflects all changes that the leader received before it.
@@ -93,6 +96,8 @@ pub enum StreamResponse {
     Batch(StreamBatch),
     Tracking(StreamTracking),
     Stats(StreamStats),
+    /// The size of the entry that [`StreamRequest::ReadWithin`] has stopped at.
+    LargeEntry(u32),
 }
 
 /// The named numbers of a stream, sorted by name.
@@ -139,9 +144,34 @@ impl StreamRequest {
     /// Returns the reader that the request belongs to.
     pub fn reader(&self) -> Option<u32> {
         match self {
+            Self::ReadWithin(read, _) => Some(read.reader),
             Self::Attach { reader, .. } | Self::Detach { reader } => Some(*reader),
             Self::Read(read) => Some(read.reader),
             Self::SetOffset { .. } | Self::Truncate { .. } | Self::Query(_) => None,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rkyv::rancor::Error;
+
+    #[test]
+    fn limited_reads_keep_their_encoding() {
+        let read = ReadRequest {
+            reader: 1,
+            offset: 2,
+            cursor: None,
+            bytes_max: 3,
+            filter: None,
+            is_encoded: false,
+        };
+        let plain = rkyv::to_bytes::<Error>(&StreamRequest::Read(read.clone())).unwrap();
+        let limited = rkyv::to_bytes::<Error>(&StreamRequest::ReadWithin(read.into(), 4)).unwrap();
+        assert_eq!((plain.len(), &limited[..51]), (52, &plain[1..]));
+        assert_eq!(limited[51..60], [6, 204, 255, 255, 255, 4, 0, 0, 0]);
+        let response = rkyv::to_bytes::<Error>(&StreamResponse::LargeEntry(7)).unwrap();
+        assert_eq!((response.len(), &response[..5]), (65, &[5, 7, 0, 0, 0][..]));
     }
 }

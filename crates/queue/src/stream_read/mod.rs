@@ -96,6 +96,10 @@ pub struct StreamRead {
     /// The result so far. Its `next` is the place of the scan.
     batch: StreamBatch,
     gap: Option<Gap>,
+    /// The scan stops before a matching entry above this size.
+    entry_bytes_max: u32,
+    /// The size of that entry.
+    large_entry: Option<u32>,
     is_encoded: bool,
     /// Whether the scan ends at an aligned mark, and holds no entry much larger than a block.
     is_aligned: bool,
@@ -169,7 +173,12 @@ impl<'a> ReadSource<'a> {
     }
 
     /// Plans a read of an offset that the stream has reached.
-    pub(crate) fn read(&self, to: (SessionId, u64), request: ReadRequest) -> StreamRead {
+    pub(crate) fn read(
+        &self,
+        to: (SessionId, u64),
+        request: ReadRequest,
+        entry_bytes_max: u32,
+    ) -> StreamRead {
         let (stream, marks) = (self.stream, &self.stream.marks);
         let offset = request.offset.max(stream.first_offset());
         let mark = marks[stream.block_of(offset)];
@@ -194,6 +203,7 @@ impl<'a> ReadSource<'a> {
         StreamRead {
             // The last entry exceeds the limit.
             expected_bytes: usize::from(will_fill) * (bytes_max + bytes_max / 16),
+            entry_bytes_max,
             is_encoded: request.is_encoded,
             is_aligned: is_aligned && marks[end].bytes - mark.bytes <= SCAN_BYTES,
             ..self.plan(to, (start, until, EXTENTS_MAX), offset, goal)
@@ -239,6 +249,8 @@ impl<'a> ReadSource<'a> {
             expected_bytes: 0,
             batch,
             gap,
+            entry_bytes_max: u32::MAX,
+            large_entry: None,
             is_encoded: false,
             is_aligned: false,
         }
@@ -270,11 +282,18 @@ impl StreamRead {
         let QueueRequestKind::Stream(operation) = &request.kind else {
             return None;
         };
-        let StreamRequest::Read(read) = &**operation else {
-            return None;
+        let (read, entry_bytes_max) = match &**operation {
+            StreamRequest::Read(read) => (read, u32::MAX),
+            StreamRequest::ReadWithin(read, entry_bytes_max) => (&**read, *entry_bytes_max),
+            StreamRequest::Attach { .. }
+            | StreamRequest::Detach { .. }
+            | StreamRequest::SetOffset { .. }
+            | StreamRequest::Truncate { .. }
+            | StreamRequest::Query(_) => return None,
         };
         let source = ReadSource::new(request.queue, state, recent, term)?;
-        (source.has_reached(read)).then(|| source.read((request.session, request.id), read.clone()))
+        (source.has_reached(read))
+            .then(|| source.read((request.session, request.id), read.clone(), entry_bytes_max))
     }
 
     /// Whether [`Self::perform`] may read from the disk.
@@ -337,12 +356,20 @@ impl StreamRead {
                 out.finish(&mut self.batch);
                 StreamResponse::Batch(self.batch)
             }
-            (_, Goal::Timestamp(_) | Goal::Entries { .. }) => match self.pass_gap(disk) {
+            (_, Goal::Timestamp(_) | Goal::Entries { .. }) => match self.explain_standstill(disk) {
                 Some(response) => response,
                 None => return QueueResponse::NotLeader,
             },
         };
         QueueResponse::Stream(Box::new(response))
+    }
+
+    /// Returns the response to a scan that could not pass its first entry, unless it should be retried.
+    fn explain_standstill(self, disk: &mut dyn StreamStorage) -> Option<StreamResponse> {
+        match self.large_entry {
+            Some(bytes) => Some(StreamResponse::LargeEntry(bytes)),
+            None => self.pass_gap(disk),
+        }
     }
 
     /// Visits entries until the goal is reached, and returns the offset at which it was. Returns
@@ -405,7 +432,7 @@ impl StreamRead {
         missing.clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX)
     }
 
-    /// Moves past one entry. Returns its offset if it completes the goal.
+    /// Moves past one entry, unless it is too large. Returns its offset if it ends the scan.
     #[inline(always)]
     fn visit(&mut self, record: &[u8], arrived_ms: u64, out: &mut impl EntryWriter) -> Option<u64> {
         let (at, payload) = (self.batch.next, StreamPayload::of(record));
@@ -422,6 +449,10 @@ impl StreamRead {
                 let is_wanted = self.batch.next.offset > self.offset
                     && filter.as_ref().is_none_or(|f| matches(f, &payload));
                 if is_wanted {
+                    if record.len() > self.entry_bytes_max as usize {
+                        (self.batch.next, self.large_entry) = (at, Some(record.len() as u32));
+                        return Some(at.offset);
+                    }
                     let entry = StreamEntry {
                         offset: at.offset,
                         timestamp_ms: time_ms,

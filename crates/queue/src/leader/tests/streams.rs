@@ -4,7 +4,8 @@ use super::harness::{QUEUE, Rig, TestEnv};
 use crate::leader::RecordSource;
 use crate::protocol::{PublishItem, QueueRequestKind, QueueResponse};
 use crate::stream::{
-    NAMES_MAX, ReadRequest, StreamBatch, StreamQuery, StreamRequest, StreamResponse, StreamStats,
+    NAMES_MAX, ReadRequest, StreamBatch, StreamCursor, StreamQuery, StreamRequest, StreamResponse,
+    StreamStats,
 };
 use crate::stream_read::{StoredValues, StreamStorage};
 use bytes::Bytes;
@@ -179,6 +180,35 @@ fn read_beyond_the_end_waits_for_its_offset() {
         rig.perform_stream_read(),
         Some(QueueResponse::Stream(_))
     ));
+}
+
+#[test]
+fn limited_read_stops_before_a_large_entry() {
+    let read = |cursor: Option<StreamCursor>, entry_bytes_max| {
+        let read = ReadRequest {
+            reader: 1,
+            offset: cursor.map_or(0, |at| at.offset),
+            cursor,
+            bytes_max: 1000,
+            filter: None,
+            is_encoded: false,
+        };
+        StreamRequest::ReadWithin(read.into(), entry_bytes_max)
+    };
+    let mut rig = stream(UNLIMITED);
+    assert!(rig.stream_request(read(None, 99)).is_none());
+    rig.append(&[entry(b"a"), entry(DATA), entry(b"c")]);
+    let Some(QueueResponse::Stream(response)) = rig.perform_stream_read() else {
+        panic!("expected the waiting read")
+    };
+    let StreamResponse::Batch(first) = *response else {
+        panic!("expected a batch")
+    };
+    assert_eq!((first.entries().count(), first.next.offset), (1, 1));
+    let stopped = rig.stream_request(read(Some(first.next), 99));
+    assert!(matches!(stopped, Some(StreamResponse::LargeEntry(100))));
+    let rest = rig.stream_request(read(Some(first.next), 100));
+    assert!(matches!(rest, Some(StreamResponse::Batch(batch)) if batch.entries().count() == 2));
 }
 
 #[test]

@@ -39,7 +39,7 @@ impl QueueClient {
             is_held_back = allowance.bytes == 0;
             self.take_turns(session, allowance);
         }
-        for number in self.streams.arrived.drain(..) {
+        for (number, _permit) in self.streams.arrived.drain(..) {
             let consumer = self.streams.consumers.get_mut(&number);
             if let Some(batch) = consumer.and_then(|consumer| consumer.batch.as_mut()) {
                 batch.set_idle(&self.handles.alarms, BatchMessages::bytes);

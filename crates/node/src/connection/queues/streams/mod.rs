@@ -13,7 +13,7 @@ mod task;
 
 use super::QueueClient;
 use crate::alarms::evictable::Evictable;
-use crate::cluster::inbox::StreamEvent;
+use crate::cluster::inbox::{ReadPermit, StreamEvent};
 use crate::stats::connection::ConsumerInfo;
 use crate::streams::convert::{BatchMessages, Condition, Converter, Selection};
 use crate::streams::{ReaderLabel, StreamSession};
@@ -50,8 +50,9 @@ pub(super) struct StreamConsumers {
     is_resuming: bool,
     /// The consumers whose next message is too large while the node is congested.
     waiting: BTreeSet<u32>,
-    /// The consumers whose batches have arrived in this iteration.
-    arrived: Vec<u32>,
+    /// The consumers whose batches have arrived in this iteration. Their permits last until the
+    /// batches are delivered or evictable.
+    arrived: Vec<(u32, Option<ReadPermit>)>,
     /// Scratch space for a delivery's properties.
     properties: Vec<u8>,
 }
@@ -249,10 +250,11 @@ impl QueueClient {
                 consumer: number,
                 offset,
                 batch,
+                permit,
             } => {
                 if let Some(consumer) = streams.consumers.get_mut(&number) {
                     let batch = Evictable::new(BatchMessages::new(batch));
-                    streams.arrived.push(number);
+                    streams.arrived.push((number, permit));
                     (consumer.next_offset, consumer.batch) = (offset, Some(batch));
                     streams.ready.insert(number);
                 }

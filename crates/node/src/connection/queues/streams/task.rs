@@ -88,15 +88,16 @@ async fn serve(
                 continue;
             }
             () = &mut deleted, if !is_lost => Err(StreamError::NotFound),
-            batch = subscription.next(wanted.unwrap_or(0)), if wanted.is_some() && !is_lost => batch,
+            batch = subscription.next_with_permit(wanted.unwrap_or(0)), if wanted.is_some() && !is_lost => batch,
         };
         (wanted, is_lost) = (None, fetched.is_err());
         // After a failure the task stays, because the client may be cancelling the consumer too.
         let message = match fetched {
-            Ok(batch) => InboxMessage::Stream(Box::new(StreamEvent::Batch {
+            Ok((batch, permit)) => InboxMessage::Stream(Box::new(StreamEvent::Batch {
                 consumer,
                 offset,
                 batch,
+                permit,
             })),
             Err(_) => InboxMessage::Queue(ToSession::Cancelled { consumer }),
         };
