@@ -18,7 +18,8 @@
 //!   link's backlog, while other links continue.
 //! - The broker uses the client's channel numbers and handles.
 //! - `detach`, `end` and `close` are answered once earlier messages are published, unsettled
-//!   deliveries are back in their queues, and temporary queues are deleted.
+//!   deliveries are back in their queues, and temporary queues are deleted. During an alarm, `detach`
+//!   does not wait for the messages.
 //! - A link has at most one pending request, and keeps its handle until the reply. The limits on
 //!   channels and handles therefore also bound the requests.
 //!

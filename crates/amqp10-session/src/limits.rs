@@ -16,6 +16,8 @@ pub(crate) const IDLE_TIMEOUT_MS_MIN: u32 = 1000;
 
 /// The total size of the `attach` frames of all links, which bounds names, addresses and filters.
 pub(crate) const ATTACH_BYTES_MAX: u64 = 16 << 20;
+/// The part of it that a connection may use even while the node's connections buffer too much.
+pub(crate) const ATTACH_BYTES_RESERVED: u64 = 256 << 10;
 /// The total size of partly received messages, unless two of the largest messages are more.
 pub(crate) const PARTIAL_BYTES_MAX: u64 = 64 << 20;
 /// The total size of the links' backlogs at which input pauses.

@@ -2,12 +2,13 @@
 
 import contextlib
 import signal
+import socket
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from amqp10_client import SASL_HEADER, Client, Terminated, bodies
-from amqp10_types import ACCEPTED, Message
+from amqp10_client import RECEIVER, SASL_HEADER, SENDER, Client, Terminated, bodies, frame
+from amqp10_types import ACCEPTED, Message, composite
 from launcher import TIMEOUT_S, Cluster, Node, logged
 from targets import HOST, eventually
 
@@ -57,6 +58,54 @@ def test_alarm_holds_transfers_while_receivers_continue(broker, kind):
         assert not session.outcomes.keys() & held
     assert [sender.outcome(delivery) for delivery in held] + [sender.send(b"last")] == [ACCEPTED] * 31
     assert bodies(receiver.drain()) == [*late, b"last"]
+
+
+def test_message_that_an_alarm_interrupts_is_finished_for_a_client_with_receivers(broker):
+    address, session, payload = broker.queue(), broker.session(), Message(b"body").encode()
+    sender, receiver = session.sender(address), session.receiver(address, credit=1)
+    sender.frame(payload[:1], more=True, **sender.start_delivery())
+    session.sync()
+    with alarm(broker.api, session):
+        session.wait(lambda: session.remote_window > 0)
+        sender.frame(payload[1:])
+        assert receiver.echo().incoming_window == 0 and not session.outcomes
+    assert receiver.receive().body == b"body"
+
+
+def test_settled_sender_detaches_during_an_alarm(broker):
+    address, session = broker.queue(), broker.session()
+    sender = session.sender(address, settled=True)
+    with alarm(broker.api, session):
+        send_late(sender, b"held")
+        assert not sender.detach().error
+        receiver = session.receiver(address, handle=sender.handle)
+        assert not receiver.drain()
+    receiver.flow(1)
+    assert receiver.receive().body == b"held"
+
+
+@pytest.mark.suite("scenarios")
+def test_receivers_continue_when_an_alarm_has_filled_the_backlogs(broker):
+    address, session = broker.queue(), broker.session()
+    sender, receiver, late = session.sender(address), session.receiver(address), [bytes([n]) * 130_000 for n in range(160)]
+    assert sender.send(b"m") == ACCEPTED
+    with alarm(broker.api, session):
+        held = [send_late(sender, body) for body in late]
+        assert bodies(receiver.drain()) == [b"m"]
+        assert sender.outcome(held[-1]).error.condition == LIMIT_EXCEEDED
+    accepted = [body for body, delivery in zip(late, held, strict=True) if sender.outcome(delivery) == ACCEPTED]
+    assert len(accepted) > 100 and bodies(receiver.drain()) == accepted
+
+
+def test_frames_that_wait_for_a_handle_survive_the_end_of_the_input(broker):
+    address, session = broker.queue(), broker.session()
+    source = {"role": RECEIVER, "source": composite("source", address=address)}
+    target = {"role": SENDER, "target": composite("target", address=address)}
+    frames = [composite("attach", name="r", handle=0, **source), composite("detach", handle=0)] * 20 + [composite("attach", name="s", handle=0, **target)]
+    transfer = frame(composite("transfer", handle=0, delivery_id=0, settled=True), payload=Message(b"m").encode())
+    session.client.write(b"".join(map(frame, frames)) + transfer)
+    session.client.sock.shutdown(socket.SHUT_WR)
+    assert broker.session().receiver(address, credit=1).receive().body == b"m"
 
 
 def test_blocked_client_that_disconnects_releases_its_deliveries(broker):

@@ -58,10 +58,12 @@ impl Connection {
 
     /// Returns whether a frame must stay in the input until the host has made progress.
     #[inline]
-    fn must_stall(&self, frame: &Frame<'_>, host: &mut impl Host) -> bool {
+    fn must_stall(&mut self, frame: &Frame<'_>, host: &mut impl Host) -> bool {
         match &frame.body {
             FrameBody::Amqp(Performative::Transfer(transfer)) => {
-                self.phase == Phase::Running && !self.core.can_buffer(transfer, host)
+                self.phase == Phase::Running
+                    && !self.core.can_buffer(transfer, host)
+                    && !self.admit_overflow(frame.channel, transfer)
             }
             FrameBody::Amqp(performative) => {
                 let session = self.sessions.get(&frame.channel);

@@ -7,9 +7,13 @@
 //! 2. When the backlogs are nearly full, no session's window is renewed. An alarm closes the windows
 //!    at once.
 //! 3. When they are full, input stops at the next transfer.
+//! 4. If an alarm lasts, a connection with receivers rejects unsettled messages instead of stopping,
+//!    because only its settlements may be able to end the alarm.
 
 use super::{Connection, ConnectionCore};
-use crate::limits::{ALARM_BACKLOG_BYTES_MAX, BACKLOG_BYTES_MAX, EXHAUSTED_BACKLOG_BYTES_MAX};
+use crate::limits::{
+    ALARM_BACKLOG_BYTES_MAX, ATTACH_BYTES_RESERVED, BACKLOG_BYTES_MAX, EXHAUSTED_BACKLOG_BYTES_MAX,
+};
 use warren_amqp10::Transfer;
 use warren_host::Host;
 
@@ -27,6 +31,8 @@ const RESERVE_BYTES_MAX: u64 = 8 << 20;
 pub struct Pressure {
     /// A resource alarm blocks publishes.
     pub is_alarm: bool,
+    /// The alarm has blocked all publishes for longer than receivers should wait.
+    pub is_alarm_prolonged: bool,
     /// Too many of the connection's publishes wait for their outcomes.
     pub is_window_full: bool,
     /// The node's connections together buffer too much.
@@ -47,6 +53,11 @@ impl Connection {
     /// Returns whether any of the client's work waits for [`Connection::resume`].
     pub fn has_backlog(&self) -> bool {
         self.is_input_stalled || !self.core.blocked.is_empty() || self.has_blocked_partial()
+    }
+
+    /// Returns whether [`Connection::input`] has left a complete frame unprocessed.
+    pub fn is_input_stalled(&self) -> bool {
+        self.is_input_stalled
     }
 
     /// Returns whether [`Connection::resume`] and [`Connection::input`] should be called now, because
@@ -75,6 +86,12 @@ impl Connection {
         self.core.buffered.backlog.get()
     }
 
+    /// Returns the memory that counts towards [`Pressure::is_memory_exhausted`].
+    pub fn shared_bytes(&self) -> u64 {
+        let attaches = self.core.buffered.attaches.get();
+        self.backlog_bytes() + attaches.saturating_sub(ATTACH_BYTES_RESERVED)
+    }
+
     /// Returns the size of the messages that wait for the client's session windows.
     pub fn waiting_delivery_bytes(&self) -> u64 {
         self.core.buffered.deliveries.get() + self.core.buffered.responses.get()
@@ -89,18 +106,44 @@ impl Connection {
         self.core.pressure.is_alarm && self.core.buffered.partial.get() > 0
     }
 
-    /// Partly received messages may be the cause of an alarm, which then ends only if they finish.
+    /// Partly received messages may be the cause of an alarm, which then ends only if they finish. The
+    /// host also closes a connection that keeps them for long, which would end its receivers.
     /// Their sessions get one frame at a time, so that no further message follows.
     pub(super) fn let_partial_transfers_finish(&mut self, host: &mut impl Host) {
-        if self.has_blocked_partial() && !self.is_input_stalled {
-            for session in self.sessions.values_mut() {
-                if session.core.incoming_window() == 0
-                    && session.links.values().any(|link| link.has_partial())
-                    && host.can_buffer_content(true)
-                {
-                    session.core.set_incoming_window(1, &mut self.core);
-                }
+        if !self.has_blocked_partial() || self.is_input_stalled {
+            return;
+        }
+        let has_room = !self.core.consumers.is_empty()
+            && !self.core.pressure.is_memory_exhausted
+            && self.backlog_bytes() < ALARM_BACKLOG_BYTES_MAX;
+        let may_reject = self.core.may_reject_overflow();
+        for session in self.sessions.values_mut() {
+            let links = session.links.values().filter_map(|link| link.as_incoming());
+            let mut partials = links.filter_map(|link| link.is_partial_settled());
+            if session.core.incoming_window() == 0
+                && partials.any(|is_settled| {
+                    has_room || (may_reject && !is_settled) || host.can_buffer_content(true)
+                })
+            {
+                session.core.set_incoming_window(1, &mut self.core);
             }
+        }
+    }
+
+    /// Prepares for a transfer that finds the backlogs full. Returns false if it must wait.
+    #[cold]
+    pub(super) fn admit_overflow(&mut self, channel: u16, transfer: &Transfer<'_>) -> bool {
+        let Some(session) = self.sessions.get_mut(&channel) else {
+            return true;
+        };
+        let mut links = session.links.values().filter_map(|link| link.as_incoming());
+        let has_request = links.any(|link| link.is_management() && link.has_work());
+        match (session.links.get_mut(&transfer.handle)).and_then(|link| link.incoming()) {
+            // One request per session needs little memory, and may renew the receivers' token.
+            Some(link) if link.is_management() => !has_request && !transfer.more,
+            Some(link) => self.core.may_reject_overflow() && link.start_discarding(transfer),
+            // The frame is ignored, or is an error.
+            None => true,
         }
     }
 }
@@ -116,6 +159,10 @@ impl ConnectionCore {
             (false, false) => BACKLOG_BYTES_MAX,
         };
         self.buffered.backlog.get() < limit
+    }
+
+    fn may_reject_overflow(&self) -> bool {
+        self.pressure.is_alarm_prolonged && !self.consumers.is_empty()
     }
 
     /// Returns whether the sessions' incoming windows may be renewed.

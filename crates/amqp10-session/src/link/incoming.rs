@@ -7,7 +7,7 @@
 use super::LinkScope;
 use super::requests::{RequestState, run_requests};
 use crate::connection::ConnectionCore;
-use crate::error::{ProtocolError, Result};
+use crate::error::{Failure, ProtocolError, Result};
 use crate::limits::{LINK_CREDIT, MANAGEMENT_CREDIT, MESSAGE_OVERHEAD, PARTIAL_BYTES_MAX};
 use crate::session::SessionCore;
 use crate::status::IncomingLinkStatus;
@@ -32,6 +32,8 @@ pub(crate) struct IncomingLink {
     pub(super) credit: u32,
     is_renewal_scheduled: bool,
     partial: Option<BufferedMessage>,
+    /// Whether the current message is dropped as it arrives, and then rejected.
+    is_discarding: bool,
     backlog: VecDeque<BufferedMessage>,
     /// The sequence number of the link's first publish.
     first_sequence: u64,
@@ -122,6 +124,7 @@ impl IncomingLink {
             credit: LINK_CREDIT,
             is_renewal_scheduled: false,
             partial: None,
+            is_discarding: false,
             backlog: VecDeque::new(),
             first_sequence: connection.unconfirmed.next_sequence(),
             unconfirmed: 0,
@@ -145,6 +148,9 @@ impl IncomingLink {
             let text = "a transfer is settled, but the link's snd-settle-mode is unsettled";
             return Err(ProtocolError::link(condition::INVALID_FIELD, text));
         }
+        if self.is_discarding {
+            return self.discard(transfer, scope);
+        }
         if let Some(partial) = self.partial.take() {
             return self.continue_message(partial, transfer, payload, scope.connection);
         }
@@ -167,6 +173,37 @@ impl IncomingLink {
             let total = &scope.connection.buffered.backlog;
             self.backlog
                 .push_back(BufferedMessage::new(&message, total));
+        }
+        Ok(())
+    }
+
+    /// Gives up on the message to which `transfer` belongs. Returns false if the message is settled,
+    /// because its sender would not learn of the loss.
+    pub(crate) fn start_discarding(&mut self, transfer: &Transfer<'_>) -> bool {
+        self.is_discarding |= self.settle_mode != SenderSettleMode::Settled
+            && transfer.settled != Some(true)
+            && self.is_partial_settled() != Some(true);
+        self.is_discarding
+    }
+
+    #[cold]
+    fn discard(&mut self, transfer: &Transfer<'_>, scope: &mut LinkScope<'_, impl Host>) -> Result {
+        let envelope = match self.partial.take() {
+            Some(partial) => partial.envelope,
+            None => self.begin_message(transfer)?,
+        };
+        self.is_discarding = transfer.more && !transfer.aborted;
+        if self.is_discarding {
+            self.partial = Some(BufferedMessage {
+                envelope,
+                tag: Vec::new(),
+                payload: Vec::new(),
+                bytes: scope.connection.buffered.partial.charge(MESSAGE_OVERHEAD),
+            });
+        } else if !transfer.aborted {
+            let text = "this node is low on memory or disk space; send the message again later";
+            let outcome = Outcome::Rejected(Failure::new(condition::RESOURCE_LIMIT_EXCEEDED, text));
+            (scope.session).report_outcome(envelope.unsettled_id(), outcome, scope.connection);
         }
         Ok(())
     }
@@ -299,12 +336,18 @@ impl IncomingLink {
     }
 
     /// Releases the messages that were never published.
-    pub(super) fn stop(&self, scope: &mut LinkScope<'_, impl Host>) {
+    pub(super) fn stop(&mut self, scope: &mut LinkScope<'_, impl Host>) {
         for message in &self.backlog {
             let id = message.envelope.unsettled_id();
             (scope.session).report_outcome(id, Outcome::Released, scope.connection);
         }
-        if let Some(queue) = self.watched {
+        self.stop_receiving(scope);
+    }
+
+    /// Drops the state that only an attached link needs.
+    pub(super) fn stop_receiving(&mut self, scope: &mut LinkScope<'_, impl Host>) {
+        self.partial = None;
+        if let Some(queue) = self.watched.take() {
             scope.connection.watchers.remove(&(queue, scope.id()));
             scope.host.unwatch_queue(queue);
         }
@@ -362,12 +405,17 @@ impl IncomingLink {
 
     /// Returns whether a complete message has yet to take effect.
     #[inline]
-    pub(super) fn has_work(&self) -> bool {
+    pub(crate) fn has_work(&self) -> bool {
         !self.backlog.is_empty() || matches!(self.destination, Destination::Management(Some(_)))
     }
 
-    pub(super) fn has_partial(&self) -> bool {
-        self.partial.is_some()
+    /// Returns whether the partly received message is settled, if there is one.
+    pub(crate) fn is_partial_settled(&self) -> Option<bool> {
+        Some(self.partial.as_ref()?.envelope.is_settled)
+    }
+
+    pub(crate) fn is_management(&self) -> bool {
+        matches!(self.destination, Destination::Management(_))
     }
 
     pub(super) fn is_publisher(&self) -> bool {

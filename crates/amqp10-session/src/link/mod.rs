@@ -140,6 +140,19 @@ impl Link {
         Ok(self.clean_up(true, scope))
     }
 
+    /// Answers the client's `detach` if only the link's backlog delays that. Returns whether it did so.
+    /// The link must then give up its handle.
+    #[cold]
+    pub(crate) fn detach_early(&mut self, scope: &mut LinkScope<'_, impl Host>) -> bool {
+        let is_due = self.has_client_detached() && !self.is_detach_sent && !scope.has_request();
+        let Some(link) = self.incoming().filter(|link| is_due && link.is_publisher()) else {
+            return false;
+        };
+        link.stop_receiving(scope);
+        self.answer_detach(scope);
+        true
+    }
+
     /// Refuses or detaches the link.
     #[cold]
     pub(crate) fn fail(
@@ -164,7 +177,7 @@ impl Link {
     pub(crate) fn stop(&mut self, scope: &mut LinkScope<'_, impl Host>) {
         self.opening = None;
         match std::mem::replace(&mut self.endpoint, Endpoint::Stopped) {
-            Endpoint::Incoming(link) => link.stop(scope),
+            Endpoint::Incoming(mut link) => link.stop(scope),
             Endpoint::Outgoing(link) => self.cleanup.consumer = link.stop(scope.session),
             Endpoint::Stopped => {}
         }
@@ -243,10 +256,6 @@ impl Link {
         self.is_detach_sent && !self.cleanup.awaits_release
     }
 
-    pub(crate) fn has_partial(&self) -> bool {
-        self.as_incoming().is_some_and(IncomingLink::has_partial)
-    }
-
     pub(crate) fn is_publisher(&self) -> bool {
         self.as_incoming().is_some_and(IncomingLink::is_publisher)
     }
@@ -277,7 +286,7 @@ impl Link {
         }
     }
 
-    fn as_incoming(&self) -> Option<&IncomingLink> {
+    pub(crate) fn as_incoming(&self) -> Option<&IncomingLink> {
         match &self.endpoint {
             Endpoint::Incoming(link) => Some(link),
             Endpoint::Outgoing(_) | Endpoint::Stopped => None,

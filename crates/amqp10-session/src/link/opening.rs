@@ -8,7 +8,7 @@ use super::{Cleanup, Endpoint, Link, LinkScope, OutgoingLink};
 use crate::address::queue_address;
 use crate::connection::ConnectionCore;
 use crate::error::{ProtocolError, Result};
-use crate::limits::{ATTACH_BYTES_MAX, MANAGEMENT_CREDIT};
+use crate::limits::{ATTACH_BYTES_MAX, ATTACH_BYTES_RESERVED, MANAGEMENT_CREDIT};
 use crate::terminus::{LinkContext, ResolveSource, ResolveTarget, Source, Target};
 use warren_amqp10::filter::StreamSource;
 use warren_amqp10::{Attach, OwnedAttach, SenderSettleMode, condition};
@@ -208,8 +208,12 @@ impl OutgoingLink {
 
 /// Checks that the connection has memory for the link, and returns the context of its terminus.
 fn admit<'a>(attach: &Attach<'a>, connection: &'a ConnectionCore) -> Result<LinkContext<'a>> {
-    if connection.buffered.attaches.get() > ATTACH_BYTES_MAX {
-        let text = format!("the connection's attach frames exceed {ATTACH_BYTES_MAX} bytes");
+    let limit = match connection.pressure.is_memory_exhausted {
+        true => ATTACH_BYTES_RESERVED,
+        false => ATTACH_BYTES_MAX,
+    };
+    if connection.buffered.attaches.get() > limit {
+        let text = format!("the connection's attach frames exceed {limit} bytes");
         return Err(ProtocolError::link(
             condition::RESOURCE_LIMIT_EXCEEDED,
             text,

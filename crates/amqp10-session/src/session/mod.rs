@@ -14,7 +14,7 @@ pub(crate) use outbox::{Custody, Outbound, TIMED_OUT_POSITION, is_held};
 use crate::connection::ConnectionCore;
 use crate::error::{Failure, ProtocolError, Result};
 use crate::limits::HANDLE_MAX;
-use crate::link::{Link, LinkScope};
+use crate::link::{Link, LinkId, LinkScope};
 use crate::status::SessionStatus;
 use barrier::Barrier;
 use outbox::Outbox;
@@ -56,6 +56,8 @@ pub(crate) struct SessionCore {
     /// The encoded responses to unsettled dispositions, which wait for their settlements to commit.
     settled_responses: Barrier<u8>,
     handle_max: u32,
+    /// The number of links that [`Session::park`] has moved.
+    parked: u32,
     windows: Windows,
     outcomes: DueOutcomes,
     outbox: Outbox,
@@ -248,8 +250,36 @@ impl Session {
         };
         if is_finished {
             self.links.remove(&handle);
+        } else if connection.pressure.is_alarm && !connection.is_ending {
+            self.park(handle, connection, host);
         }
         sent
+    }
+
+    /// Moves a detached link whose settled messages wait for the end of an alarm to a handle above the
+    /// client's. Otherwise the client would wait as long for its response, or to reuse the handle.
+    #[cold]
+    fn park(&mut self, handle: u32, connection: &mut ConnectionCore, host: &mut impl Host) {
+        let scope = &mut LinkScope {
+            connection,
+            session: &mut self.core,
+            host,
+            handle,
+            reply: None,
+        };
+        // Pending publishes refer to their link by its handle, so these handles are never reused.
+        if let Some(spare) = scope.session.parked.checked_add(HANDLE_MAX + 1)
+            && self.links.len() <= 2 * HANDLE_MAX as usize
+            && (self.links.get_mut(&handle)).is_some_and(|link| link.detach_early(scope))
+            && let Some(link) = self.links.remove(&handle)
+        {
+            self.core.parked += 1;
+            self.links.insert(spare, link);
+            connection.blocked.insert(LinkId {
+                channel: self.core.channel,
+                handle: spare,
+            });
+        }
     }
 
     pub(crate) fn with_each_link<H: Host>(

@@ -101,21 +101,26 @@ impl Outbox {
 impl Session {
     /// Writes waiting deliveries while the client's window is open.
     pub(super) fn send_waiting(&mut self, connection: &mut ConnectionCore, host: &mut impl Host) {
-        let (core, before) = (&mut self.core, connection.out.len());
+        let core = &mut self.core;
         while let Some(mut waiting) = core.outbox.waiting.pop_front() {
             let (delivery, mut rest) = (waiting.delivery, [&waiting.payload[waiting.written..]]);
-            if !core.write_frames(&delivery, &mut waiting.id, &mut rest, connection) {
+            let link = (self.links.get_mut(&delivery.handle)).and_then(|link| link.outgoing());
+            let before = connection.out.len();
+            let is_complete = core.write_frames(&delivery, &mut waiting.id, &mut rest, connection);
+            // Unlike deliveries, unread responses are bounded only because they stop the input.
+            if link.as_ref().is_some_and(|link| !link.is_management()) {
+                connection.delivery_bytes += connection.out.len() - before;
+            }
+            if !is_complete {
                 waiting.written = waiting.payload.len() - rest[0].len();
                 core.outbox.waiting.push_front(waiting);
                 break;
             }
-            let link = self.links.get_mut(&delivery.handle);
-            if let Some(link) = link.and_then(|link| link.outgoing()) {
+            if let Some(link) = link {
                 link.finish_waiting(delivery.custody, core, connection, host);
             }
         }
         shrink_if_sparse(&mut core.outbox.waiting);
-        connection.delivery_bytes += connection.out.len() - before;
     }
 }
 

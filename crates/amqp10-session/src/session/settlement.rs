@@ -107,13 +107,15 @@ impl Session {
         else {
             return Ok(());
         };
-        let mut refused = BTreeSet::new();
+        let (mut refused, mut lost) = (BTreeSet::new(), Vec::new());
         self.core.outbox.unsettled.take_range(tags, |unacked| {
             let (consumer, position) = (unacked.consumer, unacked.position);
             if is_held(position) {
                 effect.apply(consumer, position, host);
                 let is_ack = matches!(effect, Effect::Settle(Settlement::Accept));
                 connection.counts.now.ack += u64::from(is_ack);
+            } else if !disposition.settled {
+                lost.push(unacked.tag as u32);
             }
             if let Some(id) = connection.consumers.get(&consumer)
                 && let Some(link) = self.links.get_mut(&id.handle).and_then(|l| l.outgoing())
@@ -128,7 +130,8 @@ impl Session {
                 self.with_link(handle, connection, host, |_, _| Err(error))?;
             }
         } else if !disposition.settled {
-            self.core.queue_settled_response(disposition, connection);
+            self.core
+                .queue_settled_responses(disposition, &lost, connection);
         }
         Ok(())
     }
@@ -144,6 +147,35 @@ impl SessionCore {
         let responses = self.settled_responses.complete(id);
         if !self.has_failed {
             connection.out.extend_from_slice(&responses);
+        }
+    }
+
+    /// Answers `request` with its own outcome, except for the `lost` deliveries, which their queues
+    /// had already taken back.
+    fn queue_settled_responses(
+        &mut self,
+        request: &Disposition<'_>,
+        lost: &[u32],
+        connection: &ConnectionCore,
+    ) {
+        let mut rest = *request;
+        for run in lost.chunk_by(|&a, &b| a.wrapping_add(1) == b) {
+            let (first, end) = (run[0], run[run.len() - 1]);
+            if first != rest.first {
+                let last = Some(first.wrapping_sub(1));
+                self.queue_settled_response(&Disposition { last, ..rest }, connection);
+            }
+            let released = Disposition {
+                first,
+                last: Some(end),
+                state: Some(DeliveryState::Released),
+                ..rest
+            };
+            self.queue_settled_response(&released, connection);
+            rest.first = end.wrapping_add(1);
+        }
+        if lost.last() != Some(&request.last.unwrap_or(request.first)) {
+            self.queue_settled_response(&rest, connection);
         }
     }
 

@@ -214,7 +214,10 @@ impl Script<'_> {
         let (index, is_on, outcome) = (self.below(3), self.below(3) == 0, self.pick(&OUTCOMES));
         let (event, peer) = (self.below(32), &mut self.peer);
         match event {
-            0 => _ = peer.set_alarm(is_on),
+            0 => {
+                peer.pressure.is_alarm_prolonged = is_on && peer.pressure.is_alarm;
+                peer.set_alarm(is_on);
+            }
             1 => peer.host.is_buffer_alarm = is_on,
             2 => peer.host.lacks_lease = is_on,
             3 => peer.host.must_ask = true,

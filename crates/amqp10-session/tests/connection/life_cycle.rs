@@ -129,4 +129,11 @@ fn pending_attaches_share_a_memory_limit() {
     assert!((69..=70).contains(&refused), "{refused}");
     peer.host.lacks_lease = false;
     assert_eq!(peer.run().matches("attach").count(), 200 - refused);
+    assert_eq!(peer.connection.shared_bytes() >> 20, 15);
+    peer.detach(0).pressure.is_memory_exhausted = true;
+    assert!(
+        peer.attach(sender(0, ""))
+            .run()
+            .ends_with("resource-limit-exceeded")
+    );
 }

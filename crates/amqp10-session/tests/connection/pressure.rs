@@ -1,6 +1,6 @@
 //! Alarms, a full publish window, and a node without its lease.
 
-use crate::peer::{Peer, message, receiver, sender, settled};
+use crate::peer::{Peer, credit, message, queue_request, receiver, sender, settled};
 use warren_host::QueueSession;
 
 #[test]
@@ -81,9 +81,9 @@ fn close_during_an_alarm_waits_only_for_settled_messages() {
     peer.set_alarm(true).send_many(0, 2, 1).send_many(1, 3, 1);
     assert_eq!(
         peer.detach(0).detach(1).close().run(),
-        "window 0; Released 0..=1; detach 0"
+        "window 0; Released 0..=1; detach 0; detach 1"
     );
-    assert_eq!(peer.set_alarm(false).run(), "window 400; detach 1; close");
+    assert_eq!(peer.set_alarm(false).run(), "window 400; close");
     assert_eq!(peer.host.published.len(), 3);
 }
 
@@ -121,4 +121,74 @@ fn idle_session_gets_its_window_once_the_backlog_of_another_shrinks() {
     assert_eq!(peer.set_alarm(false).run(), "");
     (0..5).for_each(|_| drop(peer.confirm_all().run()));
     assert_eq!(peer.connection.sessions()[1].incoming_window, 400);
+}
+
+/// Returns a peer in an alarm, with a receiver and the full backlog of sender 0.
+fn overflowing() -> Peer {
+    let queue = "/queues/q";
+    let mut peer = Peer::with_links(&[
+        sender(0, queue),
+        receiver(1, queue),
+        settled(sender(2, queue)),
+    ]);
+    peer.pressure.is_memory_exhausted = true;
+    peer.set_alarm(true).send_many(0, 1, 100_000).run();
+    peer
+}
+
+#[test]
+fn prolonged_alarm_rejects_only_the_unsettled_messages_that_do_not_fit() {
+    let mut peer = overflowing();
+    peer.deliver(1, b"").send_part(0, b".").accept(0, 0).run();
+    assert_eq!(peer.host.take_calls(), "");
+    peer.pressure.is_alarm_prolonged = true;
+    assert_eq!(peer.run(), "window 1");
+    assert_eq!(peer.host.take_calls(), "Accept 0");
+    assert_eq!(
+        peer.send(0, b".").run(),
+        "Rejected resource-limit-exceeded 1..=1"
+    );
+    assert_eq!(peer.send_many(2, 1, 1).send_many(0, 1, 1).run(), "");
+    peer.pressure.is_alarm_prolonged = false;
+    peer.set_alarm(false).run();
+    assert_eq!(peer.host.published.len(), 3);
+}
+
+#[test]
+fn management_requests_pass_a_full_backlog() {
+    let (mut peer, request) = (overflowing(), queue_request("q"));
+    peer.channel = 1;
+    peer.begin().attach_paired(sender(0, "/management"));
+    peer.attach_paired(receiver(1, "/management"))
+        .flow(credit(1, 2))
+        .run();
+    peer.send(0, &request).send(0, &request).step();
+    assert!(peer.connection.is_input_stalled());
+    assert_eq!(peer.run(), "transfer 0; transfer 1");
+}
+
+#[test]
+fn detach_during_an_alarm_frees_the_handle_and_keeps_settled_messages() {
+    let link = settled(sender(0, "/queues/q"));
+    let mut peer = Peer::with_links(&[link]);
+    peer.send_many(0, 1, 1).run();
+    peer.set_alarm(true).run();
+    for _ in 0..2 {
+        peer.send_many(0, 2, 1).detach(0).attach(link);
+        assert_eq!(peer.run(), "detach 0; attach; credit 0+170");
+    }
+    assert_eq!(peer.set_alarm(false).run(), "window 400");
+    assert_eq!(peer.confirm_all().run(), "");
+    assert_eq!((peer.host.published.len(), peer.host.watches), (5, 0));
+    assert_eq!(peer.connection.link_counts(), (1, 0));
+}
+
+#[test]
+fn responses_that_waited_for_the_window_do_not_count_as_deliveries() {
+    let mut peer = Peer::with_links(&[]);
+    peer.attach_paired(sender(0, "/management"));
+    peer.attach_paired(receiver(1, "/management")).set_window(0);
+    peer.flow(credit(1, 1)).send(0, &queue_request("q")).run();
+    assert_eq!(peer.set_window(9).run(), "transfer 0");
+    assert_eq!(peer.connection.take_delivery_bytes(), 0);
 }

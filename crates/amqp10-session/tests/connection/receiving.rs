@@ -204,3 +204,20 @@ fn direct_replies_need_credit_and_memory() {
     (0..30).for_each(|_| peer.connection.deliver_reply(1, &stored(&vec![0; 1 << 20])));
     assert_eq!(peer.connection.waiting_delivery_bytes() >> 20, 16);
 }
+
+#[test]
+fn unsettled_disposition_of_a_requeued_delivery_is_answered_with_released() {
+    let mut peer = Peer::with_links(&[receiver(0, "/queues/q"), receiver(1, "/queues/q")]);
+    for consumer in [1, 2, 2, 1, 2] {
+        peer.deliver(consumer, b"").run();
+    }
+    peer.lose_deliveries(2, false);
+    assert_eq!(
+        peer.dispose((0, 3), Some(Accepted), false).run(),
+        "Accepted 0..=0; Released 1..=2; Accepted 3..=3"
+    );
+    assert_eq!(
+        peer.dispose((4, 4), Some(Accepted), false).run(),
+        "Released 4..=4"
+    );
+}

@@ -31,6 +31,9 @@ use warren_amqp10_session::{Config, Connection, Pressure};
 use warren_host::{LoginError, MessageCounts, ProtocolSession as _, QueueSession as _, Stage};
 use warren_protocol::CONNECTION_FORCED;
 
+/// How long an alarm may stop the input of a connection with receivers.
+const ALARM_STALL_MAX: Duration = Duration::from_secs(5);
+
 /// Serves a connection whose input starts with a header of AMQP 1.0, until it ends.
 pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(accepted: Box<Accepted<S>>) {
     driver::take_over(accepted, Amqp10::new).await;
@@ -43,6 +46,8 @@ struct Amqp10 {
     /// Whether the session must run as soon as the publisher's window has room.
     awaits_room: bool,
     has_unprocessed_input: bool,
+    /// The start of an alarm that also blocks the backlog.
+    alarm_since: Option<Instant>,
 }
 
 impl Amqp10 {
@@ -58,6 +63,7 @@ impl Amqp10 {
             // The header is already in the read buffer, so no event announces it.
             awaits_room: true,
             has_unprocessed_input: true,
+            alarm_since: None,
         }
     }
 
@@ -76,8 +82,13 @@ impl Amqp10 {
 
     fn update_pressure(&mut self) {
         self.awaits_room = !self.queues.has_room();
+        let is_alarm = self.queues.is_blocked_by_alarm();
+        self.alarm_since = (is_alarm && !self.queues.identity.handles.alarms.is_buffer_alarm())
+            .then(|| self.alarm_since.unwrap_or_else(Instant::now));
         self.connection.set_pressure(Pressure {
-            is_alarm: self.queues.is_blocked_by_alarm(),
+            is_alarm,
+            is_alarm_prolonged: (self.alarm_since)
+                .is_some_and(|at| at.elapsed() >= ALARM_STALL_MAX),
             is_window_full: self.awaits_room,
             is_memory_exhausted: self.backlog.is_exhausted(),
         });
@@ -118,6 +129,10 @@ impl Protocol for Amqp10 {
 
     /// The limit is one frame, because the session never waits for a second.
     fn input_max(&self) -> Option<usize> {
+        // Reading the end of the stream would drop the frames that are about to be processed.
+        if self.connection.is_input_stalled() && !self.queues.is_blocked() {
+            return None;
+        }
         let limits = &self.queues.identity.handles.cluster.settings().limits;
         Some(match limits.frame_max {
             0 => limits.message_max as usize + READ_MAX,
@@ -197,7 +212,7 @@ impl Protocol for Amqp10 {
         self.connection.flush_confirms();
         (self.queues)
             .record_backlog(|| self.has_unprocessed_input || self.connection.has_backlog());
-        self.backlog.set(self.connection.backlog_bytes());
+        self.backlog.set(self.connection.shared_bytes());
     }
 
     fn complete_login(&mut self, result: Result<(), LoginError>) {
