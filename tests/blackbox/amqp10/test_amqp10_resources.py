@@ -85,16 +85,18 @@ def test_settled_sender_detaches_during_an_alarm(broker):
 
 
 @pytest.mark.suite("scenarios")
-def test_receivers_continue_when_an_alarm_has_filled_the_backlogs(broker):
-    address, session = broker.queue(), broker.session()
-    sender, receiver, late = session.sender(address), session.receiver(address), [bytes([n]) * 130_000 for n in range(160)]
-    assert sender.send(b"m") == ACCEPTED
-    with alarm(broker.api, session):
-        held = [send_late(sender, body) for body in late]
-        assert bodies(receiver.drain()) == [b"m"]
-        assert sender.outcome(held[-1]).error.condition == LIMIT_EXCEEDED
-    accepted = [body for body, delivery in zip(late, held, strict=True) if sender.outcome(delivery) == ACCEPTED]
-    assert len(accepted) > 100 and bodies(receiver.drain()) == accepted
+def test_receivers_continue_when_an_alarm_has_filled_the_backlogs(tmp_path):
+    with Node(tmp_path, {"limits.memory_watermark": "64MiB"}) as node, Client((HOST, node.amqp)) as client:
+        node.api().put("queues", "/", "q", body={"durable": True})
+        session, late = client.session(), [bytes([n]) * 130_000 for n in range(160)]
+        sender, receiver = session.sender("/queues/q"), session.receiver("/queues/q")
+        assert sender.send(b"m") == ACCEPTED
+        with alarm(node.api(), session, "disk_free"):
+            held = [send_late(sender, body) for body in late]
+            assert bodies(receiver.drain()) == [b"m"]
+            assert sender.outcome(held[-1]).error.condition == LIMIT_EXCEEDED
+        accepted = [body for body, delivery in zip(late, held, strict=True) if sender.outcome(delivery) == ACCEPTED]
+        assert len(accepted) > 100 and bodies(receiver.drain()) == accepted
 
 
 def test_frames_that_wait_for_a_handle_survive_the_end_of_the_input(broker):
