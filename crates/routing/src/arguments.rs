@@ -24,14 +24,20 @@ pub(crate) fn canonical(table: Table<'_>) -> Vec<u8> {
 
 /// Returns the entries of `raw` with `name` set to the string `text`.
 pub(crate) fn with_text(raw: &[u8], name: &str, text: &str) -> Vec<u8> {
+    let mut builder = without(raw, name);
+    builder.put_value(name.as_bytes(), &Value::LongStr(text.as_bytes()));
+    builder.into_bytes()
+}
+
+/// Copies all arguments except `name`.
+pub(crate) fn without(raw: &[u8], name: &str) -> TableBuilder {
     let mut builder = TableBuilder::new();
     for (key, value) in Table::parse(raw).unwrap_or_default().iter() {
         if key.as_bytes() != name.as_bytes() {
             builder.put_value(key.as_bytes(), &value);
         }
     }
-    builder.put_value(name.as_bytes(), &Value::LongStr(text.as_bytes()));
-    builder.into_bytes()
+    builder
 }
 
 /// Returns a value that can name a header or an exchange: a string of 1 to 255 bytes.

@@ -335,23 +335,8 @@ fn queue_declaration(
     command.exclusive = m.exclusive;
     command.auto_delete = m.auto_delete;
     command.server_named = server_named;
-    command.arguments = without_unset_type(m.arguments);
+    command.arguments = m.arguments.as_bytes().to_vec();
     Action::DeclareQueue(declaration)
-}
-
-/// Encodes queue arguments without `x-queue-type: undefined`, which RabbitMQ treats as no type.
-fn without_unset_type(arguments: wire::Table<'_>) -> Vec<u8> {
-    const TYPE: &str = "x-queue-type";
-    if arguments.get(TYPE) != Some(wire::Value::LongStr(b"undefined")) {
-        return arguments.as_bytes().to_vec();
-    }
-    let mut kept = wire::TableBuilder::new();
-    for (key, value) in arguments.iter() {
-        if key.as_bytes() != TYPE.as_bytes() {
-            kept.put_value(key.as_bytes(), &value);
-        }
-    }
-    kept.into_bytes()
 }
 
 /// Removes line breaks from a name. RabbitMQ does this in declare, bind and delete methods, and

@@ -7,8 +7,9 @@
 //! acting on them, so their objects keep their behaviour, and every release builds the same table
 //! from a log. The redeclaration of such an object is not translated, and stays equivalent.
 
-use crate::arguments::{as_name, with_text};
+use crate::arguments::{as_name, with_text, without};
 use crate::exchange::Matcher;
+use crate::policy::queue_arguments::TYPE;
 use crate::table::Table;
 use crate::{DELAYED, DELAYED_TYPE};
 use warren_model::FeatureLevel;
@@ -69,8 +70,12 @@ impl Table {
         }
     }
 
-    /// Translates the aliases in the declaration of a queue.
+    /// Translates the aliases in the declaration of a queue, and removes `x-queue-type: undefined`,
+    /// which RabbitMQ treats as no type.
     pub fn translate_queue(&self, declare: &mut DeclareQueue) {
+        if argument(&declare.arguments, TYPE) == Some(Value::LongStr(b"undefined")) {
+            declare.arguments = without(&declare.arguments, TYPE).into_bytes();
+        }
         if self.level() >= FeatureLevel::ARGUMENT_ALIASES {
             let existing = self.queue(&declare.vhost, &declare.name);
             KEY_HEADER.translate(
