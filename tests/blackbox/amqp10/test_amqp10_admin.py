@@ -71,6 +71,16 @@ def test_links_show_their_filters(broker):
     ]
 
 
+def test_long_link_names_and_filters_are_shortened(broker):
+    session, name = broker.session(), "€" * 40_000
+    for _ in range(9):
+        session.sender(None, name=name)
+    session.receiver(broker.queue(kind="stream"), source={"filter": {Symbol("match"): Described(Ulong(0x174), {"n": name})}})
+    (listed,) = broker.api.get("connections", name_of(session.client), "sessions")
+    assert [link["link_name"] for link in listed["incoming_links"]] == [name] * 8 + [name[:21] + "…"]
+    assert [entry["name"] for entry in listed["outgoing_links"][0]["filter"]] == ["…"]
+
+
 def test_sessions_are_hidden_from_other_users(broker):
     broker.api.put("users", "other", body={"password": "p", "tags": "management"})
     with pytest.raises(ApiError, match="401"):

@@ -7,8 +7,50 @@ use warren_amqp10_session::{Connection, IncomingLinkStatus, OutgoingLinkStatus};
 
 /// The most elements of a filter's list or map that are shown.
 const FILTER_ELEMENTS_MAX: usize = 16;
+/// The bytes of link names and filters that are shown in full for one connection. It may have 16 MiB
+/// of them, which JSON can expand sixfold.
+const TEXT_BYTES_MAX: usize = 1 << 20;
+/// The length to which further names are cut.
+const SHORT_NAME_BYTES: usize = 64;
+/// Marks omitted text.
+const ELLIPSIS: &str = "…";
+
+/// The remainder of [`TEXT_BYTES_MAX`].
+struct TextBudget(usize);
+
+impl TextBudget {
+    fn name(&mut self, name: String) -> String {
+        if name.len() <= SHORT_NAME_BYTES || self.take(name.len()) {
+            return name;
+        }
+        [
+            &name[..name.floor_char_boundary(SHORT_NAME_BYTES)],
+            ELLIPSIS,
+        ]
+        .concat()
+    }
+
+    fn filters(&mut self, encoded: &[u8]) -> Vec<FilterInfo> {
+        if self.take(encoded.len()) {
+            return filters(encoded);
+        }
+        vec![FilterInfo {
+            name: ELLIPSIS.into(),
+            ..FilterInfo::default()
+        }]
+    }
+
+    fn take(&mut self, bytes: usize) -> bool {
+        let fits = bytes <= self.0;
+        if fits {
+            self.0 -= bytes;
+        }
+        fits
+    }
+}
 
 pub(super) fn sessions(connection: &Connection) -> Vec<SessionInfo> {
+    let mut budget = TextBudget(TEXT_BYTES_MAX);
     let sessions = connection.sessions().into_iter();
     sessions
         .map(|session| SessionInfo {
@@ -20,16 +62,24 @@ pub(super) fn sessions(connection: &Connection) -> Vec<SessionInfo> {
             remote_incoming_window: session.remote_incoming_window,
             remote_outgoing_window: session.remote_outgoing_window,
             outgoing_unsettled_deliveries: session.outgoing_unsettled_deliveries,
-            incoming_links: session.incoming_links.into_iter().map(incoming).collect(),
-            outgoing_links: session.outgoing_links.into_iter().map(outgoing).collect(),
+            incoming_links: session
+                .incoming_links
+                .into_iter()
+                .map(|link| incoming(link, &mut budget))
+                .collect(),
+            outgoing_links: session
+                .outgoing_links
+                .into_iter()
+                .map(|link| outgoing(link, &mut budget))
+                .collect(),
         })
         .collect()
 }
 
-fn incoming(link: IncomingLinkStatus) -> IncomingLinkInfo {
+fn incoming(link: IncomingLinkStatus, budget: &mut TextBudget) -> IncomingLinkInfo {
     IncomingLinkInfo {
         handle: link.handle,
-        link_name: link.link_name,
+        link_name: budget.name(link.link_name),
         max_message_size: link.max_message_size,
         delivery_count: link.delivery_count,
         credit: link.credit,
@@ -39,17 +89,17 @@ fn incoming(link: IncomingLinkStatus) -> IncomingLinkInfo {
     }
 }
 
-fn outgoing(link: OutgoingLinkStatus) -> OutgoingLinkInfo {
+fn outgoing(link: OutgoingLinkStatus, budget: &mut TextBudget) -> OutgoingLinkInfo {
     OutgoingLinkInfo {
         handle: link.handle,
-        link_name: link.link_name,
+        link_name: budget.name(link.link_name),
         max_message_size: link.max_message_size,
         delivery_count: link.delivery_count,
         credit: link.credit,
         source_address: link.source_address,
         queue_name: link.queue_name,
         send_settled: link.send_settled,
-        filter: filters(&link.filter),
+        filter: budget.filters(&link.filter),
     }
 }
 
