@@ -10,6 +10,7 @@ use crate::from_amqp091::{symbol_or_text, text, write_deaths, write_field};
 use crate::headers::HeaderWriter;
 use crate::names;
 use crate::native::NativeSections;
+use crate::outgoing::DeliveryCounts;
 use crate::sections::SectionKind;
 use crate::value::{Elements, Value};
 use std::collections::BTreeMap;
@@ -57,8 +58,8 @@ impl<'a> Annotations<'a> {
         }
     }
 
-    /// Appends the section, with the message's route and the number of times that it was returned.
-    pub(crate) fn write(&self, message: &Message<'_>, returns: u32, out: &mut Vec<u8>) {
+    /// Appends the section, with the message's route and its counts of returns and failures.
+    pub(crate) fn write(&self, message: &Message<'_>, counts: DeliveryCounts, out: &mut Vec<u8>) {
         let is_replaced =
             |name: &[u8]| names::PER_DELIVERY.contains(&name) || self.headers.contains_key(name);
         let mut encoder = Encoder::new(out);
@@ -68,9 +69,14 @@ impl<'a> Annotations<'a> {
                 .value(text(message.exchange));
             map.value(Value::Symbol(names::ROUTING_KEY))
                 .value(text(message.routing_key));
-            if returns > 0 {
-                map.value(Value::Symbol(names::ACQUIRED_COUNT))
-                    .value(Value::Long(returns.into()));
+            for (name, count) in [
+                (names::ACQUIRED_COUNT, counts.returns),
+                (names::DELIVERY_COUNT, counts.failures),
+            ] {
+                if count > 0 {
+                    map.value(Value::Symbol(name))
+                        .value(Value::Long(count.into()));
+                }
             }
             for (key, value) in self.published.pairs() {
                 if !key.as_text().is_some_and(is_replaced) {

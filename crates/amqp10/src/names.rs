@@ -17,6 +17,7 @@ pub(crate) const QUEUE_ADDRESS_PREFIX: &[u8] = b"/queues/";
 pub(crate) const REPLY_PSEUDO_QUEUE: &[u8] = b"amq.rabbitmq.reply-to";
 pub(crate) const UUID_PREFIX: &str = "urn:uuid:";
 pub(crate) const ACQUIRED_COUNT: &[u8] = b"x-acquired-count";
+pub(crate) const DELIVERY_COUNT: &[u8] = b"x-delivery-count";
 pub(crate) const DELIVERY_TIME: &[u8] = b"x-opt-delivery-time";
 pub(crate) const STREAM_OFFSET: &[u8] = b"x-stream-offset";
 pub(crate) const RECEIVED_TIME_HEADER: &[u8] = b"timestamp_in_ms";
@@ -24,8 +25,7 @@ pub(crate) const RECEIVED_TIME_ANNOTATION: &[u8] = b"x-opt-rabbitmq-received-tim
 /// The prefix of the annotations that stand for AMQP 0-9-1 properties.
 pub(crate) const BASIC_PREFIX: &[u8] = b"x-basic-";
 /// The annotations that describe one delivery. A stored value never reaches a receiver.
-pub(crate) const PER_DELIVERY: [&[u8]; 4] =
-    [EXCHANGE, ROUTING_KEY, ACQUIRED_COUNT, b"x-delivery-count"];
+pub(crate) const PER_DELIVERY: [&[u8]; 4] = [EXCHANGE, ROUTING_KEY, ACQUIRED_COUNT, DELIVERY_COUNT];
 
 /// Whether a header becomes an annotation. Its key is a symbol, and must therefore be ASCII.
 pub(crate) fn is_annotation(header: &[u8]) -> bool {

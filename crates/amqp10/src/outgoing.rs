@@ -107,12 +107,12 @@ pub(crate) fn write_head<'a>(
     let headers = properties.headers.unwrap_or_default();
     write_header(&properties, counts, out);
     if let Some(native) = NativeSections::of(message) {
-        Annotations::merge(native, headers).write(message, counts.returns, out);
+        Annotations::merge(native, headers).write(message, counts, out);
         out.extend_from_slice(native.properties);
         return native.frame_body(message.body, out);
     }
     let (kind, needs_framing) = type_and_framing(&properties, message.body);
-    Annotations::convert(kind, headers).write(message, counts.returns, out);
+    Annotations::convert(kind, headers).write(message, counts, out);
     write_bare_properties(&properties, out);
     if needs_framing {
         write_data_prefix(message.body.len(), out);

@@ -285,6 +285,7 @@ fn only_changed_headers_replace_annotations() {
         ("x-exchange", Value::String(b"orders")),
         ("x-routing-key", Value::String(b"paid")),
         ("x-acquired-count", Value::Long(3)),
+        ("x-delivery-count", Value::Long(2)),
         ("x-opt-rabbitmq-received-time", Value::Timestamp(77)),
     ];
     for (key, expected) in kept.into_iter().chain(from_broker) {

@@ -39,6 +39,24 @@ def test_queue_is_described_in_the_types_that_clients_expect(broker, session, ca
     assert broker.channel().queue_declare("a/b+é", arguments=arguments).message_count == 2
 
 
+def test_undefined_queue_type_means_the_default(broker, call):
+    arguments = {"x-queue-type": "undefined", "x-max-length": 3}
+    status, queue = call("PUT", "/queues/q", {"arguments": arguments})
+    assert (status, queue["type"], queue["arguments"]["x-max-length"]) == (201, "classic", 3)
+    broker.channel().queue_declare("q", arguments=arguments)
+
+
+@pytest.mark.parametrize("kind", ["classic", "quorum", "stream"])
+def test_response_to_a_deletion_precedes_the_detaches(broker, session, call, kind):
+    address, other = broker.queue(kind=kind), session.client.session()
+    sender, receiver = other.sender(address), other.receiver(address)
+    sender.send(b"")
+    session.client.frame_kinds.clear()
+    assert call("DELETE", address)[0] == 200
+    assert {link.wait_detached().condition for link in (sender, receiver)} == {"amqp:resource-deleted"}
+    assert [name for name in session.client.frame_kinds if name != "flow"] == ["transfer", "detach", "detach"]
+
+
 def test_purge_and_deletion_report_their_messages(session, call):
     call("PUT", "/queues/q", QUORUM)
     sender = session.sender("/queues/q")

@@ -127,6 +127,8 @@ class Client(Endpoint):
         #: The protocol headers and SASL frames that the broker has sent.
         self.headers: list[bytes] = []
         self.sasl: dict[str, Composite] = {}
+        #: The kinds of the broker's frames, in order.
+        self.frame_kinds: list[str] = []
         self.sessions: dict[int, Session] = {}
         try:
             if handshake:
@@ -153,7 +155,8 @@ class Client(Endpoint):
     def open(self, **fields: Any) -> None:
         """Exchanges open frames. A refusal follows the broker's frame, so the next wait raises it."""
         self.max_frame_size = fields.get("max_frame_size") or UINT_MAX
-        self.write(AMQP_HEADER + frame(composite("open", **{"container_id": "test", "hostname": f"vhost:{self.vhost}"} | fields)))
+        defaults = {"container_id": "test", "hostname": f"vhost:{self.vhost}", "properties": {"platform": "Python"}}
+        self.write(AMQP_HEADER + frame(composite("open", **defaults | fields)))
         self.wait(lambda: self.remote)
 
     def session(self, channel: int | None = None, **fields: Any) -> Session:
@@ -237,6 +240,7 @@ class Client(Endpoint):
         return True
 
     def _handle(self, channel: int, body: Composite, payload: bytes) -> None:
+        self.frame_kinds.append(body.kind)
         if body.kind.startswith("sasl"):
             self.sasl[body.kind] = body
         elif body.kind == "open":

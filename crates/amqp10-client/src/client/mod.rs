@@ -297,7 +297,12 @@ fn login_frames(options: &Options<'_>) -> Vec<u8> {
 
 fn opening_frames(options: &Options<'_>) -> Vec<u8> {
     let mut frames = AMQP_HEADER.to_vec();
+    // Only a client with properties learns why the broker refuses it.
+    let properties = warren_amqp10::OwnedMap::new(|map| {
+        map.symbol("platform").string("Rust");
+    });
     let open = Open {
+        properties: properties.elements(),
         container_id: options.container_id,
         hostname: Some(&format!("vhost:{}", options.vhost)),
         max_frame_size: options.max_frame_size,

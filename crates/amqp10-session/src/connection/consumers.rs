@@ -1,6 +1,7 @@
 //! Passes the host's deliveries and notices about consumers to their links.
 
 use super::Connection;
+use super::deletions::OrphanedLinks;
 use crate::error::{ProtocolError, Result};
 use crate::limits::WAITING_BYTES_MAX;
 use crate::link::{LinkId, LinkScope, OutgoingLink};
@@ -78,28 +79,18 @@ impl ConsumerSession for Connection {
     }
 
     fn cancel_with_cause(&mut self, consumer: u32, cause: CancelCause, host: &mut impl Host) {
-        let (condition, state) = match cause {
-            CancelCause::QueueDeleted => (condition::RESOURCE_DELETED, "was deleted"),
-            CancelCause::QueueUnavailable => (condition::ILLEGAL_STATE, "is unavailable"),
-            CancelCause::Refused => (condition::RESOURCE_LOCKED, "has an exclusive consumer"),
-        };
-        self.with_consumer(consumer, host, |link, _| {
-            let text = format!("queue '{}' {state}", link.queue);
-            Err(ProtocolError::link(condition, text))
-        });
+        match cause {
+            CancelCause::QueueDeleted => {
+                self.handle_orphans(OrphanedLinks::Consumer(consumer), host)
+            }
+            CancelCause::QueueUnavailable | CancelCause::Refused => {
+                self.end_consumer(consumer, cause, host)
+            }
+        }
     }
 
     fn handle_queue_deleted(&mut self, queue: QueueId, host: &mut impl Host) {
-        let later = self.core.watchers.range((queue, LinkId::default())..);
-        let watchers: Vec<_> = later.take_while(|(id, _)| *id == queue).copied().collect();
-        for (_, id) in watchers {
-            self.with_link(id, host, |link, _| {
-                if let Some(incoming) = link.incoming() {
-                    incoming.is_queue_deleted = true;
-                }
-                Ok(())
-            });
-        }
+        self.handle_orphans(OrphanedLinks::Senders(queue), host);
     }
 
     fn for_each_unacked(&self, mut each: impl FnMut(u32, u64, u64)) {

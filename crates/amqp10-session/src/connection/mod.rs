@@ -9,6 +9,7 @@
 
 mod close;
 mod consumers;
+mod deletions;
 mod input;
 mod open;
 mod pressure;
@@ -65,6 +66,8 @@ pub struct Connection {
     is_input_stalled: bool,
     /// Whether a reply or an outcome has arrived since the last [`Connection::resume`].
     has_host_progressed: bool,
+    /// The reports of deleted queues that wait for a management response.
+    orphans: Vec<deletions::OrphanedLinks>,
     close_cause: Option<CloseCause>,
 }
 
@@ -94,6 +97,8 @@ pub(crate) struct ConnectionCore {
     pub(crate) dirty_sessions: u64,
     /// The id of the pending token renewal.
     pub(crate) renewal: Option<u64>,
+    /// The number of running `DELETE` requests.
+    pub(crate) running_deletions: BufferedTotal,
     pub(crate) buffered: Buffered,
     /// Bytes of management responses since the last flush.
     pub(crate) response_bytes: u64,
@@ -148,6 +153,7 @@ impl Connection {
             request: None,
             is_input_stalled: false,
             has_host_progressed: false,
+            orphans: Vec::new(),
             close_cause: None,
         }
     }
@@ -201,6 +207,9 @@ impl Connection {
             self.sessions.remove(&channel);
             host.channel_closed(crate::session::host_channel(channel));
             self.continue_ending(host);
+        }
+        if !self.orphans.is_empty() {
+            self.end_orphans(host);
         }
     }
 

@@ -2,10 +2,10 @@
 
 use super::{Connection, Phase};
 use crate::config::Config;
-use crate::error::{ProtocolError, Result, truncated};
+use crate::error::{Failure, ProtocolError, Result, truncated};
 use crate::limits::{CHANNEL_MAX, IDLE_TIMEOUT_MS_MIN};
 use warren_amqp10::{MIN_MAX_FRAME_SIZE, Open, OwnedMap, Symbols, condition, map_to_table};
-use warren_host::{CONNECTION_CHANNEL, Host, HostRequest, Identity as _};
+use warren_host::{CONNECTION_CHANNEL, CloseCause, Host, HostRequest, Identity as _};
 use warren_model::Refusal;
 
 const CAPABILITIES: Symbols<'static> = Symbols::new(&["LINK_PAIR_V1_0", "ANONYMOUS-RELAY"]);
@@ -72,8 +72,7 @@ impl Connection {
     pub(super) fn open_vhost(&mut self, host: &mut impl Host) -> Result {
         if let Err(refusal) = host.identity().open_vhost(&self.client.vhost) {
             if !host.identity().has_open_questions() {
-                let condition = admission_condition(&refusal);
-                return Err(ProtocolError::connection(condition, refusal.text));
+                return self.refuse(refusal);
             }
             let id = *self.request.insert(self.core.next_request());
             host.request(CONNECTION_CHANNEL, id, HostRequest::Authorize);
@@ -82,6 +81,19 @@ impl Connection {
         self.core.vhost = std::mem::take(&mut self.client.vhost);
         self.write_open(true);
         self.phase = Phase::Running;
+        Ok(())
+    }
+
+    /// Ends a connection that the host has not admitted.
+    fn refuse(&mut self, refusal: Refusal) -> Result {
+        let failure = Failure::new(admission_condition(&refusal), refusal.text);
+        if !self.client.properties.is_empty() {
+            return Err(ProtocolError::Connection(failure));
+        }
+        // RabbitMQ's Python client, which sends no properties, reconnects recursively after any
+        // `close`. It reports a refusal only if the socket closes without a frame, as in RabbitMQ.
+        self.close_cause = Some(CloseCause::by_server(failure.code(), failure.to_string()));
+        self.phase = Phase::Closed;
         Ok(())
     }
 

@@ -14,8 +14,9 @@ use warren_host::{BufferedBytes, Host, Identity as _};
 /// The progress of a management request.
 #[derive(Debug)]
 pub(super) enum RequestState {
-    /// The request's memory counts towards the backlog until it has a response.
-    Running(Box<ManagementRequest>, BufferedBytes),
+    /// The request's memory counts towards the backlog until it has a response, and a `DELETE` among
+    /// the running deletions.
+    Running(Box<ManagementRequest>, [BufferedBytes; 2]),
     /// The response is sent once its token, if any, has been checked.
     Answered(Response),
 }
@@ -29,10 +30,10 @@ pub(super) fn run_requests(
     while !scope.has_request() {
         let (reply, is_renewing) = (scope.reply.take(), scope.connection.renewal.is_some());
         match current.take() {
-            Some(RequestState::Running(mut request, bytes)) => {
+            Some(RequestState::Running(mut request, charges)) => {
                 let step = request.advance(reply, scope.host)?;
                 let Some(response) = scope.follow(step) else {
-                    *current = Some(RequestState::Running(request, bytes));
+                    *current = Some(RequestState::Running(request, charges));
                     break;
                 };
                 *current = Some(RequestState::Answered(response));
@@ -60,7 +61,8 @@ fn start(message: BufferedMessage, scope: &mut LinkScope<'_, impl Host>) -> Requ
     let id = message.envelope.unsettled_id();
     (scope.session).report_outcome(id, Outcome::Accepted, scope.connection);
     let request = ManagementRequest::new(&message.payload, &scope.connection.vhost, scope.host);
-    RequestState::Running(Box::new(request), message.bytes)
+    let deletion = (scope.connection.running_deletions).charge(request.is_deletion.into());
+    RequestState::Running(Box::new(request), [message.bytes, deletion])
 }
 
 fn renew_token(token: &[u8], scope: &mut LinkScope<'_, impl Host>) {

@@ -27,6 +27,7 @@ pub(crate) struct ManagementRequest {
     vhost: String,
     operation: Operation,
     purpose: Purpose,
+    pub(crate) is_deletion: bool,
 }
 
 /// The result of a request.
@@ -62,6 +63,7 @@ impl ManagementRequest {
             vhost: scope.vhost.to_owned(),
             operation: Operation::new(action),
             purpose,
+            is_deletion: subject.as_str() == Some("DELETE"),
         }
     }
 

@@ -9,6 +9,8 @@ use warren_host::{QueueDescription, QueueStatus};
 use warren_model::command::{Binding, Destination};
 use warren_protocol::Table;
 
+/// The format code of a boolean whose value is in the next byte.
+const BOOLEAN: u8 = 0x56;
 /// The queue type that RabbitMQ reports for a direct reply-to address.
 const VOLATILE_TYPE: &str = "rabbit_volatile_queue";
 
@@ -93,7 +95,8 @@ fn write_description(queue: Option<&QueueDescription>, map: &mut Encoder<'_>) {
         ("auto_delete", queue.is_none_or(|queue| queue.auto_delete)),
         ("exclusive", queue.is_some_and(|queue| queue.exclusive)),
     ] {
-        map.string(name).value(Value::Bool(flag));
+        // RabbitMQ's JavaScript client reads the one-byte encoding of `true` as false.
+        map.string(name).raw(&[BOOLEAN, flag.into()]);
     }
     map.string("type")
         .string(queue.map_or(VOLATILE_TYPE, |queue| queue.kind));

@@ -1,7 +1,7 @@
 //! Protocol headers, SASL and `open`.
 
 use crate::peer::{Peer, sender};
-use warren_amqp10::{AMQP_HEADER, Open, SASL_HEADER, SaslResponse, TLS_HEADER};
+use warren_amqp10::{AMQP_HEADER, Open, OwnedMap, SASL_HEADER, SaslResponse, TLS_HEADER};
 use warren_amqp10_session::{Config, Connection};
 use warren_host::{ProtocolSession, Stage};
 
@@ -80,7 +80,23 @@ fn pipelined_frames_wait_for_the_login_and_the_authorization() {
 }
 
 #[test]
+fn refused_open_without_properties_gets_no_frame() {
+    let mut peer = logged_in();
+    peer.open(Open {
+        hostname: Some("vhost:missing"),
+        ..Open::default()
+    });
+    assert_eq!(peer.begin().run(), "header 0");
+    let view = peer.connection.view();
+    assert_eq!(view.stage, Stage::Closed);
+    assert!(view.close_cause.is_some());
+}
+
+#[test]
 fn refused_open_is_answered_and_then_closed() {
+    let properties = OwnedMap::new(|map| {
+        map.symbol("product").string("test");
+    });
     for (hostname, idle_ms, condition) in [
         ("vhost:missing", 0, "not-allowed"),
         ("vhost:full", 0, "resource-limit-exceeded"),
@@ -92,6 +108,7 @@ fn refused_open_is_answered_and_then_closed() {
         peer.open(Open {
             hostname: Some(hostname),
             idle_time_out: Some(idle_ms),
+            properties: properties.elements(),
             ..Open::default()
         });
         assert_eq!(

@@ -5,7 +5,7 @@ use crate::testing::{TEST_TIMEOUT, start, start_at_level};
 use std::sync::Arc;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::timeout;
-use warren_amqp10::{AMQP_HEADER, Close, Open, SASL_HEADER, SaslInit};
+use warren_amqp10::{AMQP_HEADER, Close, Open, OwnedMap, SASL_HEADER, SaslInit};
 use warren_model::FeatureLevel;
 
 /// Opens and closes a connection, of which the node reads `chunk` bytes at a time. Returns the
@@ -18,7 +18,14 @@ async fn open_and_close(node: &Arc<Node>, chunk: usize) -> String {
     };
     init.encode(&mut input);
     input.extend(AMQP_HEADER);
-    Open::default().encode(0, &mut input);
+    let properties = OwnedMap::new(|map| {
+        map.symbol("product").string("test");
+    });
+    let open = Open {
+        properties: properties.elements(),
+        ..Open::default()
+    };
+    open.encode(0, &mut input);
     Close::default().encode(0, &mut input);
 
     let (mut client, server) = tokio::io::duplex(chunk);
