@@ -26,6 +26,7 @@ use crate::session::SessionCore;
 use crate::status::{IncomingLinkStatus, OutgoingLinkStatus};
 use incoming::IncomingLink;
 use opening::Opening;
+use warren_amqp10::filter::StreamSource;
 use warren_amqp10::{Attach, Detach, Flow, Role, Transfer, condition};
 use warren_host::{BufferedBytes, Host, HostRequest};
 
@@ -63,13 +64,15 @@ struct Cleanup {
 impl Link {
     pub(crate) fn new(attach: &Attach<'_>, connection: &ConnectionCore) -> Self {
         let opening = Opening::new(attach);
+        let filter_set = attach.source.unwrap_or_default().filter;
+        let bytes = opening.attach.encoded_len() + StreamSource::overhead(filter_set);
         Self {
             name: attach.name.to_owned(),
             endpoint: match attach.role {
                 Role::Sender => Endpoint::Incoming(Box::new(IncomingLink::new(attach, connection))),
                 Role::Receiver => Endpoint::Outgoing(Box::new(OutgoingLink::new(attach))),
             },
-            attach_bytes: (connection.buffered.attaches).charge(opening.attach.encoded_len()),
+            attach_bytes: connection.buffered.attaches.charge(bytes),
             opening: Some(Box::new(opening)),
             client_detach: None,
             is_detach_sent: false,

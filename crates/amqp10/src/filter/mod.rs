@@ -79,7 +79,7 @@ impl StreamSource {
             let (Value::List(values) | Value::Array(values)) = filter else {
                 return 0;
             };
-            values.len()
+            values.iter_bounded().count()
         });
         values.sum::<usize>() * VALUE_OVERHEAD
     }
