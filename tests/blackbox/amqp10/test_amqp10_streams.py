@@ -190,3 +190,13 @@ def test_filtered_drain_continues_on_a_new_leader(nodes, connect):
     before = receiver.take(2)
     nodes.kill(leader)
     assert offsets(before + receiver.drain()) == list(range(0, 100, 10))
+
+
+def test_dead_letter_in_a_stream_has_no_first_acquirer(broker):
+    stream = broker.queue("dead", "stream")
+    queue = broker.queue("expiring", "quorum", {"x-message-ttl": 0, "x-dead-letter-exchange": "", "x-dead-letter-routing-key": "dead"})
+    session = broker.session()
+    receiver = session.receiver(stream, credit=2)
+    for address in stream, queue:
+        assert session.sender(address).send(b"m") == ACCEPTED
+        assert receiver.receive().message.header["first_acquirer"] == (address == stream)

@@ -249,7 +249,8 @@ impl QueueClient {
         message: Message<'_>,
     ) {
         let mut properties = std::mem::take(&mut self.streams.properties);
-        encode_with_offset(message.properties, offset, &mut properties);
+        // Entries have no record flags. A forged `x-death` only withholds `first-acquirer`.
+        let is_dead_letter = encode_with_offset(message.properties, offset, &mut properties);
         let delivery = ConsumerDelivery {
             consumer,
             position: offset,
@@ -260,7 +261,10 @@ impl QueueClient {
             },
             // Stream consumers use no byte credit.
             credit_batch: 0,
-            history: DeliveryHistory::default(),
+            history: DeliveryHistory {
+                is_dead_letter,
+                ..DeliveryHistory::default()
+            },
         };
         session.deliver(&delivery, self);
         if properties.capacity() <= BATCH_BYTES_MIN {
@@ -270,12 +274,14 @@ impl QueueClient {
 }
 
 /// Replaces the contents of `out` with `encoded` properties, without `BCC` and with the offset as a
-/// header.
-fn encode_with_offset(encoded: &[u8], offset: u64, out: &mut Vec<u8>) {
+/// header. Returns whether they have an `x-death` header.
+fn encode_with_offset(encoded: &[u8], offset: u64, out: &mut Vec<u8>) -> bool {
     let properties = Properties::parse(encoded).unwrap_or_default();
     let original = properties.headers.unwrap_or_default();
     let mut headers = TableBuilder::with_capacity(original.as_bytes().len() + 32);
+    let mut has_deaths = false;
     for (name, value) in original.iter() {
+        has_deaths |= name.as_bytes() == b"x-death";
         if ![OFFSET.as_bytes(), b"BCC"].contains(&name.as_bytes()) {
             headers.put_value(name.as_bytes(), &value);
         }
@@ -287,4 +293,5 @@ fn encode_with_offset(encoded: &[u8], offset: u64, out: &mut Vec<u8>) {
         ..properties
     }
     .encode(out);
+    has_deaths
 }
