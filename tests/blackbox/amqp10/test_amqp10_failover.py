@@ -7,7 +7,7 @@ import signal
 import pytest
 
 from amqp10_client import SECOND, Client, Closed
-from amqp10_types import ACCEPTED, Symbol, modified
+from amqp10_types import ACCEPTED, RELEASED, Symbol, Uint, modified
 from launcher import TIMEOUT_S, Cluster
 from replicated import bodies
 from targets import eventually
@@ -103,3 +103,20 @@ def test_connection_ends_if_outcomes_in_mode_second_find_no_leader(tmp_path):
         with pytest.raises(Closed, match="internal-error"):
             first.client.wait(lambda: first.dispositions)
         assert first.dispositions == []
+
+
+@pytest.mark.slow
+def test_outcome_in_mode_second_that_crosses_a_timeout_is_answered_with_released(cluster):
+    with survivors(cluster) as (address, leader, (first, second)):
+        frozen = next(node for node in cluster.all() if node != leader)
+        assert first.sender(address).send(b"m") == ACCEPTED
+        timeout = {Symbol("rabbitmq:consumer-timeout"): Uint(400)}
+        delivery = first.receiver(address, credit=1, rcv_settle_mode=SECOND, properties=timeout).receive()
+        other = second.receiver(address, credit=1)
+        first.dispositions.clear()
+        cluster.signal(frozen, signal.SIGSTOP)
+        delivery.settle(ACCEPTED, settled=False)
+        other.receive()
+        cluster.signal(frozen, signal.SIGCONT)
+        first.client.wait(lambda: any(frame.settled for frame in first.dispositions))
+        assert first.dispositions[-1].state == RELEASED

@@ -6,6 +6,7 @@
 mod barrier;
 mod outbox;
 mod outcomes;
+mod settled_responses;
 mod settlement;
 mod windows;
 
@@ -19,6 +20,7 @@ use crate::status::SessionStatus;
 use barrier::Barrier;
 use outbox::Outbox;
 use outcomes::DueOutcomes;
+use settled_responses::SettledResponses;
 use std::collections::BTreeMap;
 use warren_amqp10::{Attach, Begin, End, Flow, Performative, condition};
 use warren_host::{Host, HostReply, HostRequest};
@@ -53,8 +55,7 @@ pub(crate) struct SessionCore {
     pub(crate) releases: Barrier<u32>,
     /// The management responses of the link that is being handled.
     pub(crate) responses: Vec<Vec<u8>>,
-    /// The encoded responses to unsettled dispositions, which wait for their settlements to commit.
-    settled_responses: Barrier<u8>,
+    settled_responses: SettledResponses,
     handle_max: u32,
     /// The number of links that [`Session::park`] has moved.
     parked: u32,
@@ -96,7 +97,7 @@ impl Session {
             Performative::Attach(attach) => {
                 (self.links.get(&attach.handle)).is_some_and(|link| link.has_client_detached())
             }
-            Performative::Disposition(_) => self.core.has_too_many_settled_responses(),
+            Performative::Disposition(_) => self.core.settled_responses.is_full(),
             Performative::Open(_)
             | Performative::Flow(_)
             | Performative::Transfer(_)

@@ -232,6 +232,7 @@ impl SessionCore {
     pub(crate) fn mark_lost(&mut self, consumer: u32, positions: &[u64]) {
         let mut lost = positions.to_vec();
         lost.sort_unstable();
+        self.settled_responses.mark_lost(consumer, &lost);
         self.outbox.unsettled.mark_lost(consumer, &lost);
         for position in self.outbox.unlisted_positions(consumer) {
             if lost.binary_search(position).is_ok() {

@@ -13,9 +13,6 @@ use warren_amqp10::{
 use warren_host::{ANNOTATION_BYTES_MAX, Host, Modification};
 use warren_model::Settlement;
 
-/// The size of a session's waiting responses to unsettled dispositions at which input pauses.
-const SETTLED_RESPONSE_BYTES_MAX: usize = 256 << 10;
-
 /// The effect of a disposition on each of its deliveries.
 enum Effect {
     Settle(Settlement),
@@ -107,15 +104,16 @@ impl Session {
         else {
             return Ok(());
         };
-        let (mut refused, mut lost) = (BTreeSet::new(), Vec::new());
+        let (mut refused, mut answered) = (BTreeSet::new(), Vec::new());
         self.core.outbox.unsettled.take_range(tags, |unacked| {
             let (consumer, position) = (unacked.consumer, unacked.position);
             if is_held(position) {
                 effect.apply(consumer, position, host);
                 let is_ack = matches!(effect, Effect::Settle(Settlement::Accept));
                 connection.counts.now.ack += u64::from(is_ack);
-            } else if !disposition.settled {
-                lost.push(unacked.tag as u32);
+            }
+            if !disposition.settled {
+                answered.push(unacked);
             }
             if let Some(id) = connection.consumers.get(&consumer)
                 && let Some(link) = self.links.get_mut(&id.handle).and_then(|l| l.outgoing())
@@ -130,68 +128,26 @@ impl Session {
                 self.with_link(handle, connection, host, |_, _| Err(error))?;
             }
         } else if !disposition.settled {
-            self.core
-                .queue_settled_responses(disposition, &lost, connection);
+            self.core.settled_responses.push(disposition, answered);
         }
         Ok(())
     }
 }
 
 impl SessionCore {
-    pub(super) fn has_too_many_settled_responses(&self) -> bool {
-        self.settled_responses.next.len() >= SETTLED_RESPONSE_BYTES_MAX
-    }
-
     /// Writes the responses that have waited for request `id`.
     pub(super) fn write_settled_responses(&mut self, id: u64, connection: &mut ConnectionCore) {
-        let responses = self.settled_responses.complete(id);
-        if !self.has_failed {
-            connection.out.extend_from_slice(&responses);
-        }
-    }
-
-    /// Answers `request` with its own outcome, except for the `lost` deliveries, which their queues
-    /// had already taken back.
-    fn queue_settled_responses(
-        &mut self,
-        request: &Disposition<'_>,
-        lost: &[u32],
-        connection: &ConnectionCore,
-    ) {
-        let mut rest = *request;
-        for run in lost.chunk_by(|&a, &b| a.wrapping_add(1) == b) {
-            let (first, end) = (run[0], run[run.len() - 1]);
-            if first != rest.first {
-                let last = Some(first.wrapping_sub(1));
-                self.queue_settled_response(&Disposition { last, ..rest }, connection);
+        self.settled_responses.complete(id, |mut response| {
+            if self.has_failed {
+                return;
             }
-            let released = Disposition {
-                first,
-                last: Some(end),
-                state: Some(DeliveryState::Released),
-                ..rest
-            };
-            self.queue_settled_response(&released, connection);
-            rest.first = end.wrapping_add(1);
-        }
-        if lost.last() != Some(&request.last.unwrap_or(request.first)) {
-            self.queue_settled_response(&rest, connection);
-        }
-    }
-
-    fn queue_settled_response(&mut self, request: &Disposition<'_>, connection: &ConnectionCore) {
-        let mut response = Disposition {
-            role: Role::Sender,
-            settled: true,
-            ..*request
-        };
-        let out = &mut self.settled_responses.next;
-        let start = out.len();
-        response.encode(self.channel, out);
-        if out.len() - start > connection.frame_max as usize {
-            out.truncate(start);
-            response.state = None;
+            let (start, out) = (connection.out.len(), &mut connection.out);
             response.encode(self.channel, out);
-        }
+            if out.len() - start > connection.frame_max as usize {
+                out.truncate(start);
+                response.state = None;
+                response.encode(self.channel, out);
+            }
+        });
     }
 }

@@ -221,3 +221,14 @@ fn unsettled_disposition_of_a_requeued_delivery_is_answered_with_released() {
         "Released 4..=4"
     );
 }
+
+#[test]
+fn unsettled_disposition_that_crosses_a_timeout_is_answered_with_released() {
+    let mut peer = receiving();
+    peer.deliver(1, b"").deliver(1, b"").deliver(1, b"").run();
+    peer.dispose((0, 1), Some(Accepted), false)
+        .dispose((2, 2), Some(Accepted), false);
+    assert_eq!(peer.step(), "");
+    peer.connection.mark_deliveries_lost(1, &[2, 0]);
+    assert_eq!(peer.run(), "Released 0..=0; Accepted 1..=1; Released 2..=2");
+}

@@ -49,7 +49,14 @@ impl Queue {
         // A message delivered by an earlier leader may be settled before its consumer has
         // reattached.
         let unacked = self.take_unacked(holder, position).or_else(|| {
-            let is_claimed = self.replicated.is_some() && self.claim(holder, position, context);
+            // A link's session reports a delivery that has timed out as released.
+            let is_late = self
+                .consumers
+                .get_mut(holder)
+                .is_some_and(|c| c.is_suspended())
+                && settlement != Settlement::AutoAck;
+            let is_claimed =
+                self.replicated.is_some() && !is_late && self.claim(holder, position, context);
             is_claimed.then(|| self.take_unacked(holder, position))?
         });
         // A final settlement also applies if an earlier recipient reattached first and claimed

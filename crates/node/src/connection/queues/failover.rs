@@ -277,6 +277,7 @@ impl QueueClient {
             .map(|(c, _)| *c)
             .collect();
         consumers.sort_unstable();
+        self.mark_link_deliveries_lost(session, &consumers);
         let pending = self.pending_consumers();
         for consumer in consumers {
             // Prefetch permits in flight to the former leader are lost.
@@ -309,6 +310,19 @@ impl QueueClient {
                     on_response: ResponseAction::Reattached(consumer),
                 },
             );
+        }
+    }
+
+    /// Keeps the links among `consumers` from confirming settlements that no leader will get.
+    fn mark_link_deliveries_lost(&self, session: &mut impl QueueSession, consumers: &[u32]) {
+        let is_link = |consumer: &u32| self.attachments[consumer].link.is_some();
+        let links: BTreeSet<u32> = consumers.iter().copied().filter(is_link).collect();
+        if links.is_empty() {
+            return;
+        }
+        for (consumer, unacked) in self.unacked_of(session, |c| links.contains(&c)) {
+            let positions = Vec::from_iter(unacked.iter().map(|age| age.position));
+            self.attachments[&consumer].report_lost(session, consumer, &positions);
         }
     }
 

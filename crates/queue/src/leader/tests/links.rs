@@ -262,3 +262,38 @@ fn standby_link_can_drain_and_takes_over_from_a_suspended_one() {
     first.flow(&mut rig, 5, false);
     assert_eq!((got.consumer, rig.delivered()), (2, vec![]));
 }
+
+#[test]
+fn resumed_link_with_unacked_messages_leaves_its_successor_active() {
+    let mut rig = Rig::replicated(QueueSettings {
+        quorum: true,
+        single_active_consumer: true,
+        consumer_timeout_ms: Some(1000),
+        ..QueueSettings::default()
+    });
+    let [mut first, _] = [1, 2].map(|number| TestLink::new(&mut rig, number, 9));
+    for number in 1..=2 {
+        rig.publish([plain(number)]);
+        rig.advance(600);
+    }
+    let got = rig.received[2].clone();
+    rig.settle(&got, Settlement::Accept);
+    first.grant.timeouts = 1;
+    first.send(&mut rig, None);
+    rig.publish([plain(3)]);
+    assert_eq!(rig.delivered(), [(1, 1), (1, 2), (2, 1), (2, 3)]);
+}
+
+#[test]
+fn settlement_that_crosses_a_timeout_has_no_effect() {
+    for mut rig in Rig::both(&QueueSettings {
+        consumer_timeout_ms: Some(1000),
+        ..QueueSettings::default()
+    }) {
+        TestLink::new(&mut rig, 1, 1);
+        rig.publish([plain(1)]);
+        rig.advance(1100);
+        rig.accept_received();
+        assert_eq!(rig.ready(), [1]);
+    }
+}

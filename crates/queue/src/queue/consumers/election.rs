@@ -32,9 +32,9 @@ impl Consumers {
         // Prefer a consumer with unacked messages: a leader may have delivered to it and failed
         // before logging its election.
         let incumbent = (self.contenders.iter().map(|index| self.get(*index)))
-            .filter(|c| c.unacked.len() > 0 || Some(c.id) == self.active)
+            .filter(|c| c.appears_active() || Some(c.id) == self.active)
             .filter(|c| !c.is_suspended())
-            .max_by_key(|c| (c.unacked.len() > 0, Some(c.id) == self.active, c.id))
+            .max_by_key(|c| (c.appears_active(), Some(c.id) == self.active, c.id))
             .unwrap_or(best);
         let yields = is_quorum && best.options.priority > incumbent.options.priority;
         let drains = yields && incumbent.unacked.len() > 0;
@@ -66,7 +66,7 @@ impl Consumers {
                     sink.activity(consumer.id, is_active);
                 }
             }
-            if is_active || consumer.unacked.len() > 0 {
+            if is_active || consumer.appears_active() {
                 self.contenders.insert(index);
             }
             self.join_rotation(index);

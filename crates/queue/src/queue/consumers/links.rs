@@ -13,6 +13,7 @@ pub(in crate::queue) struct Link {
     pub(super) grant: LinkGrant,
     pub(super) sent: u64,
     timeouts: u64,
+    was_suspended: bool,
     has_dropped_annotations: bool,
 }
 
@@ -52,8 +53,14 @@ impl Consumer {
         }
     }
 
-    pub(super) fn is_suspended(&self) -> bool {
+    pub(in crate::queue) fn is_suspended(&self) -> bool {
         self.link.as_deref().is_some_and(Link::is_suspended)
+    }
+
+    /// Whether the consumer's unacked messages show that it is the single active consumer. A link
+    /// keeps its recent ones when it loses that role through a timeout.
+    pub(super) fn appears_active(&self) -> bool {
+        self.unacked.len() > 0 && self.link.as_ref().is_none_or(|link| !link.was_suspended)
     }
 
     /// Sends an event, if this is a link consumer.
@@ -187,6 +194,7 @@ impl Consumers {
             self.report_seekers.insert(index);
         }
         let is_responsive = !link.is_suspended();
+        link.was_suspended |= !is_responsive;
         if consumer.subscribed && consumer.seniority.is_responsive != is_responsive {
             self.by_seniority.remove(&consumer.seniority);
             consumer.seniority.is_responsive = is_responsive;
