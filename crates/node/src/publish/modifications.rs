@@ -10,6 +10,9 @@ use warren_queue::protocol::link::encode_modification;
 /// The maximum bytes of annotations without an outcome. The publish window cannot bound them: it does
 /// not hold settlements back, and one frame can annotate any number of messages.
 const IN_FLIGHT_BYTES_MAX: usize = 4 << 20;
+/// The settlements at which a batch with annotations is sent. Its log entry gets all annotations of
+/// each message, up to 4 KiB, however few the batch adds.
+const BATCH_SETTLEMENTS_MAX: usize = 512;
 
 impl Publisher {
     /// Settles a message of a replicated queue. Returns false if its annotations were dropped.
@@ -35,7 +38,7 @@ impl Publisher {
             settlement: Settlement::Modify,
         });
         encode_modification(position, &modification, &mut batch.block);
-        if batch.block.len() >= BATCH_BYTES {
+        if batch.block.len() >= BATCH_BYTES || batch.settled.len() >= BATCH_SETTLEMENTS_MAX {
             self.flush_one(index);
         }
         fits

@@ -434,6 +434,9 @@ impl Worker {
         for lost in std::mem::take(&mut self.out.lost_dead_letters) {
             self.handle_lost_dead_letters(group, &lost);
         }
+        if let Some(queue) = self.out.omitted_annotations.take() {
+            self.log_omitted_annotations(queue);
+        }
         if !self.out.unreadable.is_empty() {
             let (shard, lost) = (group.shard(), std::mem::take(&mut self.out.unreadable));
             let (shard, first, count) = (shard.map(|shard| shard.0), lost.first(), lost.len());
@@ -448,6 +451,17 @@ impl Worker {
             (group.shard(), std::mem::take(&mut self.out.wasted_bytes))
         {
             self.record_wasted_reads(shard, bytes);
+        }
+    }
+
+    fn log_omitted_annotations(&self, id: QueueId) {
+        let table = self.handles.cluster.metadata().table().read();
+        if let Some(queue) = table.queue_by_id(id) {
+            tracing::warn!(
+                vhost = queue.vhost,
+                queue = queue.name,
+                "dropping annotations of modified messages: their headers would exceed 64 KiB"
+            );
         }
     }
 

@@ -149,6 +149,9 @@ impl QueueLeader {
         }
         for (items, block) in due {
             self.settle_batch(consumer.session, (&items, &block), step);
+            if let Some(term) = &mut self.term {
+                term.proposals.complete_if_large();
+            }
         }
     }
 

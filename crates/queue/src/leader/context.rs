@@ -281,6 +281,10 @@ impl EventSink for QueueContext<'_> {
         );
     }
 
+    fn annotations_omitted(&mut self) {
+        self.out.omitted_annotations = Some(self.queue);
+    }
+
     fn link_event(&mut self, to: ConsumerId, generation: u64, event: LinkEvent) {
         let notice = LinkNotice {
             consumer: to.number,

@@ -37,7 +37,8 @@ impl QueueLeader {
         Some(QueueRequest { kind, ..request })
     }
 
-    /// Handles the settlements of a shard batch, whose `block` holds their modifications.
+    /// Handles the settlements of a shard batch, whose `block` holds their modifications. They must
+    /// share an entry with the batch's number, or a new leader would apply them again.
     pub(super) fn settle_batch(
         &mut self,
         session: SessionId,
@@ -74,9 +75,5 @@ impl QueueLeader {
                 .queue
                 .modify(ConsumerId { session, number }, modified, claim, context);
         });
-        // The log gets all of a message's annotations, which may be much more than the batch has.
-        if let Some(term) = &mut self.term {
-            term.proposals.complete_if_large();
-        }
     }
 }

@@ -106,6 +106,8 @@ pub struct LeaderOutput {
     pub unreadable: Vec<RecordSource>,
     /// Dead letters that deleted queues have given up.
     pub lost_dead_letters: Vec<LostDeadLetters>,
+    /// The last queue with a message whose headers had no room for its annotations.
+    pub omitted_annotations: Option<QueueId>,
     /// Reads of streams to perform and respond to.
     pub stream_reads: Vec<StreamRead>,
 }

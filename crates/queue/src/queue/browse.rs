@@ -273,7 +273,7 @@ impl Queue {
         &mut self,
         cursor: BrowseCursor,
         info: &MessageInfo,
-        context: &impl QueueEnv,
+        context: &mut impl QueueEnv,
     ) -> Option<BrowsedMessage> {
         let parked = self
             .dead_letters
@@ -291,7 +291,7 @@ impl Queue {
             redelivered: self.is_redelivery(info),
             age_ms: context.now_ms().saturating_sub(since_ms),
             reason: parked.map(|parked| parked.reason),
-            record: self.annotated_record(info.position)?.to_vec(),
+            record: self.annotated_record(info.position, context)?.to_vec(),
         })
     }
 

@@ -31,6 +31,8 @@ pub(crate) trait EventSink {
     fn timed_out(&mut self, to: ConsumerId, positions: Vec<u64>, timeout_ms: u64);
     /// Sends an event to one generation of a link consumer.
     fn link_event(&mut self, to: ConsumerId, generation: u64, event: LinkEvent);
+    /// Reports that a message lacks its annotations, because its headers have no room for them.
+    fn annotations_omitted(&mut self);
     /// Emits a message for the dead-letter exchange. Report the outcome through
     /// [`super::Queue::complete_dead_letter`].
     fn dead_letter(&mut self, letter: DeadLetter);

@@ -369,7 +369,7 @@ impl Queue {
                 });
                 return SendStop::Reading;
             }
-            let Some(record) = self.annotated_record(position) else {
+            let Some(record) = self.annotated_record(position, context) else {
                 return SendStop::Unreadable;
             };
             let cost = (record.len() as u32).saturating_add(DEAD_LETTER_OVERHEAD);

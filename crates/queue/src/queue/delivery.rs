@@ -294,7 +294,8 @@ impl Queue {
         let annotations = self.annotations.get(position);
         let record = self.records.get(position);
         record.map_or(0, |record| {
-            let annotated = annotations.and_then(|added| added.apply_to(record.bytes()));
+            let annotated =
+                annotations.and_then(|added| added.apply_or_report(record.bytes(), sink));
             let contents = annotated.as_deref().unwrap_or(record.bytes());
             let rewritten = rewrite(contents, state, is_link).or(annotated);
             send(to, (position, &record), (redelivered, rewritten), sink)

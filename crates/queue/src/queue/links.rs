@@ -2,7 +2,7 @@
 //! annotations of the messages that they return.
 
 use super::consumers::Supply;
-use super::{Queue, QueueChange, QueueEnv, ServiceMode};
+use super::{EventSink, Queue, QueueChange, QueueEnv, ServiceMode};
 use crate::protocol::link::LinkGrant;
 use crate::types::annotations::Annotations;
 use crate::types::cause::ChangeCause;
@@ -115,10 +115,30 @@ impl Queue {
     }
 
     /// Returns a message's record with its annotations, if the record is in memory.
-    pub(super) fn annotated_record(&mut self, position: u64) -> Option<Bytes> {
+    pub(super) fn annotated_record(
+        &mut self,
+        position: u64,
+        sink: &mut impl EventSink,
+    ) -> Option<Bytes> {
         let record = self.records.get(position)?;
-        let annotated =
-            (self.annotations.get(position)).and_then(|added| added.apply_to(record.bytes()));
+        let annotated = (self.annotations.get(position))
+            .and_then(|added| added.apply_or_report(record.bytes(), sink));
         Some(annotated.unwrap_or_else(|| record.block.slice_ref(record.bytes())))
+    }
+}
+
+impl Annotations {
+    /// Like [`Self::apply_to`], but reports a failure. The settlement cannot, because the record
+    /// may then be on disk.
+    pub(super) fn apply_or_report(
+        &self,
+        record: &[u8],
+        sink: &mut impl EventSink,
+    ) -> Option<Bytes> {
+        let annotated = self.apply_to(record);
+        if annotated.is_none() {
+            sink.annotations_omitted();
+        }
+        annotated
     }
 }

@@ -42,6 +42,7 @@ impl EventSink for RecordingSink {
     }
     fn activity(&mut self, _: ConsumerId, _: bool) {}
     fn timed_out(&mut self, _: ConsumerId, _: Vec<u64>, _: u64) {}
+    fn annotations_omitted(&mut self) {}
     fn link_event(&mut self, _: ConsumerId, _: u64, _: crate::protocol::link::LinkEvent) {}
     fn dead_letter(&mut self, _: DeadLetter) {}
 }

@@ -192,3 +192,49 @@ fn annotations_are_counted_and_stop_growing_when_memory_or_disk_is_short() {
         assert_eq!(link.events(&mut rig)[1..], [LinkEvent::AnnotationsDropped]);
     }
 }
+
+#[test]
+fn annotations_without_room_in_the_headers_are_reported() {
+    for (len, expected) in [(60_000, None), (70_000, Some(QUEUE))] {
+        for undeliverable in [false, true] {
+            let mut rig = Rig::replicated(settings(true));
+            rig.publish([plain(1).with_header("large", "v".repeat(len).as_str())]);
+            TestLink::new(&mut rig, 1, 2);
+            modify(
+                &mut rig,
+                Modification {
+                    undeliverable,
+                    ..FAILED
+                },
+                "x-a",
+                "1",
+            );
+            assert_eq!(rig.out.omitted_annotations, expected);
+        }
+    }
+}
+
+#[test]
+fn modification_that_fills_an_entry_counts_once_after_a_failover() {
+    let mut rig = Rig::replicated(QueueSettings {
+        delivery_limit: None,
+        ..settings(true)
+    });
+    rig.publish([plain(1)]);
+    TestLink::new(&mut rig, 1, 1);
+    rig.advance(5);
+    let (got, value, entries) = (rig.received[0].clone(), "v".repeat(4000), rig.env.log.len());
+    // No time passes, so only a full entry is proposed.
+    let mut failures = 0;
+    while rig.env.log.len() == entries {
+        rig.received = vec![got.clone()];
+        modify(&mut rig, FAILED, "x-a", &value);
+        failures += 1;
+    }
+    assert!(failures > 1000);
+    rig.elect();
+    rig.send(rig.batches.len() as u64);
+    rig.finish_recovery();
+    TestLink::new(&mut rig, 2, 1);
+    assert_eq!(counts(&rig.received[0].record).0, failures);
+}
