@@ -4,11 +4,17 @@
 pub(crate) const CHANNEL_MAX: u16 = 63;
 /// The highest handle of a session.
 pub(crate) const HANDLE_MAX: u32 = 255;
-/// A session's incoming window, in frames. As many again are tolerated, because they may be in
-/// flight when an alarm closes the window.
+/// A session's initial incoming window, in frames. As many again are tolerated, because they may
+/// be in flight when an alarm closes the window.
 pub(crate) const INCOMING_WINDOW: i32 = 400;
 /// The credit of a link that publishes.
 pub(crate) const LINK_CREDIT: u32 = 170;
+/// The credit of a link after a long run of small messages, whose rate would otherwise be limited by
+/// the time that a commit takes. That many of them fit the backlog.
+pub(crate) const BULK_LINK_CREDIT: u32 = 8 * LINK_CREDIT;
+/// The number of messages in such a run, and the size of each.
+pub(crate) const BULK_RUN_MIN: u32 = 4096;
+pub(crate) const BULK_MESSAGE_BYTES_MAX: usize = 2048;
 /// The credit of a link that sends management requests.
 pub(crate) const MANAGEMENT_CREDIT: u32 = 8;
 /// The shortest `idle-time-out` that a client may ask for.

@@ -8,7 +8,10 @@ use super::LinkScope;
 use super::requests::{RequestState, run_requests};
 use crate::connection::ConnectionCore;
 use crate::error::{Failure, ProtocolError, Result};
-use crate::limits::{LINK_CREDIT, MANAGEMENT_CREDIT, MESSAGE_OVERHEAD, PARTIAL_BYTES_MAX};
+use crate::limits::{
+    BULK_LINK_CREDIT, BULK_MESSAGE_BYTES_MAX, BULK_RUN_MIN, LINK_CREDIT, MANAGEMENT_CREDIT,
+    MESSAGE_OVERHEAD, PARTIAL_BYTES_MAX,
+};
 use crate::session::SessionCore;
 use crate::status::IncomingLinkStatus;
 use crate::terminus::{Target, recheck_target};
@@ -31,6 +34,8 @@ pub(crate) struct IncomingLink {
     delivery_count: u32,
     pub(super) credit: u32,
     is_renewal_scheduled: bool,
+    /// The number of consecutive small messages.
+    small_run: u32,
     partial: Option<BufferedMessage>,
     /// Whether the current message is dropped as it arrives, and then rejected.
     is_discarding: bool,
@@ -123,6 +128,7 @@ impl IncomingLink {
             delivery_count: attach.initial_delivery_count.unwrap_or(0),
             credit: LINK_CREDIT,
             is_renewal_scheduled: false,
+            small_run: 0,
             partial: None,
             is_discarding: false,
             backlog: VecDeque::new(),
@@ -165,6 +171,10 @@ impl IncomingLink {
             return Ok(());
         }
         self.check_size(payload.len())?;
+        self.small_run = match transfer.more || payload.len() > BULK_MESSAGE_BYTES_MAX {
+            true => 0,
+            false => self.small_run.saturating_add(1),
+        };
         if transfer.more {
             let partial = BufferedMessage::new(&message, &scope.connection.buffered.partial);
             return self.keep_partial(partial, scope.connection);
@@ -365,6 +375,7 @@ impl IncomingLink {
     #[inline]
     fn due_credit(&self) -> Option<u32> {
         let full = match self.destination {
+            Destination::Node(_) if self.small_run >= BULK_RUN_MIN => BULK_LINK_CREDIT,
             Destination::Node(_) => LINK_CREDIT,
             Destination::Management(_) => MANAGEMENT_CREDIT,
             Destination::Unresolved => return None,
@@ -379,7 +390,10 @@ impl IncomingLink {
         session: &mut SessionCore,
         connection: &mut ConnectionCore,
     ) {
-        if !self.is_renewal_scheduled && self.due_credit().is_some() {
+        if !self.is_renewal_scheduled
+            && let Some(credit) = self.due_credit()
+        {
+            session.widen_window(credit);
             self.is_renewal_scheduled = true;
             session.schedule_renewal(self.handle, connection);
         }

@@ -11,6 +11,8 @@ pub(super) struct Windows {
     pub(super) next_incoming_id: u32,
     /// Negative once frames have arrived after the window closed.
     incoming: i32,
+    /// The size to which the incoming window is renewed.
+    incoming_max: i32,
     pub(super) next_outgoing_id: u32,
     pub(super) remote_incoming: u32,
     pub(super) remote_outgoing: u32,
@@ -23,6 +25,7 @@ impl Windows {
         Self {
             next_incoming_id: begin.next_outgoing_id,
             incoming: if is_alarm { 0 } else { INCOMING_WINDOW },
+            incoming_max: INCOMING_WINDOW,
             next_outgoing_id: 0,
             remote_incoming: begin.incoming_window,
             remote_outgoing: begin.outgoing_window,
@@ -78,7 +81,7 @@ impl SessionCore {
     #[inline]
     pub(super) fn count_incoming_frame(&mut self, connection: &mut ConnectionCore) -> Result {
         let windows = &mut self.windows;
-        if windows.incoming <= -INCOMING_WINDOW {
+        if windows.incoming <= -windows.incoming_max {
             let text = "transfers exceed the session's incoming-window";
             return Err(ProtocolError::session(condition::WINDOW_VIOLATION, text));
         }
@@ -89,13 +92,18 @@ impl SessionCore {
         Ok(())
     }
 
+    /// Makes the next windows large enough that they do not limit a link with this credit.
+    pub(crate) fn widen_window(&mut self, credit: u32) {
+        self.windows.incoming_max = self.windows.incoming_max.max(2 * credit.cast_signed());
+    }
+
     /// Renews a half-used window. If that must wait, each later flush tries again.
     pub(super) fn renew_window(&mut self, connection: &mut ConnectionCore) {
-        if self.windows.incoming > INCOMING_WINDOW / 2 {
+        if self.windows.incoming > self.windows.incoming_max / 2 {
             return;
         }
         match connection.may_renew_windows() {
-            true => self.set_incoming_window(INCOMING_WINDOW, connection),
+            true => self.set_incoming_window(self.windows.incoming_max, connection),
             false => self.mark_dirty(connection),
         }
     }

@@ -192,3 +192,20 @@ fn responses_that_waited_for_the_window_do_not_count_as_deliveries() {
     assert_eq!(peer.set_window(9).run(), "transfer 0");
     assert_eq!(peer.connection.take_delivery_bytes(), 0);
 }
+
+#[test]
+fn credit_is_larger_only_during_a_run_of_small_messages() {
+    let mut peer = Peer::with_links(&[sender(0, "/exchanges/void")]);
+    for _ in 0..24 {
+        assert!(peer.send_many(0, 170, 1024).run().ends_with("+170"));
+    }
+    assert!(
+        peer.send_many(0, 170, 1024)
+            .run()
+            .ends_with("window 2720; credit 4250+1360")
+    );
+    peer.send_many(0, 1, 3000).run();
+    // The whole credit may be in flight when an alarm closes the window.
+    assert_eq!(peer.set_alarm(true).send_many(0, 1359, 1).run(), "window 0");
+    assert!(peer.set_alarm(false).run().ends_with("+170"));
+}
