@@ -16,6 +16,11 @@ pub(crate) fn amqp10_share(seed: u64) -> f64 {
     *pick(&mut StdRng::seed_from_u64(seed ^ 0xa10), shares)
 }
 
+/// Returns whether the dead letter workload keeps its connection and a consumer through the faults.
+pub(crate) fn has_lasting_consumers(seed: u64) -> bool {
+    EXPLORED_AMQP10_SEEDS.contains(&seed) && StdRng::seed_from_u64(seed ^ 0x1a57).random()
+}
+
 /// Draws the additional workloads of a run with AMQP 1.0 clients.
 pub(super) fn extra_workloads(seed: u64) -> impl Iterator<Item = Workload> {
     let candidates: &[Workload] = match seed {

@@ -4,7 +4,7 @@
 //! Every confirmed message must reach the target. The client checks the bytes of each AMQP 1.0 message.
 
 use super::WorkloadContext;
-use crate::client::{Client, ClientError};
+use crate::client::{Client, ClientError, Event};
 use crate::invariants::Messages;
 use crate::message::MessageId;
 use std::collections::BTreeSet;
@@ -23,13 +23,13 @@ struct Route {
     arguments: OwnedTable,
     /// The confirmed messages that the target has not delivered yet.
     pending: BTreeSet<MessageId>,
+    stopping_since: Option<Duration>,
 }
 
 pub(super) async fn run(ctx: &mut WorkloadContext) {
-    let (mut route, mut stopping_since) = (Route::new(ctx), None);
+    let mut route = Route::new(ctx);
     while !route.is_finished(ctx) {
-        let now = ctx.oracle.now();
-        if ctx.oracle.is_stopping() && now > *stopping_since.get_or_insert(now) + ARRIVAL_TIMEOUT {
+        if route.is_overdue(ctx) {
             let description = format_args!("{:?} never reached '{}'", route.pending, route.target);
             return ctx.oracle.report_violation(Messages::NAME, description);
         }
@@ -56,11 +56,17 @@ impl Route {
             target,
             arguments,
             pending: BTreeSet::new(),
+            stopping_since: None,
         }
     }
 
     fn is_finished(&self, ctx: &WorkloadContext) -> bool {
         ctx.oracle.is_stopping() && self.pending.is_empty()
+    }
+
+    fn is_overdue(&mut self, ctx: &WorkloadContext) -> bool {
+        let now = ctx.oracle.now();
+        ctx.oracle.is_stopping() && now > *self.stopping_since.get_or_insert(now) + ARRIVAL_TIMEOUT
     }
 
     async fn visit(&mut self, ctx: &mut WorkloadContext) -> Result<(), ClientError> {
@@ -70,10 +76,53 @@ impl Route {
         client.declare_with(&self.source, &self.arguments).await?;
         let mut client = ctx.pick_protocol(client).await?;
         client.confirm().await?;
+        if ctx.has_lasting_consumers {
+            return self.follow(ctx, client).await;
+        }
         let end = ctx.oracle.now() + Duration::from_secs(*ctx.pick(&[1, 5]));
         while ctx.oracle.now() < end && !self.is_finished(ctx) {
             self.step(ctx, &mut client).await?;
             tokio::time::sleep(PAUSE).await;
+        }
+        client.close().await
+    }
+
+    /// Consumes from the target until the run ends. No voluntary reconnect hides a consumer that has
+    /// stalled, and the gets reveal a dead connection.
+    async fn follow(
+        &mut self,
+        ctx: &mut WorkloadContext,
+        mut client: Client,
+    ) -> Result<(), ClientError> {
+        client.consume(&self.target, PENDING_MAX as u16).await?;
+        // A message may reach the target before its confirm arrives.
+        let mut unconfirmed = BTreeSet::new();
+        while !self.is_finished(ctx) && !self.is_overdue(ctx) {
+            if !ctx.oracle.is_stopping() && self.pending.len() + unconfirmed.len() < PENDING_MAX {
+                unconfirmed.insert(client.publish("", &self.source, true).await?);
+            }
+            let mut events =
+                Vec::from_iter(client.get(&self.source, false).await?.map(Event::Delivered));
+            while let Some(event) = client.next_event(PAUSE).await? {
+                events.push(event);
+            }
+            for event in events {
+                match event {
+                    Event::Delivered(got) if got.message.key == self.target => {
+                        let arrived = MessageId::from_body(&got.message.body);
+                        self.pending.retain(|id| Some(*id) != arrived);
+                        unconfirmed.retain(|id| Some(*id) != arrived);
+                        client.ack(got.tag, false).await?;
+                    }
+                    Event::Delivered(got) => client.reject(got.tag, ctx.chance(0.4)).await?,
+                    Event::Returned(id) => _ = unconfirmed.remove(&id),
+                    Event::Confirmed(ids, is_acked) => {
+                        (self.pending)
+                            .extend(ids.iter().filter(|id| unconfirmed.remove(*id) && is_acked));
+                    }
+                    Event::Cancelled => return client.close().await,
+                }
+            }
         }
         client.close().await
     }

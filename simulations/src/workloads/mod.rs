@@ -28,7 +28,7 @@ mod vhost;
 
 use crate::client::{Client, ClientError, DisconnectInjector};
 use crate::cluster::Cluster;
-use crate::options::{Options, amqp10_share, pick};
+use crate::options::{Options, amqp10_share, has_lasting_consumers, pick};
 use crate::oracle::Oracle;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -193,6 +193,7 @@ pub(crate) struct WorkloadContext {
     extra_rng: StdRng,
     /// The probability that a connection switches to AMQP 1.0.
     amqp10_share: f64,
+    has_lasting_consumers: bool,
     protocol_rng: StdRng,
 }
 
@@ -221,6 +222,7 @@ impl WorkloadContext {
             shovel_scenario: options.shovel_scenario(client),
             extra_rng: StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(24)),
             amqp10_share: amqp10_share(options.seed),
+            has_lasting_consumers: has_lasting_consumers(options.seed),
             protocol_rng: StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(52)),
         }
     }
