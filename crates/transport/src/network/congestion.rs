@@ -11,14 +11,19 @@
 //!    flight and the first probes would then exceed the peer's idle timeout.
 //!
 //! # Cost
-//! Other paths only update counters. On a saturated path, the packets of rule 2 postpone the smaller
-//! loss probes, so a link may have to reconnect if the path's MTU falls at that time.
+//! Other paths only update counters. If the MTU of a saturated path falls, rule 1 takes the losses
+//! for congestion, and the window needs some seconds to recover. The link may also have to reconnect
+//! if its probe timeout exceeds two keep-alive intervals.
 
 use quinn::congestion::{Controller, ControllerFactory, Cubic};
 use quinn_proto::RttEstimator;
 use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+
+/// After this many keep-alive intervals without an acknowledgement, rule 2 skips every other one.
+/// Each of its packets postpones quinn's loss probes, and only those fit a path whose MTU has fallen.
+const UNANSWERED_INTERVALS_MAX: u64 = 3;
 
 #[derive(Clone, Copy)]
 pub(crate) struct CongestionConfig {
@@ -45,6 +50,7 @@ struct CongestionControl {
     /// An estimate between acknowledgements, because quinn reports no MTU probes.
     bytes_in_flight: u64,
     last_sent: Instant,
+    last_acked: Instant,
     /// A round trip ends when a packet sent after its start is acknowledged.
     round_start: Instant,
     delivered_this_round: u64,
@@ -61,6 +67,7 @@ impl CongestionControl {
             is_app_limited: false,
             bytes_in_flight: 0,
             last_sent: now,
+            last_acked: now,
             round_start: now,
             delivered_this_round: 0,
             delivered_last_round: 0,
@@ -100,7 +107,10 @@ impl CongestionControl {
     fn keep_alive_window(&self) -> u64 {
         // quinn passes no time here. Its runtimes use tokio's clock, also in the simulator.
         let silence = tokio::time::Instant::from_std(self.last_sent).elapsed();
-        match silence.div_duration_f64(self.config.keep_alive) as u64 {
+        let intervals = |time: Duration| time.div_duration_f64(self.config.keep_alive) as u64;
+        let unanswered = intervals(self.last_sent.saturating_duration_since(self.last_acked));
+        let skipped = u64::from(unanswered >= UNANSWERED_INTERVALS_MAX);
+        match intervals(silence).saturating_sub(skipped) {
             0 => 0,
             // quinn sends no packet that would fill the window exactly.
             packets => self.bytes_in_flight + packets * u64::from(self.mtu) + 1,
@@ -132,6 +142,7 @@ impl Controller for CongestionControl {
     ) {
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
         self.is_saturated = now >= sent + rtt.min() + self.config.saturation_delay;
+        self.last_acked = now;
         self.delivered_this_round += bytes;
         if sent >= self.round_start {
             self.delivered_last_round = std::mem::take(&mut self.delivered_this_round);

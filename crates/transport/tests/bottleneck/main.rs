@@ -56,11 +56,6 @@ async fn four_senders_share_a_bottleneck() {
 
 #[tokio::test(start_paused = true)]
 async fn lost_heartbeat_on_a_longer_route_keeps_the_throughput() {
-    let path = |latency_ms, mtu| Path {
-        latency: Duration::from_millis(latency_ms),
-        mtu,
-        ..TWO_MEGABITS
-    };
     let network = MemoryNetwork::new(path(10, 1_472));
     let (receiver, senders) = start(&network, 1).await;
     let time_megabyte = async || {
@@ -78,6 +73,33 @@ async fn lost_heartbeat_on_a_longer_route_keeps_the_throughput() {
     }
     let took = time_megabyte().await;
     assert!(took < Duration::from_secs(1), "{took:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn link_survives_a_smaller_mtu_on_a_longer_route() {
+    for latency_ms in [40, 90, 130] {
+        let network = MemoryNetwork::new(path(10, 1_472));
+        let (receiver, senders) = start(&network, 1).await;
+        network.set_path(path(latency_ms, 1_472));
+        for _ in 0..30 {
+            send(&senders[0], &receiver, TrafficClass::Raft, text("beat"));
+            sleep(HEARTBEAT).await;
+        }
+        network.set_path(path(latency_ms, 1_300));
+        let frame = Frame::new("", vec![0; 1 << 20]);
+        send(&senders[0], &receiver, TrafficClass::Publish, frame);
+        sleep(DURATION).await;
+        assert_eq!(receiver.log.downs(), 0, "{latency_ms} ms");
+        assert_eq!(receiver.log.messages().len(), 31);
+    }
+}
+
+fn path(latency_ms: u64, mtu: usize) -> Path {
+    Path {
+        latency: Duration::from_millis(latency_ms),
+        mtu,
+        ..TWO_MEGABITS
+    }
 }
 
 async fn assert_no_sender_starves(path: Path, count: usize) {
