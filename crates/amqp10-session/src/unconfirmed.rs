@@ -6,7 +6,7 @@
 
 use crate::error::Failure;
 use std::collections::BTreeMap;
-use warren_amqp10::{OwnedMap, condition};
+use warren_amqp10::{OwnedMap, ReceiverSettleMode, condition};
 use warren_host::{PublishOutcome, RejectReason};
 
 /// The outcome of a message that the client sent.
@@ -37,12 +37,20 @@ impl Outcome {
     }
 }
 
+/// The delivery id of a message whose sender expects an outcome.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct UnsettledId {
+    pub(crate) id: u32,
+    /// In mode second, the outcome is sent unsettled. The sender's settlement then needs no action.
+    pub(crate) mode: ReceiverSettleMode,
+}
+
 /// A publish for which the host has outcomes to report.
 #[derive(Debug)]
 pub(crate) struct PendingPublish {
     pub(crate) handle: u32,
     /// The delivery id, unless the client has settled the message.
-    pub(crate) delivery_id: Option<u32>,
+    pub(crate) delivery_id: Option<UnsettledId>,
     pub(crate) bytes: u64,
     pub(crate) outcomes_left: u32,
     /// False if only an exchange's history keeps the message, which then counts as unroutable.

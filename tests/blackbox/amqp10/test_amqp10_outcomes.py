@@ -122,6 +122,18 @@ def test_only_a_settled_link_removes_messages_on_delivery(broker, session, reque
     assert remaining(broker, session) == left
 
 
+def test_sender_settles_first_in_receiver_settle_mode_second(broker):
+    address, session = broker.queue(), broker.session()
+    sender = session.sender(None, rcv_settle_mode=SECOND)
+    assert sender.remote.rcv_settle_mode == SECOND
+    outcomes = [sender.send(Message(properties={"to": to})).kind for to in (address, "/exchanges/amq.direct", "/exchanges/missing")]
+    assert outcomes == ["accepted", "released", "rejected"]
+    session.send(composite("disposition", role=SENDER, first=0, last=2, settled=True))
+    # A transfer can select mode first for itself.
+    assert sender.outcome(sender.transfer(Message(properties={"to": address}), rcv_settle_mode=0)) == ACCEPTED
+    assert [bool(disposition.settled) for disposition in session.dispositions] == [False, False, False, True]
+
+
 def test_broker_settles_first_in_receiver_settle_mode_second(broker, session):
     receiver = session.receiver(QUEUE, credit=1, rcv_settle_mode=SECOND)
     assert receiver.remote.rcv_settle_mode == SECOND

@@ -7,8 +7,8 @@ use crate::address::MANAGEMENT;
 use crate::error::{ProtocolError, Result};
 use crate::terminus::Terminus;
 use warren_amqp10::{
-    Attach, AttachTarget, DeliveryState, OUTCOMES, OwnedMap, ReceiverSettleMode, Role,
-    SenderSettleMode, Source, Symbols, Target, Value, condition, filter,
+    Attach, AttachTarget, DeliveryState, OUTCOMES, OwnedMap, Role, SenderSettleMode, Source,
+    Symbols, Target, Value, condition, filter,
 };
 use warren_host::Host;
 use warren_model::ConsumerOptions;
@@ -134,7 +134,6 @@ pub(super) fn write_incoming(
     };
     let properties = link_properties(matches!(link.destination, Destination::Management(_)));
     let response = Attach {
-        rcv_settle_mode: ReceiverSettleMode::First,
         target,
         max_message_size: Some(link.message_max),
         properties: properties.elements(),

@@ -15,9 +15,11 @@ use crate::limits::{
 use crate::session::SessionCore;
 use crate::status::IncomingLinkStatus;
 use crate::terminus::{Target, recheck_target};
-use crate::unconfirmed::Outcome;
+use crate::unconfirmed::{Outcome, UnsettledId};
 use std::collections::VecDeque;
-use warren_amqp10::{Attach, AttachTarget, Flow, SenderSettleMode, Transfer, condition};
+use warren_amqp10::{
+    Attach, AttachTarget, Flow, ReceiverSettleMode, SenderSettleMode, Transfer, condition,
+};
 use warren_host::{BufferedBytes, BufferedTotal, Host};
 use warren_model::QueueId;
 
@@ -30,6 +32,7 @@ pub(crate) struct IncomingLink {
     pub(super) address: Option<String>,
     pub(super) destination: Destination,
     settle_mode: SenderSettleMode,
+    outcome_mode: ReceiverSettleMode,
     pub(super) message_max: u64,
     delivery_count: u32,
     pub(super) credit: u32,
@@ -65,14 +68,18 @@ pub(super) enum Destination {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Envelope {
     id: u32,
+    outcome_mode: ReceiverSettleMode,
     pub(super) is_settled: bool,
     pub(super) format: u32,
 }
 
 impl Envelope {
     /// Returns the delivery id if the client expects an outcome.
-    pub(super) fn unsettled_id(self) -> Option<u32> {
-        (!self.is_settled).then_some(self.id)
+    pub(super) fn unsettled_id(self) -> Option<UnsettledId> {
+        (!self.is_settled).then_some(UnsettledId {
+            id: self.id,
+            mode: self.outcome_mode,
+        })
     }
 }
 
@@ -124,6 +131,7 @@ impl IncomingLink {
             address: address.map(str::to_owned),
             destination: Destination::Unresolved,
             settle_mode: attach.snd_settle_mode,
+            outcome_mode: attach.rcv_settle_mode,
             message_max: connection.config.message_max,
             delivery_count: attach.initial_delivery_count.unwrap_or(0),
             credit: LINK_CREDIT,
@@ -240,6 +248,7 @@ impl IncomingLink {
         self.delivery_count = self.delivery_count.wrapping_add(1);
         Ok(Envelope {
             id,
+            outcome_mode: transfer.rcv_settle_mode.unwrap_or(self.outcome_mode),
             is_settled: (transfer.settled).unwrap_or(self.settle_mode == SenderSettleMode::Settled),
             format: transfer.message_format.unwrap_or(0),
         })

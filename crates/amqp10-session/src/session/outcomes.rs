@@ -7,8 +7,8 @@ use super::{Session, SessionCore};
 use crate::connection::ConnectionCore;
 use crate::limits::LINK_CREDIT;
 use crate::link::LinkId;
-use crate::unconfirmed::{Outcome, PendingPublish};
-use warren_amqp10::{DeliveryState, Disposition, Role};
+use crate::unconfirmed::{Outcome, PendingPublish, UnsettledId};
+use warren_amqp10::{DeliveryState, Disposition, ReceiverSettleMode, Role};
 
 /// The responses that the next flush writes.
 #[derive(Debug, Default)]
@@ -61,23 +61,30 @@ impl SessionCore {
     #[inline]
     pub(crate) fn report_outcome(
         &mut self,
-        delivery_id: Option<u32>,
+        delivery_id: Option<UnsettledId>,
         outcome: Outcome,
         connection: &mut ConnectionCore,
     ) {
-        let Some(id) = delivery_id.filter(|_| !self.has_failed) else {
+        let Some(UnsettledId { id, mode }) = delivery_id.filter(|_| !self.has_failed) else {
             return;
         };
         self.mark_dirty(connection);
-        match outcome {
-            Outcome::Accepted => self.outcomes.accepted.push(id),
-            Outcome::Released => self.outcomes.released.push(id),
+        let settled = mode == ReceiverSettleMode::First;
+        let state = match &outcome {
+            Outcome::Accepted if settled => return self.outcomes.accepted.push(id),
+            Outcome::Released if settled => return self.outcomes.released.push(id),
+            Outcome::Accepted => DeliveryState::Accepted,
+            Outcome::Released => DeliveryState::Released,
             Outcome::Rejected(failure) => {
-                self.flush_outcomes(connection);
-                let state = DeliveryState::Rejected(Some(failure.to_wire(connection.frame_max)));
-                settled_range(id, id, state).encode(self.channel, &mut connection.out);
+                DeliveryState::Rejected(Some(failure.to_wire(connection.frame_max)))
             }
-        }
+        };
+        self.flush_outcomes(connection);
+        let frame = Disposition {
+            settled,
+            ..settled_range(id, id, state)
+        };
+        frame.encode(self.channel, &mut connection.out);
     }
 
     pub(crate) fn schedule_renewal(&mut self, handle: u32, connection: &mut ConnectionCore) {

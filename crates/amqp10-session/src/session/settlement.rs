@@ -97,7 +97,7 @@ impl Session {
         connection: &mut ConnectionCore,
         host: &mut impl Host,
     ) -> Result {
-        // The broker settles the client's transfers first, so a sender's disposition has no effect.
+        // The broker forgets a transfer with its outcome, so a sender's disposition has no effect.
         let effect = Effect::of(disposition).filter(|_| disposition.role == Role::Receiver);
         let last = disposition.last.unwrap_or(disposition.first);
         let Some((effect, tags)) = effect.zip(self.core.outbox.tags(disposition.first, last))
