@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use openraft::{Instant as _, ServerState};
+use openraft::ServerState;
 use openraft_rt_tokio::TokioInstant;
 use warren_model::NodeId;
 
@@ -133,14 +133,15 @@ impl ShardGroup {
 
     /// Lets openraft renew its own lease, without which it rejects writes. That lease runs out in an
     /// idle group, because openraft does not see node heartbeats. Renewing it takes no round trip if
-    /// the followers are settled. Gives up after one lease period.
-    pub(super) async fn renew_raft_lease(&self) {
+    /// the followers are settled. Waits up to one period for each of the two leases.
+    ///
+    /// The age of an acknowledgement is measured at `requested_at`, so one reply serves all writes
+    /// that were waiting, however slow it is.
+    pub(super) async fn renew_raft_lease(&self, requested_at: TokioInstant) {
         let lease = self.config.lease;
-        // The limit is fixed now, so that the reply to the heartbeat counts however slow it is.
-        let began = TokioInstant::now();
         let is_renewed = |metrics: &Metrics| {
             let acked = metrics.last_quorum_acked;
-            acked.is_some_and(|at| at.into_inner() + lease / 2 >= began)
+            acked.is_some_and(|at| at.into_inner() + lease / 2 >= requested_at)
                 || Self::is_only_voter(metrics) == Some(true)
                 || self.feed.leading() != Some(metrics.current_term)
         };

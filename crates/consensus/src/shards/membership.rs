@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::time::Duration;
 
-use openraft::ChangeMembers;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::{ChangeMembers, Instant as _};
+use openraft_rt_tokio::TokioInstant;
 use tokio::time::Instant;
 use warren_model::NodeId;
 
@@ -156,7 +157,7 @@ impl ShardGroup {
                 operation,
                 waited: COMMIT_TIMEOUT,
             };
-            self.renew_raft_lease().await;
+            self.renew_raft_lease(TokioInstant::now()).await;
             match tokio::time::timeout_at(until, change()).await {
                 Ok(Ok(_)) => return Ok(()),
                 Err(_) => return Err(timed_out),

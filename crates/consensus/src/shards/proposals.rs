@@ -17,7 +17,9 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use bytes::Bytes;
+use openraft::Instant as _;
 use openraft::errors::{ClientWriteError, ForwardReason};
+use openraft_rt_tokio::TokioInstant;
 use parking_lot::Mutex;
 
 use super::group::ShardGroup;
@@ -86,9 +88,9 @@ impl ShardGroup {
             return false;
         }
         let payload = proposed_payload(&self.leader_id(term), payload);
-        let group = Arc::clone(self);
+        let (group, proposed_at) = (Arc::clone(self), TokioInstant::now());
         let write = async move {
-            group.renew_raft_lease().await;
+            group.renew_raft_lease(proposed_at).await;
             let payload = group.feed.unstored.push(term, payload);
             group.submit(term, payload).await
         };
@@ -141,7 +143,7 @@ impl ShardGroup {
     async fn resubmit(self: Arc<Self>) {
         // Let openraft finish rejecting its batch, and publish its metrics.
         tokio::task::yield_now().await;
-        self.renew_raft_lease().await;
+        self.renew_raft_lease(TokioInstant::now()).await;
         let (term, payloads) = self.feed.unstored.begin_resubmission();
         tracing::debug!(
             shard = self.shard.0,

@@ -92,3 +92,18 @@ async fn idle_leader_behind_a_slow_link_transfers_leadership() {
     assert!(successor != leader && newer > term);
     assert!(cluster.at(successor).is_sole_leader(SHARD));
 }
+
+#[tokio::test(start_paused = true)]
+async fn waiting_proposals_share_one_renewal_on_a_slow_link() {
+    for latency in [60, 75, 95].map(Duration::from_millis) {
+        let (cluster, leader, term) = idle_cluster().await;
+        cluster.net.set_extra_latency(NodeId(leader), latency);
+        let proposed: Vec<_> = (0..300).map(|n| n.to_string()).collect();
+        for payload in &proposed {
+            assert!(cluster.at(leader).propose(SHARD, term, bytes(payload)));
+            sleep(Duration::from_millis(10)).await;
+        }
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(texts(&cluster.seen(leader).entries)[1..], proposed);
+    }
+}
