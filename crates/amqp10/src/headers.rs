@@ -88,7 +88,7 @@ impl HeaderWriter {
             self.identifier(LongId::Group, Value::String(group));
         }
         match self.dialect {
-            Dialect::Stream => self.put_all(sections.application_properties),
+            Dialect::Stream => self.put_stream_properties(sections.application_properties),
             Dialect::Link => self.put_application_properties(sections),
         }
         self.put_annotations(sections.annotations);
@@ -117,6 +117,23 @@ impl HeaderWriter {
         Some(text.into())
     }
 
+    fn put_stream_properties(&mut self, properties: Elements<'_>) {
+        for (key, value) in properties.pairs() {
+            match key.as_text() {
+                Some(name @ (b"CC" | b"BCC")) => self.put_routing_keys(name, value),
+                Some(name) => self.put(name, value),
+                None => {}
+            }
+        }
+    }
+
+    /// Leaves out a value that is not a list, because a shovel could never publish the message.
+    fn put_routing_keys(&mut self, name: &[u8], keys: Value<'_>) {
+        if let Value::List(_) | Value::Array(_) = keys {
+            self.put(name, keys);
+        }
+    }
+
     /// Leaves out `CC` and `BCC`, which would route the message, and the names of annotations.
     fn put_application_properties(&mut self, sections: &Sections<'_>) {
         let annotations = sections.annotations.pairs();
@@ -142,7 +159,7 @@ impl HeaderWriter {
                 (names::RECEIVED_TIME_ANNOTATION, Value::Timestamp(ms)) if is_link => {
                     self.put(names::RECEIVED_TIME_HEADER, Value::Long(ms));
                 }
-                (names::CC, _) => self.put(b"CC", value),
+                (names::CC, _) => self.put_routing_keys(b"CC", value),
                 (names::DEATH_ANNOTATION, Value::Array(deaths) | Value::List(deaths)) => {
                     self.entry(names::DEATH_HEADER, |writer| {
                         writer.array(deaths, Self::death)

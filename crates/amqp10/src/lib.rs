@@ -57,5 +57,5 @@ pub use outgoing::{
 };
 pub use owned_map::OwnedMap;
 pub use sections::{Body, SectionKind, Sections, read_section};
-pub use to_amqp091::to_amqp091;
+pub use to_amqp091::{to_amqp091, to_opaque_record};
 pub use value::{DecodeError, Described, Elements, MAX_NESTING, Value};

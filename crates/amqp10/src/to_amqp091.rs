@@ -9,25 +9,33 @@ use std::borrow::Cow;
 use warren_model::message::{Message, Native, append_head};
 use warren_protocol::{Properties, ShortStr};
 
+/// Ten years, the longest `expiration` that an AMQP 0-9-1 broker accepts.
+const TTL_MS_MAX: u64 = 315_360_000_000;
+
 /// Appends the record ([`Message`]) for the AMQP 1.0 message `encoded` to `out`.
 ///
 /// A message without an `x-routing-key` annotation gets `default_routing_key`, which must be at
 /// most 255 bytes. If `encoded` is not a valid message, it becomes the body.
 pub fn to_amqp091(encoded: &[u8], default_routing_key: &[u8], out: &mut Vec<u8>) {
     let Ok(sections) = Sections::parse(encoded) else {
-        let opaque = Message {
-            exchange: b"",
-            routing_key: default_routing_key,
-            properties: &[0, 0],
-            body: encoded,
-            persistent: false,
-            native: Native::NONE,
-        };
-        return opaque.append(out);
+        return to_opaque_record(encoded, default_routing_key, out);
     };
     let head_len = encoded.len() - sections.body.encoded.len();
     let headers = HeaderWriter::for_input(Dialect::Stream, head_len);
     append_record(&sections, headers, default_routing_key, out);
+}
+
+/// Appends a record without properties, whose body is `encoded`.
+pub fn to_opaque_record(encoded: &[u8], routing_key: &[u8], out: &mut Vec<u8>) {
+    let opaque = Message {
+        exchange: b"",
+        routing_key,
+        properties: &[0, 0],
+        body: encoded,
+        persistent: false,
+        native: Native::NONE,
+    };
+    opaque.append(out);
 }
 
 pub(crate) fn append_record(
@@ -62,7 +70,7 @@ pub(crate) fn encode_properties(sections: &Sections<'_>, headers: &mut HeaderWri
     let reply_to = fields[property::REPLY_TO].as_text().map(queue_name);
     // The pseudo-queue names no requester here, and a shovel could never publish such a message.
     let reply_to = reply_to.filter(|queue| **queue != *names::REPLY_PSEUDO_QUEUE);
-    let ttl_max = if is_link { u32::MAX.into() } else { u64::MAX };
+    let ttl_max = if is_link { u32::MAX.into() } else { TTL_MS_MAX };
     let expiration = unsigned(header[header::TTL]).map(|ms| ms.min(ttl_max).to_string());
     let kind = if sections.body.kind == SectionKind::Data {
         sections.annotations.get(names::BASIC_TYPE).and_then(short)

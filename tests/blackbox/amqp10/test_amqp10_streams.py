@@ -167,6 +167,32 @@ def test_filter_values_count_towards_the_connections_limit(session):
     assert reader(session, filters=filters).drain() == []
 
 
+def test_large_filters_of_all_protocols_share_the_nodes_limit(broker, session, stream_client):
+    watermarks = "nodes", broker.api.get("overview")["node"], "watermarks"
+    broker.api.put(*watermarks, body={"memory": {"bytes": 16 << 20}})
+    broker.callback(broker.api.put, *watermarks, body={"memory": {"of_memory": 0.6}})
+    values = {f"filter.{n}": str(n) for n in range(3000)}
+    codes = [stream_client.subscribe("s", properties=values, id=n) for n in range(20)]
+    assert codes[-1] == 17
+    with pytest.raises(Detached, match="use fewer values"):
+        reader(session, filters=named("rabbitmq:stream-filter", list(values)))
+    assert stream_client.subscribe("s", properties={"filter.0": "a"}, id=20) == OK
+    stream_client.drop()
+    other = StreamClient((HOST, broker.node.stream), vhost=broker.vhost)
+    broker.callback(other.drop)
+    eventually(lambda: other.subscribe("s", properties=values) == OK, 30)
+
+
+def test_entries_that_are_invalid_in_amqp_091_do_not_stop_a_shovel(broker, session, stream_client):
+    sections = [{"application": {"CC": "a"}}, {"annotations": {"x-cc": "a"}}, {"header": {"ttl": Raw(encode(Ulong(2**63)))}}]
+    oversized = Message(application={"a": "x" * 200_000}).encode()
+    stream_client.publish([Message(b"m", **section).encode() for section in sections] + [oversized])
+    uri, target = f"amqp:///{broker.vhost}", broker.queue("to")
+    shovel = {"src-uri": uri, "src-queue": "s", "src-consumer-args": {"x-stream-offset": "first"}, "dest-uri": uri, "dest-queue": "to"}
+    broker.api.put("parameters", "shovel", broker.vhost, "s", body={"value": shovel})
+    assert bodies(session.receiver(target, credit=4).take(4)) == [b"m"] * 3 + [oversized]
+
+
 def test_reader_ends_with_its_link(broker, session):
     append(session, bytes(2000))
     detached, too_small, last = reader(session), reader(broker.session(), max_message_size=1000), reader(session)

@@ -7,6 +7,7 @@
 use super::StreamBatch;
 use warren_model::message::Message;
 use warren_model::stream::{Amqp10Entry, StreamPayload};
+use warren_protocol::header_frame_len;
 
 // Filters apply to the AMQP 1.0 form of a message, whichever protocol has published it.
 pub(crate) use warren_amqp10::filter::{Condition, Selection};
@@ -16,12 +17,16 @@ const WINDOW_BYTES_MIN: usize = 16 << 10;
 const FIRST_WINDOW_BYTES: usize = 64 << 10;
 /// The factor by which a window grows or shrinks.
 const WINDOW_FACTOR: usize = 4;
+/// Room for the `x-stream-offset` header of a delivery.
+const OFFSET_HEADER_BYTES: usize = 32;
 
 /// The state of one consumer that outlives its batches.
 pub(crate) struct Converter {
     stream_name: String,
     /// Appends the record for an encoded message and a default routing key.
     to_record: fn(&[u8], &[u8], &mut Vec<u8>),
+    /// The frame size that converted properties must fit in, or 0.
+    frame_max: u32,
     /// A window ends with the message that reaches this size.
     window_bytes: usize,
     /// The bytes that were unpacked since the last call of [`Self::take_unpacked_bytes`].
@@ -52,6 +57,7 @@ impl Converter {
         Self {
             stream_name,
             to_record: warren_amqp10::to_amqp091,
+            frame_max: 0,
             window_bytes: FIRST_WINDOW_BYTES,
             unpacked_bytes: 0,
         }
@@ -63,6 +69,12 @@ impl Converter {
             to_record: warren_amqp10::to_native_record,
             ..Self::new(stream_name)
         }
+    }
+
+    /// Leaves a message encoded if its properties would exceed `frame_max`. Most clients disconnect
+    /// on such a frame, and could never read past the entry.
+    pub(crate) fn with_frame_max(self, frame_max: u32) -> Self {
+        Self { frame_max, ..self }
     }
 
     /// Records that the consumer's batch was evicted.
@@ -77,6 +89,16 @@ impl Converter {
     fn convert<'a>(&self, encoded: &[u8], record: &'a mut Vec<u8>) -> Option<Message<'a>> {
         record.clear();
         (self.to_record)(encoded, self.stream_name.as_bytes(), record);
+        let exceeds_frame = |len| {
+            self.frame_max != 0
+                && header_frame_len(len + OFFSET_HEADER_BYTES) > self.frame_max as usize
+        };
+        if exceeds_frame(record.len())
+            && exceeds_frame(Message::read(record, 0).ok()?.properties.len())
+        {
+            record.clear();
+            warren_amqp10::to_opaque_record(encoded, self.stream_name.as_bytes(), record);
+        }
         Message::read(record, 0).ok()
     }
 

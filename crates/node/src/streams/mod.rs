@@ -9,6 +9,7 @@
 mod browser;
 pub(crate) mod chunks;
 pub(crate) mod convert;
+mod filters;
 mod large_reads;
 pub(crate) mod output;
 mod session;
@@ -32,6 +33,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
+use warren_host::BufferedTotal;
 use warren_model::{QueueId, QueueRef, SessionId};
 use warren_routing::STREAM;
 
@@ -60,6 +62,7 @@ pub struct Streams {
     pub(crate) chunks: Arc<chunks::SharedChunks>,
     output: output::OutputTotals,
     large_reads: large_reads::LargeReads,
+    filter_bytes: BufferedTotal,
 }
 
 impl Streams {
@@ -70,6 +73,7 @@ impl Streams {
             watched: Mutex::default(),
             output: output::OutputTotals::default(),
             large_reads: large_reads::LargeReads::new(),
+            filter_bytes: BufferedTotal::default(),
         }
     }
 

@@ -196,7 +196,11 @@ impl StreamSession {
         filter: Option<StreamFilter>,
     ) -> impl Future<Output = Result<StreamSubscription, StreamError>> + Send + use<> {
         let (session, offset) = (self.clone(), self.resolve(stream, start));
-        async move { StreamSubscription::attach(session, stream, offset.await?, filter).await }
+        let filter = filter.map(|filter| self.streams.admit_filter(filter));
+        async move {
+            let filter = filter.transpose()?;
+            StreamSubscription::attach(session, stream, offset.await?, filter).await
+        }
     }
 
     /// Returns the offset that the name has after the change.

@@ -8,6 +8,7 @@
 //! A reader that is behind reads from this node's replica if there is one, so a replay causes no
 //! traffic between nodes. At the end of the stream it waits at the leader, which applies entries first.
 
+use super::filters::AdmittedFilter;
 use super::large_reads::SMALL_ENTRY_BYTES;
 use super::task::{Command, Target};
 use super::{StreamBatch, StreamError, StreamSession};
@@ -19,7 +20,6 @@ use parking_lot::Mutex;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use tokio::sync::{mpsc, oneshot, watch};
-use warren_model::stream::StreamFilter;
 use warren_model::{ConsumerId, FeatureLevel, QueueRef};
 use warren_queue::stream::{
     ReadRequest, ReaderLabel, ReaderProgress, StreamCursor, StreamRequest, StreamResponse,
@@ -39,7 +39,7 @@ pub struct StreamSubscription {
     cursor: Option<StreamCursor>,
     /// The cursor from which the last batch was read.
     batch_cursor: Option<StreamCursor>,
-    filter: Option<StreamFilter>,
+    filter: Option<AdmittedFilter>,
     reads_chunks: bool,
     returns_empty_batches: bool,
     progress: StreamProgress,
@@ -94,9 +94,8 @@ impl StreamSubscription {
         session: StreamSession,
         stream: QueueRef,
         offset: u64,
-        mut filter: Option<StreamFilter>,
+        filter: Option<AdmittedFilter>,
     ) -> Result<Self, StreamError> {
-        filter.iter_mut().for_each(|filter| filter.values.sort());
         let start = ReaderProgress {
             next_offset: offset,
             delivered: 0,
@@ -264,7 +263,7 @@ impl StreamSubscription {
             offset: self.offset,
             cursor: self.cursor,
             bytes_max: u32::try_from(bytes_max).unwrap_or(u32::MAX),
-            filter: self.filter.clone(),
+            filter: self.filter.as_ref().map(|admitted| admitted.filter.clone()),
             is_encoded: self.reads_chunks,
         };
         let level = self.session.streams.handles.cluster.level();

@@ -221,7 +221,8 @@ impl QueueClient {
             values,
             condition: None,
         };
-        Ok((selection, Converter::new(name)))
+        let frame_max = self.handles.cluster.settings().limits.frame_max;
+        Ok((selection, Converter::new(name).with_frame_max(frame_max)))
     }
 
     fn reader_label(&self, tag: &[u8]) -> ReaderLabel {
