@@ -84,6 +84,18 @@ def test_settled_sender_detaches_during_an_alarm(broker):
     assert receiver.receive().body == b"held"
 
 
+def test_session_with_a_settled_sender_ends_during_an_alarm(broker):
+    address, session = broker.queue(), broker.session()
+    sender = session.sender(address, settled=True)
+    with alarm(broker.api, session):
+        send_late(sender, b"held")
+        session.end()
+        receiver = session.client.session().receiver(address)
+        assert not receiver.drain()
+    receiver.flow(1)
+    assert receiver.receive().body == b"held"
+
+
 @pytest.mark.suite("scenarios")
 def test_receivers_continue_when_an_alarm_has_filled_the_backlogs(tmp_path):
     with Node(tmp_path, {"limits.memory_watermark": "64MiB"}) as node, Client((HOST, node.amqp)) as client:
@@ -108,6 +120,17 @@ def test_frames_that_wait_for_a_handle_survive_the_end_of_the_input(broker):
     session.client.write(b"".join(map(frame, frames)) + transfer)
     session.client.sock.shutdown(socket.SHUT_WR)
     assert broker.session().receiver(address, credit=1).receive().body == b"m"
+
+
+def test_message_before_a_close_survives_the_end_of_the_input(broker):
+    assert broker.session().sender(broker.queue()).send(b"") == ACCEPTED, "the shard has a leader"
+    client = broker.session().client
+    # The message waits while the bare address declares its queue.
+    attach = composite("attach", name="s", handle=0, role=SENDER, target=composite("target", address="new", durable=1))
+    transfer = frame(composite("transfer", handle=0, delivery_id=0, settled=True), payload=Message(b"m").encode())
+    client.write(frame(attach) + transfer + frame(composite("close")))
+    client.sock.shutdown(socket.SHUT_WR)
+    assert broker.session().receiver("new", credit=1, source={"durable": 1}).receive().body == b"m"
 
 
 def test_blocked_client_that_disconnects_releases_its_deliveries(broker):

@@ -66,6 +66,7 @@ impl Connection {
         }
         self.sessions.clear();
         self.core.blocked.clear();
+        self.core.suspended.clear();
         self.core.renewal = None;
     }
 

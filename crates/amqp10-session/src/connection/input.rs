@@ -136,11 +136,16 @@ impl Connection {
         if begin.remote_channel.is_some() {
             return Err(unexpected("begin", "with a remote-channel"));
         }
-        if let Err(refusal) = host.identity().open_channel(self.sessions.len()) {
+        let open = self.sessions.values().filter(|s| !s.is_replaceable());
+        if let Err(refusal) = host.identity().open_channel(open.count()) {
             let condition = condition::RESOURCE_LIMIT_EXCEEDED;
             return Err(ProtocolError::connection(condition, refusal.text));
         }
-        let session = Session::begin(channel, begin, &mut self.core);
+        let mut session = Session::begin(channel, begin, &mut self.core);
+        if let Some(previous) = self.sessions.remove(&channel) {
+            session.inherit_links(*previous);
+            host.channel_closed(host_channel(channel));
+        }
         self.sessions.insert(channel, Box::new(session));
         host.channel_opened(host_channel(channel));
         Ok(())

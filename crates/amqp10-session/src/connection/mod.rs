@@ -93,6 +93,9 @@ pub(crate) struct ConnectionCore {
     pub(crate) watchers: BTreeSet<(QueueId, LinkId)>,
     /// The links whose work [`Connection::resume`] retries.
     pub(crate) blocked: BTreeSet<LinkId>,
+    /// The links that wait for the end of a prolonged alarm. Retrying them in each iteration would slow
+    /// down the receivers.
+    pub(crate) suspended: BTreeSet<LinkId>,
     /// One bit for each channel whose session has something to flush.
     pub(crate) dirty_sessions: u64,
     /// The id of the pending token renewal.

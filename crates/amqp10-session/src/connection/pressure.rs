@@ -10,7 +10,7 @@
 //! 4. If an alarm lasts, a connection with receivers rejects unsettled messages instead of stopping,
 //!    because only its settlements may be able to end the alarm.
 
-use super::{Connection, ConnectionCore};
+use super::{Connection, ConnectionCore, Phase};
 use crate::limits::{
     ALARM_BACKLOG_BYTES_MAX, ATTACH_BYTES_RESERVED, BACKLOG_BYTES_MAX, EXHAUSTED_BACKLOG_BYTES_MAX,
 };
@@ -43,6 +43,9 @@ impl Connection {
     /// Updates the host's state. The start and the end of an alarm send a `flow` on each session.
     pub fn set_pressure(&mut self, pressure: Pressure) {
         let before = std::mem::replace(&mut self.core.pressure, pressure);
+        if !pressure.is_alarm_prolonged {
+            self.core.blocked.append(&mut self.core.suspended);
+        }
         if before.is_alarm != pressure.is_alarm {
             for session in self.sessions.values_mut() {
                 session.core.follow_alarm(&mut self.core);
@@ -52,12 +55,16 @@ impl Connection {
 
     /// Returns whether any of the client's work waits for [`Connection::resume`].
     pub fn has_backlog(&self) -> bool {
-        self.is_input_stalled || !self.core.blocked.is_empty() || self.has_blocked_partial()
+        self.is_input_stalled
+            || !self.core.blocked.is_empty()
+            || !self.core.suspended.is_empty()
+            || self.has_blocked_partial()
     }
 
-    /// Returns whether [`Connection::input`] has left a complete frame unprocessed.
+    /// Returns whether [`Connection::input`] has left a complete frame unprocessed, or messages that
+    /// preceded the client's `close` are still waiting.
     pub fn is_input_stalled(&self) -> bool {
-        self.is_input_stalled
+        self.is_input_stalled || (self.phase == Phase::Ending && !self.sessions.is_empty())
     }
 
     /// Returns whether [`Connection::resume`] and [`Connection::input`] should be called now, because

@@ -2,7 +2,8 @@
 //! backlog of messages that wait for the host.
 //!
 //! Credit is renewed once half of it is used, if the backlog is empty and fewer messages than the full
-//! credit wait for their queues. A slow queue therefore stops only its own link.
+//! credit wait for their queues. A slow queue therefore stops only its own link, as long as its
+//! backlog fits the connection's limit.
 
 use super::LinkScope;
 use super::requests::{RequestState, run_requests};
@@ -354,17 +355,14 @@ impl IncomingLink {
         Ok(())
     }
 
-    /// Releases the messages that were never published.
+    /// Releases the backlog's unsettled messages, and drops the state that only an attached link needs.
     pub(super) fn stop(&mut self, scope: &mut LinkScope<'_, impl Host>) {
-        for message in &self.backlog {
+        self.backlog.retain(|message| {
             let id = message.envelope.unsettled_id();
             (scope.session).report_outcome(id, Outcome::Released, scope.connection);
-        }
-        self.stop_receiving(scope);
-    }
-
-    /// Drops the state that only an attached link needs.
-    pub(super) fn stop_receiving(&mut self, scope: &mut LinkScope<'_, impl Host>) {
+            id.is_none()
+        });
+        scope.connection.suspended.remove(&scope.id());
         self.partial = None;
         if let Some(queue) = self.watched.take() {
             scope.connection.watchers.remove(&(queue, scope.id()));

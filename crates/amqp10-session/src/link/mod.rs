@@ -143,16 +143,20 @@ impl Link {
         Ok(self.clean_up(true, scope))
     }
 
-    /// Answers the client's `detach` if only the link's backlog delays that. Returns whether it did so.
-    /// The link must then give up its handle.
+    /// Completes the client's `detach` or `end` for this link if only its backlog delays that. Returns
+    /// whether it did so. The link must then give up its handle.
     #[cold]
     pub(crate) fn detach_early(&mut self, scope: &mut LinkScope<'_, impl Host>) -> bool {
-        let is_due = self.has_client_detached() && !self.is_detach_sent && !scope.has_request();
+        let is_due = self.is_leaving(scope.session, scope.connection)
+            && !self.is_detach_sent
+            && !scope.has_request();
         let Some(link) = self.incoming().filter(|link| is_due && link.is_publisher()) else {
             return false;
         };
-        link.stop_receiving(scope);
+        link.stop(scope);
         self.answer_detach(scope);
+        // The link may outlive its session, whose `end` implies a detach.
+        (self.client_detach, self.is_detach_sent) = (Some(true), true);
         true
     }
 
@@ -228,7 +232,7 @@ impl Link {
         failure: Option<&Failure>,
         scope: &mut LinkScope<'_, impl Host>,
     ) {
-        if std::mem::replace(&mut self.is_detach_sent, true) || scope.session.has_failed {
+        if std::mem::replace(&mut self.is_detach_sent, true) || scope.session.is_end_sent {
             return;
         }
         scope.session.flush_outcomes(scope.connection);
@@ -245,7 +249,7 @@ impl Link {
     pub(crate) fn is_leaving(&self, session: &SessionCore, connection: &ConnectionCore) -> bool {
         self.has_client_detached()
             || session.has_client_ended
-            || session.has_failed
+            || session.is_end_sent
             || connection.is_ending
     }
 

@@ -49,6 +49,10 @@ impl IncomingLink {
         let (Destination::Node(target), false) = (&self.destination, self.is_queue_deleted) else {
             return Ok(false);
         };
+        if scope.connection.pressure.is_alarm_prolonged {
+            scope.connection.suspended.insert(scope.id());
+            return Ok(false);
+        }
         if !scope.connection.has_room_to_publish(self.unconfirmed_bytes)
             || (message.was_buffered && is_host_blocked(scope))
         {

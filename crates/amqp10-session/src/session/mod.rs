@@ -6,6 +6,7 @@
 mod barrier;
 mod outbox;
 mod outcomes;
+mod parking;
 mod settled_responses;
 mod settlement;
 mod windows;
@@ -15,7 +16,7 @@ pub(crate) use outbox::{Custody, Outbound, TIMED_OUT_POSITION, is_held};
 use crate::connection::ConnectionCore;
 use crate::error::{Failure, ProtocolError, Result};
 use crate::limits::HANDLE_MAX;
-use crate::link::{Link, LinkId, LinkScope};
+use crate::link::{Link, LinkScope};
 use crate::status::SessionStatus;
 use barrier::Barrier;
 use outbox::Outbox;
@@ -48,7 +49,7 @@ pub(crate) struct SessionCore {
     pub(crate) channel: u16,
     pub(crate) has_client_ended: bool,
     /// Whether the broker has sent `end`, after which it sends nothing on the channel.
-    pub(crate) has_failed: bool,
+    pub(crate) is_end_sent: bool,
     /// The id of each link's pending request, by handle.
     pub(crate) requests: BTreeMap<u32, u64>,
     /// The handles of the links that wait until their queues have processed their release.
@@ -93,7 +94,7 @@ impl Session {
     /// without waiting for the response that frees it in the other direction.
     pub(crate) fn must_stall(&self, performative: &Performative<'_>) -> bool {
         match performative {
-            Performative::Begin(_) => self.core.has_client_ended,
+            Performative::Begin(_) => self.core.has_client_ended && !self.is_replaceable(),
             Performative::Attach(attach) => {
                 (self.links.get(&attach.handle)).is_some_and(|link| link.has_client_detached())
             }
@@ -120,7 +121,7 @@ impl Session {
                 self.core.has_client_ended = true;
                 self.with_each_link(connection, host, |_, _| Ok(()))
             }
-            _ if self.core.has_failed => Ok(()),
+            _ if self.core.is_end_sent => Ok(()),
             Performative::Transfer(transfer) => {
                 self.core.count_incoming_frame(connection)?;
                 self.check_attached(transfer.handle)?;
@@ -257,32 +258,6 @@ impl Session {
         sent
     }
 
-    /// Moves a detached link whose settled messages wait for the end of an alarm to a handle above the
-    /// client's. Otherwise the client would wait as long for its response, or to reuse the handle.
-    #[cold]
-    fn park(&mut self, handle: u32, connection: &mut ConnectionCore, host: &mut impl Host) {
-        let scope = &mut LinkScope {
-            connection,
-            session: &mut self.core,
-            host,
-            handle,
-            reply: None,
-        };
-        // Pending publishes refer to their link by its handle, so these handles are never reused.
-        if let Some(spare) = scope.session.parked.checked_add(HANDLE_MAX + 1)
-            && self.links.len() <= 2 * HANDLE_MAX as usize
-            && (self.links.get_mut(&handle)).is_some_and(|link| link.detach_early(scope))
-            && let Some(link) = self.links.remove(&handle)
-        {
-            self.core.parked += 1;
-            self.links.insert(spare, link);
-            connection.blocked.insert(LinkId {
-                channel: self.core.channel,
-                handle: spare,
-            });
-        }
-    }
-
     pub(crate) fn with_each_link<H: Host>(
         &mut self,
         connection: &mut ConnectionCore,
@@ -323,10 +298,11 @@ impl Session {
     ) -> Result {
         self.core.log_failure(failure, host);
         self.core.write_end(Some(failure), connection);
-        self.core.has_failed = true;
         self.core.responses.clear();
         self.with_each_link(connection, host, |link, scope| {
-            link.stop(scope);
+            if !parking::is_parked(scope.handle) {
+                link.stop(scope);
+            }
             Ok(())
         })
     }
@@ -346,12 +322,15 @@ impl Session {
             host.request(channel, id, HostRequest::Fence);
         }
         let may_end = core.has_client_ended && core.settled_responses.is_idle();
+        if may_end && self.has_only_parked_links() {
+            self.core.write_end(None, connection);
+        }
         if !(may_end || connection.is_ending) || !self.links.is_empty() {
             return false;
         }
-        match core.has_client_ended {
-            true => core.write_end(None, connection),
-            false => core.flush_outcomes(connection),
+        match self.core.has_client_ended {
+            true => self.core.write_end(None, connection),
+            false => self.core.flush_outcomes(connection),
         }
         true
     }
@@ -381,10 +360,11 @@ impl SessionCore {
     }
 
     fn write_end(&mut self, failure: Option<&Failure>, connection: &mut ConnectionCore) {
-        if !self.has_failed {
+        if !self.is_end_sent {
             self.flush_outcomes(connection);
             let error = failure.map(|failure| failure.to_wire(connection.frame_max));
             End { error }.encode(self.channel, &mut connection.out);
+            self.is_end_sent = true;
         }
     }
 

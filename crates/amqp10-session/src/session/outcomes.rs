@@ -65,7 +65,7 @@ impl SessionCore {
         outcome: Outcome,
         connection: &mut ConnectionCore,
     ) {
-        let Some(UnsettledId { id, mode }) = delivery_id.filter(|_| !self.has_failed) else {
+        let Some(UnsettledId { id, mode }) = delivery_id.filter(|_| !self.is_end_sent) else {
             return;
         };
         self.mark_dirty(connection);

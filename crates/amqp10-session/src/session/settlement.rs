@@ -138,7 +138,7 @@ impl SessionCore {
     /// Writes the responses that have waited for request `id`.
     pub(super) fn write_settled_responses(&mut self, id: u64, connection: &mut ConnectionCore) {
         self.settled_responses.complete(id, |mut response| {
-            if self.has_failed {
+            if self.is_end_sent {
                 return;
             }
             let (start, out) = (connection.out.len(), &mut connection.out);

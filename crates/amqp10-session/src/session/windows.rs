@@ -124,7 +124,7 @@ impl SessionCore {
 
     /// Writes a `flow` with the link's fields from `link`.
     pub(crate) fn write_flow(&self, link: Flow<'_>, connection: &mut ConnectionCore) {
-        if !self.has_failed {
+        if !self.is_end_sent {
             let flow = Flow {
                 next_incoming_id: Some(self.windows.next_incoming_id),
                 incoming_window: self.incoming_window(),

@@ -1,6 +1,7 @@
 //! Alarms, a full publish window, and a node without its lease.
 
 use crate::peer::{Peer, credit, message, queue_request, receiver, sender, settled};
+use warren_amqp10::Transfer;
 use warren_host::QueueSession;
 
 #[test]
@@ -181,6 +182,55 @@ fn detach_during_an_alarm_frees_the_handle_and_keeps_settled_messages() {
     assert_eq!(peer.confirm_all().run(), "");
     assert_eq!((peer.host.published.len(), peer.host.watches), (5, 0));
     assert_eq!(peer.connection.link_counts(), (1, 0));
+}
+
+#[test]
+fn end_during_an_alarm_frees_the_channel_and_keeps_settled_messages() {
+    let (link, payload) = (sender(0, "/queues/q"), message(&[], b"m"));
+    let presettled = Transfer {
+        settled: Some(true),
+        ..Transfer::default()
+    };
+    let mut peer = Peer::with_links(&[link]);
+    peer.set_alarm(true).run();
+    for id in [1, 3] {
+        peer.transfer(presettled, &payload).send(0, &payload);
+        assert_eq!(
+            peer.end().begin().attach(link).run(),
+            format!("Released {id}..={id}; end; begin 0; attach; credit 0+170")
+        );
+    }
+    assert_eq!(peer.send(9, b"").end().run(), "end unattached-handle");
+    assert_eq!(peer.set_alarm(false).run(), "");
+    assert_eq!(peer.confirm_all().run(), "");
+    assert_eq!((peer.host.published.len(), peer.host.watches), (2, 0));
+    assert!(peer.connection.sessions().is_empty());
+}
+
+#[test]
+fn prolonged_alarm_suspends_the_retries_of_a_backlog() {
+    let mut peer = Peer::with_links(&[sender(0, "/queues/q")]);
+    peer.set_alarm(true).pressure.is_alarm_prolonged = true;
+    peer.send_many(0, 1, 1).detach(0).run();
+    assert!(!peer.connection.has_backlog());
+    peer.attach(sender(0, "/queues/q")).send_many(0, 1, 1).run();
+    // A retry would now succeed.
+    peer.host.is_busy = false;
+    peer.run();
+    assert!(peer.connection.has_backlog() && peer.host.published.is_empty());
+    peer.set_alarm(false).pressure.is_alarm_prolonged = false;
+    peer.run();
+    assert_eq!(peer.host.published.len(), 1);
+}
+
+#[test]
+fn input_pauses_after_close_until_the_earlier_messages_are_published() {
+    let mut peer = Peer::with_links(&[settled(sender(0, "/queues/q"))]);
+    peer.host.must_ask = true;
+    peer.send_many(0, 1, 1).close().step();
+    assert!(peer.connection.is_input_stalled());
+    assert_eq!(peer.run(), "close");
+    assert!(!peer.connection.is_input_stalled() && peer.host.published.len() == 1);
 }
 
 #[test]
