@@ -169,8 +169,9 @@ def test_large_token_grants_only_its_scopes(log_in):
         log_in("", KEY.token(aud="other"))
 
 
+@pytest.mark.suite("scenarios")
 def test_connection_ends_with_its_token_unless_renewed(log_in):
-    expires = time.time() + 5
+    expires = time.time() + 15
     renewed = log_in("", KEY.token(exp=expires)).session()
     assert renewed.management().request("PUT", "/auth/tokens", KEY.token().encode())[0] == 204
     assert log_in("", KEY.token(exp=expires + 0.5)).wait_closed().condition == UNAUTHORIZED

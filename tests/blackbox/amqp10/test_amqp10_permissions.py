@@ -2,7 +2,6 @@
 
 import json
 import threading
-import time
 from urllib.parse import urlencode
 
 import pytest
@@ -181,14 +180,6 @@ def test_attach_waits_for_the_backend_while_other_sessions_continue(broker, serv
 
 def renew(client, token):
     assert client.session().management().request("PUT", "/auth/tokens", token.encode()) == (204, None)
-
-
-def test_connection_ends_when_its_token_expires_unless_renewed(broker):
-    token = KEY.token(exp=time.time() + 5)
-    renewed, expiring = broker.connect(password=token), broker.connect(password=token)
-    renew(renewed, KEY.token())
-    assert expiring.wait_closed().condition == UNAUTHORIZED
-    assert renewed.session().sender("q").send(b"") == ACCEPTED
 
 
 def test_new_token_ends_only_the_links_that_it_does_not_cover(broker):
