@@ -46,7 +46,7 @@ impl Connection {
             }
             Phase::Running => Phase::Closing,
             // The client must learn that its remaining messages were not published.
-            Phase::Ending if !self.sessions.is_empty() => Phase::Closed,
+            Phase::Ending if self.is_close_delayed() => Phase::Closed,
             Phase::Ending | Phase::Closing | Phase::Closed => return,
         };
         self.flush_confirms();
@@ -86,9 +86,18 @@ impl Connection {
         self.continue_ending(host);
     }
 
-    /// Starts the fence that precedes the response to `close`, once all sessions have finished.
+    /// Returns whether the client has sent `close`, and its earlier messages still delay the fence.
+    pub(super) fn is_close_delayed(&self) -> bool {
+        self.phase == Phase::Ending && self.request.is_none()
+    }
+
+    /// Starts the fence that precedes the response to `close`, once all sessions have finished. Settled
+    /// messages must have their outcomes first, because a fence skips the shards without a leader.
     pub(super) fn continue_ending(&mut self, host: &mut impl Host) {
-        if self.phase == Phase::Ending && self.sessions.is_empty() && self.request.is_none() {
+        if self.is_close_delayed()
+            && self.sessions.is_empty()
+            && !self.core.unconfirmed.has_settled()
+        {
             let id = *self.request.insert(self.core.next_request());
             host.request(CONNECTION_CHANNEL, id, HostRequest::Fence);
         }

@@ -10,7 +10,7 @@
 //! 4. If an alarm lasts, a connection with receivers rejects unsettled messages instead of stopping,
 //!    because only its settlements may be able to end the alarm.
 
-use super::{Connection, ConnectionCore, Phase};
+use super::{Connection, ConnectionCore};
 use crate::limits::{
     ALARM_BACKLOG_BYTES_MAX, ATTACH_BYTES_RESERVED, BACKLOG_BYTES_MAX, EXHAUSTED_BACKLOG_BYTES_MAX,
 };
@@ -55,7 +55,7 @@ impl Connection {
 
     /// Returns whether any of the client's work waits for [`Connection::resume`].
     pub fn has_backlog(&self) -> bool {
-        self.is_input_stalled
+        self.is_input_stalled()
             || !self.core.blocked.is_empty()
             || !self.core.suspended.is_empty()
             || self.has_blocked_partial()
@@ -64,7 +64,7 @@ impl Connection {
     /// Returns whether [`Connection::input`] has left a complete frame unprocessed, or messages that
     /// preceded the client's `close` are still waiting.
     pub fn is_input_stalled(&self) -> bool {
-        self.is_input_stalled || (self.phase == Phase::Ending && !self.sessions.is_empty())
+        self.is_input_stalled || self.is_close_delayed()
     }
 
     /// Returns whether [`Connection::resume`] and [`Connection::input`] should be called now, because
@@ -80,6 +80,7 @@ impl Connection {
             self.with_link(id, host, |_, _| Ok(()));
         }
         self.let_partial_transfers_finish(host);
+        self.continue_ending(host);
     }
 
     /// Publishes the backlogs regardless of the host's window, after the socket has closed.
