@@ -120,6 +120,15 @@ def ended(pid: int) -> bool:
         return True
 
 
+def send_signal(pid: int, number: int) -> None:
+    """Sends a signal to a process. After SIGSTOP, waits until all its threads have stopped."""
+    os.kill(pid, number)
+    if number == signal.SIGSTOP:
+        # One thread receives the signal. The others keep serving clients until that thread is scheduled.
+        threads = Path(f"/proc/{pid}/task")
+        eventually(lambda: all(") T " in (thread / "stat").read_text() for thread in threads.iterdir()), 20, f"process {pid} has stopped")
+
+
 class Target:
     """A cluster of three nodes, numbered from 1."""
 
@@ -189,7 +198,7 @@ class Target:
 
     def signal(self, node: int, number: int) -> None:
         self.dirty = True
-        os.kill(self.pid(node), number)
+        send_signal(self.pid(node), number)
 
     def kill(self, *nodes: int) -> None:
         """kill -9 of nodes, all at once, and waits until their ports are closed."""

@@ -21,6 +21,7 @@ from urllib.parse import quote, urlencode
 import pika
 import pytest
 from ports import free_ports
+from targets import send_signal
 
 REPOSITORY = Path(__file__).resolve().parents[3]
 HOST = "127.0.0.1"
@@ -111,11 +112,8 @@ class Node:
 
     def signal(self, number: int) -> None:
         assert self.process
-        self.process.send_signal(number)
-        if number == signal.SIGSTOP:
-            # The others of its threads go on, and answer, until one has had the processor to stop them all.
-            tasks = Path(f"/proc/{self.process.pid}/task")
-            eventually(lambda: all(") T " in (task / "stat").read_text() for task in tasks.iterdir()), "the process stands still", 5)
+        if self.process.poll() is None:
+            send_signal(self.process.pid, number)
 
     def kill(self) -> None:
         assert self.process
