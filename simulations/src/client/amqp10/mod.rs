@@ -134,6 +134,10 @@ impl Client {
                 .as_ref()
                 .is_some_and(|links| links.must_continue(link))
         };
+        let may_lack_quorum = || {
+            let since = self.oracle.now().saturating_sub(OPERATION_TIMEOUT);
+            self.oracle.shard_may_have_lost_quorum_since(since)
+        };
         let invariant = match error {
             Error::Violation(
                 Violation::CreditExceeded
@@ -144,6 +148,12 @@ impl Client {
             Error::Ended { condition, .. } if PROTOCOL_ERRORS.contains(&condition.as_str()) => {
                 Some("no-internal-error")
             }
+            // The receivers of a classic queue are detached while its shard has no majority.
+            Error::Ended {
+                link: Some(_),
+                condition,
+                ..
+            } if condition == condition::ILLEGAL_STATE && may_lack_quorum() => None,
             Error::Ended {
                 link, performative, ..
             } => (*performative == "end" || link.is_some_and(must_continue))
