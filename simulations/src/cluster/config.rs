@@ -29,6 +29,7 @@ impl Cluster {
             scrub_interval: options
                 .scrub_interval()
                 .or(Settings::default().scrub_interval),
+            scrub_bytes_per_second: options.scrub_bytes_per_second(),
             links: warren_links::Settings {
                 max_per_vhost: crate::workloads::shovel::LIMITED_LINKS_MAX,
                 dialer: Some(Arc::new(crate::dialer::SimulatedDialer)),

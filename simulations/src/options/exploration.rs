@@ -6,7 +6,7 @@ use super::Options;
 use super::draws::{drifts, pick};
 use super::seeds::{
     EXPLORED_CANCEL_SEEDS, EXPLORED_GROUP_SEEDS, EXPLORED_RESTORE_SEEDS, EXPLORED_UNDO_SEEDS,
-    EXPLORED_VHOST_SEEDS, RESTORE_SEEDS, UNDO_SEEDS,
+    EXPLORED_VHOST_SEEDS, FAST_SCRUB_SEEDS, RESTORE_SEEDS, UNDO_SEEDS,
 };
 use crate::faults::{self, Fault, FaultKind};
 use crate::random_operator::{Operation, SCRUB_INTERVAL};
@@ -16,12 +16,15 @@ use rand::{Rng, SeedableRng};
 use std::time::Duration;
 use warren_consensus::ShardsConfig;
 use warren_model::FeatureLevel;
-use warren_node::ShardLogLimits;
+use warren_node::{Settings, ShardLogLimits};
 
 /// The most nodes that a run can have.
 pub const HOSTS_MAX: usize = 6;
 /// The newest feature level of the latest release.
 const RELEASED_LEVEL: FeatureLevel = FeatureLevel(8);
+/// The scrub charges at least 64 KiB for a read, so its default rate covers only 64 chunks a second.
+/// A run with small logs stores thousands, and `damage-heals` waits for two passes over them.
+const FAST_SCRUB_BYTES_PER_SECOND: u64 = 32 << 20;
 
 /// The faults that destroy no data, and may therefore strike at any time. The operator injects the
 /// others, when the cluster has enough replicas to survive them.
@@ -178,6 +181,15 @@ impl Options {
     pub(crate) fn scrub_interval(&self) -> Option<Duration> {
         let operations = &self.exploration.as_ref()?.operations;
         (operations.contains(&Operation::ScatterDamage)).then_some(SCRUB_INTERVAL)
+    }
+
+    /// Returns the scrub's rate limit.
+    pub(crate) fn scrub_bytes_per_second(&self) -> u64 {
+        if self.scrub_interval().is_some() && FAST_SCRUB_SEEDS.contains(&self.seed) {
+            FAST_SCRUB_BYTES_PER_SECOND
+        } else {
+            Settings::default().scrub_bytes_per_second
+        }
     }
 }
 

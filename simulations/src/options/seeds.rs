@@ -96,6 +96,8 @@ pub(super) const UNDO_SEEDS: Range<u64> = 20_780_000..20_781_000;
 pub(super) const EXPLORED_AMQP10_SEEDS: Range<u64> = 20_800_000..21_000_000;
 /// Those of them that always do.
 pub(super) const AMQP10_SEEDS: Range<u64> = 20_800_000..20_801_000;
+/// Seeds of the main family whose scrub rate allows for small chunks.
+pub(super) const FAST_SCRUB_SEEDS: Range<u64> = 20_800_000..21_000_000;
 /// The short runs with AMQP 1.0 clients: half of those that the standard tier runs.
 pub(super) const SHORT_AMQP10_SEEDS: Range<u64> = 6_000_050..6_000_100;
 
