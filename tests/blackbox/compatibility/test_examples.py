@@ -92,7 +92,9 @@ def test_examples_use_no_adapter_that_pika_has_deprecated() -> None:
     # pika warns about these from 1.5 on, so the pinned version would not reveal them.
     deprecated = re.compile(r"(Blocking|Gevent|Tornado|Twisted\w*)Connection\(")
     files = [REPOSITORY / "README.md", *DOCS.rglob("*.md"), *DOCS.rglob("*.py")]
-    assert not [file for file in files if deprecated.search(file.read_text())]
+    # Proton has a BlockingConnection of its own.
+    blocks = [(file, block) for file in files for block in file.read_text().split("```") if "from proton.utils import" not in block]
+    assert not [file for file, block in blocks if deprecated.search(block)]
 
 
 @pytest.mark.suite("clients")

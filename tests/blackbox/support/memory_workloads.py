@@ -505,6 +505,7 @@ BOUNDED = {
         *("x-queue-*-locator", "x-initial-cluster-size", "x-quorum-initial-group-size"),
     ),
     "Its responses are part of a connection's output, and a connection is not read while they are unread.": ("Mandatory messages", "The management link"),
+    "It is a header that stands for a property, and counts with its message.": ("x-message-id", "x-correlation-id", "x-group-id"),
     "It is one request of the HTTP API, which has its own limits.": ("Explain a route", "Operating streams", "Find blocked groups"),
     "The section describes no state of a node.": (
         *("Example", "Limits", "Guarantees", "Ordering", "Error codes", "Reconnect to another node"),
