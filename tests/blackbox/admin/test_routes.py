@@ -30,7 +30,7 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
 OPEN_CHECKS = {f"health/checks/{check}" for check in ("below-node-connection-limit", "ready-to-serve-clients", "is-in-service", "reached-target-cluster-size")}
 #: What says something of the node itself, in whatever state it is.
 OWN = {"whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/node1/memory", "nodes/node1/memory/relative", "deprecated-features", "deprecated-features/used", "auth/attempts/node1", "auth/attempts/node1/source", "extensions", "feature-flags", "connections", "channels", "consumers",
-       "routing/digest", "routing/diff", "ring", "ring/plan", "cluster", "doctor", "log", "session", "history", "totals/%2F", "ring/what-if/node1",
+       "routing/digest", "routing/diff", "ring", "ring/plan", "cluster", "cluster/verdict", "doctor", "log", "session", "history", "totals/%2F", "ring/what-if/node1",
        *(path for path in GETS if path.startswith(("stream/connections", "stream/publishers", "stream/consumers")))}
 
 
