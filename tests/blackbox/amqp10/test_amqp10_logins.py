@@ -105,15 +105,6 @@ def test_certificate_logs_in_over_tls(cluster, node, log_in):
     assert listed(node, "tls", "user", "auth_mechanism", "ssl") == ("guest", "EXTERNAL", True)
 
 
-def test_virtual_host_as_tls_server_name_is_explained(cluster, node, log_in):
-    context = ssl.create_default_context(cafile=cluster.authority.folder / "ca.pem")
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    context.check_hostname = False
-    with pytest.raises(ssl.SSLError):
-        log_in(tls=context, server_hostname="vhost:/")
-    logged(node, "TLS handshake failed", "perhaps `vhost:NAME`")
-
-
 def test_remote_client_needs_credentials(node):
     with behind_proxy(node) as client, pytest.raises(LoginRefused):
         client.login(mechanism="ANONYMOUS")

@@ -276,10 +276,6 @@ fn tls_remedy(error: &std::io::Error) -> Option<&'static str> {
         Some("the client's certificate has expired; renew it")
     } else if *error == AlertReceived(rustls::AlertDescription::CertificateExpired) {
         Some("this node's certificate has expired; renew client_tls.certificate")
-    } else if *error == rustls::PeerMisbehaved::ServerNameMustContainOneHostName.into() {
-        Some(
-            "the client's TLS server name is not a host name, perhaps `vhost:NAME`; set it to this node's",
-        )
     } else {
         None
     }

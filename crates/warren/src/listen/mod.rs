@@ -4,6 +4,7 @@ pub(crate) mod listener;
 pub(crate) mod local;
 pub(crate) mod path_prefix;
 pub(crate) mod proxy;
+mod server_name;
 pub(crate) mod subject;
 pub(crate) mod table;
 pub(crate) mod tls;

@@ -8,6 +8,7 @@
 use crate::config::{ClientTlsSection, TlsVersion, VerifyMode};
 use crate::dialer::private_key;
 use crate::file_watch::FileWatch;
+use crate::listen::server_name::Acceptor;
 use crate::listen::subject;
 use parking_lot::RwLock;
 use rustls::crypto::{CryptoProvider, ring};
@@ -23,7 +24,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::net::TcpStream;
-use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use warren_node::{Certificate, CertificateUse, Node, TlsPeer};
 
@@ -87,7 +87,7 @@ pub struct ClientTls {
 /// The result of the last successful load.
 #[derive(Clone, Debug)]
 struct LoadedTls {
-    config: Arc<ServerConfig>,
+    acceptor: Acceptor,
     certificates: Vec<Certificate>,
 }
 
@@ -112,8 +112,8 @@ impl ClientTls {
 
     /// Performs the TLS handshake on a new connection.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
-        let config = self.current.read().config.clone();
-        let handshake = TlsAcceptor::from(config).accept(stream);
+        let acceptor = self.current.read().acceptor.clone();
+        let handshake = acceptor.accept(stream);
         tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
             .await
             .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out"))?
@@ -198,13 +198,16 @@ fn read(section: &ClientTlsSection, config_dir: &Path) -> Result<LoadedTls, Clie
         TlsVersion::V1_3 => &[&TLS13],
     };
     let described = describe(CertificateUse::Client, &own.cert, &path);
-    let config = ServerConfig::builder_with_provider(provider.clone())
-        .with_protocol_versions(versions)
-        .map_err(ClientTlsError::Pair)?
-        .with_client_cert_verifier(verifier(section, config_dir, provider)?)
-        .with_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(own)));
+    let resolver = Arc::new(rustls::sign::SingleCertAndKey::from(own));
+    let verifier = verifier(section, config_dir, provider)?;
+    let acceptor = Acceptor::new(verifier, |provider, verifier| {
+        Ok(ServerConfig::builder_with_provider(Arc::new(provider))
+            .with_protocol_versions(versions)?
+            .with_client_cert_verifier(verifier)
+            .with_cert_resolver(resolver.clone()))
+    });
     Ok(LoadedTls {
-        config: Arc::new(config),
+        acceptor: acceptor.map_err(ClientTlsError::Pair)?,
         certificates: described,
     })
 }
