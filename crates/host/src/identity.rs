@@ -34,7 +34,7 @@ pub trait Identity {
     /// authorization backend. While this is true, no refusal is final.
     fn has_open_questions(&self) -> bool;
     /// Checks that the user may open the virtual host, and counts the connection.
-    fn open_vhost(&mut self, vhost: &str) -> Result<(), Refusal>;
+    fn open_vhost(&mut self, vhost: &str) -> Result<(), AdmissionError>;
     /// Checks that another channel may be opened in addition to the `open` existing ones.
     fn open_channel(&mut self, open: usize) -> Result<(), Refusal>;
 }
@@ -74,4 +74,37 @@ pub enum LoginError {
     /// An external user differs from the internal user with the same name.
     #[error("a renewal cannot switch between an internal and an external user")]
     UserKindChanged,
+}
+
+/// The host's refusal to open a virtual host.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+#[error("{text}")]
+pub struct AdmissionError {
+    /// The check that failed.
+    pub kind: AdmissionErrorKind,
+    /// The explanation for the client.
+    pub text: String,
+}
+
+/// The cause of an [`AdmissionError`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum AdmissionErrorKind {
+    /// The cluster's feature level is too low for the client's protocol.
+    UnsupportedProtocol,
+    /// The virtual host does not exist.
+    UnknownVhost,
+    /// The virtual host or the user has too many connections.
+    ConnectionLimit,
+    /// The user may not use the virtual host.
+    Forbidden,
+}
+
+impl AdmissionErrorKind {
+    /// Creates an error of this kind.
+    pub fn with_text(self, text: impl Into<String>) -> AdmissionError {
+        AdmissionError {
+            kind: self,
+            text: text.into(),
+        }
+    }
 }

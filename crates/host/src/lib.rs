@@ -44,7 +44,7 @@ pub use consuming::{
 };
 pub use counts::{MessageCounts, SampledCounts};
 pub use host::{Host, NoLease};
-pub use identity::{Credentials, Identity, LoginError};
+pub use identity::{AdmissionError, AdmissionErrorKind, Credentials, Identity, LoginError};
 pub use links::{CancelCause, DeliveryHistory, LinkFlow, LinkReport};
 pub use operation::{
     Action, Completion, DeclareMode, Operation, PendingAction, Progress, QueueDeclaration,

@@ -5,8 +5,10 @@ use crate::config::Config;
 use crate::error::{Failure, ProtocolError, Result, truncated};
 use crate::limits::{CHANNEL_MAX, IDLE_TIMEOUT_MS_MIN};
 use warren_amqp10::{MIN_MAX_FRAME_SIZE, Open, OwnedMap, Symbols, condition, map_to_table};
-use warren_host::{CONNECTION_CHANNEL, CloseCause, Host, HostRequest, Identity as _};
-use warren_model::Refusal;
+use warren_host::{
+    AdmissionError, AdmissionErrorKind, CONNECTION_CHANNEL, CloseCause, Host, HostRequest,
+    Identity as _,
+};
 
 const CAPABILITIES: Symbols<'static> = Symbols::new(&["LINK_PAIR_V1_0", "ANONYMOUS-RELAY"]);
 /// The length to which the client's names for itself are cut.
@@ -85,8 +87,8 @@ impl Connection {
     }
 
     /// Ends a connection that the host has not admitted.
-    fn refuse(&mut self, refusal: Refusal) -> Result {
-        let failure = Failure::new(admission_condition(&refusal), refusal.text);
+    fn refuse(&mut self, refusal: AdmissionError) -> Result {
+        let failure = Failure::new(admission_condition(refusal.kind), refusal.text);
         if !self.client.properties.is_empty() {
             return Err(ProtocolError::Connection(failure));
         }
@@ -128,16 +130,12 @@ impl Connection {
     }
 }
 
-/// The host reports all causes with AMQP 0-9-1's one code, so only RabbitMQ's texts distinguish them.
-fn admission_condition(refusal: &Refusal) -> &'static str {
-    if refusal.code == warren_protocol::NOT_IMPLEMENTED {
-        condition::NOT_IMPLEMENTED
-    } else if refusal.text.ends_with("not found") {
-        condition::NOT_ALLOWED
-    } else if refusal.text.ends_with(") is reached") {
-        condition::RESOURCE_LIMIT_EXCEEDED
-    } else {
-        condition::UNAUTHORIZED_ACCESS
+fn admission_condition(kind: AdmissionErrorKind) -> &'static str {
+    match kind {
+        AdmissionErrorKind::UnsupportedProtocol => condition::NOT_IMPLEMENTED,
+        AdmissionErrorKind::UnknownVhost => condition::NOT_ALLOWED,
+        AdmissionErrorKind::ConnectionLimit => condition::RESOURCE_LIMIT_EXCEEDED,
+        AdmissionErrorKind::Forbidden => condition::UNAUTHORIZED_ACCESS,
     }
 }
 

@@ -6,9 +6,9 @@
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use warren_host::{
-    Consuming, Credentials, DeclareCheck, Host, HostReply, HostRequest, Identity, LinkFlow,
-    LoginError, Modification, NoLease, Publish, PublishStatus, Publishing, QueueDescription,
-    Topology,
+    AdmissionError, AdmissionErrorKind, Consuming, Credentials, DeclareCheck, Host, HostReply,
+    HostRequest, Identity, LinkFlow, LoginError, Modification, NoLease, Publish, PublishStatus,
+    Publishing, QueueDescription, Topology,
 };
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::{
@@ -174,12 +174,14 @@ impl Identity for FakeHost {
     fn has_open_questions(&self) -> bool {
         self.has_question.get()
     }
-    fn open_vhost(&mut self, vhost: &str) -> Result<(), Refusal> {
-        match vhost {
-            "missing" => Err(Refusal::new(530, "vhost missing not found")),
-            "full" => Err(Refusal::new(530, "connection limit (1) is reached")),
-            _ => self.permission(),
-        }
+    fn open_vhost(&mut self, vhost: &str) -> Result<(), AdmissionError> {
+        let kind = match vhost {
+            "missing" => AdmissionErrorKind::UnknownVhost,
+            "full" => AdmissionErrorKind::ConnectionLimit,
+            _ if self.permission().is_err() => AdmissionErrorKind::Forbidden,
+            _ => return Ok(()),
+        };
+        Err(kind.with_text("the same text for each kind: not found"))
     }
     fn open_channel(&mut self, _: usize) -> Result<(), Refusal> {
         Ok(())

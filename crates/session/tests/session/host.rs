@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use warren_host::{
-    Consuming, Credentials, DeclareCheck, Host, HostRequest, Identity, LoginError, NoLease,
-    Publish, PublishStatus, Publishing, QueueDescription, Topology,
+    AdmissionError, AdmissionErrorKind, Consuming, Credentials, DeclareCheck, Host, HostRequest,
+    Identity, LoginError, NoLease, Publish, PublishStatus, Publishing, QueueDescription, Topology,
 };
 use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination, QueueLocation};
 use warren_model::{
@@ -182,14 +182,16 @@ impl Identity for FakeHost {
         self.is_undecided
     }
 
-    fn open_vhost(&mut self, vhost: &str) -> Result<(), Refusal> {
+    fn open_vhost(&mut self, vhost: &str) -> Result<(), AdmissionError> {
         match vhost {
             "/" => Ok(()),
-            "forbidden" => Err(Refusal::access_refused(format!(
+            "forbidden" => Err(AdmissionErrorKind::Forbidden.with_text(format!(
                 "access to vhost 'forbidden' refused for user '{}'",
                 self.user
             ))),
-            _ => Err(Refusal::not_found(format!("vhost {vhost} not found"))),
+            _ => {
+                Err(AdmissionErrorKind::UnknownVhost.with_text(format!("vhost {vhost} not found")))
+            }
         }
     }
 

@@ -1,6 +1,9 @@
 //! A scripted client and a recording host.
 
-use warren_host::{Credentials, Identity, LoginError, NoLease, ProtocolSession as _};
+use warren_host::{
+    AdmissionError, AdmissionErrorKind, Credentials, Identity, LoginError, NoLease,
+    ProtocolSession as _,
+};
 use warren_model::command::QueueLocation;
 use warren_model::{QueueId, Refusal, ShardId};
 use warren_stream_protocol::{
@@ -145,10 +148,10 @@ impl Identity for TestHost {
         self.awaits_backend
     }
 
-    fn open_vhost(&mut self, vhost: &str) -> Result<(), Refusal> {
+    fn open_vhost(&mut self, vhost: &str) -> Result<(), AdmissionError> {
         (vhost == "/")
             .then_some(())
-            .ok_or(Refusal::not_found("no such vhost"))
+            .ok_or(AdmissionErrorKind::UnknownVhost.with_text("no such vhost"))
     }
 
     fn open_channel(&mut self, _: usize) -> Result<(), Refusal> {

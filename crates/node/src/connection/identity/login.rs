@@ -11,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::cluster::inbox::InboxMessage;
 use futures::FutureExt as _;
 use tokio::sync::oneshot;
-use warren_host::{Credentials, HostReply, Identity, LoginError};
+use warren_host::{AdmissionError, Credentials, HostReply, Identity, LoginError};
 use warren_model::{QueueId, Refusal};
 use warren_protocol::NOT_ALLOWED;
 
@@ -107,7 +107,7 @@ impl Identity for ClientIdentity {
         self.principal.has_open_questions()
     }
 
-    fn open_vhost(&mut self, vhost: &str) -> Result<(), Refusal> {
+    fn open_vhost(&mut self, vhost: &str) -> Result<(), AdmissionError> {
         self.usage = self.admit(vhost)?;
         self.vhost = vhost.to_owned();
         Ok(())

@@ -19,10 +19,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
-use warren_host::{SessionView, Stage};
+use warren_host::{AdmissionError, AdmissionErrorKind, SessionView, Stage};
 use warren_model::command::UserLimit;
 use warren_model::{FeatureLevel, Refusal, SessionId};
-use warren_protocol::{NOT_ALLOWED, NOT_IMPLEMENTED};
 
 /// The identity of one connection.
 pub(crate) struct ClientIdentity {
@@ -161,14 +160,12 @@ impl ClientIdentity {
     }
 
     /// Checks the connection limits and the user's access, and counts the connection.
-    fn admit(&self, vhost: &str) -> Result<Option<CountedConnection>, Refusal> {
+    fn admit(&self, vhost: &str) -> Result<Option<CountedConnection>, AdmissionError> {
         self.check_feature_level()?;
         let table = self.handles.cluster.metadata().table().read();
         if !table.vhost_exists(vhost) {
-            return Err(Refusal::new(
-                NOT_ALLOWED,
-                format!("vhost {vhost} not found"),
-            ));
+            let text = format!("vhost {vhost} not found");
+            return Err(AdmissionErrorKind::UnknownVhost.with_text(text));
         }
         // Such a connection has no socket, and must not take the place of a client.
         if self.principal.is_unrestricted_link(&table) {
@@ -178,19 +175,21 @@ impl ClientIdentity {
         let limits = ConnectionLimits::lookup(&table, vhost, self.user());
         drop(table);
         let access = &self.handles.access;
-        let counted = (access.usage).open(vhost, self.user(), limits, permitted.is_ok())?;
+        let counted = (access.usage)
+            .open(vhost, self.user(), limits, permitted.is_ok())
+            .map_err(|refusal| AdmissionErrorKind::ConnectionLimit.with_text(refusal.text))?;
         if let Err(Refusal { text: reason, .. }) = permitted {
             if !self.principal.has_open_questions() {
                 audit::change_refused(&self.actor(), "connection.open", vhost, "", &reason);
             }
-            return Err(Refusal::new(NOT_ALLOWED, reason));
+            return Err(AdmissionErrorKind::Forbidden.with_text(reason));
         }
         access.usage_changed();
         Ok(counted)
     }
 
     /// Refuses a protocol that some node of the cluster may not know.
-    fn check_feature_level(&self) -> Result<(), Refusal> {
+    fn check_feature_level(&self) -> Result<(), AdmissionError> {
         let (level, needed) = (
             self.handles.cluster.metadata().table().level(),
             FeatureLevel::AMQP_1_0,
@@ -201,7 +200,7 @@ impl ClientIdentity {
         let text = format!(
             "AMQP 1.0 needs feature level {needed}, but the cluster is at level {level}; finish the upgrade of all nodes"
         );
-        Err(Refusal::new(NOT_IMPLEMENTED, text))
+        Err(AdmissionErrorKind::UnsupportedProtocol.with_text(text))
     }
 
     /// Checks the user's channel limit, and counts a channel in addition to the `open` ones.
