@@ -76,11 +76,6 @@ impl Unconfirmed {
         self.bytes
     }
 
-    /// Returns whether the client has settled any of the messages, and so would not send it again.
-    pub(crate) fn has_settled(&self) -> bool {
-        self.publishes.values().any(|p| p.delivery_id.is_none())
-    }
-
     /// Adds the publish that has the next sequence number.
     pub(crate) fn push(&mut self, publish: PendingPublish) {
         self.last_sequence += 1;

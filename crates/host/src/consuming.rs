@@ -87,6 +87,10 @@ pub trait ConsumerSession {
     /// to other consumers while the peer link was down. The client may still settle them, which has
     /// no effect.
     fn mark_deliveries_lost(&mut self, consumer: u32, positions: &[u64]);
+    /// Reports the consumers and positions of settlements that had no effect, because their queues
+    /// had taken the messages back. This precedes the reply to the
+    /// [`crate::HostRequest::AwaitSettlements`] that covers them.
+    fn mark_settlements_ignored(&mut self, _settlements: &[(u32, u64)]) {}
     /// Handles a consumer that its queue has cancelled for exceeding the acknowledgement timeout.
     fn handle_consumer_timeout(&mut self, consumer: u32, timeout_ms: u64, host: &mut impl Host);
     /// Handles a queue leader's request for prefetch permits for a consumer.

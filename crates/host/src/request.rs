@@ -57,7 +57,8 @@ pub enum HostRequest {
     /// consequences. Reply: [`HostReply::Done`].
     ///
     /// On [`CONNECTION_CHANNEL`] it means that the client has closed the connection: the host first
-    /// deletes everything that is exclusive to the session.
+    /// waits for the outcomes of its publishes, and deletes everything that is exclusive to the
+    /// session. It replies with a refusal if it gives up any of those publishes.
     Fence,
     /// Waits until the session's earlier settlements in replicated queues are committed. Reply:
     /// [`HostReply::Done`]. After the first such request, the host closes the connection if it must

@@ -353,6 +353,7 @@ impl QueueRequestKind {
 pub enum ToSession {
     Deliveries(Deliveries),
     /// A batch has been processed. `refused` lists the indexes of the items that were refused.
+    /// From feature level 9, the [ignored settlements](ShardBatch::ignored_settlements) follow.
     Published {
         /// The shard whose batch sequence `number` belongs to, or `None` for unreplicated queues.
         shard: Option<ShardId>,

@@ -2,7 +2,9 @@
 
 use crate::ProtocolError;
 use crate::connection::{Phase, Session};
-use warren_host::{CONNECTION_CHANNEL, CloseCause, Host, HostRequest, QueueSession as _};
+use warren_host::{
+    CONNECTION_CHANNEL, CloseCause, Host, HostReply, HostRequest, QueueSession as _,
+};
 use warren_protocol as wire;
 use warren_protocol::{FrameKind, Method, RawFrame, ShortStr, method_id};
 
@@ -40,6 +42,11 @@ impl Session {
         }
         self.flush_confirms();
         self.release_channels(host);
+        self.write_close(code, text, method);
+        self.phase = Phase::Closing;
+    }
+
+    fn write_close(&mut self, code: u16, text: &str, method: (u16, u16)) {
         let close = wire::ConnectionClose {
             reply_code: code,
             reply_text: ShortStr::truncated(text),
@@ -47,7 +54,6 @@ impl Session {
             method_id: method.1,
         };
         Method::ConnectionClose(close).write(0, &mut self.core.out);
-        self.phase = Phase::Closing;
     }
 
     /// Handles the client's connection.close.
@@ -67,6 +73,18 @@ impl Session {
             Method::ConnectionCloseOk.write(0, &mut self.core.out);
             self.phase = Phase::Closed;
         }
+    }
+
+    /// Answers the client's connection.close, with an error if the host has refused the fence.
+    pub(crate) fn finish_ending(&mut self, reply: &HostReply) {
+        if let HostReply::Refused(refusal) = reply {
+            let text = format!("CONNECTION_FORCED - {}", refusal.text);
+            self.write_close(wire::CONNECTION_FORCED, &text, (0, 0));
+            self.close_cause = Some(CloseCause::by_server(wire::CONNECTION_FORCED, text));
+        } else {
+            Method::ConnectionCloseOk.write(0, &mut self.core.out);
+        }
+        self.phase = Phase::Closed;
     }
 
     fn release_channels(&mut self, host: &mut impl Host) {

@@ -3,13 +3,12 @@
 
 use crate::connection::{Phase, Session};
 use warren_host::{Host, HostReply, PublishOutcome, QueueSession};
-use warren_protocol::{CONNECTION_FORCED, Method};
+use warren_protocol::CONNECTION_FORCED;
 
 impl QueueSession for Session {
     fn reply(&mut self, number: u16, id: u64, reply: HostReply, host: &mut impl Host) {
         if self.phase == Phase::Ending && number == 0 && self.last_fence == Some(id) {
-            Method::ConnectionCloseOk.write(0, &mut self.core.out);
-            self.phase = Phase::Closed;
+            self.finish_ending(&reply);
         }
         if number == 0 {
             return self.continue_waiting_method(id, reply, host);

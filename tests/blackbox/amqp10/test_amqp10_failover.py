@@ -120,3 +120,19 @@ def test_outcome_in_mode_second_that_crosses_a_timeout_is_answered_with_released
         cluster.signal(frozen, signal.SIGCONT)
         first.client.wait(lambda: any(frame.settled for frame in first.dispositions))
         assert first.dispositions[-1].state == RELEASED
+
+
+@pytest.mark.slow
+def test_outcome_in_mode_second_is_not_confirmed_after_a_new_leader_has_redelivered(cluster):
+    with survivors(cluster) as (address, leader, (first, _)), Client(cluster.amqp(leader), timeout=TIMEOUT_S) as client:
+        assert first.sender(address).send(b"m") == ACCEPTED
+        late = client.session()
+        delivery = late.receiver(address, credit=1, rcv_settle_mode=SECOND).receive()
+        other = first.receiver(address, credit=1)
+        cluster.signal(leader, signal.SIGSTOP)
+        delivery.settle(ACCEPTED, settled=False)
+        other.receive()
+        cluster.signal(leader, signal.SIGCONT)
+        # After a slow election, the node has been marked down and closes its connections.
+        client.wait(lambda: late.dispositions or client.terminated)
+        assert [frame.state for frame in late.dispositions] == [RELEASED] or not late.dispositions

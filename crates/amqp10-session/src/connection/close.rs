@@ -91,13 +91,9 @@ impl Connection {
         self.phase == Phase::Ending && self.request.is_none()
     }
 
-    /// Starts the fence that precedes the response to `close`, once all sessions have finished. Settled
-    /// messages must have their outcomes first, because a fence skips the shards without a leader.
+    /// Starts the fence that precedes the response to `close`, once all sessions have finished.
     pub(super) fn continue_ending(&mut self, host: &mut impl Host) {
-        if self.is_close_delayed()
-            && self.sessions.is_empty()
-            && !self.core.unconfirmed.has_settled()
-        {
+        if self.is_close_delayed() && self.sessions.is_empty() {
             let id = *self.request.insert(self.core.next_request());
             host.request(CONNECTION_CHANNEL, id, HostRequest::Fence);
         }

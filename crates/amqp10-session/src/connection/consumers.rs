@@ -107,6 +107,14 @@ impl ConsumerSession for Connection {
         }
     }
 
+    fn mark_settlements_ignored(&mut self, settlements: &[(u32, u64)]) {
+        // A response outlives its link, so the consumer may no longer identify the session.
+        let mut ignored = settlements.iter().copied().collect();
+        for session in self.sessions.values_mut() {
+            session.core.mark_settlements_ignored(&mut ignored);
+        }
+    }
+
     fn supports_cancel_notify(&self) -> bool {
         true
     }

@@ -80,7 +80,6 @@ impl Connection {
             self.with_link(id, host, |_, _| Ok(()));
         }
         self.let_partial_transfers_finish(host);
-        self.continue_ending(host);
     }
 
     /// Publishes the backlogs regardless of the host's window, after the socket has closed.

@@ -12,7 +12,7 @@ impl QueueSession for Connection {
     fn reply(&mut self, channel: u16, id: u64, reply: HostReply, host: &mut impl Host) {
         self.has_host_progressed = true;
         let Some(channel) = session_channel(channel) else {
-            return self.complete_own_request(id, host);
+            return self.complete_own_request(id, &reply, host);
         };
         let renewal = (self.core.renewal == Some(id)).then(|| reply.clone());
         self.with_session(channel, host, |session, core, host| {
@@ -64,11 +64,14 @@ impl QueueSession for Connection {
 }
 
 impl Connection {
-    fn complete_own_request(&mut self, id: u64, host: &mut impl Host) {
+    fn complete_own_request(&mut self, id: u64, reply: &HostReply, host: &mut impl Host) {
         if self.request.take_if(|awaited| *awaited == id).is_none() {
             return;
         }
         if self.phase == Phase::Ending {
+            if let HostReply::Refused(refusal) = reply {
+                return self.force_close(&refusal.text, host);
+            }
             self.finish_ending();
         } else if self.phase == Phase::Open
             && let Err(error) = self.open_vhost(host)

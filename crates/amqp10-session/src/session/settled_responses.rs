@@ -6,6 +6,7 @@
 
 use super::barrier::Barrier;
 use super::is_held;
+use std::collections::BTreeSet;
 use warren_amqp10::{DeliveryState, Disposition, Frame, FrameBody, Performative, Role};
 use warren_host::{LOST_POSITION, Unacked};
 
@@ -24,6 +25,8 @@ struct Response {
     /// The encoded disposition that applies if no delivery is lost.
     frame: Box<[u8]>,
     deliveries: Box<[Unacked]>,
+    /// The consumers and positions of the deliveries that were lost after their settlement.
+    crossed: Vec<(u32, u64)>,
 }
 
 impl SettledResponses {
@@ -39,6 +42,7 @@ impl SettledResponses {
         self.waiting.next.push(Response {
             frame: frame.into(),
             deliveries: deliveries.into(),
+            crossed: Vec::new(),
         });
     }
 
@@ -58,10 +62,27 @@ impl SettledResponses {
 
     /// Records that a queue has taken back the messages at the sorted `positions`.
     pub(super) fn mark_lost(&mut self, consumer: u32, positions: &[u64]) {
-        for delivery in self.waiting.iter_mut().flat_map(|r| &mut r.deliveries) {
-            if delivery.consumer == consumer && positions.binary_search(&delivery.position).is_ok()
-            {
-                delivery.position = LOST_POSITION;
+        for response in self.waiting.iter_mut() {
+            for delivery in &mut response.deliveries {
+                if delivery.consumer == consumer
+                    && positions.binary_search(&delivery.position).is_ok()
+                {
+                    response.crossed.push((consumer, delivery.position));
+                    delivery.position = LOST_POSITION;
+                }
+            }
+        }
+    }
+
+    /// Records that queues have ignored the settlements with these consumers and positions.
+    pub(super) fn mark_ignored(&mut self, ignored: &mut BTreeSet<(u32, u64)>) {
+        for response in self.waiting.iter_mut() {
+            // A known loss explains the report, which must not affect the message's next delivery.
+            response.crossed.retain(|known| !ignored.remove(known));
+            for delivery in &mut response.deliveries {
+                if ignored.contains(&(delivery.consumer, delivery.position)) {
+                    delivery.position = LOST_POSITION;
+                }
             }
         }
     }

@@ -135,6 +135,10 @@ impl Session {
 }
 
 impl SessionCore {
+    pub(crate) fn mark_settlements_ignored(&mut self, ignored: &mut BTreeSet<(u32, u64)>) {
+        self.settled_responses.mark_ignored(ignored);
+    }
+
     /// Writes the responses that have waited for request `id`.
     pub(super) fn write_settled_responses(&mut self, id: u64, connection: &mut ConnectionCore) {
         self.settled_responses.complete(id, |mut response| {

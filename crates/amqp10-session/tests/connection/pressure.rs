@@ -84,9 +84,15 @@ fn close_during_an_alarm_waits_only_for_settled_messages() {
         peer.detach(0).detach(1).close().run(),
         "window 0; Released 0..=1; detach 0; detach 1"
     );
-    assert_eq!(peer.set_alarm(false).run(), "window 400");
-    assert_eq!(peer.confirm_all().run(), "close");
+    assert_eq!(peer.set_alarm(false).run(), "window 400; close");
     assert_eq!(peer.host.published.len(), 3);
+}
+
+#[test]
+fn close_fails_if_the_host_gives_up_its_messages() {
+    let mut peer = Peer::with_links(&[settled(sender(0, "/queues/q"))]);
+    peer.send_many(0, 1, 1).close().step();
+    assert_eq!(peer.refuse_request().run(), "close internal-error");
 }
 
 #[test]
@@ -225,14 +231,11 @@ fn prolonged_alarm_suspends_the_retries_of_a_backlog() {
 }
 
 #[test]
-fn input_pauses_after_close_until_the_earlier_messages_are_confirmed() {
+fn input_pauses_after_close_until_the_earlier_messages_are_published() {
     let mut peer = Peer::with_links(&[settled(sender(0, "/queues/q"))]);
     peer.host.must_ask = true;
     peer.send_many(0, 1, 1).close().step();
     assert!(peer.connection.is_input_stalled());
-    assert_eq!(peer.run(), "", "the queue may have no leader yet");
-    assert!(peer.connection.is_input_stalled());
-    assert!(peer.confirm_all().connection.can_resume());
     assert_eq!(peer.run(), "close");
     assert!(!peer.connection.is_input_stalled() && peer.host.published.len() == 1);
 }

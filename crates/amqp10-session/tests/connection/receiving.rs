@@ -140,6 +140,15 @@ fn unsettled_disposition_is_answered_after_its_own_commit() {
 }
 
 #[test]
+fn ignored_settlement_is_answered_with_released_also_after_a_detach() {
+    let mut peer = receiving();
+    peer.deliver(1, b"").deliver(1, b"").run();
+    peer.dispose((0, 1), Some(Accepted), false).detach(0).step();
+    peer.connection.mark_settlements_ignored(&[(1, 1), (2, 0)]);
+    assert_eq!(peer.run(), "Accepted 0..=0; Released 1..=1; detach 0");
+}
+
+#[test]
 fn timed_out_link_resumes_once_the_client_has_settled_everything() {
     let mut peer = receiving();
     peer.set_window(2).run();

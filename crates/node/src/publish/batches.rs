@@ -441,7 +441,7 @@ impl Publisher {
         let oldest = self
             .to_shards
             .values()
-            .filter_map(|to| to.in_flight.values().next())
+            .filter_map(|to| to.in_flight.values().next().filter(|b| b.sent))
             .map(|b| b.since + OUTCOME_TIMEOUT);
         first.chain(oldest).chain(self.coalescing.deadline()).min()
     }
@@ -484,6 +484,10 @@ impl Publisher {
                 self.annotation_bytes -= batch.annotation_bytes;
                 self.receipts
                     .extend(batch.receipts.iter().map(|&r| (r, true)));
+                if self.confirms_settlements {
+                    self.ignored_settlements
+                        .extend(batch.batch.ignored_settlements(refused));
+                }
                 let queue_of = |item: usize| batch.batch.items[item].queue;
                 self.outcomes
                     .extend(batch.tagged.outcomes(refused, queue_of));
@@ -519,19 +523,24 @@ impl Publisher {
         last.map(|(number, _)| *number)
     }
 
-    /// Requests `receipt` for each shard's last in-flight batch with a settlement. Returns the number
-    /// of those batches.
+    /// Requests `receipt` for each in-flight batch with a settlement, and returns their number.
     pub(crate) fn request_receipts(&mut self, receipt: u64) -> usize {
         self.confirms_settlements = true;
         let mut count = 0;
         for to in self.to_shards.values_mut() {
-            let mut batches = to.in_flight.values_mut();
-            if let Some(last) = batches.rfind(|sent| !sent.batch.settled.is_empty()) {
-                last.receipts.push(receipt);
+            let batches = to.in_flight.values_mut();
+            for sent in batches.filter(|sent| !sent.batch.settled.is_empty()) {
+                sent.receipts.push(receipt);
                 count += 1;
             }
         }
         count
+    }
+
+    /// Returns whether any publish may still have to be sent to a shard's next leader.
+    pub(crate) fn has_uncommitted_publishes(&self) -> bool {
+        let mut batches = self.to_shards.values().flat_map(|to| to.in_flight.values());
+        batches.any(|sent| !sent.batch.items.is_empty())
     }
 
     /// Returns whether a shard's batch still awaits its outcome.

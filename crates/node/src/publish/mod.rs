@@ -156,6 +156,7 @@ pub(crate) struct Publisher {
     receipts: Vec<(u64, bool)>,
     /// Whether the session has used [`Self::request_receipts`].
     confirms_settlements: bool,
+    ignored_settlements: Vec<(u32, u64)>,
     /// The workers that hold state for this session.
     contacted_workers: BTreeSet<WorkerAddress>,
     pub(crate) firehose: firehose::Firehose,
@@ -187,6 +188,7 @@ impl Publisher {
             outcomes: Vec::new(),
             receipts: Vec::new(),
             confirms_settlements: false,
+            ignored_settlements: Vec::new(),
             contacted_workers: BTreeSet::new(),
             firehose: firehose::Firehose::default(),
         }
@@ -216,6 +218,17 @@ impl Publisher {
     /// false that no leader was available.
     pub(crate) fn receipts(&mut self) -> Vec<(u64, bool)> {
         std::mem::take(&mut self.receipts)
+    }
+
+    /// Drains the consumers and positions of the settlements that had no effect. They are collected
+    /// only after [`Self::request_receipts`].
+    pub(crate) fn take_ignored_settlements(&mut self) -> Vec<(u32, u64)> {
+        std::mem::take(&mut self.ignored_settlements)
+    }
+
+    /// Returns the number of publishes without an outcome, counted once for each queue.
+    pub(crate) fn unfinished_items(&self) -> usize {
+        self.unfinished_items
     }
 
     /// Records a worker that learns of the session other than through a batch.

@@ -17,6 +17,10 @@ use warren_model::{
     ConsumerId, FeatureLevel, Incarnation, NodeId, QueueId, SessionId, Settlement, mutant,
 };
 
+/// Replaces the queue of a settlement that took effect ahead of its batch. No queue has this id.
+/// Removing the item instead would change the indexes in the batch's outcome.
+const ALREADY_SETTLED: QueueId = QueueId(0);
+
 /// A shard leader's bookkeeping for the batches of its sessions.
 #[derive(Debug, Default)]
 pub(super) struct BatchIntake {
@@ -114,8 +118,19 @@ impl QueueLeader {
         items: &[SettlementItem],
         step: &mut StepContext<'_>,
     ) {
+        self.settle_each(session, items, step, |_| {});
+    }
+
+    /// Like [`Self::settle`], and passes the index of each ignored item to `on_ignored`.
+    pub(super) fn settle_each(
+        &mut self,
+        session: SessionId,
+        items: &[SettlementItem],
+        step: &mut StepContext<'_>,
+        mut on_ignored: impl FnMut(usize),
+    ) {
         let key = |item: &SettlementItem| (item.queue, item.consumer, item.settlement);
-        let mut positions = Vec::new();
+        let (mut positions, mut first) = (Vec::new(), 0);
         for run in items.chunk_by(|a, b| key(a) == key(b)) {
             let (queue, number, settlement) = key(&run[0]);
             positions.clear();
@@ -124,34 +139,40 @@ impl QueueLeader {
                 self.open(queue, step);
             }
             self.with_queue(queue, step, |served, context| {
-                served.queue.settle(
+                served.queue.settle_each(
                     ConsumerId { session, number },
                     &positions,
                     settlement,
                     context,
+                    |index| on_ignored(first + index),
                 )
             });
+            first += run.len();
         }
     }
 
     /// Handles a consumer's settlements that are part of waiting batches, ahead of those batches.
     pub(super) fn settle_waiting(&mut self, consumer: ConsumerId, step: &mut StepContext<'_>) {
         let Some(term) = &mut self.term else { return };
-        let mut due = Vec::new();
-        for batch in &mut term.intake.waiting {
-            if batch.session == consumer.session {
-                let is_due = |item: &mut SettlementItem| {
-                    item.consumer == consumer.number && step.now.has_applied_declaration(item.queue)
-                };
-                let items = Vec::from_iter(batch.settled.extract_if(.., is_due));
-                due.push((items, batch.block.clone()));
+        let mut waiting = std::mem::take(&mut term.intake.waiting);
+        for batch in waiting.iter_mut().filter(|b| b.session == consumer.session) {
+            let is_due = |item: &&mut SettlementItem| {
+                item.consumer == consumer.number && step.now.has_applied_declaration(item.queue)
+            };
+            let due = Vec::from_iter(batch.settled.iter_mut().filter(is_due));
+            let items = Vec::from_iter(due.iter().map(|item| **item));
+            let ignored = self.settle_batch(consumer.session, (&items, &batch.block), step);
+            for (index, item) in due.into_iter().enumerate() {
+                if ignored.binary_search(&index).is_err() {
+                    item.queue = ALREADY_SETTLED;
+                }
             }
-        }
-        for (items, block) in due {
-            self.settle_batch(consumer.session, (&items, &block), step);
             if let Some(term) = &mut self.term {
                 term.proposals.complete_if_large();
             }
+        }
+        if let Some(term) = &mut self.term {
+            term.intake.waiting = waiting;
         }
     }
 
@@ -253,8 +274,12 @@ impl QueueLeader {
     }
 
     fn accept_batch(&mut self, batch: &ShardBatch, step: &mut StepContext<'_>) {
-        self.settle_batch(batch.session, (&batch.settled, &batch.block), step);
-        let admitted = self.admit(batch, step);
+        let ignored = self.settle_batch(batch.session, (&batch.settled, &batch.block), step);
+        let mut admitted = self.admit(batch, step);
+        if step.now.level >= FeatureLevel::AMQP_1_0 {
+            let indexes = ignored.into_iter().map(|n| batch.settlement_index(n));
+            admitted.refused.extend(indexes);
+        }
         let Some(term) = &mut self.term else { return };
         let (session, number) = (batch.session, batch.number);
         let is_awaited = !batch.items.is_empty()
@@ -385,6 +410,9 @@ impl QueueLeader {
                     is_deleted || refusals.is_refused(batch.session, batch.number, *n)
                 }));
         }
+        let settlements = (0..batch.settled.len()).map(|n| batch.settlement_index(n));
+        refused
+            .extend(settlements.filter(|n| refusals.is_refused(batch.session, batch.number, *n)));
         self.send_outcome(batch.session, batch.number, refused, step);
     }
 

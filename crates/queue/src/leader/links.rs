@@ -38,33 +38,36 @@ impl QueueLeader {
     }
 
     /// Handles the settlements of a shard batch, whose `block` holds their modifications. They must
-    /// share an entry with the batch's number, or a new leader would apply them again.
+    /// share an entry with the batch's number, or a new leader would apply them again. Returns the
+    /// indexes of those that their queues ignored, in ascending order.
     pub(super) fn settle_batch(
         &mut self,
         session: SessionId,
         (items, block): (&[SettlementItem], &[u8]),
         step: &mut StepContext<'_>,
-    ) {
+    ) -> Vec<usize> {
         let is_plain = |item: &SettlementItem| item.settlement != Settlement::Modify;
+        let (mut ignored, mut first) = (Vec::new(), 0);
         for run in items.chunk_by(|a, b| is_plain(a) && is_plain(b)) {
             if is_plain(&run[0]) {
-                self.settle(session, run, step);
-            } else {
-                self.modify(session, &run[0], block, step);
+                self.settle_each(session, run, step, |index| ignored.push(first + index));
+            } else if self.modify(session, &run[0], block, step) == Some(false) {
+                ignored.push(first);
             }
+            first += run.len();
         }
+        ignored
     }
 
+    /// Returns whether the queue applied the item, or `None` if it reached no queue.
     fn modify(
         &mut self,
         session: SessionId,
         item: &SettlementItem,
         block: &[u8],
         step: &mut StepContext<'_>,
-    ) {
-        let Some(modified) = decode_modification(block, item.position) else {
-            return;
-        };
+    ) -> Option<bool> {
+        let modified = decode_modification(block, item.position)?;
         if step.now.has_applied_declaration(item.queue) {
             self.open(item.queue, step);
         }
@@ -73,7 +76,7 @@ impl QueueLeader {
             let claim = |bytes| env.claim_log_space(bytes);
             served
                 .queue
-                .modify(ConsumerId { session, number }, modified, claim, context);
-        });
+                .modify(ConsumerId { session, number }, modified, claim, context)
+        })
     }
 }

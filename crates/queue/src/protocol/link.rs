@@ -7,10 +7,10 @@
 //! its request and that event, and the leader requeues them. Both therefore count the same ones.
 
 use crate::codec::{ByteReader, put_u32, put_u64};
-use crate::protocol::QueueRequestKind;
+use crate::protocol::{QueueRequestKind, ShardBatch};
 use rkyv::{Archive, Deserialize, Serialize};
-use warren_model::Subscription;
 use warren_model::consumer::Modification;
+use warren_model::{Settlement, Subscription};
 
 /// Sets a link consumer's credit. It has a response only if it also attaches the consumer.
 #[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
@@ -123,7 +123,28 @@ impl LinkAttach {
     }
 }
 
-/// Appends the details of a [`warren_model::Settlement::Modify`] to a shard batch's block:
+impl ShardBatch {
+    /// Returns the index of settlement `n` in the batch's outcome, which counts the publishes first.
+    pub(crate) fn settlement_index(&self, n: usize) -> u32 {
+        (self.items.len() + n) as u32
+    }
+
+    /// Returns the consumer and the position of each settlement in the outcome `refused`. These had
+    /// no effect, because their queues had taken the messages back.
+    pub fn ignored_settlements(&self, refused: &[u32]) -> impl Iterator<Item = (u32, u64)> {
+        refused.iter().filter_map(|&index| {
+            let n = (index as usize).checked_sub(self.items.len())?;
+            let item = self.settled.get(n)?;
+            let position = match item.settlement == Settlement::Modify {
+                true => decode_modification(&self.block, item.position)?.0,
+                false => item.position,
+            };
+            Some((item.consumer, position))
+        })
+    }
+}
+
+/// Appends the details of a [`Settlement::Modify`] to a shard batch's block:
 /// `position (8) failed (1) undeliverable (1) due time or 0 (8) length (4) annotations`.
 pub fn encode_modification(position: u64, modification: &Modification<'_>, block: &mut Vec<u8>) {
     put_u64(block, position);

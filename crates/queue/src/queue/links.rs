@@ -64,28 +64,31 @@ impl Queue {
     }
 
     /// Settles a message with annotations or a due time. As in RabbitMQ, only a quorum queue applies
-    /// them. `claim_log_space` returns whether the disk has room for that many bytes.
+    /// them. `claim_log_space` returns whether the disk has room for that many bytes. Returns
+    /// false if the consumer no longer holds the message.
     pub(crate) fn modify(
         &mut self,
         id: ConsumerId,
         (position, modification): (u64, Modification<'_>),
         claim_log_space: impl FnOnce(u64) -> bool,
         context: &mut impl QueueEnv,
-    ) {
+    ) -> bool {
         let (holder, settlement) = (
             self.consumers.index_or_insert(id),
             modification.settlement(),
         );
-        if let Some(unacked) = self.take_to_settle(holder, position, settlement, context) {
+        let taken = self.take_to_settle(holder, position, settlement, context);
+        if let Some(unacked) = &taken {
             if self.settings.quorum
                 && !self.annotate(position, modification.annotations, claim_log_space)
             {
                 self.consumers.report_dropped_annotations(holder, context);
             }
             let due_ms = modification.due_ms.filter(|_| self.settings.quorum);
-            self.apply_settlement(&unacked, (settlement, due_ms), context);
+            self.apply_settlement(unacked, (settlement, due_ms), context);
         }
         self.consumers.refresh(holder);
+        taken.is_some()
     }
 
     /// Adds annotations to a message. Returns false if any were dropped.

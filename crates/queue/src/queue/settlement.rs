@@ -11,30 +11,32 @@ use std::collections::BTreeSet;
 use warren_model::{ConsumerId, ConsumerOptions, SessionId, Settlement, Subscription, mutant};
 
 impl Queue {
-    /// Settles messages for consumer `id` and returns how many were settled. Positions that it does
-    /// not hold are ignored: the session has validated the delivery tags, so those messages have
-    /// since been redelivered or removed.
-    pub(crate) fn settle(
+    /// Settles messages for consumer `id`. Positions that it does not hold are ignored: the session
+    /// has validated the delivery tags, so those messages have since been redelivered or removed.
+    /// Their indexes are passed to `on_ignored`.
+    pub(crate) fn settle_each(
         &mut self,
         id: ConsumerId,
         positions: &[u64],
         settlement: Settlement,
         context: &mut impl QueueEnv,
-    ) -> u32 {
+        mut on_ignored: impl FnMut(usize),
+    ) {
         let holder = self.consumers.index_or_insert(id);
         let mut settled = 0;
-        for &position in positions {
+        for (index, &position) in positions.iter().enumerate() {
             if let Some(unacked) = self.take_to_settle(holder, position, settlement, context) {
                 settled += 1;
                 self.apply_settlement(&unacked, (settlement, None), context);
+            } else {
+                on_ignored(index);
             }
         }
         if settlement == Settlement::Accept {
-            self.flow.ack += u64::from(settled);
+            self.flow.ack += settled;
         }
         self.consumers.refresh(holder);
         self.dispatch(context);
-        settled
     }
 
     /// Detaches the message that a consumer settles, unless it has passed to another.

@@ -108,6 +108,21 @@ fn take_delivered(out: &mut RecordingSink) -> Vec<(u32, bool)> {
         .collect()
 }
 
+impl Queue {
+    /// Returns the number of settlements that took effect.
+    fn settle(
+        &mut self,
+        id: ConsumerId,
+        positions: &[u64],
+        settlement: Settlement,
+        context: &mut impl QueueEnv,
+    ) -> usize {
+        let mut settled = positions.len();
+        self.settle_each(id, positions, settlement, context, |_| settled -= 1);
+        settled
+    }
+}
+
 #[test]
 fn requeued_messages_keep_positions() {
     let (mut q, mut out) = (Queue::new(Arc::default()), RecordingSink::default());

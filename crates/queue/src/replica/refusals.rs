@@ -1,4 +1,4 @@
-//! Publishes that a leader has refused, by session and batch.
+//! Publishes that a leader has refused and settlements that it has ignored, by session and batch.
 //!
 //! Every replica stores them. A session resends a batch whose outcome was lost in a leader change,
 //! and the new leader must not turn a nack into an ack. The stored format is:

@@ -211,7 +211,7 @@ impl Protocol for Amqp091 {
     }
 
     fn close(&mut self, reason: &str) {
-        self.session.force_close(reason, &mut self.queues);
+        self.queues.force_close(&mut self.session, reason);
     }
 
     fn disconnect(&mut self) {

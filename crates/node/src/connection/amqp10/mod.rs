@@ -236,7 +236,7 @@ impl Protocol for Amqp10 {
     }
 
     fn close(&mut self, reason: &str) {
-        self.connection.force_close(reason, &mut self.queues);
+        self.queues.force_close(&mut self.connection, reason);
     }
 
     fn close_expired(&mut self, reason: &str) {

@@ -147,6 +147,11 @@ impl Lifecycle {
         !self.registered && has_opened
     }
 
+    /// Returns whether the client waits for the response to its close.
+    pub(crate) fn is_ending(&self) -> bool {
+        self.stage == Stage::Ending
+    }
+
     /// Returns when [`Self::check_timeout`] is due, unless the connection is running.
     pub(crate) fn deadline(&self) -> Option<Instant> {
         match self.stage {

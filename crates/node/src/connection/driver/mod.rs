@@ -11,6 +11,8 @@
 //! Invariants:
 //! - Reading stops while the protocol wants no input, or while the client does not read the
 //!   responses to its requests.
+//! - After a client's close, reading stops and the timers continue, so that its work completes even if
+//!   it does not wait for the response.
 //! - A client that does not read delays only its own deliveries.
 //! - The connection ends when its credentials expire, or its user or virtual host is deleted.
 //!
@@ -25,6 +27,7 @@ pub(super) mod output;
 mod protocol;
 pub(super) mod socket;
 
+pub(crate) use lifecycle::CLOSE_TIMEOUT;
 pub(super) use protocol::{Profile, Protocol, Wakeup};
 
 use super::ConnectionHandles;
@@ -37,7 +40,7 @@ use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::ConnectionStatus;
 use crate::streams::output::ReaderOutput;
 use inbox::SessionInbox;
-use lifecycle::{CLOSE_TIMEOUT, Lifecycle, LoopEnd, Timeout};
+use lifecycle::{Lifecycle, LoopEnd, Timeout};
 use lingering_close::lingering_close;
 use socket::{ClientSocket, Readiness};
 use std::future::poll_fn;
@@ -197,7 +200,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             let has_messages = self.inbox.poll_take(is_reading, messages, cx);
             // Neither writing nor deferring a delivery ends the wait.
             self.reader_output.record_remaining(out.len());
-            if !is_reading || self.socket.is_full() {
+            let is_released = self.lifecycle.memory.release_drained(out);
+            if is_released || !is_reading || self.socket.is_full() {
                 self.report_memory();
             }
             let has_events = self.protocol.poll_operations(cx) || has_messages;
@@ -246,7 +250,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         if self.is_finished() {
             return Some(LoopEnd::Finished);
         }
-        (self.socket.is_at_eof() && !self.can_continue()).then_some(LoopEnd::Eof)
+        (self.socket.is_at_eof() && !self.can_continue() && !self.lifecycle.is_ending())
+            .then_some(LoopEnd::Eof)
     }
 
     #[expect(
@@ -362,29 +367,37 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     }
 
     fn next_deadline(&mut self) -> Instant {
-        let urgent = self.protocol.retry_at();
-        urgent
-            .or_else(|| self.lifecycle.deadline())
-            .unwrap_or_else(|| {
-                let deadlines = [
-                    self.protocol.deadline(),
-                    self.protocol.identity().principal().expires_at(),
-                    self.reader_output.deadline(),
-                    self.lifecycle.memory.deadline(),
-                ];
-                let heartbeat = self.socket.heartbeat_deadline(self.protocol.heartbeats());
-                deadlines
-                    .into_iter()
-                    .flatten()
-                    .fold(heartbeat, Instant::min)
-            })
+        if let Some(urgent) = self.protocol.retry_at() {
+            return urgent;
+        }
+        let deadlines = match self.lifecycle.deadline() {
+            Some(limit) if !self.lifecycle.is_ending() => return limit,
+            Some(limit) => [self.protocol.deadline(), Some(limit), None, None],
+            None => [
+                self.protocol.deadline(),
+                self.protocol.identity().principal().expires_at(),
+                self.reader_output.deadline(),
+                self.lifecycle.memory.deadline(),
+            ],
+        };
+        let heartbeat = self.socket.heartbeat_deadline(self.protocol.heartbeats());
+        deadlines
+            .into_iter()
+            .flatten()
+            .fold(heartbeat, Instant::min)
     }
 
     /// Sends heartbeats and enforces timeouts.
     fn check_timeouts(&mut self) -> Result<(), Timeout> {
         let wants_input = self.wants_input();
-        if self.stage() != Stage::Running {
-            return self.lifecycle.check_timeout(wants_input);
+        if let Err(timeout @ Timeout::Cleanup) = self.lifecycle.check_timeout(wants_input) {
+            // Many clients take a dropped socket for a successful close.
+            self.protocol.close(&timeout.to_string());
+            self.track_stage();
+        }
+        self.lifecycle.check_timeout(wants_input)?;
+        if !matches!(self.stage(), Stage::Running | Stage::Ending) {
+            return Ok(());
         }
         let (heartbeats, session) = (self.protocol.heartbeats(), self.protocol.session());
         match (self.socket).check_heartbeats(session.out(), heartbeats, wants_input) {
@@ -398,6 +411,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     /// Returns whether to read from the socket. While the protocol is blocked, reading continues
     /// until the buffer is full, so that a disconnect is noticed.
     fn wants_input(&mut self) -> bool {
+        if self.lifecycle.is_ending() {
+            return false;
+        }
         self.protocol.input_max().is_some_and(|input_max| {
             let input_max =
                 (self.lifecycle.memory).input_max(input_max, self.protocol.is_blocked());

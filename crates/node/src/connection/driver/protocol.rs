@@ -56,7 +56,7 @@ pub(crate) trait Protocol {
     fn retry_at(&self) -> Option<Instant> {
         None
     }
-    /// Returns when an open connection needs its next iteration.
+    /// Returns when an open or ending connection needs its next iteration.
     fn deadline(&self) -> Option<Instant>;
     /// Returns the heartbeat rules of an open connection.
     fn heartbeats(&mut self) -> Heartbeats {

@@ -102,7 +102,7 @@ impl QueueClient {
         if self.publisher.has_used(shard) || attachments.any(|a| a.shard() == Some(shard)) {
             // A closing connection may still be there when the shard's next leader is announced.
             self.publisher.abandon_shard(shard);
-            session.force_close(RECOVERED_REASON, self);
+            self.force_close(session, RECOVERED_REASON);
         }
     }
 

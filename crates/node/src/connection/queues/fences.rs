@@ -9,7 +9,8 @@ use crate::cluster::wire::{
 };
 use std::collections::BTreeMap;
 use warren_host::{CONNECTION_CHANNEL, HostReply, QueueSession};
-use warren_model::{NodeId, QueueId};
+use warren_model::{NodeId, QueueId, Refusal};
+use warren_protocol::CONNECTION_FORCED;
 
 /// A request that completes when several workers have responded.
 pub(super) struct Fence {
@@ -27,8 +28,8 @@ impl QueueClient {
             self.finish_commits();
         }
         self.flush();
-        if channel == CONNECTION_CHANNEL && self.has_unfinished_requests() {
-            // Finish the client's requests before acknowledging its close.
+        if channel == CONNECTION_CHANNEL && self.has_unfinished_work() {
+            // Finish the client's publishes and requests before acknowledging its close.
             self.closing_fence = Some(id);
             return;
         }
@@ -87,14 +88,33 @@ impl QueueClient {
         }
     }
 
-    /// Returns whether any request must complete before the connection closes. A client may close
-    /// without waiting for responses, while some requests are held back behind publishes and a new
-    /// leader may reject others for a retry.
-    pub(super) fn has_unfinished_requests(&self) -> bool {
+    /// Closes the connection on behalf of an operator or the node. If the client's own close is
+    /// waiting for unfinished work, it fails with `reason`.
+    pub(crate) fn force_close(&mut self, session: &mut impl QueueSession, reason: &str) {
+        match self.closing_fence.take() {
+            Some(id) => {
+                let reply = HostReply::Refused(Refusal::new(CONNECTION_FORCED, reason));
+                session.reply(CONNECTION_CHANNEL, id, reply, self);
+            }
+            None => session.force_close(reason, self),
+        }
+    }
+
+    /// Returns whether the connection's close waits only for the responses to its fence.
+    pub(super) fn has_sent_closing_fence(&self) -> bool {
+        self.fences.iter().any(|f| f.channel == CONNECTION_CHANNEL)
+    }
+
+    /// Returns whether any publish or request must complete before the connection closes. A client
+    /// may close without waiting for responses, and only its connection can resend them to a new
+    /// leader.
+    pub(super) fn has_unfinished_work(&self) -> bool {
         let may_be_retried = |request: &PendingQueueRequest| {
             request.kind.is_harmful_if_late() && request.kind.consumer().is_none()
         };
-        !self.held_back.is_empty() || self.pending.values().any(may_be_retried)
+        self.publisher.has_uncommitted_publishes()
+            || !self.held_back.is_empty()
+            || self.pending.values().any(may_be_retried)
     }
 
     /// Removes workers that have responded or were lost from all fences, and replies to the fences

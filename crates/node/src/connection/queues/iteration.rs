@@ -113,7 +113,7 @@ impl QueueClient {
             self.log_stuck_consumers(session);
         }
         if let Some(reason) = self.expire_publishes(session) {
-            session.force_close(&reason, self);
+            self.force_close(session, &reason);
         } else if is_timer {
             // Batches that timed out no longer prevent a consumer's cancellation.
             self.cancel_unavailable_consumers(session);
@@ -124,6 +124,10 @@ impl QueueClient {
 
     /// Returns the earliest deadline of any pending publish, request or check of the consumers.
     pub(crate) fn next_deadline(&self, session: &impl QueueSession) -> Option<Instant> {
+        // An overdue settlement no longer ends the connection, so its deadline would stay due.
+        if self.has_sent_closing_fence() {
+            return None;
+        }
         let deadlines = [
             self.publisher.next_deadline(),
             self.request_deadline(),

@@ -155,7 +155,7 @@ pub(super) struct QueueClient {
     /// Pending requests that are held back until the given batch has an outcome, because their
     /// response must reflect the publishes in it.
     held_back: BTreeMap<u64, (ShardId, u64)>,
-    /// Id of the fence that closes the connection, while it waits for unfinished requests.
+    /// Id of the fence that closes the connection, while it waits for unfinished work.
     closing_fence: Option<u64>,
     fences: Vec<Fence>,
     last_internal_request: u64,

@@ -7,7 +7,9 @@ use crate::connection::driver::BLOCKED_RETRY_DELAY;
 use crate::publish::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_host::{NoLease, Publish, PublishOutcome, PublishStatus, Publishing, QueueSession};
+use warren_host::{
+    NoLease, Publish, PublishOutcome, PublishStatus, Publishing, QueueSession, Stage,
+};
 use warren_routing::RouteError;
 
 /// How long a publish waits for an exchange to finish replaying its history.
@@ -19,6 +21,7 @@ const UNFINISHED_TIMEOUT: Duration = Duration::from_secs(15);
 const UNFINISHED_BYTES_MAX: u64 = 1 << 20;
 
 const NO_LEASE: &str = "this node has lost contact with the majority of the cluster and cannot route; connect to another node";
+const DROPPED_AT_CLOSE: &str = "the last publishes found no queue leader and were dropped";
 
 /// When a publish is sent to its queues.
 #[derive(Clone, Copy)]
@@ -193,7 +196,12 @@ impl QueueClient {
     /// Nacks publishes that timed out waiting for a leader. Returns a reason if the connection must
     /// be closed.
     pub(super) fn expire_publishes(&mut self, session: &impl QueueSession) -> Option<String> {
+        let before = self.publisher.unfinished_items();
         let unknown = self.publisher.expire_batches().err();
+        // A closing client gets no nacks, so only the response to its close can report the loss.
+        if self.publisher.unfinished_items() < before && session.view().stage == Stage::Ending {
+            return Some(DROPPED_AT_CLOSE.to_owned());
+        }
         (unknown.map(|error| error.to_string()))
             .or_else(|| self.check_unfinished_publishes(session))
     }
@@ -250,6 +258,10 @@ impl QueueClient {
     /// Passes new outcomes of publishes, gets and commits to the session.
     pub(super) fn dispatch_outcomes(&mut self, session: &mut impl QueueSession) {
         self.send_held_back();
+        let ignored = self.publisher.take_ignored_settlements();
+        if !ignored.is_empty() {
+            session.mark_settlements_ignored(&ignored);
+        }
         for (id, is_settled) in self.publisher.receipts() {
             if let Some(get) = self.pending_gets.remove(&id) {
                 self.complete_get(session, &get, is_settled);

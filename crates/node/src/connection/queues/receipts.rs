@@ -4,7 +4,7 @@ use super::QueueClient;
 use std::collections::btree_map::Entry;
 use warren_host::HostReply;
 
-/// A request that waits for one receipt from each of several shards.
+/// A request that waits for one receipt from each of several batches.
 pub(super) struct AwaitedReceipts {
     channel: u16,
     id: u64,

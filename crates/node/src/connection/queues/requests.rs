@@ -316,7 +316,7 @@ impl QueueClient {
             }
         }
         if self.closing_fence.is_some()
-            && !self.has_unfinished_requests()
+            && !self.has_unfinished_work()
             && let Some(id) = self.closing_fence.take()
         {
             self.fence(CONNECTION_CHANNEL, id);

@@ -3,9 +3,11 @@
 use super::harness::{NODE, QUEUE, Rig, SESSION};
 use crate::format::entry::{EntryOp, EntryReader};
 use crate::leader::{DeletionReason, QueueLeader};
-use crate::protocol::{PublishItem, QueueRequestKind, QueueResponse, UnackedAge};
+use crate::protocol::link::encode_modification;
+use crate::protocol::{PublishItem, QueueRequestKind, QueueResponse, SettlementItem, UnackedAge};
 use crate::testing::plain;
 use bytes::Bytes;
+use warren_model::consumer::Modification;
 use warren_model::{FeatureLevel, QueueId, QueueSettings, Settlement};
 
 fn with_messages(count: u64) -> Rig {
@@ -73,6 +75,48 @@ fn release_does_not_overtake_settlements_behind_a_waiting_batch() {
     rig.accept_received();
     rig.release(1);
     assert!(rig.delivered().is_empty());
+}
+
+#[test]
+fn late_settlements_of_redelivered_messages_are_reported_by_each_leader() {
+    for is_behind_release in [false, true] {
+        let mut rig = with_messages(3);
+        rig.consume(1, 3, 0);
+        rig.fail_over();
+        rig.consume(2, 2, 0);
+        let mut block = Vec::new();
+        encode_modification(2, &Modification::default(), &mut block);
+        let settled = [
+            (3, Settlement::Accept),
+            (1, Settlement::Accept),
+            (0, Settlement::Modify),
+        ];
+        let settled = settled.map(|(position, settlement)| SettlementItem {
+            queue: QUEUE,
+            consumer: 1,
+            position,
+            settlement,
+        });
+        let to_unknown_queue = is_behind_release.then_some(PublishItem {
+            queue: QueueId::new(QUEUE.created_at() + 1, 0),
+            offset: 0,
+            len: 0,
+        });
+        rig.batch(
+            Vec::from_iter(to_unknown_queue),
+            block.into(),
+            settled.into(),
+        );
+        rig.release(1);
+        rig.now.table_index += 1;
+        rig.advance(1000);
+        let outcome = rig.outcomes[&2].clone();
+        let ignored = Vec::from_iter(rig.batches[1].ignored_settlements(&outcome));
+        assert_eq!(ignored, [(1, 1), (1, 2)]);
+        rig.fail_over();
+        assert_eq!(rig.send(2), Some(outcome));
+        assert_eq!(rig.ready(), [1, 2]);
+    }
 }
 
 #[test]
