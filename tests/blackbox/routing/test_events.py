@@ -187,6 +187,17 @@ def test_connections_of_a_lost_node_are_reported_once(cluster, stop):
     events.connection.close()
 
 
+@pytest.mark.suite("scenarios")
+def test_stopping_node_reports_the_queues_of_clients_that_ignore_its_close(cluster, events):
+    clients = {name: open_consumer(cluster, 2, name) for name in (f"silent-{n}" for n in range(100))}
+    cluster.nodes[1].stop(signal.SIGTERM)
+    for client in clients.values():
+        client.drop()
+    cluster.start(2)
+    events.catch_up()
+    assert [name for name in clients if len(events.matching("queue.deleted", name=name)) != 1] == []
+
+
 def test_binding_requires_the_monitoring_tag(cluster):
     with Connection(cluster.amqp(1), **add_user(cluster, "tenant", "management")) as connection:
         connection.channel().queue_declare("curious")

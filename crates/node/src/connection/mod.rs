@@ -25,6 +25,8 @@ pub(crate) mod sockets;
 pub(crate) mod stream;
 mod topology;
 
+pub(crate) use driver::CLOSE_TIMEOUT;
+
 use crate::alarms::Alarms;
 use crate::auth::AccessControl;
 use crate::auth::proposals::Proposer;
@@ -48,4 +50,7 @@ pub(crate) struct ConnectionHandles {
     pub(crate) streams: Arc<Streams>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) suspected_peers: topology::cleanup::SuspectedPeers,
+    /// Each deletion of a session's exclusive queues holds a read lock. A stopping node takes the
+    /// write lock before it publishes its last events.
+    pub(crate) exclusive_deletions: Arc<tokio::sync::RwLock<()>>,
 }

@@ -3,6 +3,7 @@
 use super::Node;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::CUT_OFF_REASON;
+use crate::connection::CLOSE_TIMEOUT;
 use crate::events::Report;
 use crate::local::store_incarnation;
 use crate::placement::hand_over::transfer_all_shards;
@@ -14,15 +15,15 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use tokio::sync::oneshot;
+use tokio::sync::{RwLockWriteGuard, oneshot};
 use tokio::time::Instant;
 use warren_model::{Command, Incarnation};
 use warren_routing::Table;
 use warren_storage::StorageError;
 use warren_transport::MemberClaim;
 
-/// How long a shutdown or reset waits for sessions to end.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a shutdown or reset waits for sessions to end. It outlasts a client that ignores the close.
+const SHUTDOWN_TIMEOUT: Duration = CLOSE_TIMEOUT.saturating_add(Duration::from_millis(500));
 /// How long a shutdown waits for its last events.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -44,7 +45,7 @@ impl Node {
             InboxMessage::Close("broker forced connection closure with reason 'shutdown'".into())
         });
         self.wait_for_sessions().await;
-        self.publish_last_events().await;
+        let _no_deletions = self.publish_last_events().await;
         // This also marks the node down in the routing table.
         self.metadata().shutdown().await;
         self.shards.shutdown().await;
@@ -101,15 +102,22 @@ impl Node {
     }
 
     /// Publishes the events about the closed connections and their exclusive queues.
-    async fn publish_last_events(&self) {
-        if self.events().is_wanted() && self.metadata().may_route() {
-            // The barrier follows the deletions. Without a quorum, they have no events to wait for.
+    /// The returned guard prevents further deletions of such queues, whose events would be lost.
+    async fn publish_last_events(&self) -> Option<RwLockWriteGuard<'_, ()>> {
+        if !self.events().is_wanted() {
+            return None;
+        }
+        let deletions = self.connections.exclusive_deletions.write();
+        let guard = tokio::time::timeout(FLUSH_TIMEOUT, deletions).await.ok();
+        // The barrier follows all other changes. Without a quorum, they have no events to wait for.
+        if self.metadata().may_route() {
             let _ = self
                 .metadata()
                 .propose(Command::Barrier, FLUSH_TIMEOUT)
                 .await;
             self.events().flush(FLUSH_TIMEOUT).await;
         }
+        guard
     }
 
     pub(super) fn name_members_in_log(&self, table: &Table) {

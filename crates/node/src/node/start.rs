@@ -315,6 +315,7 @@ impl Node {
             publish: publish.clone(),
             registry: registry.clone(),
             suspected_peers: Default::default(),
+            exclusive_deletions: Arc::default(),
         });
         let placement = Arc::new(PlacementView {
             cluster: cluster.clone(),

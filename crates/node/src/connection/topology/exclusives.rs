@@ -61,7 +61,10 @@ impl ConnectionHandles {
         proposals: Arc<InFlightCounter>,
     ) -> JoinHandle<()> {
         let runtime = self.cluster.local.runtime.clone();
+        let permit = self.exclusive_deletions.clone().try_read_owned();
         runtime.spawn(async move {
+            // This node can publish no more events. A peer reports the end of its incarnation.
+            let Ok(_permit) = permit else { return };
             if mutant!(ExclusivesKept) {
                 return;
             }
