@@ -3,43 +3,88 @@
 //! Each reader gets its own copy of an entry, and one append answers all readers that wait for it. A
 //! reader therefore learns only the size of an entry that exceeds its share of the node's memory. It
 //! fetches the entry once it has a permit, which it keeps until its connection has the batch.
+//!
+//! A request first waits for its stream's *quota*, which is half of the node's. One stream therefore
+//! never delays another, and several busy streams take turns, however many readers each has.
 
 use crate::cluster::inbox::ReadPermit;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
+use warren_model::QueueId;
 
 /// Entries up to this size need no permit, however small a reader's share is.
 pub(super) const SMALL_ENTRY_BYTES: u64 = 64 << 10;
-/// The total size of the entries with a permit. A larger entry is fetched alone.
-const PERMITTED_BYTES_MAX: u32 = 16 << 20;
-/// Permits expire, so that a stream without a leader does not stop the readers of other streams.
+/// The total size of one stream's entries with a permit. A larger entry counts as this size.
+const STREAM_QUOTA_BYTES: u32 = 8 << 20;
+const NODE_QUOTA_BYTES: u32 = 2 * STREAM_QUOTA_BYTES;
+/// Permits expire, so that streams without a leader do not stop the readers of other streams.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Grants permits to a node's readers in turn.
-pub(super) struct LargeReads(Arc<Semaphore>);
+pub(super) struct LargeReads(Arc<Quotas>);
+
+struct Quotas {
+    node: Semaphore,
+    /// Only streams with a request or a permit have an entry.
+    streams: Mutex<BTreeMap<QueueId, Arc<Semaphore>>>,
+}
 
 impl LargeReads {
     pub(super) fn new() -> Self {
-        Self(Arc::new(Semaphore::new(PERMITTED_BYTES_MAX as usize)))
+        Self(Arc::new(Quotas {
+            node: Semaphore::new(NODE_QUOTA_BYTES as usize),
+            streams: Mutex::default(),
+        }))
     }
 
     /// Requests a permit for an entry of this size. Dropping the receiver withdraws the request.
-    pub(super) fn request(&self, bytes: u32) -> oneshot::Receiver<ReadPermit> {
-        let (semaphore, (mut grant, granted)) = (self.0.clone(), oneshot::channel());
+    pub(super) fn request(&self, stream: QueueId, bytes: u32) -> oneshot::Receiver<ReadPermit> {
+        let (quotas, (grant, granted)) = (self.0.clone(), oneshot::channel());
         // A task holds the bytes, so that they expire even if the reader is not polled.
         tokio::spawn(async move {
-            let _held = tokio::select! {
-                biased;
-                () = grant.closed() => return,
-                held = semaphore.acquire_many(bytes.min(PERMITTED_BYTES_MAX)) => held,
-            };
-            let (permit, dropped) = oneshot::channel();
-            if grant.send(permit).is_ok() {
-                let _ = tokio::time::timeout(PERMIT_TIMEOUT, dropped).await;
-            }
+            quotas.hold(stream, bytes, grant).await;
+            quotas.remove_if_unused(stream);
         });
         granted
+    }
+}
+
+impl Quotas {
+    /// Grants a permit in its turn, and returns when it has ended or its request is withdrawn.
+    async fn hold(&self, stream: QueueId, bytes: u32, mut grant: oneshot::Sender<ReadPermit>) {
+        let (quota, bytes) = (self.of_stream(stream), bytes.min(STREAM_QUOTA_BYTES));
+        let acquire = async {
+            let of_stream = quota.acquire_many(bytes).await;
+            (of_stream, self.node.acquire_many(bytes).await)
+        };
+        let _held = tokio::select! {
+            biased;
+            () = grant.closed() => return,
+            held = acquire => held,
+        };
+        let (permit, dropped) = oneshot::channel();
+        if grant.send(permit).is_ok() {
+            let _ = tokio::time::timeout(PERMIT_TIMEOUT, dropped).await;
+        }
+    }
+
+    fn of_stream(&self, stream: QueueId) -> Arc<Semaphore> {
+        let new = || Arc::new(Semaphore::new(STREAM_QUOTA_BYTES as usize));
+        self.streams
+            .lock()
+            .entry(stream)
+            .or_insert_with(new)
+            .clone()
+    }
+
+    fn remove_if_unused(&self, stream: QueueId) {
+        let mut streams = self.streams.lock();
+        if streams.get(&stream).map(Arc::strong_count) == Some(1) {
+            streams.remove(&stream);
+        }
     }
 }
 
@@ -48,14 +93,41 @@ mod tests {
     use super::*;
     use tokio::time::Instant;
 
+    const STREAM: QueueId = QueueId(0);
+
+    /// Returns how long a reader waits behind other streams, each with 100 reads that never finish.
+    async fn wait_behind(stalled_streams: u64, bytes: u32) -> Duration {
+        let (reads, start) = (LargeReads::new(), Instant::now());
+        let stalled = (1..=stalled_streams).flat_map(|id| [QueueId(id); 100]);
+        let _requests = Vec::from_iter(stalled.map(|stream| reads.request(stream, bytes)));
+        reads.request(STREAM, bytes).await.unwrap();
+        start.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stalled_stream_does_not_delay_another() {
+        for bytes in [1 << 20, u32::MAX] {
+            assert_eq!(wait_behind(1, bytes).await, Duration::ZERO);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn streams_take_turns_within_the_nodes_quota() {
+        for bytes in [1 << 20, u32::MAX] {
+            assert_eq!(wait_behind(3, bytes).await, PERMIT_TIMEOUT);
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn permit_ends_when_it_is_dropped_or_expires() {
         let (reads, start) = (LargeReads::new(), Instant::now());
-        drop(reads.request(u32::MAX));
-        drop(reads.request(u32::MAX).await.unwrap());
-        let _kept = reads.request(u32::MAX).await.unwrap();
+        drop(reads.request(STREAM, u32::MAX));
+        drop(reads.request(STREAM, u32::MAX).await.unwrap());
+        let _kept = reads.request(STREAM, u32::MAX).await.unwrap();
         assert!(start.elapsed() < PERMIT_TIMEOUT);
-        reads.request(1).await.unwrap();
+        let mut last = reads.request(STREAM, 1).await.unwrap();
         assert!(start.elapsed() >= PERMIT_TIMEOUT);
+        last.closed().await;
+        assert!(reads.0.streams.lock().is_empty());
     }
 }

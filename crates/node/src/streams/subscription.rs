@@ -203,7 +203,8 @@ impl StreamSubscription {
             let permit = self.permit.take();
             let Some(response) = response else { continue };
             if let Ok(StreamResponse::LargeEntry(bytes)) = response {
-                self.awaited_permit = Some(self.session.streams.large_reads.request(bytes));
+                let large_reads = &self.session.streams.large_reads;
+                self.awaited_permit = Some(large_reads.request(self.stream.id, bytes));
                 self.known_end = self.known_end.max(self.offset.saturating_add(1));
                 continue;
             }
