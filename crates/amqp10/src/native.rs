@@ -57,7 +57,7 @@ impl<'a> NativeSections<'a> {
 
     /// Decodes the annotations and both kinds of properties.
     pub(crate) fn sections(self) -> Sections<'a> {
-        Sections::parse_head(self.head).unwrap_or_else(|_| Sections::empty())
+        Sections::head_of(self.head)
     }
 
     /// Appends the body sections up to the contents of the last one. Returns those contents and the

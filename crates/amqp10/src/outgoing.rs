@@ -85,7 +85,7 @@ pub fn filter_sections<'a>(message: &Message<'a>, scratch: &'a mut Vec<u8>) -> S
         Some(native) => scratch.extend_from_slice(native.properties),
         None => write_bare_properties(&properties, scratch),
     }
-    Sections::parse_head(scratch).unwrap_or_else(|_| Sections::empty())
+    Sections::head_of(scratch)
 }
 
 /// Returns whether an imported message's native part and body form a valid AMQP 1.0 message.

@@ -5,8 +5,8 @@ use crate::value::{DESCRIBED, DecodeError, Elements, Value};
 /// Maximum size of the sections before the body. They are converted for each delivery, and a
 /// compressed stream entry could otherwise hold 64 MiB of them.
 const HEAD_BYTES_MAX: usize = 1 << 20;
-/// Maximum number of body sections, for the same reason.
-const BODY_SECTIONS_MAX: usize = 1 << 16;
+/// Maximum number of sections in the body, and before it, for the same reason.
+const SECTIONS_MAX: usize = 1 << 16;
 
 /// The kind of a section. The discriminant is its descriptor code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -127,13 +127,24 @@ impl<'a> Sections<'a> {
         })
     }
 
+    /// Returns the sections before the body, at any size, for a filter. They are empty if one is
+    /// malformed. Takes linear time, and does not check the body.
+    #[must_use]
+    pub fn head_of(message: &'a [u8]) -> Self {
+        Self::parse_head(message).unwrap_or_else(|_| Self::empty())
+    }
+
     /// Parses the sections before the body. The remaining bytes, if any, become the body unchecked.
     pub(crate) fn parse_head(mut rest: &'a [u8]) -> Result<Self, DecodeError> {
-        let mut head = Self::empty();
+        let (mut head, mut count) = (Self::empty(), 0);
         while !rest.is_empty() {
             let (kind, contents) = read_descriptor(rest)?;
             if let SectionKind::Data | SectionKind::Sequence | SectionKind::Value = kind {
                 break;
+            }
+            count += 1;
+            if count > SECTIONS_MAX {
+                return Err(DecodeError::ExcessiveMetadata);
             }
             let (value, next) = Value::decode_in_section(contents)?;
             match (kind, value) {
@@ -162,7 +173,7 @@ impl<'a> Body<'a> {
         let (mut body_kind, mut rest, mut count) = (None, encoded, 0);
         while !rest.is_empty() {
             count += 1;
-            if count > BODY_SECTIONS_MAX {
+            if count > SECTIONS_MAX {
                 return Err(DecodeError::ExcessiveMetadata);
             }
             let (kind, value, next) = read_section(rest)?;

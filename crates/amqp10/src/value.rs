@@ -182,6 +182,18 @@ impl<'a> Value<'a> {
         })
     }
 
+    /// Returns an upper bound for the bytes that an iterator scans to pass this value. Only
+    /// described values and array constructors lack a size prefix.
+    pub(crate) const fn scanned_len(&self) -> usize {
+        if let Self::Described(described) = self {
+            described.descriptor.len() + described.value.len()
+        } else if let Self::Array(elements) = self {
+            elements.constructor_len as usize
+        } else {
+            0
+        }
+    }
+
     /// Returns whether this is the numeric or the symbolic form of a descriptor.
     pub(crate) fn is_descriptor(&self, code: u64, symbol: &str) -> bool {
         matches!(self, Self::Ulong(n) if *n == code) || self.as_text() == Some(symbol.as_bytes())

@@ -314,6 +314,34 @@ fn hostile_pattern_takes_bounded_work() {
 }
 
 #[test]
+fn passing_nested_descriptors_counts_as_work() {
+    let tree = (0..12).fold(vec![0x40], |half, _| [&[0][..], &half, &half].concat());
+    let fields = [Value::decode(&tree).unwrap().0, Int(1)];
+    let application = map(&[(text("tree"), fields[0])]);
+    let mut message = Vec::new();
+    let mut encoder = Encoder::new(&mut message);
+    (encoder.descriptor(SectionKind::Header.descriptor())).fields(&fields);
+    (encoder.descriptor(SectionKind::Properties.descriptor())).fields(&fields);
+    encoder.descriptor(SectionKind::ApplicationProperties.descriptor());
+    encoder.value(Value::Map(application.elements()));
+    for sql in ["h.priority = 2", "p.subject = 'a'", "n = 1"] {
+        let condition = condition(SQL, text(sql)).unwrap();
+        let verdict = condition.evaluate(&Sections::head_of(&message), NOW_MS);
+        assert!(!verdict.is_match && verdict.steps > tree.len(), "{sql}");
+    }
+}
+
+#[test]
+fn endlessly_repeated_sections_are_malformed() {
+    let has_header = |count| {
+        Sections::head_of(&b"\0\x53\x70\x45".repeat(count))
+            .header
+            .is_some()
+    };
+    assert!(has_header(65_536) && !has_header(65_537));
+}
+
+#[test]
 fn random_sql_never_panics() {
     let operands =
         "n;big;half;s;raw;x;0;-1;1.0E308;170141183460469231731687303715884105727;(n;big);UTC()";

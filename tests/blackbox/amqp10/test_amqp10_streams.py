@@ -96,6 +96,22 @@ def test_filter_applies_to_messages_of_all_protocols(broker, session, stream_cli
     assert bodies(reader(session, 11).drain()) == [b"body", b"not AMQP"]
 
 
+@pytest.mark.parametrize("section", ["annotations", "application"])
+def test_filter_is_exact_for_messages_that_are_too_large_to_convert(broker, session, stream_client, section):
+    def large(n):
+        sections = {"annotations": {}, "application": {}} | {section: {"x-padding": "x" * (1 << 20)}}
+        sections["application"]["n"] = n
+        return Message(b"m", properties={"subject": f"s{n}"}, **sections).encode()
+
+    append_sub_batch(stream_client, [large(1), large(2)])
+    # The body of an AMQP 0-9-1 message is not metadata, even if it looks the same.
+    broker.channel().publish_confirmed("", "s", large(2))
+    for filters in sql("n = 2"), named("amqp:properties-filter", {Symbol("subject"): "s2"}):
+        received = reader(session, filters=filters).drain()
+        assert offsets(received) == [1] and bodies(received) == [large(2)]
+    assert offsets(reader(session, filters=sql("n IS NULL")).drain()) == [2]
+
+
 def test_invalid_filter_is_omitted_and_excludes_nothing(session):
     append(session, b"m")
     too_many = named("amqp:application-properties-filter", {f"k{n}": n for n in range(17)})

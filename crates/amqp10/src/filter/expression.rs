@@ -4,7 +4,7 @@ use super::budget::Budget;
 use super::pattern::Pattern;
 use super::scalar::{Arithmetic, Comparison, Scalar};
 use crate::names::header;
-use crate::{Sections, Value};
+use crate::{Elements, Sections, Value};
 
 /// The priority of a message whose header has none.
 const DEFAULT_PRIORITY: u8 = 4;
@@ -165,17 +165,16 @@ impl<'a> Evaluation<'a> {
     fn field(&mut self, field: &Field) -> Option<Value<'a>> {
         match field {
             Field::Priority => {
-                let mut header = self.message.header.unwrap_or_default().iter();
-                let priority = header.nth(header::PRIORITY).filter(|p| *p != Value::Null);
+                let header = self.message.header.unwrap_or_default();
+                let priority = self
+                    .nth(header, header::PRIORITY)
+                    .filter(|p| *p != Value::Null);
                 Some(priority.unwrap_or(Value::Ubyte(DEFAULT_PRIORITY)))
             }
-            Field::Property(position) => {
-                self.budget.spend(position * OPERATION_STEPS)?;
-                let mut properties = self.message.properties.iter();
-                Some(properties.nth(*position).unwrap_or_default())
-            }
+            Field::Property(position) => self.nth(self.message.properties, *position),
             Field::Application(name) => {
                 for (key, value) in self.message.application_properties.pairs() {
+                    self.budget.spend(key.scanned_len() + value.scanned_len())?;
                     let key = key.as_text();
                     let compared = key.map_or(0, <[u8]>::len).min(name.len());
                     self.budget.spend(2 * OPERATION_STEPS + compared)?;
@@ -186,5 +185,16 @@ impl<'a> Evaluation<'a> {
                 None
             }
         }
+    }
+
+    /// Returns a field of a list. An omitted one is null.
+    fn nth(&mut self, list: Elements<'a>, position: usize) -> Option<Value<'a>> {
+        for (index, value) in list.iter().enumerate() {
+            self.budget.spend(OPERATION_STEPS + value.scanned_len())?;
+            if index == position {
+                return Some(value);
+            }
+        }
+        Some(Value::Null)
     }
 }

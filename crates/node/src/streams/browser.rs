@@ -97,12 +97,12 @@ impl StreamBrowser {
     fn take_message(&mut self) -> Option<StreamMessage> {
         let (timestamp_ms, mut converted) = (self.batch.timestamp_ms(), Vec::new());
         let first = (self.batch).peek(self.offsets.start, &mut self.converter, &mut converted);
-        let copy = first.and_then(|(offset, message)| {
+        let copy = first.and_then(|(offset, peeked)| {
             self.offsets.start = offset + 1;
             Some(StreamMessage {
                 offset,
                 timestamp_ms: timestamp_ms?,
-                record: to_record(&message?),
+                record: to_record(&peeked?.message),
             })
         });
         self.batch.advance();

@@ -5,13 +5,13 @@
 //! uses them up, and shrink when they are evicted.
 
 use super::StreamBatch;
+use warren_amqp10::Sections;
 use warren_model::message::Message;
 use warren_model::stream::{Amqp10Entry, StreamPayload};
 use warren_protocol::header_frame_len;
 
 // Filters apply to the AMQP 1.0 form of a message, whichever protocol has published it.
 pub(crate) use warren_amqp10::filter::{Condition, Selection};
-pub(crate) use warren_amqp10::filter_sections;
 
 const WINDOW_BYTES_MIN: usize = 16 << 10;
 const FIRST_WINDOW_BYTES: usize = 64 << 10;
@@ -38,6 +38,15 @@ pub(crate) struct BatchMessages {
     batch: StreamBatch,
     /// Set while the first entry is a sub-batch that has been unpacked.
     window: Option<Window>,
+}
+
+/// A message of a batch.
+#[derive(Clone, Copy)]
+pub(crate) struct BatchMessage<'a> {
+    /// The form that is delivered.
+    pub(crate) message: Message<'a>,
+    /// The bytes that a client of the stream protocol has published.
+    encoded: Option<&'a [u8]>,
 }
 
 /// Consecutive messages of a sub-batch, still in AMQP 1.0 format.
@@ -86,7 +95,7 @@ impl Converter {
         std::mem::take(&mut self.unpacked_bytes)
     }
 
-    fn convert<'a>(&self, encoded: &[u8], record: &'a mut Vec<u8>) -> Option<Message<'a>> {
+    fn convert<'a>(&self, encoded: &'a [u8], record: &'a mut Vec<u8>) -> Option<BatchMessage<'a>> {
         record.clear();
         (self.to_record)(encoded, self.stream_name.as_bytes(), record);
         let exceeds_frame = |len| {
@@ -99,7 +108,10 @@ impl Converter {
             record.clear();
             warren_amqp10::to_opaque_record(encoded, self.stream_name.as_bytes(), record);
         }
-        Message::read(record, 0).ok()
+        Some(BatchMessage {
+            message: Message::read(record, 0).ok()?,
+            encoded: Some(encoded),
+        })
     }
 
     /// Returns the window that follows the first `skipped` messages of a sub-batch.
@@ -155,10 +167,13 @@ impl BatchMessages {
         from: u64,
         converter: &mut Converter,
         record: &'a mut Vec<u8>,
-    ) -> Option<(u64, Option<Message<'a>>)> {
+    ) -> Option<(u64, Option<BatchMessage<'a>>)> {
         let entry = self.batch.entries().next()?;
         let encoded = match entry.payload {
-            StreamPayload::Amqp091(message) => return Some((entry.offset, Some(message))),
+            StreamPayload::Amqp091(message) => {
+                let encoded = None;
+                return Some((entry.offset, Some(BatchMessage { message, encoded })));
+            }
             StreamPayload::Amqp10(encoded) => encoded,
         };
         if encoded.sub_batch.is_none() {
@@ -185,6 +200,17 @@ impl BatchMessages {
             self.window = None;
         }
         self.batch.pop();
+    }
+}
+
+impl<'a> BatchMessage<'a> {
+    /// Returns the sections to which a [`Condition`] applies.
+    pub(crate) fn filter_sections(self, scratch: &'a mut Vec<u8>) -> Sections<'a> {
+        match self.encoded {
+            // The record of a message that could not be converted lacks its properties.
+            Some(encoded) if self.message.native.is_empty() => Sections::head_of(encoded),
+            Some(_) | None => warren_amqp10::filter_sections(&self.message, scratch),
+        }
     }
 }
 

@@ -112,8 +112,11 @@ async fn rewound_reader_converts_each_message_once_through_bounded_windows() {
         let batch = reader.next(1).await.unwrap();
         reader.read_ahead(1);
         let (batch_bytes, mut messages) = (batch.bytes(), BatchMessages::new(batch));
-        while let Some((offset, message)) = messages.peek(next, &mut converter, &mut record) {
-            assert_eq!(message.unwrap().body[..4], (next as u32).to_be_bytes());
+        while let Some((offset, first)) = messages.peek(next, &mut converter, &mut record) {
+            assert_eq!(
+                first.unwrap().message.body[..4],
+                (next as u32).to_be_bytes()
+            );
             assert_eq!(offset, next);
             messages.advance();
             next += 1;

@@ -6,7 +6,7 @@
 use super::task::TaskCommand;
 use super::{BATCH_BYTES_MIN, QueueClient, StreamConsumer};
 use crate::cluster::inbox::{InboxMessage, StreamEvent};
-use crate::streams::convert::{BatchMessages, filter_sections};
+use crate::streams::convert::BatchMessages;
 use crate::streams::output::{Allowance, ReaderOutput};
 use warren_host::{ConsumerDelivery, Consuming as _, DeliveryHistory, QueueSession};
 use warren_model::message::Message;
@@ -200,19 +200,20 @@ impl QueueClient {
                 break;
             }
             let (from, before) = (consumer.next_offset, session.out().len());
-            let Some((offset, message)) = messages.peek(from, &mut consumer.converter, &mut record)
+            let Some((offset, first)) = messages.peek(from, &mut consumer.converter, &mut record)
             else {
                 break;
             };
             let mut work = 0;
-            if let Some(message) = message.filter(|_| offset >= from) {
+            if let Some(first) = first.filter(|_| offset >= from) {
+                let message = first.message;
                 work = message.properties.len() + message.native.len() + message.body.len();
                 if !allowance.admits(work) {
                     self.streams.waiting.insert(number);
                     break;
                 }
                 let verdict = consumer.condition.as_ref().map(|condition| {
-                    let sections = filter_sections(&message, &mut sections);
+                    let sections = first.filter_sections(&mut sections);
                     condition.evaluate(&sections, self.handles.cluster.clock.now_ms())
                 });
                 if verdict.is_none_or(|verdict| verdict.is_match) {
