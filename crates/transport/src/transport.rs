@@ -11,7 +11,7 @@ use crate::link::close::{CloseCode, Disconnect};
 use crate::link::loopback::Loopback;
 use crate::link::thread_links::{self, ThreadEndpoint};
 use crate::link::{Link, Streams, striping};
-use crate::network::offload::{self, Offload};
+use crate::network::offload::Offload;
 use crate::network::quic::{self, EndpointRole, PeerEndpoint};
 use crate::network::socket::PeerSocket;
 use crate::peers::{self, Peers};
@@ -497,7 +497,7 @@ impl TransportState {
         let run = link.run(streams, self.handler.clone());
         let reason = tokio::select! {
             biased;
-            reason = offload::watch_during(&socket, &link.connection, run) => reason,
+            reason = socket.watch_during(&link.connection, run) => reason,
             never = striping::run(&self, &link) => match never {},
         };
         link.thread_links.close();

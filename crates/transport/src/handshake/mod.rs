@@ -24,7 +24,6 @@ use crate::handshake::validation::{validate_peer, verify_peer_name};
 use crate::link::close::{CloseCode, Disconnect};
 use crate::link::frame::CLASSES;
 use crate::link::{Streams, thread_links};
-use crate::network::offload;
 use crate::network::quic::{EndpointRole, PeerEndpoint};
 use crate::network::socket::PeerSocket;
 use crate::tls::identity::CertificateIdentity;
@@ -154,7 +153,7 @@ async fn open(
     purpose: Purpose,
 ) -> Result<Established, Disconnect> {
     let handshake = dialler_handshake(inner, path, name, purpose);
-    let result = offload::watch_during(&path.socket, &path.connection, handshake).await;
+    let result = path.socket.watch_during(&path.connection, handshake).await;
     result.map_err(|problem| match path.connection.close_reason() {
         // The peer's reason for closing is the cause of the failure here.
         Some(
@@ -308,7 +307,7 @@ async fn accept(
 ) -> Result<(), Disconnect> {
     let connection = incoming.await.map_err(|e| Disconnect::from_error(&e))?;
     let handshake = acceptor_handshake(inner, endpoint, &connection, peer_label);
-    match offload::watch_during(&endpoint.socket, &connection, handshake).await {
+    match endpoint.socket.watch_during(&connection, handshake).await {
         Ok(Some(established)) if endpoint.role == EndpointRole::Main => {
             inner.establish(established, false).await
         }

@@ -1,29 +1,33 @@
 //! [`CongestionControl`], which keeps links from starving at a shared bottleneck.
 //!
-//! It is quinn's CUBIC, with two more rules while the path is *saturated*, which means that its
-//! queues delay packets by more than the timers allow for.
+//! It is quinn's CUBIC with three more rules. A path is *saturated* while its queues delay packets by
+//! more than the timers allow for.
 //!
-//! 1. A loss shrinks the window to the bytes delivered in one round trip. CUBIC alone takes many
-//!    round trips to give up a window from a faster time, and keeps the queue full meanwhile. A light
-//!    sender is exempt: a longer route or a stalled host also looks like a saturated path.
-//! 2. A connection may send a packet after each keep-alive interval of silence. With a full window,
-//!    quinn sends neither keep-alives nor acknowledgements, and its loss probes back off. Losing one
-//!    flight and the first probes would then exceed the peer's idle timeout.
+//! 1. A loss on a saturated path shrinks the window to the bytes delivered in one round trip. CUBIC
+//!    alone takes many round trips to give up a window from a faster time, and keeps the queue full.
+//!    A light sender is exempt: a longer route or a stalled host also looks like a saturated path.
+//! 2. Behind a long queue, a connection may send a packet after each keep-alive interval of silence.
+//!    With a full window, quinn sends neither keep-alives nor acknowledgements, and its first loss
+//!    probe takes several round trips. From that probe on, [`loss_probes`] keeps the link alive.
+//! 3. When the MTU falls, the reductions since the last delivery of a large packet are undone. Those
+//!    packets were lost because of their size, and say nothing about the path's capacity.
 //!
 //! # Cost
-//! Other paths only update counters. If the MTU of a saturated path falls, rule 1 takes the losses
-//! for congestion, and the window needs some seconds to recover. The link may also have to reconnect
-//! if its probe timeout exceeds two keep-alive intervals.
+//! A path without losses or long queues only updates counters. Congestion can make quinn lower the MTU
+//! by mistake. Rule 3 then restores too large a window, until the next loss.
+//!
+//! [`loss_probes`]: super::loss_probes
 
+use crate::network::MTU_MIN;
 use quinn::congestion::{Controller, ControllerFactory, Cubic};
 use quinn_proto::RttEstimator;
 use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// After this many keep-alive intervals without an acknowledgement, rule 2 skips every other one.
-/// Each of its packets postpones quinn's loss probes, and only those fit a path whose MTU has fallen.
-const UNANSWERED_INTERVALS_MAX: u64 = 3;
+/// Rule 2 covers this many times the queueing delay, and then waits for the delivery of a large packet.
+/// Each of its packets postpones quinn's loss probes, and only those fit a short queue or a smaller MTU.
+const KEEP_ALIVE_DELAYS: u32 = 2;
 
 #[derive(Clone, Copy)]
 pub(crate) struct CongestionConfig {
@@ -44,13 +48,19 @@ impl ControllerFactory for CongestionConfig {
 struct CongestionControl {
     config: CongestionConfig,
     cubic: Cubic,
+    /// CUBIC's state before the losses since the last delivery of a large packet.
+    before_losses: Option<Cubic>,
     mtu: u16,
-    is_saturated: bool,
+    /// The time of the last send before the MTU fell.
+    last_oversized: Option<Instant>,
+    /// The last round trip's excess over the shortest one.
+    queueing_delay: Duration,
     is_app_limited: bool,
     /// An estimate between acknowledgements, because quinn reports no MTU probes.
     bytes_in_flight: u64,
     last_sent: Instant,
-    last_acked: Instant,
+    /// The large sends that ended a silence, since the last delivery of a large packet.
+    keep_alives_sent: u32,
     /// A round trip ends when a packet sent after its start is acknowledged.
     round_start: Instant,
     delivered_this_round: u64,
@@ -62,16 +72,27 @@ impl CongestionControl {
         Self {
             config,
             cubic: Cubic::new(Arc::default(), now, mtu),
+            before_losses: None,
             mtu,
-            is_saturated: false,
+            last_oversized: None,
+            queueing_delay: Duration::ZERO,
             is_app_limited: false,
             bytes_in_flight: 0,
             last_sent: now,
-            last_acked: now,
+            keep_alives_sent: 0,
             round_start: now,
             delivered_this_round: 0,
             delivered_last_round: 0,
         }
+    }
+
+    fn is_saturated(&self) -> bool {
+        self.queueing_delay >= self.config.saturation_delay
+    }
+
+    /// Whether a packet is full, or larger than a loss probe.
+    fn is_large_packet(&self, bytes: u64) -> bool {
+        bytes == u64::from(self.mtu) || bytes > u64::from(MTU_MIN)
     }
 
     /// Whether the delivered bytes measure the path, and not just a sender with little to send. quinn
@@ -105,12 +126,13 @@ impl CongestionControl {
 
     /// Returns a window with room for one packet per keep-alive interval of silence.
     fn keep_alive_window(&self) -> u64 {
+        let covered = self.config.keep_alive * self.keep_alives_sent.saturating_add(1);
+        if covered > self.queueing_delay * KEEP_ALIVE_DELAYS {
+            return 0;
+        }
         // quinn passes no time here. Its runtimes use tokio's clock, also in the simulator.
         let silence = tokio::time::Instant::from_std(self.last_sent).elapsed();
-        let intervals = |time: Duration| time.div_duration_f64(self.config.keep_alive) as u64;
-        let unanswered = intervals(self.last_sent.saturating_duration_since(self.last_acked));
-        let skipped = u64::from(unanswered >= UNANSWERED_INTERVALS_MAX);
-        match intervals(silence).saturating_sub(skipped) {
+        match silence.div_duration_f64(self.config.keep_alive) as u64 {
             0 => 0,
             // quinn sends no packet that would fill the window exactly.
             packets => self.bytes_in_flight + packets * u64::from(self.mtu) + 1,
@@ -120,7 +142,7 @@ impl CongestionControl {
 
 impl Controller for CongestionControl {
     fn window(&self) -> u64 {
-        match self.is_saturated {
+        match self.is_saturated() {
             true => self.cubic.window().max(self.keep_alive_window()),
             false => self.cubic.window(),
         }
@@ -129,6 +151,9 @@ impl Controller for CongestionControl {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet: u64) {
         self.cubic.on_sent(now, bytes, last_packet);
         self.bytes_in_flight += bytes;
+        if now >= self.last_sent + self.config.keep_alive && self.is_large_packet(bytes) {
+            self.keep_alives_sent = self.keep_alives_sent.saturating_add(1);
+        }
         self.last_sent = now;
     }
 
@@ -141,8 +166,11 @@ impl Controller for CongestionControl {
         rtt: &RttEstimator,
     ) {
         self.cubic.on_ack(now, sent, bytes, app_limited, rtt);
-        self.is_saturated = now >= sent + rtt.min() + self.config.saturation_delay;
-        self.last_acked = now;
+        self.queueing_delay = now.saturating_duration_since(sent + rtt.min());
+        if self.is_large_packet(bytes) {
+            self.before_losses = None;
+            self.keep_alives_sent = 0;
+        }
         self.delivered_this_round += bytes;
         if sent >= self.round_start {
             self.delivered_last_round = std::mem::take(&mut self.delivered_this_round);
@@ -157,14 +185,24 @@ impl Controller for CongestionControl {
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, is_persistent: bool, lost: u64) {
-        let shrinks = self.is_saturated && self.is_limited_by_path();
+        let shrinks = self.is_saturated() && self.is_limited_by_path();
         self.bytes_in_flight = self.bytes_in_flight.saturating_sub(lost);
+        if self.last_oversized.is_some_and(|last| sent <= last) {
+            return;
+        }
+        self.before_losses.get_or_insert_with(|| self.cubic.clone());
         if self.reduce(now, sent, is_persistent, lost) && shrinks {
             self.shrink_to_delivered(now);
         }
     }
 
     fn on_mtu_update(&mut self, mtu: u16) {
+        if mtu < self.mtu {
+            self.last_oversized = Some(self.last_sent);
+            if let Some(cubic) = self.before_losses.take() {
+                self.cubic = cubic;
+            }
+        }
         self.cubic.on_mtu_update(mtu);
         self.mtu = mtu;
     }
@@ -198,7 +236,7 @@ mod tests {
     /// Returns a controller whose window of ten packets is full.
     fn blocked(is_saturated: bool) -> CongestionControl {
         let mut control = CongestionControl::new(CONFIG, now(), 1_200);
-        control.is_saturated = is_saturated;
+        control.queueing_delay = CONFIG.keep_alive * u32::from(is_saturated);
         control.on_sent(now(), 12_000, 9);
         control
     }

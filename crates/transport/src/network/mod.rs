@@ -2,6 +2,7 @@
 //! The simulator replaces only this layer.
 
 mod congestion;
+mod loss_probes;
 pub(crate) mod offload;
 pub(crate) mod quic;
 pub(crate) mod restart;
@@ -14,6 +15,9 @@ use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::{io, net::SocketAddr, sync::Arc};
+
+/// The packet size that every QUIC path carries. quinn limits its loss probes to it.
+const MTU_MIN: u16 = 1_200;
 
 /// Provides a transport's socket, name resolution and timers.
 pub trait Network: Send + Sync + 'static {

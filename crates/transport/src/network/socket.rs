@@ -1,20 +1,21 @@
-//! [`PeerSocket`], which adds the control of segmentation offload to a UDP socket.
+//! [`PeerSocket`], which adds the control of segmentation offload and the repetition of loss probes
+//! to a UDP socket.
 //!
 //! The socket also sends and answers the *echo requests* with which [`offload`] tests a path. They
 //! take the same flow as a connection's packets. QUIC discards them as malformed, so a release
 //! without them simply does not answer. A reply is far smaller than its request.
-//!
-//! [`offload`]: super::offload
 
-use crate::network::offload::Offload;
+use crate::network::loss_probes::LossProbes;
+use crate::network::offload::{self, Offload};
 use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncUdpSocket, UdpPoller};
+use quinn::{AsyncUdpSocket, Connection, UdpPoller};
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// The bit of a packet's first byte that marks QUIC's long header, which only handshakes use.
@@ -35,6 +36,7 @@ pub(crate) struct PeerSocket {
     pub offload: Arc<Offload>,
     /// Notified whenever QUIC has sent a batch.
     pub batch_sent: Notify,
+    loss_probes: LossProbes,
     last_echo: AtomicU64,
     echoes: parking_lot::Mutex<Vec<PendingEcho>>,
 }
@@ -47,13 +49,32 @@ struct PendingEcho {
 }
 
 impl PeerSocket {
-    pub(crate) fn new(inner: Arc<dyn AsyncUdpSocket>, offload: Arc<Offload>) -> Self {
+    pub(crate) fn new(
+        inner: Arc<dyn AsyncUdpSocket>,
+        offload: Arc<Offload>,
+        keep_alive: Duration,
+    ) -> Self {
         Self {
             inner,
             offload,
             batch_sent: Notify::new(),
+            loss_probes: LossProbes::new(keep_alive),
             last_echo: AtomicU64::new(0),
             echoes: parking_lot::Mutex::default(),
+        }
+    }
+
+    /// Runs `work`, and meanwhile handles the loss of the connection's batches and probes.
+    pub(crate) async fn watch_during<T>(
+        &self,
+        connection: &Connection,
+        work: impl Future<Output = T>,
+    ) -> T {
+        tokio::select! {
+            biased;
+            result = work => result,
+            never = offload::watch(self, connection) => match never {},
+            never = self.loss_probes.repeat(&*self.inner, connection) => match never {},
         }
     }
 
@@ -117,6 +138,9 @@ fn has_long_header(packet: &[u8]) -> bool {
 
 impl AsyncUdpSocket for PeerSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        if !has_long_header(transmit.contents) {
+            self.loss_probes.record(transmit);
+        }
         let Some(segment_size) = transmit.segment_size else {
             return self.inner.try_send(transmit);
         };

@@ -55,33 +55,37 @@ async fn four_senders_share_a_bottleneck() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn four_senders_share_a_buffer_of_a_few_jumbo_packets() {
+    for buffer_bytes in [20_000, 21_000, 30_000] {
+        let path = Path {
+            buffer_bytes,
+            ..TWO_MEGABITS
+        };
+        assert_no_sender_starves(path, 4).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn lost_heartbeat_on_a_longer_route_keeps_the_throughput() {
     let network = MemoryNetwork::new(path(10, 1_472));
     let (receiver, senders) = start(&network, 1).await;
-    let time_megabyte = async || {
-        let (before, started) = (receiver.log.messages().len(), Instant::now());
-        let frame = Frame::new("", vec![0; 1 << 20]);
-        send(&senders[0], &receiver, TrafficClass::Publish, frame);
-        until("it arrives", || receiver.log.messages().len() > before).await;
-        started.elapsed()
-    };
-    time_megabyte().await;
+    time_megabyte(&senders[0], &receiver).await;
     for beat in 0..30 {
         network.set_path(path(40, if beat == 20 { 0 } else { 1_472 }));
         send(&senders[0], &receiver, TrafficClass::Raft, text("beat"));
         sleep(HEARTBEAT).await;
     }
-    let took = time_megabyte().await;
+    let took = time_megabyte(&senders[0], &receiver).await;
     assert!(took < Duration::from_secs(1), "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn link_survives_a_smaller_mtu_on_a_longer_route() {
-    for latency_ms in [40, 90, 130] {
+    for (latency_ms, beats) in [(40, 30), (90, 30), (130, 30), (90, 0), (130, 0)] {
         let network = MemoryNetwork::new(path(10, 1_472));
         let (receiver, senders) = start(&network, 1).await;
         network.set_path(path(latency_ms, 1_472));
-        for _ in 0..30 {
+        for _ in 0..beats {
             send(&senders[0], &receiver, TrafficClass::Raft, text("beat"));
             sleep(HEARTBEAT).await;
         }
@@ -90,8 +94,43 @@ async fn link_survives_a_smaller_mtu_on_a_longer_route() {
         send(&senders[0], &receiver, TrafficClass::Publish, frame);
         sleep(DURATION).await;
         assert_eq!(receiver.log.downs(), 0, "{latency_ms} ms");
-        assert_eq!(receiver.log.messages().len(), 31);
+        assert_eq!(receiver.log.messages().len(), beats + 1);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn smaller_mtu_on_a_longer_route_keeps_the_throughput() {
+    for (old_mtu, new_mtu) in [(1_472, 1_300), (9_000, 1_472)] {
+        for (latency_ms, beats) in [(40, 30), (40, 0), (90, 30), (130, 30)] {
+            let network = MemoryNetwork::new(path(10, old_mtu));
+            let (receiver, senders) = start(&network, 1).await;
+            time_megabyte(&senders[0], &receiver).await;
+            network.set_path(path(latency_ms, old_mtu));
+            for _ in 0..beats {
+                send(&senders[0], &receiver, TrafficClass::Raft, text("beat"));
+                sleep(HEARTBEAT).await;
+            }
+            network.set_path(path(latency_ms, new_mtu));
+            let took = time_megabyte(&senders[0], &receiver).await;
+            // Plain CUBIC takes up to 16 round trips.
+            let limit = Duration::from_millis(2 * latency_ms) * 16;
+            assert!(took < limit, "{took:?} at {latency_ms} ms, MTU {new_mtu}");
+        }
+    }
+}
+
+async fn time_megabyte(sender: &Node, receiver: &Node) -> Duration {
+    let arrived = || {
+        let messages = receiver.log.messages().into_iter();
+        messages
+            .filter(|(_, class, _)| *class == TrafficClass::Publish)
+            .count()
+    };
+    let (before, started) = (arrived(), Instant::now());
+    let frame = Frame::new("", vec![0; 1 << 20]);
+    send(sender, receiver, TrafficClass::Publish, frame);
+    until("it arrives", || arrived() > before).await;
+    started.elapsed()
 }
 
 fn path(latency_ms: u64, mtu: usize) -> Path {
