@@ -14,7 +14,7 @@ const INTERVAL_MIN: Duration = Duration::from_millis(5);
 /// A burst also ends after this time without a review.
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// Spare memory up to this size is never released.
-const BYTES_TOLERATED: u64 = 48 << 10;
+pub(crate) const BYTES_TOLERATED: u64 = 48 << 10;
 
 /// The state of an owner of spare memory.
 #[derive(Clone, Copy, Debug)]

@@ -3,7 +3,7 @@
 use crate::alarms::Alarms;
 use crate::alarms::buffers::{BufferCharge, Buffered};
 use crate::alarms::charge::MemoryCharge;
-use crate::alarms::spare::{SpareReview, SpareUse};
+use crate::alarms::spare::{BYTES_TOLERATED, SpareReview, SpareUse};
 use std::sync::Arc;
 use tokio::time::Instant;
 use warren_queue::MemoryUse;
@@ -48,6 +48,18 @@ impl ConnectionMemory {
         (self.review).should_release(now, spare, self.alarms.is_memory_scarce())
     }
 
+    /// Frees a large, empty output buffer while memory is scarce, and returns whether it did. Before
+    /// the next review, a backlog could pass through the buffers of all its consumers.
+    pub(crate) fn release_drained(&self, out: &mut Vec<u8>) -> bool {
+        let is_due = out.is_empty()
+            && out.capacity() as u64 > BYTES_TOLERATED
+            && self.alarms.is_memory_scarce();
+        if is_due {
+            *out = Vec::new();
+        }
+        is_due
+    }
+
     /// Schedules another review, for buffers that were in use when they should have been released.
     pub(crate) fn review_later(&mut self, now: Instant, spare: SpareUse) {
         self.review.schedule(now, spare);
@@ -61,5 +73,24 @@ impl ConnectionMemory {
         } else {
             input_max
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn drained_output_is_freed_only_while_memory_is_scarce() {
+        let node = crate::testing::start().await;
+        let mut memory = ConnectionMemory::new(node.alarms.clone());
+        let mut out = Vec::with_capacity(1 << 20);
+        assert!(!memory.release_drained(&mut out));
+
+        memory.report(Buffered::default(), node.alarms.watermarks.memory_budget());
+        assert!(!memory.release_drained(&mut vec![0; 1 << 20]));
+        assert!(!memory.release_drained(&mut Vec::with_capacity(4096)));
+        assert!(memory.release_drained(&mut out));
+        assert_eq!(out.capacity(), 0);
     }
 }
