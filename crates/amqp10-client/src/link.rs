@@ -2,9 +2,9 @@
 
 use crate::{Delivery, Violation};
 use std::borrow::Cow;
-use warren_amqp10::{Flow, Role, Transfer};
+use warren_amqp10::{Attach, Flow, Role, SenderSettleMode, Transfer};
 
-/// Identifies a link of one client. It is the link's handle.
+/// Identifies a link of one client. Unlike a handle, it is never reused.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LinkId(pub(crate) u32);
 
@@ -30,11 +30,24 @@ pub enum CreditMode {
     Drain,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LinkState {
+    Attaching,
+    Attached,
+    Detaching { closed: bool },
+    Detached,
+}
+
 #[derive(Debug)]
 pub(crate) struct Link {
     pub(crate) id: LinkId,
     pub(crate) role: Role,
-    pub(crate) is_attached: bool,
+    pub(crate) name: String,
+    pub(crate) handle: u32,
+    pub(crate) is_presettled: bool,
+    pub(crate) state: LinkState,
+    /// The address of the broker's terminus.
+    pub(crate) address: Option<String>,
     /// A receiver learns the count from the broker's attach.
     pub(crate) delivery_count: Option<u32>,
     pub(crate) credit: u32,
@@ -47,16 +60,28 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    pub(crate) const fn new(id: LinkId, role: Role, delivery_count: Option<u32>) -> Self {
+    pub(crate) fn new(id: LinkId, attach: &Attach<'_>) -> Self {
         Self {
             id,
-            role,
-            is_attached: false,
-            delivery_count,
+            role: attach.role,
+            name: attach.name.to_owned(),
+            handle: attach.handle,
+            is_presettled: attach.snd_settle_mode == SenderSettleMode::Settled,
+            state: LinkState::Attaching,
+            address: None,
+            delivery_count: attach.initial_delivery_count,
             credit: 0,
             tolerated: 0,
             awaited: CreditMode::Plain,
             partial: None,
+        }
+    }
+
+    /// Returns whether an attach or a detach is unanswered.
+    pub(crate) fn is_waiting(&self) -> bool {
+        match self.state {
+            LinkState::Attaching | LinkState::Detaching { .. } => true,
+            LinkState::Attached | LinkState::Detached => false,
         }
     }
 

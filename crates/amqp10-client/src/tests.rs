@@ -2,8 +2,8 @@
 
 use crate::{Client, CreditMode, Error, Event, LinkId, Options, SettleMode, Violation};
 use warren_amqp10::{
-    AMQP_HEADER, Attach, AttachTarget, Begin, Flow, Open, Role, SASL_HEADER, SaslOutcome, Source,
-    Target, Transfer,
+    AMQP_HEADER, Attach, AttachTarget, Begin, Detach, Flow, Open, Role, SASL_HEADER, SaslOutcome,
+    Source, Target, Transfer,
 };
 
 /// Passes frames to the client, and returns the payloads that it delivers.
@@ -123,6 +123,21 @@ fn drain_must_advance_the_count_by_the_unused_credit() {
         assert_eq!(flow(&mut client, Some(count), 0, 4).is_ok(), count == 3);
         assert!(!client.awaits_flow(link));
     }
+}
+
+#[test]
+fn detached_link_gets_transfers_only_until_the_answer() {
+    let (mut client, link) = attached(Role::Sender);
+    client.set_credit(link, 5, CreditMode::Plain);
+    client.detach(link, false);
+    transfer(&mut client, false).unwrap();
+    assert!(client.is_waiting());
+    feed(&mut client, |out| Detach::default().encode(0, out)).unwrap();
+    assert!(!client.is_waiting());
+    assert_eq!(
+        transfer(&mut client, false),
+        Err(Violation::Unexpected("handle").into())
+    );
 }
 
 #[test]

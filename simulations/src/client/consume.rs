@@ -230,7 +230,7 @@ impl Client {
 
     /// Removes the deliveries covered by `tag` from the unacked set, and reports their settlement
     /// to the oracle.
-    fn record_settlement(&mut self, tag: u64, multiple: bool, requeue: bool) {
+    pub(super) fn record_settlement(&mut self, tag: u64, multiple: bool, requeue: bool) {
         let settled: Vec<(String, MessageId)> = if multiple {
             let rest = if tag == 0 {
                 BTreeMap::new()

@@ -365,6 +365,9 @@ impl Client {
 
     /// Sends a method and waits for its response.
     async fn call<'m>(&mut self, method: impl Into<Method<'m>>) -> ClientResult<()> {
+        if self.is_amqp10() {
+            return self.manage(method.into()).await.map(drop);
+        }
         self.request_response(method).await.map(drop)
     }
 

@@ -4,6 +4,7 @@
 use super::{Client, ClientResult, short};
 use crate::message::MessageId;
 use std::time::Duration;
+use warren_amqp10::Value;
 use warren_client::{QueueCounts, request};
 use warren_protocol::{
     ExchangeDeclare, Method, OwnedTable, QueueDeclare, QueueDelete, QueuePurge, Table,
@@ -81,6 +82,14 @@ impl Client {
             passive: true,
             ..request::declare_queue(queue, false)
         };
+        if self.is_amqp10() {
+            let fields = self.manage(declare.into()).await?;
+            let field = |name: &str| fields.elements().get(name.as_bytes());
+            return match (field("message_count"), field("consumer_count")) {
+                (Some(Value::Ulong(ready)), Some(Value::Uint(consumers))) => Ok((ready, consumers)),
+                _ => Err(self.report_protocol_error("a queue without counts")),
+            };
+        }
         let reply = self.request_response(declare).await?;
         let Some(QueueCounts { ready, consumers }) = QueueCounts::from_reply(&reply.payload) else {
             return Err(self.report_protocol_error("queue.declare-ok without counts"));

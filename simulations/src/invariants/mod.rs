@@ -79,11 +79,12 @@ pub(crate) use steady_state::{Breach, SteadyState, Verdict};
 pub(crate) use streams::{StreamModel, StreamReading};
 pub use unacked::UnackedTracker;
 
+pub(crate) const DYNAMIC_QUEUES: &str = "dynamic-queues";
 pub(crate) const LINK_CREDIT: &str = "link-credit";
 pub(crate) const LINKS_CONTINUE: &str = "links-continue";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 44] = [
+pub const ALL: [(&str, &str); 45] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -230,11 +231,15 @@ pub const ALL: [(&str, &str); 44] = [
     ),
     (
         LINK_CREDIT,
-        "no transfer exceeds the link credit or the session window, and a drain uses up exactly its credit; in steady state each drain and echo is answered, which is reported with the queue rules",
+        "no transfer exceeds the link credit or the session window, and a drain uses up exactly its credit; in steady state each drain and echo is answered and a link with credit gets ready messages, which is reported with the queue rules",
     ),
     (
         LINKS_CONTINUE,
         "an AMQP 1.0 link to an exchange or a durable queue stays attached for as long as its connection lasts",
+    ),
+    (
+        DYNAMIC_QUEUES,
+        "a dynamic queue accepts messages through any node, delivers them only to its own connection, and is deleted with its link",
     ),
     (
         "no-hang",

@@ -202,6 +202,7 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
     all.retain(|workload| *workload != Workload::Backup);
     all.retain(|workload| !matches!(workload, Workload::MessageGroups | Workload::AwaitSettled));
     all.retain(|workload| !matches!(workload, Workload::Undo | Workload::DeadLetter));
+    all.retain(|workload| !matches!(workload, Workload::Detach | Workload::DynamicQueue));
     let share = *pick(rng, &[0.0, 0.15, 0.3]);
     let mut workloads = vec![Workload::Publish];
     for workload in subset(rng, &all, share) {
@@ -224,6 +225,8 @@ fn draw_workloads(rng: &mut StdRng, seed: u64) -> Vec<Workload> {
             | Workload::Backup
             | Workload::Undo
             | Workload::DeadLetter
+            | Workload::Detach
+            | Workload::DynamicQueue
             | Workload::Cancel => 1,
         };
         workloads.extend(std::iter::repeat_n(workload, clients));
@@ -280,7 +283,7 @@ mod tests {
     #[test]
     fn every_lossless_operation_meets_every_workload_and_fault() {
         let mut pairs = BTreeSet::new();
-        for seed in crate::options::EXPLORED_AMQP10_SEEDS.take(2000) {
+        for seed in crate::options::EXPLORED_LINK_SEEDS.take(2000) {
             let options = Options::from_seed(seed, None);
             let workloads = options.workloads.iter().map(|workload| workload.name());
             for other in workloads.chain(options.kinds.iter().map(|kind| kind.name())) {

@@ -15,7 +15,7 @@ mod extra_faults;
 mod families;
 mod seeds;
 
-pub(crate) use amqp10::{amqp10_share, has_lasting_consumers};
+pub(crate) use amqp10::{amqp10_share, has_lasting_consumers, has_link_operations};
 pub(crate) use draws::pick;
 pub use exploration::{Exploration, HOSTS_MAX};
 pub use seeds::*;

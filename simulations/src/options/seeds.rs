@@ -98,8 +98,13 @@ pub(super) const EXPLORED_AMQP10_SEEDS: Range<u64> = 20_800_000..21_000_000;
 pub(super) const AMQP10_SEEDS: Range<u64> = 20_800_000..20_801_000;
 /// Seeds of the main family whose scrub rate allows for small chunks.
 pub(super) const FAST_SCRUB_SEEDS: Range<u64> = 20_800_000..21_000_000;
-/// The short runs with AMQP 1.0 clients: half of those that the standard tier runs.
+/// Short runs with AMQP 1.0 clients: half of those that the standard tier runs.
 pub(super) const SHORT_AMQP10_SEEDS: Range<u64> = 6_000_050..6_000_100;
+/// Seeds of the main family whose AMQP 1.0 clients also use management links, dynamic queues and
+/// detaches.
+pub(super) const EXPLORED_LINK_SEEDS: Range<u64> = 20_900_000..21_000_000;
+/// The short runs that always have such clients. The standard tier runs the first range.
+pub(super) const SHORT_LINK_SEEDS: [Range<u64>; 2] = [6_000_030..6_000_050, 6_900_000..6_910_000];
 
 /// Seeds of the main family in which light traffic is striped, and shard threads lose their packets.
 pub(super) const EXPLORED_STRIPING_SEEDS: Range<u64> = 20_200_000..21_000_000;

@@ -2,7 +2,7 @@
 //! `basic.get`.
 //!
 //! The client requeues some messages and occasionally reconnects to a random node, with or without
-//! closing its connection properly.
+//! closing its connection properly. Over AMQP 1.0, it may also replace its link.
 
 use super::{ConsumeMode, WorkloadContext, traffic};
 use crate::client::{Client, ClientError, Event, WireDelivery};
@@ -72,6 +72,11 @@ async fn consume_with_acks(
     let kept = *ctx.pick(&[0, 0, most]);
     let (mut received, mut waiting) = (VecDeque::new(), VecDeque::new());
     while ctx.oracle.now() < until && !ctx.oracle.is_stopping() {
+        if ctx.should_reattach(&client) {
+            client.detach().await?;
+            (received, waiting) = Default::default();
+            client.consume(queue, prefetch).await?;
+        }
         if let Some(Event::Cancelled) =
             receive(ctx, &mut client, queue, slow, &mut received).await?
         {

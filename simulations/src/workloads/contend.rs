@@ -11,7 +11,7 @@ const NAMES: usize = 4;
 const CONFLICTS: [u16; 3] = [404, 405, 406];
 
 pub(super) async fn run(ctx: &mut WorkloadContext) {
-    while let Some(mut client) = ctx.connect().await {
+    while let Some(mut client) = ctx.connect_for_topology().await {
         for _ in 0..ctx.below(200) + 10 {
             if ctx.oracle.is_stopping() {
                 break;

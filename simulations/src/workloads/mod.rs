@@ -12,6 +12,8 @@ mod consumer_group;
 mod contend;
 mod dead_letter;
 mod deduplicate;
+mod detach;
+mod dynamic_queue;
 mod exclusive;
 mod hash;
 mod history;
@@ -28,7 +30,7 @@ mod vhost;
 
 use crate::client::{Client, ClientError, DisconnectInjector};
 use crate::cluster::Cluster;
-use crate::options::{Options, amqp10_share, has_lasting_consumers, pick};
+use crate::options::{Options, amqp10_share, has_lasting_consumers, has_link_operations, pick};
 use crate::oracle::Oracle;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -79,11 +81,15 @@ pub enum Workload {
     Undo,
     /// Dead-letters messages of both AMQP versions from one private queue to another.
     DeadLetter,
+    /// Detaches AMQP 1.0 links with unsettled deliveries, and relies on their credit in between.
+    Detach,
+    /// Uses the dynamic queues of AMQP 1.0 links, and checks that they end with their links.
+    DynamicQueue,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 22] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -104,6 +110,8 @@ impl Workload {
         Self::Backup,
         Self::Undo,
         Self::DeadLetter,
+        Self::Detach,
+        Self::DynamicQueue,
     ];
 
     /// Returns the name used in output.
@@ -130,6 +138,8 @@ impl Workload {
             Self::Backup => "backup",
             Self::Undo => "undo",
             Self::DeadLetter => "dead-letter",
+            Self::Detach => "detach",
+            Self::DynamicQueue => "dynamic-queue",
         }
     }
 
@@ -156,6 +166,8 @@ impl Workload {
             | Self::Backup
             | Self::Undo
             | Self::DeadLetter
+            | Self::Detach
+            | Self::DynamicQueue
             | Self::Cancel => true,
         }
     }
@@ -194,6 +206,7 @@ pub(crate) struct WorkloadContext {
     /// The probability that a connection switches to AMQP 1.0.
     amqp10_share: f64,
     has_lasting_consumers: bool,
+    has_link_operations: bool,
     protocol_rng: StdRng,
 }
 
@@ -223,6 +236,7 @@ impl WorkloadContext {
             extra_rng: StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(24)),
             amqp10_share: amqp10_share(options.seed),
             has_lasting_consumers: has_lasting_consumers(options.seed),
+            has_link_operations: has_link_operations(options.seed),
             protocol_rng: StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(52)),
         }
     }
@@ -252,6 +266,8 @@ impl WorkloadContext {
             Workload::Cancel => cancel::run(&mut self).await,
             Workload::Undo => undo::run(&mut self).await,
             Workload::DeadLetter => dead_letter::run(&mut self).await,
+            Workload::Detach => detach::run(&mut self).await,
+            Workload::DynamicQueue => dynamic_queue::run(&mut self).await,
             Workload::Backup => backup::run(&mut self).await,
         }
         self.oracle.client_done();
@@ -352,13 +368,44 @@ impl WorkloadContext {
         self.amqp10_share > 0.0
     }
 
-    /// Keeps a connection, or replaces it with an AMQP 1.0 connection. The result can publish,
-    /// consume, get and settle, but cannot change the topology.
+    /// Keeps a connection, or replaces it with an AMQP 1.0 connection.
     pub(crate) async fn pick_protocol(&mut self, client: Client) -> Result<Client, ClientError> {
         match self.protocol_rng.random_bool(self.amqp10_share) {
             true => client.switch_to_amqp10(self.protocol_rng.random()).await,
             false => Ok(client),
         }
+    }
+
+    /// Like [`Self::connect`], but the client may change the topology through a management link.
+    pub(crate) async fn connect_for_topology(&mut self) -> Option<Client> {
+        loop {
+            let client = self.connect().await?;
+            if !self.has_link_operations {
+                return Some(client);
+            }
+            if let Ok(client) = self.pick_protocol(client).await {
+                return Some(client);
+            }
+        }
+    }
+
+    /// Connects to a random node over AMQP 1.0. Fails while the feature level is too low.
+    pub(crate) async fn connect_amqp10(&mut self) -> Result<Client, ClientError> {
+        let node = self.any_node();
+        if !Client::may_use_amqp10(&self.oracle, node) {
+            return Err(ClientError::Disconnected);
+        }
+        let client = self.connect_to(node).await?;
+        let client = client.switch_to_amqp10(self.protocol_rng.random()).await?;
+        client
+            .is_amqp10()
+            .then_some(client)
+            .ok_or(ClientError::Disconnected)
+    }
+
+    /// Decides whether a consumer replaces its link now.
+    pub(crate) fn should_reattach(&mut self, client: &Client) -> bool {
+        self.has_link_operations && client.is_amqp10() && self.protocol_rng.random_bool(0.03)
     }
 
     /// Returns a random number in `0..end`.

@@ -66,7 +66,7 @@ struct Step<'a> {
 pub(super) async fn run(ctx: &mut WorkloadContext) {
     let mut own = OwnedObjects::default();
     let mut other: Option<Client> = None;
-    while let Some(mut client) = ctx.connect().await {
+    while let Some(mut client) = ctx.connect_for_topology().await {
         for _ in 0..ctx.below(150) + 5 {
             if ctx.oracle.is_stopping() {
                 return;

@@ -1,11 +1,11 @@
 //! Handles the frames that the broker sends.
 
 use super::{Client, Phase};
-use crate::link::Link;
+use crate::link::{CreditMode, Link, LinkState};
 use crate::{Error, Event, Violation};
 use warren_amqp10::{
-    AMQP_HEADER, Attach, Disposition, Flow, Frame, FrameBody, Performative, Role, SASL_HEADER,
-    Sasl, SaslCode,
+    AMQP_HEADER, Attach, AttachTarget, Detach, Disposition, Flow, Frame, FrameBody, Performative,
+    Role, SASL_HEADER, Sasl, SaslCode,
 };
 
 impl Client {
@@ -95,14 +95,7 @@ impl Client {
             (Phase::Open, Performative::Disposition(disposition)) => {
                 return Ok(settlement_of(disposition));
             }
-            (Phase::Open, Performative::Detach(detach)) => {
-                let link = self.link_of(detach.handle)?;
-                return Err(Error::ended(
-                    name,
-                    link.is_attached.then_some(link.id),
-                    detach.error,
-                ));
-            }
+            (Phase::Open, Performative::Detach(detach)) => self.handle_detach(&detach)?,
             (Phase::Open, Performative::End(end)) => {
                 return Err(Error::ended(name, None, end.error));
             }
@@ -112,17 +105,37 @@ impl Client {
     }
 
     fn handle_attach(&mut self, attach: &Attach<'_>) -> Result<(), Violation> {
-        let link = (attach.name.parse::<usize>().ok())
-            .and_then(|index| self.links.get_mut(index))
-            .filter(|link| !link.is_attached && link.role != attach.role)
+        let link = (self.links.iter_mut())
+            .filter(|link| link.state == LinkState::Attaching)
+            .find(|link| link.name == attach.name && link.role != attach.role)
             .ok_or(Violation::Unexpected("attach"))?;
         self.remote_handles.insert(attach.handle, link.id);
         link.delivery_count = link.delivery_count.or(attach.initial_delivery_count);
-        // A refusal lacks the broker's terminus, and a detach follows it.
-        link.is_attached = match link.role {
-            Role::Sender => attach.target.is_some(),
-            Role::Receiver => attach.source.is_some(),
+        let terminus = match (link.role, attach.target) {
+            (Role::Sender, Some(AttachTarget::Node(target))) => Some(target.address),
+            (Role::Sender, _) => None,
+            (Role::Receiver, _) => attach.source.map(|source| source.address),
         };
+        // A refusal lacks the broker's terminus, and a detach follows it.
+        if let Some(address) = terminus {
+            (link.state, link.address) = (LinkState::Attached, address.map(str::to_owned));
+        }
+        Ok(())
+    }
+
+    fn handle_detach(&mut self, detach: &Detach<'_>) -> Result<(), Error> {
+        let link = self.link_of(detach.handle)?;
+        let (LinkState::Detaching { closed }, None) = (link.state, detach.error) else {
+            let id = (link.state != LinkState::Attaching).then_some(link.id);
+            return Err(Error::ended("detach", id, detach.error));
+        };
+        if closed != detach.closed {
+            return Err(Violation::Unexpected("detach").into());
+        }
+        (link.state, link.awaited) = (LinkState::Detached, CreditMode::Plain);
+        let handle = link.handle;
+        self.free_handles.push(handle);
+        self.remote_handles.remove(&detach.handle);
         Ok(())
     }
 

@@ -1,19 +1,17 @@
 //! The client's state, and the frames that it sends.
 
+mod attach;
 mod input;
 
 use crate::link::{CreditMode, Link, LinkId, SettleMode};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use warren_amqp10::{
-    AMQP_HEADER, Attach, AttachTarget, Begin, Close, DeliveryState, Disposition, Elements, Flow,
-    MIN_MAX_FRAME_SIZE, Open, ReceiverSettleMode, Role, SASL_HEADER, SaslInit, SenderSettleMode,
-    Source, Target, Transfer,
+    AMQP_HEADER, Begin, Close, DeliveryState, Disposition, Flow, MIN_MAX_FRAME_SIZE, Open, Role,
+    SASL_HEADER, SaslInit, Transfer,
 };
 
 const CHANNEL: u16 = 0;
-/// A sender's count wraps around early, so that every run covers the broker's serial arithmetic.
-const INITIAL_DELIVERY_COUNT: u32 = u32::MAX - 20;
 
 /// The login and the limits of a connection.
 #[derive(Clone, Copy, Debug)]
@@ -78,6 +76,8 @@ pub struct Client {
     next_delivery_id: u32,
     links: Vec<Link>,
     remote_handles: BTreeMap<u32, LinkId>,
+    /// The handles of detached links.
+    free_handles: Vec<u32>,
     /// The rest of a message that did not fit the broker's window.
     unsent: Option<(Transfer<'static>, Vec<u8>)>,
 }
@@ -100,6 +100,7 @@ impl Client {
             next_delivery_id: 0,
             links: Vec::new(),
             remote_handles: BTreeMap::new(),
+            free_handles: Vec::new(),
             unsent: None,
         }
     }
@@ -112,58 +113,12 @@ impl Client {
         &mut self.output
     }
 
-    /// Returns whether the handshake, an attach, a send or the close is incomplete.
+    /// Returns whether the handshake, an attach, a detach, a send or the close is incomplete.
     #[must_use]
     pub fn is_waiting(&self) -> bool {
         !matches!(self.phase, Phase::Open | Phase::Closed)
             || self.unsent.is_some()
-            || self.links.iter().any(|link| !link.is_attached)
-    }
-
-    /// Attaches a link that sends unsettled messages. Without an address, each message needs `to`.
-    pub fn attach_sender(&mut self, address: Option<&str>) -> LinkId {
-        self.attach(Attach {
-            role: Role::Sender,
-            snd_settle_mode: SenderSettleMode::Unsettled,
-            source: Some(Source::default()),
-            target: Some(AttachTarget::Node(Target {
-                address,
-                ..Target::default()
-            })),
-            initial_delivery_count: Some(INITIAL_DELIVERY_COUNT),
-            ..Attach::default()
-        })
-    }
-
-    /// Attaches a receiving link, without credit.
-    pub fn attach_receiver(&mut self, address: &str, mode: SettleMode) -> LinkId {
-        self.attach_filtered(address, mode, Elements::default())
-    }
-
-    /// Like [`Self::attach_receiver`], with a filter set for the source.
-    pub fn attach_filtered(
-        &mut self,
-        address: &str,
-        mode: SettleMode,
-        filter: Elements<'_>,
-    ) -> LinkId {
-        let (snd_settle_mode, rcv_settle_mode) = match mode {
-            SettleMode::Presettled => (SenderSettleMode::Settled, ReceiverSettleMode::First),
-            SettleMode::First => (SenderSettleMode::Unsettled, ReceiverSettleMode::First),
-            SettleMode::Second => (SenderSettleMode::Unsettled, ReceiverSettleMode::Second),
-        };
-        self.attach(Attach {
-            role: Role::Receiver,
-            snd_settle_mode,
-            rcv_settle_mode,
-            source: Some(Source {
-                address: Some(address),
-                filter,
-                ..Source::default()
-            }),
-            target: Some(AttachTarget::Node(Target::default())),
-            ..Attach::default()
-        })
+            || self.links.iter().any(Link::is_waiting)
     }
 
     /// Returns a link's remaining credit.
@@ -183,7 +138,7 @@ impl Client {
         let state = &mut self.links[link.0 as usize];
         state.set_credit(credit, mode);
         let flow = Flow {
-            handle: Some(link.0),
+            handle: Some(state.handle),
             delivery_count: state.delivery_count,
             link_credit: Some(credit),
             drain: mode == CreditMode::Drain,
@@ -198,15 +153,16 @@ impl Client {
         if self.credit(link) == 0 || self.remote_window == 0 {
             return None;
         }
-        self.links[link.0 as usize].use_credit(1);
+        let link = &mut self.links[link.0 as usize];
+        link.use_credit(1);
         let id = self.next_delivery_id;
         self.next_delivery_id = id.checked_add(1)?;
         let first = Transfer {
-            handle: link.0,
+            handle: link.handle,
             delivery_id: Some(id),
             delivery_tag: Some(&id.to_be_bytes()),
             message_format: Some(0),
-            settled: Some(false),
+            settled: Some(link.is_presettled),
             ..Transfer::default()
         };
         self.write_transfers(first, message);
@@ -235,21 +191,6 @@ impl Client {
     pub fn close(&mut self) {
         (self.phase, self.unsent) = (Phase::Closing, None);
         Close::default().encode(CHANNEL, &mut self.output);
-    }
-
-    /// Attaches a link, whose name is its handle.
-    fn attach(&mut self, attach: Attach<'_>) -> LinkId {
-        let handle = self.links.len() as u32;
-        let (id, name) = (LinkId(handle), &handle.to_string());
-        self.links
-            .push(Link::new(id, attach.role, attach.initial_delivery_count));
-        Attach {
-            name,
-            handle,
-            ..attach
-        }
-        .encode(CHANNEL, &mut self.output);
-        id
     }
 
     fn write_transfers(&mut self, mut transfer: Transfer<'_>, mut rest: &[u8]) {

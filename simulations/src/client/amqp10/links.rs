@@ -7,9 +7,11 @@
 //! | Get | A drain with a credit of one |
 //! | Cancel | A drain, or no credit and an echo |
 //! | Ack, requeue, reject | `accepted`; `released` or `modified`; `rejected` or `modified` |
+//! | Declare, bind, unbind, delete, count | A request on the management link |
 //!
 //! A delivery's tag is its id plus one.
 
+use super::management::{ManagementLink, Request, Response};
 use super::message;
 use super::receiver::{Demand, Receiver};
 use crate::client::Event;
@@ -23,7 +25,7 @@ use rand::{Rng as _, SeedableRng as _};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 use std::time::Duration;
-use warren_amqp10::{DeliveryState, Modified, OwnedMap, Value};
+use warren_amqp10::{DeliveryState, Modified, OwnedMap, Role, Value};
 use warren_amqp10_client::{
     Client, Delivery, Error, Event as LinkEvent, LinkId, Options, SettleMode, Violation,
 };
@@ -33,6 +35,7 @@ use warren_protocol::Properties;
 const LIMITS: [(u32, u32); 4] = [(512, 1_000), (4_096, 64), (65_536, 16), (131_072, 100_000)];
 /// In steady state, a node with an unanswered drain or echo must not be silent for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
+const DYNAMIC_PREFIX: &str = "/queues/amq.dyn-";
 
 /// The links of one connection.
 pub(crate) struct Links {
@@ -46,6 +49,8 @@ pub(crate) struct Links {
     pub(super) filter: OwnedMap,
     senders: BTreeMap<Option<String>, LinkId>,
     receivers: BTreeMap<LinkId, Receiver>,
+    /// The first request attaches this link.
+    management: Option<ManagementLink>,
     /// A message that waits for credit.
     unsent: Option<(LinkId, MessageId, Vec<u8>)>,
     /// The messages without an outcome, by delivery id.
@@ -74,6 +79,7 @@ impl Links {
             filter: OwnedMap::default(),
             senders: BTreeMap::new(),
             receivers: BTreeMap::new(),
+            management: None,
             unsent: None,
             unconfirmed: BTreeMap::new(),
             active_at: oracle.now(),
@@ -94,7 +100,8 @@ impl Links {
         if !traffic::is_drained(exchange, key) {
             state.kept_bytes += (payload.len() - id.body().len()) as u64;
         }
-        let sender = self.senders.entry((!self.is_anonymous).then_some(address));
+        let has_own_link = !self.is_anonymous || address.starts_with(DYNAMIC_PREFIX);
+        let sender = self.senders.entry(has_own_link.then_some(address));
         let link =
             sender.or_insert_with_key(|address| self.client.attach_sender(address.as_deref()));
         state.messages.sent_on(id, *link);
@@ -144,6 +151,49 @@ impl Links {
         self.settle(id..=id, outcome);
     }
 
+    pub(super) fn request(&mut self, request: &Request) {
+        let attach = || ManagementLink::attach(&mut self.client);
+        self.management.get_or_insert_with(attach).start(request);
+    }
+
+    pub(super) fn take_response(&mut self) -> Option<Response> {
+        self.management.as_mut()?.response.take()
+    }
+
+    pub(super) fn attach_dynamic(&mut self, role: Role) -> LinkId {
+        self.client.attach_dynamic(role, self.settle_mode)
+    }
+
+    /// Makes later publishes or gets use an attached dynamic link, and returns the name of its queue.
+    pub(super) fn adopt_dynamic(&mut self, link: LinkId, role: Role) -> Option<String> {
+        let address = self
+            .client
+            .address(link)
+            .filter(|address| address.starts_with(DYNAMIC_PREFIX))?;
+        let queue = address.strip_prefix("/queues/")?.to_owned();
+        match role {
+            Role::Sender => _ = self.senders.insert(Some(address.to_owned()), link),
+            Role::Receiver => self.add_receiver(link, &queue, self.settle_mode, Demand::Idle),
+        }
+        Some(queue)
+    }
+
+    /// Starts to detach all links except the management link, regardless of their credit.
+    pub(super) fn detach(&mut self) {
+        (self.receivers.values_mut()).for_each(|receiver| receiver.demand = Demand::Idle);
+        for link in self.receivers.keys().chain(self.senders.values()) {
+            self.oracle
+                .trace(&self.host, format_args!("detaches {link:?}"));
+            self.client.detach(*link, self.rng.random());
+        }
+    }
+
+    /// Removes the links whose detach the node has answered.
+    pub(super) fn remove_detached(&mut self) {
+        self.receivers.clear();
+        self.senders.clear();
+    }
+
     pub(crate) fn close(&mut self) {
         self.receivers.clear();
         self.client.close();
@@ -154,7 +204,10 @@ impl Links {
         let is_stopping = |(link, receiver): (&LinkId, &Receiver)| {
             !matches!(receiver.demand, Demand::Prefetch(_)) && self.client.awaits_flow(*link)
         };
-        self.client.is_waiting() || self.unsent.is_some() || self.receivers.iter().any(is_stopping)
+        self.client.is_waiting()
+            || self.unsent.is_some()
+            || self.receivers.iter().any(is_stopping)
+            || self.management.as_ref().is_some_and(|link| link.is_waiting)
     }
 
     /// Returns whether a drain or an echo is unanswered.
@@ -177,10 +230,9 @@ impl Links {
 
     /// Returns whether the node of a link survives every fault so far.
     pub(super) fn must_continue(&self, link: LinkId) -> bool {
-        let is_in_memory = match self.receivers.get(&link) {
-            Some(receiver) => receiver.queue == MEMORY_QUEUE,
-            None => self.senders.get(&Some(message::address("", MEMORY_QUEUE))) == Some(&link),
-        };
+        let address = self.client.address(link).unwrap_or_default();
+        let is_in_memory =
+            address == message::address("", MEMORY_QUEUE) || address.starts_with(DYNAMIC_PREFIX);
         !is_in_memory && !self.oracle.state().messages.has_losses()
     }
 
@@ -191,6 +243,9 @@ impl Links {
         {
             self.unconfirmed.insert(delivery_id, *id);
             self.unsent = None;
+        }
+        if let Some(management) = &mut self.management {
+            management.flush(&mut self.client);
         }
         for (&link, receiver) in &mut self.receivers {
             if !self.client.awaits_flow(link)
@@ -219,9 +274,12 @@ impl Links {
         let mut rest = input;
         while let Some(event) = self.client.handle_input(&mut rest)? {
             match event {
-                LinkEvent::Delivered(delivery) => {
-                    events.push_back(self.handle_delivery(&delivery)?)
-                }
+                LinkEvent::Delivered(delivery) => match &mut self.management {
+                    Some(link) if link.receiver == delivery.link => {
+                        link.handle_response(&delivery.payload)?
+                    }
+                    Some(_) | None => events.push_back(self.handle_delivery(&delivery)?),
+                },
                 LinkEvent::Settled(ids, outcome) => self.handle_outcome(ids, outcome, events)?,
             }
         }
@@ -286,6 +344,14 @@ impl Links {
             idle.demand = demand;
             return;
         }
+        let address = message::address("", queue);
+        let link = self
+            .client
+            .attach_filtered(&address, mode, self.filter.elements());
+        self.add_receiver(link, queue, mode, demand);
+    }
+
+    fn add_receiver(&mut self, link: LinkId, queue: &str, mode: SettleMode, demand: Demand) {
         let receiver = Receiver {
             queue: queue.to_owned(),
             mode,
@@ -293,9 +359,6 @@ impl Links {
             restlessness: *pick(&mut self.rng, &[0.0, 0.1, 0.5]),
             unsettled: Default::default(),
         };
-        let link =
-            self.client
-                .attach_filtered(&message::address("", queue), mode, self.filter.elements());
         self.receivers.insert(link, receiver);
     }
 

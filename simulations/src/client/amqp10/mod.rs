@@ -1,25 +1,31 @@
 //! AMQP 1.0 for the simulated client.
 //!
-//! A workload declares its objects over AMQP 0-9-1, and may then switch to an AMQP 1.0 connection.
-//! The client's methods that publish, consume, get, settle and close keep their meaning, so the same
-//! workloads and invariants cover both protocols. [`Links`] maps those methods to frames, and this
+//! A workload connects over AMQP 0-9-1, and may then switch to an AMQP 1.0 connection. The client's
+//! methods that change the topology, publish, consume, get, settle and close keep their meaning, so the
+//! same workloads and invariants cover both protocols. [`Links`] maps those methods to frames, and this
 //! module moves the frames over the socket.
 
 mod links;
+mod management;
 mod message;
 mod receiver;
 
 pub(super) use links::Links;
 
-use super::{CONNECT_TIMEOUT, Client, ClientError, ClientResult, OPERATION_TIMEOUT, check_error};
+use super::{
+    CONNECT_TIMEOUT, Client, ClientError, ClientResult, Event, OPERATION_TIMEOUT, check_error,
+};
 use crate::invariants::{LINK_CREDIT, LINKS_CONTINUE};
+use crate::oracle::Oracle;
 use bytes::Buf as _;
+use management::Request;
 use std::time::Duration;
 use tokio::io::AsyncReadExt as _;
 use tokio::time::{Instant, timeout_at};
-use warren_amqp10::{OwnedMap, Value, condition};
+use warren_amqp10::{OwnedMap, Role, Value, condition};
 use warren_amqp10_client::{Error, Violation};
 use warren_model::FeatureLevel;
+use warren_protocol::Method;
 
 /// The interval at which a waiting client checks for an overdue answer.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -40,10 +46,7 @@ impl Client {
     /// feature level allows it. `seed` determines the new connection's habits.
     pub(crate) async fn switch_to_amqp10(mut self, seed: u64) -> ClientResult<Self> {
         let (oracle, host, node) = (self.oracle.clone(), self.host.clone(), self.node);
-        let is_supported = oracle.running().iter().any(|(number, running)| {
-            *number == node && running.metadata().table().read().level() >= FeatureLevel::AMQP_1_0
-        });
-        if !is_supported {
+        if !Self::may_use_amqp10(&oracle, node) {
             return Ok(self);
         }
         let disconnects = self.disconnects.take();
@@ -57,6 +60,59 @@ impl Client {
         (client.links, client.disconnects) = (Some(Box::new(links)), disconnects);
         client.complete("open").await?;
         Ok(client)
+    }
+
+    /// Returns whether a node is running at a feature level with AMQP 1.0.
+    pub(crate) fn may_use_amqp10(oracle: &Oracle, node: usize) -> bool {
+        oracle.running().iter().any(|(number, running)| {
+            *number == node && running.metadata().table().read().level() >= FeatureLevel::AMQP_1_0
+        })
+    }
+
+    pub(crate) fn is_amqp10(&self) -> bool {
+        self.links.is_some()
+    }
+
+    /// Attaches a link with a dynamic terminus, and returns the name of its queue.
+    pub(crate) async fn attach_dynamic(&mut self, role: Role) -> ClientResult<String> {
+        let link = self.links().attach_dynamic(role);
+        self.complete("attach").await?;
+        let queue = self.links().adopt_dynamic(link, role);
+        queue.ok_or_else(|| self.report_protocol_error("a dynamic terminus without its address"))
+    }
+
+    /// Detaches the senders and receivers, which requeues all unsettled deliveries.
+    pub(crate) async fn detach(&mut self) -> ClientResult<()> {
+        self.record_settlement(0, true, true);
+        self.links().detach();
+        self.complete("detach").await?;
+        self.links().remove_detached();
+        self.events
+            .retain(|event| !matches!(event, Event::Delivered(_)));
+        Ok(())
+    }
+
+    /// Sends the equivalent of `method` on the management link, and returns the response's fields.
+    pub(super) async fn manage(&mut self, method: Method<'_>) -> ClientResult<OwnedMap> {
+        let request = Request::from_method(&method).expect("the method has no management request");
+        let (operation, since) = (
+            format!("{} {}", request.verb, request.path),
+            self.oracle.now(),
+        );
+        self.oracle.count_operation();
+        self.oracle
+            .trace(&self.host, format_args!("requests {operation}"));
+        self.links().request(&request);
+        self.complete(&operation).await?;
+        let response = self
+            .links()
+            .take_response()
+            .expect("the request is complete");
+        self.check_result(&operation, since, request.result_of(response))
+    }
+
+    fn links(&mut self) -> &mut Links {
+        self.links.as_mut().expect("the operation needs AMQP 1.0")
     }
 
     /// Makes later gets read a stream from `offset` on, with an SQL filter. Returns `None` on an
