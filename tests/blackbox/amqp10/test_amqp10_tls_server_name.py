@@ -1,5 +1,6 @@
 """Clients that send `vhost:NAME` as the TLS server name connect, and their handshake is still authenticated."""
 
+import base64
 import contextlib
 import shutil
 import signal
@@ -21,6 +22,8 @@ NAME = "vhost:shop"
 #: The extension type that hides the name from the TLS library.
 PRIVATE_TYPE = b"\xff\x57"
 ALERT = b"\x15"
+#: The DER bytes before the 32-byte secret of an elliptic curve key.
+EC_SECRET_PREFIX = b"\2\1\1\4\x20"
 
 
 def install(node, certificate):
@@ -106,6 +109,24 @@ def test_missing_or_foreign_certificate_is_refused(node, anonymous, tmp_path):
     foreign = Authority(tmp_path / "ca", "Another CA").issue("guest")
     anonymous.load_cert_chain(f"{foreign}.pem", f"{foreign}.key")
     with pytest.raises(ssl.SSLError, match="unknown ca"):
+        exchange_headers(node, anonymous)
+
+
+def test_certificate_without_its_key_is_refused(node, anonymous, tmp_path):
+    certificate, key = tmp_path / "guest.pem", tmp_path / "guest.key"
+    command = ["openssl", "req", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-keyout", key, "-out", certificate]
+    command += ["-subj", "/CN=guest", "-addext", "basicConstraints=CA:FALSE", "-CA", "ca.pem", "-CAkey", "ca.key"]
+    subprocess.run(command, cwd=node.authority.folder, check=True, capture_output=True, timeout=TIMEOUT_S)
+    anonymous.load_cert_chain(certificate, key)
+    exchange_headers(node, anonymous)
+
+    # OpenSSL compares only the public half of such a key with the certificate, so it signs with a wrong secret.
+    begin, *lines, end = key.read_text().splitlines()
+    damaged = bytearray(base64.b64decode("".join(lines)))
+    damaged[damaged.index(EC_SECRET_PREFIX) + len(EC_SECRET_PREFIX) + 31] ^= 1
+    key.write_text(f"{begin}\n{base64.encodebytes(damaged).decode()}{end}\n")
+    anonymous.load_cert_chain(certificate, key)
+    with pytest.raises(ssl.SSLError, match="decrypt error"):
         exchange_headers(node, anonymous)
 
 
