@@ -196,6 +196,12 @@ impl Messenger {
         }
     }
 
+    /// Returns whether new sessions are closed because of a withdrawal or a reset. Either can end
+    /// shortly after the lease has returned.
+    pub(crate) fn refuses_sessions(&self) -> bool {
+        self.withdrawal.read().is_some() || self.resetting.load(Ordering::Acquire)
+    }
+
     pub(crate) fn register_session(&self, inbox: mpsc::UnboundedSender<InboxMessage>) -> SessionId {
         let number = self.last_session.fetch_add(1, Ordering::Relaxed) + 1;
         self.sessions.write().insert(number, inbox.clone());

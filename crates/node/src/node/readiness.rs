@@ -37,6 +37,8 @@ impl Node {
             Some(failure)
         } else if !self.metadata().may_route() || self.is_stopping() {
             Some(self.not_serving_reason())
+        } else if self.messenger.refuses_sessions() {
+            Some("this node is rejoining the cluster and accepts no clients yet".into())
         } else if self.is_importing_definitions() {
             Some("this node is importing definitions.file".into())
         } else {
@@ -79,5 +81,22 @@ impl Node {
             "this node has no lease: it is catching up with the cluster or is partitioned from it"
         };
         reason.to_owned()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::cluster::messaging::LAG_REASON;
+    use crate::testing::{self, TEST_TIMEOUT};
+
+    #[tokio::test]
+    async fn node_with_lease_is_unhealthy_until_its_withdrawal_ends() {
+        let node = testing::start().await;
+        assert!(node.metadata().wait_routable(TEST_TIMEOUT).await);
+        let is_rejoining = || (node.unhealthy_reason()).is_some_and(|r| r.contains("no clients"));
+        node.messenger.set_withdrawn(Some(LAG_REASON));
+        assert!(is_rejoining());
+        node.messenger.set_withdrawn(None);
+        assert!(!is_rejoining());
     }
 }
