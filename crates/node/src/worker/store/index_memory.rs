@@ -50,14 +50,18 @@ impl IndexMemory {
     /// Returns the measured memory. Publishers wait only for the part that no move will release soon.
     pub(crate) fn memory(&self) -> MemoryUse {
         let usage = &self.usage;
-        let extents = self.extents_max(ShardLogLimits::default().log_extents_max());
-        let log_bytes_max = IndexUsage::bytes_of(LAG_FACTOR * extents);
+        let log_bytes_max = IndexUsage::bytes_of(LAG_FACTOR * self.extents_per_move());
         let required = usage.log_bytes.saturating_sub(log_bytes_max)
             + usage.backlog_bytes.saturating_sub(BACKLOG_BYTES_TOLERATED);
         MemoryUse {
             required,
             reclaimable: usage.log_bytes + usage.backlog_bytes - required,
         }
+    }
+
+    /// Returns the number of extents that starts a move under the default limits.
+    pub(super) fn extents_per_move(&self) -> u64 {
+        self.extents_max(ShardLogLimits::default().log_extents_max())
     }
 
     fn extents_max(&self, limit: u64) -> u64 {

@@ -62,6 +62,14 @@ struct RunningJob {
     bytes: u64,
 }
 
+/// The cost of moving the live messages of one log entry.
+struct MoveSize {
+    entry: u64,
+    /// An estimate of the bytes to write.
+    bytes: u64,
+    extents: u64,
+}
+
 /// The disk space that a job needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SpaceRequest {
@@ -186,7 +194,7 @@ impl ShardReplica {
         let needed = self.needed_log_bytes().min(log_bytes);
         let live: u64 = self
             .move_sizes(u64::MAX, level)
-            .map(|(_, bytes)| bytes)
+            .map(|size| size.bytes)
             .sum();
         let is_sparse = needed > 2 * live + slack;
         // Messages that arrived since the last tick will probably be consumed soon.
@@ -303,12 +311,10 @@ impl ShardReplica {
         limits: ShardLogLimits,
         level: FeatureLevel,
     ) {
-        let fitting = self
-            .move_sizes(u64::MAX, level)
-            .map_while(|(entry, bytes)| {
-                bytes_max = bytes_max.checked_sub(bytes)?;
-                Some(entry)
-            });
+        let fitting = self.move_sizes(u64::MAX, level).map_while(|size| {
+            bytes_max = bytes_max.checked_sub(size.bytes)?;
+            Some(size.entry)
+        });
         if let Some(through) = fitting.last() {
             self.plan_moves(through, limits, level);
         }
@@ -330,46 +336,58 @@ impl ShardReplica {
     }
 
     /// Replans the moves so that they reach at least `through`, in steps of about one chunk.
+    ///
+    /// A move's memory grows with its extents, and after a restart all shards have several moves' worth
+    /// of them. A step therefore also ends at the usual number, unless fewer would remain for the next.
     pub(super) fn plan_moves(&mut self, through: u64, limits: ShardLogLimits, level: FeatureLevel) {
         if self.incoming.holds_moves() {
             return;
         }
         let planned = self.store.plan.moves.back().map_or(0, |(last, _)| *last);
         let mut moves: VecDeque<(u64, u64)> = VecDeque::new();
-        for (entry, bytes) in self.move_sizes(through.max(planned), level) {
-            match moves
-                .back_mut()
-                .filter(|step| step.1 < limits.chunk_bytes())
-            {
-                Some(step) => *step = (entry, step.1 + bytes),
-                None => moves.push_back((entry, bytes)),
+        let sizes = Vec::from_iter(self.move_sizes(through.max(planned), level));
+        let extents_max = self.index_memory.extents_per_move();
+        let mut extents_left: u64 = sizes.iter().map(|size| size.extents).sum();
+        let mut step_extents = 0;
+        for size in sizes {
+            let takes_extents = extents_left.min(step_extents) < extents_max;
+            match (moves.back_mut()).filter(|step| takes_extents && step.1 < limits.chunk_bytes()) {
+                Some(step) => *step = (size.entry, step.1 + size.bytes),
+                None => {
+                    moves.push_back((size.entry, size.bytes));
+                    step_extents = 0;
+                }
             }
+            step_extents += size.extents;
+            extents_left -= size.extents;
         }
         self.store.plan.moves = moves;
     }
 
-    /// Returns each entry up to `through` that holds live messages, with an estimate of the bytes
-    /// that moving them writes.
-    fn move_sizes(&self, through: u64, level: FeatureLevel) -> impl Iterator<Item = (u64, u64)> {
+    /// Returns the size of each entry up to `through` that holds live messages.
+    fn move_sizes(&self, through: u64, level: FeatureLevel) -> impl Iterator<Item = MoveSize> {
         let oldest = self.state.oldest_entry().unwrap_or(u64::MAX);
         let entries = (through.min(self.state.applied()) + 1).saturating_sub(oldest);
-        let mut sizes = vec![0; entries as usize];
+        let mut sizes = vec![(0u64, 0u64); entries as usize];
         for (entry, share) in self.state.entry_shares(through) {
-            sizes[(entry - oldest) as usize] += share.bytes + share.extents * EXTENT_BYTES;
+            let (bytes, extents) = &mut sizes[(entry - oldest) as usize];
+            *bytes += share.bytes + share.extents * EXTENT_BYTES;
+            *extents += share.extents;
         }
         // A chunk stores a body once, so it needs no more than the entry did.
         let is_shared = self.store.uses_chunks(level);
         let live = sizes
             .into_iter()
             .enumerate()
-            .filter(|(_, bytes)| *bytes > 0);
-        live.map(move |(n, bytes)| {
+            .filter(|(_, (bytes, _))| *bytes > 0);
+        live.map(move |(n, (bytes, extents))| {
             let entry = oldest + n as u64;
             let bytes_max = self.entry_bytes(entry).filter(|_| is_shared);
-            (
+            MoveSize {
                 entry,
-                bytes_max.map_or(bytes, |bytes_max| bytes.min(bytes_max)),
-            )
+                bytes: bytes_max.map_or(bytes, |bytes_max| bytes.min(bytes_max)),
+                extents,
+            }
         })
     }
 

@@ -2,6 +2,7 @@
 
 use super::super::packer::ChunkPacker;
 use super::{BEFORE_CHUNKS, Harness, LIMITS, LogReader};
+use crate::config::ShardLogLimits;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -53,6 +54,23 @@ fn extents_that_cannot_move_count_towards_the_alarm_until_consumed() {
     assert!(required > 500_000, "{required}");
     harness.remove_where(|_, _| true);
     assert_eq!(harness.replica.index_memory.memory(), Default::default());
+}
+
+#[test]
+fn accumulated_extents_move_in_steps_without_a_small_remainder() {
+    let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 100);
+    harness.has_room = false;
+    (0..200).for_each(|_| harness.publish(&harness.queues.clone(), &[8]));
+    let (limits, level) = (ShardLogLimits::default(), harness.level);
+    harness.replica.plan_release(200, limits, level);
+    let mut remaining = Vec::new();
+    while let Some((job, ())) = harness.replica.next_job(limits, level, |_| Some(())) {
+        let result = job.run(&harness.generation(), &harness.log_reader());
+        harness.replica.finish_job(Some(result.unwrap()));
+        remaining.push(log_extents(&harness));
+    }
+    assert_eq!(remaining, [11_800, 0]);
+    harness.check();
 }
 
 #[test]
