@@ -1,10 +1,10 @@
 //! Tests of whole nodes with damaged Raft logs.
 
-use super::{HealthyHost, eventually, start_on, three_nodes_with};
+use super::{CLUSTER_TIMEOUT, HealthyHost, eventually, start_on, three_nodes_with};
 use crate::config::Config;
 use crate::node::Node;
 use crate::recovery::supervisor::RecoveryEvent;
-use crate::testing::{TEST_TIMEOUT, TestClient};
+use crate::testing::TestClient;
 use bytes::Bytes;
 use futures::future::{join_all, select_all};
 use std::net::UdpSocket;
@@ -45,7 +45,7 @@ pub(super) async fn start_again(nodes: &mut [Arc<Node>], disks: &[Disk], first: 
 /// Restarts the nodes from `first` on, once all of them have asked for it.
 async fn restart_on_request(nodes: &mut [Arc<Node>], disks: &[Disk], first: usize) {
     for node in &nodes[first..] {
-        let event = timeout(TEST_TIMEOUT, node.wait_for_recovery(&HealthyHost)).await;
+        let event = timeout(CLUSTER_TIMEOUT, node.wait_for_recovery(&HealthyHost)).await;
         assert_eq!(event, Ok(RecoveryEvent::Restart));
     }
     join_all(nodes[first..].iter().map(Node::shutdown)).await;
@@ -86,7 +86,7 @@ fn damage_unapplied(disk: &Disk, queue: &str, table: &[(Bytes, Bytes)]) -> u64 {
 }
 
 async fn assert_routes_with_all_queues(node: &Node, disk: &Disk) {
-    assert!(node.metadata().wait_routable(TEST_TIMEOUT).await);
+    assert!(node.metadata().wait_routable(CLUSTER_TIMEOUT).await);
     let table = node.metadata().table().read();
     assert!(QUEUES.iter().all(|name| table.queue("/", name).is_some()));
     assert_eq!(
@@ -139,7 +139,7 @@ async fn nodes_with_corrupt_replicas_of_different_shards_do_not_wait_for_each_ot
     }
     start_again(&mut nodes, &disks, 0).await;
     let events = (nodes.iter()).map(|node| Box::pin(node.wait_for_recovery(&HealthyHost)));
-    let (event, first, _) = timeout(2 * TEST_TIMEOUT, select_all(events)).await.unwrap();
+    let (event, first, _) = timeout(CLUSTER_TIMEOUT, select_all(events)).await.unwrap();
     assert!(matches!(event, RecoveryEvent::Quarantine { .. }) && first < 2);
     // The other node has refilled its replica, so both shards keep a quorum.
     let other = &nodes[1 - first];

@@ -4,10 +4,10 @@ mod damage;
 mod placement;
 
 use crate::admin::integrity::DifferingState;
-use crate::config::{Config, Runtimes};
+use crate::config::{Config, Runtimes, Settings};
 use crate::node::{Node, NodeError};
 use crate::recovery::supervisor::{RecoveryEvent, RecoveryHost};
-use crate::testing::{self, TEST_TIMEOUT, TestClient};
+use crate::testing::{self, TestClient};
 use crate::worker::ShardMessage;
 use futures::future::join_all;
 use std::net::UdpSocket;
@@ -19,9 +19,14 @@ use warren_model::{FeatureLevel, ShardId};
 use warren_queue::entry::{EntryBuilder, MessageSpan};
 use warren_storage::memory::Disk;
 use warren_storage::{Space, Storage, Write};
-use warren_transport::{PeerAddress, TokioNetwork};
+use warren_transport::{PeerAddress, RoundTripMax, TokioNetwork};
 
 const SHARD: ShardId = ShardId(0);
+/// Longer than for a single node, because one lost lease can start a backoff of many seconds.
+const CLUSTER_TIMEOUT: Duration = Duration::from_secs(60);
+/// Three unoptimized nodes share one thread. On a busy machine, the default timers would spend its
+/// time on heartbeats, and leases would expire before their renewal.
+const ROUND_TRIP_MAX_MS: u64 = 200;
 
 struct HealthyHost;
 
@@ -41,7 +46,7 @@ async fn start_on(disk: &Disk, config: Config) -> Result<Arc<Node>, NodeError> {
 }
 
 async fn eventually<T>(description: &str, mut check: impl AsyncFnMut() -> Option<T>) -> T {
-    let until = Instant::now() + TEST_TIMEOUT;
+    let until = Instant::now() + CLUSTER_TIMEOUT;
     loop {
         if let Some(value) = check().await {
             return value;
@@ -73,6 +78,10 @@ async fn three_nodes_with(shards: u16) -> (Vec<Arc<Node>>, [Disk; 3]) {
             peers: peers.to_vec(),
             tls: base.tls.clone(),
             shards,
+            settings: Settings {
+                round_trip_max: RoundTripMax::from_millis(ROUND_TRIP_MAX_MS).unwrap(),
+                ..Settings::default()
+            },
             ..testing::config(FeatureLevel::NEWEST)
         };
         nodes.push(start_on(disk, config).await.unwrap());
@@ -133,7 +142,7 @@ async fn outvoted_replica_is_quarantined_and_others_are_not() {
     let wrong = fill_queue(&nodes).await[0];
     lose_message(wrong, 3);
     publish_one_more(wrong).await;
-    let event = timeout(TEST_TIMEOUT, wrong.wait_for_recovery(&HealthyHost)).await;
+    let event = timeout(CLUSTER_TIMEOUT, wrong.wait_for_recovery(&HealthyHost)).await;
     let Ok(RecoveryEvent::Quarantine { reason }) = event else {
         panic!("{event:?}");
     };
@@ -190,7 +199,7 @@ async fn lost_incarnation_is_not_reused_and_lost_identity_is_corruption() {
         storage.close().unwrap();
     };
     let first = start_on(&disk, config()).await.unwrap();
-    assert!(first.metadata().wait_routable(TEST_TIMEOUT).await);
+    assert!(first.metadata().wait_routable(CLUSTER_TIMEOUT).await);
     first.shutdown().await;
 
     delete("incarnation");

@@ -1,10 +1,10 @@
 //! Tests of replica moves by a leader whose routing table is stale or wrong.
 
 use super::damage::start_again;
-use super::{SHARD, difference, eventually, three_nodes, three_nodes_with};
+use super::{CLUSTER_TIMEOUT, SHARD, difference, eventually, three_nodes, three_nodes_with};
 use crate::node::Node;
 use crate::placement::placer::Placer;
-use crate::testing::{TEST_TIMEOUT, TestClient};
+use crate::testing::TestClient;
 use futures::future::join_all;
 use std::sync::Arc;
 use warren_model::ring::RingCommand;
@@ -13,7 +13,7 @@ use warren_storage::memory::Disk;
 use warren_storage::{Space, Storage, Write};
 
 async fn propose(node: &Node, command: Command) {
-    let proposed = node.metadata().propose(command, TEST_TIMEOUT).await;
+    let proposed = node.metadata().propose(command, CLUSTER_TIMEOUT).await;
     assert_eq!(proposed.unwrap().outcome, CommandOutcome::Done);
 }
 
