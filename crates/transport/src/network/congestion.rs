@@ -25,7 +25,7 @@ use std::any::Any;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Rule 2 covers this many times the queueing delay, and then waits for the delivery of a large packet.
+/// Rule 2 covers this many times a large packet's queueing delay, and then waits for the next one.
 /// Each of its packets postpones quinn's loss probes, and only those fit a short queue or a smaller MTU.
 const KEEP_ALIVE_DELAYS: u32 = 2;
 
@@ -55,6 +55,8 @@ struct CongestionControl {
     last_oversized: Option<Instant>,
     /// The last round trip's excess over the shortest one.
     queueing_delay: Duration,
+    /// The queueing delay of the last large packet. Small ones do not show that a large one can arrive.
+    large_packet_delay: Duration,
     is_app_limited: bool,
     /// An estimate between acknowledgements, because quinn reports no MTU probes.
     bytes_in_flight: u64,
@@ -76,6 +78,7 @@ impl CongestionControl {
             mtu,
             last_oversized: None,
             queueing_delay: Duration::ZERO,
+            large_packet_delay: Duration::ZERO,
             is_app_limited: false,
             bytes_in_flight: 0,
             last_sent: now,
@@ -127,7 +130,7 @@ impl CongestionControl {
     /// Returns a window with room for one packet per keep-alive interval of silence.
     fn keep_alive_window(&self) -> u64 {
         let covered = self.config.keep_alive * self.keep_alives_sent.saturating_add(1);
-        if covered > self.queueing_delay * KEEP_ALIVE_DELAYS {
+        if covered > self.large_packet_delay * KEEP_ALIVE_DELAYS {
             return 0;
         }
         // quinn passes no time here. Its runtimes use tokio's clock, also in the simulator.
@@ -170,6 +173,7 @@ impl Controller for CongestionControl {
         if self.is_large_packet(bytes) {
             self.before_losses = None;
             self.keep_alives_sent = 0;
+            self.large_packet_delay = self.queueing_delay;
         }
         self.delivered_this_round += bytes;
         if sent >= self.round_start {
@@ -237,6 +241,7 @@ mod tests {
     fn blocked(is_saturated: bool) -> CongestionControl {
         let mut control = CongestionControl::new(CONFIG, now(), 1_200);
         control.queueing_delay = CONFIG.keep_alive * u32::from(is_saturated);
+        control.large_packet_delay = control.queueing_delay;
         control.on_sent(now(), 12_000, 9);
         control
     }

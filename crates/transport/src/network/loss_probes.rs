@@ -5,9 +5,12 @@
 //! it admits full-sized packets, which rarely fit into a short queue and postpone the next probe.
 //! A copy of the probe is small, changes no timer, and is discarded if the original has arrived.
 //!
+//! After a jump in the round-trip time, even the first probe can come too late. A large last packet
+//! therefore also serves as a probe, once the keep-alive is overdue.
+//!
 //! # Cost
-//! Each send looks up its destination, and no timer runs without a probe. If only a copy arrives, its
-//! delay counts towards one sample of the round-trip time.
+//! Each send looks up its destination and copies at most one packet. An idle connection needs neither
+//! copies nor a timer. If only a copy arrives, its delay counts towards one sample of the round-trip time.
 
 use crate::network::MTU_MIN;
 use parking_lot::Mutex;
@@ -21,6 +24,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep_until};
 
+/// The pause before each copy of a large packet. It exceeds the keep-alive interval, so that an open
+/// window sends a keep-alive first.
+const LARGE_PACKET_INTERVALS: u32 = 3;
+
 /// The loss probes of one socket's connections.
 #[derive(Debug)]
 pub(crate) struct LossProbes {
@@ -28,7 +35,7 @@ pub(crate) struct LossProbes {
     peers: Mutex<BTreeMap<SocketAddr, Arc<ProbeSlot>>>,
 }
 
-/// The last packet for an address, if it was a probe.
+/// The last packet for an address, if it can serve as a probe.
 #[derive(Debug, Default)]
 struct ProbeSlot {
     probe: Mutex<Option<Probe>>,
@@ -61,7 +68,7 @@ impl LossProbes {
         *probe = last_probe(transmit).map(|packet| Probe {
             packet: packet.to_vec(),
             ecn: transmit.ecn,
-            repeat_at: Instant::now() + self.interval,
+            repeat_at: self.next_repeat(packet),
         });
         if probe.is_some() {
             slot.filled.notify_waiters();
@@ -80,13 +87,14 @@ impl LossProbes {
             let filled = slot.filled.notified();
             let repeat_at = slot.probe.lock().as_ref().map(|probe| probe.repeat_at);
             match repeat_at {
-                Some(time) => sleep_until(time).await,
+                // A small probe may replace a large one, and is then due earlier.
+                Some(time) => sleep_until(time.min(Instant::now() + self.interval)).await,
                 None => filled.await,
             }
             if let Some(probe) = slot.probe.lock().as_mut()
                 && probe.repeat_at <= Instant::now()
             {
-                probe.repeat_at = Instant::now() + self.interval;
+                probe.repeat_at = self.next_repeat(&probe.packet);
                 // A failed send is equivalent to packet loss.
                 let _ = socket.try_send(&Transmit {
                     destination,
@@ -99,6 +107,13 @@ impl LossProbes {
         }
     }
 
+    fn next_repeat(&self, packet: &[u8]) -> Instant {
+        match packet.len() > usize::from(MTU_MIN) {
+            true => Instant::now() + self.interval * LARGE_PACKET_INTERVALS,
+            false => Instant::now() + self.interval,
+        }
+    }
+
     /// Returns the slot of `peer`, and frees the slots of closed connections.
     fn slot(&self, peer: SocketAddr) -> Arc<ProbeSlot> {
         let mut peers = self.peers.lock();
@@ -107,13 +122,13 @@ impl LossProbes {
     }
 }
 
-/// Returns the last packet, if its size suggests a probe of a sender with a backlog. Packets are
-/// encrypted, so the size is the only evidence. A mistake costs two copies before the next keep-alive.
+/// Returns the last packet, if its size suggests a sender with a backlog. Packets are encrypted, so the
+/// size is the only evidence. A mistake costs at most two copies before the next keep-alive.
 fn last_probe<'a>(transmit: &Transmit<'a>) -> Option<&'a [u8]> {
     let (contents, probe_bytes) = (transmit.contents, usize::from(MTU_MIN));
     match transmit.segment_size {
-        Some(size) if size <= probe_bytes => contents.chunks(size).next_back(),
-        None if contents.len() == probe_bytes => Some(contents),
-        Some(_) | None => None,
+        Some(size) => (contents.chunks(size).next_back())
+            .filter(|last| size <= probe_bytes || last.len() > probe_bytes),
+        None => (contents.len() >= probe_bytes).then_some(contents),
     }
 }

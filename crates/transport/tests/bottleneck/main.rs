@@ -55,6 +55,15 @@ async fn four_senders_share_a_bottleneck() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn six_senders_share_a_bottleneck() {
+    let path = Path {
+        keeps_batches: false,
+        ..TWO_MEGABITS
+    };
+    assert_no_sender_starves(path, 6).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn four_senders_share_a_buffer_of_a_few_jumbo_packets() {
     for buffer_bytes in [20_000, 21_000, 30_000] {
         let path = Path {
@@ -81,7 +90,8 @@ async fn lost_heartbeat_on_a_longer_route_keeps_the_throughput() {
 
 #[tokio::test(start_paused = true)]
 async fn link_survives_a_smaller_mtu_on_a_longer_route() {
-    for (latency_ms, beats) in [(40, 30), (90, 30), (130, 30), (90, 0), (130, 0)] {
+    let sudden = [90, 130, 200, 250].map(|latency_ms| (latency_ms, 0));
+    for (latency_ms, beats) in [(40, 30), (90, 30), (130, 30)].into_iter().chain(sudden) {
         let network = MemoryNetwork::new(path(10, 1_472));
         let (receiver, senders) = start(&network, 1).await;
         network.set_path(path(latency_ms, 1_472));
