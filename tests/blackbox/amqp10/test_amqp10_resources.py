@@ -133,6 +133,21 @@ def test_message_before_a_close_survives_the_end_of_the_input(broker):
     assert broker.session().receiver("new", credit=1, source={"durable": 1}).receive().body == b"m"
 
 
+def test_message_before_a_close_survives_a_failed_heartbeat(broker):
+    address, client = broker.queue(), broker.connect(idle_time_out=1000)
+    session = client.session()
+    sender = session.sender(address, settled=True)
+    with alarm(broker.api, session):
+        send_late(sender, b"m")
+        client.send(composite("close"))
+        eventually(lambda: states(broker) == {"test": "closing"}, TIMEOUT_S, "the close waits")
+        client.drop()
+        # The second heartbeat to a closed socket fails.
+        clock = broker.connect(idle_time_out=1000)
+        clock.wait(lambda: clock.heartbeats >= 3)
+    assert broker.session().receiver(address, credit=1).receive().body == b"m"
+
+
 def test_blocked_client_that_disconnects_releases_its_deliveries(broker):
     address, session = broker.queue(), broker.session()
     sender = session.sender(address)

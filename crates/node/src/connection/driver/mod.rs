@@ -154,6 +154,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         loop {
             let ready = match self.wait(&mut messages).await {
                 Ok(ready) => ready,
+                // The client has left after its close, but its publishes must still complete.
+                Err(_) if self.lifecycle.is_ending() => {
+                    self.socket.discard_output();
+                    continue;
+                }
                 Err(error) => return Some(LoopEnd::Io(error)),
             };
             let wakeup = Wakeup {

@@ -35,6 +35,7 @@ pub(crate) struct ClientSocket<S> {
     output: Output,
     /// Whether the client has closed its side of the socket.
     eof: bool,
+    discards_output: bool,
     last_read: Instant,
     last_write: Instant,
     timer: Pin<Box<Sleep>>,
@@ -108,7 +109,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> ClientSocket<S> {
         wants_input: bool,
         cx: &mut Context<'_>,
     ) -> io::Result<Readiness> {
-        let wrote = self.output.poll_write(&mut self.stream, out, cx)?;
+        let wrote = match self.discards_output {
+            true => self.output.poll_write(&mut tokio::io::sink(), out, cx)?,
+            false => self.output.poll_write(&mut self.stream, out, cx)?,
+        };
         if wrote.writes > 0 {
             self.traffic.total.sent += wrote.bytes;
             self.traffic.total.writes += wrote.writes;
@@ -148,6 +152,7 @@ impl<S> ClientSocket<S> {
             is_full: false,
             output: Output::default(),
             eof: false,
+            discards_output: false,
             last_read: now,
             last_write: now,
             timer: Box::pin(tokio::time::sleep_until(now)),
@@ -158,6 +163,11 @@ impl<S> ClientSocket<S> {
 
     pub(crate) fn into_stream(self) -> S {
         self.stream
+    }
+
+    /// Discards all pending and future output, after a write has failed.
+    pub(crate) fn discard_output(&mut self) {
+        self.discards_output = true;
     }
 
     /// Sets the deadline of the following polls.
