@@ -206,6 +206,24 @@ impl Run {
         }
     }
 
+    /// Appends a message to `runs`, whose positions must be lower.
+    pub(super) fn append(runs: &mut Vec<Self>, position: u64, value: u32) {
+        match runs.last_mut() {
+            Some(run)
+                if position == run.position + u64::from(run.count)
+                    && value == run.value + run.count =>
+            {
+                run.count += 1;
+            }
+            Some(_) | None => runs.push(Self::single(position, value)),
+        }
+    }
+
+    /// Returns the position and the value of each message.
+    pub(super) fn messages(self) -> impl DoubleEndedIterator<Item = (u64, usize)> {
+        (0..self.count).map(move |n| (self.position + u64::from(n), (self.value + n) as usize))
+    }
+
     fn encode(&self, out: &mut Vec<u8>) {
         out.put_u64_le(self.position);
         out.put_u32_le(self.value);

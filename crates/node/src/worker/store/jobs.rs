@@ -200,12 +200,12 @@ fn rewrite(
 ) -> Result<Outcome, StorageError> {
     let mut builder = ChunkBuilder::default();
     for (order, chunk) in chunks {
-        let messages = chunk.live_messages(generation)?;
+        let messages = chunk.live_messages(generation, |_| 0)?;
         if chunks.len() == 1 && chunk.live_bytes(&messages) * 2 > chunk.summary.bytes {
-            let (order, live) = (*order, messages.len() as u64);
+            let (order, live) = (*order, messages.count());
             return Ok(Outcome::Kept { order, live });
         }
-        chunk.copy_to(&mut builder, generation, &messages)?;
+        chunk.copy_to(&mut builder, generation, messages)?;
     }
     Ok(Outcome::Rewritten {
         orders: chunks.iter().map(|(order, _)| *order).collect(),

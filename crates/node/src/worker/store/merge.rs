@@ -13,7 +13,7 @@ use warren_model::QueueId;
 
 /// Chunks below the target size divided by this number are merged with small neighbours.
 const SMALL_DIVISOR: u64 = 4;
-/// Maximum messages in a merged chunk, which bounds the memory that merging takes.
+/// Maximum messages in a merged chunk, which bounds the work of a merge.
 const MERGED_MESSAGES_MAX: u64 = 1 << 19;
 
 /// Consecutive small chunks.

@@ -1,5 +1,8 @@
 //! Copies the live messages of chunks into a new chunk, to free dead space or to send them in a
 //! snapshot.
+//!
+//! Cost: memory grows with a chunk's runs and values. A small chunk of a wide fanout has far more
+//! messages than either, and all shards may rewrite at once.
 
 use super::Generation;
 use super::chunk::{ChunkBuilder, ChunkSummary, Run};
@@ -19,13 +22,48 @@ pub(super) struct LiveChunk {
     extents: Vec<Vec<Extent>>,
 }
 
-/// A live message of a chunk.
-pub(super) struct LiveMessage {
-    pub(super) queue: QueueId,
-    pub(super) position: u64,
-    value: usize,
-    /// The value's byte range in the chunk.
-    bytes: Range<u64>,
+/// The live messages of a chunk.
+pub(super) struct LiveMessages {
+    sections: Vec<(QueueId, Vec<Run>)>,
+    /// The byte range of each value in the chunk, or `None` if no live message has it.
+    values: Vec<Option<Range<u64>>>,
+}
+
+impl LiveMessages {
+    pub(super) fn count(&self) -> u64 {
+        let runs = self.sections.iter().flat_map(|(_, runs)| runs);
+        runs.map(|run| u64::from(run.count)).sum()
+    }
+
+    fn ranges(&self) -> impl Iterator<Item = &Range<u64>> {
+        self.values.iter().flatten()
+    }
+
+    /// Returns the end of the last live value in the chunk.
+    fn end(&self) -> u64 {
+        self.ranges().map(|bytes| bytes.end).max().unwrap_or(0)
+    }
+
+    /// Returns each message with the element of `by_value` for its value, which must be present.
+    fn paired_with<T: Clone>(
+        self,
+        by_value: Vec<Option<T>>,
+    ) -> impl Iterator<Item = ((QueueId, u64), T)> {
+        let messages = self.sections.into_iter().flat_map(|(queue, runs)| {
+            let messages = runs.into_iter().flat_map(Run::messages);
+            messages.map(move |(position, value)| ((queue, position), value))
+        });
+        messages.filter_map(move |(key, value)| Some((key, by_value[value].clone()?)))
+    }
+
+    /// Converts the range of each live value, for [`Self::paired_with`].
+    fn map_values<T>(&self, mut convert: impl FnMut(&Range<u64>) -> T) -> Vec<Option<T>> {
+        Vec::from_iter(
+            self.values
+                .iter()
+                .map(|bytes| bytes.as_ref().map(&mut convert)),
+        )
+    }
 }
 
 impl LiveChunk {
@@ -52,32 +90,31 @@ impl LiveChunk {
         })
     }
 
-    /// Lists the live messages, reading everything but the values.
+    /// Lists the live messages from each queue's `first_position` on, reading everything but the values.
     pub(super) fn live_messages(
         &self,
         generation: &Generation,
-    ) -> Result<Vec<LiveMessage>, StorageError> {
+        first_position: impl Fn(QueueId) -> u64,
+    ) -> Result<LiveMessages, StorageError> {
         let summary = &*self.summary;
         let directory = self.read(generation, summary.offsets().end)?;
         let malformed = || generation.malformed_chunk(summary.number);
-        let mut messages = Vec::new();
+        let (mut sections, mut values) = (Vec::new(), vec![None; summary.values as usize]);
         for (section, extents) in summary.sections.iter().zip(&self.extents) {
             let runs = Run::decode_all(&slice(&directory, summary.runs_of(section)));
-            for position in live_positions(extents, &section.positions) {
+            let (first, mut live) = (first_position(section.queue), Vec::new());
+            for position in live_positions(extents, &section.positions).filter(|at| *at >= first) {
                 // Only a recreated index of a deleted queue has positions that the chunk lacks.
                 let Some(value) = Run::find(&runs, position) else {
                     continue;
                 };
                 let offsets = slice(&directory, summary.offsets_of(value).ok_or_else(malformed)?);
-                messages.push(LiveMessage {
-                    queue: section.queue,
-                    position,
-                    value: value as usize,
-                    bytes: summary.value_range(&offsets).ok_or_else(malformed)?,
-                });
+                values[value as usize] = Some(summary.value_range(&offsets).ok_or_else(malformed)?);
+                Run::append(&mut live, position, value);
             }
+            sections.push((section.queue, live));
         }
-        Ok(messages)
+        Ok(LiveMessages { sections, values })
     }
 
     /// Reads the live messages. Those that share a value get the same memory.
@@ -85,20 +122,17 @@ impl LiveChunk {
         &self,
         generation: &Generation,
     ) -> Result<impl Iterator<Item = ((QueueId, u64), Bytes)> + use<>, StorageError> {
-        let messages = self.live_messages(generation)?;
-        let end = messages.iter().map(|message| message.bytes.end).max();
-        let contents = self.read(generation, end.unwrap_or(0))?;
-        Ok((messages.into_iter()).map(move |m| ((m.queue, m.position), slice(&contents, m.bytes))))
+        let messages = self.live_messages(generation, |_| 0)?;
+        let contents = self.read(generation, messages.end())?;
+        let values = messages.map_values(|bytes| slice(&contents, bytes.clone()));
+        Ok(messages.paired_with(values))
     }
 
     /// Estimates the size of a chunk that holds only `messages`.
-    pub(super) fn live_bytes(&self, messages: &[LiveMessage]) -> u64 {
-        let mut sizes = vec![0; self.summary.values as usize];
-        for message in messages {
-            sizes[message.value] = message.bytes.end - message.bytes.start;
-        }
-        let directory = self.summary.offsets().end * messages.len() as u64;
-        sizes.iter().sum::<u64>() + directory / self.summary.messages().max(1)
+    pub(super) fn live_bytes(&self, messages: &LiveMessages) -> u64 {
+        let sizes = messages.ranges().map(|bytes| bytes.end - bytes.start);
+        let directory = self.summary.offsets().end * messages.count();
+        sizes.sum::<u64>() + directory / self.summary.messages().max(1)
     }
 
     /// Adds `messages` to a new chunk.
@@ -106,18 +140,16 @@ impl LiveChunk {
         &self,
         builder: &mut ChunkBuilder,
         generation: &Generation,
-        messages: &[LiveMessage],
+        messages: LiveMessages,
     ) -> Result<(), StorageError> {
-        let end = messages.iter().map(|message| message.bytes.end).max();
-        let range = |m: &LiveMessage| m.bytes.start as usize..m.bytes.end as usize;
-        let contents = self.read(generation, end.unwrap_or(0))?;
-        let dense = DenseSource::new(&contents, messages.iter().map(range));
+        let range = |bytes: &Range<u64>| bytes.start as usize..bytes.end as usize;
+        let contents = self.read(generation, messages.end())?;
+        let dense = DenseSource::new(&contents, messages.ranges().map(range));
         let source = builder.add_source(dense.bytes.clone());
-        let mut handles = vec![None; self.summary.values as usize];
-        for message in messages {
-            let add = || builder.add_value(source, dense.locate(range(message)), 0);
-            let handle = *handles[message.value].get_or_insert_with(add);
-            builder.add_message(message.queue, message.position, handle);
+        let handles =
+            messages.map_values(|bytes| builder.add_value(source, dense.locate(range(bytes)), 0));
+        for ((queue, position), handle) in messages.paired_with(handles) {
+            builder.add_message(queue, position, handle);
         }
         Ok(())
     }

@@ -234,9 +234,9 @@ impl SnapshotReader {
                 // Keyed messages precede all chunks.
                 self.pin.lock().has_keyed_messages = false;
                 let chunk = LiveChunk::new(summary, &self.state);
-                let mut messages = chunk.live_messages(&self.generation)?;
-                messages.retain(|m| m.position >= self.base.first_lacking(m.queue));
-                chunk.copy_to(&mut builder, &self.generation, &messages)?;
+                let first_lacking = |queue| self.base.first_lacking(queue);
+                let messages = chunk.live_messages(&self.generation, first_lacking)?;
+                chunk.copy_to(&mut builder, &self.generation, messages)?;
                 self.pin.lock().chunks.remove(&chunk.summary.number);
             }
             Step::Log(entries) => {

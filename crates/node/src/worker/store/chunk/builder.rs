@@ -32,8 +32,9 @@ impl PendingValue {
 pub(in super::super) struct ChunkBuilder {
     sources: Vec<Bytes>,
     values: Vec<PendingValue>,
-    /// Each queue's messages, by position.
-    queues: BTreeMap<QueueId, Vec<PendingMessage>>,
+    /// Each queue's messages by position, with handles as their values. Runs keep the memory
+    /// proportional to the chunk's size, however many queues share a value.
+    queues: BTreeMap<QueueId, Vec<Run>>,
     bytes: u64,
 }
 
@@ -65,10 +66,11 @@ impl ChunkBuilder {
     /// Adds a message. A queue's messages must be added in ascending order of position.
     pub(in super::super) fn add_message(&mut self, queue: QueueId, position: u64, value: usize) {
         self.bytes += OFFSET_BYTES;
-        self.queues
-            .entry(queue)
-            .or_default()
-            .push((position, value));
+        Run::append(
+            self.queues.entry(queue).or_default(),
+            position,
+            value as u32,
+        );
     }
 
     /// Returns the approximate size of the chunk so far.
@@ -92,16 +94,17 @@ impl ChunkBuilder {
         let reordered = self.reorder(layout);
         let (numbers, values) = self.number_values(&reordered);
         let (mut sections, mut runs) = (Vec::new(), Vec::new());
-        for (&queue, messages) in &self.queues {
-            let numbered = |&(position, handle): &PendingMessage| (position, numbers[handle]);
-            let positions = messages.first()?.0..messages.last()?.0 + 1;
-            let (first_run, own_runs) = (runs_in(&runs), runs_of(messages.iter().map(numbered)));
-            let listed = reordered.get(&queue).filter(|_| {
-                own_runs.len() * RUN_MESSAGES_MIN > messages.len()
+        for (&queue, pending) in &self.queues {
+            let numbered = |(position, handle): PendingMessage| (position, numbers[handle]);
+            let positions = pending.first()?.position..messages_of(pending).next_back()?.0 + 1;
+            let (first_run, own_runs) =
+                (runs_in(&runs), runs_of(messages_of(pending).map(numbered)));
+            let listed = reordered.get(&queue).filter(|in_order| {
+                own_runs.len() * RUN_MESSAGES_MIN > in_order.len()
                     && positions.end - positions.start <= u32::MAX.into()
             });
             if let Some(in_order) = listed {
-                let entries: Vec<_> = in_order.iter().map(numbered).collect();
+                let entries: Vec<_> = in_order.iter().copied().map(numbered).collect();
                 list::encode(positions.start, &entries, &mut runs);
             } else {
                 own_runs.iter().for_each(|run| run.encode(&mut runs));
@@ -109,7 +112,7 @@ impl ChunkBuilder {
             sections.push(Section {
                 queue,
                 positions,
-                messages: messages.len() as u32,
+                messages: pending.iter().map(|run| run.count).sum(),
                 runs: first_run..runs_in(&runs),
                 cursors: listed.map(|_| list::ListCursors::default()),
             });
@@ -151,13 +154,13 @@ impl ChunkBuilder {
             return BTreeMap::new();
         }
         let properties: Vec<OrderProperties> = properties.collect();
-        let reordered = self.queues.iter().filter_map(|(&queue, messages)| {
+        let reordered = self.queues.iter().filter_map(|(&queue, pending)| {
             let settings = layout.settings(queue)?;
             let key = |message: &PendingMessage| properties[message.1].sort_key(&settings);
-            if messages.is_sorted_by_key(key) {
+            if messages_of(pending).is_sorted_by_key(|message| key(&message)) {
                 return None;
             }
-            let mut in_order = messages.clone();
+            let mut in_order = Vec::from_iter(messages_of(pending));
             in_order.sort_by_cached_key(key);
             Some((queue, in_order))
         });
@@ -175,10 +178,8 @@ impl ChunkBuilder {
     ) -> (Vec<u32>, Vec<&PendingValue>) {
         let by_position = (self.queues.iter()).filter(|(queue, _)| !reordered.contains_key(queue));
         let (mut numbers, mut values) = (vec![u32::MAX; self.values.len()], Vec::new());
-        for &(_, handle) in by_position
-            .chain(reordered)
-            .flat_map(|(_, messages)| messages)
-        {
+        let by_position = by_position.flat_map(|(_, pending)| messages_of(pending));
+        for (_, handle) in by_position.chain(reordered.values().flatten().copied()) {
             if numbers[handle] == u32::MAX {
                 numbers[handle] = values.len() as u32;
                 values.push(&self.values[handle]);
@@ -188,23 +189,34 @@ impl ChunkBuilder {
     }
 }
 
+fn messages_of(runs: &[Run]) -> impl DoubleEndedIterator<Item = PendingMessage> {
+    runs.iter().copied().flat_map(Run::messages)
+}
+
 /// Groups positions, which must ascend, and their values into runs.
 fn runs_of(messages: impl Iterator<Item = (u64, u32)>) -> Vec<Run> {
-    let mut runs: Vec<Run> = Vec::new();
-    for (position, value) in messages {
-        match runs.last_mut() {
-            Some(run)
-                if position == run.position + u64::from(run.count)
-                    && value == run.value + run.count =>
-            {
-                run.count += 1;
-            }
-            Some(_) | None => runs.push(Run::single(position, value)),
-        }
-    }
+    let mut runs = Vec::new();
+    messages.for_each(|(position, value)| Run::append(&mut runs, position, value));
     runs
 }
 
 fn runs_in(encoded: &[u8]) -> u32 {
     (encoded.len() as u64 / super::RUN_BYTES) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_values_take_one_run_per_queue() {
+        let mut builder = ChunkBuilder::default();
+        let source = builder.add_source("m".into());
+        for position in 1..=100 {
+            let value = builder.add_value(source, 0..1, 0);
+            (0..50).for_each(|queue| builder.add_message(QueueId(queue), position, value));
+        }
+        assert_eq!(builder.queues.values().flatten().count(), 50);
+        assert_eq!(builder.finish(0).unwrap().0.messages(), 5000);
+    }
 }
