@@ -20,6 +20,9 @@ use warren_model::{
 /// Replaces the queue of a settlement that took effect ahead of its batch. No queue has this id.
 /// Removing the item instead would change the indexes in the batch's outcome.
 const ALREADY_SETTLED: QueueId = QueueId(0);
+/// Replaces the position of a settlement that was ignored ahead of its batch. No message has this
+/// position. The settlement could otherwise still remove a message that was reported as released.
+const ALREADY_IGNORED: u64 = 0;
 
 /// A shard leader's bookkeeping for the batches of its sessions.
 #[derive(Debug, Default)]
@@ -163,7 +166,9 @@ impl QueueLeader {
             let items = Vec::from_iter(due.iter().map(|item| **item));
             let ignored = self.settle_batch(consumer.session, (&items, &batch.block), step);
             for (index, item) in due.into_iter().enumerate() {
-                if ignored.binary_search(&index).is_err() {
+                if ignored.binary_search(&index).is_ok() {
+                    (item.position, item.settlement) = (ALREADY_IGNORED, Settlement::Requeue);
+                } else {
                     item.queue = ALREADY_SETTLED;
                 }
             }

@@ -108,6 +108,8 @@ fn late_settlements_of_redelivered_messages_are_reported_by_each_leader() {
             settled.into(),
         );
         rig.release(1);
+        // The ignored settlements must not take effect once their messages are ready again.
+        rig.release(2);
         rig.now.table_index += 1;
         rig.advance(1000);
         let outcome = rig.outcomes[&2].clone();
