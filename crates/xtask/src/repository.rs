@@ -3,6 +3,7 @@
 //! Cargo unifies dependency features across the packages that it is asked to build. The builds here
 //! therefore use fixed package selections, so that dependencies such as RocksDB are not recompiled.
 
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -292,10 +293,14 @@ pub fn mark_fast_build(cargo: &mut Command) {
 /// The packages are listed by name because an override for `"*"` also applies to build scripts and
 /// proc macros, which would recompile most dependencies.
 pub fn unoptimised_args(checkout: &Path, profile: &str) -> Result<Vec<String>> {
-    // None of our profiles uses two codegen units. With identical settings, cargo would confuse the
-    // other checkout's packages with ours.
+    // With identical settings, cargo confuses the packages of different checkouts, and it never
+    // checks those from git for changes. A unique limit that no crate reaches separates the builds.
+    let units = format!(
+        "codegen-units={}",
+        RandomState::new().hash_one(()) as u32 | 1 << 16
+    );
     let settings = |package| {
-        ["opt-level=0", "codegen-units=2"]
+        ["opt-level=0", &units]
             .map(|setting| format!("--config=profile.{profile}.package.{package}.{setting}"))
     };
     Ok(workspace_packages(checkout)?
@@ -347,6 +352,14 @@ mod tests {
         let flags = &config["env"]["CXXFLAGS_x86_64_unknown_linux_gnu"];
         let manual = std::fs::read_to_string(root.join("crates/docs/start/install.md"))?;
         assert!(manual.contains(&format!("CXXFLAGS={flags} cargo install")));
+        Ok(())
+    }
+
+    #[test]
+    fn builds_of_other_checkouts_never_share_their_settings() -> Result<()> {
+        let root = Repository::find()?.root;
+        let settings = || unoptimised_args(&root, "release");
+        assert_ne!(settings()?, settings()?);
         Ok(())
     }
 
