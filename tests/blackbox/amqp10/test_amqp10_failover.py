@@ -124,6 +124,13 @@ def test_outcome_in_mode_second_that_crosses_a_timeout_is_answered_with_released
 
 @pytest.mark.slow
 def test_outcome_in_mode_second_is_not_confirmed_after_a_new_leader_has_redelivered(cluster):
+    # After a slow election, the node has been marked down and closes its connections without an answer.
+    attempts = (answers_to_a_late_outcome(cluster) for _ in range(5))
+    assert next(filter(None, attempts), None) == [RELEASED]
+
+
+def answers_to_a_late_outcome(cluster):
+    """Accepts a message on a frozen leader, and resumes that node after another consumer has the message."""
     with survivors(cluster) as (address, leader, (first, _)), Client(cluster.amqp(leader), timeout=TIMEOUT_S) as client:
         assert first.sender(address).send(b"m") == ACCEPTED
         late = client.session()
@@ -133,6 +140,5 @@ def test_outcome_in_mode_second_is_not_confirmed_after_a_new_leader_has_redelive
         delivery.settle(ACCEPTED, settled=False)
         other.receive()
         cluster.signal(leader, signal.SIGCONT)
-        # After a slow election, the node has been marked down and closes its connections.
         client.wait(lambda: late.dispositions or client.terminated)
-        assert [frame.state for frame in late.dispositions] == [RELEASED] or not late.dispositions
+        return [frame.state for frame in late.dispositions]
