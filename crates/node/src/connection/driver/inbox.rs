@@ -51,6 +51,7 @@ impl InboxMessage {
             | Self::VhostDeleted(_)
             | Self::QueueDeleted(_)
             | Self::EventBindingsChanged
+            | Self::AlarmsChanged
             | Self::TableReplaced => InboxPolicy::Overtake,
             Self::Queue(ToSession::Response { .. })
             | Self::Reply { .. }
@@ -58,8 +59,7 @@ impl InboxMessage {
             | Self::LoginChecked(_)
             | Self::NodeLost(_)
             | Self::MembersChanged
-            | Self::LeaderAnnounced(_)
-            | Self::AlarmsChanged => InboxPolicy::Flush,
+            | Self::LeaderAnnounced(_) => InboxPolicy::Flush,
         }
     }
 }
@@ -251,6 +251,8 @@ mod tests {
         assert_eq!(take(true, vec![delivery(1), queue_response()]), "1 Flush");
         assert_eq!(take(false, vec![delivery(2), delivery(3)]), "");
         assert_eq!(take(false, vec![published()]), "published");
+        // An alarm must not make all stalled connections copy their deliveries at once.
+        assert_eq!(take(false, vec![InboxMessage::AlarmsChanged]), "Overtake");
         // The response was sent after the deliveries and may depend on them.
         let crossing = vec![delivery(4), queue_response(), delivery(5)];
         assert_eq!(take(false, crossing), "2 3 4 Flush");
