@@ -7,11 +7,11 @@
 use crate::handshake::hello::LinkOptions;
 use crate::handshake::validation::{self, LinkRefusal};
 use crate::handshake::{self, Established};
-use crate::link::close::{CloseCode, Disconnect};
+use crate::link::close::{CloseCode, Disconnect, SILENCE_REASON};
 use crate::link::loopback::Loopback;
 use crate::link::thread_links::{self, ThreadEndpoint};
 use crate::link::{Link, Streams, striping};
-use crate::network::offload::Offload;
+use crate::network::offload::{self, Offload};
 use crate::network::quic::{self, EndpointRole, PeerEndpoint};
 use crate::network::socket::PeerSocket;
 use crate::peers::{self, Peers};
@@ -495,10 +495,16 @@ impl TransportState {
     /// Runs a link until it closes, then notifies the handler and removes it from the link map.
     async fn serve(self: Arc<Self>, link: Arc<Link>, socket: Arc<PeerSocket>, streams: Streams) {
         let run = link.run(streams, self.handler.clone());
+        let close_when_silent = async {
+            socket.wait_for_silence(&link.connection).await;
+            link.close(CloseCode::Stalled, SILENCE_REASON);
+            std::future::pending::<std::convert::Infallible>().await
+        };
         let reason = tokio::select! {
             biased;
-            reason = socket.watch_during(&link.connection, run) => reason,
+            reason = offload::watch_during(&socket, &link.connection, run) => reason,
             never = striping::run(&self, &link) => match never {},
+            never = close_when_silent => match never {},
         };
         link.thread_links.close();
         link.stripe_receivers.close().await;

@@ -21,9 +21,10 @@ use crate::handshake::hello::{HelloError, LinkOptions};
 use crate::handshake::paths::Path;
 use crate::handshake::slots::{HandshakeSlot, HandshakeSlots};
 use crate::handshake::validation::{validate_peer, verify_peer_name};
-use crate::link::close::{CloseCode, Disconnect};
+use crate::link::close::{CloseCode, Disconnect, SILENCE_REASON};
 use crate::link::frame::CLASSES;
 use crate::link::{Streams, thread_links};
+use crate::network::offload;
 use crate::network::quic::{EndpointRole, PeerEndpoint};
 use crate::network::socket::PeerSocket;
 use crate::tls::identity::CertificateIdentity;
@@ -153,7 +154,7 @@ async fn open(
     purpose: Purpose,
 ) -> Result<Established, Disconnect> {
     let handshake = dialler_handshake(inner, path, name, purpose);
-    let result = path.socket.watch_during(&path.connection, handshake).await;
+    let result = offload::watch_during(&path.socket, &path.connection, handshake).await;
     result.map_err(|problem| match path.connection.close_reason() {
         // The peer's reason for closing is the cause of the failure here.
         Some(
@@ -305,9 +306,14 @@ async fn accept(
     incoming: Incoming,
     peer_label: &mut Option<String>,
 ) -> Result<(), Disconnect> {
-    let connection = incoming.await.map_err(|e| Disconnect::from_error(&e))?;
+    let connection = paths::complete(incoming, inner.idle_timeout).await?;
     let handshake = acceptor_handshake(inner, endpoint, &connection, peer_label);
-    match endpoint.socket.watch_during(&connection, handshake).await {
+    let result = tokio::select! {
+        biased;
+        result = offload::watch_during(&endpoint.socket, &connection, handshake) => result,
+        () = endpoint.socket.wait_for_silence(&connection) => return Err(Disconnect::Lost(SILENCE_REASON.into())),
+    };
+    match result {
         Ok(Some(established)) if endpoint.role == EndpointRole::Main => {
             inner.establish(established, false).await
         }

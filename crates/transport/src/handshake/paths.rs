@@ -11,7 +11,7 @@ use crate::network::socket::PeerSocket;
 use crate::tls::SERVER_NAME;
 use crate::transport::TransportState;
 use futures::stream::{FuturesUnordered, StreamExt};
-use quinn::Connection;
+use quinn::{Connection, ConnectionError};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -140,7 +140,16 @@ pub(crate) async fn connect(
     let connecting =
         (endpoint.quic.connect_with(client, target, SERVER_NAME)).map_err(|e| failed(&e))?;
     Ok(Path {
-        connection: connecting.await.map_err(|e| Disconnect::from_error(&e))?,
+        connection: complete(connecting, inner.idle_timeout).await?,
         socket: endpoint.socket.clone(),
     })
+}
+
+/// Waits up to `limit` for a QUIC handshake. QUIC's longer idle timeout would delay the next attempt.
+pub(super) async fn complete(
+    connecting: impl IntoFuture<Output = Result<Connection, ConnectionError>>,
+    limit: Duration,
+) -> Result<Connection, Disconnect> {
+    let result = timeout(limit, connecting).await;
+    (result.unwrap_or(Err(ConnectionError::TimedOut))).map_err(|e| Disconnect::from_error(&e))
 }

@@ -3,6 +3,8 @@
 
 use quinn::{ConnectionError, VarInt};
 
+pub(crate) const SILENCE_REASON: &str = "no packets received from the peer within the idle timeout";
+
 /// The application error code sent when a connection is closed. A text reason accompanies it.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]
 pub(crate) enum CloseCode {
@@ -14,7 +16,7 @@ pub(crate) enum CloseCode {
     Replaced,
     /// The peer violated the link protocol.
     Protocol,
-    /// The peer stopped reading, and the send queue overflowed.
+    /// The peer is silent, or it stopped reading and the send queue overflowed.
     Stalled,
     /// The application closed the link.
     Requested,
@@ -88,9 +90,7 @@ impl Disconnect {
             ConnectionError::Reset => {
                 Disconnect::Lost("connection reset: the peer restarted or dropped the link".into())
             }
-            ConnectionError::TimedOut => {
-                Disconnect::Lost("no packets received from the peer within the idle timeout".into())
-            }
+            ConnectionError::TimedOut => Disconnect::Lost(SILENCE_REASON.into()),
             ConnectionError::LocallyClosed => Disconnect::Lost("closed by this node".into()),
             ConnectionError::VersionMismatch => {
                 Disconnect::Refused("the peer uses an incompatible QUIC version".into())

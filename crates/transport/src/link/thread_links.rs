@@ -18,7 +18,7 @@
 use crate::handshake::{self, Established};
 use crate::link::Link;
 use crate::link::close::{CloseCode, Disconnect};
-use crate::network::offload::Offload;
+use crate::network::offload::{self, Offload};
 use crate::network::quic::{self, EndpointRole, PeerEndpoint};
 use crate::transport::TransportState;
 use crate::{Config, ConfigError, Network, ShardThreads, StartError};
@@ -245,7 +245,7 @@ pub(crate) fn install(
     let (main, running, handler) = (main.clone(), link.clone(), inner.handler.clone());
     tokio::spawn(async move {
         let run = running.run(streams, handler);
-        let reason = socket.watch_during(&running.connection, run).await;
+        let reason = offload::watch_during(&socket, &running.connection, run).await;
         tracing::debug!(peer = main.hello.name, reason, "thread link is down");
         let mut state = main.thread_links.0.lock();
         state.open.retain(|open| !Arc::ptr_eq(open, &running));

@@ -8,15 +8,13 @@
 //!    A light sender is exempt: a longer route or a stalled host also looks like a saturated path.
 //! 2. Behind a long queue, a connection may send a packet after each keep-alive interval of silence.
 //!    With a full window, quinn sends neither keep-alives nor acknowledgements, and its first loss
-//!    probe takes several round trips. From that probe on, [`loss_probes`] keeps the link alive.
+//!    probe takes several round trips.
 //! 3. When the MTU falls, the reductions since the last delivery of a large packet are undone. Those
 //!    packets were lost because of their size, and say nothing about the path's capacity.
 //!
 //! # Cost
 //! A path without losses or long queues only updates counters. Congestion can make quinn lower the MTU
 //! by mistake. Rule 3 then restores too large a window, until the next loss.
-//!
-//! [`loss_probes`]: super::loss_probes
 
 use crate::network::MTU_MIN;
 use quinn::congestion::{Controller, ControllerFactory, Cubic};

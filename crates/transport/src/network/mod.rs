@@ -2,7 +2,7 @@
 //! The simulator replaces only this layer.
 
 mod congestion;
-mod loss_probes;
+mod liveness;
 pub(crate) mod offload;
 pub(crate) mod quic;
 pub(crate) mod restart;

@@ -83,8 +83,20 @@ enum Batches {
     Dropped,
 }
 
-/// Watches for the loss of the connection's batches.
-pub(super) async fn watch(socket: &PeerSocket, connection: &Connection) -> Infallible {
+/// Runs `work`, and meanwhile watches for the loss of the connection's batches.
+pub(crate) async fn watch_during<T>(
+    socket: &PeerSocket,
+    connection: &Connection,
+    work: impl Future<Output = T>,
+) -> T {
+    tokio::select! {
+        biased;
+        result = work => result,
+        never = watch(socket, connection) => match never {},
+    }
+}
+
+async fn watch(socket: &PeerSocket, connection: &Connection) -> Infallible {
     let (offload, address) = (&socket.offload, connection.remote_address());
     let mut counts = Counts::default();
     loop {

@@ -2,6 +2,7 @@
 
 use crate::link::thread_links::KEEP_ALIVE;
 use crate::network::congestion::CongestionConfig;
+use crate::network::liveness::{IDLE_TIMEOUT_FACTOR, Liveness};
 use crate::network::offload::Offload;
 use crate::network::restart;
 use crate::network::socket::PeerSocket;
@@ -44,8 +45,8 @@ pub(crate) async fn bind(
 ) -> Result<PeerEndpoint, StartError> {
     let failed = |source| StartError::Bind { address, source };
     let socket = network.bind_udp(address).await.map_err(failed)?;
-    let (keep_alive, _) = timers(config, role);
-    let socket = Arc::new(PeerSocket::new(socket, offload.clone(), keep_alive));
+    let liveness = Liveness::new(config.heartbeat, config.idle_timeout);
+    let socket = Arc::new(PeerSocket::new(socket, offload.clone(), liveness));
     let accepts = matches!(role, EndpointRole::Main | EndpointRole::Thread(_));
     let (server, client) = connection_configs(config, &config.tls, role)?;
     let mut endpoint = Endpoint::new_with_abstract_socket(
@@ -109,7 +110,13 @@ const BLACK_HOLE_COOLDOWN: Duration = Duration::from_secs(1);
 const CLASSES: u32 = TrafficClass::ALL.len() as u32;
 
 fn quic_config(config: &Config, role: EndpointRole) -> Result<Arc<TransportConfig>, StartError> {
-    let (keep_alive, idle) = timers(config, role);
+    let (keep_alive, idle) = match role {
+        EndpointRole::Main | EndpointRole::Redial(_) => {
+            (config.heartbeat, config.idle_timeout * IDLE_TIMEOUT_FACTOR)
+        }
+        EndpointRole::Standby => (config.heartbeat, config.idle_timeout),
+        EndpointRole::Thread(_) => (KEEP_ALIVE, KEEP_ALIVE * 3),
+    };
     let window = config.limits.stream_window_bytes;
     // Allow a full window for every stream plus the handshake, so that no stream blocks another.
     let all = window * CLASSES + (64 << 10);
@@ -140,16 +147,6 @@ fn quic_config(config: &Config, role: EndpointRole) -> Result<Arc<TransportConfi
         }))
         .mtu_discovery_config(Some(mtu));
     Ok(Arc::new(quic))
-}
-
-/// Returns the keep-alive interval and the idle timeout.
-fn timers(config: &Config, role: EndpointRole) -> (Duration, Duration) {
-    match role {
-        EndpointRole::Main | EndpointRole::Standby | EndpointRole::Redial(_) => {
-            (config.heartbeat, config.idle_timeout)
-        }
-        EndpointRole::Thread(_) => (KEEP_ALIVE, KEEP_ALIVE * 3),
-    }
 }
 
 fn endpoint_config(config: &Config, role: EndpointRole) -> Result<EndpointConfig, StartError> {

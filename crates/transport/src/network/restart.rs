@@ -62,7 +62,7 @@ pub(crate) struct ConnectionIds {
     next: u64,
 }
 
-const ID_LEN: usize = 8;
+pub(super) const ID_LEN: usize = 8;
 
 impl ConnectionIds {
     pub(crate) fn new(

@@ -1,12 +1,13 @@
-//! [`PeerSocket`], which adds the control of segmentation offload and the repetition of loss probes
-//! to a UDP socket.
+//! [`PeerSocket`], which adds liveness checks and the control of segmentation offload to a UDP socket.
 //!
 //! The socket also sends and answers the *echo requests* with which [`offload`] tests a path. They
 //! take the same flow as a connection's packets. QUIC discards them as malformed, so a release
 //! without them simply does not answer. A reply is far smaller than its request.
+//!
+//! [`offload`]: super::offload
 
-use crate::network::loss_probes::LossProbes;
-use crate::network::offload::{self, Offload};
+use crate::network::liveness::Liveness;
+use crate::network::offload::Offload;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Connection, UdpPoller};
 use std::io::{self, IoSliceMut};
@@ -15,7 +16,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// The bit of a packet's first byte that marks QUIC's long header, which only handshakes use.
@@ -36,7 +36,7 @@ pub(crate) struct PeerSocket {
     pub offload: Arc<Offload>,
     /// Notified whenever QUIC has sent a batch.
     pub batch_sent: Notify,
-    loss_probes: LossProbes,
+    liveness: Liveness,
     last_echo: AtomicU64,
     echoes: parking_lot::Mutex<Vec<PendingEcho>>,
 }
@@ -52,30 +52,21 @@ impl PeerSocket {
     pub(crate) fn new(
         inner: Arc<dyn AsyncUdpSocket>,
         offload: Arc<Offload>,
-        keep_alive: Duration,
+        liveness: Liveness,
     ) -> Self {
         Self {
             inner,
             offload,
             batch_sent: Notify::new(),
-            loss_probes: LossProbes::new(keep_alive),
+            liveness,
             last_echo: AtomicU64::new(0),
             echoes: parking_lot::Mutex::default(),
         }
     }
 
-    /// Runs `work`, and meanwhile handles the loss of the connection's batches and probes.
-    pub(crate) async fn watch_during<T>(
-        &self,
-        connection: &Connection,
-        work: impl Future<Output = T>,
-    ) -> T {
-        tokio::select! {
-            biased;
-            result = work => result,
-            never = offload::watch(self, connection) => match never {},
-            never = self.loss_probes.repeat(&*self.inner, connection) => match never {},
-        }
+    /// Shows the connection's peer that this node is running, until that peer falls silent.
+    pub(crate) async fn wait_for_silence(&self, connection: &Connection) {
+        self.liveness.watch(&*self.inner, connection).await;
     }
 
     /// Sends `copies` of an echo request in one batch. The result becomes `true` when the peer has
@@ -139,7 +130,7 @@ fn has_long_header(packet: &[u8]) -> bool {
 impl AsyncUdpSocket for PeerSocket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         if !has_long_header(transmit.contents) {
-            self.loss_probes.record(transmit);
+            self.liveness.record(transmit);
         }
         let Some(segment_size) = transmit.segment_size else {
             return self.inner.try_send(transmit);

@@ -75,6 +75,41 @@ async fn four_senders_share_a_buffer_of_a_few_jumbo_packets() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn links_survive_a_bottleneck_that_both_directions_share() {
+    for buffer_bytes in [14_000, 21_000, 100_000] {
+        let network = MemoryNetwork::new(Path {
+            buffer_bytes,
+            ..TWO_MEGABITS
+        });
+        let (hub, others) = start(&network, 4).await;
+        network.throttle(hub.transport.local_address());
+        for other in &others {
+            network.throttle(other.transport.local_address());
+        }
+        let directions = others
+            .iter()
+            .flat_map(|other| [(other, &hub), (&hub, other)]);
+        let transfers = directions.map(|(sender, receiver)| transfer(sender, receiver));
+        let delivered = futures::future::join_all(transfers).await;
+        assert!(!delivered.contains(&0), "{delivered:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn beacons_alone_keep_a_link_for_a_limited_time() {
+    for (mtu, lifetime_ms) in [(0, 1_500), (20, 6_000)] {
+        let network = MemoryNetwork::new(TWO_MEGABITS);
+        let (receiver, senders) = start(&network, 1).await;
+        let downs = || [receiver.log.downs(), senders[0].log.downs()];
+        network.set_path(path(1, mtu));
+        sleep(Duration::from_millis(lifetime_ms - 250)).await;
+        assert_eq!(downs(), [0, 0], "MTU {mtu}");
+        sleep(Duration::from_millis(500)).await;
+        assert_eq!(downs(), [1, 1], "MTU {mtu}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn lost_heartbeat_on_a_longer_route_keeps_the_throughput() {
     let network = MemoryNetwork::new(path(10, 1_472));
     let (receiver, senders) = start(&network, 1).await;

@@ -1,4 +1,4 @@
-//! An in-memory network on tokio's paused clock, with a drop-tail queue in front of one address.
+//! An in-memory network on tokio's paused clock, with a drop-tail queue in front of some addresses.
 
 use futures::future::{BoxFuture, FutureExt, ready};
 use parking_lot::Mutex;
@@ -46,7 +46,7 @@ struct Batch {
 struct State {
     path: Path,
     wires: BTreeMap<SocketAddr, UnboundedSender<(Instant, Batch)>>,
-    throttled: Option<SocketAddr>,
+    throttled: Vec<SocketAddr>,
     /// The time at which the queue is empty.
     drained_at: Instant,
 }
@@ -55,7 +55,7 @@ impl State {
     /// Returns the time at which the bytes leave the queue, or `None` if they do not fit into it.
     fn enqueue(&mut self, destination: SocketAddr, bytes: usize) -> Option<Instant> {
         let now = Instant::now();
-        if self.throttled != Some(destination) {
+        if !self.throttled.contains(&destination) {
             return Some(now);
         }
         let leaves_at = self.drained_at.max(now) + self.path.time_for(bytes + HEADER_BYTES);
@@ -75,7 +75,7 @@ impl MemoryNetwork {
         Self(Arc::new(Mutex::new(State {
             path,
             wires: BTreeMap::new(),
-            throttled: None,
+            throttled: Vec::new(),
             drained_at: Instant::now(),
         })))
     }
@@ -86,7 +86,7 @@ impl MemoryNetwork {
 
     /// Sends all further packets for `address` through the queue.
     pub fn throttle(&self, address: SocketAddr) {
-        self.0.lock().throttled = Some(address);
+        self.0.lock().throttled.push(address);
     }
 }
 
