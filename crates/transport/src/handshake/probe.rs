@@ -71,7 +71,7 @@ pub fn probe_peers(
             segmentation_offload: false,
             ..config
         };
-        let (offload, role) = (Offload::new(&config), EndpointRole::Main);
+        let (offload, role) = (Offload::new(&config), EndpointRole::Probe);
         let bind = |ip| quic::bind(&config, network, &offload, SocketAddr::new(ip, 0), role);
         let any: IpAddr = match config.bind {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -111,12 +111,14 @@ async fn probe(config: &Config, endpoint: &Endpoint, target: SocketAddr) -> Prob
     let Ok(connecting) = endpoint.connect(target, SERVER_NAME) else {
         return ProbeResult::Unreachable;
     };
-    let connection = match super::paths::complete(connecting, config.idle_timeout).await {
-        Ok(connection) => connection,
-        Err(Disconnect::Refused(_)) => return ProbeResult::Refused,
-        Err(Disconnect::Lost(_) | Disconnect::DialBackAccepted) => return ProbeResult::Unreachable,
-    };
     let limit = handshake::handshake_timeout(config.idle_timeout);
+    let connection = match timeout(limit, connecting).await {
+        Ok(Ok(connection)) => connection,
+        Ok(Err(error)) if matches!(Disconnect::from_error(&error), Disconnect::Refused(_)) => {
+            return ProbeResult::Refused;
+        }
+        Ok(Err(_)) | Err(_) => return ProbeResult::Unreachable,
+    };
     let report = timeout(limit, request_report(&connection, &config.hello)).await;
     report.ok().flatten().unwrap_or(ProbeResult::Refused)
 }

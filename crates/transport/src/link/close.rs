@@ -3,7 +3,7 @@
 
 use quinn::{ConnectionError, VarInt};
 
-pub(crate) const SILENCE_REASON: &str = "no packets received from the peer within the idle timeout";
+pub(crate) const SILENCE_REASON: &str = "no packets received within the idle timeout";
 
 /// The application error code sent when a connection is closed. A text reason accompanies it.
 #[derive(Copy, Clone, Eq, PartialEq, Debug)]

@@ -22,6 +22,8 @@ pub(crate) enum EndpointRole {
     Thread(usize),
     /// Stall notices, which the standby thread dials.
     Standby,
+    /// A temporary endpoint that asks other nodes for their state.
+    Probe,
     /// The main link of one redial from a new port. The number is unique within the process.
     Redial(u64),
 }
@@ -114,7 +116,7 @@ fn quic_config(config: &Config, role: EndpointRole) -> Result<Arc<TransportConfi
         EndpointRole::Main | EndpointRole::Redial(_) => {
             (config.heartbeat, config.idle_timeout * IDLE_TIMEOUT_FACTOR)
         }
-        EndpointRole::Standby => (config.heartbeat, config.idle_timeout),
+        EndpointRole::Standby | EndpointRole::Probe => (config.heartbeat, config.idle_timeout),
         EndpointRole::Thread(_) => (KEEP_ALIVE, KEEP_ALIVE * 3),
     };
     let window = config.limits.stream_window_bytes;

@@ -78,7 +78,7 @@ impl ConnectionIds {
         hasher.update(&rng_seed.unwrap_or_default());
         // Equal ids on two endpoints would have equal reset tokens.
         match role {
-            EndpointRole::Main => &mut hasher,
+            EndpointRole::Main | EndpointRole::Probe => &mut hasher,
             EndpointRole::Thread(index) => hasher.update(&(index as u64).to_le_bytes()),
             EndpointRole::Standby => hasher.update(b"standby"),
             EndpointRole::Redial(number) => hasher.update(b"redial").update(&number.to_le_bytes()),
