@@ -153,12 +153,11 @@ pub(crate) async fn transfer_leader(
             "node '{to}' has just gone down; leadership was not transferred"
         )));
     }
-    wait_for_leadership(&node, shard, id, deadline)
+    let health = wait_for_leadership(&node, shard, id, deadline)
         .await
         .map_err(|cause| Error::unavailable(format!("node '{to}' {cause}")))?;
-    let health = node.placement().survey_shard(shard).await;
     let table = node.metadata().table().read();
-    Ok(Json(replicas_of(&node, &table, shard, health.as_ref())))
+    Ok(Json(replicas_of(&node, &table, shard, Some(&health))))
 }
 
 /// Waits until a shard has replicas. A new shard accepts queues a moment before that.
@@ -190,21 +189,30 @@ enum TransferError {
     TimedOut,
 }
 
-/// Waits until node `to` leads the shard.
+/// Waits until node `to` leads the shard, and returns the survey that shows it.
 async fn wait_for_leadership(
     node: &Node,
     shard: ShardId,
     to: NodeId,
     deadline: Instant,
-) -> Result<(), TransferError> {
+) -> Result<ShardHealth, TransferError> {
+    let number = usize::from(shard.0);
+    let known_leader = || {
+        let table = node.metadata().table().read();
+        let ownership = node.queue_leaders(&table);
+        ownership.shard_leaders().nth(number).flatten()
+    };
     loop {
+        // The known leader may already have begun to hand the shard over.
+        if known_leader() == Some(to)
+            && let Some(health) = node.placement().survey_shard(shard).await
+            && health.leader == Some(to)
+        {
+            return Ok(health);
+        }
         {
             let table = node.metadata().table().read();
             let ownership = node.queue_leaders(&table);
-            let number = usize::from(shard.0);
-            if ownership.shard_leaders().nth(number) == Some(Some(to)) {
-                return Ok(());
-            }
             if !table.node(to).is_some_and(|member| member.up) {
                 return Err(TransferError::Down);
             }
