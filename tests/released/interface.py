@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import http.client
 import re
 import subprocess
@@ -13,10 +14,18 @@ from targets import HOST, Api, Target
 METHODS = ("get", "put", "post", "delete", "head", "patch")
 
 
-def interface(target: Target, programs: list[Path], configuration: str) -> set[str]:
-    """All of it, of these programs, of a running cluster, and of the text of a configuration file that names every key."""
-    commands = {line for program in programs for line in command_line(program)}
-    return commands | routes(target.api(1)) | metrics(target.api(1)) | keys(configuration)
+def interface(target: Target, programs: list[Path], checkout: Path) -> set[str]:
+    """All of it, of these programs, of a running cluster, and of a checkout's sample configuration and manual."""
+    commands = {line for program in programs for line in all_commands(program)}
+    sample = (checkout / "cluster-config/node1.toml").read_text()
+    manual = (checkout / "crates/docs/reference/configuration.md").read_text()
+    return commands | routes(target.api(1)) | metrics(target.api(1)) | keys(sample) | documented_keys(manual)
+
+
+@functools.cache
+def all_commands(program: Path) -> frozenset[str]:
+    """Cached, because it starts the program once for each command."""
+    return frozenset(command_line(program))
 
 
 def command_line(program: Path, *words: str) -> Iterator[str]:
@@ -58,6 +67,11 @@ def metrics(api: Api) -> set[str]:
     text = connection.getresponse().read().decode()
     connection.close()
     return {f"metric {name}" for name in re.findall(r"^# TYPE (\S+)", text, re.MULTILINE)}
+
+
+def documented_keys(manual: str) -> set[str]:
+    """Returns the keys in the tables of the configuration reference. The sample configuration has only some of them."""
+    return {f"key {key}" for key in re.findall(r"^\| `([a-z0-9_]+\.[a-z0-9_.]+)`", manual, re.MULTILINE)}
 
 
 def keys(configuration: str) -> set[str]:

@@ -1,7 +1,7 @@
 """Makes the folder of a release: `python tests/released/make.py COMMIT CHECKOUT`.
 
-CHECKOUT is a checkout of that commit with its release binaries (`cargo build --release`). Three nodes are filled, looked at and killed. It takes half a minute,
-and needs what `tests/requirements.txt` names.
+CHECKOUT is a checkout of that commit with its release binaries (`cargo build --release`). Three nodes are filled, looked at, backed up and
+killed. It takes a few minutes, and needs what `tests/requirements.txt` names.
 """
 
 from __future__ import annotations
@@ -14,12 +14,13 @@ from pathlib import Path
 from typing import Any
 
 FOLDER = Path(__file__).parent
-sys.path[:0] = [str(FOLDER.parent / "blackbox")]
+sys.path[:0] = [str(FOLDER.parent / "blackbox"), str(FOLDER.parent / "blackbox/support")]
 
-from interface import interface  # noqa: E402  (they import what lies in that folder)
-from release import NODES, is_balanced, nodes_of, save  # noqa: E402
-from stored import fill, look  # noqa: E402
-from stored_streams import fill_backlogs  # noqa: E402
+import stored_rules  # noqa: E402  (they import what lies in those folders)
+from interface import interface  # noqa: E402
+from release import NODES, is_balanced, nodes_of, restore_backup, save, save_backup  # noqa: E402
+from stored import fill, look, lost, without_history  # noqa: E402
+from stored_streams import fill_backlogs, fill_variants  # noqa: E402
 from targets import eventually  # noqa: E402
 
 
@@ -27,6 +28,14 @@ def look_at_saved(release: Path, server: Path) -> dict[str, Any]:
     """Returns what a release finds in its saved data. It differs from an earlier look, which raised the delivery counts."""
     with tempfile.TemporaryDirectory() as folder, nodes_of(Path(folder), release, release / "data.tar.xz", binary=server) as cluster:
         eventually(lambda: is_balanced(cluster), 60, "all nodes lead equal shares")
+        return look(cluster)
+
+
+def look_at_backup(release: Path, binaries: Path) -> dict[str, Any]:
+    """Returns what a release finds after it has restored its own backup."""
+    with tempfile.TemporaryDirectory() as folder, nodes_of(Path(folder), release, binary=binaries / "warren") as cluster:
+        eventually(lambda: is_balanced(cluster), 60, "all nodes lead equal shares")
+        restore_backup(cluster, release / "backup.tar.xz", binaries / "warrenctl")
         return look(cluster)
 
 
@@ -43,14 +52,19 @@ def main(commit: str, checkout: Path) -> None:
     with tempfile.TemporaryDirectory() as folder:
         with nodes_of(Path(folder), release, binary=binaries / "warren") as cluster:
             fill(cluster)
+            stored_rules.fill(cluster)
+            fill_variants(cluster)
             fill_backlogs(cluster)
             filled = look(cluster)
             programs = [binaries / program for program in ("warren", "warrenctl", "xtask")]
-            lines = interface(cluster, programs, (release / "node1.toml").read_text())
+            lines = interface(cluster, programs, checkout)
+            save_backup(cluster, release / "backup.tar.xz", binaries / "warrenctl")
             cluster.kill(*cluster.all())
             save(cluster, release / "data.tar.xz")
     stored = look_at_saved(release, binaries / "warren")
     assert counts(stored) == counts(filled), "the release has lost messages of its own"
+    missing = lost(without_history(stored), look_at_backup(release, binaries))
+    assert not missing, f"the release does not restore its own backup: {missing}"
     (release / "stored.json").write_text(json.dumps(stored, indent=1, ensure_ascii=False) + "\n")
     (release / "interface.txt").write_text("\n".join(sorted(lines)) + "\n")
 

@@ -1,7 +1,8 @@
 """A release's folder, and three nodes on what is in it.
 
 Each folder has the name of a commit of main. It holds `data.tar.xz`, data folders of three nodes that were killed, `stored.json`, what is in them,
-`interface.txt`, what programs may rely on, and the configuration files `node1.toml` to `node3.toml`. `make.py` makes one.
+`interface.txt`, what programs may rely on, and the configuration files `node1.toml` to `node3.toml`. From 8b40c5b on,
+`backup.tar.xz` is a backup of the same data. `make.py` makes such a folder.
 """
 
 from __future__ import annotations
@@ -13,7 +14,9 @@ from pathlib import Path
 from typing import Iterator
 
 from own import OwnCluster, OwnNode
-from targets import HOST
+from ports import free_ports
+from programs import WARRENCTL, run
+from targets import HOST, eventually
 
 FOLDER = Path(__file__).parent
 NODES = ("node1", "node2", "node3")
@@ -35,6 +38,7 @@ class Configured(OwnCluster):
         for number, other in enumerate(self.nodes):
             for usual, port in ((5672, other.amqp), (15672, other.http), (7671, other.quic)):
                 text = text.replace(f'"{HOST}:{usual + number}"', f'"{HOST}:{port}"')
+        text = re.sub(rf'"{HOST}:555[234]"', lambda _: f'"{HOST}:{free_ports(1)[0]}"', text)  # The stream protocol.
         text = re.sub(r"(?m)^data_dir = .*$", f'data_dir = "{node.folder}/data"', text)
         text = text.replace('"certificates/', f'"{self.authority.folder}/')
         (node.folder / "node.toml").write_text(text)
@@ -45,9 +49,7 @@ def nodes_of(folder: Path, files: Path, data: Path | None = None, binary: Path |
     """Three nodes with these configuration files, on a copy of stored data if there is any; today's, or another binary's."""
     cluster = Configured(folder, files, binary)
     if data:
-        with tarfile.open(data) as archive:
-            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none
-            archive.extractall(folder)
+        unpack(data, folder)
     try:
         cluster.up()
         yield cluster
@@ -55,11 +57,38 @@ def nodes_of(folder: Path, files: Path, data: Path | None = None, binary: Path |
         cluster.down()
 
 
+def unpack(archive: Path, folder: Path) -> None:
+    with tarfile.open(archive) as packed:
+        packed.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian 12's Python has none
+        packed.extractall(folder)
+
+
 def is_balanced(cluster: Configured) -> bool:
     """Returns whether all shards have leaders, nothing moves, and nodes differ by at most one leader."""
     ring = cluster.api(1).get("ring")
     led = [member["shards_owned"] for member in ring["members"]]
     return not ring["moves"] and sum(led) == ring["shards"] and max(led) - min(led) <= 1
+
+
+def save_backup(cluster: Configured, archive: Path, warrenctl: Path) -> None:
+    """Creates and packs a backup of a running cluster."""
+    directory = cluster.folder / "backup"
+    control(cluster, warrenctl, "backup", "create", directory)
+    with tarfile.open(archive, "w:xz") as packed:
+        packed.add(directory, directory.name, filter=anonymous)
+
+
+def restore_backup(cluster: Configured, archive: Path, warrenctl: Path = WARRENCTL) -> None:
+    """Restores a packed backup into an empty cluster, and resumes the shovels, which a restore pauses."""
+    unpack(archive, cluster.folder)
+    control(cluster, warrenctl, "backup", "restore", cluster.folder / "backup", "--yes")
+    api = cluster.api(1)
+    for shovel in eventually(lambda: api.get("shovels"), 30, "the shovels are listed"):
+        api.put("shovels", shovel["vhost"], shovel["name"], "resume")
+
+
+def control(cluster: Configured, warrenctl: Path, *arguments: str | Path) -> None:
+    run(warrenctl, "--url", f"http://{HOST}:{cluster.nodes[0].http}", "--deadline", "60", *arguments)
 
 
 def save(cluster: Configured, archive: Path) -> None:

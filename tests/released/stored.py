@@ -6,13 +6,15 @@ import hashlib
 import random
 from typing import Any, Callable
 
+import stored_level9
 import stored_streams
 from amqp import Channel, Connection, Event
 from targets import Target
 
-# No message has an expiration and no queue expires, so that time changes nothing.
+# Nothing expires within ten years, so that time changes nothing.
 VHOSTS = {"shop": {"description": "what is sold", "tags": "a,b", "default_queue_type": "quorum"}, "büro/süd": {}}
 ALL = {"configure": ".*", "write": ".*", "read": ".*"}
+RABBITMQ_HASH = "kI3GCqW5JLMJa4iX1lo7X4D6XbYqlLgxIs30+P6tENUV2POR"
 SAVED = {"delivery_mode": 2}
 EVERY_PROPERTY = {
     "content_type": "text/plain",
@@ -44,8 +46,9 @@ def fill(target: Target) -> None:
         channel.confirm_select()
         channel.queue_declare("schlüssel ✓")
         assert channel.routed("", "schlüssel ✓", "grüße".encode(), properties=SAVED)
-    if target.view(1)["level"] >= stored_streams.LEVEL:
-        stored_streams.fill(target)
+    for part in (stored_streams, stored_level9):
+        if target.view(1)["level"] >= part.LEVEL:
+            part.fill(target)
 
 
 def define(target: Target) -> None:
@@ -56,6 +59,7 @@ def define(target: Target) -> None:
         api.put("permissions", vhost, "guest", body=ALL)
     # guest may log in from the node's own machine only, and is the one who looks.
     api.put("users", "alice", body={"password": "wonder", "tags": "monitoring"})
+    api.put("users", "moved", body={"password_hash": RABBITMQ_HASH, "hashing_algorithm": "rabbit_password_hashing_sha256", "tags": ""})
     api.put("permissions", "shop", "alice", body={"configure": "^a", "write": "^b|^c$", "read": ".*"})
     api.put("topic-permissions", "shop", "alice", body={"exchange": "amq.topic", "write": r"^x\.", "read": ".*"})
     lost = {"pattern": "^ev", "apply-to": "exchanges", "definition": {"alternate-exchange": "lost"}, "priority": 3}
@@ -139,13 +143,18 @@ def look(target: Target, properties: Callable[[Event], bytes] = raw_properties) 
     # What speaks of the release, not of what is defined.
     kinds = {kind: rows for kind, rows in definitions.items() if isinstance(rows, list)}
     queues = {f"{queue['vhost']}|{queue['name']}": messages(target, queue, properties) | undeliverable(target, queue) for queue in kinds["queues"]}
-    has_streams = any(vhost["name"] == stored_streams.VHOST for vhost in kinds["vhosts"])
-    return {"definitions": kinds, "queues": queues} | ({"streams": stored_streams.look(target)} if has_streams else {})
+    found = {"definitions": kinds, "queues": queues}
+    vhost_of = {queue["name"]: queue["vhost"] for queue in kinds["queues"]}
+    if "events" in vhost_of:
+        found["streams"] = stored_streams.look(target, vhost_of["events"])
+    if stored_level9.TYPED in vhost_of:
+        found |= stored_level9.look(target)
+    return found
 
 
 def messages(target: Target, queue: dict[str, Any], properties: Callable[[Event], bytes]) -> dict[str, Any]:
     """One queue's messages, all of which go back to their places."""
-    if queue["arguments"] == stored_streams.STREAM:
+    if stored_streams.STREAM.items() <= queue["arguments"].items():
         return stored_streams.stream_messages(target, queue)
     count = again = 0
     seen = hashlib.sha256()
@@ -178,6 +187,25 @@ def lost(was: dict[str, Any], now: dict[str, Any]) -> list[str]:
         same = all(queue[part] == other.get(part) for part in ("messages", "sha256", "state") if part in queue)
         if not same or other["redelivered"] < queue["redelivered"]:
             gone.append(f"messages of {name}: {queue} became {other}")
-    if was.get("streams") != now.get("streams"):
-        gone.append(f"{was.get('streams')} became {now.get('streams')}")
+    for part in ("streams", "AMQP 1.0 messages", "held messages"):
+        if was.get(part) != now.get(part):
+            gone.append(f"{part}: {was.get(part)} became {now.get(part)}")
+    for number, change in was.get("routing history", {}).items():
+        other = now.get("routing history", {}).get(number)
+        if not is_within(change, other):
+            gone.append(f"routing history: {change} became {other}")
     return gone
+
+
+def is_within(was: Any, now: Any) -> bool:
+    """Returns whether two JSON values are equal, except for fields that only `now` has."""
+    if isinstance(was, dict) and isinstance(now, dict):
+        return all(key in now and is_within(value, now[key]) for key, value in was.items())
+    if isinstance(was, list) and isinstance(now, list):
+        return len(was) == len(now) and all(map(is_within, was, now))
+    return was == now
+
+
+def without_history(stored: dict[str, Any]) -> dict[str, Any]:
+    """Returns the part of the stored data that a backup contains."""
+    return {part: value for part, value in stored.items() if part != "routing history"}

@@ -11,6 +11,7 @@ from targets import Target, eventually
 LEVEL = 8
 VHOST = "streams"
 STREAM = {"x-queue-type": "stream"}
+PRICE_KEY = "k"
 PERSISTENT = {"delivery_mode": 2}
 #: Enough to exceed a shard's log, so that the oldest messages move to chunk and segment files.
 BACKLOG_MESSAGES = 300
@@ -53,30 +54,45 @@ def fill_backlogs(target: Target) -> None:
                 assert channel.routed("", name, (b"%7d " % number) * (BACKLOG_BODY_BYTES // 8), properties=PERSISTENT, timeout=60)
 
 
+def fill_variants(target: Target) -> None:
+    """Truncates a stream, and adds a super stream and a last-value exchange."""
+    api = target.api(1)
+    api.post("streams", VHOST, "events", "truncate", body={"before": 10})
+    api.put("stream", "super-streams", VHOST, "invoices", body={"partitions": 2})
+    with Connection(target.amqp(1), vhost=VHOST) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        channel.exchange_declare("prices", "x-lvc")
+        for number in range(3):
+            channel.publish_confirmed("prices", PRICE_KEY, b"price %d" % number, properties=PERSISTENT)
+
+
 def stream_messages(target: Target, stream: dict[str, Any]) -> dict[str, Any]:
     """Returns the number and the hash of a stream's messages."""
     count = target.api(1).get("queues", stream["vhost"], stream["name"])["messages"]
     seen = hashlib.sha256()
     with Connection(target.amqp(1), vhost=stream["vhost"]) as connection:
         channel = connection.channel()
-        channel.qos(count)
+        channel.qos(max(count, 1))
         channel.consume(stream["name"], arguments={"x-stream-offset": "first"})
         for message in channel.deliveries(count, timeout=60):
             seen.update(message.header_raw + message.body)
     return {"messages": count, "redelivered": 0, "sha256": seen.hexdigest()}
 
 
-def look(target: Target) -> dict[str, Any]:
-    """Returns the state that neither the definitions nor the messages show."""
+def look(target: Target, vhost: str) -> dict[str, Any]:
+    """Returns the state that neither the definitions nor the messages show. Release 8b40c5b has it in the default virtual host."""
     api = target.api(1)
-    with Connection(target.amqp(1), vhost=VHOST) as connection:
+    with Connection(target.amqp(1), vhost=vhost) as connection:
         channel = connection.channel()
         queue = channel.queue_declare("", durable=False, exclusive=True).queue
         channel.queue_bind(queue, "news", "key")
+        if any(exchange["name"] == "prices" for exchange in api.get("exchanges", vhost)):
+            channel.queue_bind(queue, "prices", PRICE_KEY)
         history = [body.decode() for body in channel.bodies(queue)]
-    eventually(lambda: [shovel["state"] for shovel in api.get("shovels", VHOST)] == ["running"], 30, "the shovel runs")
+    eventually(lambda: [shovel["state"] for shovel in api.get("shovels", vhost)] == ["running"], 30, "the shovel runs")
     return {
         "history": history,
-        "offsets": api.get("stream", VHOST, "events", "tracking")["offsets"],
-        "deduplication keys": api.get("queues", VHOST, "once")["deduplication_keys"],
+        "offsets": api.get("stream", vhost, "events", "tracking")["offsets"],
+        "deduplication keys": api.get("queues", vhost, "once")["deduplication_keys"],
     }

@@ -1,4 +1,4 @@
-"""The promises of each release: a later one opens whole what it stored, starts with its configuration files, and has everything that programs use of it."""
+"""The promises of each release: a later one opens whole what it stored, restores its backup, starts with its configuration files, and has everything that programs use of it."""
 
 from __future__ import annotations
 
@@ -10,11 +10,12 @@ from typing import Iterator
 import pytest
 
 from interface import interface
-from release import FOLDER, NODES, Configured, is_balanced, nodes_of
-from stored import look, lost
+from release import FOLDER, Configured, is_balanced, nodes_of, restore_backup
+from stored import look, lost, without_history
 from targets import REPOSITORY, eventually
 
 RELEASES = sorted(path.parent.name for path in FOLDER.glob("*/stored.json"))
+BACKUPS = sorted(FOLDER.glob("*/backup.tar.xz"))
 
 
 @pytest.fixture(scope="module", params=RELEASES)
@@ -31,7 +32,7 @@ def cluster(release: Path, tmp_path_factory: pytest.TempPathFactory) -> Iterator
 
 
 def test_there_is_a_release() -> None:
-    assert RELEASES
+    assert RELEASES and BACKUPS
 
 
 def test_what_it_stored_opens_whole(release: Path, cluster: Configured) -> None:
@@ -44,6 +45,14 @@ def test_what_it_stored_opens_whole(release: Path, cluster: Configured) -> None:
 def test_what_programs_use_is_there(release: Path, cluster: Configured) -> None:
     binaries = [Path(os.environ.get(variable, REPOSITORY / "target/release" / name)) for variable, name in
                 (("WARREN_BIN", "warren"), ("WARRENCTL", "warrenctl"), ("WARREN_XTASK", "xtask"))]
-    configuration = (REPOSITORY / "cluster-config" / f"{NODES[0]}.toml").read_text()
     released = set((release / "interface.txt").read_text().splitlines())
-    assert released and sorted(released - interface(cluster, binaries, configuration)) == []
+    assert released and sorted(released - interface(cluster, binaries, REPOSITORY)) == []
+
+
+@pytest.mark.parametrize("backup", BACKUPS, ids=lambda path: path.parent.name)
+def test_backup_is_restored_whole(backup: Path, tmp_path: Path) -> None:
+    stored = json.loads((backup.parent / "stored.json").read_text())
+    with nodes_of(tmp_path, backup.parent) as cluster:
+        eventually(lambda: is_balanced(cluster), 60, "all nodes lead equal shares")
+        restore_backup(cluster, backup)
+        assert lost(without_history(stored), look(cluster)) == []

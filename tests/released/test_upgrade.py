@@ -1,6 +1,8 @@
 """A32: nodes of an earlier release are upgraded one after the other, under load, and nothing that they had stored is lost.
 
 While releases are mixed, what is new is refused and an old node can start again. After the last upgrade it works.
+
+Every test that needs the server of an earlier release belongs in this file, which only the full tier runs.
 """
 
 from __future__ import annotations
@@ -11,9 +13,13 @@ from pathlib import Path
 import pytest
 
 from amqp import ChannelClosed, Connection, refused
+from groups import BY_HEADER, GroupedQueue
+from launcher import TIMEOUT_S, Cluster
 from load import Consumer, Producer, accounts, drained
 from own import OwnCluster
+from programs import WARREN, warrenctl
 from release import FOLDER, is_balanced, nodes_of
+from skips import not_applicable
 from stored import fill, look, lost, properties_without_counts
 from targets import ApiError, Target, eventually
 
@@ -27,6 +33,16 @@ DELAYS = 3
 #: The level from which a leader lists and cancels delayed messages.
 DELAYED_BROWSING = 9
 DELAYED = {"exchange": "later", "type": "x-delayed-message", "durable": True, "arguments": {"x-delayed-type": "fanout"}}
+
+
+def released_server(commit: str) -> Path:
+    """Returns a release's server from the folder `WARREN_RELEASED`, or skips the test."""
+    if FOLDER / commit not in RELEASES:
+        not_applicable(f"WARREN_UPGRADE_FROM does not name {commit}")
+    server = Path(os.environ.get("WARREN_RELEASED", "")) / commit
+    if not server.is_file():
+        pytest.skip(f"there is no server of {commit}: `cargo xtask test upgrades` builds it from the git history")
+    return server
 
 
 def append(cluster: Target, body: bytes) -> None:
@@ -79,10 +95,8 @@ def delays_work(cluster: Target, number: int) -> None:
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
 def test_nodes_are_upgraded_one_after_the_other(release: Path, tmp_path: Path) -> None:
-    """`WARREN_RELEASED` names the folder with each release's server, which `cargo xtask test released` builds."""
-    server = Path(os.environ.get("WARREN_RELEASED", "")) / release.name
-    if not server.is_file():
-        pytest.skip(f"there is no server of {release.name}: run through `cargo xtask test released`")
+    """A release with the current feature level has nothing to refuse, and the level stays."""
+    server = released_server(release.name)
     with nodes_of(tmp_path, release, binary=server) as cluster:
         fill(cluster)
         # A quorum queue ignores the priority of requeued messages, so the first read changes their order.
@@ -128,3 +142,93 @@ def test_nodes_are_upgraded_one_after_the_other(release: Path, tmp_path: Path) -
             for queue in ("load", *BACKLOGS):
                 channel.queue_delete(queue)
         assert lost(stored, look(cluster, properties_without_counts)) == []
+
+
+EXCHANGE = {"x-hash-on": "order", "x-delayed-exchange": True, "x-alternate-exchange": "amq.fanout", "x-message-deduplication": True}
+QUEUE = {"x-message-deduplication": True, "x-deduplication-header": "order"}
+
+
+def spread(cluster: Cluster, node: int, exchange: str, arguments: dict[str, object]) -> list[int]:
+    """Declares a hash exchange with two queues, and returns how many of 20 messages are ready in each."""
+    with Connection(cluster.amqp(node)) as connection:
+        channel = connection.channel()
+        channel.confirm_select()
+        channel.exchange_declare(exchange, "x-consistent-hash", arguments=arguments)
+        for queue in "ab":
+            channel.queue_declare(queue, arguments=QUEUE)
+            channel.queue_bind(queue, exchange, "1")
+        channel.confirms([channel.publish(exchange, f"key{number}", headers={"order": 1, "x-delay": 3_600_000}) for number in range(20)], timeout=60)
+        return [channel.queue_purge(queue).message_count for queue in "ab"]
+
+
+def test_stored_objects_behave_as_before(tmp_path: Path) -> None:
+    """Arguments that a release stored without effect stay without effect during and after an upgrade."""
+    server = released_server("af6a8a1")
+    cluster = Cluster(tmp_path, shards=3)
+    for member in cluster.nodes:
+        member.binary = server
+    with cluster:
+        cluster.settle()
+        before = spread(cluster, 1, "old", EXCHANGE)
+        assert sum(before) == 20 and all(before)
+        for upgraded in cluster.all():
+            # A killed node replays the declarations from its log.
+            cluster.kill(upgraded)
+            cluster.nodes[upgraded - 1].binary = WARREN
+            cluster.start(upgraded)
+            cluster.settle()
+            for node in cluster.all():
+                assert spread(cluster, node, "old", EXCHANGE) == before
+                assert sorted(spread(cluster, node, "new", {"x-hash-on": "order"})) == [0, 20]
+            eventually(lambda: warrenctl(cluster.nodes[0], "routing", "diff"), 30, "the routing tables are identical")
+        ignored = [finding["summary"].split("'")[1] for finding in cluster.api(1).get("doctor")["findings"] if finding["check"] == "argument-ignored"]
+        assert sorted(ignored) == sorted([*EXCHANGE, "x-deduplication-header"])
+
+
+QUEUES = {"valid": BY_HEADER, "invalid": {"x-group-by": "account"}, "number": {"x-group-by": 7}, "priority": BY_HEADER | {"x-max-priority": 5}}
+STREAM = BY_HEADER | {"x-queue-type": "stream"}
+BODIES = ["a1", "a2", "b1"]
+
+
+def deliverable(cluster: Cluster, node: int) -> dict[str, list[str]]:
+    """Declares the queues again, as their application would, and returns what each delivers without an acknowledgement."""
+    with Connection(cluster.amqp(node), timeout=TIMEOUT_S) as connection:
+        for name, arguments in (QUEUES | {"stream": STREAM}).items():
+            connection.channel().queue_declare(name, arguments=arguments)
+        return {name: GroupedQueue(connection, name=name).get_all() for name in QUEUES}
+
+
+def check_refusals(cluster: Cluster) -> None:
+    with Connection(cluster.amqp(1), timeout=TIMEOUT_S) as connection:
+        refused(connection, 406, "queue.declare", queue="new", durable=True, arguments=BY_HEADER)
+    with pytest.raises(ApiError):
+        cluster.api(1).put("policies", "/", "new", body={"pattern": "^new$", "definition": {"group-by": "routing-key"}})
+    for command in "groups", "await-settled":
+        assert "newer release" in warrenctl(cluster.nodes[0], "queue", command, "valid", status=69).stderr
+
+
+def test_valid_argument_takes_effect_after_the_upgrade(tmp_path: Path) -> None:
+    """Queues that a release stored with `x-group-by`, which it ignored, work during and after an upgrade."""
+    server = released_server("af6a8a1")
+    cluster, ungrouped = Cluster(tmp_path, shards=3), dict.fromkeys(QUEUES, BODIES)
+    for member in cluster.nodes:
+        member.binary = server
+    with cluster:
+        cluster.settle()
+        assert not any(deliverable(cluster, 1).values())
+        with Connection(cluster.amqp(1), timeout=TIMEOUT_S) as connection:
+            for name in QUEUES:
+                GroupedQueue(connection, name=name).send(*BODIES)
+        for upgraded in cluster.all():
+            for node in cluster.all():
+                assert deliverable(cluster, node) == ungrouped
+            # A killed node replays the declarations from its log.
+            cluster.kill(upgraded)
+            cluster.nodes[upgraded - 1].binary = WARREN
+            cluster.start(upgraded)
+            cluster.settle()
+            if upgraded == 1:
+                check_refusals(cluster)
+            eventually(lambda: warrenctl(cluster.nodes[0], "routing", "diff"), 30, "the routing tables are identical")
+        eventually(lambda: "groups_blocked" in cluster.api(1).get("queues", "/", "valid"), TIMEOUT_S, "the queue is grouped")
+        assert deliverable(cluster, 1) == ungrouped | {"valid": ["a1", "b1"]}
