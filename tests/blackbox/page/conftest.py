@@ -39,7 +39,8 @@ def vhost(api: Api) -> Iterator[str]:
 @pytest.fixture(scope="package")
 def chromium() -> Iterator[Browser]:
     program = shutil.which("chromium")
-    assert program, "chromium is not on the path: run through `cargo xtask test blackbox`"
+    if not program:
+        pytest.skip("Chromium is not installed")
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=program, args=["--disable-gpu", "--disable-quic"])
         yield browser
