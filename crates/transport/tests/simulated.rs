@@ -6,10 +6,14 @@ mod common;
 use common::{Ca, RecordingHandler, text};
 use std::{
     net::{IpAddr, Ipv4Addr},
-    sync::{Arc, OnceLock},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU32, Ordering},
+    },
     time::Duration,
 };
 use tokio::time::{Instant, sleep};
+use turmoil::net::UdpSocket;
 use warren_transport::{
     Config, Frame, Hello, Incarnation, NodeId, PeerAddress, RequestError, ShardThreads, SimNetwork,
     StripeBuffer, Tls, TrafficClass, Transport,
@@ -154,7 +158,7 @@ fn crashed_node_reconnects_after_restart() {
     let starts = Arc::new(std::sync::atomic::AtomicU64::new(0));
     sim.host("a", move || {
         let tls = tls_a.clone();
-        let incarnation = starts.fetch_add(1, std::sync::atomic::Ordering::Relaxed) + 1;
+        let incarnation = starts.fetch_add(1, Ordering::Relaxed) + 1;
         async move {
             let _transport = Transport::start(
                 config(tls, "a", 1, incarnation),
@@ -342,4 +346,67 @@ fn sizes_of_stripe_buffers_are_reported_until_they_are_empty() {
     let sizes = |buffer, peak: usize| [(buffer, peak << 20), (buffer, 0)];
     assert_eq!(received, sizes(StripeBuffer::Reordered, 2));
     assert_eq!(sent, sizes(StripeBuffer::Retained, 8));
+}
+
+/// Receives numbered datagrams, and counts those that QUIC's default threshold of three packets
+/// would declare lost.
+async fn count_overtaken(socket: UdpSocket, overtaken: &AtomicU32) -> turmoil::Result {
+    let (mut bytes, mut newest) = ([0; 4], 0);
+    loop {
+        socket.recv_from(&mut bytes).await?;
+        let number = u32::from_be_bytes(bytes);
+        overtaken.fetch_add(u32::from(number + 3 <= newest), Ordering::Relaxed);
+        newest = number.max(newest);
+    }
+}
+
+/// False losses would keep the congestion window at its minimum, and starve the link.
+#[test]
+fn packets_reordered_by_jitter_are_rarely_declared_lost() {
+    const PACKETS: u32 = 2_000;
+    const PROBE: (IpAddr, u16) = (IpAddr::V4(Ipv4Addr::UNSPECIFIED), 9_000);
+    let ca = Ca::new();
+    let (tls_a, tls_b) = (ca.tls("a"), ca.tls("b"));
+    let mut sim = turmoil::Builder::new()
+        .rng_seed(13)
+        .min_message_latency(Duration::from_millis(2))
+        .max_message_latency(Duration::from_millis(12))
+        .udp_capacity(4_096)
+        .simulation_duration(LONG_TIMEOUT * 2)
+        .build();
+    let received = Arc::new(RecordingHandler::default());
+    let overtaken = Arc::new(AtomicU32::new(0));
+    let (log_a, overtaken_a) = (received.clone(), overtaken.clone());
+    sim.host("a", move || {
+        let (tls, log, overtaken) = (tls_a.clone(), log_a.clone(), overtaken_a.clone());
+        async move {
+            let _transport =
+                Transport::start(config(tls, "a", 1, 1), Arc::new(SimNetwork), log).await?;
+            count_overtaken(UdpSocket::bind(PROBE).await?, &overtaken).await
+        }
+    });
+    sim.client("b", async move {
+        let log = Arc::new(RecordingHandler::default());
+        let transport =
+            Transport::start(config(tls_b, "b", 2, 1), Arc::new(SimNetwork), log.clone()).await?;
+        until("the link is up", || log.ups() == 1).await;
+        // Plain datagrams at the same pace show how much the network reorders.
+        let probe = UdpSocket::bind(PROBE).await?;
+        for number in 0..PACKETS {
+            (transport.send(NodeId(1), TrafficClass::Publish, text("x"))).unwrap();
+            probe.send_to(&number.to_be_bytes(), ("a", PROBE.1)).await?;
+            sleep(Duration::from_millis(1)).await;
+        }
+        let have_arrived = || received.messages().len() == PACKETS as usize;
+        until("all messages have arrived", have_arrived).await;
+        let overtaken = overtaken.load(Ordering::Relaxed);
+        assert!(overtaken > PACKETS / 20, "{overtaken} were overtaken");
+        let lost = transport.links()[0].lost_packets;
+        assert!(
+            lost < u64::from(overtaken),
+            "{lost} were declared lost, and {overtaken} were overtaken"
+        );
+        Ok(())
+    });
+    sim.run().unwrap();
 }

@@ -3,9 +3,11 @@
 
 use std::time::Duration;
 
-use warren_model::Command;
+use warren_model::{Command, NodeId};
+use warren_transport::Hello;
 
 use super::cluster::{MetadataCluster, TIMEOUT, declare_ok, eventually, has_queue, seeds};
+use super::net::hello;
 
 #[tokio::test(start_paused = true)]
 async fn bootstrap_waits_for_all_configured_nodes() {
@@ -176,7 +178,7 @@ async fn peer_from_other_cluster_is_refused() {
     world.start("a").await;
     world.start("b").await;
     world.all_routable().await;
-    let stranger = warren_transport::Hello {
+    let stranger = Hello {
         cluster: world.at("b").status().cluster,
         node: world.id("b"),
         name: "b".into(),
@@ -187,13 +189,13 @@ async fn peer_from_other_cluster_is_refused() {
     };
     let refusal = world.at("a").admit(&stranger).unwrap_err().to_string();
     assert!(refusal.contains("belongs to cluster"), "{refusal}");
-    let same_cluster = warren_transport::Hello {
+    let same_cluster = Hello {
         cluster: world.at("a").status().cluster,
         ..stranger.clone()
     };
     assert_eq!(world.at("a").admit(&same_cluster), Ok(()));
     assert_eq!(
-        world.at("a").admit(&warren_transport::Hello {
+        world.at("a").admit(&Hello {
             cluster: None,
             ..stranger
         }),
@@ -222,4 +224,66 @@ async fn at_most_five_nodes_vote() {
         assert!(metadata.may_route() && has_queue(metadata, "q"), "{name}");
     }
     world.assert_equal().await;
+}
+
+/// A replacement that has received only the start of the log holds the same entries as its
+/// predecessor did, so the predecessor's disk stands in for that state.
+#[tokio::test(start_paused = true)]
+async fn replacement_with_start_of_log_joins_although_its_table_lists_predecessor_as_up() {
+    let names = ["a", "b", "c"];
+    let mut world = MetadataCluster::cluster(&names).await;
+    let leader = world.leader().await;
+    let name = if leader == "c" { "b" } else { "c" };
+    let predecessor = world.id(name);
+    let sees_predecessor_up = |world: &MetadataCluster, at: &str| {
+        let table = world.at(at).table().read();
+        table.node(predecessor).is_some_and(|record| record.up)
+    };
+    world.kill(name).await;
+    eventually("the predecessor is marked down", || {
+        (!sees_predecessor_up(&world, &leader)).then_some(())
+    })
+    .await;
+    declare_ok(world.at(&leader), "q").await;
+
+    let start_of_log = world.nodes[name].disk.clone();
+    world.create(name, 13, &seeds(&names));
+    world.nodes.get_mut(name).unwrap().disk = start_of_log;
+    world.start(name).await;
+    assert!(sees_predecessor_up(&world, name));
+    let members = world.at(&leader).status().members;
+    assert!(members.iter().all(|member| member.node != NodeId(13)));
+
+    assert!(world.at(name).wait_routable(TIMEOUT).await);
+    assert!(has_queue(world.at(name), "q"));
+}
+
+/// The first `NodeUp` also syncs the table, so the power fails before that entry is applied.
+#[tokio::test(start_paused = true)]
+async fn node_that_loses_power_just_after_bootstrap_refuses_other_clusters() {
+    /// Longer than a sync of the table, and a quarter of the round trip that a `NodeUp` needs.
+    const LATENCY: Duration = Duration::from_millis(5);
+    let (mut world, names) = (MetadataCluster::new(), ["a", "b", "c"]);
+    for (name, id) in names.into_iter().zip(1..) {
+        world.create(name, id, &seeds(&names));
+        world.net.set_extra_latency(NodeId(id), LATENCY);
+        world.start(name).await;
+    }
+    let (first, cluster) = eventually("a node has the cluster id", || {
+        let mut running = world.running();
+        running.find_map(|(name, metadata)| Some((name.clone(), metadata.status().cluster?)))
+    })
+    .await;
+    tokio::time::sleep(LATENCY).await;
+    assert_eq!(world.at(&first).table().read().nodes().count(), 0);
+    world.power_off(&first).await;
+    world.isolate(&first);
+
+    world.start(&first).await;
+    let peer_of = |cluster| Hello {
+        cluster: Some(cluster),
+        ..hello(NodeId(9), "d")
+    };
+    assert_eq!(world.at(&first).admit(&peer_of(cluster)), Ok(()));
+    assert!(world.at(&first).admit(&peer_of(cluster ^ 1)).is_err());
 }

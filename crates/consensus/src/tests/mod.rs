@@ -4,6 +4,7 @@
 mod bootstrap;
 mod changes;
 pub(crate) mod cluster;
+mod damage;
 mod disk_space;
 mod failover;
 mod integrity;

@@ -2,13 +2,19 @@
 
 use std::time::Duration;
 
+use tokio::sync::oneshot;
 use tokio::time::Instant;
-use warren_model::Command;
+use warren_model::{Command, ShardId};
 use warren_storage::Storage;
 use warren_storage::memory::Disk;
+use warren_transport::{Frame, TrafficClass};
 
 use super::cluster::{MetadataCluster, TIMEOUT, declare_ok, eventually, has_queue, seeds};
 use crate::RollbackStatus;
+use crate::raft::log::{RaftLog, group_of};
+use crate::raft::messages::{Reply, Request};
+use crate::raft::wire::ReplySender;
+use crate::raft::{LogId, Member, sole_membership};
 
 /// Time after which the peers know a generation that covers all earlier writes.
 const GENERATION_REPORTED: Duration = Duration::from_millis(1200);
@@ -392,4 +398,35 @@ async fn flagged_backup_does_not_await_forgotten_node() {
     .await;
     world.restore_flagged("a", copy).await;
     world.wait_participating("a").await;
+}
+
+/// After a power loss, the stored table can be older than the shards' logs. A restored peer that is
+/// told of no shard would vote for replicas that lack committed entries.
+#[tokio::test(start_paused = true)]
+async fn node_whose_table_has_no_shards_reports_positions_of_its_shard_logs() {
+    let mut world = MetadataCluster::new();
+    world.create("a", 1, &seeds(&NAMES));
+    world.create("b", 2, &seeds(&NAMES));
+    let (node, group) = (world.id("a"), group_of(ShardId(3)));
+    let storage = world.nodes["a"].disk.open();
+    let log = RaftLog::open_offline(storage.log(), group).unwrap();
+    let last = LogId::new(log.begin_term(node, None).await.unwrap(), 0);
+    let membership = sole_membership(node, Member::default()).unwrap();
+    log.append_membership(last, membership).await.unwrap();
+    world.start("a").await;
+
+    let (reply_tx, reply_rx) = oneshot::channel();
+    world.at("a").serve(
+        world.id("b"),
+        TrafficClass::Control,
+        Frame::from_head(Request::Positions.encode().unwrap()),
+        ReplySender::Call(Box::new(move |frame: Frame| drop(reply_tx.send(frame)))),
+    );
+    let reply = Reply::decode(&reply_rx.await.unwrap().head).unwrap();
+    assert_eq!(world.at("a").status().cluster, None);
+    let Reply::Positions(positions, _) = reply else {
+        panic!("{reply:?}");
+    };
+    let reported = (positions.into_iter()).map(|(group, position)| (group, position.last()));
+    assert_eq!(Vec::from_iter(reported), [(group, Some(last))]);
 }

@@ -278,3 +278,47 @@ async fn refilled_replica_does_not_lead_on_old_membership() {
         assert_eq!(world.converged(&[1, 2, 3]).await.len(), 41);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn change_that_waits_for_absent_replica_ends_when_cancelled_or_superseded() {
+    for is_superseded in [false, true] {
+        let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
+        let (leader, _) = world.leader().await;
+        let shards = world.at(leader).clone();
+        let change =
+            tokio::spawn(async move { shards.set_replicas(SHARD, ids(&[1, 2, 3, 9])).await });
+        eventually("the absent replica is a learner", || {
+            let status = world.at(leader).status(SHARD)?;
+            (status.learners == ids(&[9]) && !status.changing).then_some(())
+        })
+        .await;
+        assert!(!change.is_finished());
+
+        if is_superseded {
+            let next = world.at(leader).set_replicas(SHARD, ids(&[1, 2, 3]));
+            next.await.unwrap();
+        } else {
+            world.at(leader).cancel_change(SHARD);
+        }
+        let cancelled = ChangeError::Cancelled { shard: SHARD };
+        assert_eq!(change.await.unwrap(), Err(cancelled));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn change_does_not_wait_for_voter_that_is_down() {
+    let mut world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
+    let (leader, _) = world.leader().await;
+    let down = leader % 3 + 1;
+    world.power_off(down).await;
+    world.propose("missed").await;
+    let status = world.at(leader).status(SHARD).unwrap();
+    let mut replicas = status.replicas.iter();
+    let voter = replicas.find(|replica| replica.node == NodeId(down));
+    assert!(voter.unwrap().matched < status.last_log, "{status:?}");
+
+    world.start(4, None).await;
+    let change = world.at(leader).set_replicas(SHARD, ids(&[1, 2, 3, 4]));
+    change.await.unwrap();
+    wait_for_voters(&world, leader, &[1, 2, 3, 4]).await;
+}

@@ -3,14 +3,17 @@
 
 use super::*;
 use crate::cluster::directory::leaders::{AnnouncedLeader, ReattachGuard};
+use crate::cluster::messaging::CUT_OFF_REASON;
 use crate::cluster::wire::{QueueRequest, QueueRequestKind, ToQueueLeader};
 use crate::connection::driver::output::WRITE_HIGH;
 use crate::node::Node;
-use crate::testing::{TestClient, start};
+use crate::testing::{TEST_TIMEOUT, TestClient, start};
 use crate::worker::WorkerMessage;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
-use warren_model::{QueueRef, SessionId};
-use warren_protocol::{ConnectionClose, QueuePurge};
+use warren_client::Event;
+use warren_model::{Command, Incarnation, NodeId, QueueRef, SessionId};
+use warren_protocol::{BasicGet, ConnectionClose, Method, QueuePurge};
 
 /// Well below the time that a new leader waits for linked nodes.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -38,6 +41,64 @@ async fn wait_until_stalled(node: &Arc<Node>) {
         last = now;
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
+}
+
+/// Waits until the queue has these numbers of ready and unacked messages.
+async fn wait_for_counts(node: &Node, ready: u64, unacked: u64) {
+    let until = Instant::now() + TEST_TIMEOUT;
+    loop {
+        let queues = node.admin.local_queue_counts().await;
+        let counts = (queues.values()).map(|(counts, _)| (counts.ready, counts.unacked));
+        let counts = Vec::from_iter(counts);
+        if counts == [(ready, unacked)] {
+            return;
+        }
+        assert!(
+            Instant::now() < until,
+            "{counts:?} instead of {ready} ready and {unacked} unacked"
+        );
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Sends the leader of `q` the first get of the first session of `origin`.
+fn send_first_get_of(node: &Node, origin: NodeId, incarnation: Incarnation) {
+    let (id, location) = {
+        let table = node.cluster.metadata().table().read();
+        let queue = table.queue("/", "q").unwrap();
+        (queue.id, queue.place)
+    };
+    let request = ToQueueLeader::Request(QueueRequest {
+        session: SessionId {
+            node: origin,
+            incarnation,
+            number: 1,
+        },
+        id: 1,
+        queue: id,
+        kind: QueueRequestKind::Get {
+            consumer: 1,
+            no_ack: false,
+        },
+    });
+    let worker = node.cluster.worker_for_queue(QueueRef { id, location });
+    let sent = node.messenger.send_to_worker(worker.unwrap(), request);
+    assert_eq!(sent, Ok(()));
+}
+
+/// Sends a `basic.get` for `q` whose message stays unacked.
+async fn send_get(client: &mut TestClient) {
+    let (queue, no_ack) = ("q".into(), false);
+    client.send(1, BasicGet { queue, no_ack }).await;
+}
+
+/// Reads a `basic.get-ok`, and returns the number of its message.
+async fn read_get_ok(client: &mut TestClient) -> u32 {
+    let event = client.next_event().await;
+    let Some(Ok(Event::GetOk(delivery))) = &event else {
+        panic!("{event:?} instead of basic.get-ok");
+    };
+    u32::from_be_bytes(*delivery.message.body.first_chunk().unwrap())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -144,9 +205,7 @@ async fn publish_queued_behind_get_is_sent_without_further_input() {
     other.consume("other").await;
     client.publish("q", 1).await;
     let (queue, no_ack) = ("q".into(), true);
-    client
-        .send(1, warren_protocol::BasicGet { queue, no_ack })
-        .await;
+    client.send(1, BasicGet { queue, no_ack }).await;
     client.publish("other", 1).await;
     assert_eq!(other.delivered(1).await, [0]);
 }
@@ -158,39 +217,89 @@ async fn duplicate_get_response_is_requeued() {
     client.declare("q").await;
     client.publish("q", 2).await;
     assert!(client.get("q").await);
-    let (id, place) = {
-        let table = node.cluster.metadata().table().read();
-        let queue = table.queue("/", "q").unwrap();
-        (queue.id, queue.place)
-    };
     // Repeat the request of the first session's first getter.
-    let request = QueueRequest {
-        session: SessionId {
-            node: node.cluster.id(),
-            incarnation: node.cluster.incarnation(),
-            number: 1,
-        },
-        id: 1,
-        queue: id,
-        kind: QueueRequestKind::Get {
-            consumer: 1,
-            no_ack: false,
-        },
-    };
-    let worker = node
-        .cluster
-        .worker_for_queue(QueueRef {
-            id,
-            location: place,
-        })
-        .unwrap();
-    assert!(
-        node.messenger
-            .send_to_worker(worker, ToQueueLeader::Request(request))
-            .is_ok()
-    );
+    send_first_get_of(&node, node.cluster.id(), node.cluster.incarnation());
     let is_back = async { while !client.get("q").await {} };
     timeout(SHORT_TIMEOUT, is_back)
         .await
         .expect("the second message should be requeued");
+}
+
+/// The leader requeues all messages of a getter that sends a get before it has reattached. An ack
+/// that is resent afterwards would remove a message that has just been delivered again.
+#[tokio::test]
+async fn get_after_link_loss_waits_until_its_getter_has_reattached() {
+    let node = start().await;
+    let mut client = TestClient::open(&node).await;
+    client.declare("q").await;
+    client.publish("q", 2).await;
+    send_get(&mut client).await;
+    assert_eq!(read_get_ok(&mut client).await, 0);
+
+    let me = node.cluster.id();
+    node.workers.broadcast(|| WorkerMessage::PeerGone(me, None));
+    (node.messenger).broadcast_to_sessions(|| InboxMessage::NodeLost(me));
+    // The session reports its status only after it has handled the loss of the link.
+    let described = (node.registry).describe(0, 9, ConnectionDetail::default(), TEST_TIMEOUT);
+    assert!(described.await[0].live.is_some());
+    // Frames are read in order, so the reply on channel 2 shows that the get is pending.
+    send_get(&mut client).await;
+    client.send(2, Method::ChannelOpen).await;
+    let reply = client.next_event().await.unwrap().unwrap();
+    assert_eq!(reply.name(), "channel.open-ok");
+
+    let (shard, term) = node.cluster.leaders().led_by(me)[0];
+    (node.messenger).notify_sessions_of_leader(&Arc::new(ReattachGuard {
+        cluster: Arc::downgrade(&node.cluster),
+        shard,
+        leader: AnnouncedLeader { term, node: me },
+    }));
+    assert_eq!(read_get_ok(&mut client).await, 1);
+    wait_for_counts(&node, 0, 2).await;
+}
+
+#[tokio::test]
+async fn remote_session_that_ends_after_the_leaders_reset_loses_its_messages() {
+    let node = start().await;
+    let mut client = TestClient::open(&node).await;
+    client.declare("q").await;
+    client.publish("q", 2).await;
+    send_get(&mut client).await;
+    assert_eq!(read_get_ok(&mut client).await, 0);
+    let (peer, incarnation) = (NodeId(node.cluster.id().0 ^ 1), Incarnation(1));
+    send_first_get_of(&node, peer, incarnation);
+    wait_for_counts(&node, 0, 2).await;
+
+    // The reset ends only the local session.
+    (node.workers).broadcast(|| WorkerMessage::Reset(node.cluster.incarnation()));
+    wait_for_counts(&node, 1, 1).await;
+    (node.workers).broadcast(|| WorkerMessage::PeerGone(peer, Some(incarnation)));
+    wait_for_counts(&node, 2, 0).await;
+}
+
+#[tokio::test]
+async fn session_that_opens_during_a_reset_is_closed() {
+    let node = start().await;
+    let ended = node.cluster.incarnation();
+    // The reset waits for this session, which ignores its close.
+    let (inbox, mut lingering) = mpsc::unbounded_channel();
+    node.messenger.register_session(inbox);
+    let down = Command::NodeDown {
+        node: node.cluster.id(),
+        incarnation: ended,
+    };
+    drop(node.cluster.metadata().propose(down, TEST_TIMEOUT));
+    let is_closed =
+        async { while !matches!(lingering.recv().await, Some(InboxMessage::Close(_))) {} };
+    timeout(TEST_TIMEOUT, is_closed)
+        .await
+        .expect("the reset should begin");
+
+    let (inbox, mut messages) = mpsc::unbounded_channel();
+    assert_eq!(node.messenger.register_session(inbox).incarnation, ended);
+    let first = messages.try_recv();
+    assert!(
+        matches!(&first, Ok(InboxMessage::Close(reason)) if reason == CUT_OFF_REASON),
+        "{first:?}"
+    );
 }

@@ -1,6 +1,6 @@
 //! Tests of a shard leader's guarantees for batches, consumers and deletions across leader changes.
 
-use super::harness::{NODE, QUEUE, Rig, SESSION};
+use super::harness::{GETTER, NODE, QUEUE, Rig, SESSION};
 use crate::format::entry::{EntryOp, EntryReader};
 use crate::leader::{DeletionReason, QueueLeader};
 use crate::protocol::link::encode_modification;
@@ -488,4 +488,46 @@ fn ack_takes_effect_despite_claim_by_earlier_consumer() {
     rig.consume(3, 0, 0);
     rig.release(1);
     assert_eq!(rig.delivered(), []);
+}
+
+/// The session ended while its link was down, so the leader never received its end.
+#[test]
+fn consumer_that_does_not_reattach_over_new_link_loses_its_messages() {
+    let counts = |rig: &mut Rig| {
+        let (counts, _) = rig.stats();
+        (counts.ready, counts.unacked)
+    };
+    let mut rig = with_messages(1);
+    rig.consume(1, 0, 0);
+    assert_eq!(rig.delivered(), [(1, 1)]);
+    rig.act(|leader, step| leader.link_lost(NODE, step));
+    assert_eq!(counts(&mut rig), (0, 1), "the message outlasts the link");
+
+    rig.act(|leader, step| leader.node_reattached(NODE, step));
+    rig.publish([plain(2)]);
+    assert_eq!(rig.delivered(), []);
+    assert_eq!(rig.ready(), [1, 2]);
+}
+
+/// The session passes the message to its client only once the settlement is applied.
+#[test]
+fn no_ack_get_keeps_its_message_until_the_settlement_is_applied() {
+    let mut rig = with_messages(1);
+    rig.request(QueueRequestKind::Get {
+        consumer: GETTER,
+        no_ack: true,
+    });
+    let got = rig.received.pop().expect("the get should take the message");
+    rig.advance(1000);
+    rig.is_stalled = true;
+    rig.settle(&got, Settlement::AutoAckGet);
+    assert_eq!(rig.outcomes.get(&2), None, "the settlement is not applied");
+
+    rig.elect();
+    rig.finish_recovery();
+    assert_eq!(rig.ready(), [1]);
+    rig.send(2);
+    rig.advance(1000);
+    assert_eq!(rig.outcomes.get(&2), Some(&vec![]));
+    assert!(rig.ready().is_empty());
 }
