@@ -60,6 +60,7 @@ mod recovery;
 pub mod spans;
 mod stats;
 pub mod streams;
+mod tasks;
 #[cfg(test)]
 mod testing;
 mod worker;

@@ -11,6 +11,7 @@ use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
 use crate::connection::ConnectionHandles;
 use crate::connection::amqp091::{self, LinkSession};
 use crate::connection::registry::ConnectionOrigin;
+use crate::tasks;
 use crate::worker::{WorkerInboxes, WorkerMessage};
 use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLockReadGuard};
@@ -148,7 +149,7 @@ impl Host for LinkHost {
         };
         let (connections, authority) = (self.connections.clone(), authority.clone());
         let target_queue = target_queue.map(str::to_owned);
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let principal = connections.access.link_principal(&authority, end).await;
             let link = LinkSession {
                 principal,

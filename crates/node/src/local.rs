@@ -1,6 +1,7 @@
 //! [`LocalNode`]: this node's identity, configuration, runtime and source of randomness.
 
 use crate::config::Config;
+use crate::tasks::SpawnBoxed as _;
 use base64::Engine;
 use parking_lot::Mutex;
 use rand::RngCore;
@@ -100,10 +101,15 @@ impl LocalNode {
 
     /// Runs blocking work, such as disk I/O, off the async worker threads.
     pub(crate) fn spawn_blocking(&self, work: impl FnOnce() + Send + 'static) {
+        // All callers then share one instance of tokio's task harness.
+        self.spawn_boxed_blocking(Box::new(work));
+    }
+
+    fn spawn_boxed_blocking(&self, work: Box<dyn FnOnce() + Send>) {
         if self.config.seed.is_some() {
             // A simulation has one thread. The delay lets other tasks interleave, as they would in
             // production.
-            drop(self.runtime.spawn(async {
+            drop(self.runtime.spawn_boxed(async {
                 tokio::time::sleep(Duration::from_millis(1)).await;
                 work();
             }));

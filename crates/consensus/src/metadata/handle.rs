@@ -585,6 +585,8 @@ impl MetadataCore {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
+        // Boxed futures share one instance of tokio's task harness, which saves compile time.
+        let task = futures::FutureExt::boxed(task);
         self.runtime.spawn(self.spawner.scope(task))
     }
 

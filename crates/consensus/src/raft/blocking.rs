@@ -26,6 +26,8 @@ impl BlockingPool {
     ) -> Result<T, StorageError> {
         match self {
             Self::Threads => {
+                // Callers with the same result share one instance of tokio's task harness.
+                let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
                 let joined = tokio::task::spawn_blocking(work).await;
                 joined.map_err(|error| match error.try_into_panic() {
                     Ok(panic) => std::panic::resume_unwind(panic),

@@ -57,7 +57,8 @@ impl AsyncRuntime for MinTimeoutRuntime {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(future)
+        // Boxed futures share one instance of tokio's task harness, which saves compile time.
+        TokioRuntime::spawn(futures::FutureExt::boxed(future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {

@@ -303,6 +303,8 @@ impl ShardGroup {
         F: Future + Send + 'static,
         F::Output: Send + 'static,
     {
+        // Boxed futures share one instance of tokio's task harness, which saves compile time.
+        let task = futures::FutureExt::boxed(task);
         self.runtime.spawn(self.spawner.scope(task))
     }
 

@@ -16,9 +16,9 @@ pub(crate) mod schema;
 
 use crate::auth::rights::AccessRule;
 use axum::Extension;
-use axum::handler::Handler;
 use axum::http::Method;
 use axum::routing::{MethodFilter, MethodRouter};
+use handler::RouteHandler;
 use query::{Query, Samples};
 use schema::SchemaFn;
 use std::sync::Arc;
@@ -112,11 +112,11 @@ macro_rules! methods {
     ($($name:ident => $method:ident),*) => {$(
         pub(crate) fn $name<T>(
             path: &'static str,
-            handler: impl Handler<T, Arc<Node>>,
+            handler: impl RouteHandler<T>,
             access: AccessRule,
             consistency: Consistency,
         ) -> Endpoint {
-            let (method, handler) = (Method::$method, handler::erase(MethodFilter::$method, handler));
+            let (method, handler) = (Method::$method, handler::route(MethodFilter::$method, handler.erase()));
             Endpoint { method, path, handler, access, consistency }
         }
     )*};

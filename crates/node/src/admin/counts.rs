@@ -7,6 +7,7 @@ use crate::cluster::directory::leaders::AnnouncedLeader;
 use crate::cluster::rpc::AdminRequest;
 use crate::stats::queue_rows::{self, QueueStats, QueueStatsReport};
 use crate::stats::queue_totals::MessageTotals;
+use crate::tasks::SpawnBoxed as _;
 use crate::worker::queue_reports::{self, WantedRows};
 use bytes::Bytes;
 use futures::future::join_all;
@@ -351,7 +352,7 @@ pub(crate) fn handle_request(admin: &Arc<Admin>, frame: Frame, reply: ReplyTo) {
             }
         };
     let (runtime, admin) = (&admin.cluster.local.runtime, admin.clone());
-    runtime.spawn(async move {
+    runtime.spawn_boxed(async move {
         let selected = WantedRows::Selected(queue_rows::split_tag(&frame.bulk).1);
         let rows = ids.as_deref().map_or(selected, WantedRows::Queues);
         let report = admin.local_report(rows).await;

@@ -10,6 +10,7 @@ use crate::cluster::rpc::{AdminRequest, ConnectionDetail, NodeResponses};
 use crate::connection::registry::ConnectionInfo;
 use crate::placement::refills::Refill;
 use crate::stats::meter::{MessageStats, add_stats};
+use crate::tasks::SpawnBoxed as _;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -236,7 +237,7 @@ pub(crate) fn handle_request(admin: &Arc<Admin>, frame: Frame, reply: ReplyTo) {
         Ok(_) | Err(_) => tokio::runtime::Handle::current(),
     };
     let admin = admin.clone();
-    runtime.spawn(async move {
+    runtime.spawn_boxed(async move {
         if let Some(response) = execute_request(&admin, request).await {
             reply.send(Frame::new(Bytes::new(), response));
         }

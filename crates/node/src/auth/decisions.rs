@@ -10,6 +10,7 @@
 //! - A new question that the service cannot answer is denied.
 //! - Answers expire only in [`Decisions::expire`], so consecutive checks agree with each other.
 
+use crate::tasks;
 use futures::StreamExt as _;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -134,7 +135,7 @@ impl Decisions {
             let hangs = state.hangs_until.is_some_and(|until| now < until);
             if hangs && answer.expires_at <= now && !answer.verdict.is_unavailable() {
                 answer.expires_at = now + self.lifetime();
-                tokio::spawn(self.clone().confirm(question.clone()));
+                tasks::spawn(self.clone().confirm(question.clone()));
             }
             if now < answer.expires_at {
                 let ends_at = match answer.verdict {

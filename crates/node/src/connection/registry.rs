@@ -9,6 +9,7 @@ use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::ConnectionStatus;
 use crate::stats::protocol::ClientProtocol;
+use crate::tasks;
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -161,7 +162,7 @@ impl Registry {
         if kills.is_empty() {
             return;
         }
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             tokio::time::sleep(KILL_AFTER).await;
             kills.iter().for_each(|kill| kill.notify_one());
         });

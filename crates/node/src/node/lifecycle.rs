@@ -9,6 +9,7 @@ use crate::local::store_incarnation;
 use crate::placement::hand_over::transfer_all_shards;
 use crate::recovery::fence::FenceCause;
 use crate::recovery::{RecoveryAction, fence};
+use crate::tasks::SpawnBoxed as _;
 use crate::worker::WorkerMessage;
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -148,7 +149,7 @@ impl Node {
             && !self.is_stopping()
             && !self.messenger.resetting.swap(true, Ordering::AcqRel)
         {
-            self.cluster.local.runtime.spawn(self.clone().reset());
+            self.cluster.local.runtime.spawn_boxed(self.clone().reset());
         }
     }
 

@@ -39,6 +39,7 @@ use crate::recovery::quarantine_guard::resolve_deadlocks;
 use crate::recovery::shard_comparison::compare_shards;
 use crate::stats::Counters;
 use crate::streams::Streams;
+use crate::tasks::{self, SpawnBoxed as _};
 use crate::worker::{
     Worker, WorkerHandles, WorkerInboxes, enforce_key_budget, reclaim_when_scarce,
 };
@@ -188,16 +189,16 @@ impl Node {
         let handles = Arc::new(node.worker_handles());
         for ((index, inbox), thread) in (0..).zip(inboxes).zip(threads.runtimes()) {
             let (worker, node) = (Worker::run(handles.clone(), index, inbox), node.clone());
-            thread.spawn(async move {
+            thread.spawn_boxed(async move {
                 // The callbacks refer to the node weakly, and must work while any worker runs.
                 let _node = node;
                 worker.await;
             });
         }
-        runtime.spawn(enforce_key_budget(handles.clone()));
-        runtime.spawn(crate::worker::run_scrub(Arc::downgrade(&handles)));
-        runtime.spawn(crate::worker::watch_evidence(handles.clone()));
-        runtime.spawn(reclaim_when_scarce(handles));
+        runtime.spawn_boxed(enforce_key_budget(handles.clone()));
+        runtime.spawn_boxed(crate::worker::run_scrub(Arc::downgrade(&handles)));
+        runtime.spawn_boxed(crate::worker::watch_evidence(handles.clone()));
+        runtime.spawn_boxed(reclaim_when_scarce(handles));
         let hello = Hello {
             cluster: cluster.map(|(cluster, _)| cluster),
             node: id,
@@ -226,41 +227,41 @@ impl Node {
         metadata.start(transport);
         // A fenced node opens no replica. It could lead one as its only voter, and change its data.
         if !is_fenced {
-            runtime.spawn(Placer::run(node.placement.clone()));
+            runtime.spawn_boxed(Placer::run(node.placement.clone()));
             // On the calling runtime, because a hung disk may block the threads of the others.
-            tokio::spawn(Health::run(Arc::downgrade(&node.health), threads));
-            tokio::spawn(follow_withdrawal(Arc::downgrade(&node), schedule));
+            tasks::spawn(Health::run(Arc::downgrade(&node.health), threads));
+            tasks::spawn(follow_withdrawal(Arc::downgrade(&node), schedule));
         }
-        runtime.spawn(log_quorum_changes(node.placement.clone()));
-        runtime.spawn(watch_round_trips(Arc::downgrade(&node.cluster)));
-        runtime.spawn(compare_clocks(Arc::downgrade(&node.cluster), untracked_log));
-        runtime.spawn(publish_events(node.publish.clone()));
-        runtime.spawn(watch_disk(node.alarms.clone()));
+        runtime.spawn_boxed(log_quorum_changes(node.placement.clone()));
+        runtime.spawn_boxed(watch_round_trips(Arc::downgrade(&node.cluster)));
+        runtime.spawn_boxed(compare_clocks(Arc::downgrade(&node.cluster), untracked_log));
+        runtime.spawn_boxed(publish_events(node.publish.clone()));
+        runtime.spawn_boxed(watch_disk(node.alarms.clone()));
         let bodies = node.cluster.bodies.clone();
-        runtime.spawn(maintain_body_cache(node.alarms.clone(), bodies));
-        runtime.spawn(crate::admin::replay::run(node.publish.clone()));
-        runtime.spawn(broadcast_usage(node.access.clone()));
+        runtime.spawn_boxed(maintain_body_cache(node.alarms.clone(), bodies));
+        runtime.spawn_boxed(crate::admin::replay::run(node.publish.clone()));
+        runtime.spawn_boxed(broadcast_usage(node.access.clone()));
         node.start_recovery_tasks(&runtime);
-        runtime.spawn(node.admin.links.clone().run());
+        runtime.spawn_boxed(node.admin.links.clone().run());
         tracing::info!(name = config.name, id = id.to_string(), incarnation = incarnation.0, links = %config.bind, "node started");
         Ok(node)
     }
 
     /// Starts the tasks that detect and remedy rolled-back, damaged and differing data.
     fn start_recovery_tasks(&self, runtime: &tokio::runtime::Handle) {
-        runtime.spawn(crate::recovery::watch_for_rollback(
+        runtime.spawn_boxed(crate::recovery::watch_for_rollback(
             Arc::downgrade(&self.placement),
             self.recovery_action.clone(),
             self.metadata().watch_rollback_status(),
         ));
-        runtime.spawn(compare_shards(self.admin.clone()));
+        runtime.spawn_boxed(compare_shards(self.admin.clone()));
         // A fenced node has no peers, and its data must stay as it is.
         if self.fence_reason().is_none() {
-            runtime.spawn(repair_logs(
+            runtime.spawn_boxed(repair_logs(
                 self.admin.clone(),
                 self.recovery_action.clone(),
             ));
-            runtime.spawn(resolve_deadlocks(self.admin.clone()));
+            runtime.spawn_boxed(resolve_deadlocks(self.admin.clone()));
         }
     }
 

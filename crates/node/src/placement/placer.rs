@@ -24,6 +24,7 @@ use crate::placement::PlacementView;
 use crate::placement::hand_over;
 use crate::placement::planner::Planner;
 use crate::placement::recoveries::Recoveries;
+use crate::tasks;
 use crate::worker::store::state_keys;
 use crate::worker::{ShardMessage, open_replica};
 use std::collections::{BTreeMap, BTreeSet};
@@ -465,7 +466,7 @@ impl Placer {
         }
         // Starting a change ends any change of this shard to an earlier placement.
         let (shards, to) = (self.placement.shards.clone(), placed.clone());
-        let task = tokio::spawn(async move { shards.set_replicas(shard, to).await });
+        let task = tasks::spawn(async move { shards.set_replicas(shard, to).await });
         self.change = Some(ReplicaChange {
             shard,
             placed,

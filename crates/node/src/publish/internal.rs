@@ -12,6 +12,7 @@
 use super::standalone::{LEASE_POLL_INTERVAL, SessionInterrupted, StandalonePublisher};
 use super::{PublishTag, Publisher};
 use crate::publish::PublishHandles;
+use crate::tasks;
 use bytes::Bytes;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -73,7 +74,7 @@ impl<T: Send + 'static> InternalPublisher<T> {
             results: Vec::new(),
             unroutable_since: None,
         };
-        tokio::spawn(task.run());
+        tasks::spawn(task.run());
         Self(sender)
     }
 

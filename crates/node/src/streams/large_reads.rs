@@ -8,6 +8,7 @@
 //! never delays another, and several busy streams take turns, however many readers each has.
 
 use crate::cluster::inbox::ReadPermit;
+use crate::tasks;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,7 +45,7 @@ impl LargeReads {
     pub(super) fn request(&self, stream: QueueId, bytes: u32) -> oneshot::Receiver<ReadPermit> {
         let (quotas, (grant, granted)) = (self.0.clone(), oneshot::channel());
         // A task holds the bytes, so that they expire even if the reader is not polled.
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             quotas.hold(stream, bytes, grant).await;
             quotas.remove_if_unused(stream);
         });

@@ -14,6 +14,7 @@ use super::task::{Command, Target};
 use super::{StreamBatch, StreamError, StreamSession};
 use crate::alarms::evictable::Evictable;
 use crate::cluster::inbox::ReadPermit;
+use crate::tasks::SpawnBoxed as _;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
@@ -230,7 +231,7 @@ impl StreamSubscription {
         }
         let (read, handles) = (self.start_read(bytes_max), &self.session.streams.handles);
         let alarms = handles.alarms.clone();
-        let task = handles.cluster.local.runtime.spawn(async move {
+        let task = handles.cluster.local.runtime.spawn_boxed(async move {
             let mut result = Evictable::new(read.await);
             result.set_idle(&alarms, |result| match result {
                 Ok(StreamResponse::Batch(batch)) => batch.bytes(),

@@ -13,6 +13,7 @@ use crate::cluster::wire::{
     QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader, ToSession,
 };
 use crate::publish::{PublishTag, Publisher};
+use crate::tasks::SpawnBoxed as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -114,7 +115,7 @@ pub(super) fn spawn(streams: Arc<Streams>, owner: Option<SessionId>) -> StreamSe
         progressed: BTreeSet::new(),
         tick_at: None,
     };
-    (streams.handles.cluster.local.runtime).spawn(task.run(receiver, inbox));
+    (streams.handles.cluster.local.runtime).spawn_boxed(task.run(receiver, inbox));
     StreamSession {
         streams,
         id,

@@ -20,6 +20,7 @@ use super::{QueueGroup, WorkerMessage, queue_reports};
 use crate::publish::history::HistoryWrite;
 use crate::publish::internal::{self, InternalMessage, InternalPublisher};
 use crate::stats::traffic::SessionTraffic;
+use crate::tasks;
 use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -236,7 +237,7 @@ impl DeadLetterForwarder {
             backlogs: BTreeMap::new(),
             results: BTreeMap::new(),
         };
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             loop {
                 let waits =
                     !task.unrouted.is_empty() || task.backlogs.values().any(|l| l.sent == 0);

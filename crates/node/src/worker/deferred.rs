@@ -5,6 +5,7 @@
 //! session, and node-wide messages from its node. Other senders are not delayed.
 
 use super::{ShardMessage, Worker, WorkerMessage};
+use crate::tasks;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -81,7 +82,7 @@ impl Worker {
 
     fn wake_when_applied(&self, index: u64, until: Instant) {
         let (handles, worker) = (self.handles.clone(), self.index);
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             handles
                 .cluster
                 .metadata()

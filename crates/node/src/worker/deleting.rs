@@ -6,6 +6,7 @@ use crate::auth::audit::Actor;
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::auth::proposals::into_refusal_result;
 use crate::cluster::wire::{QueueResponse, ToSession};
+use crate::tasks;
 use futures::FutureExt;
 use warren_consensus::ProposeError;
 use warren_model::change::Cause;
@@ -66,7 +67,7 @@ impl Worker {
         };
         // Flush first, so that the task's response cannot overtake the leader's earlier events.
         self.send_events();
-        let task = tokio::spawn(async move {
+        let task = tasks::spawn(async move {
             let result = proposed.await;
             let may_still_commit = matches!(
                 result,
@@ -121,7 +122,7 @@ impl Worker {
         };
         match self.deletions.remove(&session) {
             None => pass(),
-            Some(tasks) => drop(tokio::spawn(async move {
+            Some(tasks) => drop(tasks::spawn(async move {
                 // Each task reports its own failure.
                 futures::future::join_all(tasks).await;
                 pass();

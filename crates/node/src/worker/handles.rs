@@ -9,6 +9,7 @@ use crate::cluster::messaging::{Messenger, Unreachable};
 use crate::publish::PublishHandles;
 use crate::stats::Counters;
 use crate::streams::chunks::SharedChunks;
+use crate::tasks::SpawnBoxed as _;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 use warren_consensus::Shards;
@@ -53,7 +54,7 @@ impl WorkerHandles {
     pub(crate) fn stop_shard(&self, shard: ShardId) {
         let shards = self.shards.clone();
         let runtime = &self.cluster.local.runtime;
-        runtime.spawn(async move { shards.halt(shard).await });
+        runtime.spawn_boxed(async move { shards.halt(shard).await });
     }
 }
 

@@ -44,6 +44,7 @@ const CRATES: &[LayeredCrate] = &[
         directory: "node",
         layers: &[
             "config",
+            "tasks",
             "spans",
             "local",
             "stats",

@@ -7,6 +7,7 @@ use super::protocol::{self, Outcome, Position, Request, Response, ShardRequest, 
 use super::run_blocking;
 use crate::admin::Admin;
 use crate::alarms::charge::{MemoryCharge, round_down};
+use crate::tasks::SpawnBoxed as _;
 use crate::worker::BackupQuery;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -148,7 +149,7 @@ async fn pin(admin: &Arc<Admin>, key: CopyKey) -> Result<Position, SourceError> 
     });
     slot.set_memory(memory_bytes);
     let watched = Arc::downgrade(admin);
-    admin.cluster.local.runtime.spawn(async move {
+    admin.cluster.local.runtime.spawn_boxed(async move {
         while watched.upgrade().is_some_and(|admin| review(&admin, &key)) {
             tokio::time::sleep(WATCH_INTERVAL).await;
         }

@@ -6,6 +6,7 @@ use super::protocol::{self, Outcome, Position, Request, Response, ShardRequest, 
 use super::source::{self, COPY_LEASE};
 use crate::admin::Admin;
 use crate::cluster::rpc::AdminRequest;
+use crate::tasks::SpawnBoxed as _;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use std::collections::BTreeMap;
@@ -49,7 +50,9 @@ impl Sources {
             backup: local.unique_name(),
         };
         let (pins, watched) = watch::channel(Pins::new());
-        local.runtime.spawn(caller.clone().maintain_copies(watched));
+        local
+            .runtime
+            .spawn_boxed(caller.clone().maintain_copies(watched));
         Self { caller, pins }
     }
 

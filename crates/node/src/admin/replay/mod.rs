@@ -19,6 +19,7 @@ pub(super) use room::Room;
 use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::rpc::AdminRequest;
 use crate::publish::PublishHandles;
+use crate::tasks;
 use reader::HistoryReader;
 use room::{Admissions, Amount, RoomLedger};
 use sender::ReplaySender;
@@ -83,7 +84,7 @@ pub(crate) async fn run(handles: Arc<PublishHandles>) {
             table.pending_replays().collect()
         };
         for &history in pending.iter().filter(|id| may_begin(&handles, **id)) {
-            let start = || tokio::spawn(run_rounds(handles.clone(), rounds.clone(), history));
+            let start = || tasks::spawn(run_rounds(handles.clone(), rounds.clone(), history));
             running.entry(history).or_insert_with(start);
         }
         let needed = handles.histories.replay_needed.notified();

@@ -15,9 +15,6 @@
 //!   it does not wait for the response.
 //! - A client that does not read delays only its own deliveries.
 //! - The connection ends when its credentials expire, or its user or virtual host is deleted.
-//!
-//! The order of the polls and of the steps of an iteration determines the simulator's schedules, so
-//! changing it invalidates the pinned seeds.
 
 mod inbox;
 mod lifecycle;

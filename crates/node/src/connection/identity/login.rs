@@ -9,6 +9,7 @@ use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
 use crate::cluster::Cluster;
 use crate::cluster::inbox::InboxMessage;
+use crate::tasks;
 use futures::FutureExt as _;
 use tokio::sync::oneshot;
 use warren_host::{AdmissionError, Credentials, HostReply, Identity, LoginError};
@@ -164,7 +165,7 @@ impl ClientIdentity {
     /// Runs `work` until it has a message for the inbox or the client disconnects.
     fn spawn_for_inbox(&self, work: impl Future<Output = InboxMessage> + Send + 'static) {
         let inbox = self.inbox.clone();
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             tokio::select! {
                 biased;
                 message = work => drop(inbox.send(message)),

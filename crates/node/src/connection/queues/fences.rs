@@ -7,6 +7,7 @@ use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{
     QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader, ToSession,
 };
+use crate::tasks;
 use std::collections::BTreeMap;
 use warren_host::{CONNECTION_CHANNEL, HostReply, QueueSession};
 use warren_model::{NodeId, QueueId, Refusal};
@@ -68,7 +69,7 @@ impl QueueClient {
                     .clone()
                     .delete_exclusive(self.id, self.proposals.clone()),
             );
-            tokio::spawn(async move {
+            tasks::spawn(async move {
                 // The client waits no longer than the command timeout, even if the deletion fails.
                 let _ = tokio::time::timeout(COMMAND_TIMEOUT, deleted).await;
                 let _ = inbox.send(InboxMessage::Queue(ToSession::Response {

@@ -8,6 +8,7 @@ use crate::cluster::wire::QueueRequestKind;
 use crate::connection::topology::exclusives::InFlightCounter;
 use crate::events::ClientObject;
 use crate::publish::replies;
+use crate::tasks;
 use warren_host::{Host, HostReply, HostRequest, Identity, NoLease, Topology};
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Command, QueueRef, Refusal, SessionId};
@@ -160,7 +161,7 @@ impl QueueClient {
             .proposer
             .propose_for(&actor, command, COMMAND_TIMEOUT);
         let (inbox, in_flight) = (self.inbox.clone(), InFlightCounter::enter(&self.proposals));
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let reply = match proposed.await {
                 Ok(proposed) => HostReply::Outcome(proposed.outcome),
                 Err(error) => HostReply::Refused(refusal_for(&error)),
@@ -226,7 +227,7 @@ impl QueueClient {
             self.inbox.clone(),
             self.identity.vhost().to_owned(),
         );
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let reply = if replies::address_exists(&handles.publish, &vhost, &address).await {
                 HostReply::Counts {
                     messages: 0,

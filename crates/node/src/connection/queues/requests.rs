@@ -12,6 +12,7 @@ use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{
     Deliveries, QueueRequest, QueueRequestKind, QueueResponse, SettlementItem, ToQueueLeader,
 };
+use crate::tasks;
 use tokio::time::Instant;
 use warren_host::{CONNECTION_CHANNEL, Consuming as _, GetDelivery, HostReply, QueueSession};
 use warren_model::command::QueueLocation;
@@ -242,7 +243,7 @@ impl QueueClient {
             .proposer
             .propose_for(&actor, command, COMMAND_TIMEOUT);
         let inbox = self.inbox.clone();
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let reply = match into_refusal_result(proposed.await) {
                 Ok(()) => HostReply::MessageCount(messages),
                 Err(refusal) => HostReply::Refused(refusal),
@@ -441,7 +442,7 @@ impl QueueClient {
         request.to = None;
         self.pending.insert(id, request);
         let inbox = self.inbox.clone();
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             tokio::time::sleep(RETRY_DELAY).await;
             let _ = inbox.send(InboxMessage::RetryRequest(id));
         });

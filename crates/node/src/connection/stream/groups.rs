@@ -3,6 +3,7 @@
 
 use super::host::{Completion, StreamHost};
 use crate::auth::proposals::{COMMAND_TIMEOUT, into_refusal_result};
+use crate::tasks::SpawnBoxed as _;
 use futures::FutureExt as _;
 use std::time::Duration;
 use warren_model::consumer_group::{GroupAction, GroupChange, GroupMember};
@@ -78,7 +79,7 @@ impl StreamHost {
         if let Some(membership) = self.memberships.remove(&key) {
             // A task of its own, because the member must leave even if its connection is gone.
             let left = self.release_turn(membership, GroupAction::Leave);
-            let left = self.handles.cluster.local.runtime.spawn(left);
+            let left = self.handles.cluster.local.runtime.spawn_boxed(left);
             self.start(left.map(|_| Completion::Nothing));
         }
     }

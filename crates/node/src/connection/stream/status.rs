@@ -4,6 +4,7 @@ use super::StreamProtocol;
 use crate::stats::connection::{
     ConnectionStatus, ConsumerInfo, StreamConsumerInfo, StreamPublisherInfo,
 };
+use crate::tasks;
 use futures::future::join_all;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -50,7 +51,7 @@ impl StreamProtocol {
                 info
             });
         }
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             status.stream_consumers = join_all(consumers).await;
             drop(reply.send(status));
         });

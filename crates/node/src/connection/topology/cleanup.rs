@@ -14,6 +14,7 @@ use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::AdminRequest;
 use crate::connection::ConnectionHandles;
 use crate::connection::identity::ClientIdentity;
+use crate::tasks;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use serde::de::IgnoredAny;
@@ -58,7 +59,7 @@ impl SuspectedPeers {
         all.insert(peer, Instant::now());
         drop(all);
         let suspects = Arc::clone(&self.0);
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             resolved.await;
             suspects.lock().remove(&peer);
         });
@@ -75,7 +76,7 @@ impl ClientIdentity {
     pub(in crate::connection) fn await_cleanup(&self, channel: u16, id: u64, object: Destination) {
         let (handles, inbox) = (self.handles.clone(), self.inbox.clone());
         let vhost = self.vhost().to_owned();
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             wait_for_cleanup(&handles, &vhost, &object).await;
             let reply = HostReply::Done;
             let _ = inbox.send(InboxMessage::Reply { channel, id, reply });

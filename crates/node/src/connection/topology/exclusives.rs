@@ -4,6 +4,7 @@ use crate::auth::proposals::COMMAND_TIMEOUT;
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::ConnectionHandles;
 use crate::connection::identity::ClientIdentity;
+use crate::tasks::{self, SpawnBoxed as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -37,7 +38,7 @@ impl ClientIdentity {
         let attempt =
             move || proposer.propose_for(&|| actor.clone(), command.clone(), COMMAND_TIMEOUT);
         let (first, inbox) = (attempt(), self.inbox.clone());
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             let mut has_failed = first.await.is_err();
             let reply = HostReply::Done;
             let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
@@ -62,7 +63,7 @@ impl ConnectionHandles {
     ) -> JoinHandle<()> {
         let runtime = self.cluster.local.runtime.clone();
         let permit = self.exclusive_deletions.clone().try_read_owned();
-        runtime.spawn(async move {
+        runtime.spawn_boxed(async move {
             // This node can publish no more events. A peer reports the end of its incarnation.
             let Ok(_permit) = permit else { return };
             if mutant!(ExclusivesKept) {

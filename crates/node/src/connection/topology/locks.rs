@@ -9,6 +9,7 @@ use super::cleanup::{mark_down_timeout, wait_for_cleanup};
 use crate::cluster::Cluster;
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::identity::ClientIdentity;
+use crate::tasks;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use warren_host::HostReply;
@@ -35,7 +36,7 @@ impl ClientIdentity {
             self.inbox.clone(),
             self.remote_lock(name),
         );
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             if let Some((queue, owner)) = lock {
                 let wait = async {
                     wait_until_deleted_or_owner_alive(&handles.cluster, queue, owner).await;

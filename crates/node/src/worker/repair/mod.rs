@@ -24,6 +24,7 @@ use super::store::repair::salvage::{Inspection, Salvage};
 use super::store::repair::{DamagedSource, Failure, Fault, StoredChunk};
 use super::store::{Generation, StoreId};
 use super::{QueueGroup, ShardMessage, ShardReplica, Worker, WorkerHandles, WorkerInboxes};
+use crate::tasks::SpawnBoxed as _;
 use bytes::Bytes;
 use fetch::PeerResults;
 use quarantine::LostMessages;
@@ -188,7 +189,7 @@ impl Worker {
         replica.store.damage.is_busy = true;
         let (generation, store) = (generation_of(handles, shard, replica), replica.store.id());
         let round = inspect(handles.clone(), generation, store, inspection);
-        handles.cluster.local.runtime.spawn(round);
+        handles.cluster.local.runtime.spawn_boxed(round);
         None
     }
 

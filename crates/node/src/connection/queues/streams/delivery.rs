@@ -8,6 +8,7 @@ use super::{BATCH_BYTES_MIN, QueueClient, StreamConsumer};
 use crate::cluster::inbox::{InboxMessage, StreamEvent};
 use crate::streams::convert::BatchMessages;
 use crate::streams::output::{Allowance, ReaderOutput};
+use crate::tasks;
 use warren_host::{ConsumerDelivery, Consuming as _, DeliveryHistory, QueueSession};
 use warren_model::message::Message;
 use warren_model::stream::OFFSET;
@@ -98,7 +99,7 @@ impl QueueClient {
         }
         // Filtering writes nothing, so no full socket would make the connection yield its thread.
         let inbox = self.inbox.clone();
-        tokio::spawn(async move {
+        tasks::spawn(async move {
             tokio::task::yield_now().await;
             drop(inbox.send(resume));
         });

@@ -17,6 +17,7 @@ use crate::cluster::inbox::{ReadPermit, StreamEvent};
 use crate::stats::connection::ConsumerInfo;
 use crate::streams::convert::{BatchMessages, Condition, Converter, Selection};
 use crate::streams::{ReaderLabel, StreamSession};
+use crate::tasks;
 use link::{BoundsTask, LinkCredit};
 use std::collections::{BTreeMap, BTreeSet};
 use task::{ConsumerTask, TaskCommand};
@@ -195,7 +196,7 @@ impl QueueClient {
             bounds,
         };
         let (label, deleted) = (self.reader_label(tag), self.handles.streams.deleted(stream));
-        tokio::spawn(async move { task.run(request, (subscribed.await, label), deleted).await });
+        tasks::spawn(async move { task.run(request, (subscribed.await, label), deleted).await });
         Ok(())
     }
 

@@ -4,6 +4,7 @@ use super::link::BoundsTask;
 use crate::cluster::inbox::{InboxMessage, StreamEvent};
 use crate::cluster::wire::ToSession;
 use crate::streams::{ReaderLabel, StreamError, StreamSubscription};
+use crate::tasks;
 use tokio::sync::mpsc;
 use warren_host::HostReply;
 use warren_model::Refusal;
@@ -48,7 +49,7 @@ impl ConsumerTask {
                 if let Some(bounds) = self.bounds {
                     // A drain must also see the progress through entries that do not match.
                     subscription.return_empty_batches();
-                    tokio::spawn(bounds.run(subscription.next_offset()));
+                    tasks::spawn(bounds.run(subscription.next_offset()));
                 }
                 let closed = serve(consumer, subscription, deleted, self.commands, &inbox).await;
                 closed.inspect(|request| reply(*request, HostReply::Done));
