@@ -471,7 +471,8 @@ impl TransportState {
         link.thread_ports = thread_ports;
         striping::prepare(self, &mut link);
         let link = Arc::new(link);
-        self.links.write().insert(link.hello.node, link.clone());
+        let previous = self.links.write().insert(link.hello.node, link.clone());
+        debug_assert!(previous.is_none(), "a peer must never have two links");
         self.changes.send_modify(|n| *n += 1);
         self.clear_errors(&link.hello.name);
         let Hello {
@@ -513,8 +514,16 @@ impl TransportState {
             link.hello.name,
             link.id
         );
+        debug_assert!(
+            link.is_finished(),
+            "no request may be pending, and no message be handled, after `link_down`"
+        );
         self.handler.link_down(&link.hello, link.id);
-        self.links.write().remove(&link.hello.node);
+        let removed = self.links.write().remove(&link.hello.node);
+        debug_assert!(
+            removed.is_some_and(|removed| removed.id == link.id),
+            "a new link's `link_up` must follow the old link's `link_down`"
+        );
         self.changes.send_modify(|n| *n += 1);
     }
 

@@ -150,6 +150,11 @@ impl Dedup {
         if runs.is_empty() {
             return Ok(());
         }
+        debug_assert!(
+            (proposer.runs.back())
+                .is_none_or(|(first, run)| first + run.outcomes.len() as u64 <= runs[0].0),
+            "a node's proposals must be applied once and in order"
+        );
         for (first, run) in &runs {
             changes.push((results_key(node, *first), Some(archive(run)?)));
         }

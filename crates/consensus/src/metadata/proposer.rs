@@ -350,6 +350,10 @@ impl ProposalQueue {
             let Some(pending) = self.find(*sequence) else {
                 continue;
             };
+            debug_assert!(
+                pending.possible_deliveries > 0,
+                "a proposal that could fail with `NoQuorum` must not have reached a leader"
+            );
             let response = match decided {
                 Decision::Done { index, outcome } => Ok(Proposed { index, outcome }),
                 Decision::Early => {

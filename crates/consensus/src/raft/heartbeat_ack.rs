@@ -132,6 +132,10 @@ impl HeartbeatAcker {
 
     /// Records that `vote` is on disk and that writing it took `took`.
     pub(crate) fn after_vote(&self, vote: &Vote, took: Duration) {
+        debug_assert!(
+            !self.has_live_leader() || self.state.borrow().leader == Some(vote.leader_id),
+            "a follower must not vote against a leader that relies on its acknowledgement"
+        );
         let cooldown = (took * COOLDOWN_FACTOR).min(COOLDOWN_MAX);
         self.state.send_modify(|state| {
             if vote.committed {

@@ -52,7 +52,13 @@ impl VoteLowerBounds {
             Some(before) => Some((group, before.get(&group)?.lower(position))),
             None => Some((group, position)),
         };
-        let current = positions.into_iter().filter_map(lowered).collect();
+        let current: BTreeMap<_, _> = positions.into_iter().filter_map(lowered).collect();
+        debug_assert!(
+            before.is_none_or(|before| {
+                (current.iter()).all(|(group, position)| before[group].covers(*position))
+            }),
+            "a peer's contribution to a bound must not rise"
+        );
         self.reported.insert(name.to_owned(), current);
     }
 

@@ -179,6 +179,10 @@ impl ReplicaFeed {
         membership: Option<StoredMembership>,
     ) {
         let mut state = self.state.lock();
+        debug_assert!(
+            state.position.applied < Some(last),
+            "the terms of applied entries must not fall"
+        );
         self.replica.apply(entries);
         state.position.applied = Some(last);
         if let Some(membership) = membership {
@@ -240,6 +244,10 @@ impl ReplicaFeed {
             }
         }
         if let Leadership::Leading { term } = current {
+            debug_assert!(
+                (state.position.applied).is_some_and(|id| id.committed_leader_id().term >= term),
+                "a replica must have all entries of earlier terms before it leads"
+            );
             self.leading.store(term, Ordering::Release);
         }
         state.last_reported = Some(current);

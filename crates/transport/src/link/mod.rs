@@ -226,6 +226,12 @@ impl Link {
         self.closing.load(Ordering::Acquire)
     }
 
+    /// Returns whether the link can no longer call the handler or complete a request.
+    pub(crate) fn is_finished(&self) -> bool {
+        let requests = self.requests.lock();
+        requests.closed && requests.pending.is_empty() && self.stripe_receivers.are_finished()
+    }
+
     pub(crate) fn info(&self) -> LinkInfo {
         let (thread_links, ended) = self.thread_links.snapshot();
         let all = || thread_links.iter().map(Arc::as_ref).chain([self]);

@@ -70,7 +70,8 @@ impl SendQueue {
 
     /// Records that `bytes` have been passed to QUIC.
     pub(crate) fn written(&self, bytes: usize) {
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        let queued = self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        debug_assert!(bytes <= queued, "each queued frame must be written once");
     }
 
     pub(crate) fn bytes(&self) -> usize {

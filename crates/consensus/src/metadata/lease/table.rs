@@ -442,6 +442,10 @@ impl<W> LeaderTerm<W> {
             && applied.is_none_or(|applied| *first.key() <= applied)
         {
             let (index, done) = first.remove_entry();
+            debug_assert!(
+                (self.holders.values()).all(|h| h.until <= now || h.applied >= index),
+                "every lease holder must have applied an acknowledged entry"
+            );
             self.acked_index = self.acked_index.max(Some(index));
             due.extend(done);
         }

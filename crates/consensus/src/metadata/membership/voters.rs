@@ -53,6 +53,10 @@ pub(super) fn select_voters(candidates: &[Candidate<'_>]) -> BTreeSet<NodeId> {
         let tie_breaker = take_best(&mut drained, &voters);
         voters.extend(tie_breaker);
     }
+    debug_assert!(
+        all_drained || voters.iter().filter(|voter| voter.is_draining).count() * 2 < voters.len(),
+        "the voters that are not drained must form a majority"
+    );
     voters.iter().map(|voter| voter.node).collect()
 }
 

@@ -80,6 +80,10 @@ impl RaftLog {
 
     /// Removes the entries from `from` on, and remembers that the log may have reached `last`.
     pub(crate) async fn discard_from(&self, from: u64, last: Option<LogId>) -> io::Result<()> {
+        debug_assert!(
+            last.is_some_and(|last| last.index + 1 >= self.indexes().map_or(0, |all| all.end)),
+            "a replica must remember the end of the entries that it discards"
+        );
         self.raise_last_cleared(last).await?;
         self.durable(|done| (self.store).truncate_after(self.group, self.base + from, done))
             .await
@@ -98,6 +102,11 @@ impl RaftLog {
         let Some(last) = entries.last() else {
             return Ok(());
         };
+        debug_assert_eq!(
+            entries[0].log_id.index,
+            self.indexes()?.end,
+            "adopted entries must directly follow the log"
+        );
         // No entry of a log may be from a later leader than its vote.
         self.raise_vote(*last.log_id.committed_leader_id()).await?;
         let entries = self.to_stored(entries)?;

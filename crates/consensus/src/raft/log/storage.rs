@@ -12,6 +12,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio::time::Instant;
 use warren_model::mutant;
+use warren_model::ring::RecoveryEpoch;
 use warren_storage::{LogEntry, StorageError, StorageLocation};
 
 use super::RaftLog;
@@ -266,6 +267,17 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
+        if cfg!(debug_assertions)
+            && let Ok(Some(stored)) = self.vote()
+        {
+            let (before, after) = (stored.leader_id.term, vote.leader_id.term);
+            assert!(before <= after, "vote {vote} must not follow {stored}");
+            assert_eq!(
+                RecoveryEpoch::of_term(before),
+                RecoveryEpoch::of_term(after),
+                "a running replica must stay in its recovery epoch"
+            );
+        }
         self.acker.before_vote(vote.leader_id).await;
         if mutant!(VoteNotPersisted) {
             self.acker.after_vote(vote, std::time::Duration::ZERO);
@@ -286,6 +298,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        debug_assert!(!self.is_suspended(), "a suspended log must store no entry");
         let entries: Vec<LogEntry> = entries
             .into_iter()
             .inspect(|entry| *self.last_id.lock() = Some(entry.log_id))

@@ -61,6 +61,10 @@ pub(crate) fn encode(
         for body in bodies.iter().take(bodies_left) {
             // An encoded entry ends with its payload.
             let (start, len) = (stored.len() - payload_len + body.offset, body.bytes.len());
+            debug_assert!(
+                stored[start..start + len] == body.bytes[..],
+                "a digest must stand for exactly the bytes that it replaces"
+            );
             other.put_slice(&stored[done..start]);
             if !other.is_empty() {
                 put_piece(&mut bulk, OTHER, other.len(), &other);
@@ -155,7 +159,9 @@ impl ReceivedPieces {
             self.pieces[*index] = cache.get(digest).filter(|body| body.len() == *len)?;
             self.missing.pop();
         }
-        Some(self.pieces.concat().into())
+        let packed = self.pieces.concat();
+        debug_assert_eq!(packed.len(), self.packed_bytes, "every body must be there");
+        Some(packed.into())
     }
 
     /// Waits until the cache has supplied all bodies, and returns the packed entries.

@@ -70,6 +70,11 @@ impl Receivers {
             receiver.close().await;
         }
     }
+
+    /// Returns whether [`Self::close`] has completed.
+    pub(crate) fn are_finished(&self) -> bool {
+        self.classes.iter().all(StripeReceiver::is_finished)
+    }
 }
 
 /// Prepares a new main link for striping. It sends no numbered messages unless both nodes support

@@ -103,6 +103,12 @@ impl StripeReceiver {
         }
     }
 
+    /// Returns whether the receiver is closed, and no thread is in the handler.
+    pub(super) fn is_finished(&self) -> bool {
+        let state = self.state.lock();
+        state.is_closed && !state.is_handling
+    }
+
     fn handle_run(
         &self,
         mut state: MutexGuard<'_, State>,
@@ -139,6 +145,7 @@ impl State {
         let (_, frame) = first.remove();
         self.last_handled += 1;
         self.waiting_bytes -= frame.wire_len() + ENTRY_BYTES;
+        debug_assert_eq!(self.waiting.is_empty(), self.waiting_bytes == 0);
         Some(frame)
     }
 }

@@ -98,6 +98,8 @@ impl StripeSender {
         let Some(link) = thread_link else {
             return main.send_numbered(self.class, number, frame);
         };
+        debug_assert!(number > 1, "the first message must take the main link");
+        debug_assert_eq!(link.id, main.id, "numbers belong to one main link");
         // If the thread link has just failed, the supervisor resends the message.
         let _ = link.send_numbered(self.class, number, frame);
         Ok(())
@@ -194,6 +196,10 @@ impl State {
         let carrier = &mut self.carriers[self.current?];
         let retained_bytes = self.retained_bytes + weight(frame.wire_len());
         let link = (carrier.link.clone()).filter(|_| retained_bytes <= RETAINED_BYTES_MAX)?;
+        debug_assert!(
+            (carrier.retained.back()).is_none_or(|last| last.number < number),
+            "retained messages must be in order"
+        );
         carrier.retained.push_back(Retained {
             number,
             frame: frame.clone(),
