@@ -73,6 +73,8 @@ struct Inner {
     forget_requested: Cell<bool>,
     /// Injected disk damage, by node.
     damage: RefCell<Vec<DiskDamage>>,
+    /// The node whose disk was backed up and restored without any other fault, so that its peers know.
+    evident_rollback: Cell<Option<usize>>,
     /// Nodes that exited to recover their data and must be restarted.
     pending_restarts: RefCell<Vec<usize>>,
     /// The node that forces a new cluster at its next start, and the other survivors.
@@ -139,12 +141,13 @@ impl Cluster {
                 networks: (0..hosts).map(|_| HostNetwork::default()).collect(),
                 commands: RefCell::new(vec![VecDeque::new(); hosts]),
                 roster: RefCell::new(Roster::new(options)),
-                is_operating: Cell::new(options.exploration.is_some()),
+                is_operating: Cell::new(options.operator.is_some()),
                 holds_faults: Cell::new(false),
                 requested_faults: RefCell::default(),
                 gone: Cell::new(None),
                 forget_requested: Cell::new(false),
                 damage: RefCell::new((0..hosts).map(|_| DiskDamage::default()).collect()),
+                evident_rollback: Cell::new(None),
                 pending_restarts: RefCell::default(),
                 founder: RefCell::default(),
             }),
@@ -163,7 +166,7 @@ impl Cluster {
 
     /// Returns the nodes that clients connect to. Only the random operator tells them of changes.
     pub(crate) fn client_nodes(&self) -> Vec<usize> {
-        match self.inner.options.exploration {
+        match self.inner.options.operator {
             Some(_) => self.members(),
             None => (0..self.inner.options.nodes).collect(),
         }
@@ -254,7 +257,7 @@ impl Cluster {
 
     /// Drops the packets of a node's shard threads with these numbers, modulo its thread count.
     pub(crate) fn block_threads(&self, node: usize, numbers: impl Iterator<Item = u64>) {
-        let count = self.inner.options.threads(node) as u64;
+        let count = self.inner.options.machines[node].threads as u64;
         let threads = numbers.map(|number| (number % count) as usize);
         self.inner.networks[node].block_threads(threads.collect());
     }
@@ -271,12 +274,16 @@ impl Cluster {
     /// Returns whether nodes wait for all peers at startup. If so, a backup may be restored while
     /// other nodes are down.
     pub(crate) fn awaits_all(&self) -> bool {
-        self.inner.options.awaits_all()
+        self.inner.options.tuning.awaits_all
     }
 
     /// Takes a backup of a node's disk for [`Self::restore_disk`].
     pub(crate) fn back_up_disk(&self, node: usize) {
         let copy = self.disk(node).copy();
+        // A node that has rejoined after an earlier restore must not be taken for restored again.
+        if self.inner.damage.borrow()[node].rolled_back {
+            self.set_evident_rollback(None);
+        }
         self.inner.backups.borrow_mut()[node] = Some(copy);
     }
 
@@ -375,15 +382,25 @@ impl Cluster {
         std::mem::take(&mut self.inner.pending_restarts.borrow_mut())
     }
 
-    /// Reports a violation if a node detects a rollback although no backup was restored.
-    fn check_rollback_expected(&self, node: usize, oracle: &Oracle) {
-        if !self.inner.damage.borrow()[node].rolled_back {
-            let description = format!(
-                "{} detected a data rollback, but no backup was restored",
-                node_name(node)
-            );
-            oracle.report_violation("nodes-start", description);
-        }
+    /// Names the node that must detect a rollback before it routes with a restored disk, if any.
+    pub(crate) fn set_evident_rollback(&self, node: Option<usize>) {
+        self.inner.evident_rollback.set(node);
+    }
+
+    /// Reports a violation if a node detects a rollback although no backup was restored, or routes
+    /// without having detected an evident one.
+    fn check_rollback(&self, number: usize, node: &Node, oracle: &Oracle) {
+        let is_restored = self.inner.damage.borrow()[number].rolled_back;
+        let is_evident = is_restored && self.inner.evident_rollback.get() == Some(number);
+        let status = node.metadata().rollback_status();
+        let problem = match matches!(status, RollbackStatus::RolledBack { .. }) {
+            true if !is_restored => "detected a data rollback, but no backup was restored",
+            true if is_evident => return self.set_evident_rollback(None),
+            false if is_evident && node.metadata().may_route() => "routes with rolled-back data",
+            true | false => return,
+        };
+        let description = format_args!("{} {problem}", node_name(number));
+        oracle.report_violation("nodes-start", description);
     }
 
     /// Discards a node's data and schedules a restart with an empty disk.
@@ -471,12 +488,12 @@ impl Cluster {
             Arc::new(self.disk(number).open()),
             Arc::new(self.inner.networks[number].clone()),
         );
-        start_clock_drift(self.inner.options.drifts[number]);
+        start_clock_drift(self.inner.options.machines[number].drift);
         let node = Node::start(
             self.config(number, start),
             storage.clone(),
             network,
-            warren_node::Runtimes::current(self.inner.options.threads(number)),
+            warren_node::Runtimes::current(self.inner.options.machines[number].threads),
         );
         let node = match node.await {
             Ok(node) => node,
@@ -495,7 +512,7 @@ impl Cluster {
         let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, AMQP_PORT)).await?;
         let stream_listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, STREAM_PORT)).await?;
         oracle.node_up(number, node.clone());
-        if self.inner.options.exploration.is_some() {
+        if self.inner.options.operator.is_some() {
             tokio::task::spawn_local(shard_probe::run(number, node.clone(), oracle.clone()));
         }
         let (observed, observer, cluster) = (node.clone(), oracle.clone(), self.clone());
@@ -506,12 +523,7 @@ impl Cluster {
                 if observed.storage_corruption().is_some() {
                     cluster.inner.damage.borrow_mut()[number].detected = true;
                 }
-                if matches!(
-                    observed.metadata().rollback_status(),
-                    RollbackStatus::RolledBack { .. }
-                ) {
-                    cluster.check_rollback_expected(number, &observer);
-                }
+                cluster.check_rollback(number, &observed, &observer);
                 if let Some(gone) = cluster.to_forget().filter(|gone| forgotten != Some(*gone)) {
                     forgotten = Some(gone);
                     tokio::spawn(forget(observed.clone(), gone));

@@ -4,32 +4,29 @@
 //! either shows up as a difference.
 
 use crate::processes::{child_command, in_parallel, lock};
+use crate::spec::RunSpec;
 use anyhow::{Context as _, bail};
 use std::path::Path;
 use std::sync::Mutex;
 
 /// Returns whether all of these seeds are deterministic.
-pub(crate) fn check_seeds(
-    seeds: Vec<u64>,
-    minutes: Option<f64>,
-    jobs: Option<usize>,
-) -> anyhow::Result<bool> {
+pub(crate) fn check_seeds(seeds: Vec<RunSpec>, jobs: Option<usize>) -> anyhow::Result<bool> {
     let count = seeds.len();
     let (next, failed) = (Mutex::new(seeds.into_iter()), Mutex::new(Vec::new()));
     in_parallel(jobs, || {
         loop {
-            let Some(seed) = lock(&next).next() else {
+            let Some(spec) = lock(&next).next() else {
                 return Ok(());
             };
-            let difference = compare(seed, minutes)?;
+            let difference = compare(spec)?;
             let mut failed = lock(&failed);
             match difference {
                 Comparison::Same(events) => println!(
-                    "seed {seed} repeats: all {events} events and packets are identical in both runs"
+                    "{spec} repeats: all {events} events and packets are identical in both runs"
                 ),
                 Comparison::Different(how) => {
                     println!("{how}");
-                    failed.push(seed);
+                    failed.push(spec.seed);
                 }
             }
         }
@@ -51,14 +48,17 @@ enum Comparison {
     Different(String),
 }
 
-fn compare(seed: u64, minutes: Option<f64>) -> anyhow::Result<Comparison> {
-    let directory =
-        std::env::temp_dir().join(format!("warren-determinism-{}-{seed}", std::process::id()));
+fn compare(spec: RunSpec) -> anyhow::Result<Comparison> {
+    let directory = std::env::temp_dir().join(format!(
+        "warren-determinism-{}-{}",
+        std::process::id(),
+        spec.seed
+    ));
     std::fs::create_dir_all(&directory)
         .with_context(|| format!("failed to create {}", directory.display()))?;
     let both = std::thread::scope(|scope| {
-        let first = scope.spawn(|| record_run(seed, minutes, &directory.join("first")));
-        let second = record_run(seed, minutes, &directory.join("second"))?;
+        let first = scope.spawn(|| record_run(spec, &directory.join("first")));
+        let second = record_run(spec, &directory.join("second"))?;
         let first = first
             .join()
             .unwrap_or_else(|_| bail!("a simulator thread panicked"))?;
@@ -78,7 +78,7 @@ fn compare(seed: u64, minutes: Option<f64>) -> anyhow::Result<Comparison> {
         .map(|event| format!("    {event}\n"))
         .collect();
     Ok(Comparison::Different(format!(
-        "seed {seed} does NOT repeat: the runs diverge at event {} of {}\n{before}  1 {}\n  2 {}",
+        "{spec} does NOT repeat: the runs diverge at event {} of {}\n{before}  1 {}\n  2 {}",
         position + 1,
         one.len(),
         one.get(position).unwrap_or(&"(ended)"),
@@ -87,8 +87,8 @@ fn compare(seed: u64, minutes: Option<f64>) -> anyhow::Result<Comparison> {
 }
 
 /// Runs a seed in a child process and returns its full event log.
-fn record_run(seed: u64, minutes: Option<f64>, file: &Path) -> anyhow::Result<String> {
-    let output = child_command("replay", seed, minutes)?
+fn record_run(spec: RunSpec, file: &Path) -> anyhow::Result<String> {
+    let output = child_command("replay", spec)?
         .arg("--record")
         .arg(file)
         .output()

@@ -3,11 +3,13 @@
 //! Every commit is tested with different seeds, and a commit's seeds can be reproduced on any
 //! machine, even before the commit is pushed.
 
-use crate::processes::{self, SeedBatch};
+use crate::batch::Batch;
+use crate::spec::{RunSpec, Script};
 use anyhow::bail;
+use rand::rngs::StdRng;
+use rand::{Rng as _, SeedableRng as _};
 use std::process::Command;
-use std::time::Duration;
-use warren_simulations::options::{EXPLORATION_SEEDS, SCRIPTED_FAMILIES};
+use warren_simulations::options::{SCENARIOS, hash};
 
 /// The revision of the checked-out commit.
 pub(crate) const HEAD: &str = "HEAD";
@@ -34,56 +36,32 @@ pub(crate) fn resolve_commit(revision: &str) -> anyhow::Result<String> {
     Ok(revision.to_owned())
 }
 
-/// A SplitMix64 generator seeded with the FNV-1a hash of a commit id.
-pub(crate) struct CommitRng {
-    state: u64,
+/// Returns an endless sequence of numbers that depends only on a commit id.
+pub(crate) fn numbers(id: &str) -> impl Iterator<Item = u64> + Send + use<> {
+    let mut rng = StdRng::seed_from_u64(hash(id));
+    std::iter::repeat_with(move || rng.random::<u32>().into())
 }
 
-impl CommitRng {
-    pub(crate) fn new(id: &str) -> Self {
-        let hash = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-        let state = id.bytes().fold(0xcbf2_9ce4_8422_2325, hash);
-        Self { state }
-    }
+/// Returns an endless sequence of runs for a commit. Three in four come from the generator, and the
+/// others follow each scenario in turn.
+fn specs(id: &str) -> impl Iterator<Item = RunSpec> + Send + use<> {
+    let scenarios = SCENARIOS.iter().cycle();
+    let scenarios = scenarios.flat_map(|scenario| [None, None, None, Some(scenario)]);
+    (scenarios.zip(numbers(id))).map(|(scenario, seed)| Script::of(scenario).with_seed(seed))
 }
 
-impl Iterator for CommitRng {
-    type Item = u64;
-
-    fn next(&mut self) -> Option<u64> {
-        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.state;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        Some(z ^ (z >> 31))
-    }
-}
-
-/// Returns an endless sequence of seeds for a commit. Two in three belong to the main family, and
-/// the others cycle through the scripted ones.
-pub(crate) fn seeds(id: &str) -> impl Iterator<Item = u64> + Send + use<> {
-    let scripted = SCRIPTED_FAMILIES.into_iter().cycle();
-    CommitRng::new(id)
-        .zip(scripted.flat_map(|family| [EXPLORATION_SEEDS, EXPLORATION_SEEDS, family]))
-        .map(|(number, family)| family.start + number % (family.end - family.start))
-}
-
-/// Runs a commit's seeds until `limit` of wall-clock time has passed or `count` seeds have run.
+/// Runs a commit's seeds until `limit` minutes have passed or `count` seeds have run.
 pub(crate) fn run(
     revision: &str,
-    limit: Option<Duration>,
+    limit: Option<f64>,
     count: Option<usize>,
     jobs: Option<usize>,
 ) -> anyhow::Result<bool> {
     let id = resolve_commit(revision)?;
     println!("running the seeds of commit {id}");
-    let seeds = seeds(&id).take(count.unwrap_or(usize::MAX));
-    let source = SeedBatch {
-        seeds: Box::new(seeds),
-        minutes: None,
-        limit,
-    };
-    let (passed, count) = processes::run_seeds(source, jobs)?;
+    let mut batch = Batch::new(limit, jobs);
+    batch.run(specs(&id).take(count.unwrap_or(usize::MAX)))?;
+    let (passed, count) = (batch.report(), batch.runs());
     println!("repeat with: cargo xtask simulate fresh --commit {id} --seeds {count}");
     Ok(passed)
 }
@@ -93,16 +71,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn seeds_depend_only_on_commit_and_cover_all_families() {
-        let of = |id: &str| seeds(id).take(78).collect::<Vec<_>>();
+    fn runs_depend_only_on_commit_and_include_every_scenario() {
+        let count = 4 * SCENARIOS.len();
+        let of = |id| Vec::from_iter(specs(id).take(count).map(|spec| spec.to_string()));
         let one = of("f639f76");
         assert_eq!(one, of("f639f76"));
         assert_ne!(one, of("f639f77"));
-        for round in one.chunks(39) {
-            let millions: Vec<u64> = round.iter().map(|seed| seed / 1_000_000).collect();
-            let scripted = [2, 3, 4, 7, 8, 11, 12, 13, 14, 16, 16, 18, 19];
-            assert_eq!(millions, scripted.map(|family| [20, 20, family]).concat());
-        }
-        assert_ne!(one[0], one[39]);
+        let scenarios = one.iter().filter_map(|run| Some(run.split_once(" of ")?.1));
+        assert!(scenarios.eq(SCENARIOS.iter().map(|scenario| scenario.name)));
     }
 }

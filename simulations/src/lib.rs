@@ -21,6 +21,7 @@
 pub mod certificates;
 pub mod client;
 mod cluster;
+pub mod coverage;
 mod dialer;
 mod drain;
 pub mod faults;
@@ -34,7 +35,7 @@ pub mod oracle;
 mod panics;
 mod placement;
 mod probe;
-mod random_operator;
+pub mod random_operator;
 mod roster;
 mod run;
 mod shard_probe;

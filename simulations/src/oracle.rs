@@ -7,6 +7,7 @@
 //! fault, a membership change, or a lost lease. Invariants that hold only in steady state check how
 //! long ago the last disturbance was.
 
+use crate::coverage::Subject;
 use crate::faults::Conditions;
 use crate::invariants::{
     Availability, BareMessages, Breach, CommittedEntries, Declares, Digests, Exclusives,
@@ -22,7 +23,7 @@ use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::{NodeId, ShardId};
+use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_node::Node;
 
 /// After this long without a disturbance, the cluster must work normally: connections succeed,
@@ -198,6 +199,18 @@ impl Oracle {
     /// Adds an event to the timeline.
     pub fn record(&self, source: &str, text: impl fmt::Display) {
         self.inner.timeline.add_event(self.now(), source, text);
+    }
+
+    /// Records that the run has covered `subject`.
+    pub(crate) fn cover(&self, subject: Subject) {
+        self.inner.timeline.cover(subject);
+    }
+
+    /// Returns the feature level that every running node has reached.
+    pub(crate) fn level(&self) -> FeatureLevel {
+        let running = self.running().into_iter();
+        let levels = running.map(|(_, node)| node.metadata().table().level());
+        levels.min().unwrap_or(FeatureLevel::FIRST)
     }
 
     /// Adds an event to the timeline only if a detailed trace was requested.

@@ -1,10 +1,8 @@
 //! [`Roster`]: which nodes should run, and what their configuration files say. Faults and the
 //! random operator change it, and a node reads its entry when it starts.
 
-use crate::faults::FaultKind;
 use crate::options::{Options, node_name};
 use warren_model::FeatureLevel;
-use warren_model::ring::NodeProfile;
 use warren_node::RingConfig;
 use warren_transport::PeerAddress;
 
@@ -31,14 +29,18 @@ pub(crate) struct NodeSettings {
 
 impl Roster {
     pub(crate) fn new(options: &Options) -> Self {
-        let settings = |node| NodeSettings {
+        let settings = |node: usize| NodeSettings {
             is_member: node < options.nodes,
             peer_port: PEER_PORT,
             peers: (0..options.nodes)
                 .map(|peer| peer_address(peer, PEER_PORT))
                 .collect(),
-            ring: ring_config(options, node),
-            level: initial_level(options, node),
+            ring: options.machines[node].ring.clone(),
+            // A node that joins always runs the newest release.
+            level: match node < options.nodes {
+                true => options.level,
+                false => FeatureLevel::NEWEST,
+            },
         };
         Self {
             nodes: (0..options.hosts()).map(settings).collect(),
@@ -92,29 +94,5 @@ fn peer_address(node: usize, port: u16) -> PeerAddress {
     PeerAddress {
         name: node_name(node),
         address: format!("{}:{port}", node_name(node)),
-    }
-}
-
-fn ring_config(options: &Options, node: usize) -> RingConfig {
-    let Some(exploration) = &options.exploration else {
-        return crate::placement::ring_config(options.seed, node);
-    };
-    RingConfig {
-        profile: NodeProfile {
-            zone: node.checked_rem(exploration.zones).map(zone_name),
-            ..NodeProfile::default()
-        },
-        replicas: Some(exploration.replicas),
-        shards_per_node: Some(exploration.shards_per_node),
-    }
-}
-
-/// Returns a node's initial feature level. A node that joins always runs the newest release.
-fn initial_level(options: &Options, node: usize) -> FeatureLevel {
-    match &options.exploration {
-        _ if node >= options.nodes => FeatureLevel::NEWEST,
-        Some(exploration) => exploration.level,
-        None if options.kinds.contains(&FaultKind::Upgrade) => FeatureLevel::FIRST,
-        None => FeatureLevel::NEWEST,
     }
 }

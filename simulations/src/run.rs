@@ -20,13 +20,10 @@ use crate::invariants::{
 };
 use crate::options::{Options, node_name};
 use crate::oracle::{Oracle, Phase, Violation};
-use crate::placement::PlacementScenario;
 use crate::timeline::{Detail, Timeline};
 use crate::workloads::{Workload, WorkloadContext};
 use crate::{drain, panics, probe, random_operator};
 use futures::future::{FutureExt as _, LocalBoxFuture};
-use rand::SeedableRng;
-use rand::rngs::StdRng;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -37,7 +34,7 @@ use warren_model::{FeatureLevel, ShardId};
 pub(crate) const TICK: Duration = Duration::from_millis(1);
 /// Time within which a new cluster must be able to route.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long clients continue after the last fault. This covers the recovery timeout and a period of
+/// The longest time that clients continue after the last fault. This covers the recovery timeout and a period of
 /// steady state.
 const HEALING_DURATION: Duration = Duration::from_secs(16);
 /// Time within which all clients must finish. It allows each a few operations that run into their
@@ -65,7 +62,7 @@ pub struct Report {
     /// Counts of operations and checks, which show whether the run did meaningful work.
     pub counts: RunCounts,
     /// The names of the operations that the random operator performed, in order.
-    pub performed: Vec<String>,
+    pub performed: Vec<&'static str>,
 }
 
 /// Counts of the operations and checks in a run.
@@ -124,7 +121,7 @@ pub fn run(
         operations: 0,
     };
     let performed = (state.performed.iter())
-        .map(|operation| format!("{operation:?}"))
+        .map(|operation| operation.name())
         .collect();
     drop(state);
     let counts = RunCounts {
@@ -147,15 +144,15 @@ fn clients(
     cluster: &Cluster,
     oracle: &Oracle,
 ) -> Vec<LocalBoxFuture<'static, ()>> {
-    if options.is_disaster() {
+    if options.is_disaster {
         return disaster::clients(options, oracle);
     }
-    let work = |(number, workload): (usize, &Workload)| {
+    let work = |number| {
         let ctx = WorkloadContext::new(options, number, cluster.clone(), oracle.clone());
-        ctx.run(*workload).boxed_local()
+        ctx.run().boxed_local()
     };
     let probe = |node| probe::run(oracle.clone(), cluster.clone(), node).boxed_local();
-    let mut clients: Vec<_> = options.workloads.iter().enumerate().map(work).collect();
+    let mut clients: Vec<_> = (0..options.workloads.len()).map(work).collect();
     clients.extend((0..options.hosts()).map(probe));
     let operator = random_operator::run(options.clone(), cluster.clone(), oracle.clone());
     clients.push(operator.boxed_local());
@@ -191,7 +188,7 @@ impl<'a> Run<'a> {
             .simulation_duration(Duration::from_secs(86_400))
             .build();
         let oracle = Oracle::new(options.hosts(), timeline.clone());
-        oracle.state().has_operator = options.exploration.is_some();
+        oracle.state().has_operator = options.operator.is_some();
         let cluster = Cluster::new(options, certificates);
         cluster.add_hosts(&mut sim, &oracle);
         let clients = clients(options, &cluster, &oracle);
@@ -239,24 +236,20 @@ impl<'a> Run<'a> {
                 .declares
                 .establish(Fact::Queue("nobody declares this".into()), true);
         }
-        if self.options.is_disaster() {
+        if self.options.is_disaster {
             return self.run_disaster();
         }
         if let Some(replicas) = self.options.replicas {
             self.cluster
                 .send_command(0, NodeCommand::Replicate(replicas));
         }
-        let placement = PlacementScenario::from_seed(self.options.seed);
-        if let Some(to) = placement.and_then(|scenario| scenario.pinned_to) {
+        let placement = self.options.placement;
+        if let Some(to) = placement.and_then(|checks| checks.pinned_to) {
             self.cluster.send_command(0, NodeCommand::Pin(to));
         }
         self.oracle.enter(Phase::Working);
         let begins = self.sim.elapsed();
-        let mut driver = FaultDriver::new(
-            self.options,
-            begins,
-            StdRng::seed_from_u64(self.options.seed ^ 0xfa17),
-        );
+        let mut driver = FaultDriver::new(self.options, begins);
         let (end, mut done) = (begins + self.options.work, false);
         while self.sim.elapsed() < end || !done {
             driver.step(&mut self.sim, &self.cluster, &self.oracle);
@@ -294,11 +287,9 @@ impl<'a> Run<'a> {
                     );
                 }
             }
-            if let Some(extra_time) = self.options.time_after_recovery()
-                && leaders_restored_at.is_some()
-                && self.all_serve()
-            {
-                end = end.min(self.sim.elapsed() + extra_time);
+            if leaders_restored_at.is_some() && self.all_serve() {
+                end =
+                    end.min((self.sim.elapsed()).saturating_add(self.options.time_after_recovery));
             }
         }
         self.oracle.enter(Phase::Stopping);
@@ -332,9 +323,9 @@ impl<'a> Run<'a> {
             CHECKING_TIMEOUT,
             |run| run.all_tables_satisfy(|_, table| table.level() == FeatureLevel::NEWEST),
         )?;
-        if let Some(scenario) = placement {
+        if let Some(checks) = placement {
             self.await_on_all_nodes(Growth::NAME, |node| {
-                Growth::check(node, scenario.shards_per_node)
+                Growth::check(node, checks.shards_per_node)
             })?;
             self.await_on_all_nodes(Balance::NAME, Balance::check)?;
         }
@@ -421,8 +412,8 @@ impl<'a> Run<'a> {
         for (number, node) in self.oracle.running() {
             let shards = node.metadata().table().read().shard_count();
             let space = Space {
-                checkpoint_bytes: self.options.logs.checkpoint_bytes,
-                log_bytes_max: self.options.logs.log_bytes_max,
+                checkpoint_bytes: self.options.tuning.logs.checkpoint_bytes,
+                log_bytes_max: self.options.tuning.logs.log_bytes_max,
                 shards: shards.into(),
                 kept_bytes,
                 commands: node.metadata().table().read().index(),
@@ -499,13 +490,13 @@ impl<'a> Run<'a> {
     fn check_replicas(&self) {
         let running = self.oracle.running();
         // A forced recovery may replace committed entries.
-        for (number, node) in running.iter().filter(|_| !self.options.is_disaster()) {
+        for (number, node) in running.iter().filter(|_| !self.options.is_disaster) {
             let disk = self.cluster.disk(*number);
             let verdict = (self.oracle.state().committed_entries).observe(*number, node, &disk);
             self.oracle
                 .report_if_failed(CommittedEntries::NAME, verdict);
         }
-        if self.options.exploration.is_some() && !self.oracle.is_stopping() {
+        if self.options.operator.is_some() && !self.oracle.is_stopping() {
             let (now, mut conditions) =
                 (self.sim.elapsed(), self.oracle.state().conditions.clone());
             // The fault may have struck the node with the only intact copy.

@@ -8,6 +8,7 @@
 //! Spans are interned by host name, so the main cost is formatting events. Events that the detail
 //! level disables are not formatted.
 
+use crate::coverage::{Case, Coverage, Subject};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Write as _};
@@ -24,6 +25,9 @@ const RECENT_EVENTS: usize = 60;
 
 /// Prefixes of frequent events that would push important ones out of the recent events.
 const ROUTINE_EVENTS: [&str; 2] = ["connection opened", "connection closed"];
+
+/// The module whose debug events show a [`Case`]. They are therefore enabled at every detail level.
+const SNAPSHOT_TARGET: &str = "warren_consensus::raft::network";
 
 /// How much a timeline records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -59,6 +63,7 @@ struct State {
     all: Vec<String>,
     last: BTreeMap<String, VecDeque<(Duration, String)>>,
     packets: u64,
+    coverage: Coverage,
 }
 
 impl Timeline {
@@ -83,6 +88,16 @@ impl Timeline {
     /// Adds one of the simulator's own events.
     pub(crate) fn add_event(&self, at: Duration, source: &str, text: impl fmt::Display) {
         self.inner.add(at, source, text.to_string());
+    }
+
+    pub(crate) fn cover(&self, subject: Subject) {
+        self.inner.state.lock().coverage.record(subject);
+    }
+
+    /// Returns what the run has covered.
+    #[must_use]
+    pub fn coverage(&self) -> Coverage {
+        self.inner.state.lock().coverage.clone()
     }
 
     /// Returns whether all events are recorded.
@@ -129,6 +144,9 @@ fn format_event(at: Duration, source: &str, text: &str) -> String {
 impl Inner {
     fn add(&self, at: Duration, source: &str, text: String) {
         let mut state = self.state.lock();
+        if let Some(case) = Case::shown_by(&text) {
+            state.coverage.record(Subject::Case(case));
+        }
         if self.detail != Detail::Last {
             state.all.push(format_event(at, source, &text));
         }
@@ -155,8 +173,8 @@ impl Subscriber for Timeline {
             return false;
         }
         let max_level = match self.inner.detail {
-            Detail::Last => Level::INFO,
-            Detail::All | Detail::Packets => Level::DEBUG,
+            Detail::Last if target != SNAPSHOT_TARGET => Level::INFO,
+            Detail::Last | Detail::All | Detail::Packets => Level::DEBUG,
         };
         // Warren's own spans are never shown, so they stay disabled. openraft is verbose, and only
         // its warnings are useful.
@@ -215,11 +233,11 @@ impl Subscriber for Timeline {
         {
             return;
         }
-        if self.inner.detail == Detail::Last
-            && ROUTINE_EVENTS
-                .iter()
-                .any(|prefix| text.0.starts_with(prefix))
-        {
+        let is_routine = || match *event.metadata().level() > Level::INFO {
+            true => Case::shown_by(&text.0).is_none(),
+            false => (ROUTINE_EVENTS.iter()).any(|prefix| text.0.starts_with(prefix)),
+        };
+        if self.inner.detail == Detail::Last && is_routine() {
             return;
         }
         let source = {

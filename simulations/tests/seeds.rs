@@ -1,14 +1,17 @@
-//! Integration tests of the simulator binary: a few seeds pass, the regression seeds pass, and a
-//! seed is deterministic.
+//! Integration tests of the simulator binary: a seed is deterministic, and violations and gaps in
+//! the coverage are reported.
 //!
 //! They run the binary because only it seeds the system randomness.
 #![allow(clippy::unwrap_used)]
 
 use std::process::{Command, Output};
+use std::time::Duration;
+use warren_simulations::Options;
+use warren_simulations::coverage::{Coverage, Subject};
+use warren_simulations::faults::FaultKind;
 
 fn simulate(arguments: &[&str]) -> Output {
-    let given = std::env::var_os("WARREN_SIMULATOR");
-    Command::new(given.unwrap_or_else(|| env!("CARGO_BIN_EXE_warren-simulations").into()))
+    Command::new(env!("CARGO_BIN_EXE_warren-simulations"))
         .args(arguments)
         .output()
         .unwrap()
@@ -25,40 +28,53 @@ fn succeeds(arguments: &[&str]) -> String {
     text
 }
 
-#[test]
-fn first_seeds_pass() {
-    // Only enough seeds to show that the binary works. `cargo xtask test simulate` runs many more.
-    let count = 2;
-    let text = succeeds(&["run", "--seeds", &count.to_string(), "--minutes", "0.1"]);
-    assert!(text.contains("all invariants held"), "{text}");
-    let passed = text.lines().filter(|line| line.contains(": ok, "));
-    assert_eq!(passed.count(), count, "{text}");
+fn fails(arguments: &[&str]) -> String {
+    let output = simulate(arguments);
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert_eq!(output.status.code(), Some(1), "{arguments:?}: {text}");
+    text
 }
 
 #[test]
-#[ignore = "`cargo xtask test pinned` runs these"]
-fn regression_seeds_pass() {
-    let text = succeeds(&["pinned"]);
+fn run_reports_each_seed_and_its_coverage() {
+    let text = succeeds(&["run", "--seeds", "2", "--minutes", "0.1"]);
     assert!(text.contains("all invariants held"), "{text}");
+    let passed = text.lines().filter(|line| line.contains(": ok, "));
+    assert_eq!(passed.count(), 2, "{text}");
+    assert!(text.contains("publish 2"), "{text}");
+}
+
+#[test]
+fn scenario_that_misses_its_case_fails() {
+    // The run ends before its first fault.
+    let run = ["run", "--scenario", "power-loss", "--minutes", "0.01"];
+    let text = fails(&[&run[..], &["--seeds", "1", "--cover"]].concat());
+    assert!(text.contains("all invariants held"), "{text}");
+    assert!(text.contains("never reached fault:power-loss"), "{text}");
 }
 
 #[test]
 fn seed_repeats_packet_for_packet() {
-    // Seed 3 has three nodes with crashes and partitions. Seed 6155004 has a full disk, for which
-    // openraft logs the calendar time.
-    for seed in [&["3", "--minutes", "0.15"][..], &["6155004"]] {
-        let text = succeeds(&[&["determinism", "--seed"], seed].concat());
+    // openraft logs the calendar time when a disk is full.
+    let has_full_disk = |seed: &u64| {
+        let options = Options::from_seed(*seed, Some(Duration::from_secs(9)));
+        Coverage::planned(&options).has(Subject::Fault(FaultKind::FullDisk))
+    };
+    let seed = (1..).find(has_full_disk).unwrap().to_string();
+    for run in [
+        &["--seed", &seed][..],
+        &["--seed", "1", "--scenario", "queues"],
+    ] {
+        let text = succeeds(&[&["determinism", "--minutes", "0.15"], run].concat());
         assert!(text.contains("repeats"), "{text}");
     }
 }
 
 #[test]
 fn violation_is_reported_with_replay_command() {
-    let output = simulate(&["replay", "--seed", "3", "--minutes", "0.1", "--sabotage"]);
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert_eq!(output.status.code(), Some(1), "{text}");
-    assert!(
-        text.contains("violated") && text.contains("cargo xtask simulate replay --seed 3"),
-        "{text}"
-    );
+    let run = ["--seed", "3", "--scenario", "queues", "--minutes", "0.1"];
+    let text = fails(&[&["replay", "--sabotage"], &run[..]].concat());
+    let command = format!("cargo xtask simulate replay {}", run.join(" "));
+    assert!(text.contains("violated"), "{text}");
+    assert!(text.contains(&command), "{text}");
 }

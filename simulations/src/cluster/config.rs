@@ -2,14 +2,20 @@
 
 use super::{AMQP_PORT, Cluster};
 use crate::options::node_name;
+use rand::Rng as _;
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use warren_node::{Config, Settings};
+
+/// The scrub charges at least 64 KiB for a read, so its default rate covers only 64 chunks a second.
+/// A run with small logs stores thousands, and `damage-heals` waits for two passes over them.
+const FAST_SCRUB_BYTES_PER_SECOND: u64 = 32 << 20;
 
 impl Cluster {
     /// Returns the configuration for the given start of a node.
     pub(super) fn config(&self, number: usize, start: u64) -> Config {
         let options = &self.inner.options;
+        let tuning = &options.tuning;
         let (own, address) = {
             let roster = self.roster();
             (roster.nodes[number].clone(), roster.address(number).address)
@@ -17,26 +23,29 @@ impl Cluster {
         // Simulated clients connect from another host, so guest must not be restricted to loopback.
         let settings = Settings {
             loopback_users: Vec::new(),
-            logs: options.logs,
+            logs: tuning.logs,
             round_trip_max: options.round_trip_max(),
             ring: own.ring,
-            snapshot_bytes_per_second: options.snapshot_bytes_per_second(),
-            evictable_bytes_max: options.evictable_bytes_max(),
-            append_entries_max: options.append_entries_max(),
-            shared_body_bytes_min: options.shared_body_bytes_min(),
-            coalescing_items_min: options.coalescing_items_min(),
+            snapshot_bytes_per_second: tuning.snapshot_bytes_per_second,
+            evictable_bytes_max: tuning.evictable_bytes_max,
+            append_entries_max: tuning.append_entries_max,
+            shared_body_bytes_min: tuning.shared_body_bytes_min,
+            coalescing_items_min: tuning.coalescing_items_min,
             deletion_batch_records: 1,
             scrub_interval: options
                 .scrub_interval()
                 .or(Settings::default().scrub_interval),
-            scrub_bytes_per_second: options.scrub_bytes_per_second(),
+            scrub_bytes_per_second: match options.scrub_interval() {
+                Some(_) => FAST_SCRUB_BYTES_PER_SECOND,
+                None => Settings::default().scrub_bytes_per_second,
+            },
             links: warren_links::Settings {
                 max_per_vhost: crate::workloads::shovel::LIMITED_LINKS_MAX,
                 dialer: Some(Arc::new(crate::dialer::SimulatedDialer)),
                 ..warren_links::Settings::default()
             },
             wall_clock_ms: crate::wall_clock::of_node(number),
-            stripe_bytes: options.stripe_bytes(),
+            stripe_bytes: tuning.stripe_bytes,
             ..Settings::default()
         };
         Config {
@@ -50,13 +59,14 @@ impl Cluster {
             files: Default::default(),
             peers: own.peers,
             rejoins: self.inner.damage.borrow()[number].rejoins,
-            may_be_restored: options.awaits_all(),
+            may_be_restored: tuning.awaits_all,
             shards: options.shards,
             tls: self.inner.certificates.for_node(number),
             seed: Some(
-                options.seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)
-                    ^ (number as u64) << 48
-                    ^ start << 56,
+                (options
+                    .draws()
+                    .stream(&format!("node {number} start {start}")))
+                .random(),
             ),
             settings,
             log: None,

@@ -2,8 +2,9 @@
 //! before each step.
 
 use super::triggers::Triggers;
-use super::{Conditions, Fault, FaultKind, SLOW_SYNC_MIN, lag, split};
+use super::{Conditions, Fault, FaultKind, MIN_BACKUP_AGE, SLOW_SYNC_MIN, lag, split};
 use crate::cluster::{Cluster, NodeCommand};
+use crate::coverage::Subject;
 use crate::invariants::{LaggingNode, METADATA_GROUP};
 use crate::options::{Options, node_name};
 use crate::oracle::Oracle;
@@ -41,17 +42,17 @@ pub(crate) struct FaultDriver {
 }
 
 impl FaultDriver {
-    pub(crate) fn new(options: &Options, base: Duration, rng: StdRng) -> Self {
-        let exploration = options.exploration.as_ref();
+    pub(crate) fn new(options: &Options, base: Duration) -> Self {
+        let operator = options.operator.as_ref();
         Self {
-            triggers: Triggers::new(exploration.map_or(&[], |run| &run.triggered_faults)),
-            has_operator: exploration.is_some(),
+            triggers: Triggers::new(operator.map_or(&[], |plan| &plan.triggered_faults)),
+            has_operator: operator.is_some(),
             pending: options.faults.iter().rev().copied().collect(),
             active: Vec::new(),
             has_swapped: false,
             lagging: None,
             base,
-            rng,
+            rng: options.draws().stream("fault effects"),
         }
     }
 
@@ -150,7 +151,16 @@ impl FaultDriver {
         self.lagging = (fault.kind == FaultKind::Lag && is_alone)
             .then(|| LaggingNode::watch(fault.node, oracle))
             .flatten();
+        let is_evident = fault.kind == FaultKind::OlderDisk
+            && is_alone
+            && fault.duration >= MIN_BACKUP_AGE
+            && oracle.level() >= FeatureLevel::DATA_GENERATIONS;
+        cluster.set_evident_rollback(is_evident.then_some(fault.node));
         oracle.record_disturbance(format_args!("{fault}"));
+        // Taking a backup has no effect, and its restore may be skipped.
+        if fault.kind != FaultKind::OlderDisk {
+            oracle.cover(Subject::Fault(fault.kind));
+        }
         self.active.push(fault);
         self.publish_conditions(sim, cluster, oracle);
         let until = sim.elapsed() + fault.duration + RECOVERY_GRACE;
@@ -301,6 +311,7 @@ impl FaultDriver {
                 if !cluster.awaits_all()
                     && self.active.iter().any(|other| other.affects_any(cluster)) => {}
             FaultKind::OlderDisk => {
+                oracle.cover(Subject::Fault(fault.kind));
                 oracle.node_faulted(node, sim.elapsed() + RECOVERY_GRACE);
                 self.crash(node, true, sim, cluster, oracle);
                 cluster.restore_disk(node);

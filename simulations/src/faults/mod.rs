@@ -22,8 +22,8 @@ pub(crate) use conditions::Conditions;
 pub(crate) use driver::FaultDriver;
 pub(crate) use lost_binding::lose_binding;
 pub(crate) use plans::{
-    MIN_BACKUP_AGE, STOP_ALLOWANCE, plan, plan_catch_up, plan_frequent, plan_lasting, plan_one,
-    plan_restores, plan_sequential, plan_upgrades,
+    MIN_BACKUP_AGE, STOP_ALLOWANCE, add_jumps_of_peers, plan_catch_up, plan_frequent, plan_lasting,
+    plan_lost_learner, plan_one, plan_overlapping, plan_restores, plan_sequential, plan_upgrades,
 };
 
 use crate::cluster::Cluster;
@@ -279,29 +279,6 @@ impl FaultKind {
         }
     }
 
-    /// Returns whether this kind is scheduled separately, after the others. These kinds were added
-    /// later, and existing seeds must keep their meaning.
-    pub(crate) fn is_drawn_later(self) -> bool {
-        matches!(
-            self,
-            Self::Leave
-                | Self::Corruption
-                | Self::Jump
-                | Self::Upgrade
-                | Self::SlowDisks
-                | Self::OlderDisk
-                | Self::Split
-                | Self::MissedRead
-                | Self::HungDisk
-                | Self::ReadErrors
-                | Self::ZoneLoss
-                | Self::WrongClock
-                | Self::LostState
-                | Self::ThreadPort
-                | Self::Lag
-        )
-    }
-
     /// Returns whether the fault may occur at most once per run.
     fn is_once(self) -> bool {
         matches!(self, Self::Wipe | Self::Join | Self::Leave)
@@ -388,7 +365,7 @@ impl Fault {
         [-26, -2, 1, 2, 26][(self.parameter % 5) as usize]
     }
 
-    /// Aims the fault at members, whose number changes during a run of the main family. Returns
+    /// Aims the fault at members, whose number changes during a run with an operator. Returns
     /// `None` if there are too few.
     fn among(self, members: &[usize]) -> Option<Self> {
         let first = self.node % members.len();

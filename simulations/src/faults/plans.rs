@@ -1,9 +1,8 @@
 //! Generates the fault schedule of a run from its seed, before the run starts.
 //!
-//! Every schedule is ordered by start time. Changing the order or number of random draws changes
-//! the meaning of existing seeds.
+//! Every schedule is ordered by start time.
 
-use super::{Fault, FaultKind};
+use super::{Fault, FaultKind, JUMP_SPREAD_MS};
 use crate::options::pick;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -20,8 +19,20 @@ const MIN_JUMP_SPACING: Duration = Duration::from_secs(2);
 /// rollback.
 pub(crate) const MIN_BACKUP_AGE: Duration = Duration::from_millis(1500);
 
-/// Generates a schedule of faults that may overlap.
-pub(crate) fn plan(
+/// Generates faults that may overlap. A single attempt often has few, so this returns the one of
+/// three whose faults last longest.
+pub(crate) fn plan_overlapping(
+    rng: &mut StdRng,
+    kinds: &[FaultKind],
+    nodes: usize,
+    work: Duration,
+) -> Vec<Fault> {
+    let attempts = (0..3).map(|_| attempt_overlapping(rng, kinds, nodes, work));
+    let length = |plan: &Vec<Fault>| plan.iter().map(|fault| fault.duration).sum::<Duration>();
+    attempts.max_by_key(length).unwrap_or_default()
+}
+
+fn attempt_overlapping(
     rng: &mut StdRng,
     kinds: &[FaultKind],
     nodes: usize,
@@ -89,7 +100,8 @@ pub(crate) fn plan_sequential(
     faults
 }
 
-/// Generates one fault that lasts longer than the cluster may take to adapt to it.
+/// Generates one fault that lasts longer than the cluster may take to adapt to it, or none if the run
+/// is too short.
 pub(crate) fn plan_lasting(
     rng: &mut StdRng,
     kinds: &[FaultKind],
@@ -129,6 +141,9 @@ pub(crate) fn plan_frequent(
         }
         if at + duration > work {
             break;
+        }
+        if kind.is_once() && faults.iter().any(|fault| fault.kind == kind) {
+            continue;
         }
         let node = rng.random_range(0..nodes);
         faults.push(Fault {
@@ -233,14 +248,50 @@ pub(crate) fn plan_catch_up(rng: &mut StdRng, nodes: usize, work: Duration) -> V
         .collect()
 }
 
-/// Adds one fault of `kind` at a random time. Returns false if it does not fit into the schedule.
+/// Generates the join of one more node, which loses its disk while it receives replicas.
+pub(crate) fn plan_lost_learner(rng: &mut StdRng, nodes: usize) -> Vec<Fault> {
+    let join = Fault {
+        at: WARM_UP * 2,
+        duration: Duration::ZERO,
+        kind: FaultKind::Join,
+        node: nodes,
+        other: nodes,
+        parameter: 0,
+    };
+    let wipe = Fault {
+        at: join.at + Duration::from_millis(rng.random_range(1000..2000)),
+        duration: Duration::from_secs(4),
+        kind: FaultKind::Wipe,
+        ..join
+    };
+    vec![join, wipe]
+}
+
+/// Makes the clocks of all other nodes jump as far as leases allow, shortly after each fault of a
+/// sequential schedule has struck its node.
+pub(crate) fn add_jumps_of_peers(faults: &mut Vec<Fault>, nodes: usize) {
+    for fault in faults.clone() {
+        let peers = (0..nodes).filter(|node| *node != fault.node);
+        faults.extend(peers.map(|node| Fault {
+            at: fault.at + Duration::from_millis(200),
+            duration: Duration::ZERO,
+            kind: FaultKind::Jump,
+            node,
+            other: node,
+            parameter: JUMP_SPREAD_MS - 1,
+        }));
+    }
+    faults.sort_by_key(|fault| fault.at);
+}
+
+/// Adds one fault of `kind` at a random time, if it fits into the schedule.
 pub(crate) fn plan_one(
     rng: &mut StdRng,
     faults: &mut Vec<Fault>,
     kind: FaultKind,
     nodes: usize,
     work: Duration,
-) -> bool {
+) {
     let mut duration = Duration::from_millis(rng.random_range(100..6000));
     if kind == FaultKind::OlderDisk {
         duration += MIN_BACKUP_AGE;
@@ -259,9 +310,8 @@ pub(crate) fn plan_one(
     let near =
         |other: &Fault| other.kind == FaultKind::Jump && other.at.abs_diff(at) < MIN_JUMP_SPACING;
     if latest.is_zero() || (kind == FaultKind::Jump && faults.iter().any(near)) {
-        return false;
+        return;
     }
     let index = faults.partition_point(|fault| fault.at <= at);
     faults.insert(index, fault);
-    true
 }

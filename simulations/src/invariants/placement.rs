@@ -1,4 +1,4 @@
-//! The `balanced-placement` and `shard-growth` invariants, which the placement family checks once
+//! The `balanced-placement` and `shard-growth` invariants, which the `placement` scenario checks once
 //! all faults have ended.
 
 use std::collections::BTreeSet;

@@ -1,6 +1,6 @@
 //! The operations that add, restart, replace and remove nodes.
 
-use super::{COMMAND_TIMEOUT, HOST, Operator};
+use super::{COMMAND_TIMEOUT, HOST, Operation, Operator};
 use crate::faults::{FaultKind, MIN_BACKUP_AGE, STOP_ALLOWANCE};
 use crate::node_task::run_on_within;
 use crate::options::{node_name, pick};
@@ -123,10 +123,10 @@ impl Operator {
 
     pub(super) async fn damage(&mut self, node: usize) -> Option<()> {
         self.survives_disk_loss().then_some(())?;
-        let mut kinds = vec![FaultKind::Corruption, FaultKind::OlderDisk];
+        let mut kinds = Operation::Damage.destructive_faults().to_vec();
         // Records that an earlier release has written have no sum.
-        if self.exploration.level == FeatureLevel::NEWEST {
-            kinds.extend([FaultKind::LostState; 3]);
+        if self.initial_level < FeatureLevel::STATE_CHECKSUMS {
+            kinds.retain(|kind| *kind != FaultKind::LostState);
         }
         let kind = *pick(&mut self.rng, &kinds);
         let duration = MIN_BACKUP_AGE + self.pause(0..3000);

@@ -16,12 +16,13 @@ pub(crate) use disasters::GUARDS;
 pub(crate) use scattered_damage::{DAMAGE_HEALS, SCRUB_INTERVAL};
 
 use crate::cluster::Cluster;
+use crate::coverage::Subject;
 use crate::faults::{Fault, FaultKind};
 use crate::node_task::run_on_within;
-use crate::options::{Exploration, Options, node_name, pick};
+use crate::options::{Options, node_name, pick};
 use crate::oracle::{Oracle, Phase};
+use rand::Rng;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -40,11 +41,12 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A procedure from the manual, or a fault that needs a healthy cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub(crate) enum Operation {
+pub enum Operation {
     /// Adds an empty node, or a forgotten one with its old data.
     Join,
     /// Starts a drain. In half of the cases it also waits for it, and revives the node.
     Drain,
+    /// Revives a drained node.
     Revive,
     /// Drains, stops and forgets a node.
     Remove,
@@ -56,12 +58,17 @@ pub(crate) enum Operation {
     Damage,
     /// Restarts a node, on the newest release.
     Restart,
+    /// Restarts a node with a new address.
     ChangeAddress,
+    /// Restarts a node in another zone.
     ChangeZone,
+    /// Changes the default replica count.
     SetReplicas,
     /// Pins a shard's leader, or removes its pin.
     Pin,
+    /// Adds one or two shards.
     AddShards,
+    /// Transfers a shard's leadership.
     TransferLeader,
     /// Tries to retire or recover an intact shard, or to force a new cluster beside a running one.
     Misuse,
@@ -74,8 +81,8 @@ pub(crate) enum Operation {
 }
 
 impl Operation {
-    /// The operations of which a run draws a subset. Another generator decides on the others.
-    pub(crate) const ALL: [Self; 17] = [
+    /// All operations.
+    pub const ALL: [Self; 18] = [
         Self::Join,
         Self::Drain,
         Self::Revive,
@@ -93,7 +100,45 @@ impl Operation {
         Self::Misuse,
         Self::LoseShard,
         Self::ForceNewCluster,
+        Self::ScatterDamage,
     ];
+
+    /// Returns the name used in output.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Join => "join",
+            Self::Drain => "drain",
+            Self::Revive => "revive",
+            Self::Remove => "remove",
+            Self::ForgetDead => "forget-dead",
+            Self::Replace => "replace",
+            Self::Damage => "damage",
+            Self::Restart => "restart",
+            Self::ChangeAddress => "change-address",
+            Self::ChangeZone => "change-zone",
+            Self::SetReplicas => "set-replicas",
+            Self::Pin => "pin",
+            Self::AddShards => "add-shards",
+            Self::TransferLeader => "transfer-leader",
+            Self::Misuse => "misuse",
+            Self::LoseShard => "lose-shard",
+            Self::ForceNewCluster => "force-new-cluster",
+            Self::ScatterDamage => "scatter-damage",
+        }
+    }
+
+    /// Returns the faults with which the operation may destroy one node's data.
+    pub(crate) fn destructive_faults(self) -> &'static [FaultKind] {
+        use FaultKind::{Corruption, LostState, OlderDisk, Wipe};
+        if self == Self::Damage {
+            &[Corruption, OlderDisk, LostState, LostState, LostState]
+        } else if self == Self::Replace {
+            &[Wipe]
+        } else {
+            &[]
+        }
+    }
 
     /// Returns whether the operation may lose confirmed messages.
     pub(crate) fn is_lossy(self) -> bool {
@@ -101,25 +146,41 @@ impl Operation {
     }
 }
 
+/// The parameters of a run's operator.
+#[derive(Clone, Debug)]
+pub(crate) struct OperatorPlan {
+    /// The number of hosts, including those that may join.
+    pub(crate) hosts: usize,
+    /// The operations from which the operator picks.
+    pub(crate) operations: Vec<Operation>,
+    /// The probability that the operator lets a change complete before it starts the next.
+    pub(crate) patience: f64,
+    /// Faults that wait, from their start time, for a replica's membership to change.
+    pub(crate) triggered_faults: Vec<Fault>,
+}
+
 /// The state of the operator.
 struct Operator {
     cluster: Cluster,
     oracle: Oracle,
     rng: StdRng,
-    exploration: Exploration,
+    plan: OperatorPlan,
+    /// The highest feature level that the initial nodes support.
+    initial_level: FeatureLevel,
 }
 
 /// Operates the cluster for the run's working time, and then leaves every member undrained and on
 /// the newest release.
 pub(crate) async fn run(options: Options, cluster: Cluster, oracle: Oracle) {
-    let Some(exploration) = options.exploration else {
+    let Some(plan) = options.operator.clone() else {
         return;
     };
     let mut operator = Operator {
         cluster,
         oracle,
-        rng: StdRng::seed_from_u64(options.seed ^ 0x09e7a),
-        exploration,
+        rng: options.draws().stream("operator's choices"),
+        plan,
+        initial_level: options.level,
     };
     while operator.oracle.phase() < Phase::Working {
         sleep(POLL_INTERVAL).await;
@@ -134,7 +195,8 @@ pub(crate) async fn run(options: Options, cluster: Cluster, oracle: Oracle) {
             continue;
         }
         operator.oracle.state().performed.push(operation);
-        if operator.rng.random_bool(operator.exploration.patience) {
+        operator.oracle.cover(Subject::Operation(operation));
+        if operator.rng.random_bool(operator.plan.patience) {
             operator.await_ready().await;
         }
         sleep(operator.pause(0..1000)).await;
@@ -147,10 +209,10 @@ impl Operator {
     /// Picks the next operation. A small cluster tends to grow, because most operations need peers.
     fn next_operation(&mut self) -> Operation {
         let is_small = self.cluster.members().len() < 3;
-        if self.exploration.operations.is_empty() || (is_small && self.rng.random_bool(0.3)) {
+        if self.plan.operations.is_empty() || (is_small && self.rng.random_bool(0.3)) {
             return Operation::Join;
         }
-        *pick(&mut self.rng, &self.exploration.operations)
+        *pick(&mut self.rng, &self.plan.operations)
     }
 
     /// Performs an operation. Returns `None` if it does not apply to the cluster, or was refused.

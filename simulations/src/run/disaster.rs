@@ -14,9 +14,9 @@ use crate::message::MessageId;
 use crate::options::{Options, node_name};
 use crate::oracle::{Oracle, Phase};
 use futures::future::{FutureExt as _, LocalBoxFuture};
+use rand::Rng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng, SeedableRng};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -30,7 +30,7 @@ const ELECTION_TIME: Duration = Duration::from_secs(6);
 
 impl Run<'_> {
     pub(super) fn run_disaster(&mut self) -> Option<()> {
-        let mut rng = StdRng::seed_from_u64(self.options.seed ^ 0xd15a57e2);
+        let mut rng = self.options.draws().stream("disaster");
         let mut nodes: Vec<usize> = (0..self.options.nodes).collect();
         nodes.shuffle(&mut rng);
         let (founder, former) = (nodes[0], &nodes[1..]);

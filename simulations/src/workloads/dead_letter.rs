@@ -76,7 +76,7 @@ impl Route {
         client.declare_with(&self.source, &self.arguments).await?;
         let mut client = ctx.pick_protocol(client).await?;
         client.confirm().await?;
-        if ctx.has_lasting_consumers {
+        if ctx.habits.has_lasting_consumers {
             return self.follow(ctx, client).await;
         }
         let end = ctx.oracle.now() + Duration::from_secs(*ctx.pick(&[1, 5]));

@@ -20,7 +20,7 @@ mod history;
 mod inspect;
 mod message_groups;
 mod publish;
-mod rules;
+pub(crate) mod rules;
 pub(crate) mod shovel;
 mod stream;
 mod topology;
@@ -30,14 +30,16 @@ mod vhost;
 
 use crate::client::{Client, ClientError, DisconnectInjector};
 use crate::cluster::Cluster;
-use crate::options::{Options, amqp10_share, has_lasting_consumers, has_link_operations, pick};
+use crate::coverage::Subject;
+use crate::options::{ClientHabits, Options, pick};
 use crate::oracle::Oracle;
+use rand::Rng;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 use std::time::Duration;
+use warren_model::FeatureLevel;
 
 /// The kinds of client workload.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Workload {
     /// Declares, binds, unbinds and deletes private objects, and publishes through other nodes to
     /// verify each change.
@@ -143,32 +145,35 @@ impl Workload {
         }
     }
 
-    /// Returns whether only a dedicated seed family uses this workload. These workloads were added
-    /// later, and existing seeds must keep their meaning.
-    pub(crate) fn is_drawn_later(self) -> bool {
-        match self {
-            Self::Topology
-            | Self::Publish
-            | Self::Consume
-            | Self::Exclusive
-            | Self::Hash
-            | Self::Contend => false,
-            Self::ConsumerGroup
-            | Self::Inspect
-            | Self::Rules
-            | Self::Deduplicate
-            | Self::History
-            | Self::Shovel
-            | Self::Stream
-            | Self::MessageGroups
-            | Self::AwaitSettled
-            | Self::Vhost
-            | Self::Backup
-            | Self::Undo
-            | Self::DeadLetter
-            | Self::Detach
-            | Self::DynamicQueue
-            | Self::Cancel => true,
+    /// Returns the number of clients that the generator starts for the workload. Some workloads test
+    /// the interplay of several clients, or need many rounds to cover their cases.
+    pub(crate) fn clients(self) -> usize {
+        if matches!(self, Self::ConsumerGroup | Self::Contend | Self::Rules) {
+            3
+        } else {
+            1 + usize::from(self == Self::MessageGroups)
+        }
+    }
+
+    /// Returns whether the workload knows what an operation that loses data leaves.
+    pub(crate) fn models_losses(self) -> bool {
+        matches!(self, Self::Publish | Self::Consume | Self::Undo)
+    }
+
+    pub(crate) fn needs_amqp10(self) -> bool {
+        matches!(self, Self::DeadLetter | Self::Detach | Self::DynamicQueue)
+    }
+
+    /// Returns the feature level for which the workload waits. From the level of streams on, each
+    /// workload copes with the features that are still missing.
+    fn level_min(self) -> FeatureLevel {
+        use Workload::{Consume, Contend, Exclusive, Hash, Publish, Topology};
+        match matches!(
+            self,
+            Topology | Publish | Consume | Exclusive | Hash | Contend
+        ) {
+            true => FeatureLevel::FIRST,
+            false => FeatureLevel::STREAMS,
         }
     }
 }
@@ -184,30 +189,15 @@ pub enum ConsumeMode {
     Get,
 }
 
-/// The state of one workload client: its options, its random generators and its access to the
-/// cluster.
+/// The state of one workload client: its options, its random stream and its access to the cluster.
 pub(crate) struct WorkloadContext {
     pub(crate) oracle: Oracle,
     cluster: Cluster,
     pub(crate) host: String,
     pub(crate) rng: StdRng,
-    has_half_open_connections: bool,
-    think: Duration,
-    heartbeat_s: u16,
-    disconnect_probability: f64,
-    consume_modes: Vec<ConsumeMode>,
-    processing_times_ms: Vec<u64>,
-    one_queue: bool,
-    lost_node_weight: usize,
-    deleted_source_weight: usize,
+    workload: Workload,
+    habits: ClientHabits,
     shovel_scenario: shovel::ShovelScenario,
-    /// Generator for choices that were added later, so that existing seeds keep their meaning.
-    extra_rng: StdRng,
-    /// The probability that a connection switches to AMQP 1.0.
-    amqp10_share: f64,
-    has_lasting_consumers: bool,
-    has_link_operations: bool,
-    protocol_rng: StdRng,
 }
 
 /// Returns a client's name in the timeline.
@@ -217,36 +207,26 @@ pub(crate) fn host(client: usize) -> String {
 
 impl WorkloadContext {
     pub(crate) fn new(options: &Options, client: usize, cluster: Cluster, oracle: Oracle) -> Self {
-        let rng = StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(40));
+        let shovels = &options.habits.shovels;
         Self {
             oracle,
             cluster,
             host: host(client),
-            rng,
-            has_half_open_connections: options.has_half_open_connections(),
-            think: options.think,
-            heartbeat_s: options.heartbeat_s,
-            disconnect_probability: options.disconnect_probability,
-            consume_modes: options.consume_modes.clone(),
-            processing_times_ms: options.processing_times_ms.clone(),
-            one_queue: options.one_queue,
-            lost_node_weight: options.lost_node_weight(),
-            deleted_source_weight: options.deleted_source_weight(),
-            shovel_scenario: options.shovel_scenario(client),
-            extra_rng: StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(24)),
-            amqp10_share: amqp10_share(options.seed),
-            has_lasting_consumers: has_lasting_consumers(options.seed),
-            has_link_operations: has_link_operations(options.seed),
-            protocol_rng: StdRng::seed_from_u64(options.seed ^ (client as u64 + 1).rotate_left(52)),
+            rng: options.draws().stream(&format!("client {client}")),
+            workload: options.workloads[client],
+            habits: options.habits.clone(),
+            shovel_scenario: shovels[client % shovels.len()],
         }
     }
 
-    /// Waits for the working phase, then runs `workload` until the run stops.
-    pub(crate) async fn run(mut self, workload: Workload) {
-        while self.oracle.phase() < crate::oracle::Phase::Working {
+    /// Waits for the working phase, then runs the client's workload until the run stops.
+    pub(crate) async fn run(mut self) {
+        while self.oracle.phase() < crate::oracle::Phase::Working
+            || self.oracle.level() < self.workload.level_min()
+        {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        match workload {
+        match self.workload {
             Workload::Topology => topology::run(&mut self).await,
             Workload::Publish => publish::run(&mut self).await,
             Workload::Consume => consume::run(&mut self).await,
@@ -287,9 +267,9 @@ impl WorkloadContext {
     /// Gives up a connection without closing it. In some runs its socket stays open, as it would if
     /// the client's host had lost power.
     pub(crate) fn abandon(&mut self, client: Client) {
-        if self.has_half_open_connections
+        if self.habits.has_half_open_connections
             && self.oracle.phase() == crate::oracle::Phase::Working
-            && self.extra_rng.random_bool(0.5)
+            && self.rng.random_bool(0.5)
         {
             tokio::task::spawn_local(client.stay_half_open());
         }
@@ -301,12 +281,12 @@ impl WorkloadContext {
 
     /// Picks a consume mode.
     pub(crate) fn consume_mode(&mut self) -> ConsumeMode {
-        *pick(&mut self.extra_rng, &self.consume_modes)
+        *pick(&mut self.rng, &self.habits.consume_modes)
     }
 
     /// Picks an exchange and routing key to publish to.
     pub(crate) fn target(&mut self) -> (&'static str, &'static str) {
-        if self.one_queue {
+        if self.habits.one_queue {
             return traffic::TO_ONE_QUEUE;
         }
         *self.pick(&traffic::TARGETS)
@@ -314,7 +294,7 @@ impl WorkloadContext {
 
     /// Picks a queue to consume from.
     pub(crate) fn source(&mut self) -> &'static str {
-        if self.one_queue {
+        if self.habits.one_queue {
             traffic::ONE_QUEUE
         } else if self.chance(0.15) {
             traffic::MEMORY_QUEUE
@@ -326,7 +306,7 @@ impl WorkloadContext {
     /// Picks a consumer's processing time per message. Slow consumers keep messages in the queues
     /// long enough for faults to affect them.
     pub(crate) fn processing_time(&mut self) -> Duration {
-        Duration::from_millis(*pick(&mut self.extra_rng, &self.processing_times_ms))
+        Duration::from_millis(*pick(&mut self.rng, &self.habits.processing_times_ms))
     }
 
     pub(crate) fn chance(&mut self, probability: f64) -> bool {
@@ -334,20 +314,24 @@ impl WorkloadContext {
     }
 
     pub(crate) async fn think(&mut self) {
-        let micros = u64::try_from(self.think.as_micros()).unwrap_or(u64::MAX);
+        let micros = u64::try_from(self.habits.think.as_micros()).unwrap_or(u64::MAX);
         tokio::time::sleep(Duration::from_micros(self.rng.random_range(0..=micros))).await;
     }
 
     pub(crate) async fn connect_to(&mut self, node: usize) -> Result<Client, ClientError> {
-        let disconnects = DisconnectInjector::new(self.rng.random(), self.disconnect_probability);
-        Client::connect(
-            &self.oracle,
-            &self.host,
-            node,
-            self.heartbeat_s,
-            disconnects,
-        )
-        .await
+        let disconnects =
+            DisconnectInjector::new(self.rng.random(), self.habits.disconnect_probability);
+        let (oracle, heartbeat_s) = (&self.oracle, self.habits.heartbeat_s);
+        let client = Client::connect(oracle, &self.host, node, heartbeat_s, disconnects).await?;
+        self.cover_workload();
+        Ok(client)
+    }
+
+    /// Counts the workload as covered, unless the cluster may still lack its features.
+    fn cover_workload(&self) {
+        if self.oracle.level() == FeatureLevel::NEWEST {
+            self.oracle.cover(Subject::Workload(self.workload));
+        }
     }
 
     /// Tries random nodes until a connection succeeds. Returns `None` once the run is stopping.
@@ -365,13 +349,13 @@ impl WorkloadContext {
 
     /// Returns whether this run has AMQP 1.0 clients.
     pub(crate) fn uses_amqp10(&self) -> bool {
-        self.amqp10_share > 0.0
+        self.habits.amqp10_share > 0.0
     }
 
     /// Keeps a connection, or replaces it with an AMQP 1.0 connection.
     pub(crate) async fn pick_protocol(&mut self, client: Client) -> Result<Client, ClientError> {
-        match self.protocol_rng.random_bool(self.amqp10_share) {
-            true => client.switch_to_amqp10(self.protocol_rng.random()).await,
+        match self.rng.random_bool(self.habits.amqp10_share) {
+            true => client.switch_to_amqp10(self.rng.random()).await,
             false => Ok(client),
         }
     }
@@ -380,9 +364,6 @@ impl WorkloadContext {
     pub(crate) async fn connect_for_topology(&mut self) -> Option<Client> {
         loop {
             let client = self.connect().await?;
-            if !self.has_link_operations {
-                return Some(client);
-            }
             if let Ok(client) = self.pick_protocol(client).await {
                 return Some(client);
             }
@@ -396,7 +377,7 @@ impl WorkloadContext {
             return Err(ClientError::Disconnected);
         }
         let client = self.connect_to(node).await?;
-        let client = client.switch_to_amqp10(self.protocol_rng.random()).await?;
+        let client = client.switch_to_amqp10(self.rng.random()).await?;
         client
             .is_amqp10()
             .then_some(client)
@@ -405,7 +386,7 @@ impl WorkloadContext {
 
     /// Decides whether a consumer replaces its link now.
     pub(crate) fn should_reattach(&mut self, client: &Client) -> bool {
-        self.has_link_operations && client.is_amqp10() && self.protocol_rng.random_bool(0.03)
+        client.is_amqp10() && self.rng.random_bool(0.03)
     }
 
     /// Returns a random number in `0..end`.

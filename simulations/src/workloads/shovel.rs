@@ -42,6 +42,16 @@ pub(crate) enum ShovelScenario {
 }
 
 impl ShovelScenario {
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Plain,
+        Self::FullDestination,
+        Self::KeptRoute,
+        Self::FailingDestination,
+        Self::StreamSource,
+        Self::SharedConnection,
+        Self::Policymaker,
+    ];
+
     /// Returns the definition of the shovel from `source`. `hosts` are the cluster's nodes.
     pub(crate) fn definition(self, source: &str, hosts: &[String]) -> String {
         let (key, delay) = match self {
@@ -277,7 +287,7 @@ async fn publish(
         if client.unconfirmed() < 20 {
             client.publish("", source, false).await?;
         }
-        while let Some(event) = client.next_event(ctx.think).await? {
+        while let Some(event) = client.next_event(ctx.habits.think).await? {
             if let Event::Confirmed(ids, true) = event {
                 confirmed.extend(ids);
             }

@@ -48,6 +48,9 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
             },
         )
         .await;
+        if verdict.is_some() {
+            ctx.cover_workload();
+        }
         ctx.oracle.report_if_failed(UNDO, verdict.unwrap_or(Ok(())));
         let node = ctx.any_node();
         run_on(&ctx.cluster, node, move |node| {

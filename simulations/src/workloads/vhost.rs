@@ -24,6 +24,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         let (node, name) = (ctx.any_node(), vhost.clone());
         let created = run_on(&ctx.cluster, node, move |node| create(node, name.clone()));
         if let Some(queues) = created.await {
+            ctx.cover_workload();
             empty_and_replace(ctx, &vhost, queues).await;
         }
         let node = ctx.any_node();

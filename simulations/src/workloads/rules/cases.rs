@@ -13,7 +13,7 @@ const BYTES_MAX: u16 = 300;
 const PRIORITY_MAX: u8 = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Case {
+pub(crate) enum Case {
     Ttl,
     /// Each message has its own TTL.
     ExactExpiry,
@@ -78,6 +78,34 @@ impl Case {
         Transactions,
         RolledBackAcks,
     ];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Ttl => "ttl",
+            ExactExpiry => "exact-expiry",
+            Delay => "delay",
+            DelayingExchange => "delaying-exchange",
+            TtlInMemory => "ttl-in-memory",
+            AtLeastOnce => "at-least-once",
+            AtMostOnce => "at-most-once",
+            Policy => "policy",
+            Rejection => "rejection",
+            DeliveryLimit => "delivery-limit",
+            DropHead => "drop-head",
+            DropBytes => "drop-bytes",
+            FullTarget => "full-target",
+            PassedOn => "passed-on",
+            Parking => "parking",
+            RejectPublish => "reject-publish",
+            RejectBytes => "reject-bytes",
+            RejectPublishDlx => "reject-publish-dlx",
+            ClassicPriorities => "classic-priorities",
+            QuorumPriorities => "quorum-priorities",
+            Pause => "pause",
+            Transactions => "transactions",
+            RolledBackAcks => "rolled-back-acks",
+        }
+    }
 
     /// Returns the arguments of the case's queues. Messages are published to the first queue, and
     /// each queue dead-letters to the next.

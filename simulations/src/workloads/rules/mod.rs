@@ -14,10 +14,12 @@ mod trace;
 
 use super::WorkloadContext;
 use crate::client::{Client, ClientError};
+use crate::coverage::Subject;
 use crate::invariants::Verdict;
 use crate::oracle::Oracle;
 use cases::Case;
 use std::time::Duration;
+use warren_model::FeatureLevel;
 use warren_protocol::OwnedTable;
 
 /// The duration that scenarios use for TTLs, delays and timeouts.
@@ -28,8 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 type ScenarioResult<T = ()> = Result<T, ClientError>;
 
-#[derive(Clone, Copy, Debug)]
-enum ScenarioKind {
+/// The setting that a scenario tests.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Rule {
     Trace(Case),
     SingleActive,
     ConsumerPriority,
@@ -41,31 +44,52 @@ enum ScenarioKind {
     DeletedSource,
 }
 
+impl Rule {
+    /// Returns all rules. Those that need a well-timed fault appear twice.
+    pub(crate) fn weighted() -> Vec<Self> {
+        use Rule::*;
+        let mut rules = Case::ALL.map(Trace).to_vec();
+        rules.extend([SingleActive, ConsumerPriority, ConsumerTimeout]);
+        rules.extend([DelayedRetry, Unused, DirectReply]);
+        rules.extend([[DisconnectedTimeout; 2], [DeletedSource; 2]].concat());
+        rules
+    }
+
+    /// Returns the name used in output.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Trace(case) => case.name(),
+            Self::SingleActive => "single-active",
+            Self::ConsumerPriority => "consumer-priority",
+            Self::ConsumerTimeout => "consumer-timeout",
+            Self::DelayedRetry => "delayed-retry",
+            Self::Unused => "unused",
+            Self::DirectReply => "direct-reply",
+            Self::DisconnectedTimeout => "disconnected-timeout",
+            Self::DeletedSource => "deleted-source",
+        }
+    }
+}
+
 /// One execution of a scenario.
 struct Scenario {
-    kind: ScenarioKind,
+    kind: Rule,
     queue: String,
     oracle: Oracle,
 }
 
 pub(super) async fn run(ctx: &mut WorkloadContext) {
-    use ScenarioKind::*;
-    let mut kinds = Case::ALL.map(Trace).to_vec();
-    kinds.extend([SingleActive, ConsumerPriority, ConsumerTimeout]);
-    kinds.extend([DelayedRetry, Unused, DirectReply]);
-    kinds.extend(std::iter::repeat_n(
-        DisconnectedTimeout,
-        ctx.lost_node_weight,
-    ));
-    kinds.extend(std::iter::repeat_n(
-        DeletedSource,
-        ctx.deleted_source_weight,
-    ));
+    use Rule::*;
     let mut round = 0;
     while !ctx.oracle.is_stopping() {
         round += 1;
+        let mut rules = ctx.habits.rules.clone();
+        let has_others = rules.iter().any(|rule| *rule != DeletedSource);
+        if ctx.oracle.level() < FeatureLevel::DEAD_LETTER_SOURCES && has_others {
+            rules.retain(|rule| *rule != DeletedSource);
+        }
         let scenario = Scenario {
-            kind: *ctx.pick(&kinds),
+            kind: *ctx.pick(&rules),
             queue: format!("r.{}.{round}", ctx.host),
             oracle: ctx.oracle.clone(),
         };
@@ -74,6 +98,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
             scenario.kind, scenario.queue
         );
         scenario.oracle.record(&ctx.host, begins);
+        scenario.oracle.cover(Subject::Rule(scenario.kind.name()));
         let outcome = match scenario.kind {
             Trace(case) => trace::run(&scenario, case, ctx).await,
             SingleActive => consumers::single_active(&scenario, ctx).await,

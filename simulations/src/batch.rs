@@ -1,0 +1,180 @@
+//! [`Batch`]: performs many runs in parallel, and reports their failures and what they covered.
+
+use crate::processes::{child_command, in_parallel, lock, run_child};
+use crate::spec::{RunSpec, Script, from_minutes};
+use std::sync::Mutex;
+use std::time::Instant;
+use warren_simulations::coverage::{Coverage, Subject};
+use warren_simulations::options::SCENARIOS;
+
+/// The most further seeds that run to cover what a batch has missed.
+const EXTRA_RUNS_MAX: usize = 60;
+/// The number of seeds among which they are chosen.
+const EXTRA_CANDIDATES_MAX: usize = 10_000;
+/// They start in rounds of this size, so that their choice does not depend on the number of cores.
+const EXTRA_ROUND: usize = 2;
+/// The seeds with which each scenario must reach its case.
+const SCENARIO_SEEDS: [u64; 2] = [1, 2];
+
+/// The results of the runs so far.
+pub(crate) struct Batch {
+    began: Instant,
+    /// No run starts after this many minutes of wall-clock time.
+    limit: Option<f64>,
+    jobs: Option<usize>,
+    runs: usize,
+    simulated_ms: u64,
+    failed: Vec<String>,
+    coverage: Coverage,
+    /// What had to be covered, and was not.
+    missed: Vec<String>,
+}
+
+impl Batch {
+    pub(crate) fn new(limit: Option<f64>, jobs: Option<usize>) -> Self {
+        Self {
+            began: Instant::now(),
+            limit,
+            jobs,
+            runs: 0,
+            simulated_ms: 0,
+            failed: Vec::new(),
+            coverage: Coverage::default(),
+            missed: Vec::new(),
+        }
+    }
+
+    /// Performs the runs, as far as the time limit allows, and prints a line for each. Passes what each
+    /// has covered to `on_result`.
+    fn run_with(
+        &mut self,
+        specs: impl Iterator<Item = RunSpec> + Send,
+        on_result: impl FnMut(RunSpec, &Coverage) + Send,
+    ) -> anyhow::Result<()> {
+        let (jobs, state) = (self.jobs, Mutex::new((self, specs, on_result)));
+        in_parallel(jobs, || {
+            loop {
+                let next = {
+                    let (batch, specs, _) = &mut *lock(&state);
+                    batch.has_time().then(|| specs.next()).flatten()
+                };
+                let Some(spec) = next else {
+                    return Ok(());
+                };
+                let result = run_child(spec, &mut child_command("one", spec)?)?;
+                // Hold the lock while printing, so that reports do not interleave.
+                let (batch, _, on_result) = &mut *lock(&state);
+                print!("{}", result.text);
+                on_result(spec, &result.coverage);
+                batch.runs += 1;
+                batch.simulated_ms += result.simulated_ms;
+                batch.coverage.add(&result.coverage);
+                (batch.failed).extend(result.violated.map(|name| format!("{spec} ({name})")));
+            }
+        })
+    }
+
+    /// Performs the runs, as far as the time limit allows, and prints a line for each.
+    pub(crate) fn run(
+        &mut self,
+        specs: impl Iterator<Item = RunSpec> + Send,
+    ) -> anyhow::Result<()> {
+        self.run_with(specs, |_, _| {})
+    }
+
+    /// Requires that the batch covers every workload, fault and operation, or the case of the script's
+    /// scenario. Until it does, this runs those of `seeds` whose options include something missing.
+    pub(crate) fn cover(
+        &mut self,
+        script: Script,
+        seeds: impl Iterator<Item = u64>,
+    ) -> anyhow::Result<()> {
+        let required = (script.scenario).map_or_else(Subject::drawable, |s| s.reaches.to_vec());
+        let mut candidates = (seeds.take(EXTRA_CANDIDATES_MAX)).map(|seed| script.with_seed(seed));
+        for _ in 0..EXTRA_RUNS_MAX / EXTRA_ROUND {
+            let missing = self.coverage.missing(&required);
+            if missing.is_empty() || !self.has_time() {
+                break;
+            }
+            println!("running further seeds for {}", join(&missing));
+            let round: Vec<RunSpec> = (missing.iter().cycle().take(EXTRA_ROUND))
+                .filter_map(|subject| candidates.find(|spec| may_cover(*spec, *subject)))
+                .collect();
+            self.run(round.into_iter())?;
+        }
+        if self.has_time() {
+            let missing = self.coverage.missing(&required);
+            self.missed.extend(missing.iter().map(Subject::to_string));
+        } else {
+            println!("the coverage check was SKIPPED: time limit reached");
+        }
+        Ok(())
+    }
+
+    /// Runs every scenario with its fixed seeds, and requires that it reaches its case.
+    pub(crate) fn run_scenarios(&mut self) -> anyhow::Result<()> {
+        let specs = SCENARIOS.iter().flat_map(|scenario| {
+            SCENARIO_SEEDS.map(|seed| Script::of(Some(scenario)).with_seed(seed))
+        });
+        let mut results: Vec<(&str, Coverage)> = Vec::new();
+        self.run_with(specs, |spec, coverage| {
+            results.extend((spec.script.scenario).map(|s| (s.name, coverage.clone())));
+        })?;
+        for scenario in SCENARIOS {
+            let own = results.iter().filter(|(name, _)| *name == scenario.name);
+            if own.clone().count() < SCENARIO_SEEDS.len() {
+                println!("scenario {} was SKIPPED: time limit reached", scenario.name);
+                continue;
+            }
+            let reached: Coverage = own.flat_map(|(_, coverage)| coverage.subjects()).collect();
+            let missing = reached.missing(scenario.reaches).into_iter();
+            (self.missed).extend(missing.map(|subject| format!("{subject} in {}", scenario.name)));
+        }
+        Ok(())
+    }
+
+    /// Returns the number of runs so far.
+    pub(crate) fn runs(&self) -> usize {
+        self.runs
+    }
+
+    /// Prints the totals. Returns whether every run passed, and covered what was required.
+    pub(crate) fn report(&self) -> bool {
+        let (simulated, real) = (self.simulated_ms as f64 / 1000.0, self.began.elapsed());
+        println!("{}", self.coverage);
+        let uncovered = self.coverage.missing(&Subject::drawable());
+        println!(
+            "covered {} of {} workloads, faults and operations",
+            Subject::drawable().len() - uncovered.len(),
+            Subject::drawable().len()
+        );
+        println!(
+            "{} seeds, {simulated:.0} s simulated in {:.0} s ({:.0} per second)",
+            self.runs,
+            real.as_secs_f64(),
+            simulated / real.as_secs_f64().max(0.001)
+        );
+        match self.failed.len() {
+            0 => println!("all invariants held"),
+            count => println!("FAILED: {count} of {}: {}", self.runs, join(&self.failed)),
+        }
+        if !self.missed.is_empty() {
+            println!("FAILED: never reached {}", join(&self.missed));
+        }
+        self.failed.is_empty() && self.missed.is_empty()
+    }
+
+    fn has_time(&self) -> bool {
+        (self.limit).is_none_or(|limit| self.began.elapsed() < from_minutes(limit))
+    }
+}
+
+/// Returns whether the options of a run include `subject`. Any run may reach a case.
+pub(crate) fn may_cover(spec: RunSpec, subject: Subject) -> bool {
+    matches!(subject, Subject::Case(_)) || Coverage::planned(&spec.options()).has(subject)
+}
+
+fn join(items: &[impl ToString]) -> String {
+    let texts: Vec<String> = items.iter().map(ToString::to_string).collect();
+    texts.join(", ")
+}

@@ -1,0 +1,247 @@
+//! [`Coverage`]: what runs have really done, as opposed to what their options planned.
+//!
+//! A workload counts once one of its clients has reached a cluster at the newest feature level, a
+//! fault once it has been injected, and an operation once it has completed. A [`Case`] counts when its
+//! event appears in the timeline.
+
+use crate::faults::FaultKind;
+use crate::options::Options;
+use crate::random_operator::Operation;
+use crate::workloads::Workload;
+use crate::workloads::rules::Rule;
+use std::collections::BTreeMap;
+use std::fmt;
+
+/// Something that a run can cover.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Subject {
+    /// A client workload.
+    Workload(Workload),
+    /// A kind of fault.
+    Fault(FaultKind),
+    /// An operation of the random operator.
+    Operation(Operation),
+    /// A queue setting that the `rules` workload tests, by name.
+    Rule(&'static str),
+    /// A state that Warren reaches because of them.
+    Case(Case),
+}
+
+/// A state of the cluster that a scenario is meant to reach.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Case {
+    /// A shard's leader stepped down.
+    LeaderChange,
+    /// The metadata leader marked a node down.
+    MarkedDown,
+    /// A running node learned that it was marked down.
+    NewIncarnation,
+    /// The metadata leader marked a node as lagging.
+    Lagging,
+    /// A replica installed a snapshot.
+    Snapshot,
+    /// A shard's leader gave up a membership change.
+    AbortedChange,
+    /// A node detected that its data was rolled back.
+    Rollback,
+    /// A node waited for all peers because its data may be a copy.
+    RestoredStart,
+    /// A node fetched damaged log entries from a peer.
+    LogRepair,
+    /// A node quarantined its data.
+    Resync,
+    /// The majority's new leader changed sides in a split.
+    SplitSwap,
+    /// A node forced a new cluster.
+    ForcedCluster,
+    /// A former member was fenced.
+    Fence,
+}
+
+impl Case {
+    /// Each case, with its name and with text from the event that shows it.
+    const ALL: [(Self, &'static str, &'static str); 13] = [
+        (
+            Self::LeaderChange,
+            "leader-change",
+            "no longer shard leader",
+        ),
+        (Self::MarkedDown, "marked-down", "marking node down"),
+        (
+            Self::NewIncarnation,
+            "new-incarnation",
+            "as a new incarnation",
+        ),
+        (Self::Lagging, "lagging", "marking node as lagging"),
+        (Self::Snapshot, "snapshot", "peer installed the snapshot"),
+        (
+            Self::AbortedChange,
+            "aborted-change",
+            "failed to change shard membership",
+        ),
+        (Self::Rollback, "rollback", "data rollback detected"),
+        (Self::RestoredStart, "restored-start", "data may be a copy"),
+        (Self::LogRepair, "log-repair", "repaired damaged Raft log"),
+        (Self::Resync, "resync", "quarantines its data"),
+        (Self::SplitSwap, "split-swap", "split changes to"),
+        (
+            Self::ForcedCluster,
+            "forced-cluster",
+            "forces a new cluster",
+        ),
+        (Self::Fence, "fence", "this node is fenced"),
+    ];
+
+    /// Returns the case that a timeline event shows, if any.
+    pub(crate) fn shown_by(event: &str) -> Option<Self> {
+        let found = Self::ALL.iter().find(|(_, _, text)| event.contains(text));
+        found.map(|(case, _, _)| *case)
+    }
+
+    fn name(self) -> &'static str {
+        let found = Self::ALL.iter().find(|(case, _, _)| *case == self);
+        found.map_or("", |(_, name, _)| name)
+    }
+}
+
+impl Subject {
+    /// Returns every workload, fault and operation.
+    #[must_use]
+    pub fn drawable() -> Vec<Self> {
+        let workloads = Workload::ALL.map(Self::Workload);
+        let (faults, operations) = (
+            FaultKind::ALL.map(Self::Fault),
+            Operation::ALL.map(Self::Operation),
+        );
+        [&workloads[..], &faults, &operations].concat()
+    }
+
+    /// Returns the subject that is displayed as `text`, such as `fault:kill`.
+    #[must_use]
+    pub fn parse(text: &str) -> Option<Self> {
+        let cases = Case::ALL.map(|(case, _, _)| Self::Case(case));
+        let rules = Rule::weighted().into_iter().map(Rule::name).map(Self::Rule);
+        let mut all = Self::drawable().into_iter().chain(cases).chain(rules);
+        all.find(|subject| text.split_once(':') == Some(subject.kind_and_name()))
+    }
+
+    /// Returns the two parts of the subject's text.
+    #[must_use]
+    pub fn kind_and_name(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Workload(workload) => ("workload", workload.name()),
+            Self::Fault(kind) => ("fault", kind.name()),
+            Self::Operation(operation) => ("operation", operation.name()),
+            Self::Rule(name) => ("rule", name),
+            Self::Case(case) => ("case", case.name()),
+        }
+    }
+}
+
+impl fmt::Display for Subject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (kind, name) = self.kind_and_name();
+        write!(f, "{kind}:{name}")
+    }
+}
+
+/// The number of runs that have covered each subject.
+#[derive(Clone, Default, Debug)]
+pub struct Coverage(BTreeMap<Subject, u64>);
+
+impl Coverage {
+    /// Returns what a run with these options may cover, without running it.
+    #[must_use]
+    pub fn planned(options: &Options) -> Self {
+        let workloads = options.workloads.iter().copied().map(Subject::Workload);
+        let operations = options.operations().iter().copied();
+        let damage = operations.clone().flat_map(Operation::destructive_faults);
+        let faults = options.fault_kinds().into_iter().chain(damage.copied());
+        let others = (faults.map(Subject::Fault)).chain(operations.map(Subject::Operation));
+        let has_rules = options.workloads.contains(&Workload::Rules);
+        let rules = options.habits.rules.iter().filter(|_| has_rules);
+        let rules = rules.map(|rule| Subject::Rule(rule.name()));
+        workloads.chain(others).chain(rules).collect()
+    }
+
+    /// Records that one run has covered `subject`, however often.
+    pub(crate) fn record(&mut self, subject: Subject) {
+        self.0.insert(subject, 1);
+    }
+
+    /// Adds the counts of other runs.
+    pub fn add(&mut self, other: &Self) {
+        for (subject, runs) in &other.0 {
+            *self.0.entry(*subject).or_default() += runs;
+        }
+    }
+
+    /// Returns whether a run has covered `subject`.
+    #[must_use]
+    pub fn has(&self, subject: Subject) -> bool {
+        self.0.contains_key(&subject)
+    }
+
+    /// Returns the covered subjects.
+    pub fn subjects(&self) -> impl Iterator<Item = Subject> {
+        self.0.keys().copied()
+    }
+
+    /// Returns those of `required` that no run has covered.
+    #[must_use]
+    pub fn missing(&self, required: &[Subject]) -> Vec<Subject> {
+        let required = required.iter().copied();
+        required.filter(|subject| !self.has(*subject)).collect()
+    }
+}
+
+impl FromIterator<Subject> for Coverage {
+    fn from_iter<I: IntoIterator<Item = Subject>>(subjects: I) -> Self {
+        Self(subjects.into_iter().map(|subject| (subject, 1)).collect())
+    }
+}
+
+/// One line for each kind of subject, with the number of runs after each name.
+impl fmt::Display for Coverage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut line = None;
+        for (subject, runs) in &self.0 {
+            let (kind, name) = subject.kind_and_name();
+            match line.replace(kind) {
+                Some(before) if before == kind => write!(f, ", {name} {runs}")?,
+                Some(_) => write!(f, "\nruns per {kind}: {name} {runs}")?,
+                None => write!(f, "runs per {kind}: {name} {runs}")?,
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_subject_is_parsed_from_its_text() {
+        let cases = Case::ALL.map(|(case, _, _)| Subject::Case(case));
+        for subject in Subject::drawable().into_iter().chain(cases) {
+            assert_eq!(Subject::parse(&subject.to_string()), Some(subject));
+        }
+        assert_eq!(Subject::parse("workload:kill"), None);
+    }
+
+    #[test]
+    fn subject_counts_once_per_run() {
+        let (kill, stop) = (
+            Subject::Fault(FaultKind::Kill),
+            Subject::Fault(FaultKind::Stop),
+        );
+        let mut all = Coverage::from_iter([kill, kill, Subject::Workload(Workload::Hash)]);
+        all.add(&Coverage::from_iter([kill]));
+        assert_eq!(
+            all.to_string(),
+            "runs per workload: hash 1\nruns per fault: kill 2"
+        );
+        assert_eq!(all.missing(&[kill, stop]), [stop]);
+    }
+}

@@ -1,0 +1,337 @@
+//! The generator, in which every seed can draw every workload, fault and operation.
+//!
+//! It uses swarm testing: each run has only a subset of them, because a feature that is always on can
+//! hide bugs that appear only without it.
+//!
+//! Most runs have the [random operator](crate::random_operator), which destroys data only when the
+//! cluster can survive that. In the others, the schedule itself adds, removes and damages nodes. Their
+//! shards always have three replicas, so the oracle can also demand a reason for each change of leader.
+
+use super::{Draws, HOSTS_MAX, Options, log_limits};
+use crate::faults::{self, Fault, FaultKind};
+use crate::random_operator::{Operation, OperatorPlan};
+use crate::roster::zone_name;
+use crate::workloads::shovel::ShovelScenario;
+use crate::workloads::{ConsumeMode, Workload};
+use std::time::Duration;
+use warren_model::FeatureLevel;
+
+/// The feature level from which the random operator upgrades.
+const OLDER_LEVEL: FeatureLevel = FeatureLevel(8);
+/// The faults that a cluster must ride out without any node being restarted.
+const LASTING_FAULTS: [FaultKind; 8] = [
+    FaultKind::HungDisk,
+    FaultKind::HungDisk,
+    FaultKind::Cut,
+    FaultKind::Cut,
+    FaultKind::OneWay,
+    FaultKind::Kill,
+    FaultKind::ZoneLoss,
+    FaultKind::WrongClock,
+];
+/// The faults that interrupt a membership change.
+const TRIGGERED_FAULTS: [FaultKind; 5] = [
+    FaultKind::Partition,
+    FaultKind::Partition,
+    FaultKind::Hold,
+    FaultKind::Kill,
+    FaultKind::PowerLoss,
+];
+
+/// The runs in which the generator schedules a kind of fault.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Scheduling {
+    Always,
+    /// The fault needs the operator's roster or the availability check.
+    WithOperator,
+    /// An operation has the same effect, or the fault needs fixed members.
+    WithoutOperator,
+    /// The fault destroys a node's data. The operator decides itself when that is safe, and other runs
+    /// have one such fault at most.
+    Destructive,
+    /// The fault has a schedule of its own.
+    Separate,
+}
+
+impl Scheduling {
+    fn of(kind: FaultKind) -> Self {
+        use FaultKind::*;
+        match kind {
+            PowerLoss | Kill | PowerLossOfAll | Stop | Partition | Cut | OneWay | Hold | Pause
+            | Loss | Garble | SlowDisk | SlowDisks | FailingSync | FullDisk | MissedRead
+            | ThreadPort => Self::Always,
+            HungDisk | ReadErrors | ZoneLoss | WrongClock => Self::WithOperator,
+            Join | Move | Split => Self::WithoutOperator,
+            Wipe | Leave | Corruption | OlderDisk => Self::Destructive,
+            Jump | Upgrade | Lag | LostState => Self::Separate,
+        }
+    }
+
+    fn kinds(selected: &[Self]) -> Vec<FaultKind> {
+        let all = FaultKind::ALL.into_iter();
+        all.filter(|kind| selected.contains(&Self::of(*kind)))
+            .collect()
+    }
+}
+
+impl Options {
+    /// Draws the options from `seed`. `work` overrides the duration of the load and fault phase.
+    #[must_use]
+    pub fn from_seed(seed: u64, work: Option<Duration>) -> Self {
+        let draws = Draws(seed);
+        let drawn = Duration::from_secs(draws.within("duration", 10..28));
+        let mut options = Self::environment(seed, work.unwrap_or(drawn));
+        options.shards = draws.pick("shards", &[1, 1, 2, 2, 3, 3, 4, 4, 8, 16]);
+        options.draw_workloads();
+        if draws.chance("operator", 0.7) {
+            options.draw_operator();
+        } else {
+            options.draw_faults_without_operator();
+        }
+        if draws.chance("clock jumps", 0.2) {
+            options.add_faults(FaultKind::Jump, 4);
+        }
+        options
+    }
+
+    /// Draws the hardware, the settings and the habits of clients, for a cluster without faults.
+    /// Scenarios start from this too.
+    pub(super) fn environment(seed: u64, work: Duration) -> Self {
+        let (draws, mut options) = (Draws(seed), Self::bench(seed, work));
+        options.nodes = draws.pick("nodes", &[3, 3, 3, 5]);
+        options.shards = draws.within("shards", 1..=3);
+        let latency = Duration::from_micros(draws.pick("latency", &[200, 500, 1000, 2000]));
+        // Packets are reordered within the jitter. If it were much wider, QUIC would constantly treat
+        // late packets as lost.
+        let jitter = Duration::from_millis(draws.pick("jitter", &[1, 2, 5, 10]));
+        options.latency = (latency, latency + jitter);
+        options.sync_delay = Duration::from_micros(draws.pick("sync", &[0, 150, 1000, 8000]));
+        options.time_after_recovery = Duration::from_secs(3);
+        let drift_max = draws.pick("drift", &[0.0, 0.0, 0.001, 0.01]);
+        for (host, machine) in options.machines.iter_mut().enumerate() {
+            machine.threads = draws.pick(&format!("threads {host}"), &[1, 2, 3, 8]);
+            machine.drift = drift_max * draws.within(&format!("drift {host}"), 0.0..1.0);
+        }
+        options.draw_tuning();
+        options.draw_habits();
+        options
+    }
+
+    /// Draws extreme settings, with which light traffic takes the paths that are meant for heavy loads.
+    fn draw_tuning(&mut self) {
+        let (draws, tuning) = (self.draws(), &mut self.tuning);
+        tuning.logs = log_limits(
+            draws.pick("checkpoint", &[2 << 10, 32 << 10, 256 << 10, 16 << 20]),
+            draws.pick("log", &[64 << 10, 256 << 10, 1 << 20, 64 << 20]),
+        );
+        let (evictable, shared) = (tuning.evictable_bytes_max, tuning.shared_body_bytes_min);
+        tuning.evictable_bytes_max = draws.pick("evictable", &[0, 4 << 10, evictable]);
+        tuning.shared_body_bytes_min = draws.pick("shared bodies", &[1, 1, shared]);
+        let (coalescing, stripe) = (tuning.coalescing_items_min, tuning.stripe_bytes);
+        tuning.coalescing_items_min = draws.pick("coalescing", &[0, coalescing, coalescing]);
+        tuning.stripe_bytes = draws.pick("stripe", &[1, 1, 1_500, stripe]);
+    }
+
+    fn draw_habits(&mut self) {
+        use ConsumeMode::{Get, ManualAck, NoAck};
+        let (draws, habits) = (self.draws(), &mut self.habits);
+        habits.think = Duration::from_millis(draws.pick("think", &[20, 60, 60, 150, 150, 300]));
+        habits.heartbeat_s = draws.pick("heartbeat", &[0, 2, 10]);
+        habits.disconnect_probability = draws.pick("disconnects", &[0.0, 0.0, 0.0, 0.001, 0.01]);
+        // With only manual acks, the oracle tolerates no loss at all.
+        let modes: [&[ConsumeMode]; 6] = [
+            &[ManualAck],
+            &[ManualAck],
+            &[ManualAck, NoAck],
+            &[ManualAck, Get],
+            &[ManualAck, Get, Get],
+            &[ManualAck, NoAck, Get],
+        ];
+        habits.consume_modes = draws.pick("consume modes", &modes).to_vec();
+        let times: [&[u64]; 3] = [&[0], &[0, 0, 10, 50], &[20, 50, 200]];
+        habits.processing_times_ms = draws.pick("processing", &times).to_vec();
+        habits.has_lasting_consumers = draws.chance("lasting consumers", 0.5);
+        habits.shovels = vec![draws.pick("shovel", &ShovelScenario::ALL)];
+    }
+
+    /// Draws a subset of the workloads. A publisher is always among them, because the final drain of
+    /// its queues is what detects a loss.
+    fn draw_workloads(&mut self) {
+        let draws = self.draws();
+        let share = draws.pick("workload share", &[0.0, 0.12, 0.12, 0.25]);
+        self.workloads = vec![Workload::Publish];
+        if draws.chance("consumer", 0.6) {
+            self.workloads.push(Workload::Consume);
+        }
+        for workload in draws.subset("workload", &Workload::ALL, share) {
+            (self.workloads).extend(std::iter::repeat_n(workload, workload.clients()));
+        }
+        // It is the only other workload that can run beside the operations that lose data.
+        if share == 0.0 && draws.chance("undo beside losses", 0.3) {
+            self.workloads.push(Workload::Undo);
+        }
+        self.habits.amqp10_share = draws.pick("AMQP 1.0", &[0.0, 0.5, 0.5, 1.0]);
+        if self.workloads.iter().any(|w| w.needs_amqp10()) {
+            self.habits.amqp10_share = self.habits.amqp10_share.max(0.5);
+        }
+        // Some guarantees hold only in steady state.
+        self.time_after_recovery = Duration::from_secs(draws.pick("steady state", &[3, 3, 3, 9]));
+        if draws.chance("half-open connections", 0.2) {
+            self.habits.has_half_open_connections = true;
+            self.habits.heartbeat_s = 2;
+            // A no-ack consumer would lose what is sent to its dead connection.
+            self.habits.consume_modes = vec![ConsumeMode::ManualAck, ConsumeMode::Get];
+            // Such a connection keeps its messages until its heartbeats time out.
+            self.time_after_recovery = self.time_after_recovery.max(Duration::from_secs(6));
+        }
+    }
+
+    fn draw_operator(&mut self) {
+        let draws = self.draws();
+        self.nodes = draws.pick("nodes", &[1, 1, 2, 3, 3, 3, 3, 5]);
+        self.shards = self.shards.min(4);
+        let hosts = (self.nodes + draws.within("spare hosts", 0..=2)).clamp(3, HOSTS_MAX);
+        let newest = FeatureLevel::NEWEST;
+        self.level = draws.pick("level", &[OLDER_LEVEL, newest, newest]);
+        let zones = draws.pick("zones", &[0, 0, 2, 3, 3]);
+        for (host, machine) in self.machines.iter_mut().enumerate() {
+            machine.ring.profile.zone = host.checked_rem(zones).map(zone_name);
+            machine.ring.replicas = Some(draws.pick("replicas", &[1, 3, 3, 3, 3, 5]));
+            machine.ring.shards_per_node = Some(draws.pick("shards per node", &[0, 0, 1]));
+        }
+        let tuning = &mut self.tuning;
+        tuning.snapshot_bytes_per_second = draws.pick("snapshot rate", &[4 << 20, 64 << 20]);
+        // A new replica then receives the whole log, and passes slowly through each earlier membership.
+        if draws.chance("long logs", 0.4) {
+            tuning.logs = log_limits(16 << 20, 64 << 20);
+        }
+        tuning.append_entries_max = draws.pick("append", &[4, 32, tuning.append_entries_max]);
+
+        let mut operations = draws.subset("operation", &Operation::ALL, 0.5);
+        if !self.workloads.iter().all(|w| w.models_losses()) {
+            operations.retain(|operation| !operation.is_lossy());
+        }
+        if operations.contains(&Operation::ScatterDamage) {
+            // Small logs put the backlogs into chunk files.
+            let sizes = [8 << 10, 32 << 10, tuning.logs.checkpoint_bytes];
+            let bytes = draws.pick("logs for damage", &sizes);
+            tuning.logs = log_limits(bytes, bytes);
+        }
+        let mut triggered_faults = Vec::new();
+        if draws.chance("has triggered faults", 0.5) {
+            let rng = &mut draws.stream("triggered faults");
+            triggered_faults = faults::plan_frequent(rng, &TRIGGERED_FAULTS, hosts, self.work);
+        }
+        self.operator = Some(OperatorPlan {
+            hosts,
+            operations,
+            patience: draws.pick("patience", &[0.3, 0.8, 1.0]),
+            triggered_faults,
+        });
+        self.draw_faults_with_operator(hosts);
+    }
+
+    /// Draws no faults, several or a lasting one. In some runs a node also lags.
+    fn draw_faults_with_operator(&mut self, hosts: usize) {
+        let draws = self.draws();
+        let lasting = |kinds: &[FaultKind], name| {
+            faults::plan_lasting(&mut draws.stream(name), kinds, hosts, self.work)
+        };
+        let mut schedule = Vec::new();
+        if draws.chance("has a lasting fault", 0.65) {
+            schedule = lasting(&LASTING_FAULTS, "lasting fault");
+        }
+        if schedule.is_empty() && draws.chance("has faults", 0.85) {
+            let kinds = Scheduling::kinds(&[Scheduling::Always, Scheduling::WithOperator]);
+            schedule = self.draw_schedule(&draws.subset("fault", &kinds, 0.2), hosts);
+        }
+        if draws.chance("has a lagging node", 0.3) {
+            schedule.extend(lasting(&[FaultKind::Lag], "lagging node"));
+        }
+        schedule.sort_by_key(|fault| fault.at);
+        self.faults = schedule;
+    }
+
+    fn draw_faults_without_operator(&mut self) {
+        let draws = self.draws();
+        self.nodes = draws.pick("nodes", &[1, 3, 3, 3, 3, 3, 5, 5]);
+        // An entry that is on two of five replicas may be either lost or committed.
+        self.replicas = (self.nodes == 5 && draws.chance("five replicas", 0.5)).then_some(5);
+        let kinds = Scheduling::kinds(&[Scheduling::Always, Scheduling::WithoutOperator]);
+        let mut kinds = draws.subset("fault", &kinds, 0.3);
+        kinds.retain(|kind| kind.fits(self.nodes));
+        self.faults = self.draw_schedule(&kinds, self.nodes);
+        if draws.chance("destroys data", 0.6) {
+            let kinds = Scheduling::kinds(&[Scheduling::Destructive]);
+            self.add_faults(draws.pick("destructive fault", &kinds), 1);
+        }
+        if draws.chance("upgrade", 0.2) {
+            self.add_upgrade();
+        }
+    }
+
+    /// Draws overlapping faults, or frequent short ones.
+    fn draw_schedule(&self, kinds: &[FaultKind], nodes: usize) -> Vec<Fault> {
+        let rng = &mut self.draws().stream("faults");
+        match self.draws().chance("overlapping faults", 0.6) {
+            true => faults::plan_overlapping(rng, kinds, nodes, self.work),
+            false => faults::plan_frequent(rng, kinds, nodes, self.work),
+        }
+    }
+
+    /// Adds up to `count` faults of one kind at random times, if the cluster can have them.
+    pub(super) fn add_faults(&mut self, kind: FaultKind, count: usize) {
+        let rng = &mut self.draws().stream(kind.name());
+        for _ in (0..count).filter(|_| kind.fits(self.nodes)) {
+            faults::plan_one(rng, &mut self.faults, kind, self.nodes, self.work);
+        }
+    }
+
+    /// Starts the nodes at the first feature level, and upgrades them one at a time.
+    pub(super) fn add_upgrade(&mut self) {
+        self.level = FeatureLevel::FIRST;
+        let rng = &mut self.draws().stream("upgrade order");
+        faults::plan_upgrades(rng, &mut self.faults, self.nodes, self.work);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::coverage::{Coverage, Subject};
+    use std::collections::BTreeSet;
+
+    fn plans(seeds: impl Iterator<Item = u64>) -> Vec<Coverage> {
+        let plan = |seed| Coverage::planned(&Options::from_seed(seed, None));
+        seeds.map(plan).collect()
+    }
+
+    #[test]
+    fn seeds_from_anywhere_plan_every_workload_fault_and_operation() {
+        for first in [0, 6_000_000, 20_000_000, u64::MAX - 500] {
+            let mut all = Coverage::default();
+            plans(first..first + 500).iter().for_each(|p| all.add(p));
+            assert_eq!(all.missing(&Subject::drawable()), [], "from seed {first}");
+        }
+    }
+
+    #[test]
+    fn every_workload_meets_every_fault_and_lossless_operation() {
+        let mut pairs = BTreeSet::new();
+        for plan in plans(0..10_000) {
+            let workloads = (Workload::ALL.into_iter()).filter(|w| plan.has(Subject::Workload(*w)));
+            pairs.extend(workloads.flat_map(|w| plan.subjects().map(move |other| (w, other))));
+        }
+        for workload in Workload::ALL {
+            for other in Subject::drawable() {
+                let is_lossy = matches!(other, Subject::Operation(o) if o.is_lossy());
+                let can_meet = !is_lossy || workload.models_losses();
+                assert_eq!(
+                    pairs.contains(&(workload, other)),
+                    can_meet,
+                    "{workload:?} and {other}"
+                );
+            }
+        }
+    }
+}
