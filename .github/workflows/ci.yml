@@ -19,7 +19,7 @@ jobs:
   standard:
     runs-on: ubuntu-24.04
     # A run without a cache also compiles RocksDB and all other dependencies.
-    timeout-minutes: 120
+    timeout-minutes: 90
     container:
       # The tests install Debian's packages, and mount disks and create networks in namespaces.
       image: rust:1.95-bookworm
@@ -29,8 +29,6 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          # The upgrade test builds the latest release from the history.
-          fetch-depth: 0
           persist-credentials: false
       - uses: actions/cache@v5
         with:

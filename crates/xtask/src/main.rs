@@ -8,6 +8,8 @@
 //! - `simulate` runs the deterministic simulator.
 //! - `screenshot` regenerates the README's screenshot.
 //!
+//! `cargo xtask` runs `xtask-launcher`, which builds this program.
+//!
 //! `Repository` locates the checkout and builds its binaries. Missing system packages are installed
 //! if possible; otherwise the error gives the command that installs them.
 //!

@@ -1,7 +1,11 @@
 //! Locates the checkout and its target directory, and runs cargo for the other commands.
 //!
-//! Cargo unifies dependency features across the packages that it is asked to build. The builds here
-//! therefore use fixed package selections, so that dependencies such as RocksDB are not recompiled.
+//! All builds use the release directory and `.cargo/fast-build.toml`, and so share their build scripts,
+//! macros and most dependencies. The *programs* are those in `target/release`. The *test build* adds
+//! assertions, mutants and tokio's test clock, and serves both the unit tests and the simulator.
+//!
+//! Cargo unifies dependency features across the packages that it is asked to build, so each build has a
+//! fixed selection of packages.
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
@@ -9,45 +13,22 @@ use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, Result};
+use xtask_launcher::{PROGRAM_PACKAGES, fast_build, is_root};
 
 use crate::run::{self, EX_DATA, ExitError};
 use crate::toolchain;
 
-/// Cargo arguments that select the release binaries.
-const RELEASE_PACKAGES: [&str; 9] = [
-    "--release",
-    "--package",
-    "warren",
-    "--package",
-    "warrenctl",
-    "--package",
-    "xtask",
-    "--package",
-    "warren-crash",
+/// Selects the packages of the test build. The third-party client has no tests, and its dependencies
+/// would take a minute to compile.
+pub const TEST_PACKAGES: [&str; 3] = [
+    "--workspace",
+    "--exclude=warren-client-lapin",
+    TEST_FEATURES,
 ];
-
-/// Cargo arguments that add the simulator to [`RELEASE_PACKAGES`], so that they share most compiled
-/// dependencies.
-const SIMULATOR_PACKAGE: [&str; 4] = [
-    "--package",
-    "warren-simulations",
-    "--features",
-    "warren-simulations/mutants",
-];
-
-/// Features that compile mutants into test builds. No mutant is active unless a test enables it.
-const MUTANT_FEATURES: &str = "warren/mutants,warren-simulations/mutants";
-
-/// Returns the cargo arguments that select the packages of a test build: all but the pure crates,
-/// which have their own step.
-///
-/// A different selection would change the features of dependencies and recompile half of them.
-fn test_packages() -> impl Iterator<Item = &'static str> {
-    let others = crate::checks::pure_packages("--exclude");
-    ["--workspace", "--features", MUTANT_FEATURES]
-        .into_iter()
-        .chain(others)
-}
+/// Compiles in the mutants, none of which is active unless a test enables it. The other feature would
+/// be enabled only when cargo builds a test.
+pub const TEST_FEATURES: &str =
+    "--features=warren/mutants,warren-simulations/mutants,warren-storage/conformance";
 
 /// The checkout that contains the current directory or, failing that, this executable.
 #[derive(Debug, Clone)]
@@ -60,7 +41,7 @@ pub struct Repository {
 
 impl Repository {
     /// Finds the checkout by searching upwards from the current directory, then from this
-    /// executable (`target/debug/xtask`).
+    /// executable (`target/release/xtask`).
     pub fn find() -> Result<Self> {
         let here = std::env::current_dir().context("failed to get the current directory")?;
         let program =
@@ -97,18 +78,9 @@ impl Repository {
 
     /// Returns a cargo command that runs in the workspace root.
     pub fn cargo(&self, arguments: &[&str]) -> Command {
-        let mut command = self.command(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        command.args(arguments);
-        // `cargo run` sets these variables for xtask, and ring's build script watches them. If they
-        // were inherited, ring and its dependents would be recompiled after every manual cargo
-        // command.
-        for (name, _) in std::env::vars_os() {
-            let text = name.to_string_lossy();
-            if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-                command.env_remove(&name);
-            }
-        }
-        command
+        let mut cargo = xtask_launcher::cargo(&self.root);
+        cargo.args(arguments);
+        cargo
     }
 
     /// Installs any missing build tools and returns a cargo command that can compile the workspace.
@@ -117,21 +89,35 @@ impl Repository {
         Ok(self.cargo(arguments))
     }
 
-    /// Returns a cargo command for a release build in development or CI. It marks the build so that
-    /// the compiler wrapper `.cargo/c++` compiles RocksDB quickly instead of optimizing it fully.
-    pub fn release_compiler(&self, arguments: &[&str]) -> Result<Command> {
-        let mut cargo = self.compiler(arguments)?;
-        mark_fast_build(&mut cargo);
+    /// Returns a cargo command in the profile of the programs.
+    pub fn fast_compiler(&self, subcommand: &str) -> Result<Command> {
+        self.compiler(&[subcommand, "--release", &fast_build(&self.root)])
+    }
+
+    /// Returns a cargo command in the profile of the test build. `wrapper` names the script in `.cargo`
+    /// that compiles the workspace's own crates.
+    pub fn test_compiler(&self, subcommand: &str, wrapper: &str) -> Result<Command> {
+        let arguments = [subcommand, "--release", &fast_build(&self.root)];
+        let mut cargo = self.compiler_into(&self.target().join("tests"), &arguments)?;
+        cargo.arg("--config=.cargo/test-build.toml");
+        cargo.env(
+            "RUSTC_WORKSPACE_WRAPPER",
+            self.root.join(".cargo").join(wrapper),
+        );
         Ok(cargo)
     }
 
-    /// Builds the server and `warrenctl` as `cargo install` does, with a fully optimized RocksDB,
-    /// and returns their directory. It is separate from the development build's.
+    /// Builds the server and `warrenctl` fully optimized, as `cargo install` does, and returns
+    /// their directory. It is separate from the development build's.
     pub fn build_shipped(&self) -> Result<PathBuf> {
         toolchain::ensure()?;
-        let target = self.target().join("shipped");
-        run::execute(&mut self.shipped_build_command(&target))?;
-        Ok(target.join("release"))
+        run::execute(&mut self.shipped_build_command(&self.target().join("shipped")))?;
+        Ok(self.shipped_binaries())
+    }
+
+    /// Returns the directory that [`Self::build_shipped`] fills.
+    pub fn shipped_binaries(&self) -> PathBuf {
+        self.target().join("shipped/release")
     }
 
     /// Builds an optimized `warren-bench` beside the shipped programs, and returns its path.
@@ -152,32 +138,31 @@ impl Repository {
         cargo
     }
 
-    /// Builds the release binaries, at most once per process.
-    ///
-    /// All of them are always built together. Cargo unifies dependency features across the selected
-    /// packages, so a different selection would recompile half of the dependencies, including
-    /// RocksDB.
+    /// Builds all programs, at most once per process.
     pub fn build(&self) -> Result<()> {
-        // A second cargo call would block on the simulator build, which runs concurrently in the
-        // same target directory.
+        // A second cargo call would wait for the test build, which runs in the background.
         static BUILT: AtomicBool = AtomicBool::new(false);
         if !BUILT.load(Ordering::Relaxed) {
-            run::execute(self.release_compiler(&["build"])?.args(RELEASE_PACKAGES))?;
+            run::execute(self.fast_compiler("build")?.args(PROGRAM_PACKAGES))?;
             BUILT.store(true, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    /// Builds only the server and `warrenctl`.
+    pub fn build_server(&self) -> Result<()> {
+        let mut cargo = self.fast_compiler("build")?;
+        run::execute((cargo.args(PROGRAM_PACKAGES)).args(["--bin=warren", "--bin=warrenctl"]))
     }
 
     /// Builds one release binary of another checkout into that checkout's target directory, and
     /// returns its path.
     pub fn build_in_checkout(&self, checkout: &Path, program: &str) -> Result<PathBuf> {
         let target = checkout.join("target");
-        let mut cargo = self.compiler_into(&target, &["build"])?;
-        mark_fast_build(&mut cargo);
+        let arguments = ["build", "--release", &fast_build(&self.root)];
+        let mut cargo = self.compiler_into(&target, &arguments)?;
         cargo.args(unoptimised_args(checkout, "release")?);
-        // An earlier release has its own profile. Match ours so that dependencies are reused.
-        cargo.arg("--config=profile.release.codegen-units=1");
-        cargo.args(RELEASE_PACKAGES).args(["--bin", program]);
+        cargo.args(PROGRAM_PACKAGES).args(["--bin", program]);
         // Run cargo from this checkout so that it uses our cargo configuration. With the other
         // checkout's, RocksDB and ring would be recompiled.
         cargo
@@ -187,10 +172,8 @@ impl Repository {
         Ok(target.join("release").join(program))
     }
 
-    /// Returns a cargo command for sources outside this checkout.
-    ///
-    /// It reuses the dependencies compiled here, but writes its binaries to `target` so that they
-    /// do not replace ours.
+    /// Returns a cargo command that reuses the dependencies of the programs, but writes its binaries to
+    /// `target` so that they do not replace them.
     pub fn compiler_into(&self, target: &Path, arguments: &[&str]) -> Result<Command> {
         let mut cargo = self.compiler(arguments)?;
         cargo.arg("--target-dir").arg(target);
@@ -205,60 +188,35 @@ impl Repository {
 
     /// Runs the tests of these targets.
     pub fn test(&self, targets: &[&str]) -> Result<()> {
-        let mut cargo = self.compiler(&["test", "--no-fail-fast"])?;
-        run::execute(cargo.args(test_packages()).args(targets))
-    }
-
-    /// Runs the simulator's integration tests against the optimised simulator binary.
-    pub fn test_simulator(&self) -> Result<()> {
-        let mut cargo = self.compiler(&["test", "--test", "seeds"])?;
+        let mut cargo = self.test_compiler("test", "rustc-tests")?;
         run::execute(
             cargo
-                .args(test_packages())
-                .env("WARREN_SIMULATOR", self.build_simulator()?),
+                .arg("--no-fail-fast")
+                .args(TEST_PACKAGES)
+                .args(targets),
         )
     }
 
-    /// Builds the optimised simulator and returns its path. Optimisation pays for itself within a
-    /// hundred seeds.
-    pub fn build_simulator(&self) -> Result<PathBuf> {
-        let mut cargo = self.release_compiler(&["build", "--bin", "warren-simulations"])?;
-        run::execute(cargo.args(RELEASE_PACKAGES).args(SIMULATOR_PACKAGE))?;
-        Ok(self.binaries.join("warren-simulations"))
-    }
-
-    /// Builds the simulator with debug assertions and overflow checks, and returns its path.
+    /// Builds the fully optimized simulator with assertions, and returns its path.
     pub fn build_checked_simulator(&self) -> Result<PathBuf> {
-        let mut cargo = self.release_compiler(&["build", "--profile", "checked"])?;
-        run::execute(cargo.args(SIMULATOR_PACKAGE))?;
+        let mut cargo = self.compiler(&["build", "--profile=checked"])?;
+        run::execute(cargo.args(["--package=warren-simulations", "--features=mutants"]))?;
         Ok(self.target().join("checked/warren-simulations"))
     }
 
-    /// Builds a binary that only tests use, reusing the artifacts of the test build.
+    /// Builds a binary of the test build, such as the simulator, and returns its path.
     pub fn build_test_binary(&self, program: &str) -> Result<PathBuf> {
-        Ok(self.build_with_tests(&["--bin", program])?.join(program))
+        let mut cargo = self.test_compiler("build", "rustc-tests")?;
+        cargo.args(TEST_PACKAGES).args(["--bin", program]);
+        // Cargo enables the features of dev-dependencies only when it builds a test, so add a small one.
+        run::execute(cargo.args(["--test", "simulated"]))?;
+        Ok(self.target().join("tests/release").join(program))
     }
 
-    /// Builds the manual's Rust examples and returns their directory.
-    pub fn build_examples(&self) -> Result<PathBuf> {
-        let mut targets = Vec::new();
-        for entry in std::fs::read_dir(self.root.join("crates/docs/examples/rust"))? {
-            let file = entry?.path();
-            let name = file.file_stem().unwrap_or_default();
-            targets.push(format!("--example={}", name.display()));
-        }
-        let targets: Vec<&str> = targets.iter().map(String::as_str).collect();
-        Ok(self.build_with_tests(&targets)?.join("examples"))
-    }
-
-    /// Builds `targets` with the features of the test build and returns the output directory.
-    fn build_with_tests(&self, targets: &[&str]) -> Result<PathBuf> {
-        let mut cargo = self.compiler(&["build"])?;
-        cargo.args(test_packages()).args(targets);
-        // Include one small test target: cargo enables the features of dev-dependencies only when
-        // it builds a test.
-        cargo.args(["--test", "simulated"]);
-        run::execute(&mut cargo)?;
+    /// Builds the third-party Rust client and the manual's examples, and returns their directory.
+    pub fn build_rust_clients(&self) -> Result<PathBuf> {
+        let mut cargo = self.compiler(&["build", "--package=warren-client-lapin"])?;
+        run::execute(cargo.args(["--bins", "--examples"]))?;
         Ok(self.target().join("debug"))
     }
 
@@ -278,13 +236,6 @@ impl Repository {
             .parent()
             .map_or_else(|| self.root.join("target"), Path::to_path_buf)
     }
-}
-
-/// Adds the marker that `.cargo/c++` looks for. It is passed in `CXXFLAGS` because cargo rebuilds
-/// RocksDB when that variable changes, so a plain release build never reuses the fast one.
-pub fn mark_fast_build(cargo: &mut Command) {
-    let flags = std::env::var("CXXFLAGS").unwrap_or_default();
-    cargo.env("CXXFLAGS", format!("{flags} -DWARREN_FAST_BUILD").trim());
 }
 
 /// Returns cargo arguments that disable optimisation of a checkout's own packages in `profile`, for
@@ -325,22 +276,17 @@ fn workspace_packages(checkout: &Path) -> Result<Vec<String>> {
         .collect())
 }
 
-fn is_root(path: &Path) -> bool {
-    path.join("Cargo.lock").is_file()
-        && path.join("cluster-config").is_dir()
-        && path.join("crates/xtask").is_dir()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn shipped_build_bypasses_the_compiler_wrapper() -> Result<()> {
+    fn shipped_build_bypasses_the_compiler_wrapper_and_the_fast_profile() -> Result<()> {
         let build = Repository::find()?.shipped_build_command(Path::new("shipped"));
         let variable = |name: &str| build.get_envs().find(|(key, _)| *key == name)?.1;
         assert_eq!(variable("CXX"), Some("c++".as_ref()));
-        assert_eq!(variable("CXXFLAGS"), None);
+        let is_profile = |word: &std::ffi::OsStr| word.to_string_lossy().contains("--config");
+        assert!(!build.get_args().any(is_profile));
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use crate::run;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example: cargo xtask simulate run --seeds 30")]
 pub struct Arguments {
-    /// Enable debug assertions and overflow checks; needs a build of its own.
+    /// Use a fully optimized build, also with assertions. It pays off from about a thousand seeds.
     #[arg(long)]
     checked: bool,
     /// Simulator subcommand and its arguments; see `cargo xtask simulate help`.
@@ -25,20 +25,15 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<()> {
     let repository = Repository::find()?;
     let words: Vec<&str> = arguments.arguments.iter().map(String::as_str).collect();
-    match arguments.checked {
-        true => simulate_checked(&repository, &words),
-        false => simulate(&repository, &words),
+    if arguments.checked {
+        let simulator = repository.build_checked_simulator()?;
+        return run::execute(repository.command(simulator).args(words));
     }
+    simulate(&repository, &words)
 }
 
-/// Builds and runs the simulator with these arguments.
+/// Runs the simulator of the test build with these arguments.
 pub fn simulate(repository: &Repository, arguments: &[&str]) -> Result<()> {
-    let simulator = repository.build_simulator()?;
-    run::execute(repository.command(simulator).args(arguments))
-}
-
-/// Like [`simulate`], with debug assertions and overflow checks.
-pub fn simulate_checked(repository: &Repository, arguments: &[&str]) -> Result<()> {
-    let simulator = repository.build_checked_simulator()?;
+    let simulator = repository.build_test_binary("warren-simulations")?;
     run::execute(repository.command(simulator).args(arguments))
 }

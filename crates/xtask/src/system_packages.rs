@@ -95,6 +95,14 @@ pub fn ensure(requirements: &[Requirement]) -> Result<()> {
     done.map_err(|error| ExitError::error(EX_UNAVAILABLE, format!("{error}; run as root: {line}")))
 }
 
+/// Installs the missing requirements if this user may. Returns false if some remain missing.
+pub fn install_if_permitted(requirements: &[Requirement]) -> Result<bool> {
+    if requirements.iter().any(|required| !required.present) && root_prefix().is_none() {
+        return Ok(false);
+    }
+    ensure(requirements).map(|()| true)
+}
+
 /// Extracts each package into a subdirectory of `into` named after the package.
 ///
 /// Nothing is installed: no service starts and no dependencies are fetched. Packages that are

@@ -3,7 +3,7 @@
 //!
 //! RocksDB takes minutes to compile on two cores. With ccache it is compiled once per machine
 //! instead of once per target directory. `.cargo/config.toml` makes every build use ccache if it is
-//! installed, and this module ensures that it is.
+//! installed, and this module installs it if the user may.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,12 +19,16 @@ pub fn ensure() -> Result<()> {
     static ENSURED: AtomicBool = AtomicBool::new(false);
     if !ENSURED.load(Ordering::Relaxed) {
         system_packages::ensure(&requirements())?;
+        let purpose = "ccache, to compile RocksDB only once";
+        system_packages::install_if_permitted(&[Requirement::program(
+            "ccache", "ccache", purpose,
+        )])?;
         ENSURED.store(true, Ordering::Relaxed);
     }
     Ok(())
 }
 
-fn requirements() -> [Requirement; 5] {
+fn requirements() -> [Requirement; 4] {
     let (library, present) = (
         libclang_package(),
         libclang().is_some() && has_builtin_headers(),
@@ -43,7 +47,6 @@ fn requirements() -> [Requirement; 5] {
             package: library,
             present,
         },
-        Requirement::program("ccache", "ccache", "ccache, to compile RocksDB only once"),
     ]
 }
 

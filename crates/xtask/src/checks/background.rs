@@ -3,8 +3,8 @@
 
 use std::fs::{self, File};
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, SystemTime};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Context as _, Result, bail};
 
@@ -13,6 +13,10 @@ use crate::repository::Repository;
 
 /// Number of log lines included in a failure. Enough for the summaries of pytest and the simulator.
 const LAST_LINES: usize = 12;
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(60);
+/// The length of the log line in a progress message.
+const PROGRESS_CHARS: usize = 100;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A child process that runs in the background.
 pub struct BackgroundJob {
@@ -68,7 +72,7 @@ impl BackgroundJob {
 
     /// Waits for the job to exit. On failure, the error includes the last lines of its log.
     pub fn wait(&mut self) -> Result<()> {
-        let status = self.child.wait()?;
+        let status = self.wait_with_progress()?;
         if !status.success() {
             let log = fs::read_to_string(&self.log)?;
             let before = log.lines().count().saturating_sub(LAST_LINES);
@@ -76,6 +80,26 @@ impl BackgroundJob {
             bail!("{} failed with {status}\n{}", self.name, last.join("\n"));
         }
         Ok(())
+    }
+
+    /// Waits for the job to exit, and prints the last line of its log once a minute.
+    fn wait_with_progress(&mut self) -> Result<ExitStatus> {
+        let mut printed_at = Instant::now();
+        loop {
+            if let Some(status) = self.child.try_wait()? {
+                return Ok(status);
+            }
+            if printed_at.elapsed() >= PROGRESS_INTERVAL {
+                let log = fs::read(&self.log)?;
+                let log = String::from_utf8_lossy(&log);
+                let last: String = (log.lines().next_back().unwrap_or_default().chars())
+                    .take(PROGRESS_CHARS)
+                    .collect();
+                println!("{} is running: {last}", self.name);
+                printed_at = Instant::now();
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
     }
 }
 

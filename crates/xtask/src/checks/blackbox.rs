@@ -50,7 +50,11 @@ pub enum Suite {
 
 /// Runs `suite`, passing `arguments` to pytest.
 pub fn run(repository: &Repository, suite: Suite, arguments: &[String]) -> Result<()> {
-    system_packages::ensure(&requirements(suite))?;
+    // The standard suite skips the tests whose programs are missing.
+    match suite == Suite::Standard {
+        true => drop(system_packages::install_if_permitted(&requirements(suite))?),
+        false => system_packages::ensure(&requirements(suite))?,
+    }
     repository.build()?;
     let python = python::environment(repository)?;
     let programs = prepare_programs(repository, suite)?;
@@ -72,16 +76,22 @@ fn prepare_programs(repository: &Repository, suite: Suite) -> Result<Vec<(&'stat
     let directory = repository.target().join("packages");
     let mut variables = vec![("WARREN_PACKAGES", directory.clone())];
     match suite {
-        Suite::Standard
-        | Suite::Scenarios
-        | Suite::Frameworks
-        | Suite::Browser
-        | Suite::Soak
-        | Suite::Timed => {}
-        Suite::Clients => variables.extend([
-            ("WARREN_CLIENT_LAPIN", build_lapin_client(repository)?),
-            ("WARREN_RUST_EXAMPLES", repository.build_examples()?),
-        ]),
+        Suite::Standard | Suite::Scenarios | Suite::Frameworks | Suite::Browser | Suite::Soak => {}
+        // Only the packaged build has the speed that these tests assert.
+        Suite::Timed => {
+            let built = repository.build_shipped()?;
+            variables.extend([
+                ("WARREN_BIN", built.join("warren")),
+                ("WARRENCTL", built.join("warrenctl")),
+            ]);
+        }
+        Suite::Clients => {
+            let built = repository.build_rust_clients()?;
+            variables.extend([
+                ("WARREN_CLIENT_LAPIN", built.join("warren-client-lapin")),
+                ("WARREN_RUST_EXAMPLES", built.join("examples")),
+            ]);
+        }
         Suite::Tools => system_packages::unpack(&UNPACKED, &directory)?,
         Suite::Providers => system_packages::unpack(&OPENLDAP, &directory)?,
         Suite::Rabbitmq => {
@@ -100,11 +110,6 @@ fn prepare_programs(repository: &Repository, suite: Suite) -> Result<Vec<(&'stat
         }
     }
     Ok(variables)
-}
-
-/// Builds the Rust test client and returns its path.
-pub fn build_lapin_client(repository: &Repository) -> Result<PathBuf> {
-    repository.build_test_binary("warren-client-lapin")
 }
 
 /// Regenerates the README's screenshot of the management UI.

@@ -8,15 +8,14 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 
 use super::pure_packages;
-use crate::repository::Repository;
+use crate::repository::{Repository, TEST_FEATURES};
 use crate::{run, system_packages};
 
 const CARGO_DENY_VERSION: &str = "0.19.0";
 
 /// Lints all targets, and type-checks the fuzz targets, which are outside the workspace.
 pub fn clippy(repository: &Repository) -> Result<()> {
-    let mut clippy = repository.compiler(&["clippy", "--workspace", "--all-targets"])?;
-    run::execute(clippy.args(["--", "-D", "warnings"]))?;
+    run::execute(linter(repository, "check")?.arg("--all-targets"))?;
     for manifest in [
         "crates/protocol/fuzz/Cargo.toml",
         "crates/amqp10/fuzz/Cargo.toml",
@@ -35,11 +34,20 @@ pub fn clippy(repository: &Repository) -> Result<()> {
 
 /// Builds the documentation of all workspace crates, and fails on a warning.
 pub fn rustdoc(repository: &Repository) -> Result<()> {
-    let mut doc = repository.compiler(&["doc", "--workspace", "--no-deps", "--keep-going"])?;
+    let mut doc = linter(repository, "doc")?;
+    doc.args(["--no-deps", "--keep-going"]);
     run::execute(doc.env("RUSTDOCFLAGS", "-D warnings"))
 }
 
-/// Returns the command that tests the crates without I/O.
+/// Returns a cargo command that checks the workspace with Clippy.
+fn linter(repository: &Repository, subcommand: &str) -> Result<Command> {
+    let mut cargo = repository.test_compiler(subcommand, "rustc-lints")?;
+    cargo.args(["--workspace", TEST_FEATURES]);
+    Ok(cargo)
+}
+
+/// Returns the command that tests the crates without I/O. It uses the dev profile, which recompiles
+/// quickly after a change.
 pub fn pure_tests(repository: &Repository) -> Result<Command> {
     let mut test = repository.compiler(&["test", "--features", "warren-queue/mutants"])?;
     test.args(pure_packages("--package"));
@@ -77,7 +85,8 @@ fn install_cargo_deny(repository: &Repository) -> Result<PathBuf> {
 
 /// Checks that `cargo run --release` runs the server and that `cargo test` passes.
 pub fn plain_commands(repository: &Repository) -> Result<()> {
-    let mut version = repository.release_compiler(&["run", "--release", "--", "--version"])?;
+    let mut version = repository.fast_compiler("run")?;
+    version.args(["--", "--version"]);
     version.stderr(std::process::Stdio::inherit());
     let output = version.output().context("failed to run cargo")?;
     let printed = String::from_utf8_lossy(&output.stdout);
@@ -86,25 +95,4 @@ pub fn plain_commands(repository: &Repository) -> Result<()> {
         "`cargo run --release -- --version` printed {printed:?}"
     );
     run::execute(&mut repository.compiler(&["test"])?)
-}
-
-/// Fails if `cargo build` would compile the server with tokio's pausable test clock, which the
-/// simulator enables.
-pub fn check_default_features(repository: &Repository) -> Result<()> {
-    let mut tree = repository.cargo(&["tree", "--edges=normal", "--invert=tokio", "--depth=0"]);
-    let output = tree
-        .arg("--format={f}")
-        .output()
-        .context("failed to run cargo tree")?;
-    let features = String::from_utf8_lossy(&output.stdout);
-    ensure!(
-        output.status.success(),
-        "cargo tree failed: {}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    ensure!(
-        !features.contains("test-util"),
-        "the default members enable tokio's test-util feature: {features}"
-    );
-    Ok(())
 }

@@ -6,6 +6,8 @@ use std::process::Command;
 
 use anyhow::Result;
 
+use super::background::in_network_namespace;
+use super::skips;
 use crate::repository::Repository;
 use crate::run;
 use crate::system_packages::{self, Requirement};
@@ -112,10 +114,13 @@ pub fn check_detects_mutant(repository: &Repository) -> Result<()> {
 
 /// Returns the `warren-crash` command for the server binary `warren` and the data directory `data`.
 fn crash_command(repository: &Repository, warren: &Path, data: &Path) -> Result<Command> {
-    system_packages::ensure(&[
+    system_packages::install_if_permitted(&[
         Requirement::program("ip", "iproute2", "ip, for the nodes' networks"),
         Requirement::program("unshare", "util-linux", "unshare, for the nodes' networks"),
     ])?;
+    if in_network_namespace(&Command::new("true")).is_none() {
+        skips::record(repository, "partitions need network namespaces")?;
+    }
     let directory = repository.cluster_config().join("certificates");
     let names: Vec<String> = (1..=5).map(|number| format!("node{number}")).collect();
     warren_certificates::ensure(&directory, &names, &[])?;

@@ -11,7 +11,7 @@ use std::path::Path;
 use anyhow::{Context as _, Result};
 
 use super::cluster;
-use crate::repository::{Repository, mark_fast_build, unoptimised_args};
+use crate::repository::{Repository, unoptimised_args};
 use crate::run;
 
 /// Installs `warren` and `warrenctl` into the target directory and checks that they run.
@@ -21,7 +21,7 @@ pub fn check(repository: &Repository) -> Result<()> {
     snapshot_working_tree(repository, &origin)?;
     let target = directory.join("target");
     let mut server = repository.compiler_into(&target, &["install"])?;
-    mark_fast_build(&mut server);
+    server.arg(xtask_launcher::fast_build(&repository.root));
     server.args(unoptimised_args(&repository.root, "release")?);
     // Built alone, warrenctl enables different dependency features, and optimising those
     // dependencies would take minutes.

@@ -14,6 +14,7 @@ mod cluster;
 mod crash;
 mod debian_root;
 mod docs;
+mod features;
 mod install;
 mod layers;
 mod python;
@@ -33,8 +34,8 @@ use anyhow::{Context as _, Result, anyhow, bail};
 use crate::repository::Repository;
 use background::BackgroundJob;
 pub use blackbox::screenshot;
-pub use rules::pure_packages;
-use steps::{CONCURRENT_STAGES, FULL_ONLY, QUICK, Step};
+use rules::pure_packages;
+use steps::{BACKGROUND, FOREGROUND, FULL_ONLY, LINTS, Step};
 
 /// Options of `test`.
 #[derive(Debug, clap::Args)]
@@ -69,11 +70,13 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         arguments,
         xtask: std::env::current_exe().context("failed to get the path of the xtask executable")?,
         limit: TimeBudget::within(arguments.limit),
+        started_at: Instant::now(),
         summary: Vec::new(),
         failures: Vec::new(),
     };
     runner.run_steps(&arguments.steps)?;
-    println!("\n{}", runner.summary.join("\n"));
+    let total = summary_line("total", runner.started_at.elapsed(), "");
+    println!("\n{}\n{}", runner.summary.join("\n"), total.trim_end());
     if !runner.failures.is_empty() {
         bail!("failed: {}", runner.failures.join(", "));
     }
@@ -87,6 +90,7 @@ struct StepRunner<'a> {
     /// Path of this executable, read before a build can replace the file.
     xtask: PathBuf,
     limit: TimeBudget,
+    started_at: Instant,
     summary: Vec<String>,
     failures: Vec<String>,
 }
@@ -99,15 +103,16 @@ impl StepRunner<'_> {
                 break;
             }
             if step == Step::Quick {
-                self.run_steps(&QUICK)?;
+                self.run_steps(&step.expand())?;
             } else if step == Step::Standard {
-                self.run_steps(&QUICK)?;
-                self.run_concurrent_stages()?;
+                self.run_steps(&LINTS)?;
+                self.run_steps(&[Step::Build])?;
+                self.run_concurrent_steps()?;
             } else if step == Step::Full {
                 self.run_steps(&[Step::Standard])?;
                 self.run_steps(&FULL_ONLY)?;
             } else {
-                println!("\n== {}", step.name());
+                self.print_heading(step);
                 let start = Instant::now();
                 let result = step.run(self.repository, self.arguments, self.limit);
                 self.record_step(step, start.elapsed(), result)?;
@@ -116,33 +121,35 @@ impl StepRunner<'_> {
         Ok(())
     }
 
-    /// Runs the standard tier after its quick steps, overlapping CPU-bound steps with those that
-    /// mostly wait.
-    fn run_concurrent_stages(&mut self) -> Result<()> {
-        let mut jobs = Vec::new();
-        let result = CONCURRENT_STAGES
-            .iter()
-            .try_for_each(|(foreground, name, background)| {
-                if !self.should_stop() {
-                    jobs.push((name, self.start_in_background(name, background)?));
-                }
-                self.run_steps(foreground)
-            });
-        for (name, mut job) in jobs {
-            if self.should_stop() && job.abort()? {
-                self.summary
-                    .push(summary_line(name, job.duration(), "aborted"));
-                continue;
-            }
-            // After a failure, do not print the job's log, so that the failure stays at the end of
-            // the output.
-            let job_result = if self.should_stop() {
-                job.wait()
-            } else {
-                job.finish()
-            };
-            self.record_result(name, job.duration(), job_result);
+    fn print_heading(&self, step: Step) {
+        let all = self.arguments.steps.iter().flat_map(|step| step.expand());
+        let (number, minutes) = (
+            self.summary.len() + 1,
+            self.started_at.elapsed().as_secs() / 60,
+        );
+        let (name, count) = (step.name(), all.count());
+        println!("\n== {name} (step {number} of {count}, after {minutes} min)");
+    }
+
+    /// Runs the rest of the standard tier, overlapping CPU-bound steps with those that mostly wait.
+    fn run_concurrent_steps(&mut self) -> Result<()> {
+        if self.should_stop() {
+            return Ok(());
         }
+        let name = "simulator";
+        let mut job = self.start_in_background(name, &BACKGROUND)?;
+        let result = self.run_steps(&FOREGROUND);
+        if self.should_stop() && job.abort()? {
+            (self.summary).push(summary_line(name, job.duration(), "aborted"));
+            return result;
+        }
+        // After a failure, do not print the job's log, so that the failure stays at the end of the output.
+        let job_result = if self.should_stop() {
+            job.wait()
+        } else {
+            job.finish()
+        };
+        self.record_result(name, job.duration(), job_result);
         result
     }
 
@@ -232,6 +239,7 @@ mod tests {
             arguments: &Arguments::from_arg_matches(&command.try_get_matches_from(options)?)?,
             xtask: PathBuf::new(),
             limit: TimeBudget::within(None),
+            started_at: Instant::now(),
             summary: Vec::new(),
             failures: Vec::new(),
         };

@@ -1,7 +1,7 @@
 //! The released step: checks that the release binaries are compatible with earlier releases.
 //!
-//! `tests/released` holds each release's stored data, configuration and public interfaces. The old
-//! servers are built from their commits, so that rolling upgrades can be tested too.
+//! `tests/released` holds each release's stored data, configuration and public interfaces. For rolling
+//! upgrades, the full tier also builds the old servers from their commits.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -12,23 +12,19 @@ use super::{blackbox, python};
 use crate::repository::Repository;
 use crate::run;
 
-/// The latest release. The standard tier tests the rolling upgrade from it.
-const LATEST_RELEASE: &str = "af6a8a1";
+const UPGRADE_TESTS: &str = "tests/released/test_upgrade.py";
 
-/// Checks the stored data and interfaces of every release, and the upgrade from the latest.
+/// Checks the stored data and interfaces of every release.
 pub fn check(repository: &Repository) -> Result<()> {
-    let upgrades = [LATEST_RELEASE.to_owned()];
-    run_tests(repository, "tests/released", &upgrades)
+    repository.build()?;
+    let python = python::environment(repository)?;
+    let mut pytest = blackbox::pytest(repository, &python, "tests/released");
+    run::execute(pytest.args(["--ignore", UPGRADE_TESTS]))
 }
 
-/// Checks the rolling upgrade from every release.
-pub fn check_all_upgrades(repository: &Repository) -> Result<()> {
-    let upgrades = releases(&repository.root.join("tests/released"))?;
-    run_tests(repository, "tests/released/test_upgrade.py", &upgrades)
-}
-
-/// Builds the servers of the releases in `upgrades` and runs `tests`.
-fn run_tests(repository: &Repository, tests: &str, upgrades: &[String]) -> Result<()> {
+/// Builds the server of every release, and checks the rolling upgrade from it.
+pub fn check_upgrades(repository: &Repository, arguments: &[String]) -> Result<()> {
+    let upgrades = &releases(&repository.root.join("tests/released"))?;
     repository.build()?;
     // A release never changes, so CI keeps its server with the compiled dependencies.
     let servers = repository.build_directory().join("released");
@@ -36,11 +32,11 @@ fn run_tests(repository: &Repository, tests: &str, upgrades: &[String]) -> Resul
         build_server(repository, commit, &servers)?;
     }
     let python = python::environment(repository)?;
-    let mut pytest = blackbox::pytest(repository, &python, tests);
+    let mut pytest = blackbox::pytest(repository, &python, UPGRADE_TESTS);
     pytest
         .env("WARREN_RELEASED", &servers)
         .env("WARREN_UPGRADE_FROM", upgrades.join(","));
-    run::execute(&mut pytest)
+    run::execute(pytest.args(arguments))
 }
 
 /// Returns the commit ids of all releases that have compatibility data.

@@ -100,9 +100,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     // Checks the server from outside, using only the wire protocol.
     ("warren-crash", &["warren-client", "warren-test-support"]),
+    ("xtask-launcher", &[]),
     (
         "xtask",
         &[
+            "xtask-launcher",
             "warren-client",
             "warren-certificates",
             "warren-test-support",
@@ -198,7 +200,7 @@ pub fn check(repository: &Repository) -> Result<()> {
     if !violations.is_empty() {
         bail!("dependency rules violated:\n  {}", violations.join("\n  "));
     }
-    super::cargo::check_default_features(repository)?;
+    super::features::check(repository)?;
     println!(
         "{} dependencies follow the layering rules; {} pure crates share {PURE_CLIPPY}",
         dependencies.len(),

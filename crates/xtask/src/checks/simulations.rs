@@ -1,8 +1,8 @@
 //! The simulator steps.
 //!
-//! The `simulate` step runs a fixed set of short seeds, and `pinned` runs every regression seed with
-//! assertions. The `fresh` step runs seeds derived from the commit id for a few minutes, also with
-//! assertions. It then checks that a sample of mutants, chosen in the same way, is detected.
+//! The `simulate` step runs fixed seeds of the generator until they have covered every workload, fault
+//! and operation, and `pinned` runs every scenario. The `fresh` step runs seeds derived from the commit
+//! id for a few minutes. It then checks that a sample of mutants, chosen in the same way, is detected.
 //!
 //! Each commit is therefore tested with new seeds. The run is still reproducible, because the
 //! simulator prints the seeds and the command that repeats them.
@@ -11,7 +11,7 @@ use anyhow::Result;
 
 use super::TimeBudget;
 use crate::repository::Repository;
-use crate::simulate::{simulate, simulate_checked};
+use crate::simulate::simulate;
 
 /// Wall-clock minutes to spend on fresh seeds.
 const FRESH_MINUTES: u64 = 10;
@@ -21,23 +21,21 @@ const MUTANT_SAMPLE_SIZE: &str = "6";
 /// Mutants are skipped if fewer minutes than this remain.
 const MUTANTS_MIN_MINUTES: u64 = 2;
 
-/// Simulator arguments for the short seeds of the standard tier.
-const FIRST_SEEDS: [&str; 5] = ["run", "--first", "6000000", "--seeds", "100"];
+/// The seeds of the standard tier, before those that complete its coverage.
+const STANDARD_SEEDS: &str = "40";
 
-/// Runs the simulator's tests and the fixed short seeds, as far as the time budget allows.
+/// Runs the simulator's tests and the fixed seeds, as far as the time budget allows.
 pub fn run_fixed_seeds(repository: &Repository, limit: TimeBudget) -> Result<()> {
-    repository.test_simulator()?;
+    repository.test(&["--test", "seeds"])?;
     let minutes = minutes_for_all_seeds(limit);
-    simulate(
-        repository,
-        &[&FIRST_SEEDS[..], &["--limit", &minutes]].concat(),
-    )
+    let seeds = ["run", "--seeds", STANDARD_SEEDS, "--cover"];
+    simulate(repository, &[&seeds[..], &["--limit", &minutes]].concat())
 }
 
-/// Runs the regression seeds with assertions, as far as the time budget allows.
-pub fn run_pinned_seeds(repository: &Repository, limit: TimeBudget) -> Result<()> {
+/// Runs the scenarios, as far as the time budget allows.
+pub fn run_scenarios(repository: &Repository, limit: TimeBudget) -> Result<()> {
     let minutes = minutes_for_all_seeds(limit);
-    simulate_checked(repository, &["pinned", "--limit", &minutes])
+    simulate(repository, &["scenarios", "--limit", &minutes])
 }
 
 fn minutes_for_all_seeds(limit: TimeBudget) -> String {
@@ -52,7 +50,7 @@ pub fn run_fresh_seeds(repository: &Repository, limit: TimeBudget) -> Result<()>
     println!("running fresh seeds for {minutes} of {FRESH_MINUTES} minutes");
     if minutes > 0 {
         let minutes = minutes.to_string();
-        simulate_checked(repository, &["fresh", "--minutes", &minutes])?;
+        simulate(repository, &["fresh", "--minutes", &minutes])?;
     }
     // Mutants have no shorter limit of their own, because it could expire while other steps occupy
     // the CPU.

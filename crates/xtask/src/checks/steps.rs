@@ -20,7 +20,7 @@ pub enum Step {
     Standard,
     /// The standard tier, then every step from deny to timed.
     Full,
-    /// The steps from fmt to pure, which take a few minutes.
+    /// The steps from fmt to rustdoc, and pure. They take a few minutes.
     Quick,
 
     /// Rust formatting.
@@ -37,13 +37,15 @@ pub enum Step {
     Clippy,
     /// `cargo doc` without warnings.
     Rustdoc,
-    /// Unit and property tests of the crates that do no I/O.
+    /// The part of `unit` that tests the crates without I/O, in the dev profile.
     Pure,
-    /// Compile the unit tests.
+    /// Build the server and the other programs.
+    Build,
+    /// Compile the unit tests and the simulator.
     Compile,
-    /// Unit and property tests of the other crates.
+    /// Unit and property tests of all crates.
     Unit,
-    /// Stored data and interfaces of every release, and a rolling upgrade from the latest.
+    /// Stored data and interfaces of every release.
     Released,
     /// Python clients against one node and three nodes, and a browser smoke test.
     Blackbox,
@@ -51,7 +53,7 @@ pub enum Step {
     Cluster,
     /// One minute of the crash test, with a fixed seed.
     CrashShort,
-    /// Simulator: 100 short seeds.
+    /// Simulator: fixed seeds that cover every workload, fault and operation.
     Simulate,
 
     /// Licenses, bans and sources of dependencies (cargo-deny).
@@ -95,22 +97,22 @@ pub enum Step {
     CrashLong,
     /// Verify that the crash test detects a mutant in the server.
     CrashFinds,
-    /// Simulator: the regression seeds, with assertions.
+    /// Simulator: every scenario, which must reach its case.
     Pinned,
-    /// Property tests with a random seed, ten minutes of seeds derived from the commit id with
-    /// assertions, and a sample of mutants.
+    /// Property tests with a random seed, ten minutes of seeds derived from the commit id,
+    /// and a sample of mutants.
     Fresh,
     /// Simulator: verify that every mutant is detected.
     Mutants,
     /// A large backlog on small disks, with a restart midway: no loss, no needless election, and
     /// the space returns. WARREN_SOAK_SCALE multiplies its size.
     Soak,
-    /// Black-box tests that assert on latency or response time.
+    /// Black-box tests that assert on latency or response time, on the packaged build.
     Timed,
 }
 
 /// The first steps of the standard tier.
-pub const QUICK: [Step; 8] = [
+pub const LINTS: [Step; 7] = [
     Step::Fmt,
     Step::Rules,
     Step::Docs,
@@ -118,20 +120,21 @@ pub const QUICK: [Step; 8] = [
     Step::Web,
     Step::Clippy,
     Step::Rustdoc,
-    Step::Pure,
 ];
 
-/// The rest of the standard tier, as (foreground steps, log name, background steps). Background
-/// steps use only idle CPU time. The simulator starts late, so that a compatibility failure is
-/// reported without waiting for it.
-pub const CONCURRENT_STAGES: [(&[Step], &str, &[Step]); 2] = [
-    (&[Step::Released], "compiler", &[Step::Compile]),
-    (&MOSTLY_IDLE, "simulator", &[Step::Simulate]),
-];
+/// The steps of the standard tier that run in the background once the programs are built. They use
+/// only idle CPU time.
+pub const BACKGROUND: [Step; 2] = [Step::Compile, Step::Simulate];
 
-/// Tests of real processes, which mostly wait, and steps that need the same ports or are compiled
-/// in the meantime.
-const MOSTLY_IDLE: [Step; 4] = [Step::Blackbox, Step::Cluster, Step::CrashShort, Step::Unit];
+/// The steps that run meanwhile: tests of real processes, which mostly wait, and the unit tests, which
+/// need the same ports.
+pub const FOREGROUND: [Step; 5] = [
+    Step::Released,
+    Step::Blackbox,
+    Step::Cluster,
+    Step::CrashShort,
+    Step::Unit,
+];
 
 /// The steps that the full tier adds. They run one at a time, because even idle-priority work
 /// triples the latencies that some of them check.
@@ -184,7 +187,8 @@ impl Step {
             Self::Clippy => cargo::clippy(repository),
             Self::Rustdoc => cargo::rustdoc(repository),
             Self::Pure => run::execute(&mut cargo::pure_tests(repository)?),
-            Self::Compile => repository.test(&["--tests", "--no-run"]),
+            Self::Build => repository.build(),
+            Self::Compile => repository.test(&["--tests", "--test=seeds", "--no-run"]),
             Self::Unit => repository.test(&["--tests"]),
             Self::Released => released::check(repository),
             Self::Blackbox => suite(Suite::Standard),
@@ -195,7 +199,7 @@ impl Step {
             Self::Workflows => workflows::lint(repository),
             Self::Doc => repository.test(&["--doc"]),
             Self::Scenarios => suite(Suite::Scenarios),
-            Self::Programs => blackbox::build_lapin_client(repository).map(drop),
+            Self::Programs => repository.build_rust_clients().map(drop),
             Self::Clients => suite(Suite::Clients),
             Self::Frameworks => suite(Suite::Frameworks),
             Self::Tools => suite(Suite::Tools),
@@ -205,13 +209,13 @@ impl Step {
             Self::Providers => suite(Suite::Providers),
             Self::Packages => suite(Suite::Packages),
             Self::Kubernetes => suite(Suite::Kubernetes),
-            Self::Upgrades => released::check_all_upgrades(repository),
+            Self::Upgrades => released::check_upgrades(repository, &arguments.pytest),
             Self::Install => install::check(repository),
             Self::PlainCargo => cargo::plain_commands(repository),
             Self::Crash => crash::run(repository, &arguments.crash),
             Self::CrashLong => crash::run_with(repository, &["--minutes", "30", "--operator"]),
             Self::CrashFinds => crash::check_detects_mutant(repository),
-            Self::Pinned => simulations::run_pinned_seeds(repository, limit),
+            Self::Pinned => simulations::run_scenarios(repository, limit),
             Self::Fresh => {
                 cargo::pure_tests_with_random_seed(repository)?;
                 simulations::run_fresh_seeds(repository, limit)
@@ -219,6 +223,20 @@ impl Step {
             Self::Mutants => simulations::run_all_mutants(repository),
             Self::Soak => suite(Suite::Soak),
             Self::Timed => suite(Suite::Timed),
+        }
+    }
+
+    /// Returns the steps that a tier stands for, or else the step itself.
+    pub(super) fn expand(self) -> Vec<Self> {
+        let standard = [&LINTS[..], &[Self::Build], &FOREGROUND, &BACKGROUND].concat();
+        if self == Self::Quick {
+            [&LINTS[..], &[Self::Pure]].concat()
+        } else if self == Self::Standard {
+            standard
+        } else if self == Self::Full {
+            [&standard[..], &FULL_ONLY].concat()
+        } else {
+            vec![self]
         }
     }
 
@@ -234,15 +252,9 @@ impl Step {
 mod tests {
     use super::*;
 
-    fn standard_tier() -> Vec<Step> {
-        let concurrent =
-            CONCURRENT_STAGES.map(|(foreground, _, background)| [foreground, background].concat());
-        [&QUICK[..], &concurrent.concat()].concat()
-    }
-
     #[test]
     fn every_step_is_in_exactly_one_tier() {
-        let all = [&standard_tier()[..], &FULL_ONLY].concat();
+        let all = [&Step::Full.expand()[..], &[Step::Pure]].concat();
         for step in Step::value_variants() {
             let is_group = [Step::Standard, Step::Full, Step::Quick].contains(step);
             let count = all.iter().filter(|other| *other == step).count();
@@ -256,7 +268,10 @@ mod tests {
             .root
             .join("crates/docs/internals/testing.md");
         let page = std::fs::read_to_string(page)?;
-        for (tier, steps) in [("standard", &standard_tier()[..]), ("full", &FULL_ONLY)] {
+        for (tier, steps) in [
+            ("standard", &Step::Standard.expand()[..]),
+            ("full", &FULL_ONLY),
+        ] {
             for step in steps {
                 let row = format!("| `{}` | {tier} |", step.name());
                 assert!(page.contains(&row), "missing row: {row}");

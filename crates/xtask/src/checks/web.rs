@@ -3,17 +3,17 @@
 
 use anyhow::Result;
 
+use super::skips;
 use crate::repository::Repository;
 use crate::run;
 use crate::system_packages::{self, Requirement};
 
 /// Installs the locked versions of the tools, and runs them.
 pub fn lint(repository: &Repository) -> Result<()> {
-    system_packages::ensure(&[Requirement::program(
-        "npm",
-        "npm",
-        "npm, to check the management UI",
-    )])?;
+    let npm = Requirement::program("npm", "npm", "npm, to check the management UI");
+    if !system_packages::install_if_permitted(&[npm])? {
+        return skips::record(repository, "npm is not installed");
+    }
     let npm = |args: &[&str]| {
         let mut npm = repository.command("npm");
         npm.current_dir(repository.root.join("crates/management"));

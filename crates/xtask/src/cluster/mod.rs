@@ -55,6 +55,9 @@ pub struct Arguments {
     /// Use the existing release binaries without building.
     #[arg(long)]
     no_build: bool,
+    /// Run the fully optimized programs of the packages, to measure speed.
+    #[arg(long, global = true)]
+    packaged: bool,
 }
 
 #[derive(Debug, Subcommand)]
@@ -91,7 +94,16 @@ fn parse_node_number(text: &str) -> Result<usize, String> {
 
 /// Starts the cluster, or runs a subcommand on an existing one.
 pub fn run(arguments: &Arguments) -> Result<()> {
-    let repository = Repository::find()?;
+    let mut repository = Repository::find()?;
+    if arguments.action.is_none() && !arguments.no_build {
+        match arguments.packaged {
+            true => drop(repository.build_shipped()?),
+            false => repository.build_server()?,
+        }
+    }
+    if arguments.packaged {
+        repository.binaries = repository.shipped_binaries();
+    }
     let data = match &arguments.data_dir {
         Some(directory) => std::path::absolute(directory)
             .with_context(|| format!("invalid data directory {}", directory.display()))?,
@@ -163,9 +175,6 @@ fn running_process(node: &Node) -> Result<ProcessIdentity> {
 }
 
 fn up(repository: &Repository, arguments: &Arguments, cluster: Cluster) -> Result<()> {
-    if !arguments.no_build {
-        repository.build()?;
-    }
     cluster.prepare(arguments.fresh)?;
     ensure_certificates(repository, &cluster)?;
 
