@@ -102,8 +102,8 @@ impl Batch {
                 .collect();
             self.run(round.into_iter())?;
         }
-        if self.has_time() {
-            let missing = self.coverage.missing(&required);
+        let missing = self.coverage.missing(&required);
+        if self.has_time() || missing.is_empty() {
             self.missed.extend(missing.iter().map(Subject::to_string));
         } else {
             println!("the coverage check was SKIPPED: time limit reached");

@@ -2,7 +2,7 @@
 //!
 //! A workload counts once one of its clients has reached a cluster at the newest feature level, a
 //! fault once it has been injected, and an operation once it has completed. A [`Case`] counts when its
-//! event appears in the timeline.
+//! event appears in the timeline after a fault.
 
 use crate::faults::FaultKind;
 use crate::options::Options;
@@ -166,7 +166,14 @@ impl Coverage {
 
     /// Records that one run has covered `subject`, however often.
     pub(crate) fn record(&mut self, subject: Subject) {
-        self.0.insert(subject, 1);
+        // A cluster also changes its leaders and members while it forms.
+        let has_fault = || {
+            self.subjects()
+                .any(|other| matches!(other, Subject::Fault(_)))
+        };
+        if !matches!(subject, Subject::Case(_)) || has_fault() {
+            self.0.insert(subject, 1);
+        }
     }
 
     /// Adds the counts of other runs.
@@ -228,6 +235,16 @@ mod tests {
             assert_eq!(Subject::parse(&subject.to_string()), Some(subject));
         }
         assert_eq!(Subject::parse("workload:kill"), None);
+    }
+
+    #[test]
+    fn case_counts_only_after_a_fault() {
+        let (mut coverage, case) = (Coverage::default(), Subject::Case(Case::LeaderChange));
+        coverage.record(case);
+        coverage.record(Subject::Fault(FaultKind::Kill));
+        assert!(!coverage.has(case));
+        coverage.record(case);
+        assert!(coverage.has(case));
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 use crate::spec::RunSpec;
 use anyhow::{Context as _, bail};
+use std::os::unix::process::ExitStatusExt as _;
 use std::process::Command;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use warren_simulations::coverage::{Coverage, Subject};
@@ -46,6 +47,10 @@ pub(crate) fn run_child(spec: RunSpec, process: &mut Command) -> anyhow::Result<
     let output = process
         .output()
         .context("failed to start a simulator process")?;
+    // The simulator never sends these to itself, so they say nothing about the run.
+    if let Some(signal @ (libc::SIGKILL | libc::SIGTERM | libc::SIGINT)) = output.status.signal() {
+        bail!("the process of {spec} was ended from outside, by signal {signal}");
+    }
     let crashed = || SeedResult {
         simulated_ms: 0,
         violated: Some("stuck or crashed".to_owned()),
@@ -80,4 +85,20 @@ pub(crate) fn child_command(action: &str, spec: RunSpec) -> anyhow::Result<Comma
 
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::spec::Script;
+
+    #[test]
+    fn crash_is_a_violation_but_a_kill_is_an_error() {
+        let run = |script| {
+            let spec = Script::default().with_seed(1);
+            run_child(spec, Command::new("sh").args(["-c", script]))
+        };
+        assert!(run("exit 101").unwrap().violated.is_some());
+        assert!(run("kill -KILL $$").is_err());
+    }
 }

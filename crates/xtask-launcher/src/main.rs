@@ -12,8 +12,10 @@ use std::process::{Command, ExitCode};
 use xtask_launcher::{PROGRAM_PACKAGES, cargo, fast_build, is_root};
 
 const CLUSTER_ESTIMATE: &str =
-    "The first build takes about 15 minutes on two cores. Later starts take seconds.";
-const TEST_ESTIMATE: &str = "The standard tier takes about 55 minutes on two cores, or 40 once its dependencies are compiled.";
+    "The first build takes about 20 minutes on two slow cores. Later starts take seconds.";
+const TEST_ESTIMATE: &str = "The standard tier takes about 70 minutes on two slow cores, and half of that once it is compiled.";
+const PACKAGED_ESTIMATE: &str = "The first packaged build takes about an hour on two cores.";
+const FULL_ESTIMATE: &str = "The full tier takes several hours on two cores.";
 /// The exit code for an internal error, from `sysexits.h`.
 const EX_SOFTWARE: u8 = 70;
 
@@ -37,28 +39,37 @@ fn launch() -> io::Result<io::Error> {
     if let Some(estimate) = estimate(&words, server.exists()) {
         eprintln!("{estimate}");
     }
-    let mut build = cargo(root);
-    build.args(["build", "--release", &fast_build(root), "--bin=xtask"]);
-    build
-        .args(PROGRAM_PACKAGES)
-        .arg("--target-dir")
-        .arg(&target);
-    build.args(xtask.exists().then_some("--quiet"));
-    if !build.status()?.success() {
-        return Err(io::Error::other("failed to build xtask"));
+    // A build would wait for any other build, and stopping a node must not.
+    if !(xtask.exists() && controls_cluster(&words)) {
+        let mut build = cargo(root);
+        build.args(["build", "--release", &fast_build(root), "--bin=xtask"]);
+        build
+            .args(PROGRAM_PACKAGES)
+            .arg("--target-dir")
+            .arg(&target);
+        if !build.status()?.success() {
+            return Err(io::Error::other("failed to build xtask"));
+        }
     }
     Ok(Command::new(xtask).args(arguments).exec())
+}
+
+/// Returns whether the command acts on a cluster that has already been built.
+fn controls_cluster(arguments: &[&str]) -> bool {
+    let is_action = |word: &&str| ["down", "kill", "start", "stop"].contains(word);
+    arguments.first() == Some(&"cluster") && arguments.iter().any(is_action)
 }
 
 /// Returns how long the command usually takes, if that is long.
 fn estimate(arguments: &[&str], is_server_built: bool) -> Option<&'static str> {
     let (task, rest) = arguments.split_first()?;
     let has = |words: &[&str]| rest.iter().any(|word| words.contains(word));
-    let names_nothing = rest.first().is_none_or(|word| word.starts_with('-'));
     match *task {
-        _ if has(&["--help", "-h", "--no-build", "--packaged"]) => None,
-        "cluster" if names_nothing && !is_server_built => Some(CLUSTER_ESTIMATE),
-        "test" if has(&["standard", "full"]) || rest.iter().all(|word| word.starts_with('-')) => {
+        _ if has(&["--help", "-h", "--no-build"]) || controls_cluster(arguments) => None,
+        "cluster" if has(&["--packaged"]) => Some(PACKAGED_ESTIMATE),
+        "cluster" if !is_server_built => Some(CLUSTER_ESTIMATE),
+        "test" if has(&["full"]) => Some(FULL_ESTIMATE),
+        "test" if has(&["standard"]) || rest.iter().all(|word| word.starts_with('-')) => {
             Some(TEST_ESTIMATE)
         }
         _ => None,
@@ -80,7 +91,9 @@ mod tests {
             ("cluster --help", false, None),
             ("test", true, test),
             ("test --no-skips", true, test),
-            ("test full", true, test),
+            ("test full", true, Some(FULL_ESTIMATE)),
+            ("cluster --packaged", true, Some(PACKAGED_ESTIMATE)),
+            ("cluster --data-dir d kill 2", false, None),
             ("test --keep-going fmt", false, None),
             ("", false, None),
         ] {

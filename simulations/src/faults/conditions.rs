@@ -19,6 +19,8 @@ pub(crate) struct Conditions {
     needs_reports: bool,
     /// The nodes that cannot take part in a quorum.
     failed: BTreeSet<usize>,
+    /// The node that receives its packets slowly.
+    slow: Option<usize>,
     /// The two nodes between which the link is broken.
     cut: Option<(usize, usize)>,
 }
@@ -35,6 +37,9 @@ impl Conditions {
                 fault.kind,
                 FaultKind::HungDisk | FaultKind::Cut | FaultKind::Lag
             );
+            if fault.kind == FaultKind::Lag {
+                conditions.slow = Some(fault.node);
+            }
             match fault.kind {
                 FaultKind::PowerLoss
                 | FaultKind::Kill
@@ -88,6 +93,12 @@ impl Conditions {
             may_stall: self.may_stall || is_undetected,
             ..self.clone()
         }
+    }
+
+    /// Returns whether a node is slow. No quorum may depend on it, but its own commits count: the
+    /// metadata leader never lags behind its own log, and so keeps its shards.
+    pub(crate) fn is_slow(&self, node: usize) -> bool {
+        self.slow == Some(node)
     }
 
     /// Returns whether two nodes both work and reach each other. They may be the same node.

@@ -171,7 +171,8 @@ impl ShardProgress {
         };
         let can_work = !conditions.may_stall && replicas.iter().any(reaches_majority);
         let committing = leader
-            .filter(|leader| reaches_majority(leader) && leader.status.committed >= self.awaited);
+            .filter(|leader| reaches_majority(leader) || conditions.is_slow(leader.host))
+            .filter(|leader| leader.status.committed >= self.awaited);
         if !can_work || committing.is_some() {
             self.awaited = committing.and_then(|leader| leader.status.last_log);
             self.committed_at = now;

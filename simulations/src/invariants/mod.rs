@@ -259,7 +259,7 @@ pub const ALL: [(&str, &str); 45] = [
     ),
     (
         "nodes-start",
-        "a node starts from any disk state that a crash can leave",
+        "a node starts from any disk state that a crash can leave, and detects a restored disk",
     ),
     ("no-panic", "no simulated code panics"),
 ];

@@ -59,8 +59,8 @@ impl MutantTable {
 
     pub(super) fn set_seed(&mut self, entry: &Entry, seed: u64) {
         let line = &mut self.lines[entry.line];
-        let kept: Vec<&str> = line.split_whitespace().take(2).collect();
-        *line = format!("{} {seed}", kept.join(" "));
+        let source = line.split_whitespace().nth(1).unwrap_or(ANY);
+        *line = format!("{} {source} {seed}", entry.mutant.name());
     }
 
     pub(super) fn write(&self) -> anyhow::Result<()> {
@@ -122,6 +122,16 @@ mod tests {
                 assert!(spec.is_some(), "{} has no seed", entry.mutant.name());
             }
         }
+        Ok(())
+    }
+
+    #[test]
+    fn seed_of_a_mutant_without_a_source_is_read_back() -> anyhow::Result<()> {
+        let names: Vec<&str> = Mutant::ALL.iter().map(|mutant| mutant.name()).collect();
+        let mut table = MutantTable::parse(&names.join("\n"))?;
+        table.set_seed(&table.entries[0].clone(), 7);
+        let table = MutantTable::parse(&table.lines.join("\n"))?;
+        assert_eq!(table.entries[0].seed, Some(7));
         Ok(())
     }
 

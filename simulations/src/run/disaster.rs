@@ -9,6 +9,8 @@
 
 use super::{CHECKING_TIMEOUT, FORMING_TIMEOUT, Run};
 use crate::client::{Client, ClientError, Event};
+use crate::coverage::Subject;
+use crate::faults::FaultKind;
 use crate::invariants::{Digests, ForcedRecovery, Leaders};
 use crate::message::MessageId;
 use crate::options::{Options, node_name};
@@ -89,6 +91,7 @@ impl Run<'_> {
             self.pass(Duration::from_millis(rng.random_range(500..3000)))?;
         }
         self.oracle.record_disturbance("power loss of all nodes");
+        self.oracle.cover(Subject::Fault(FaultKind::PowerLossOfAll));
         for node in 0..self.options.nodes {
             let disk = self.cluster.disk(node);
             disk.crash(&mut |below| rng.random_range(0..below));

@@ -188,7 +188,7 @@ impl Step {
             Self::Rustdoc => cargo::rustdoc(repository),
             Self::Pure => run::execute(&mut cargo::pure_tests(repository)?),
             Self::Build => repository.build(),
-            Self::Compile => repository.test(&["--tests", "--test=seeds", "--no-run"]),
+            Self::Compile => repository.test(&["--tests", "--no-run"]),
             Self::Unit => repository.test(&["--tests"]),
             Self::Released => released::check(repository),
             Self::Blackbox => suite(Suite::Standard),

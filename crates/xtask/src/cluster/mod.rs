@@ -28,6 +28,8 @@ use warren_test_support::Interrupt;
 
 /// How long a node may take to exit after SIGTERM.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The file in the data directory that makes `start` use the packaged programs too.
+const PACKAGED_MARKER: &str = "packaged";
 
 /// Options of `cluster`.
 #[derive(Debug, clap::Args)]
@@ -56,7 +58,7 @@ pub struct Arguments {
     #[arg(long)]
     no_build: bool,
     /// Run the fully optimized programs of the packages, to measure speed.
-    #[arg(long, global = true)]
+    #[arg(long)]
     packaged: bool,
 }
 
@@ -101,14 +103,18 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             false => repository.build_server()?,
         }
     }
-    if arguments.packaged {
-        repository.binaries = repository.shipped_binaries();
-    }
     let data = match &arguments.data_dir {
         Some(directory) => std::path::absolute(directory)
             .with_context(|| format!("invalid data directory {}", directory.display()))?,
         None => repository.root.join(DEFAULT_DATA_DIR),
     };
+    let is_packaged = match arguments.action {
+        None => arguments.packaged,
+        Some(_) => data.join(PACKAGED_MARKER).exists(),
+    };
+    if is_packaged {
+        repository.binaries = repository.shipped_binaries();
+    }
     match &arguments.action {
         None => up(
             &repository,
@@ -176,6 +182,12 @@ fn running_process(node: &Node) -> Result<ProcessIdentity> {
 
 fn up(repository: &Repository, arguments: &Arguments, cluster: Cluster) -> Result<()> {
     cluster.prepare(arguments.fresh)?;
+    let marker = cluster.data.join(PACKAGED_MARKER);
+    if arguments.packaged {
+        std::fs::write(marker, "")?;
+    } else if marker.exists() {
+        std::fs::remove_file(marker)?;
+    }
     ensure_certificates(repository, &cluster)?;
 
     let running = cluster.running();
