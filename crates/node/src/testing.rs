@@ -107,6 +107,7 @@ impl TestClient {
         };
         let mut handshake = Handshake::new(Login {
             capabilities: &[],
+            channel_max: warren_client::Limit::Exactly(2),
             ..Login::guest()
         });
         while let Some((bytes, reply)) = handshake.step() {

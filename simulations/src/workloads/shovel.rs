@@ -11,6 +11,7 @@ use rand::Rng;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_links::{LinkId, Phase};
+use warren_model::FeatureLevel;
 use warren_protocol::OwnedTable;
 
 /// How long the destination may stay empty at the end while messages are missing. It covers the
@@ -182,6 +183,12 @@ async fn start(
     source: &str,
 ) -> Result<(), ClientError> {
     let (scenario, destination) = (ctx.shovel_scenario, destination_of(source));
+    // An older release stores no offset, so its shovel skips messages when another node takes over.
+    while scenario == ShovelScenario::StreamSource
+        && ctx.oracle.level() < FeatureLevel::LINK_PROGRESS
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     let (mut of_source, mut of_destination) = (OwnedTable::new(), OwnedTable::new());
     match scenario {
         ShovelScenario::Plain | ShovelScenario::SharedConnection | ShovelScenario::Policymaker => {}

@@ -27,6 +27,8 @@ pub(crate) struct ManagementRequest {
     vhost: String,
     operation: Operation,
     purpose: Purpose,
+    /// A queue's declaration, which is repeated once if the queue is gone before its response.
+    declaration: Option<Action>,
     pub(crate) is_deletion: bool,
 }
 
@@ -61,6 +63,7 @@ impl ManagementRequest {
         Self {
             id,
             vhost: scope.vhost.to_owned(),
+            declaration: (action.clone()).filter(|a| matches!(a, Action::DeclareQueue(_))),
             operation: Operation::new(action),
             purpose,
             is_deletion: subject.as_str() == Some("DELETE"),
@@ -78,6 +81,15 @@ impl ManagementRequest {
                 Step::Request(request) => return Ok(Step::Request(request)),
                 Step::AwaitLease => return Ok(Step::AwaitLease),
                 Step::Done(Ok(completion)) => self.complete(completion),
+                // The queue's node may have failed, or another client may have deleted it.
+                Step::Done(Err(_))
+                    if matches!(self.purpose, Purpose::DescribeQueue(_))
+                        && self.declaration.is_some() =>
+                {
+                    self.operation = Operation::new(self.declaration.take());
+                    self.purpose = Purpose::Declare;
+                    None
+                }
                 Step::Done(Err(refusal)) => {
                     let error = RequestError::refused(refusal, &self.purpose);
                     Some(self.respond(&Content::Error(error)))

@@ -1,7 +1,8 @@
 //! The management link pair, and token renewal.
 
-use crate::peer::{Peer, credit, queue_request, receiver, sender, token_request};
+use crate::peer::{Peer, credit, declare_request, queue_request, receiver, sender, token_request};
 use warren_amqp10::Sections;
+use warren_host::QueueSession as _;
 
 /// Returns a peer with a sender, a receiver, and a management pair whose sender has handle 2.
 fn managing(response_credit: u32) -> Peer {
@@ -35,6 +36,20 @@ fn responses_keep_the_order_of_requests() {
         .filter_map(|message| status(message));
     assert_eq!(Vec::from_iter(statuses), ["200", "404", "204", "400"]);
     assert_eq!(peer.connection.link_counts(), (1, 1));
+}
+
+#[test]
+fn queue_that_is_lost_before_its_response_is_declared_again() {
+    let mut peer = managing(9);
+    peer.send(2, &declare_request("new")).step();
+    let (channel, id, declare) = peer.host.requests.pop_front().unwrap();
+    let created = peer.host.execute(&declare);
+    assert!(peer.host.declared.remove("new"));
+    peer.connection.reply(channel, id, created, &mut peer.host);
+    peer.run();
+    let response = Sections::parse(&peer.monitor.messages[0]).unwrap();
+    assert_eq!(response.properties.fields::<4>()[3].as_str(), Some("201"));
+    assert!(peer.host.declared.contains("new"));
 }
 
 #[test]

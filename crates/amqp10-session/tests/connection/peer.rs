@@ -398,6 +398,11 @@ pub fn queue_request(name: &str) -> Vec<u8> {
     )
 }
 
+pub fn declare_request(name: &str) -> Vec<u8> {
+    let path = &format!("/queues/{name}");
+    encode(&addressed(path, "PUT"), SectionKind::Value, Value::Null)
+}
+
 pub fn token_request() -> Vec<u8> {
     encode(
         &addressed("/auth/tokens", "PUT"),
