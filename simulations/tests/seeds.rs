@@ -37,7 +37,8 @@ fn fails(arguments: &[&str]) -> String {
 
 #[test]
 fn run_reports_each_seed_and_its_coverage() {
-    let text = succeeds(&["run", "--seeds", "2", "--minutes", "0.1"]);
+    let run = ["run", "--scenario", "power-loss", "--minutes", "0.1"];
+    let text = succeeds(&[&run[..], &["--seeds", "2"]].concat());
     assert!(text.contains("all invariants held"), "{text}");
     let passed = text.lines().filter(|line| line.contains(": ok, "));
     assert_eq!(passed.count(), 2, "{text}");
