@@ -139,7 +139,10 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "refilled-replica",
         description: "a cluster's first node is refilled, and isolated at a membership of its past",
-        reaches: &[Subject::Operation(Operation::Revive)],
+        reaches: &[
+            Subject::Operation(Operation::Drain),
+            Subject::Fault(FaultKind::Partition),
+        ],
         seconds: 24,
         script: refilled_replica,
     },
