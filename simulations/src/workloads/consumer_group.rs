@@ -49,6 +49,7 @@ async fn take_part(ctx: &mut WorkloadContext) -> io::Result<()> {
     for request in requests {
         timeout(REQUEST_TIMEOUT, connection.request(&request)).await??;
     }
+    ctx.cover_workload();
     let (now, steady_since) = (ctx.oracle.now(), steady_since(ctx));
     let verdict = ctx.oracle.state().consumer_groups.joined(now, steady_since);
     ctx.oracle.report_if_failed(ConsumerGroups::NAME, verdict);
