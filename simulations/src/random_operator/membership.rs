@@ -1,6 +1,7 @@
 //! The operations that add, restart, replace and remove nodes.
 
 use super::{COMMAND_TIMEOUT, HOST, Operation, Operator};
+use crate::coverage::Subject;
 use crate::faults::{FaultKind, MIN_BACKUP_AGE, STOP_ALLOWANCE};
 use crate::node_task::run_on_within;
 use crate::options::{node_name, pick};
@@ -74,7 +75,10 @@ impl Operator {
             let revived = via.admin().revive_node(&actor, &name).await;
             revived.map_err(|error| error.to_string())
         });
-        revive.await
+        revive.await?;
+        // Most revivals end a drain or the run, and are not picked as operations of their own.
+        self.oracle.cover(Subject::Operation(Operation::Revive));
+        Some(())
     }
 
     pub(super) async fn drain_and_revive(&mut self, node: usize) -> Option<()> {
