@@ -28,6 +28,7 @@
 //!    [`Command::ChangeLink`] and `x-federation-upstream`; the event exchange and the firehose;
 //!    [`Command::ChangeConsumerGroup`].
 //! 9. Checks that nodes run on each other; see the constants of [`FeatureLevel`].
+//! 10. Safeguards against mistakes and pauses; see the constants of [`FeatureLevel`].
 //!
 //! A new command or request gets the next level, in the release that introduces it. Released
 //! formats are immutable, which the golden tests enforce.
@@ -43,7 +44,7 @@ impl FeatureLevel {
     /// The level that every release supports.
     pub const FIRST: FeatureLevel = FeatureLevel(1);
     /// The highest level that this release supports.
-    pub const NEWEST: FeatureLevel = FeatureLevel(9);
+    pub const NEWEST: FeatureLevel = FeatureLevel(10);
     /// Enables [`Command::Import`].
     pub const IMPORTS: FeatureLevel = FeatureLevel(2);
     /// Enables the check, before a node comes up, of whether the cluster has run without
@@ -187,6 +188,24 @@ impl FeatureLevel {
     pub const EVENT_VHOST: FeatureLevel = FeatureLevel(9);
     /// Enables [`Command::ChangeConsumerGroup`] and the records of consumer groups.
     pub const CONSUMER_GROUPS: FeatureLevel = FeatureLevel(8);
+    /// A node that supports this level exchanges the evidence that verifies a member's identity.
+    pub const VERIFIED_IDENTITY: FeatureLevel = FeatureLevel(10);
+    /// A silent node keeps its in-memory queues and its connections for a grace period.
+    pub const GRACE_PERIODS: FeatureLevel = FeatureLevel(10);
+    /// Nodes report the packet loss of their peer connections.
+    pub const LOSS_REPORTS: FeatureLevel = FeatureLevel(10);
+    /// Nodes agree on a time for messages that steps of their wall clocks do not affect.
+    pub const STEADY_CLOCKS: FeatureLevel = FeatureLevel(10);
+    /// Enables requests for the messages that a change would remove from a queue.
+    pub const PREVIEWS: FeatureLevel = FeatureLevel(10);
+    /// A new or shorter TTL of a queue applies only to later messages.
+    pub const FIXED_DEADLINES: FeatureLevel = FeatureLevel(10);
+    /// An undo accepts objects that were declared again, and skips temporary ones that have gone.
+    pub const TOLERANT_UNDO: FeatureLevel = FeatureLevel(10);
+    /// A restore keeps every message of a bounded queue, and the offsets of shovels.
+    pub const COMPLETE_RESTORES: FeatureLevel = FeatureLevel(10);
+    /// Enables shovels that use AMQP 1.0.
+    pub const AMQP_1_0_LINKS: FeatureLevel = FeatureLevel(10);
 }
 
 impl Default for FeatureLevel {
