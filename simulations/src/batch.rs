@@ -1,16 +1,19 @@
-//! [`Batch`]: performs many runs in parallel, and reports their failures and what they covered.
+//! [`Batch`]: performs many runs in parallel, and reports their failures and their coverage.
 
 use crate::processes::{child_command, in_parallel, lock, run_child};
 use crate::spec::{RunSpec, Script, from_minutes};
+use std::cmp::Reverse;
 use std::sync::Mutex;
 use std::time::Instant;
 use warren_simulations::coverage::{Coverage, Subject};
 use warren_simulations::options::SCENARIOS;
 
-/// The most further seeds that run to cover what a batch has missed.
+/// The most further seeds that run to complete the coverage of a batch.
 const EXTRA_RUNS_MAX: usize = 60;
 /// The number of seeds among which they are chosen.
-const EXTRA_CANDIDATES_MAX: usize = 10_000;
+const EXTRA_CANDIDATES_MAX: usize = 100_000;
+/// Each is the most promising of this many suitable seeds.
+const EXTRA_CHOICES: usize = 20;
 /// They start in rounds of this size, so that their choice does not depend on the number of cores.
 const EXTRA_ROUND: usize = 2;
 /// The seeds with which each scenario must reach its case.
@@ -26,7 +29,7 @@ pub(crate) struct Batch {
     simulated_ms: u64,
     failed: Vec<String>,
     coverage: Coverage,
-    /// What had to be covered, and was not.
+    /// The required subjects that no run has covered.
     missed: Vec<String>,
 }
 
@@ -44,8 +47,8 @@ impl Batch {
         }
     }
 
-    /// Performs the runs, as far as the time limit allows, and prints a line for each. Passes what each
-    /// has covered to `on_result`.
+    /// Performs the runs, as far as the time limit allows, and prints a line for each. Passes the coverage
+    /// of each to `on_result`.
     fn run_with(
         &mut self,
         specs: impl Iterator<Item = RunSpec> + Send,
@@ -98,7 +101,13 @@ impl Batch {
             }
             println!("running further seeds for {}", join(&missing));
             let round: Vec<RunSpec> = (missing.iter().cycle().take(EXTRA_ROUND))
-                .filter_map(|subject| candidates.find(|spec| may_cover(*spec, *subject)))
+                .filter_map(|subject| {
+                    let suitable = candidates
+                        .by_ref()
+                        .filter(|spec| may_cover(*spec, *subject));
+                    (suitable.take(EXTRA_CHOICES))
+                        .max_by_key(|spec| promise(*spec, *subject, &missing))
+                })
                 .collect();
             self.run(round.into_iter())?;
         }
@@ -138,7 +147,7 @@ impl Batch {
         self.runs
     }
 
-    /// Prints the totals. Returns whether every run passed, and covered what was required.
+    /// Prints the totals. Returns whether every run passed, and the required subjects were covered.
     pub(crate) fn report(&self) -> bool {
         let (simulated, real) = (self.simulated_ms as f64 / 1000.0, self.began.elapsed());
         println!("{}", self.coverage);
@@ -172,6 +181,26 @@ impl Batch {
 /// Returns whether the options of a run include `subject`. Any run may reach a case.
 pub(crate) fn may_cover(spec: RunSpec, subject: Subject) -> bool {
     matches!(subject, Subject::Case(_)) || Coverage::planned(&spec.options()).has(subject)
+}
+
+/// Ranks the runs that may cover `subject`. A scheduled fault is nearly certain, whereas the operator has
+/// time for only a few of its operations.
+fn promise(spec: RunSpec, subject: Subject, missing: &[Subject]) -> impl Ord + use<> {
+    let options = spec.options();
+    let is_scheduled = matches!(subject, Subject::Fault(kind) if options.schedules(kind));
+    let planned = Coverage::planned(&options);
+    let is_rival = |other: &Subject| {
+        matches!(
+            (subject, other),
+            (Subject::Operation(_), Subject::Operation(_))
+        )
+    };
+    let rivals = planned.subjects().filter(is_rival).count();
+    (
+        is_scheduled,
+        Reverse(planned.missing(missing).len()),
+        Reverse(rivals),
+    )
 }
 
 fn join(items: &[impl ToString]) -> String {

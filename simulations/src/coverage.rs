@@ -1,4 +1,4 @@
-//! [`Coverage`]: what runs have really done, as opposed to what their options planned.
+//! [`Coverage`]: the workloads, faults and operations that runs have performed, not merely planned.
 //!
 //! A workload counts once one of its clients has reached a cluster at the newest feature level, a
 //! fault once it has been injected, and an operation once it has completed. A [`Case`] counts when its
@@ -150,7 +150,7 @@ impl fmt::Display for Subject {
 pub struct Coverage(BTreeMap<Subject, u64>);
 
 impl Coverage {
-    /// Returns what a run with these options may cover, without running it.
+    /// Returns the subjects that a run with these options may cover, without running it.
     #[must_use]
     pub fn planned(options: &Options) -> Self {
         let workloads = options.workloads.iter().copied().map(Subject::Workload);

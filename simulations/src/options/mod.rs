@@ -121,6 +121,12 @@ pub(crate) struct ClientHabits {
 }
 
 impl Options {
+    /// Returns whether the schedule has a fault of this kind.
+    #[must_use]
+    pub fn schedules(&self, kind: FaultKind) -> bool {
+        self.faults.iter().any(|fault| fault.kind == kind)
+    }
+
     /// Returns the options of the speed benchmark: three nodes with default settings, 16 shards, no
     /// faults, and 200 messages per second through queues on all nodes.
     #[must_use]
