@@ -13,7 +13,7 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{IoSlice, Write as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::FallocateFlags;
+use rustix::fs::{Access, AtFlags, FallocateFlags, StatxFlags};
 use warren_storage::{DiskBudget, Purpose, StorageError, StorageLocation, is_out_of_space};
 
 /// The operating system's limit on the number of slices in a vectored write.
@@ -244,6 +244,19 @@ impl LogDirectory {
             // Never report `Full` here, even for ENOSPC: a failed sync may have lost data.
             io(&self.dir, "sync the log", detail)
         })
+    }
+
+    /// Fails if a segment has been deleted or moved. Writes to an open file would still succeed, but the
+    /// next start would not find them.
+    pub(crate) fn check_present(&self, id: u32, file: &File) -> Result<(), StorageError> {
+        // Unlike `stat`, these calls read no timestamp, which would make the next write update the inode.
+        let found = rustix::fs::access(self.path(FileKind::Segment, id), Access::EXISTS);
+        let links = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK);
+        if found == Err(rustix::io::Errno::NOENT) || links.is_ok_and(|file| file.stx_nlink == 0) {
+            let detail = "the data directory, or a file in it, was deleted or moved".to_owned();
+            return Err(io(&self.dir, "append to the log", detail));
+        }
+        Ok(())
     }
 
     /// Makes creations, renames and removals of files durable.

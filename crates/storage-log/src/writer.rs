@@ -259,6 +259,7 @@ impl LogWriter {
             .disk
             .write(&active.file, &mut self.builder.slices())
             .and_then(|()| shared.disk.sync(&active.file))
+            .and_then(|()| (shared.disk).check_present(active.header.segment, &active.file))
             .and_then(|()| match new_segment {
                 Some(_) => shared.disk.sync_dir(),
                 None => Ok(()),

@@ -169,3 +169,23 @@ fn writer_panic_stops_log_and_is_not_corruption() {
     assert_eq!(wait(&written).unwrap_err().root(), error.root());
     assert_eq!(all(&open(dir.path()).unwrap(), 1)[..1], entries(1, 1..=1));
 }
+
+#[test]
+fn append_fails_once_the_directory_is_deleted_moved_or_replaced() {
+    for mistake in ["deleted", "moved", "replaced"] {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("log");
+        let files = open(&dir).unwrap();
+        append(&files, 1, 1..=1).unwrap();
+        let (copy, moved) = (copied(&dir), parent.path().join("moved"));
+        std::fs::rename(&dir, &moved).unwrap();
+        if mistake != "moved" {
+            std::fs::remove_dir_all(&moved).unwrap();
+        }
+        if mistake == "replaced" {
+            std::fs::rename(copy.path(), &dir).unwrap();
+        }
+        let error = append(&files, 1, 2..=2).unwrap_err().to_string();
+        assert!(error.contains("deleted or moved"), "{mistake}: {error}");
+    }
+}
