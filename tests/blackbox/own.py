@@ -13,6 +13,7 @@ import urllib.request
 from pathlib import Path
 from typing import Any, Iterator
 
+from log_files import read_log
 from ports import free_ports
 from relay import Relay
 from targets import HOST, Api, Warren, eventually, from_environment
@@ -114,7 +115,10 @@ class OwnNode:
 
     @property
     def log(self) -> str:
-        return (self.folder / "log").read_text(errors="replace")
+        return self.read_log("log")
+
+    def read_log(self, name: str) -> str:
+        return read_log(self.folder / name, self.process)
 
     def api(self) -> Api:
         return Api(self.http)

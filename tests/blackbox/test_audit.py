@@ -26,8 +26,7 @@ def cluster(tmp_path_factory):
 
 
 def records(cluster, name="audit"):
-    path = cluster.nodes[0].folder / name
-    return [json.loads(line) for line in path.read_text().splitlines()]
+    return [json.loads(line) for line in cluster.nodes[0].read_log(name).splitlines()]
 
 
 def recorded(cluster, name="audit", **fields):
@@ -54,7 +53,7 @@ def test_connections_and_logins(cluster):
         cluster.api(1, "guest", "wrong-and-secret").get("overview")
     record = recorded(cluster, event="login", via="http", outcome="refused", user="guest")
     assert record["peer"].startswith("127.0.0.1:")
-    assert "wrong-and-secret" not in (cluster.nodes[0].folder / "audit").read_text()
+    assert "wrong-and-secret" not in cluster.nodes[0].read_log("audit")
 
 
 def test_changes(cluster):
@@ -78,7 +77,7 @@ def test_changes(cluster):
     assert recorded(cluster, action="permission.set", object="someone")["detail"] == "configure ^c, write ^w, read ^r"
     with pytest.raises(ApiError):
         api.put("permissions", "/", "no-such-user", body={"configure": "", "write": "", "read": ""})
-    assert "very-secret" not in (cluster.nodes[0].folder / "audit").read_text()
+    assert "very-secret" not in cluster.nodes[0].read_log("audit")
 
 
 def test_what_permissions_refuse(cluster):
@@ -147,7 +146,7 @@ def test_imports(cluster):
     with pytest.raises(ApiError):
         api.post("definitions", body={"queues": [*queues, {"name": "stray", "vhost": "none"}]})
     assert "vhost 'none'" in recorded(cluster, action="definitions.import", outcome="refused")["reason"]
-    assert "imported-secret" not in (cluster.nodes[0].folder / "audit").read_text()
+    assert "imported-secret" not in cluster.nodes[0].read_log("audit")
 
 
 def test_a_file_that_is_moved_away_is_followed_by_another(cluster):
@@ -173,7 +172,7 @@ def test_nodes_that_come_and_go(tmp_path):
             file.write(f'\n[audit]\nfile = "{node.folder}/audit"\n')
 
     def found(**fields):
-        lines = [line for node in cluster.nodes if (node.folder / "audit").exists() for line in (node.folder / "audit").read_text().splitlines()]
+        lines = [line for node in cluster.nodes if (node.folder / "audit").exists() for line in node.read_log("audit").splitlines()]
         return [r for r in map(json.loads, lines) if all(r.get(key) == value for key, value in fields.items())]
 
     def once(**fields):

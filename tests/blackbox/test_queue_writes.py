@@ -71,7 +71,7 @@ def denied(cluster, node=2):
 
 
 def audited(cluster, node=2):
-    lines = (cluster.nodes[node - 1].folder / "audit").read_text().splitlines()
+    lines = cluster.nodes[node - 1].read_log("audit").splitlines()
     return [record for record in map(json.loads, lines) if record["event"] == "publish"]
 
 

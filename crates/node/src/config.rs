@@ -368,6 +368,9 @@ pub trait LogControl: fmt::Debug + Send + Sync {
     /// Changes the level until the process restarts.
     fn set_level(&self, level: tracing::Level);
 
+    /// Returns the name of each sink, with the number of lines or spans that it has dropped.
+    fn dropped(&self) -> Vec<(&'static str, u64)>;
+
     /// Makes the log show `name` wherever a line mentions `node`. Most subsystems, and the errors
     /// of libraries, know nodes only by their ids.
     fn name_node(&self, node: NodeId, name: &str);

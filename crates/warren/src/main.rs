@@ -39,6 +39,7 @@ use config::{ConfigError, ConfigFile};
 use peer_tls::PeerTls;
 use run::run;
 use setup::{client_tls, config_dir, files};
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::path::Path;
 use std::process::ExitCode;
 use telemetry::logging;
@@ -62,9 +63,14 @@ const EMPTY_CONFIG_WARNING: &str = "is empty; a standalone node with default set
 /// Aborts the process on any panic. A panicked task leaves its part of the node's state broken, so
 /// it is safer to let the other nodes take over.
 fn abort_on_panic() {
-    let report = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        report(panic);
+    std::panic::set_hook(Box::new(|panic| {
+        // The default hook would block on a stalled standard error, and leave the node running.
+        let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+        let name = thread.name().unwrap_or("<unnamed>");
+        logging::write_last(&match backtrace.status() == BacktraceStatus::Captured {
+            true => format!("thread '{name}' {panic}\n{backtrace}"),
+            false => format!("thread '{name}' {panic}"),
+        });
         std::process::abort();
     }));
 }
@@ -211,6 +217,6 @@ fn exit_code(result: anyhow::Result<()>) -> ExitCode {
 }
 
 fn fail(code: u8, error: &(impl std::fmt::Display + ?Sized)) -> ExitCode {
-    eprintln!("warren: {error}");
+    logging::write_last(&format!("warren: {error}"));
     ExitCode::from(code)
 }

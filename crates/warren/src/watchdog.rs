@@ -1,5 +1,6 @@
 //! Limits the duration of a shutdown, which waits for the disk and may block the control thread.
 
+use crate::telemetry::logging;
 use rustix::process::{Signal, getpid, kill_process};
 use std::time::Duration;
 use warren_node::Node;
@@ -8,8 +9,6 @@ use warren_node::Node;
 const TIMEOUT: Duration = Duration::from_secs(50);
 /// The timeout if the disk already hangs. The node has then given up its shards wherever it can.
 const HUNG_DISK_TIMEOUT: Duration = Duration::from_secs(8);
-/// The time that the last log line may take.
-const LOG_WAIT: Duration = Duration::from_millis(500);
 
 /// Kills this process unless it exits or re-executes itself in time. That is as safe as a crash.
 pub(crate) fn limit_shutdown(node: &Node) {
@@ -21,15 +20,12 @@ pub(crate) fn limit_shutdown(node: &Node) {
     let watchdog = std::thread::Builder::new().name("warren-watchdog".into());
     let started = watchdog.spawn(move || {
         std::thread::sleep(timeout);
-        // The log may be on the disk that hangs, so this thread must not write to it.
-        drop(std::thread::Builder::new().spawn(move || {
-            tracing::error!(
-                timeout_s = timeout.as_secs(),
-                is_disk_hung,
-                "the node has not stopped in time; killing the process"
-            );
-        }));
-        std::thread::sleep(LOG_WAIT);
+        tracing::error!(
+            timeout_s = timeout.as_secs(),
+            is_disk_hung,
+            "the node has not stopped in time; killing the process"
+        );
+        logging::flush();
         // `exit` would run RocksDB's destructors, which wait for its threads.
         let _ = kill_process(getpid(), Signal::KILL);
         // A container's first process cannot send itself that signal.

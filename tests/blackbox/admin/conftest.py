@@ -20,6 +20,7 @@ from urllib.parse import quote, urlencode
 
 import pika
 import pytest
+from log_files import read_log
 from ports import free_ports
 from targets import send_signal
 
@@ -108,7 +109,7 @@ class Node:
         eventually(serves, f"{self.name} serves", 60)
 
     def log(self) -> str:
-        return (self.cluster.directory / f"{self.name}.log").read_text(errors="replace")
+        return read_log(self.cluster.directory / f"{self.name}.log", self.process)
 
     def signal(self, number: int) -> None:
         assert self.process

@@ -76,7 +76,7 @@ def test_setup_script_has_every_right_and_is_audited(node: Node) -> None:
     tool(node, "delete_vhost", "a/b")
     tool(node, "import_definitions", str(node.folder / "all.json"))
     assert rows(node, "list_permissions", "-p", "a/b") == [["app", ".*", ".*", ".*"]]
-    entries = map(json.loads, (node.folder / "audit").read_text().splitlines())
+    entries = map(json.loads, node.read_log("audit").splitlines())
     assert {(entry["user"], entry["via"]) for entry in entries if entry.get("action") == "vhost.delete"} == {(f"uid {os.geteuid()}", "local")}
 
 

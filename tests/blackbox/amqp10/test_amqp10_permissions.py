@@ -224,7 +224,7 @@ def test_changes_and_refusals_name_their_client(broker, session_without, request
     assert [change["action"] for change in reversed(history) if actor.items() <= change.items()] == actions
 
     def audited():
-        records = map(json.loads, (broker.node.folder / "audit.log").read_text().split("\n")[:-1])
+        records = map(json.loads, broker.node.read_log("audit.log").split("\n")[:-1])
         return sorted((record["action"], record["outcome"]) for record in records if (actor | {"event": "change", "vhost": broker.vhost}).items() <= record.items())
 
     eventually(lambda: len(audited()) > len(actions), 30, "the audit log is written")

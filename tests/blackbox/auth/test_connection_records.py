@@ -60,7 +60,7 @@ def test_connection_that_opens_and_closes_in_one_write_is_audited(listening, pro
 
     def recorded():
         # The last line may be incomplete.
-        lines = (node.folder / "audit.log").read_text().split("\n")[:-1]
+        lines = node.read_log("audit.log").split("\n")[:-1]
         return [(record["event"], record["vhost"]) for record in map(json.loads, lines) if record.get("via") == protocol and peer in record.values()]
 
     try:

@@ -93,7 +93,7 @@ def test_service_decides_on_each_operation(node):
     for index, operation in enumerate(operations):
         with node.connect("ann", PASSWORD) as connection:
             assert [is_permitted(connection, lambda channel: operation(channel, name)) for name in ("open", "secret", "broken")] == [True, False, False], index
-    audit = (node.folder / "audit.log").read_text()
+    audit = node.read_log("audit.log")
     assert "backend http is unavailable" in audit and "'open' in vhost '/' refused" not in audit
     assert "returned status 500" in node.log
 

@@ -189,4 +189,4 @@ def last_details(report: dict[str, Any]) -> str:
 
 def written_by(node: Node) -> str:
     """Returns the node's log and audit log."""
-    return node.log + (node.folder / "audit.log").read_text()
+    return node.log + node.read_log("audit.log")

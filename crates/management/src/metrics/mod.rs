@@ -25,6 +25,7 @@ pub(crate) mod routes;
 mod shovels;
 mod storage;
 mod streams;
+mod telemetry;
 
 use crate::exposition::Exposition;
 use crate::server::extract::NodeState;
@@ -51,6 +52,7 @@ pub(crate) async fn aggregated(State(node): NodeState) -> Response {
     links::write(&mut out, &node);
     certificates::write(&mut out, &node);
     clock::write(&mut out, &node);
+    telemetry::write(&mut out, &node);
     shovels::write(&mut out, &node);
     out.into_response()
 }

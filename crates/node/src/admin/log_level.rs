@@ -51,6 +51,12 @@ impl Admin {
         result
     }
 
+    /// Returns the name of each of this node's sinks, with the number of lines or spans that it has dropped.
+    pub fn dropped_telemetry(&self) -> Vec<(&'static str, u64)> {
+        let log = self.cluster.local.config.log.as_ref();
+        log.map(|log| log.dropped()).unwrap_or_default()
+    }
+
     /// Returns the name of this node's log level.
     pub(super) fn log_level(&self) -> Option<String> {
         let log = self.cluster.local.config.log.as_ref()?;

@@ -6,9 +6,7 @@ use std::fs::{File, OpenOptions};
 use std::io::{Result, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
-use tracing_subscriber::fmt::MakeWriter;
 use warren_model::redact::{self, REDACTED};
 
 /// How often to check whether the file has been moved.
@@ -19,27 +17,33 @@ const FINGERPRINT_DIGITS: usize = 16;
 /// An append-only audit log file that follows rotation.
 pub(crate) struct AuditFile {
     path: PathBuf,
-    open: Mutex<OpenFile>,
-}
-
-struct OpenFile {
     file: File,
     last_checked: Instant,
 }
-
-/// Holds the file's lock while one line is written.
-pub(crate) struct AuditLineWriter<'a>(MutexGuard<'a, OpenFile>);
 
 impl AuditFile {
     /// Opens the file for appending. A new file is accessible only to the server's user.
     pub(crate) fn open(path: &Path) -> Result<Self> {
         Ok(Self {
             path: path.to_owned(),
-            open: Mutex::new(OpenFile {
-                file: append_to(path)?,
-                last_checked: Instant::now(),
-            }),
+            file: append_to(path)?,
+            last_checked: Instant::now(),
         })
+    }
+
+    /// Reopens the file if it has been moved. If that fails, writing continues to the old file.
+    fn reopen_if_rotated(&mut self) {
+        if self.last_checked.elapsed() < ROTATION_CHECK_INTERVAL {
+            return;
+        }
+        self.last_checked = Instant::now();
+        let at_path = std::fs::metadata(&self.path).map(|m| (m.dev(), m.ino()));
+        let current = self.file.metadata().map(|m| (m.dev(), m.ino()));
+        if at_path.ok() != current.ok()
+            && let Ok(file) = append_to(&self.path)
+        {
+            self.file = file;
+        }
     }
 }
 
@@ -48,43 +52,17 @@ fn append_to(path: &Path) -> Result<File> {
     options.append(true).create(true).mode(0o600).open(path)
 }
 
-impl OpenFile {
-    /// Reopens `path` if the file has been moved. If that fails, writing continues to the old file.
-    fn reopen_if_rotated(&mut self, path: &Path) {
-        if self.last_checked.elapsed() < ROTATION_CHECK_INTERVAL {
-            return;
-        }
-        self.last_checked = Instant::now();
-        let at_path = std::fs::metadata(path).map(|m| (m.dev(), m.ino()));
-        let current = self.file.metadata().map(|m| (m.dev(), m.ino()));
-        if at_path.ok() != current.ok()
-            && let Ok(file) = append_to(path)
-        {
-            self.file = file;
-        }
-    }
-}
-
-impl<'a> MakeWriter<'a> for AuditFile {
-    type Writer = AuditLineWriter<'a>;
-
-    fn make_writer(&'a self) -> AuditLineWriter<'a> {
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        open.reopen_if_rotated(&self.path);
-        AuditLineWriter(open)
-    }
-}
-
-impl Write for AuditLineWriter<'_> {
+impl Write for AuditFile {
     fn write(&mut self, bytes: &[u8]) -> Result<usize> {
+        self.reopen_if_rotated();
         // The subscriber writes each line at once, so no token is split between two calls.
         let shown = without_tokens(&String::from_utf8_lossy(bytes));
-        self.0.file.write_all(shown.as_bytes())?;
+        self.file.write_all(shown.as_bytes())?;
         Ok(bytes.len())
     }
 
     fn flush(&mut self) -> Result<()> {
-        self.0.file.flush()
+        self.file.flush()
     }
 }
 
@@ -117,11 +95,11 @@ mod tests {
     fn rotated_file_is_reopened() {
         let dir = tempfile::tempdir().unwrap();
         let (path, moved) = (dir.path().join("audit"), dir.path().join("audit.1"));
-        let audit = AuditFile::open(&path).unwrap();
-        audit.make_writer().write_all(b"one\n").unwrap();
+        let mut audit = AuditFile::open(&path).unwrap();
+        audit.write_all(b"one\n").unwrap();
         std::fs::rename(&path, &moved).unwrap();
-        audit.open.lock().unwrap().last_checked -= ROTATION_CHECK_INTERVAL;
-        audit.make_writer().write_all(b"two\n").unwrap();
+        audit.last_checked -= ROTATION_CHECK_INTERVAL;
+        audit.write_all(b"two\n").unwrap();
         assert_eq!(std::fs::read(&moved).unwrap(), b"one\n");
         assert_eq!(std::fs::read(&path).unwrap(), b"two\n");
         assert_eq!(std::fs::metadata(&path).unwrap().mode() & 0o777, 0o600);

@@ -16,6 +16,7 @@ use warren_node::{LogControl, audit, spans};
 use crate::config::{ConfigFile, LogLevel};
 use crate::telemetry::audit_file::AuditFile;
 use crate::telemetry::operator_log::{OperatorLog, filter_for};
+use crate::telemetry::sink::Sink;
 use crate::telemetry::traces::TraceExporter;
 
 /// How often the counts of suppressed lines are checked.
@@ -40,19 +41,41 @@ pub(crate) fn start(file: &ConfigFile, traces: Option<&TraceExporter>) -> std::i
         .file
         .as_deref()
         .map(AuditFile::open)
-        .transpose()?;
+        .transpose()?
+        .map(|file| Sink::start("warren-audit", file));
+    let spans = traces.map(TraceExporter::counts).unwrap_or_default();
     let provider = traces.map(TraceExporter::provider);
-    let (log, layer) = OperatorLog::new(filter, file.log.format);
+    let (log, layer) = OperatorLog::new(filter, file.log.format, audit.clone(), spans);
     subscriber(layer, audit, provider).init();
     let log = LOG.get_or_init(|| log);
     let summaries = std::thread::Builder::new().name("warren-log".to_owned());
     summaries.spawn(|| {
+        let (mut reported_log, mut reported_audit) = (0, 0);
         loop {
             std::thread::sleep(SUMMARY_INTERVAL);
             log.write_due_summaries();
+            // The report would itself be dropped while standard error is stalled.
+            if log.stderr.is_idle() {
+                report_dropped("log", &log.stderr, &mut reported_log);
+                if let Some(audit) = &log.audit {
+                    report_dropped("audit", audit, &mut reported_audit);
+                }
+            }
         }
     })?;
     Ok(())
+}
+
+fn report_dropped(name: &str, sink: &Sink, reported: &mut u64) {
+    let lines = sink.dropped() - *reported;
+    if lines > 0 {
+        tracing::warn!(
+            sink = name,
+            lines,
+            "dropped log lines; their destination was slow or failed"
+        );
+        *reported += lines;
+    }
 }
 
 /// Returns the node's handle to the log, once it has started.
@@ -60,10 +83,28 @@ pub(crate) fn control() -> Option<Arc<dyn LogControl>> {
     Some(LOG.get()?.clone())
 }
 
-/// Writes the counts of suppressed lines. Call it before the process ends or restarts.
+/// Writes the counts of suppressed lines and the buffered lines. Call it before the process ends or
+/// restarts.
 pub(crate) fn flush() {
     if let Some(log) = LOG.get() {
         log.write_all_summaries();
+    }
+    drain();
+}
+
+/// Writes the last message of the process to standard error, after the buffered lines. It does not wait
+/// for a stalled reader, and takes no lock that a panicking thread may hold.
+pub(crate) fn write_last(message: &str) {
+    match LOG.get() {
+        Some(log) => log.stderr.send(format!("{message}\n").as_bytes()),
+        None => eprintln!("{message}"),
+    }
+    drain();
+}
+
+fn drain() {
+    if let Some(log) = LOG.get() {
+        log.audit.iter().chain([&log.stderr]).for_each(Sink::drain);
     }
 }
 
@@ -71,7 +112,7 @@ pub(crate) fn flush() {
 /// spans for everything they do.
 fn subscriber(
     log: Box<dyn Layer<Registry> + Send + Sync>,
-    audit: Option<AuditFile>,
+    audit: Option<Sink>,
     traces: Option<&SdkTracerProvider>,
 ) -> impl Subscriber + Send + Sync + use<> {
     // Use a list rather than optional layers, because a `None` layer would enable every library's
@@ -87,7 +128,7 @@ fn subscriber(
             .with_level(false)
             .with_current_span(false)
             .with_span_list(false)
-            .with_writer(audit)
+            .with_writer(move || audit.clone())
             .with_filter(audit_filter);
         layers.push(audit.boxed());
     }
@@ -114,7 +155,12 @@ mod tests {
     use crate::telemetry::with_subscriber;
 
     fn info_log() -> (Arc<OperatorLog>, Box<dyn Layer<Registry> + Send + Sync>) {
-        OperatorLog::new(filter_for(Level::INFO), LogFormat::Text)
+        OperatorLog::new(
+            filter_for(Level::INFO),
+            LogFormat::Text,
+            None,
+            Arc::default(),
+        )
     }
 
     #[test]
@@ -132,10 +178,7 @@ mod tests {
         });
     }
 
-    fn enabled_callsites(
-        audit: Option<AuditFile>,
-        traces: Option<&SdkTracerProvider>,
-    ) -> [bool; 6] {
+    fn enabled_callsites(audit: Option<Sink>, traces: Option<&SdkTracerProvider>) -> [bool; 6] {
         let subscriber = subscriber(info_log().1, audit, traces);
         with_subscriber(subscriber, || {
             [
@@ -162,8 +205,7 @@ mod tests {
     fn spans_without_consumer_are_disabled() {
         let quiet = [false, true, false, false, false, false];
         assert_eq!(enabled_callsites(None, None), quiet);
-        let dir = tempfile::tempdir().unwrap();
-        let audit = AuditFile::open(&dir.path().join("audit.log")).unwrap();
+        let audit = Sink::start("test", std::io::sink());
         let audited = [false, true, true, false, false, false];
         assert_eq!(enabled_callsites(Some(audit), None), audited);
         let traces = SdkTracerProvider::builder().build();

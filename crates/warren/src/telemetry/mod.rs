@@ -6,6 +6,8 @@ mod line;
 pub(crate) mod logging;
 mod operator_log;
 mod rate_limit;
+mod sink;
+mod span_counts;
 pub(crate) mod traces;
 
 /// Runs `test` with `subscriber` as the default. Tests take turns, because tracing caches for the

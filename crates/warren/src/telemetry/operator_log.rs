@@ -7,6 +7,8 @@
 use crate::config::LogFormat;
 use crate::telemetry::line::{Line, NodeNames};
 use crate::telemetry::rate_limit::RateLimiter;
+use crate::telemetry::sink::Sink;
+use crate::telemetry::span_counts::SpanCounts;
 use parking_lot::Mutex;
 use std::io::Write as _;
 use std::sync::Arc;
@@ -32,6 +34,9 @@ pub(super) struct OperatorLog {
     filter: reload::Handle<EnvFilter, Registry>,
     names: NodeNames,
     limiter: Mutex<RateLimiter>,
+    pub(super) stderr: Sink,
+    pub(super) audit: Option<Sink>,
+    spans: Arc<SpanCounts>,
 }
 
 struct OperatorLayer(Arc<OperatorLog>);
@@ -51,10 +56,12 @@ fn without_other_layers(filter: EnvFilter) -> EnvFilter {
 }
 
 impl OperatorLog {
-    /// Creates the log and the layer that feeds it.
+    /// Creates the log and the layer that feeds it. The log also reports the losses of `audit` and `spans`.
     pub(super) fn new(
         filter: EnvFilter,
         format: LogFormat,
+        audit: Option<Sink>,
+        spans: Arc<SpanCounts>,
     ) -> (Arc<Self>, Box<dyn Layer<Registry> + Send + Sync>) {
         let (filter, handle) = reload::Layer::new(without_other_layers(filter));
         let log = Arc::new(Self {
@@ -62,6 +69,9 @@ impl OperatorLog {
             filter: handle,
             names: NodeNames::default(),
             limiter: Mutex::default(),
+            stderr: Sink::start("warren-stderr", std::io::stderr()),
+            audit,
+            spans,
         });
         (log.clone(), OperatorLayer(log).with_filter(filter).boxed())
     }
@@ -83,8 +93,8 @@ impl OperatorLog {
             LogFormat::Text => line.to_text(),
             LogFormat::Json => line.to_json(),
         };
+        self.stderr.send(text.as_bytes());
         // A failure to log cannot be reported anywhere.
-        let _ = std::io::stderr().write_all(text.as_bytes());
         let _ = LogWriter.write_all(text.as_bytes());
     }
 }
@@ -121,6 +131,14 @@ impl LogControl for OperatorLog {
         if let Err(error) = self.filter.reload(without_other_layers(filter_for(level))) {
             tracing::error!(%error, "failed to change the log level");
         }
+    }
+
+    fn dropped(&self) -> Vec<(&'static str, u64)> {
+        vec![
+            ("log", self.stderr.dropped()),
+            ("audit", self.audit.as_ref().map_or(0, Sink::dropped)),
+            ("traces", self.spans.dropped()),
+        ]
     }
 
     fn name_node(&self, node: NodeId, name: &str) {

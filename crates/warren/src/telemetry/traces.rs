@@ -20,13 +20,12 @@ use ureq::tls::{Certificate, RootCerts, TlsConfig};
 
 use crate::config::ConfigFile;
 use crate::listen::tls::read_certificates;
+use crate::telemetry::span_counts::{Counted, QUEUED_SPANS_MAX, SpanCounts};
 
 /// Timeout for sending one batch to the collector.
 const SEND_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long spans wait to be batched.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
-/// Maximum queued spans. Further ones are dropped.
-const QUEUED_SPANS_MAX: usize = 2048;
 /// Maximum spans per batch.
 const BATCH_MAX: usize = 512;
 /// Maximum size of a response from the collector.
@@ -41,7 +40,7 @@ pub(crate) fn is_valid_endpoint(endpoint: &str) -> bool {
 }
 
 /// The node's span exporter.
-pub(crate) struct TraceExporter(SdkTracerProvider);
+pub(crate) struct TraceExporter(SdkTracerProvider, Arc<SpanCounts>);
 
 impl TraceExporter {
     /// Creates the configured exporter, or returns `None` if no endpoint is set. The CA path is
@@ -65,7 +64,8 @@ impl TraceExporter {
             .with_max_export_batch_size(BATCH_MAX)
             .with_scheduled_delay(BATCH_DELAY)
             .build();
-        let processor = BatchSpanProcessor::builder(exporter)
+        let counts = Arc::<SpanCounts>::default();
+        let processor = BatchSpanProcessor::builder(Counted(exporter, counts.clone()))
             .with_batch_config(batches)
             .build();
         let resource = Resource::builder()
@@ -78,13 +78,17 @@ impl TraceExporter {
             .build();
         let provider = SdkTracerProvider::builder()
             .with_resource(resource)
-            .with_span_processor(processor)
+            .with_span_processor(Counted(processor, counts.clone()))
             .build();
-        Ok(Some(Self(provider)))
+        Ok(Some(Self(provider, counts)))
     }
 
     pub(crate) fn provider(&self) -> &SdkTracerProvider {
         &self.0
+    }
+
+    pub(super) fn counts(&self) -> Arc<SpanCounts> {
+        self.1.clone()
     }
 
     /// Sends the queued spans, waiting at most `FLUSH_TIMEOUT`.
@@ -207,6 +211,8 @@ mod tests {
             "{:?}",
             started.elapsed()
         );
+        // The rest is in the queue, or in the batch that is being sent.
+        assert!(traces.counts().dropped() >= (9 * QUEUED_SPANS_MAX - BATCH_MAX) as u64);
         traces.finish();
         assert!(
             started.elapsed() < Duration::from_secs(8),

@@ -1,0 +1,76 @@
+//! Counts the spans that never reach the collector, which the SDK's batch processor does not expose.
+
+use opentelemetry::Context;
+use opentelemetry_sdk::Resource;
+use opentelemetry_sdk::error::OTelSdkResult;
+use opentelemetry_sdk::trace::{Span, SpanData, SpanExporter, SpanProcessor};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+/// Maximum queued spans. Further ones are dropped.
+pub(super) const QUEUED_SPANS_MAX: usize = 2048;
+
+#[derive(Debug, Default)]
+pub(super) struct SpanCounts {
+    queued: AtomicUsize,
+    dropped: AtomicU64,
+}
+
+/// Wraps both ends of the queue: the batch processor and its exporter.
+#[derive(Debug)]
+pub(super) struct Counted<T>(pub(super) T, pub(super) Arc<SpanCounts>);
+
+impl SpanCounts {
+    pub(super) fn dropped(&self) -> u64 {
+        self.dropped.load(Relaxed)
+    }
+}
+
+impl<P: SpanProcessor> SpanProcessor for Counted<P> {
+    fn on_start(&self, span: &mut Span, context: &Context) {
+        self.0.on_start(span, context);
+    }
+
+    fn on_end(&self, span: SpanData) {
+        if !span.span_context.is_sampled() {
+            return;
+        }
+        let reserve = |queued| (queued < QUEUED_SPANS_MAX).then_some(queued + 1);
+        if (self.1.queued.fetch_update(Relaxed, Relaxed, reserve)).is_ok() {
+            self.0.on_end(span);
+        } else {
+            self.1.dropped.fetch_add(1, Relaxed);
+        }
+    }
+
+    fn force_flush(&self) -> OTelSdkResult {
+        self.0.force_flush()
+    }
+
+    fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
+        self.0.shutdown_with_timeout(timeout)
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.0.set_resource(resource);
+    }
+}
+
+impl<E: SpanExporter> SpanExporter for Counted<E> {
+    async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
+        let spans = batch.len();
+        self.1.queued.fetch_sub(spans, Relaxed);
+        self.0.export(batch).await.inspect_err(|_| {
+            self.1.dropped.fetch_add(spans as u64, Relaxed);
+        })
+    }
+
+    fn shutdown_with_timeout(&self, timeout: Duration) -> OTelSdkResult {
+        self.0.shutdown_with_timeout(timeout)
+    }
+
+    fn set_resource(&mut self, resource: &Resource) {
+        self.0.set_resource(resource);
+    }
+}
