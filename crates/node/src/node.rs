@@ -306,6 +306,16 @@ impl Node {
         self.cluster.clock.now_ms()
     }
 
+    /// Returns the time by which queues measure ages and deadlines. Steps of the clocks do not affect it.
+    pub fn queue_time_ms(&self) -> u64 {
+        self.cluster.clock.queue_time_ms()
+    }
+
+    /// Converts a [queue time](Self::queue_time_ms) to the cluster's time.
+    pub fn cluster_time_at(&self, queue_ms: u64) -> u64 {
+        self.cluster.clock.steps().cluster_time_at(queue_ms)
+    }
+
     /// Returns how this node's wall clock compares with the cluster's time.
     pub fn clock_status(&self) -> ClockStatus {
         self.cluster.clock.status()

@@ -147,7 +147,7 @@ impl Node {
                 fence,
             )
         });
-        node.cluster.clock.recorded.load(&*untracked_log)?;
+        node.cluster.clock.load(&*untracked_log)?;
         let config = node.config();
         let mut group = warren_consensus::Config::new(
             id,

@@ -7,6 +7,7 @@
 use super::fence;
 use super::stored_cluster::{OfflineError, StoredCluster};
 use super::stored_shard::StoredShard;
+use crate::cluster::clock::{record_steps, recorded_steps};
 use crate::local::{load_number, store_incarnation};
 use crate::worker::store::checkpoint;
 use bytes::Bytes;
@@ -41,6 +42,9 @@ impl StoredCluster {
         let (storage, level) = (&*self.survivors[0].1.storage, self.table().level());
         fence::store(storage, Some(INTERRUPTED.into())).map_err(io::Error::other)?;
         store_incarnation(storage, founder.incarnation).map_err(io::Error::other)?;
+        if recorded_steps(&*storage.log()).map_err(io::Error::other)? != self.clock_steps {
+            record_steps(&*storage.log(), &self.clock_steps);
+        }
         // Copy everything first. A new membership entry would make an own replica look like the
         // newest one if the recovery had to be repeated.
         let mut positions = Vec::new();

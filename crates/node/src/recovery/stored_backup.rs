@@ -2,6 +2,7 @@
 
 use super::stored_cluster::StoredCluster;
 use crate::admin::backup::{BackupPlan, BackupScope};
+use crate::cluster::clock::backups::shift_times;
 use crate::worker::store::backup::{BackupReader, Pass, queue_frame};
 use std::io;
 use warren_backup::{BackupHeader, Frame};
@@ -45,7 +46,8 @@ impl StoredCluster {
             let mut reader = reader.map_err(io::Error::other)?;
             for pass in [Pass::Queues, Pass::Stored, Pass::Log] {
                 pass.section(shard).map_or(Ok(()), &mut *sink)?;
-                while let Some(frame) = reader.next(pass).map_err(io::Error::other)? {
+                while let Some(mut frame) = reader.next(pass).map_err(io::Error::other)? {
+                    shift_times(&mut frame, self.clock_steps.total_ms());
                     sink(frame)?;
                 }
             }

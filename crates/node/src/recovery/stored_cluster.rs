@@ -6,6 +6,8 @@
 //! Cost: one replay of each replica's log. Only queue indexes stay in memory.
 
 use super::stored_shard::{StoredMessage, StoredShard};
+use crate::cluster::clock::recorded_steps;
+use crate::cluster::clock::steps::{ClockSteps, shifted};
 use crate::local::load_number;
 use std::collections::BTreeSet;
 use std::io;
@@ -80,6 +82,8 @@ pub struct StoredCluster {
     /// For each shard, the newest replica with the index of its survivor.
     pub(super) replicas: Vec<Option<(usize, StoredShard)>>,
     reports: Vec<ShardReport>,
+    /// The newest of the survivors' records of clock steps.
+    pub(super) clock_steps: ClockSteps,
 }
 
 impl StoredCluster {
@@ -90,6 +94,7 @@ impl StoredCluster {
     pub fn read(first: Survivor, others: Vec<Survivor>) -> Result<Self, OfflineError> {
         let (id, metadata) = read_metadata(&first)?;
         let mut cluster = Self {
+            clock_steps: read_clock_steps(&first)?,
             survivors: vec![(id, first)],
             metadata,
             metadata_source: 0,
@@ -105,6 +110,7 @@ impl StoredCluster {
             if metadata.end() > cluster.metadata.end() {
                 (cluster.metadata, cluster.metadata_source) = (metadata, cluster.survivors.len());
             }
+            cluster.clock_steps = read_clock_steps(&other)?.max(cluster.clock_steps);
             cluster.survivors.push((id, other));
         }
         for shard in cluster.metadata.shards() {
@@ -142,6 +148,11 @@ impl StoredCluster {
         };
         let replica = replica.and_then(Option::as_ref).into_iter();
         let stored = replica.flat_map(|(_, replica)| replica.messages(queue.queue.id));
+        let stored = stored.map(|message| {
+            let mut message = message?;
+            message.due_ms = (message.due_ms).map(|at| shifted(at, self.clock_steps.total_ms()));
+            Ok(message)
+        });
         stored.flat_map(|message| match message {
             Ok(message) => message
                 .into_amqp091(&queue.name)
@@ -204,6 +215,11 @@ impl StoredCluster {
         });
         report.collect()
     }
+}
+
+fn read_clock_steps(survivor: &Survivor) -> Result<ClockSteps, OfflineError> {
+    recorded_steps(&*survivor.storage.log())
+        .map_err(|error| OfflineError::Read(survivor.name.clone(), io::Error::other(error)))
 }
 
 fn read_metadata(survivor: &Survivor) -> Result<(NodeId, StoredMetadata), OfflineError> {

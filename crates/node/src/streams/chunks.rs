@@ -17,8 +17,10 @@
 //! Cost: a lookup takes one lock and at most [`BATCHES_MAX`] comparisons.
 
 use super::StreamBatch;
+use super::timestamps::InClusterTime;
 use crate::alarms::Alarms;
 use crate::alarms::evictable::Evictable;
+use crate::cluster::clock::steps::ClockSteps;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, VecDeque};
@@ -27,7 +29,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use warren_model::QueueId;
 use warren_model::stream::StreamEntry;
 use warren_queue::protocol::QueueResponse;
-use warren_queue::stream::{EntryWriter, StreamCursor, StreamResponse};
+use warren_queue::stream::{EntryWriter, PackedEntries, StreamCursor, StreamResponse};
 use warren_queue::stream_read::{ReadKey, StreamRead, StreamStorage};
 use warren_stream_protocol::{ChunkBuilder, Chunks};
 
@@ -84,17 +86,18 @@ impl SharedChunks {
         &self,
         version: ReplicaVersion,
         read: StreamRead,
+        steps: &ClockSteps,
         disk: &mut dyn StreamStorage,
     ) -> QueueResponse {
         if !read.is_encoded() {
-            return read.perform(disk);
+            return read.perform_with(disk, InClusterTime(PackedEntries::default(), steps));
         }
         // Another reader's request may have been performed while this one waited.
         if let Some(response) = self.find(version, &read) {
             return response;
         }
         let key = read.key();
-        let response = read.perform_with(disk, ChunkWriter::default());
+        let response = read.perform_with(disk, InClusterTime(ChunkWriter::default(), steps));
         if let (Some(key), QueueResponse::Stream(response)) = (key, &response)
             && let StreamResponse::Batch(batch) = &**response
         {

@@ -18,6 +18,7 @@ pub mod super_streams;
 mod task;
 #[cfg(test)]
 mod tests;
+mod timestamps;
 
 pub use browser::{StreamBrowser, StreamMessage};
 pub use chunks::into_chunks;

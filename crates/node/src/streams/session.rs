@@ -153,10 +153,12 @@ impl StreamSession {
         stream: QueueRef,
     ) -> impl Future<Output = Result<StreamStats, StreamError>> + Send + use<> {
         let response = self.request(stream, StreamRequest::Query(StreamQuery::Stats));
+        let steps = self.streams.handles.cluster.clock.steps();
         async move {
-            let StreamResponse::Stats(stats) = response.await? else {
+            let StreamResponse::Stats(mut stats) = response.await? else {
                 return Err(StreamError::Unavailable);
             };
+            stats.last_timestamp_ms = steps.cluster_time_at(stats.last_timestamp_ms);
             Ok(stats)
         }
     }
@@ -181,8 +183,11 @@ impl StreamSession {
     pub fn resolve(
         &self,
         stream: QueueRef,
-        start: StreamStart,
+        mut start: StreamStart,
     ) -> impl Future<Output = Result<u64, StreamError>> + Send + use<> {
+        if let StreamStart::Timestamp(time_ms) = &mut start {
+            *time_ms = (self.streams.handles.cluster.clock.steps()).first_queue_time_at(*time_ms);
+        }
         let request = StreamRequest::Query(StreamQuery::Resolve(start));
         let offset = number(self.request(stream, request));
         async move { offset.await?.ok_or(StreamError::Unavailable) }

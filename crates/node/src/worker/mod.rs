@@ -192,7 +192,7 @@ impl Worker {
         let table_index = metadata.table().version();
         self.now = StepTime {
             monotonic: started - self.handles.cluster.local.started,
-            wall_ms: clock.now_ms(),
+            wall_ms: clock.queue_time_ms(),
             level: metadata.table().level(),
             table_is_current: is_settled && metadata.may_route(),
             table_index,

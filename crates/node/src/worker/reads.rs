@@ -61,13 +61,14 @@ impl Worker {
             return self.out.outbox.respond(session, id, response);
         }
         let (chunks, mut reader) = (self.handles.stream_chunks.clone(), self.shard_reader(shard));
+        let steps = self.handles.cluster.clock.steps();
         if !read.needs_disk() && self.memory.may_read_inline() {
-            let response = chunks.perform(version, read, &mut reader);
+            let response = chunks.perform(version, read, &steps, &mut reader);
             self.memory.record_inline_read(&response);
             return self.out.outbox.respond(session, id, response);
         }
         self.run_stream_read(shard, read_queue_of(&read), move || {
-            let response = chunks.perform(version, read, &mut reader);
+            let response = chunks.perform(version, read, &steps, &mut reader);
             (reader.handles.messenger)
                 .send_to_session(session, vec![ToSession::Response { id, response }]);
         });

@@ -26,8 +26,8 @@ pub struct StepContext<'a> {
 pub struct StepTime {
     /// Monotonic time since an arbitrary start, used for the leader's own timeouts.
     pub monotonic: Duration,
-    /// The cluster's time in milliseconds since the Unix epoch, used for times that are logged and
-    /// read by other leaders.
+    /// The queue time: the cluster's Unix time in milliseconds, without the steps of its clocks. It is
+    /// used for times that are logged and read by other leaders.
     pub wall_ms: u64,
     /// The cluster's feature level, which determines the operations that entries may contain.
     pub level: FeatureLevel,

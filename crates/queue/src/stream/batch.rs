@@ -49,7 +49,7 @@ pub trait EntryWriter {
 
 /// Writes the entries that [`StreamBatch::entries`] reads.
 #[derive(Default)]
-pub(crate) struct PackedEntries(Vec<u8>);
+pub struct PackedEntries(Vec<u8>);
 
 impl StreamBatch {
     /// Returns the entries that have not been popped.

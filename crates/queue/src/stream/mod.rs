@@ -22,8 +22,7 @@ mod pages;
 mod protocol;
 mod tracking;
 
-pub(crate) use batch::PackedEntries;
-pub use batch::{EntryWriter, StreamBatch};
+pub use batch::{EntryWriter, PackedEntries, StreamBatch};
 pub use index::{StreamChange, StreamCursor, StreamIndex, StreamLayout};
 pub use protocol::{
     ReadRequest, ReaderLabel, ReaderProgress, ReaderStats, StreamQuery, StreamRequest,

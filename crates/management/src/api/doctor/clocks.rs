@@ -30,7 +30,7 @@ pub(super) fn check(cluster: &Availability, findings: &mut Findings) {
         };
         let summary = format!(
             "The clock of {name} is {amount} {direction} the cluster's time, {basis}. TTLs, delays \
-             and retention follow the cluster's time."
+             and retention are not affected."
         );
         let finding = Finding::warning(Check::ClockSkew, summary, remedy);
         findings.add(finding.on_node(name).with_weight(offset_ms));

@@ -19,7 +19,7 @@ pub(super) async fn check(
 ) {
     let rows = counts.queues.iter();
     let loading = rows.filter_map(|(id, (_, stats))| Some((*id, stats.details().restore?)));
-    for chunk in abandoned(loading.collect(), node.now_ms()).chunks(CHUNK_SIZE) {
+    for chunk in abandoned(loading.collect(), node.queue_time_ms()).chunks(CHUNK_SIZE) {
         {
             let table = node.metadata().table().read();
             for (id, progress, silent_ms) in chunk {

@@ -34,7 +34,7 @@ pub(crate) async fn list(
             break;
         }
         for found in batch {
-            let due_ms = found.cursor.due_ms;
+            let due_ms = node.cluster_time_at(found.cursor.due_ms);
             let fields = [
                 ("redelivered", found.redelivered.into()),
                 ("age_ms", found.age_ms.into()),

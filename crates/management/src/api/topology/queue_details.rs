@@ -34,7 +34,7 @@ fn message_bytes(details: &QueueGauges) -> u64 {
 pub(crate) fn put_details(
     location: QueueLocation,
     details: &QueueGauges,
-    now_ms: u64,
+    node: &warren_node::Node,
     fields: &mut impl FieldSink,
 ) {
     let is_stored = matches!(location, QueueLocation::Shard(_));
@@ -70,8 +70,10 @@ pub(crate) fn put_details(
     for name in ["consumer_utilisation", "consumer_capacity"] {
         fields.put(name, || f64::from(u8::from(details.has_capacity)));
     }
-    if details.active_ms > 0 && details.active_ms + IDLE_MS <= now_ms {
-        fields.put("idle_since", || timestamp(details.active_ms));
+    if details.active_ms > 0 && details.active_ms + IDLE_MS <= node.queue_time_ms() {
+        fields.put("idle_since", || {
+            timestamp(node.cluster_time_at(details.active_ms))
+        });
     }
 }
 

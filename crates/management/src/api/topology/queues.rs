@@ -384,8 +384,7 @@ impl QueueRows {
         if self.detail == StatsDetail::Totals {
             return;
         }
-        let now_ms = self.node.now_ms();
-        queue_details::put_details(queue.place, stats.details(), now_ms, fields);
+        queue_details::put_details(queue.place, stats.details(), &self.node, fields);
         fields.put("messages_persistent", || match queue.place {
             QueueLocation::Shard(_) => counts.ready + counts.unacked + stats.details().delayed,
             QueueLocation::Node(..) => 0,

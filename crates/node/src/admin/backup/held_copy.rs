@@ -2,6 +2,7 @@
 //! methods block on the disk.
 
 use super::protocol::SourceError;
+use crate::cluster::clock::backups::shift_times;
 use crate::worker::store::backup::{BackupReader, Pass, SelectedQueue, ShardCopy};
 use bytes::Bytes;
 use warren_storage::StorageError;
@@ -57,6 +58,7 @@ impl HeldCopy {
         pass: Pass,
         part: u64,
         bytes: usize,
+        stepped_ms: i64,
     ) -> Result<Option<Bytes>, StorageError> {
         let Self::Sealed { reader, last } = self else {
             return Ok(None);
@@ -64,8 +66,9 @@ impl HeldCopy {
         if part == last.0 + 1 {
             let mut frames = Vec::new();
             while frames.len() < bytes.clamp(1, PART_BYTES_MAX)
-                && let Some(frame) = reader.next(pass)?
+                && let Some(mut frame) = reader.next(pass)?
             {
+                shift_times(&mut frame, stepped_ms);
                 frame.encode(&mut frames);
             }
             *last = (part, frames.into());

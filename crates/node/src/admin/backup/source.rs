@@ -116,8 +116,11 @@ async fn serve_shard(admin: &Arc<Admin>, key: CopyKey, request: ShardRequest) ->
             response.count = messages;
         }
         ShardRequest::Read { pass, part, bytes } => {
-            response.frames =
-                with_copy(admin, &key, move |held| held.read(pass, part, bytes)).await?;
+            let stepped_ms = admin.cluster.clock.stepped_ms();
+            response.frames = with_copy(admin, &key, move |held| {
+                held.read(pass, part, bytes, stepped_ms)
+            })
+            .await?;
         }
     }
     Ok(response)

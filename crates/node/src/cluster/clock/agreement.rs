@@ -10,9 +10,6 @@
 //!    then the earliest, because a message that expires late is not lost. A clock that is
 //!    evidently behind, because the last node to stop recorded a later time, comes last. While a
 //!    member runs an older release, each node follows its own wall clock instead, as that release does.
-//!
-//! Rule 3 can select a clock that is behind by less than the cluster was down. Messages that arrive
-//! meanwhile are stamped with its time, and expire early once a majority corrects it.
 
 use super::recorded::TimeRecord;
 use super::signed;

@@ -8,6 +8,7 @@
 
 use super::agreement::{PeerReading, Round, TOLERANCE_MS};
 use super::recorded::TimeRecord;
+use super::steps::{ClockSteps, NodeSteps};
 use super::{ClockReport, ClusterClock, signed};
 use crate::cluster::Cluster;
 use crate::cluster::rpc::AdminRequest;
@@ -44,15 +45,16 @@ pub(crate) async fn compare_clocks(cluster: Weak<Cluster>, log: Arc<dyn LogStore
         if cluster.local.is_stopping() {
             return;
         }
+        let (clock, earlier_steps) = (&cluster.clock, cluster.clock.steps());
         comparison.run_round(&cluster).await;
-        comparison.log_disagreement(&cluster.clock);
-        if cluster.clock.status().has_majority && cluster.level() >= FeatureLevel::CLOCK_COMPARISON
-        {
-            let now = TimeRecord {
-                time_ms: cluster.clock.now_ms(),
-                index: cluster.metadata().table().read().index(),
-            };
-            cluster.clock.recorded.update(&*log, now);
+        comparison.log_disagreement(clock);
+        let (time_ms, steps) = (clock.now_ms(), clock.steps());
+        let is_due = clock.status().has_majority
+            && cluster.level() >= FeatureLevel::CLOCK_COMPARISON
+            && clock.recorded.is_due(time_ms);
+        if is_due || steps != earlier_steps {
+            let index = cluster.metadata().table().read().index();
+            (clock.recorded).update(&*log, TimeRecord { time_ms, index }, &steps);
         }
         if cluster.clock.is_settled() {
             drop(cluster);
@@ -69,7 +71,7 @@ impl Comparison {
         let asked = (links.iter().map(|link| &link.hello))
             .filter(|peer| peer.level >= FeatureLevel::CLOCK_COMPARISON);
         let responses = join_all(asked.map(|peer| read_peer(cluster, peer.node))).await;
-        let peers: Vec<PeerReading> = responses.iter().flatten().copied().collect();
+        let (peers, steps): (Vec<_>, Vec<_>) = responses.iter().flatten().cloned().unzip();
 
         // Count names, because a replacement shares its name with the node that it replaces. The
         // Raft membership is used because the table may be stale after a crash.
@@ -98,7 +100,7 @@ impl Comparison {
             is_final: has_all || has_waited,
             has_older_member: self.has_older_member,
         };
-        update(clock, &round);
+        update(clock, &round, steps, cluster.level());
     }
 
     fn log_disagreement(&mut self, clock: &ClusterClock) {
@@ -119,13 +121,12 @@ impl Comparison {
     }
 }
 
-async fn read_peer(cluster: &Cluster, peer: NodeId) -> Option<PeerReading> {
+async fn read_peer(cluster: &Cluster, peer: NodeId) -> Option<(PeerReading, ClockSteps)> {
     let sent_ms = cluster.clock.monotonic_ms();
     let until = Instant::now() + REQUEST_TIMEOUT;
     let report: ClockReport = (cluster.admin_request(peer, &AdminRequest::Clock, until)).await?;
     let round_trip_ms = cluster.clock.monotonic_ms() - sent_ms;
-    // The timeout does not cover a pause of this process after the response has arrived.
-    (Instant::now() <= until).then(|| PeerReading {
+    let reading = PeerReading {
         wall_offset_ms: signed(report.wall_ms) - sent_ms - round_trip_ms / 2,
         cluster_offset_ms: signed(report.cluster_ms) - sent_ms - round_trip_ms / 2,
         error_ms: round_trip_ms / 2 + 1,
@@ -133,13 +134,41 @@ async fn read_peer(cluster: &Cluster, peer: NodeId) -> Option<PeerReading> {
         // Counted from the request, so that passing a confirmation on never makes it newer.
         confirmed_at_ms: (report.confirmed_ago_ms).map(|ago_ms| sent_ms - signed(ago_ms)),
         recorded: report.recorded,
-    })
+    };
+    // The timeout does not cover a pause of this process after the response has arrived.
+    (Instant::now() <= until).then_some((reading, report.steps))
 }
 
-fn update(clock: &ClusterClock, round: &Round<'_>) {
+/// Applies a round. `peer_steps` has the steps of each of its peers.
+fn update(
+    clock: &ClusterClock,
+    round: &Round<'_>,
+    peer_steps: Vec<ClockSteps>,
+    level: FeatureLevel,
+) {
+    let mut steps = clock.steps.write();
     let before = *clock.estimate.read();
     let after = before.after(round);
+    if after.is_settled {
+        let time_ms = |offset_ms: i64| round.monotonic_ms + offset_ms;
+        let own = NodeSteps {
+            steps: steps.clone(),
+            cluster_ms: before.is_settled.then(|| time_ms(before.offset_ms)),
+            error_ms: 0,
+            recorded: round.recorded,
+        };
+        let peers = (round.peers.iter().zip(peer_steps)).map(|(peer, steps)| NodeSteps {
+            steps,
+            cluster_ms: peer.is_settled.then(|| time_ms(peer.cluster_offset_ms)),
+            error_ms: peer.error_ms,
+            recorded: peer.recorded,
+        });
+        let nodes: Vec<_> = peers.chain([own]).collect();
+        let may_add = level >= FeatureLevel::STEADY_CLOCKS;
+        *steps = ClockSteps::after(&nodes, time_ms(after.offset_ms), may_add);
+    }
     *clock.estimate.write() = after;
+    drop(steps);
     if after.is_settled && !before.is_settled {
         clock.settled.send_replace(true);
     }
@@ -148,7 +177,7 @@ fn update(clock: &ClusterClock, round: &Round<'_>) {
         tracing::warn!(
             step_ms,
             has_majority = after.has_majority,
-            "the cluster's time has stepped; TTLs, delays and retention follow the new time"
+            "the cluster's time has stepped"
         );
     }
 }
@@ -176,7 +205,7 @@ mod tests {
             is_final: false,
             has_older_member: false,
         };
-        update(clock, &round);
+        update(clock, &round, Vec::new(), FeatureLevel::NEWEST);
     }
 
     #[tokio::test(start_paused = true)]
@@ -192,5 +221,12 @@ mod tests {
         compare_alone(&clock, 1);
         assert_eq!(clock.now_ms(), WALL_MS.get());
         assert!(!clock.status().disagrees() && clock.is_settled());
+
+        let queue_ms = WALL_MS.replace(START_MS);
+        compare_alone(&clock, 1);
+        assert_eq!(
+            (clock.now_ms(), clock.queue_time_ms()),
+            (START_MS, queue_ms)
+        );
     }
 }

@@ -1,6 +1,7 @@
-//! The cluster's time, which decides TTLs, delays, stream retention and every stored timestamp.
+//! The cluster's time, which clients see, and the [queue time](steps), which decides TTLs, delays and
+//! stream retention.
 //!
-//! A node keeps that time as an offset from its monotonic clock, so a step of its wall clock alone
+//! A node keeps the former as an offset from its monotonic clock, so a step of its wall clock alone
 //! changes nothing. [`comparison`] reads the peers' clocks once per second, and [`agreement`]
 //! decides from the readings whether the offset moves.
 //!
@@ -14,17 +15,21 @@
 //! Cost: [`ClusterClock::now_ms`] reads both clocks and takes a read lock.
 
 mod agreement;
+pub(crate) mod backups;
 pub(crate) mod comparison;
 mod recorded;
+pub(crate) mod steps;
 
 use agreement::{Estimate, TOLERANCE_MS};
 use parking_lot::RwLock;
 use recorded::{RecordedTime, TimeRecord};
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
+use steps::{ClockSteps, shifted};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use warren_model::{FeatureLevel, mutant};
+use warren_storage::{LogStore, StorageError};
 
 /// Limits times from peers and from the wall clock, so that sums of them cannot overflow.
 const TIME_MAX_MS: u64 = 1 << 53;
@@ -36,7 +41,9 @@ pub(crate) struct ClusterClock {
     /// False if the node behaves like a release that trusts its wall clock.
     is_compared: bool,
     estimate: RwLock<Estimate>,
-    pub(crate) recorded: RecordedTime,
+    /// Locked before `estimate`, and held while that changes, so that a step is seen in both or neither.
+    steps: RwLock<ClockSteps>,
+    recorded: RecordedTime,
     settled: watch::Sender<bool>,
     wakeup: Notify,
 }
@@ -59,7 +66,7 @@ impl ClockStatus {
 }
 
 /// A node's response to a request for its clocks. Field names are part of the wire format.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ClockReport {
     wall_ms: u64,
     cluster_ms: u64,
@@ -69,6 +76,8 @@ pub(crate) struct ClockReport {
     /// The last agreed time that the node has recorded.
     #[serde(default)]
     recorded: Option<TimeRecord>,
+    #[serde(default, skip_serializing_if = "ClockSteps::is_empty")]
+    steps: ClockSteps,
 }
 
 impl ClusterClock {
@@ -79,10 +88,32 @@ impl ClusterClock {
             origin: Instant::now(),
             is_compared,
             estimate: RwLock::new(Estimate::at_start(signed(wall_clock_ms()))),
+            steps: RwLock::default(),
             recorded: RecordedTime::default(),
             settled: watch::Sender::new(!is_compared),
             wakeup: Notify::new(),
         }
+    }
+
+    /// Reads the time and the steps that an earlier run has recorded.
+    pub(crate) fn load(&self, log: &dyn LogStore) -> Result<(), StorageError> {
+        *self.steps.write() = self.recorded.load(log)?;
+        Ok(())
+    }
+
+    /// Returns the queue time in milliseconds.
+    pub(crate) fn queue_time_ms(&self) -> u64 {
+        let steps = self.steps.read();
+        shifted(self.now_ms(), -steps.total_ms())
+    }
+
+    pub(crate) fn steps(&self) -> ClockSteps {
+        self.steps.read().clone()
+    }
+
+    /// Returns the cluster's time minus the queue time.
+    pub(crate) fn stepped_ms(&self) -> i64 {
+        self.steps.read().total_ms()
     }
 
     /// Returns the cluster's time in milliseconds since the Unix epoch.
@@ -119,7 +150,7 @@ impl ClusterClock {
     }
 
     pub(crate) fn report(&self) -> ClockReport {
-        // Read the state first. A time from before an update must not pass as settled.
+        let steps = self.steps.read();
         let estimate = *self.estimate.read();
         let (wall_ms, cluster_ms) = self.read();
         let ago_ms = |at_ms: i64| (self.monotonic_ms() - at_ms).max(0).unsigned_abs();
@@ -129,6 +160,7 @@ impl ClusterClock {
             is_settled: estimate.is_settled,
             confirmed_ago_ms: estimate.confirmed_at_ms.map(ago_ms),
             recorded: self.recorded.get(),
+            steps: steps.clone(),
         }
     }
 
@@ -151,6 +183,17 @@ impl ClusterClock {
             self.wakeup.notify_one();
         }
     }
+}
+
+/// Returns the steps that a stopped node has recorded.
+pub(crate) fn recorded_steps(log: &dyn LogStore) -> Result<ClockSteps, StorageError> {
+    RecordedTime::default().load(log)
+}
+
+/// Makes a stopped node start with these steps.
+pub(crate) fn record_steps(log: &dyn LogStore, steps: &ClockSteps) {
+    let (time_ms, index) = (0, 0);
+    RecordedTime::default().update(log, TimeRecord { time_ms, index }, steps);
 }
 
 fn signed(time_ms: u64) -> i64 {

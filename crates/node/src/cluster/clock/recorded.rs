@@ -1,9 +1,11 @@
-//! [`RecordedTime`], the last time on which a majority agreed, which is kept across restarts.
+//! [`RecordedTime`], the last time on which a majority agreed, which is kept across restarts
+//! together with the [`ClockSteps`].
 //!
 //! When all nodes start and their clocks disagree, it exposes a clock that is behind.
 //!
 //! Cost: one small log write per minute.
 
+use super::steps::ClockSteps;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use warren_storage::{LogStore, StorageError};
@@ -23,43 +25,56 @@ pub(super) struct TimeRecord {
 }
 
 impl TimeRecord {
-    fn encode(self) -> Vec<u8> {
-        [self.time_ms, self.index].map(u64::to_be_bytes).concat()
+    fn encode(self, steps: &ClockSteps) -> Vec<u8> {
+        let mut bytes = [self.time_ms, self.index].map(u64::to_be_bytes).concat();
+        if !steps.is_empty() {
+            bytes.extend(serde_json::to_vec(steps).unwrap_or_default());
+        }
+        bytes
     }
 
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let (time_ms, index) = bytes.split_first_chunk()?;
-        Some(Self {
+    fn decode(bytes: &[u8]) -> Option<(Self, ClockSteps)> {
+        let (time_ms, rest) = bytes.split_first_chunk()?;
+        let (index, steps) = rest.split_first_chunk()?;
+        let record = Self {
             time_ms: u64::from_be_bytes(*time_ms),
-            index: u64::from_be_bytes(index.try_into().ok()?),
-        })
+            index: u64::from_be_bytes(*index),
+        };
+        match steps {
+            [] => Some((record, ClockSteps::default())),
+            _ => Some((record, serde_json::from_slice(steps).ok()?)),
+        }
     }
 }
 
 /// This node's last [`TimeRecord`].
 #[derive(Debug, Default)]
-pub(crate) struct RecordedTime(Mutex<Option<TimeRecord>>);
+pub(super) struct RecordedTime(Mutex<Option<TimeRecord>>);
 
 impl RecordedTime {
-    /// Reads the time that an earlier run has recorded.
-    pub(crate) fn load(&self, log: &dyn LogStore) -> Result<(), StorageError> {
+    /// Reads the time that an earlier run has recorded, and returns its steps.
+    pub(super) fn load(&self, log: &dyn LogStore) -> Result<ClockSteps, StorageError> {
         let (group, name) = RECORD;
-        let record = log.get_record(group, name)?;
-        *self.0.lock() = record.and_then(|bytes| TimeRecord::decode(&bytes));
-        Ok(())
+        let bytes = log.get_record(group, name)?;
+        let (record, steps) = bytes.and_then(|bytes| TimeRecord::decode(&bytes)).unzip();
+        *self.0.lock() = record;
+        Ok(steps.unwrap_or_default())
     }
 
     pub(super) fn get(&self) -> Option<TimeRecord> {
         *self.0.lock()
     }
 
-    /// Records an agreed time, unless it is close to the recorded one. Does not wait for the disk.
-    pub(super) fn update(&self, log: &dyn LogStore, now: TimeRecord) {
-        if (self.get()).is_none_or(|last| now.time_ms.abs_diff(last.time_ms) >= INTERVAL_MS) {
-            *self.0.lock() = Some(now);
-            let (group, name) = RECORD;
-            // The storage records a failed write itself.
-            log.put_record(group, name, now.encode().into(), Box::new(drop));
-        }
+    /// Returns whether `now_ms` is far enough from the recorded time to replace it.
+    pub(super) fn is_due(&self, now_ms: u64) -> bool {
+        (self.get()).is_none_or(|last| now_ms.abs_diff(last.time_ms) >= INTERVAL_MS)
+    }
+
+    /// Records a time. Does not wait for the disk.
+    pub(super) fn update(&self, log: &dyn LogStore, now: TimeRecord, steps: &ClockSteps) {
+        *self.0.lock() = Some(now);
+        let (group, name) = RECORD;
+        // The storage records a failed write itself.
+        log.put_record(group, name, now.encode(steps).into(), Box::new(drop));
     }
 }

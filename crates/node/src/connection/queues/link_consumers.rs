@@ -6,6 +6,7 @@
 use super::attachment::ATTACHMENT_SHIFT;
 use super::link_credit::LinkCredit;
 use super::{PendingQueueRequest, QueueClient, ResponseAction};
+use crate::cluster::clock::steps::shifted;
 use crate::cluster::wire::{QueueRequestKind, QueueResponse};
 use warren_host::{Consuming, DeliveryHistory, HostReply, LinkFlow, Modification, QueueSession};
 use warren_model::Refusal;
@@ -134,9 +135,14 @@ impl QueueClient {
         let Some(queue) = attachment.and_then(|a| Some((a.shard()?, a.queue.id))) else {
             return self.settle(consumer, position, modification.settlement());
         };
+        let stepped_ms = self.handles.cluster.clock.stepped_ms();
+        let modification = Modification {
+            due_ms: (modification.due_ms).map(|due_ms| shifted(due_ms, -stepped_ms)),
+            ..*modification
+        };
         if !self
             .publisher
-            .modify(queue, (consumer, position), *modification)
+            .modify(queue, (consumer, position), modification)
         {
             self.log_dropped_annotations(consumer);
         }

@@ -91,7 +91,7 @@ impl Worker {
                 shard: shard.0,
                 source: source.to_string(),
                 cause,
-                time_ms: self.now.wall_ms,
+                time_ms: self.handles.cluster.clock.now_ms(),
             };
             // A round that is repeated replaces its note, so no loss is counted twice.
             let name = format!("{}-{}", queue.0, positions.first()?);
