@@ -181,12 +181,14 @@ impl Principal {
 
     /// Validates and authorizes (403) a queue declaration. It requires configure on the queue. A
     /// new queue with a dead-letter exchange also requires read on itself and write on that
-    /// exchange.
+    /// exchange. With `queue_write_checks`, it requires write on a queue that it names as the
+    /// destination of its dead letters.
     pub(crate) fn check_queue(
         &self,
         table: &Table,
         vhost: &str,
         declare: &DeclareQueue,
+        queue_write_checks: bool,
     ) -> Result<(), Refusal> {
         check_queue_declared(declare)?;
         let may = |access, kind, name: &str| self.check(table, vhost, access, kind, name);
@@ -202,6 +204,12 @@ impl Principal {
                 "exchange",
                 &String::from_utf8_lossy(exchange),
             )?;
+            if queue_write_checks
+                && exchange.is_empty()
+                && let Some(Value::LongStr(queue)) = arguments.get("x-dead-letter-routing-key")
+            {
+                may(Access::Write, "queue", &String::from_utf8_lossy(queue))?;
+            }
         }
         Ok(())
     }
@@ -540,7 +548,8 @@ impl AccessControl {
             } else if let Command::DeleteExchange { vhost, name, .. } = command {
                 user.check_exchange_deletion(&table, vhost, name)
             } else if let Command::DeclareQueue(declare) = command {
-                user.check_queue(&table, &declare.vhost, declare)
+                let checks = self.cluster.settings().queue_write_checks;
+                user.check_queue(&table, &declare.vhost, declare, checks)
             } else if let Command::DeleteQueue { vhost, name, .. } = command {
                 user.check(&table, vhost, Access::Configure, "queue", name)
             } else if let Command::Bind(binding) | Command::Unbind(binding) = command {

@@ -95,8 +95,9 @@ impl Topology for ClientIdentity {
         let may = {
             let table = self.handles.cluster.metadata().table().read();
             table.check_server_named(command).and_then(|()| {
+                let checks = self.handles.cluster.settings().queue_write_checks;
                 self.principal()
-                    .check_queue(&table, self.vhost(), command)?;
+                    .check_queue(&table, self.vhost(), command, checks)?;
                 table.check_supported_values(command)
             })
         };
