@@ -11,6 +11,24 @@ pub const SHOVEL: &str = "shovel";
 pub const UPSTREAM: &str = "federation-upstream";
 /// The parameter component of sets of federation upstreams.
 pub const UPSTREAM_SET: &str = "federation-upstream-set";
+/// The name of a migration's upstream, and the prefix of the names of its other definitions.
+pub const MIGRATION: &str = "warren-migration";
+/// The name of the parameter with a migration's options. No queue can have this name.
+pub const MIGRATION_OPTIONS: &str = "amq.warren-migration";
+/// The handle of a link's AMQP 1.0 receiver. RabbitMQ lists such a consumer with nothing but its
+/// handle, so an unusual one tells it from those of applications.
+pub const RECEIVER_HANDLE: u32 = 213;
+/// The priority with which a federated queue's link consumes upstream.
+pub const FEDERATION_PRIORITY: i32 = -1;
+/// The header in which a federated queue's link keeps a message's first routing key.
+pub const ORIGINAL_ROUTING_KEY: &str = "x-original-routing-key";
+
+/// Returns whether a policy, shovel or upstream belongs to a migration.
+#[must_use]
+pub fn is_of_migration(name: &str) -> bool {
+    name.strip_prefix(MIGRATION)
+        .is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
+}
 
 /// Returns whether the parameters of `component` open connections once they are started. Their
 /// values may contain passwords.

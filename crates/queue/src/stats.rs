@@ -51,7 +51,7 @@ pub struct QueueGauges {
     pub paused: bool,
     /// Whether a consumer could take a message immediately.
     pub has_capacity: bool,
-    /// Whether a consumer whose priority is not negative is waiting for a message. It is not sent
+    /// Whether a client wants a message that only a new arrival could provide. It is not sent
     /// to other nodes.
     #[rkyv(with = rkyv::with::Skip)]
     pub has_demand: bool,

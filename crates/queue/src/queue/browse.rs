@@ -88,7 +88,7 @@ impl Queue {
             active_ms: 0,
             paused: self.paused,
             has_capacity: self.consumers.next_receiver().is_some(),
-            has_demand: self.consumers.has_demand(),
+            has_demand: self.has_demand(context.now_ms()),
             head_timestamp: self.head_timestamp(heads, context),
             deduplication: self.settings.deduplication.map(|_| DeduplicationStats {
                 keys: self.keyed.as_ref().map_or(0, |keyed| keyed.index.len()),

@@ -12,6 +12,7 @@
 //!
 //! Cost: adding, removing or electing a consumer takes O(log consumers), amortised.
 
+mod demand;
 mod election;
 mod links;
 
@@ -122,6 +123,8 @@ pub(super) struct Consumers {
     rotation: VecDeque<(i32, u32)>,
     /// Indexes of removed consumers that are still in `rotation`, and therefore not yet free.
     departed: BTreeSet<u32>,
+    /// When a poll last went unserved; see [`demand`].
+    polled_ms: Option<u64>,
     /// The subscribed consumers.
     by_seniority: BTreeMap<Seniority, u32>,
     /// The subscribed consumers that the next election must visit, besides the most senior one: new
@@ -396,24 +399,6 @@ impl Consumers {
             }
             self.rotation.pop_front();
         }
-    }
-
-    /// Returns whether a consumer whose priority is not negative could take a message, or would
-    /// request a permit for one.
-    pub(super) fn has_demand(&mut self) -> bool {
-        if self.next_receiver().is_some()
-            && self
-                .rotation
-                .front()
-                .is_some_and(|(priority, _)| *priority >= 0)
-        {
-            return true;
-        }
-        let mut seekers = self
-            .permit_seekers
-            .iter()
-            .filter_map(|index| self.list.get(*index as usize)?.as_ref());
-        seekers.any(|consumer| consumer.options.priority >= 0 && consumer.should_request_permits())
     }
 
     /// Charges the consumer at the front of the rotation for a record of `len` bytes, and advances

@@ -148,6 +148,7 @@ impl Queue {
             .flatten()
         else {
             self.flow.get_empty += 1;
+            self.consumers.record_poll(context.now_ms());
             return false;
         };
         self.flow.get += u64::from(!no_ack);

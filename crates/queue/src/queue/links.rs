@@ -41,6 +41,7 @@ impl Queue {
     pub(super) fn report_to_links(&mut self, context: &mut impl QueueEnv) {
         if self.consumers.owes_reports() {
             let supply = self.supply();
+            self.consumers.record_drains(context.now_ms());
             self.consumers
                 .send_reports(supply, self.ready.len(), context);
         }

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use warren_model::group_by::{GroupBy, GroupProperty};
+use warren_model::link::ORIGINAL_ROUTING_KEY;
 use warren_model::long_id::LongId;
 use warren_model::message::Message;
 use warren_protocol::{Properties, Value};
@@ -11,11 +12,26 @@ pub(super) fn group_key<'a>(record: &'a [u8], group_by: &GroupBy) -> Option<Cow<
     let message = Message::read(record, 0).ok()?;
     let properties = || Properties::parse(message.properties).ok();
     let key = match group_by {
-        GroupBy::RoutingKey => message.routing_key.into(),
+        GroupBy::RoutingKey => key_before_federation(&message)
+            .unwrap_or(message.routing_key)
+            .into(),
         GroupBy::Header(name) => header_key(properties()?.headers?.get(name)?)?,
         GroupBy::Property(property) => property_key(&properties()?, *property)?,
     };
     (!key.is_empty()).then_some(key)
+}
+
+/// A federated queue's link gives every message the queue's name as its routing key, which would
+/// merge all groups.
+fn key_before_federation<'a>(message: &Message<'a>) -> Option<&'a [u8]> {
+    if !message.exchange.is_empty() {
+        return None;
+    }
+    let headers = Properties::parse(message.properties).ok()?.headers?;
+    let Value::LongStr(key) = headers.get(ORIGINAL_ROUTING_KEY)? else {
+        return None;
+    };
+    headers.get("x-received-from").map(|_| key)
 }
 
 /// Client libraries differ in the types that they choose, so a scalar equals its text.

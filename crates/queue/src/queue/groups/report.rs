@@ -27,6 +27,12 @@ impl Queue {
         })
     }
 
+    /// Returns whether every queued message is known to wait for its group.
+    pub(in crate::queue) fn needs_other_groups(&self) -> bool {
+        (self.groups.as_ref()).is_some_and(|groups| groups.index.first_deliverable().is_none())
+            && self.next_to_scan() == Err(Obstacle::Blocked)
+    }
+
     /// Returns the ready messages between the cursor `after` and the position `before`, by position.
     /// Moving them in that order keeps each group's order, whatever their priorities and past delays.
     pub(in crate::queue) fn ready_in_queue_order(
