@@ -25,4 +25,6 @@ pub struct Delivery<'a> {
     pub is_settled: bool,
     /// The encoded sections. They are borrowed if they arrived in one frame.
     pub payload: Cow<'a, [u8]>,
+    /// The size of a message above the client's limit, whose payload is then empty. Otherwise 0.
+    pub skipped_bytes: u64,
 }

@@ -1,4 +1,4 @@
-//! The AMQP 1.0 client of the simulator and the benchmarks.
+//! The AMQP 1.0 client of shovels, the simulator and the benchmarks.
 //!
 //! A [`Client`] is one connection with one session. It uses no I/O, clock or randomness: the caller
 //! writes [`Client::poll_output`] to its socket, and passes the input to [`Client::handle_input`].
@@ -15,7 +15,7 @@ mod link;
 #[cfg(test)]
 mod tests;
 
-pub use client::{Client, Options};
+pub use client::{Broker, Client, Mechanism, Options};
 pub use error::{Error, Violation};
 pub use event::{Delivery, Event};
 pub use link::{CreditMode, LinkId, SettleMode};

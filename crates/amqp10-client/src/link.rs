@@ -4,7 +4,8 @@ use crate::{Delivery, Violation};
 use std::borrow::Cow;
 use warren_amqp10::{Attach, Flow, Role, SenderSettleMode, Transfer};
 
-/// Identifies a link of one client. Unlike a handle, it is never reused.
+/// Identifies a link of one client. It is reused only after
+/// [`Client::forget_detached`](crate::Client::forget_detached).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct LinkId(pub(crate) u32);
 
@@ -56,7 +57,7 @@ pub(crate) struct Link {
     tolerated: u32,
     /// The answer that is outstanding.
     pub(crate) awaited: CreditMode,
-    partial: Option<Delivery<'static>>,
+    pub(crate) partial: Option<Delivery<'static>>,
 }
 
 impl Link {
@@ -104,6 +105,8 @@ impl Link {
         }
         match self.awaited {
             CreditMode::Drain if flow.link_credit == Some(0) => self.use_credit(self.credit),
+            // A flow that the broker sent before it saw the request is no answer.
+            CreditMode::Echo if flow.link_credit > Some(self.credit) => return Ok(()),
             CreditMode::Echo => {}
             CreditMode::Drain | CreditMode::Plain => return Ok(()),
         }
@@ -120,6 +123,7 @@ impl Link {
         &mut self,
         transfer: &Transfer<'_>,
         payload: &'a [u8],
+        message_max: u64,
     ) -> Result<Option<Delivery<'a>>, Violation> {
         let mut delivery = match self.partial.take() {
             Some(partial) => partial,
@@ -129,14 +133,18 @@ impl Link {
         if transfer.aborted {
             return Ok(None);
         }
-        if !transfer.more && delivery.payload.is_empty() {
+        let size = delivery.skipped_bytes + (delivery.payload.len() + payload.len()) as u64;
+        if size > message_max {
+            (delivery.skipped_bytes, delivery.payload) = (size, Cow::default());
+        } else if !transfer.more && delivery.payload.is_empty() {
             let payload = Cow::Borrowed(payload);
             return Ok(Some(Delivery {
                 payload,
                 ..delivery
             }));
+        } else {
+            delivery.payload.to_mut().extend_from_slice(payload);
         }
-        delivery.payload.to_mut().extend_from_slice(payload);
         self.partial = Some(delivery);
         Ok(self.partial.take_if(|_| !transfer.more))
     }
@@ -151,6 +159,7 @@ impl Link {
                 .ok_or(Violation::Unexpected("transfer"))?,
             is_settled: false,
             payload: Cow::default(),
+            skipped_bytes: 0,
         })
     }
 }

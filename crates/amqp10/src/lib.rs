@@ -29,6 +29,7 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod amend;
 mod annotations;
 mod encode;
 pub mod filter;
@@ -44,6 +45,7 @@ mod sections;
 mod to_amqp091;
 mod value;
 
+pub use amend::{Amendment, align_native};
 pub use encode::Encoder;
 pub use frame::*;
 pub use from_amqp091::{from_amqp091, table_to_map};

@@ -60,6 +60,18 @@ impl<'a> NativeSections<'a> {
         Sections::head_of(self.head)
     }
 
+    /// Returns a native part with the same framing, and with the sections that `replace` makes of
+    /// the annotations and both kinds of properties.
+    pub(crate) fn replace_head(
+        self,
+        replace: impl FnOnce([&[u8]; 3]) -> [Vec<u8>; 3],
+    ) -> Option<Vec<u8>> {
+        let head = replace(kept_sections(self.head).ok()?);
+        let mut out = encode_head(head.each_ref().map(Vec::as_slice));
+        out.extend_from_slice(self.framing);
+        Some(out)
+    }
+
     /// Appends the body sections up to the contents of the last one. Returns those contents and the
     /// footer.
     pub(crate) fn frame_body(self, mut body: &'a [u8], out: &mut Vec<u8>) -> [&'a [u8]; 2] {
@@ -81,15 +93,7 @@ impl<'a> NativeSections<'a> {
 pub(crate) fn encode(message: &[u8], sections: &Sections<'_>) -> Result<Vec<u8>, DecodeError> {
     let mut body = sections.body.encoded;
     let head = &message[..message.len() - body.len()];
-    let kept @ [annotations, properties, application_properties] = kept_sections(head)?;
-    let kept_len: usize = kept.iter().map(|section| section.len()).sum();
-    // The usual framing is one prefix of at most eight bytes.
-    let mut out = Vec::with_capacity(PREFIX_BYTES + kept_len + 8);
-    out.push(Origin::Amqp10 as u8);
-    out.extend((annotations.len() as u32).to_le_bytes());
-    out.extend(((properties.len() + application_properties.len()) as u32).to_le_bytes());
-    kept.iter()
-        .for_each(|section| out.extend_from_slice(section));
+    let mut out = encode_head(kept_sections(head)?);
     if sections.body.kind == SectionKind::Data {
         while let Some((prefix, len)) = take_data_prefix(&mut body) {
             out.extend_from_slice(prefix);
@@ -100,8 +104,20 @@ pub(crate) fn encode(message: &[u8], sections: &Sections<'_>) -> Result<Vec<u8>,
     Ok(out)
 }
 
+fn encode_head(kept @ [annotations, properties, application_properties]: [&[u8]; 3]) -> Vec<u8> {
+    let kept_len: usize = kept.iter().map(|section| section.len()).sum();
+    // The usual framing is one prefix of at most eight bytes.
+    let mut out = Vec::with_capacity(PREFIX_BYTES + kept_len + 8);
+    out.push(Origin::Amqp10 as u8);
+    out.extend((annotations.len() as u32).to_le_bytes());
+    out.extend(((properties.len() + application_properties.len()) as u32).to_le_bytes());
+    kept.iter()
+        .for_each(|section| out.extend_from_slice(section));
+    out
+}
+
 /// Finds the annotations, properties and application properties among the sections before the body.
-fn kept_sections(mut head: &[u8]) -> Result<[&[u8]; 3], DecodeError> {
+pub(crate) fn kept_sections(mut head: &[u8]) -> Result<[&[u8]; 3], DecodeError> {
     const KEPT: [SectionKind; 3] = [
         SectionKind::MessageAnnotations,
         SectionKind::Properties,

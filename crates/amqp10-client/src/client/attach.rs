@@ -105,6 +105,15 @@ impl Client {
         detach.encode(CHANNEL, &mut self.output);
     }
 
+    /// Frees the state of the latest links, as far as they are detached. Their ids become invalid.
+    pub fn forget_detached(&mut self) {
+        while self
+            .links
+            .pop_if(|link| link.state == LinkState::Detached)
+            .is_some()
+        {}
+    }
+
     /// Attaches a link, whose name is its id.
     fn attach(&mut self, attach: Attach<'_>) -> LinkId {
         let name = &self.links.len().to_string();
@@ -112,7 +121,6 @@ impl Client {
     }
 
     fn attach_named(&mut self, mut attach: Attach<'_>) -> LinkId {
-        let id = LinkId(self.links.len() as u32);
         let in_use = self
             .links
             .iter()
@@ -121,7 +129,14 @@ impl Client {
             .free_handles
             .pop()
             .unwrap_or_else(|| in_use.count() as u32);
-        self.links.push(Link::new(id, &attach));
+        self.attach_exactly(&attach)
+    }
+
+    /// Sends `attach` as it is. The caller must choose a handle that no other link has or will get.
+    pub fn attach_exactly(&mut self, attach: &Attach<'_>) -> LinkId {
+        let id = LinkId(self.links.len() as u32);
+        self.free_handles.retain(|handle| *handle != attach.handle);
+        self.links.push(Link::new(id, attach));
         attach.encode(CHANNEL, &mut self.output);
         id
     }

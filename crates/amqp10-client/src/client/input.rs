@@ -4,8 +4,8 @@ use super::{Client, Phase};
 use crate::link::{CreditMode, Link, LinkState};
 use crate::{Error, Event, Violation};
 use warren_amqp10::{
-    AMQP_HEADER, Attach, AttachTarget, Detach, Disposition, Flow, Frame, FrameBody, Performative,
-    Role, SASL_HEADER, Sasl, SaslCode,
+    AMQP_HEADER, Attach, AttachTarget, Detach, Disposition, Flow, Frame, FrameBody,
+    MIN_MAX_FRAME_SIZE, OwnedMap, Performative, Role, SASL_HEADER, Sasl, SaslCode,
 };
 
 impl Client {
@@ -76,20 +76,28 @@ impl Client {
             (_, Performative::Close(close)) => return Err(Error::ended(name, None, close.error)),
             (Phase::Closing, _) => {}
             (Phase::Begin, Performative::Open(open)) => {
-                self.outgoing_frame_size = open.max_frame_size.min(self.max_frame_size);
+                self.outgoing_frame_size = open
+                    .max_frame_size
+                    .min(self.max_frame_size)
+                    .max(MIN_MAX_FRAME_SIZE);
+                self.broker.properties = OwnedMap::copy(open.properties);
+                self.broker.idle_timeout_ms = open.idle_time_out.unwrap_or(0);
+                self.broker.has_link_pairs = open.offered_capabilities.contains("LINK_PAIR_V1_0");
             }
             (Phase::Begin, Performative::Begin(begin)) => {
                 self.phase = Phase::Open;
                 self.next_incoming_id = begin.next_outgoing_id;
                 self.remote_window = begin.incoming_window;
+                self.broker.handle_max = begin.handle_max;
             }
             (Phase::Open, Performative::Attach(attach)) => self.handle_attach(&attach)?,
             (Phase::Open, Performative::Flow(flow)) => self.handle_flow(&flow)?,
             (Phase::Open, Performative::Transfer(transfer)) => {
                 self.use_window()?;
+                let message_max = self.message_max;
                 let link = self.link_of(transfer.handle)?;
                 return Ok(link
-                    .handle_transfer(&transfer, payload)?
+                    .handle_transfer(&transfer, payload, message_max)?
                     .map(Event::Delivered));
             }
             (Phase::Open, Performative::Disposition(disposition)) => {
@@ -107,6 +115,7 @@ impl Client {
     fn handle_attach(&mut self, attach: &Attach<'_>) -> Result<(), Violation> {
         let link = (self.links.iter_mut())
             .filter(|link| link.state == LinkState::Attaching)
+            .filter(|link| self.remote_handles.values().all(|id| *id != link.id))
             .find(|link| link.name == attach.name && link.role != attach.role)
             .ok_or(Violation::Unexpected("attach"))?;
         self.remote_handles.insert(attach.handle, link.id);

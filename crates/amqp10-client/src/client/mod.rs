@@ -7,23 +7,57 @@ use crate::link::{CreditMode, Link, LinkId, SettleMode};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use warren_amqp10::{
-    AMQP_HEADER, Begin, Close, DeliveryState, Disposition, Flow, MIN_MAX_FRAME_SIZE, Open, Role,
-    SASL_HEADER, SaslInit, Transfer,
+    AMQP_HEADER, Begin, Close, DeliveryState, Disposition, Flow, MIN_MAX_FRAME_SIZE, Open,
+    OwnedMap, Role, SASL_HEADER, SaslInit, Transfer,
 };
 
 const CHANNEL: u16 = 0;
+
+/// A SASL mechanism.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Mechanism {
+    /// A user and a password.
+    Plain,
+    /// The client's certificate.
+    External,
+    /// No credentials.
+    Anonymous,
+}
+
+/// What the broker has announced in its `open` and `begin`.
+#[derive(Debug, Default)]
+pub struct Broker {
+    /// Its connection properties.
+    pub properties: OwnedMap,
+    /// How long the client may be silent, or 0 for no limit.
+    pub idle_timeout_ms: u32,
+    /// Whether it supports the link pairs that management requests need.
+    pub has_link_pairs: bool,
+    /// The highest handle that the client may use.
+    pub handle_max: u32,
+}
 
 /// The login and the limits of a connection.
 #[derive(Clone, Copy, Debug)]
 pub struct Options<'a> {
     /// The name of the client.
     pub container_id: &'a str,
-    /// The user, who logs in with `PLAIN`.
+    /// Further connection properties.
+    pub properties: &'a [(&'a str, &'a str)],
+    /// How to log in.
+    pub mechanism: Mechanism,
+    /// The user, for [`Mechanism::Plain`].
     pub user: &'a str,
     /// The user's password.
     pub password: &'a str,
     /// The virtual host.
     pub vhost: &'a str,
+    /// The `hostname` to send instead of the one that selects `vhost`.
+    pub hostname: Option<&'a str>,
+    /// How long the broker may be silent. The caller enforces it.
+    pub idle_timeout_ms: Option<u32>,
+    /// The size of the largest encoded message that the client buffers.
+    pub message_max: u64,
     /// The largest frame in either direction.
     pub max_frame_size: u32,
     /// The number of transfer frames that the broker may send ahead.
@@ -39,6 +73,11 @@ impl<'a> Options<'a> {
             user: "guest",
             password: "guest",
             vhost: "/",
+            properties: &[],
+            mechanism: Mechanism::Plain,
+            hostname: None,
+            idle_timeout_ms: None,
+            message_max: u64::MAX,
             max_frame_size: 131_072,
             incoming_window: 100_000,
         }
@@ -63,6 +102,8 @@ enum Phase {
 #[derive(Debug)]
 pub struct Client {
     phase: Phase,
+    broker: Broker,
+    message_max: u64,
     output: Vec<u8>,
     /// The header, `open` and `begin`, which follow the login.
     opening: Vec<u8>,
@@ -88,6 +129,8 @@ impl Client {
     pub fn new(options: &Options<'_>) -> Self {
         Self {
             phase: Phase::SaslHeader,
+            broker: Broker::default(),
+            message_max: options.message_max,
             output: login_frames(options),
             opening: opening_frames(options),
             max_frame_size: options.max_frame_size,
@@ -119,6 +162,36 @@ impl Client {
         !matches!(self.phase, Phase::Open | Phase::Closed)
             || self.unsent.is_some()
             || self.links.iter().any(Link::is_waiting)
+    }
+
+    /// Describes the broker, once the handshake is complete.
+    #[must_use]
+    pub fn broker(&self) -> &Broker {
+        &self.broker
+    }
+
+    /// Returns whether the broker's session window has room for a transfer.
+    #[must_use]
+    pub fn has_window(&self) -> bool {
+        self.remote_window > 0
+    }
+
+    /// Returns the size of the part of a message that waits for the session window.
+    #[must_use]
+    pub fn unsent_bytes(&self) -> usize {
+        self.unsent.as_ref().map_or(0, |(_, rest)| rest.len())
+    }
+
+    /// Returns the buffered size of the incomplete deliveries.
+    #[must_use]
+    pub fn incomplete_bytes(&self) -> usize {
+        let partial = self.links.iter().filter_map(|link| link.partial.as_ref());
+        partial.map(|delivery| delivery.payload.len()).sum()
+    }
+
+    /// Buffers no further message.
+    pub fn skip_messages(&mut self) {
+        self.message_max = 0;
     }
 
     /// Returns a link's remaining credit.
@@ -226,9 +299,13 @@ impl Client {
 
 fn login_frames(options: &Options<'_>) -> Vec<u8> {
     let mut frames = SASL_HEADER.to_vec();
-    let response = format!("\0{}\0{}", options.user, options.password);
+    let (mechanism, response) = match options.mechanism {
+        Mechanism::Plain => ("PLAIN", format!("\0{}\0{}", options.user, options.password)),
+        Mechanism::External => ("EXTERNAL", String::new()),
+        Mechanism::Anonymous => ("ANONYMOUS", String::new()),
+    };
     let init = SaslInit {
-        mechanism: "PLAIN",
+        mechanism,
         initial_response: Some(response.as_bytes()),
         hostname: None,
     };
@@ -239,13 +316,18 @@ fn login_frames(options: &Options<'_>) -> Vec<u8> {
 fn opening_frames(options: &Options<'_>) -> Vec<u8> {
     let mut frames = AMQP_HEADER.to_vec();
     // Only a client with properties learns why the broker refuses it.
-    let properties = warren_amqp10::OwnedMap::new(|map| {
+    let properties = OwnedMap::new(|map| {
         map.symbol("platform").string("Rust");
+        for (key, value) in options.properties {
+            map.symbol(key).string(value);
+        }
     });
+    let of_vhost = format!("vhost:{}", options.vhost);
     let open = Open {
         properties: properties.elements(),
         container_id: options.container_id,
-        hostname: Some(&format!("vhost:{}", options.vhost)),
+        hostname: Some(options.hostname.unwrap_or(&of_vhost)),
+        idle_time_out: options.idle_timeout_ms,
         max_frame_size: options.max_frame_size,
         ..Open::default()
     };
