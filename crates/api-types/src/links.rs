@@ -28,6 +28,12 @@ pub struct Shovel {
     /// The protocol of the destination.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dest_protocol: Option<String>,
+    /// The AMQP 1.0 address of the source.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub src_address: Option<String>,
+    /// The AMQP 1.0 address of the destination.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dest_address: Option<String>,
     /// The source queue.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub src_queue: Option<String>,
@@ -140,6 +146,27 @@ pub struct LinkStatus {
     /// Whether the failed link has stopped retrying.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub halted: Option<bool>,
+}
+
+/// The messages that a link would discard, unless its destination accepts them first.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LinkBacklog {
+    /// `shovel` or `federation-upstream`.
+    pub component: String,
+    /// The name of the shovel or upstream.
+    pub name: String,
+    /// The id of a federation link.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
+    /// The policy of a federation link.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub policy: Option<String>,
+    /// The messages lost if the link is paused, edited or restarted.
+    pub lost_on_stop: u64,
+    /// The messages lost if the link is deleted.
+    pub lost_on_delete: u64,
+    /// Whether the source may have further ones, which the link cannot count.
+    pub is_lower_bound: bool,
 }
 
 /// A federation upstream.

@@ -33,6 +33,7 @@ fn declarations() -> String {
     generator.subschema_for::<(ring::MovePreview, ring::DrainPreview)>();
     generator.subschema_for::<(routing::Explanation, definitions::ImportReport)>();
     generator.subschema_for::<(links::Shovel, links::FederationLink, links::Upstream)>();
+    generator.subschema_for::<links::LinkBacklog>();
     generator.subschema_for::<(queues::Stream, queues::BulkResult, history::History)>();
     generator.subschema_for::<queues::BlockedGroup>();
     generator.subschema_for::<(login::Session, login::AllowedNames, doctor::Verdict)>();

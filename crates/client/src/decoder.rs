@@ -329,6 +329,7 @@ mod tests {
                     key: "k".into(),
                     properties: vec![0, 0].into(),
                     body,
+                    native: Bytes::new(),
                 },
             };
             assert_eq!(events, Ok(vec![Event::Delivered(expected)]));

@@ -81,6 +81,8 @@ pub struct Message {
     pub properties: Bytes,
     /// The message body.
     pub body: Bytes,
+    /// The AMQP 1.0 sections that the properties cannot express. The decoder leaves this empty.
+    pub native: Bytes,
 }
 
 /// A method that the broker sends in reply to one of the client's methods.

@@ -26,6 +26,18 @@ pub trait Dialer: fmt::Debug + Send + Sync {
     fn dial<'a>(&'a self, address: &'a Address) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
 }
 
+/// How this cluster routes a link's publishes.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub enum LocalRouting {
+    /// Like those of any client.
+    #[default]
+    AllKeys,
+    /// By the routing key, whatever the headers `CC` and `BCC` say.
+    KeyOnly,
+    /// Not at all: they enter this queue unchanged.
+    Into(String),
+}
+
 /// The node that runs links.
 pub trait Host: Send + Sync {
     /// Returns the node's id.
@@ -68,9 +80,8 @@ pub trait Host: Send + Sync {
     /// Returns the node that serves the queues at `location`.
     fn queue_leader(&self, location: QueueLocation) -> Option<NodeId>;
 
-    /// Returns whether this node serves the queue, the queue is empty, and a consumer whose
-    /// priority is not negative could take a message.
-    fn has_idle_consumer<'a>(&'a self, vhost: &'a str, queue: &'a str) -> BoxFuture<'a, bool>;
+    /// Returns whether this node serves the queue, and a client wants a message that it lacks.
+    fn has_demand<'a>(&'a self, vhost: &'a str, queue: &'a str) -> BoxFuture<'a, bool>;
 
     /// Reserves a file descriptor for a link until the result is dropped, or returns `None` if the
     /// node cannot spare one.
@@ -79,12 +90,12 @@ pub trait Host: Send + Sync {
     /// Opens an AMQP connection to this node that accepts the EXTERNAL mechanism and has the
     /// rights of `authority` at one end of a link.
     ///
-    /// With a `target_queue`, every publish goes into that queue unchanged and is not routed.
+    /// Its content frames use [`warren_model::native_framing`].
     fn connect_locally(
         &self,
         authority: &Authority,
         end: End,
-        target_queue: Option<&str>,
+        routing: LocalRouting,
     ) -> Box<dyn Stream>;
 
     /// Returns a check of whether the authors of `authority` meet a link's requirements.

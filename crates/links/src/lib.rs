@@ -1,4 +1,4 @@
-//! Shovels and federation. A *link* is an AMQP 0-9-1 client inside the broker that consumes from a
+//! Shovels and federation. A *link* is an AMQP client inside the broker that consumes from a
 //! source and publishes to a destination: a shovel, or one federated exchange or queue with one of
 //! its upstreams. Links are unrelated to the peer links between nodes.
 //!
@@ -19,6 +19,8 @@
 //! - In `on-confirm` mode, a delivery is acknowledged only after the destination has confirmed it.
 //! - Within this cluster, a link has only the rights of its authors.
 //! - A link requeues no delivery because its destination fails, unless it halts.
+//! - A link halts if its source keeps failing on the same message.
+//! - A message keeps its AMQP 1.0 sections unless it crosses a network in AMQP 0-9-1.
 //! - No error, log line or status contains a password.
 //! - A link's memory is bounded, whatever its peers send.
 //!
@@ -40,18 +42,18 @@ pub use authority::{
     Authority, Denial, Permission, PermissionCheck, PermissionError, Requirement, UserDenial,
 };
 pub use client::ConnectionPool;
-pub use definition::level::newer_form;
+pub use definition::level::unsupported_form;
 pub use definition::shovel::{Destination, Shovel, Source};
 pub use definition::upstream::{POLICY_KEYS, Upstream};
-pub use definition::uri::{Address, Uri, Uris};
+pub use definition::uri::{Address, Uri, Uris, hide_credentials};
 pub use definition::uri_query::{KeyPassword, TlsOptions};
 pub use definition::{DefinitionError, Parameter};
-pub use host::{Dialer, Host, Stream};
+pub use host::{Dialer, Host, LocalRouting, Stream};
 pub use plan::{
     Definition, Federated, LimitError, Link, LinkId, LinkKind, Runner, check_limits, plan,
 };
 pub use settings::{HostPattern, InvalidHostPattern, NotAllowed, Settings};
-pub use status::{End, Failure, Phase, Report, Status, Totals};
+pub use status::{Backlog, End, Failure, Phase, Report, Status, Totals};
 pub use supervisor::Supervisor;
 
 /// The client property `product` of a link's connections, by which Warren nodes recognize them.

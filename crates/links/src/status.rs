@@ -101,6 +101,20 @@ pub struct Status {
     pub is_refused: bool,
     /// Whether the link is paused because an author lacks a permission. The phase has the reason.
     pub lacks_permission: bool,
+    /// The messages that depend on the link.
+    pub backlog: Backlog,
+}
+
+/// The messages that a link would discard if its destination accepted no more.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Backlog {
+    /// If it were paused, edited or restarted.
+    pub lost_on_stop: u64,
+    /// If it were deleted.
+    pub lost_on_delete: u64,
+    /// Whether its source may have further ones, which the link cannot count.
+    pub is_lower_bound: bool,
 }
 
 impl Status {

@@ -379,6 +379,15 @@ export type ImportReport = {
   changed_users: ChangedUser[];
   without_effect: WithoutEffect[];
 };
+export type LinkBacklog = {
+  component: string;
+  name: string;
+  id?: string;
+  policy?: string;
+  lost_on_stop: number;
+  lost_on_delete: number;
+  is_lower_bound: boolean;
+};
 export type Load = {
   processors_used: number;
   round_trips_ms: Record<string, number>;
@@ -579,6 +588,8 @@ export type Shovel = {
   src_protocol?: string;
   dest_uri?: string;
   dest_protocol?: string;
+  src_address?: string;
+  dest_address?: string;
   src_queue?: string;
   src_exchange?: string;
   src_exchange_key?: string;

@@ -30,6 +30,7 @@ pub mod long_id;
 pub mod message;
 pub mod metadata;
 pub mod mutant;
+pub mod native_framing;
 pub mod outcome;
 pub mod queue_settings;
 pub mod redact;

@@ -19,7 +19,8 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use warren_links::{
-    Authority, ConnectionPool, End, Host, PermissionCheck, Requirement, Settings, Stream,
+    Authority, ConnectionPool, End, Host, LocalRouting, PermissionCheck, Requirement, Settings,
+    Stream,
 };
 use warren_model::command::QueueLocation;
 use warren_model::link::LinkChange;
@@ -112,7 +113,7 @@ impl Host for LinkHost {
         }
     }
 
-    fn has_idle_consumer<'a>(&'a self, vhost: &'a str, queue: &'a str) -> BoxFuture<'a, bool> {
+    fn has_demand<'a>(&'a self, vhost: &'a str, queue: &'a str) -> BoxFuture<'a, bool> {
         let (sender, report) = oneshot::channel();
         if let Some(queue) = self.table().queue(vhost, queue) {
             let request = WorkerMessage::Counts(vec![queue.id], sender);
@@ -123,10 +124,7 @@ impl Host for LinkHost {
         }
         Box::pin(async move {
             let mut queues = report.await.into_iter().flat_map(|report| report.queues);
-            queues.any(|(_, counts, stats)| {
-                let gauges = stats.details();
-                counts.ready == 0 && !gauges.paused && gauges.has_demand
-            })
+            queues.any(|(_, _, stats)| stats.details().has_demand)
         })
     }
 
@@ -139,7 +137,7 @@ impl Host for LinkHost {
         &self,
         authority: &Authority,
         end: End,
-        target_queue: Option<&str>,
+        routing: LocalRouting,
     ) -> Box<dyn Stream> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let origin = ConnectionOrigin {
@@ -148,12 +146,11 @@ impl Host for LinkHost {
             tls: None,
         };
         let (connections, authority) = (self.connections.clone(), authority.clone());
-        let target_queue = target_queue.map(str::to_owned);
         tasks::spawn(async move {
             let principal = connections.access.link_principal(&authority, end).await;
             let link = LinkSession {
                 principal,
-                target_queue,
+                routing: Some(routing),
             };
             amqp091::serve(connections, far, origin, Some(link)).await;
         });

@@ -175,7 +175,7 @@ impl Node {
         };
         let session = Some(LinkSession {
             principal: operator,
-            target_queue: None,
+            routing: None,
         });
         crate::connection::amqp091::serve(self.connections.clone(), stream, origin, session).await;
     }

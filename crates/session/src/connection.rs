@@ -63,6 +63,8 @@ pub(crate) struct SessionCore {
     pub(crate) consumer_cancel_notify: bool,
     /// Whether the client has [`warren_model::message::GET_RECORDS_CAPABILITY`].
     pub(crate) gets_records: bool,
+    /// Whether content frames use [`warren_model::native_framing`].
+    pub(crate) carries_native: bool,
     /// Channels with confirms to flush.
     pub(crate) dirty: Vec<u16>,
     /// Set by a channel that has just been closed.
@@ -132,6 +134,7 @@ impl Session {
             last_consumer: 0,
             consumer_cancel_notify: false,
             gets_records: false,
+            carries_native: false,
             dirty: Vec::new(),
             channel_closed: false,
             last_sequence: 0,
@@ -170,6 +173,12 @@ impl Session {
     /// [`Session::input`].
     pub fn set_certificate_user(&mut self, user: String) {
         self.certificate_user = Some(user);
+    }
+
+    /// Makes deliveries and publishes use [`warren_model::native_framing`]. Native parts are not
+    /// validated, so the client must be a link in this process.
+    pub fn carry_native_parts(&mut self) {
+        self.core.carries_native = true;
     }
 
     /// Returns the state of the connection.

@@ -15,6 +15,7 @@ use crate::basic::short;
 use crate::channel::{Channel, ChannelState};
 use crate::connection::{Session, SessionCore};
 use crate::header_fit::fit_properties;
+use crate::native::write_native_delivery;
 use crate::requests::Continuation;
 use std::collections::{BTreeMap, VecDeque};
 use warren_host::{
@@ -24,7 +25,8 @@ use warren_host::{
 use warren_model::Settlement;
 use warren_model::message::Message;
 use warren_protocol::{
-    BasicCancel, BasicGetOk, CLASS_BASIC, Method, RESOURCE_ERROR, write_content, write_deliver,
+    BasicCancel, BasicDeliver, BasicGetOk, CLASS_BASIC, Method, RESOURCE_ERROR, write_content,
+    write_deliver,
 };
 
 /// Maximum size in bytes of the consumer arguments that are kept for display. It is small because a
@@ -263,18 +265,29 @@ impl ConsumerSession for Session {
         }
         let m = &d.message;
         host.delivered(d.consumer, entry.channel, d.redelivered, m);
-        write_deliver(
-            &mut core.out,
-            entry.channel,
-            core.frame_max,
-            &entry.tag,
-            tag,
-            d.redelivered,
-            m.exchange,
-            m.routing_key,
-            &fit_properties(m.properties, core.frame_max),
-            m.body,
-        );
+        if core.carries_native && !m.native.is_empty() {
+            let method = BasicDeliver {
+                consumer_tag: short(&entry.tag),
+                delivery_tag: tag,
+                redelivered: d.redelivered,
+                exchange: short(m.exchange),
+                routing_key: short(m.routing_key),
+            };
+            write_native_delivery(&mut core.out, (entry.channel, core.frame_max), method, m);
+        } else {
+            write_deliver(
+                &mut core.out,
+                entry.channel,
+                core.frame_max,
+                &entry.tag,
+                tag,
+                d.redelivered,
+                m.exchange,
+                m.routing_key,
+                &fit_properties(m.properties, core.frame_max),
+                m.body,
+            );
+        }
         (entry.progress).record_written(d.consumer, m.record_len(), d.credit_batch, host);
         if frees_permits {
             core.grant_permits(&mut channel.global_prefetch, host);

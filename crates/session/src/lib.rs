@@ -40,6 +40,7 @@ mod consumers;
 mod handshake;
 mod header_fit;
 mod input;
+mod native;
 mod publish;
 mod replies;
 mod reply_to;

@@ -204,7 +204,11 @@ impl Channel {
                 header.class
             )));
         }
-        check_size(header.body_size, core.message_max)?;
+        let native_len = core.unframe(header.properties).1 as u64;
+        check_size(
+            header.body_size.saturating_sub(native_len),
+            core.message_max,
+        )?;
         if header.body_size == 0 {
             return self
                 .finish_content(core, header.properties, Vec::new(), host)
@@ -309,6 +313,13 @@ impl Channel {
         message: &CompletePublish<'_>,
         host: &mut impl Host,
     ) -> Result<FrameOutcome, ProtocolError> {
+        let (properties, native_len) = core.unframe(message.properties);
+        let (body, native) = (message.body).split_at(message.body.len().saturating_sub(native_len));
+        let message = &CompletePublish {
+            properties,
+            body,
+            ..*message
+        };
         check_properties(message.properties, &core.user, || host.may_impersonate())?;
         let addressed = with_reply_address(message.properties, self.reply_address())?;
         let sequence = self.confirms.as_ref().map(|c| c.next());
@@ -320,7 +331,7 @@ impl Channel {
             properties: addressed.as_deref().unwrap_or(message.properties),
             body: message.body,
             was_buffered: message.was_buffered,
-            native: Native::NONE,
+            native: Native::from_bytes(native),
         };
         if let Some(transaction) = &mut self.transaction {
             let staged = transaction.stage(core, message, &publish, host);

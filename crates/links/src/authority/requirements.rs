@@ -41,7 +41,8 @@ pub enum Permission {
     KeepRoute,
     /// Let a node log in under this name. The node's connections to its own host are loopback
     /// connections, so they would open the accounts that are restricted to those.
-    LogInAs(String),
+    /// `None` is the user of anonymous logins.
+    LogInAs(Option<String>),
 }
 
 impl Parameter {
@@ -143,8 +144,14 @@ impl Requirements {
             if uri.address.is_none() {
                 self.add(Some(key), vhost, &[Permission::Connect]);
                 self.add(Some(key), vhost, permissions);
+            } else if uri.is_anonymous() {
+                self.add(Some(key), vhost, &[Permission::LogInAs(None)]);
             } else if uri.may_send_password() {
-                self.add(Some(key), vhost, &[Permission::LogInAs(uri.user.clone())]);
+                self.add(
+                    Some(key),
+                    vhost,
+                    &[Permission::LogInAs(Some(uri.user.clone()))],
+                );
             }
         }
     }

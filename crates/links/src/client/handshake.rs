@@ -1,7 +1,8 @@
 //! Opens a connection: dials, logs in, tunes, and opens the virtual host and a channel.
 
-use super::{Connection, Peer, READ_MIN, short};
+use super::{Connection, Peer, READ_MIN, SILENT_TICKS_MAX, Usage, amqp10, short};
 use crate::authority::Authority;
+use crate::definition::amqp10::Protocol;
 use crate::definition::uri::Uri;
 use crate::host::{Host, Stream};
 use crate::status::{End, Failure};
@@ -16,6 +17,10 @@ use warren_protocol::{ConnectionTuneOk, FRAME_MIN_SIZE, Method, Table, Value};
 
 /// How long the TLS and AMQP handshakes may take together.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A broker cannot make a link send heartbeats more often than this.
+const HEARTBEAT_PERIOD_MIN_MS: u32 = 100;
+/// The room for the native part in a delivery from this node. A stream entry's can fill a frame.
+const NATIVE_BYTES_MAX: u64 = 2 << 20;
 const CAPABILITIES: [&str; 5] = [
     "authentication_failure_close",
     "basic.nack",
@@ -95,20 +100,26 @@ impl Connection {
             _reservation: None,
             input: BytesMut::new(),
             decoder: Decoder::bounded(message_max),
+            amqp10: None,
+            is_local: false,
+            message_max,
             read_size: READ_MIN,
             output: Vec::new(),
             written: 0,
             unsent_body: bytes::Bytes::new(),
+            unsent_native: bytes::Bytes::new(),
             frame_max: FRAME_MIN_SIZE,
             channel_max: u16::MAX,
             heartbeat: None,
             silent_ticks: 0,
+            silent_ticks_max: SILENT_TICKS_MAX,
             is_open: true,
             consumer_tag: None,
             consumed_queue: String::new(),
             is_throttled: false,
             is_blocked: false,
             peer: Peer::default(),
+            usage: Usage::default(),
         }
     }
 
@@ -118,6 +129,13 @@ impl Connection {
             ("version", env!("CARGO_PKG_VERSION")),
             ("connection_name", name),
         ];
+        if uri.address.is_none() {
+            self.is_local = true;
+            self.decoder
+                .set_message_max(self.message_max.saturating_add(NATIVE_BYTES_MAX));
+        } else if uri.protocol != Protocol::Amqp091 {
+            return self.handshake_amqp10(uri, name, &properties).await;
+        }
         let mut handshake = Handshake::new(login(uri, vhost, &properties));
         while let Some((bytes, reply)) = handshake.step() {
             self.output.extend_from_slice(&bytes);
@@ -135,23 +153,57 @@ impl Connection {
         Ok(())
     }
 
+    async fn handshake_amqp10(
+        &mut self,
+        uri: &Uri,
+        name: &str,
+        properties: &[(&str, &str)],
+    ) -> Result<(), Failure> {
+        let adapter = amqp10::Adapter::new(self.end, uri, name, properties, self.message_max);
+        self.amqp10 = Some(adapter.into());
+        self.call(CHANNEL, Method::ChannelOpen).await?;
+        if let Some(adapter) = &self.amqp10 {
+            self.peer = adapter.peer();
+            self.apply_idle_timeouts(
+                amqp10::idle_timeout_ms(uri),
+                adapter.client().broker().idle_timeout_ms,
+            );
+        }
+        Ok(())
+    }
+
+    /// In AMQP 1.0, each side has its own timeout, where 0 is none.
+    fn apply_idle_timeouts(&mut self, own_ms: u32, broker_ms: u32) {
+        if let Some(shortest_ms) = [own_ms, broker_ms].into_iter().filter(|ms| *ms > 0).min() {
+            let period_ms = (shortest_ms / 2).max(HEARTBEAT_PERIOD_MIN_MS);
+            self.silent_ticks_max = match own_ms {
+                0 => u32::MAX,
+                _ => 2 * own_ms.div_ceil(period_ms),
+            };
+            self.start_heartbeats(Duration::from_millis(period_ms.into()));
+        }
+    }
+
     fn apply_tuning(&mut self, tuning: ConnectionTuneOk) {
         self.frame_max = tuning.frame_max;
         if tuning.channel_max > 0 {
             self.channel_max = tuning.channel_max;
         }
-        self.heartbeat = (tuning.heartbeat > 0).then(|| {
-            let period = Duration::from_secs(tuning.heartbeat.into()) / 2;
-            let mut timer = interval_at(Instant::now() + period, period);
-            timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            timer
-        });
+        if tuning.heartbeat > 0 {
+            self.start_heartbeats(Duration::from_secs(tuning.heartbeat.into()) / 2);
+        }
+    }
+
+    fn start_heartbeats(&mut self, period: Duration) {
+        let mut timer = interval_at(Instant::now() + period, period);
+        timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        self.heartbeat = Some(timer);
     }
 }
 
 fn dial(host: &dyn Host, authority: &Authority, end: End, uri: &Uri) -> Dialing {
     let Some(address) = &uri.address else {
-        let stream = host.connect_locally(authority, end, uri.target_queue.as_deref());
+        let stream = host.connect_locally(authority, end, uri.routing.clone());
         return Box::pin(ready(Ok((stream, None))));
     };
     // Checked on every attempt, because the nodes' settings may differ or may have changed.

@@ -1,19 +1,23 @@
 //! An AMQP client connection for one end of a link. `warren_client` has the handshake and the
-//! decoder, and this module adds the socket, heartbeats and timeouts.
+//! decoder, and this module adds the socket, heartbeats and timeouts. [`amqp10`] translates for a
+//! broker that is reached over AMQP 1.0.
 //!
 //! The owner drives it: it queues methods with [`Connection::send`], waits in
 //! [`Connection::poll_io`], and then takes all events with [`Connection::next_event`]. One task can
 //! thus serve both ends. [`Connection::call`] does all three for a request with a reply.
 
+pub(crate) mod amqp10;
 mod handshake;
 mod multiplexer;
 mod pool;
 #[cfg(test)]
 mod pool_tests;
 mod topology;
+mod usage;
 
 pub use pool::ConnectionPool;
 pub(crate) use topology::{passive_queue, short, table};
+pub(crate) use usage::Usage;
 
 use crate::definition::uri::FRAME_MAX;
 use crate::host::Stream;
@@ -26,7 +30,11 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::time::{Interval, timeout};
-use warren_client::{CHANNEL, CloseScope, Closed, Decoder, Event, Message, Termination, Violation};
+use warren_amqp10::EMPTY_FRAME;
+use warren_client::{
+    CHANNEL, CloseScope, Closed, Decoder, Delivery, Event, Message, Termination, Violation,
+};
+use warren_model::native_framing;
 use warren_protocol::{
     BasicCancel, BasicNack, BasicPublish, CLASS_BASIC, ConnectionClose, Method, ShortStr,
     write_body, write_content_header, write_heartbeat,
@@ -64,17 +72,26 @@ pub(crate) struct Connection {
     _reservation: Option<Box<dyn Send>>,
     input: BytesMut,
     decoder: Decoder,
+    /// Replaces the decoder and the encoding of methods, if the broker speaks AMQP 1.0.
+    amqp10: Option<Box<amqp10::Adapter>>,
+    /// Whether the broker is this node, so that content frames use [`native_framing`].
+    is_local: bool,
+    /// The size of the largest body that the link accepts.
+    message_max: u64,
     read_size: usize,
     output: Vec<u8>,
     /// How much of `output` has been written.
     written: usize,
     /// The part of the last published body that is not in `output` yet.
     unsent_body: Bytes,
+    /// The native part that follows that body.
+    unsent_native: Bytes,
     frame_max: u32,
     /// The highest channel number. Methods for a higher one go to this channel.
     channel_max: u16,
     heartbeat: Option<Interval>,
     silent_ticks: u32,
+    silent_ticks_max: u32,
     /// False once the socket has failed or the broker has closed the connection.
     is_open: bool,
     /// The tag of the latest consumer that has been requested.
@@ -86,6 +103,7 @@ pub(crate) struct Connection {
     /// Whether the broker has sent `connection.blocked`.
     pub(crate) is_blocked: bool,
     pub(crate) peer: Peer,
+    pub(crate) usage: Usage,
 }
 
 impl Connection {
@@ -98,6 +116,11 @@ impl Connection {
         if let Method::BasicConsume(consume) = &method {
             self.consumer_tag = Some(consume.consumer_tag.as_bytes().to_vec());
             self.consumed_queue = String::from_utf8_lossy(consume.queue.as_bytes()).into_owned();
+            self.usage.record_consume();
+        }
+        if let Some(adapter) = &mut self.amqp10 {
+            adapter.send(&method);
+            return adapter.flush(&mut self.output);
         }
         // No method may interrupt a message's content.
         self.buffer_body(usize::MAX);
@@ -107,12 +130,47 @@ impl Connection {
     /// Cancels the latest consumer, even if the broker has yet to confirm it, and requeues its
     /// deliveries. Returns false if none has been requested.
     pub(crate) fn abandon_consumer(&mut self) -> bool {
-        let tag = self.consumer_tag.take();
-        tag.map(|tag| return_deliveries(CHANNEL, &tag, &mut self.output))
-            .is_some()
+        let Some(tag) = self.consumer_tag.take() else {
+            return false;
+        };
+        for method in return_deliveries(&tag) {
+            self.send(CHANNEL, method);
+        }
+        true
+    }
+
+    pub(crate) fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    pub(crate) fn is_local(&self) -> bool {
+        self.is_local
+    }
+
+    pub(crate) fn is_amqp10(&self) -> bool {
+        self.amqp10.is_some()
+    }
+
+    /// Returns whether the broker has reported the queue's counts and type. AMQP 1.0 has no
+    /// standard request for them.
+    pub(crate) fn describes_queues(&self) -> bool {
+        self.amqp10
+            .as_ref()
+            .is_none_or(|adapter| adapter.is_stream.is_some())
+    }
+
+    /// Returns whether the broker's flow control allows a publish.
+    pub(crate) fn can_publish(&self) -> bool {
+        self.amqp10
+            .as_ref()
+            .map_or(!self.is_blocked, |adapter| adapter.can_publish())
     }
 
     pub(crate) fn publish(&mut self, message: &Message, mandatory: bool) {
+        if let Some(adapter) = &mut self.amqp10 {
+            adapter.publish(message);
+            return adapter.flush(&mut self.output);
+        }
         let name = |bytes| ShortStr::new(bytes).unwrap_or_default();
         let publish = BasicPublish {
             exchange: name(&message.exchange[..]),
@@ -121,17 +179,14 @@ impl Connection {
             immediate: false,
         };
         self.send(CHANNEL, publish);
-        let Message {
-            properties, body, ..
-        } = message;
-        write_content_header(
-            &mut self.output,
-            CHANNEL,
-            CLASS_BASIC,
-            properties,
-            body.len(),
-        );
-        self.unsent_body = body.clone();
+        let mut properties = message.properties[..].into();
+        if self.is_local {
+            properties = native_framing::frame(&message.properties, message.native.len());
+            self.unsent_native = message.native.clone();
+        }
+        self.unsent_body = message.body.clone();
+        let size = self.unsent_body.len() + self.unsent_native.len();
+        write_content_header(&mut self.output, CHANNEL, CLASS_BASIC, &properties, size);
         self.buffer_body(BODY_PART_BYTES);
     }
 
@@ -139,21 +194,57 @@ impl Connection {
     fn buffer_body(&mut self, bytes: usize) {
         let part = self.unsent_body.split_to(bytes.min(self.unsent_body.len()));
         write_body(&mut self.output, CHANNEL, self.frame_max, &part);
+        if self.unsent_body.is_empty() {
+            let native = std::mem::take(&mut self.unsent_native);
+            write_body(&mut self.output, CHANNEL, self.frame_max, &native);
+        }
     }
 
     /// Returns the size of the output, which is 0 once everything is written and flushed.
     pub(crate) fn output_len(&self) -> usize {
-        self.output.len() + self.unsent_body.len()
+        let unsent = self
+            .amqp10
+            .as_ref()
+            .map_or(0, |adapter| adapter.client().unsent_bytes());
+        self.output.len() + self.unsent_body.len() + unsent
     }
 
-    /// Returns the announced size of the delivery that is being received, or 0.
+    /// Returns the size of the delivery that is being received, or 0. AMQP 1.0 announces no size, so
+    /// it grows as the frames arrive.
     pub(crate) fn incomplete_size(&self) -> usize {
-        usize::try_from(self.decoder.incomplete_delivery_size()).unwrap_or(usize::MAX)
+        match &self.amqp10 {
+            Some(adapter) => adapter.client().incomplete_bytes(),
+            None => usize::try_from(self.decoder.incomplete_delivery_size()).unwrap_or(usize::MAX),
+        }
     }
 
-    /// Returns the message that is being received, without its body.
-    pub(crate) fn incomplete_message(&self) -> Option<&Message> {
-        Some(&self.decoder.incomplete_delivery()?.message)
+    /// Returns the size that [`Self::incomplete_size`] can reach.
+    pub(crate) fn incomplete_size_max(&self) -> usize {
+        match self.incomplete_size() {
+            1.. if self.is_amqp10() => usize::try_from(self.message_max).unwrap_or(usize::MAX),
+            size => size,
+        }
+    }
+
+    /// Returns the properties of the message that is being received, if they are known.
+    pub(crate) fn incomplete_properties(&self) -> Option<&[u8]> {
+        let framed = &self.decoder.incomplete_delivery()?.message.properties;
+        (!framed.is_empty()).then(|| native_framing::unframe(framed).0)
+    }
+
+    /// Explains the latest [`Event::Oversized`].
+    pub(crate) fn reason_for_skip(&self, size: u64) -> String {
+        match self
+            .amqp10
+            .as_ref()
+            .and_then(|adapter| adapter.decode_error)
+        {
+            Some(error) => format!("a message is invalid: {error}"),
+            None => format!(
+                "a message has {size} bytes, and this node's limits.message_bytes_max is {}",
+                self.message_max
+            ),
+        }
     }
 
     /// Discards the body that is being received.
@@ -163,6 +254,9 @@ impl Connection {
 
     /// Keeps no more bodies in memory, because the connection is about to be closed.
     pub(crate) fn skip_bodies(&mut self) {
+        if let Some(adapter) = &mut self.amqp10 {
+            adapter.skip_bodies();
+        }
         self.decoder.skip_bodies();
     }
 
@@ -216,6 +310,42 @@ impl Connection {
     /// Returns the next event that has been read. The broker's closing of a channel or of the
     /// connection is a failure with a reply code.
     pub(crate) fn next_event(&mut self) -> Result<Option<Event>, Failure> {
+        let event = match &mut self.amqp10 {
+            Some(adapter) => {
+                let event = adapter.next_event(&mut self.input);
+                adapter.flush(&mut self.output);
+                self.is_open &= !adapter.has_ended;
+                self.is_blocked = adapter.is_blocked();
+                event?
+            }
+            None => self.decode_event()?,
+        };
+        if let Some(Event::Delivered(delivery)) = event {
+            return Ok(Some(self.complete_delivery(delivery)));
+        }
+        Ok(event)
+    }
+
+    /// Separates a delivery's native part, and applies the size limit to the body alone.
+    fn complete_delivery(&mut self, mut delivery: Delivery) -> Event {
+        self.usage.record_delivery();
+        let message = &mut delivery.message;
+        if self.is_local
+            && let (properties, native_len @ 1..) = native_framing::unframe(&message.properties)
+        {
+            message.properties = message.properties.slice_ref(properties);
+            message.native = message
+                .body
+                .split_off(message.body.len().saturating_sub(native_len));
+        }
+        let (tag, size, limit) = (delivery.tag, message.body.len() as u64, self.message_max);
+        match size > limit {
+            true => Event::Oversized { tag, size, limit },
+            false => Event::Delivered(delivery),
+        }
+    }
+
+    fn decode_event(&mut self) -> Result<Option<Event>, Failure> {
         loop {
             let violation = match self.decoder.next_event(&mut self.input, FRAME_MAX) {
                 Ok(Some(Event::Blocked(is_blocked))) => {
@@ -255,6 +385,13 @@ impl Connection {
         cx: &mut Context<'_>,
         may_read: bool,
     ) -> Poll<Result<(), Failure>> {
+        if self
+            .amqp10
+            .as_ref()
+            .is_some_and(|adapter| adapter.has_events())
+        {
+            return Poll::Ready(Ok(()));
+        }
         self.poll_socket(cx, may_read).map_err(|error| {
             self.is_open = false;
             self.output.clear();
@@ -269,7 +406,10 @@ impl Connection {
         {
             self.silent_ticks += u32::from(may_read);
             if self.output.is_empty() {
-                write_heartbeat(&mut self.output);
+                match self.amqp10 {
+                    Some(_) => self.output.extend(EMPTY_FRAME),
+                    None => write_heartbeat(&mut self.output),
+                }
             }
         }
         let written = self.poll_write(cx);
@@ -277,7 +417,7 @@ impl Connection {
         if may_read && self.poll_read(cx)?.is_ready() {
             return Poll::Ready(Ok(()));
         }
-        if self.silent_ticks > SILENT_TICKS_MAX {
+        if self.silent_ticks > self.silent_ticks_max {
             return Poll::Ready(Err(io::Error::other("missed heartbeats")));
         }
         written
@@ -357,9 +497,9 @@ impl Connection {
     }
 }
 
-/// Cancels a channel's consumer and requeues its deliveries. Unlike a close, that is no failed
-/// delivery in Warren or RabbitMQ 4.3.
-fn return_deliveries(channel: u16, consumer_tag: &[u8], out: &mut Vec<u8>) {
+/// Returns the methods that cancel a consumer and requeue its deliveries. Unlike a close, that is no
+/// failed delivery in Warren or RabbitMQ 4.3.
+fn return_deliveries(consumer_tag: &[u8]) -> [Method<'_>; 2] {
     let cancel = BasicCancel {
         consumer_tag: ShortStr::new(consumer_tag).unwrap_or_default(),
         no_wait: false,
@@ -369,6 +509,5 @@ fn return_deliveries(channel: u16, consumer_tag: &[u8], out: &mut Vec<u8>) {
         multiple: true,
         requeue: true,
     };
-    Method::from(cancel).write(channel, out);
-    Method::from(all).write(channel, out);
+    [cancel.into(), all.into()]
 }

@@ -182,7 +182,9 @@ impl Multiplexer {
         if slot.state == ChannelState::Open
             && let Some(tag) = slot.consumer_tag.take()
         {
-            return_deliveries(number, &tag, &mut self.output);
+            for method in return_deliveries(&tag) {
+                method.write(number, &mut self.output);
+            }
         }
         self.leave(number, Membership::Evicted(reason.to_owned()));
         owner

@@ -47,7 +47,7 @@ impl Connection {
         declare: QueueDeclare<'_>,
     ) -> Result<(String, QueueCounts), Failure> {
         let reply = self.call(CHANNEL, declare).await?;
-        match (Method::decode(&reply), QueueCounts::from_reply(&reply)) {
+        match (Method::decode(&reply), self.read_counts(&reply)) {
             (Ok(Method::QueueDeclareOk(ok)), Some(counts)) => Ok((ok.queue.to_string(), counts)),
             _ => Err(self.failure("expected queue.declare-ok")),
         }
@@ -73,7 +73,15 @@ impl Connection {
         queue: ShortStr<'_>,
     ) -> Result<Option<QueueCounts>, Failure> {
         let reply = self.try_call(passive_queue(queue), NOT_FOUND).await?;
-        Ok(reply.and_then(|reply| QueueCounts::from_reply(&reply)))
+        Ok(reply.and_then(|reply| self.read_counts(&reply)))
+    }
+
+    fn read_counts(&mut self, reply: &[u8]) -> Option<QueueCounts> {
+        let counts = QueueCounts::from_reply(reply)?;
+        if self.describes_queues() {
+            self.usage.record_counts(counts);
+        }
+        Some(counts)
     }
 
     pub(crate) async fn has_exchange(&mut self, name: &str) -> Result<bool, Failure> {

@@ -59,8 +59,8 @@ pub(crate) enum Problem {
     CountWithoutAcks,
     #[error("requires dest-queue, and a dest-uri without a host")]
     NoLocalQueue,
-    #[error("amqp10 is not supported")]
-    Amqp10,
+    #[error("is required because {0} is amqp10")]
+    NoAddress(&'static str),
     #[error("cannot be overridden in a set")]
     FixedInSet,
     #[error("not a valid URI: {0}")]
@@ -96,7 +96,7 @@ pub(crate) enum UriError {
     #[error("shared_connection must have 1 to 255 bytes")]
     SharedConnectionName,
     #[error(
-        "the query may contain only heartbeat, connection_timeout, channel_max, frame_max, auth_mechanism, shared_connection, cacertfile, certfile, keyfile, password, verify, depth, server_name_indication, customize_hostname_check and fail_if_no_peer_cert"
+        "the query may contain only heartbeat, connection_timeout, channel_max, frame_max, auth_mechanism, shared_connection, hostname, sasl, container_id, idle_time_out, max_frame_size, cacertfile, certfile, keyfile, password, verify, depth, server_name_indication, customize_hostname_check and fail_if_no_peer_cert"
     )]
     UnknownOption,
 }

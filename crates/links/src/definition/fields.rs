@@ -1,5 +1,6 @@
 //! Reads typed values from a JSON object, and refuses the keys that nobody has read.
 
+use super::amqp10::Protocol;
 use super::error::{DefinitionError, Problem};
 use super::uri::{Uri, Uris};
 use serde_json::{Map, Value};
@@ -37,7 +38,7 @@ impl<'a> Fields<'a> {
         Some(self.0.remove(index).1)
     }
 
-    fn convert<T>(
+    pub(super) fn convert<T>(
         &mut self,
         key: &str,
         expected: impl Display,
@@ -115,7 +116,7 @@ impl<'a> Fields<'a> {
     }
 
     /// Reads a required URI or list of URIs.
-    pub(super) fn uris(&mut self, key: &str) -> Result<Uris, DefinitionError> {
+    pub(super) fn uris(&mut self, key: &str, protocol: &Protocol) -> Result<Uris, DefinitionError> {
         let invalid = |problem| DefinitionError::of_key(key, problem);
         let value = self.take(key).ok_or_else(|| invalid(Problem::Missing))?;
         let values = value
@@ -125,7 +126,9 @@ impl<'a> Fields<'a> {
             let text = value
                 .as_str()
                 .ok_or_else(|| invalid(Problem::Expected("a URI or a list of URIs".into())))?;
-            Uri::parse(text).map_err(|cause| invalid(Problem::Uri(cause)))
+            Uri::parse(text)
+                .and_then(|uri| uri.with_protocol(protocol))
+                .map_err(|cause| invalid(Problem::Uri(cause)))
         };
         Uris::new(values.iter().map(parse).collect::<Result<_, _>>()?)
             .ok_or_else(|| invalid(Problem::EmptyList))

@@ -1,13 +1,26 @@
-//! Finds the forms in a parameter that nodes below feature level 9 cannot parse. Such a node would
+//! Finds the forms in a parameter that nodes of earlier releases cannot parse. Such a node would
 //! not run the link, although it may own it.
 //!
 //! It reads the raw value, because the parsed one has lost the spelling.
 
 use serde_json::Value;
+use warren_model::FeatureLevel;
+
+/// Names a part of a valid shovel, upstream or set that needs a higher feature level than `level`.
+#[must_use]
+pub fn unsupported_form(value: &Value, level: FeatureLevel) -> Option<&'static str> {
+    let has_protocol = !value["protocol"].is_null()
+        || ["src-protocol", "dest-protocol"]
+            .iter()
+            .any(|key| value[key] == "amqp10");
+    if has_protocol && level < FeatureLevel::AMQP_1_0_LINKS {
+        return Some("the choice of protocol");
+    }
+    newer_form(value).filter(|_| level < FeatureLevel::LINK_PROGRESS)
+}
 
 /// Names a key or spelling in a valid shovel, upstream or set that needs feature level 9.
-#[must_use]
-pub fn newer_form(value: &Value) -> Option<&'static str> {
+fn newer_form(value: &Value) -> Option<&'static str> {
     match value.as_array() {
         Some(members) => members.iter().find_map(newer_form),
         None => (value.as_object()?.iter()).find_map(|(key, value)| of_field(key, value)),
@@ -70,6 +83,15 @@ fn of_option(key: &str, value: &str, is_tls: bool) -> Option<&'static str> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn amqp10_needs_its_feature_level() {
+        for key in ["protocol", "src-protocol", "dest-protocol"] {
+            let value = json!({key: "amqp10"});
+            assert!(unsupported_form(&value, FeatureLevel::LINK_PROGRESS).is_some());
+            assert_eq!(unsupported_form(&value, FeatureLevel::AMQP_1_0_LINKS), None);
+        }
+    }
 
     #[test]
     fn forms_that_older_nodes_parse_pass() {

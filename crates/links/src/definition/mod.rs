@@ -1,10 +1,12 @@
 //! Parses the parameters that define links. The HTTP API validates new values with this code, and
 //! each node parses the stored values with it.
 
+pub(crate) mod amqp10;
 mod error;
 mod fields;
 pub(crate) mod level;
 pub(crate) mod overrides;
+pub(crate) mod section_overrides;
 pub(crate) mod shovel;
 #[cfg(test)]
 mod tests;
@@ -54,7 +56,7 @@ impl Parameter {
     /// another.
     pub fn is_local(&self) -> bool {
         let mut lists = self.uri_lists().into_iter();
-        lists.all(|(_, uris)| uris.iter().all(|uri| uri.address.is_none()))
+        lists.all(|(_, uris)| uris.are_local())
     }
 
     /// Returns each list of URIs with its key.

@@ -1,10 +1,13 @@
 //! The definition of a shovel.
 
+use super::amqp10::{Protocol, Terminus};
 use super::error::Problem;
 use super::fields::Fields;
 use super::overrides::PropertyOverrides;
+use super::section_overrides::SectionOverrides;
 use super::uri::Uris;
 use super::{AckMode, DefinitionError, TransferOptions};
+use crate::host::LocalRouting;
 use serde_json::Value;
 use std::time::Duration;
 
@@ -17,6 +20,8 @@ const ALIASES: [(&str, &str); 5] = [
     ("publish-properties", "dest-publish-properties"),
 ];
 const KEEP_ROUTE_KEY: &str = "dest-keep-route";
+/// Enough for an exchange and a routing key whose bytes are all percent-encoded.
+const ADDRESS_BYTES_MAX: usize = 2048;
 /// Shorter lifetimes are raised to this, as in RabbitMQ.
 const LIFETIME_MIN_S: u32 = 60;
 
@@ -38,6 +43,7 @@ pub struct Shovel {
     /// How long the shovel runs before it deletes itself.
     pub(crate) lifetime: Option<Duration>,
     pub(crate) overrides: Option<PropertyOverrides>,
+    pub(crate) section_overrides: Option<SectionOverrides>,
     pub(crate) adds_forward_header: bool,
     pub(crate) adds_timestamp_header: bool,
     /// Whether messages enter the destination queue with their own exchange and routing key.
@@ -97,24 +103,23 @@ impl Shovel {
         for (old, new) in ALIASES {
             fields.alias(old, new);
         }
-        for key in ["src-protocol", "dest-protocol"] {
-            fields.one_of(key, &["amqp091", "local"]).map_err(|error| {
-                match value[key].as_str() {
-                    Some("amqp10") => DefinitionError::of_key(key, Problem::Amqp10),
-                    Some(_) | None => error,
-                }
-            })?;
-        }
+        let source_uris = parse_uris(&mut fields, ["src-uri", "src-protocol", "src-address"])?;
+        let destination_uris =
+            parse_uris(&mut fields, ["dest-uri", "dest-protocol", "dest-address"])?;
         let overrides = fields
             .take("dest-publish-properties")
             .map(PropertyOverrides::parse);
         let overrides = overrides.transpose();
         let lifetime_s = fields.integer("src-delete-after-duration", 0..=u32::MAX)?;
         let mut shovel = Self {
-            source_uris: fields.uris("src-uri")?,
-            destination_uris: fields.uris("dest-uri")?,
-            source: parse_source(&mut fields)?,
-            destination: parse_destination(&mut fields)?,
+            source: parse_source(&mut fields, source_uris.protocol())?,
+            destination: parse_destination(&mut fields, destination_uris.protocol())?,
+            section_overrides: match destination_uris.protocol() {
+                Protocol::Amqp091 => None,
+                Protocol::Amqp10(_) => SectionOverrides::parse(&mut fields)?,
+            },
+            source_uris,
+            destination_uris,
             transfer: TransferOptions::parse(&mut fields, "src-prefetch-count")?,
             consumer_tag: fields.name("src-consumer-name")?.unwrap_or_default(),
             consumer_arguments: fields.table("src-consumer-args")?,
@@ -133,8 +138,13 @@ impl Shovel {
             keeps_route: fields.flag(KEEP_ROUTE_KEY)?,
         };
         fields.finish()?;
-        if shovel.keeps_route {
-            shovel.destination_uris = shovel.uris_of_target_queue()?;
+        let routing = shovel.local_routing()?;
+        shovel.destination_uris = shovel.destination_uris.with_routing(&routing);
+        // AMQP 1.0 has no standard request for the length of a queue.
+        if shovel.limit == Limit::QueueLength && *shovel.source_uris.protocol() != Protocol::Amqp091
+        {
+            let problem = Problem::Expected("never or a number if src-protocol is amqp10".into());
+            return Err(DefinitionError::of_key("src-delete-after", problem));
         }
         // The shovel's exclusive queue would stay until the last link has left the connection.
         if matches!(shovel.source, Source::Exchange { .. })
@@ -159,14 +169,18 @@ impl Shovel {
         Ok(shovel)
     }
 
-    fn uris_of_target_queue(&self) -> Result<Uris, DefinitionError> {
-        let uris = match &self.destination {
-            Destination::Queue { name, .. } => {
-                self.destination_uris.clone().with_target_queue(name)
+    fn local_routing(&self) -> Result<LocalRouting, DefinitionError> {
+        match (&self.destination, self.keeps_route) {
+            (Destination::Exchange { .. }, false) => Ok(LocalRouting::AllKeys),
+            (Destination::Queue { .. }, false) => Ok(LocalRouting::KeyOnly),
+            (Destination::Queue { name, .. }, true) if self.destination_uris.are_local() => {
+                Ok(LocalRouting::Into(name.clone()))
             }
-            Destination::Exchange { .. } => None,
-        };
-        uris.ok_or_else(|| DefinitionError::of_key(KEEP_ROUTE_KEY, Problem::NoLocalQueue))
+            (_, true) => Err(DefinitionError::of_key(
+                KEEP_ROUTE_KEY,
+                Problem::NoLocalQueue,
+            )),
+        }
     }
 
     /// Returns whether the shovel deletes itself after a number of messages.
@@ -179,9 +193,13 @@ impl Shovel {
         self.overrides
             .as_ref()
             .is_some_and(PropertyOverrides::sets_user_id)
+            || self
+                .section_overrides
+                .as_ref()
+                .is_some_and(SectionOverrides::sets_user_id)
     }
 
-    /// Returns the keys that name the queues, exchanges and routing keys, with their values.
+    /// Returns the keys that name the queues, exchanges, routing keys and addresses, with their values.
     pub fn endpoints(&self) -> Vec<(&'static str, &str)> {
         let source = match &self.source {
             Source::Queue { name, .. } => vec![("src-queue", Some(name))],
@@ -202,14 +220,59 @@ impl Shovel {
             }
         };
         let all = source.into_iter().chain(destination);
+        let addresses = [
+            ("src-address", &self.source_uris),
+            ("dest-address", &self.destination_uris),
+        ];
+        let addresses = addresses
+            .into_iter()
+            .filter_map(|(key, uris)| Some((key, uris.protocol().address()?)));
         all.filter_map(|(key, value)| Some((key, value?.as_str())))
+            .chain(addresses)
             .collect()
     }
 }
 
-fn parse_source(fields: &mut Fields<'_>) -> Result<Source, DefinitionError> {
+/// Parses the URIs of one end, with their protocol and address.
+fn parse_uris(
+    fields: &mut Fields<'_>,
+    [uri_key, protocol_key, address_key]: [&'static str; 3],
+) -> Result<Uris, DefinitionError> {
+    if fields.one_of(protocol_key, &["amqp091", "amqp10", "local"])? != Some("amqp10") {
+        return fields.uris(uri_key, &Protocol::Amqp091);
+    }
+    let invalid = |problem| DefinitionError::of_key(address_key, problem);
+    let expected = format!("a string of 1 to {ADDRESS_BYTES_MAX} bytes");
+    let address = fields.convert(address_key, expected, |value| {
+        value
+            .as_str()
+            .filter(|text| (1..=ADDRESS_BYTES_MAX).contains(&text.len()))
+    })?;
+    let address = address.ok_or_else(|| invalid(Problem::NoAddress(protocol_key)))?;
+    let uris = fields.uris(uri_key, &Protocol::Amqp10(Some(address.to_owned())))?;
+    // In the older format, the routing key can depend on each message's subject.
+    let needs_broker =
+        Terminus::of(address) == Terminus::Opaque || address.starts_with("/exchange/");
+    if needs_broker && uris.iter().any(|uri| uri.address.is_none()) {
+        let expected = "/queues/QUEUE or /exchanges/EXCHANGE/KEY if a URI has no host";
+        return Err(invalid(Problem::Expected(expected.into())));
+    }
+    Ok(uris)
+}
+
+fn parse_source(fields: &mut Fields<'_>, protocol: &Protocol) -> Result<Source, DefinitionError> {
     let arguments = fields.table("src-queue-args")?;
     let declare = (!fields.flag("src-predeclared")?).then_some(arguments);
+    if let Some(address) = protocol.address() {
+        return Ok(match Terminus::of(address) {
+            Terminus::Queue(name) | Terminus::LegacyQueue(name) => Source::Queue { name, declare },
+            Terminus::Exchange { name, key } => Source::Exchange { name, key },
+            Terminus::Opaque => Source::Queue {
+                name: address.to_owned(),
+                declare,
+            },
+        });
+    }
     let key = fields.name("src-exchange-key")?.unwrap_or_default();
     match (fields.queue("src-queue")?, fields.name("src-exchange")?) {
         (Some(name), None) => Ok(Source::Queue { name, declare }),
@@ -222,9 +285,27 @@ fn parse_source(fields: &mut Fields<'_>) -> Result<Source, DefinitionError> {
     }
 }
 
-fn parse_destination(fields: &mut Fields<'_>) -> Result<Destination, DefinitionError> {
+fn parse_destination(
+    fields: &mut Fields<'_>,
+    protocol: &Protocol,
+) -> Result<Destination, DefinitionError> {
     let arguments = fields.table("dest-queue-args")?;
     let declare = (!fields.flag("dest-predeclared")?).then_some(arguments);
+    if let Some(address) = protocol.address() {
+        return Ok(match Terminus::of(address) {
+            Terminus::Queue(name) | Terminus::LegacyQueue(name) => {
+                Destination::Queue { name, declare }
+            }
+            Terminus::Exchange { name, key } => Destination::Exchange {
+                name: Some(name),
+                key: Some(key),
+            },
+            Terminus::Opaque => Destination::Queue {
+                name: address.to_owned(),
+                declare,
+            },
+        });
+    }
     let key = fields.name("dest-exchange-key")?;
     match (fields.queue("dest-queue")?, fields.name("dest-exchange")?) {
         (Some(name), None) => Ok(Destination::Queue { name, declare }),

@@ -128,3 +128,60 @@ fn set_members_are_validated_like_upstreams() {
         assert!(check(member.clone()).is_err(), "{member}");
     }
 }
+
+fn amqp10_shovel(keys: &serde_json::Value) -> Result<Shovel, DefinitionError> {
+    let mut value = json!({
+        "src-protocol": "amqp10", "src-uri": "amqp://h", "src-address": "/queues/a%2Fb",
+        "dest-protocol": "amqp10", "dest-uri": "amqp://u:p@h?hostname=vhost:v", "dest-address": "/topic/k",
+    });
+    value
+        .as_object_mut()
+        .unwrap()
+        .extend(keys.as_object().unwrap().clone());
+    Shovel::parse(&value)
+}
+
+#[test]
+fn amqp10_addresses_and_logins_follow_rabbitmq() {
+    let parsed = amqp10_shovel(&json!({"dest-properties": []})).unwrap();
+    assert_eq!(
+        parsed.endpoints()[..3],
+        [
+            ("src-queue", "a/b"),
+            ("dest-exchange", "amq.topic"),
+            ("dest-exchange-key", "k")
+        ]
+    );
+    let required = Parameter::Shovel(parsed.into()).requirements("/");
+    let logins: Vec<_> = required
+        .into_iter()
+        .skip(2)
+        .map(|one| (one.vhost, one.permission))
+        .collect();
+    let login = crate::Permission::LogInAs;
+    assert_eq!(
+        logins,
+        [
+            ("/".into(), login(None)),
+            ("v".into(), login(Some("u".into())))
+        ]
+    );
+}
+
+#[test]
+fn invalid_amqp10_shovel_names_the_key() {
+    for (key, value) in [
+        ("src-address", json!("")),
+        ("src-queue", json!("q")),
+        ("src-delete-after", json!("queue-length")),
+        ("src-uri", json!("amqp://h?shared_connection=a")),
+        ("src-uri", json!("amqp://h/v?hostname=vhost:w")),
+        ("src-uri", json!("amqp://h?max_frame_size=1")),
+        ("dest-properties", json!({"colour": "red"})),
+        ("dest-message-annotations", json!({"colour": "red"})),
+    ] {
+        let error = amqp10_shovel(&json!({key: value})).unwrap_err().to_string();
+        assert!(error.starts_with(key), "{key}: {error}");
+    }
+    assert!(shovel(json!({"src-uri": "amqp://h?sasl=anon"})).is_err());
+}

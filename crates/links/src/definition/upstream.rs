@@ -1,5 +1,6 @@
 //! The definitions of federation upstreams and their sets.
 
+use super::amqp10::Protocol;
 use super::error::Problem;
 use super::fields::Fields;
 use super::uri::Uris;
@@ -17,7 +18,7 @@ pub const POLICY_KEYS: [&str; 3] = [
 ];
 const KEEP_ROUTE_KEY: &str = "keep-route";
 /// The keys that a set cannot override, because they depend on who has started the upstream.
-const FIXED_KEYS: [&str; 2] = ["uri", KEEP_ROUTE_KEY];
+const FIXED_KEYS: [&str; 3] = ["uri", "protocol", KEEP_ROUTE_KEY];
 /// The key with which a member of a set names its upstream.
 pub(crate) const MEMBER_KEY: &str = "upstream";
 
@@ -54,8 +55,12 @@ impl Upstream {
         fields.take("ha-policy");
         let mut transfer = TransferOptions::parse(&mut fields, "prefetch-count")?;
         transfer.reconnect_delay.get_or_insert(PROMPT_RECONNECT);
+        let protocol = match fields.one_of("protocol", &["amqp091", "amqp10"])? {
+            Some("amqp10") => Protocol::Amqp10(None),
+            Some(_) | None => Protocol::Amqp091,
+        };
         let upstream = Self {
-            uris: fields.uris("uri")?,
+            uris: fields.uris("uri", &protocol)?,
             trusts_user_id: fields.flag("trust-user-id")?,
             transfer,
             max_hops: fields.integer("max-hops", 0..=i16::MAX)?.unwrap_or(1),

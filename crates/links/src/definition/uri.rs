@@ -1,16 +1,20 @@
 //! AMQP URIs. Neither the errors of the parser nor the `Display` and `Debug` forms of a URI contain
 //! its credentials.
 
+use super::amqp10::{Amqp10Options, Protocol};
 use super::error::UriError;
 use super::uri_query::{ConnectionOptions, Query, TlsOptions};
+use crate::host::LocalRouting;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+use serde_json::Value;
 use std::fmt;
 use std::net::Ipv6Addr;
 use std::time::Duration;
+use warren_amqp10_client::Mechanism as Amqp10Mechanism;
 use warren_client::Mechanism;
 use warren_protocol::ShortStr;
 
-const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+pub(super) const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
@@ -32,14 +36,29 @@ impl Uris {
         Self(vec![Uri::default()])
     }
 
-    /// Makes every publish go into `queue`. Returns `None` if a URI has a host, because AMQP has
-    /// no such operation.
-    pub(crate) fn with_target_queue(mut self, queue: &str) -> Option<Self> {
-        for uri in &mut self.0 {
-            uri.target_queue = Some(queue.to_owned());
+    /// Sets how the URIs without a host route publishes.
+    pub(crate) fn with_routing(mut self, routing: &LocalRouting) -> Self {
+        for uri in self.0.iter_mut().filter(|uri| uri.address.is_none()) {
+            uri.routing = routing.clone();
         }
-        let is_local = self.iter().all(|uri| uri.address.is_none());
-        is_local.then_some(self)
+        self
+    }
+
+    /// Returns whether all URIs name this cluster.
+    pub(crate) fn are_local(&self) -> bool {
+        self.iter().all(|uri| uri.address.is_none())
+    }
+
+    /// Returns the protocol's name in a definition.
+    pub fn protocol_name(&self) -> &'static str {
+        match self.protocol() {
+            Protocol::Amqp091 => "amqp091",
+            Protocol::Amqp10(_) => "amqp10",
+        }
+    }
+
+    pub(crate) fn protocol(&self) -> &Protocol {
+        &self.pick(0).protocol
     }
 
     /// Returns whether any of the URIs asks for a shared connection.
@@ -69,9 +88,10 @@ pub struct Uri {
     pub(crate) user: String,
     pub(crate) password: String,
     pub(crate) options: ConnectionOptions,
-    /// The queue of this cluster that receives every publish, without routing. Only a definition's
-    /// keys can set it, not the text of a URI.
-    pub(crate) target_queue: Option<String>,
+    has_login: bool,
+    /// Only a definition's keys can set this and the protocol, not the text of a URI.
+    pub(crate) routing: LocalRouting,
+    pub(crate) protocol: Protocol,
 }
 
 /// The network address of a broker.
@@ -117,19 +137,67 @@ impl Uri {
             // As in RabbitMQ, the scheme alone decides whether the TLS options apply.
             tls: is_tls.then_some(query.tls),
         });
+        let hostname = query.options.amqp10.hostname.as_deref();
+        let vhost = match (hostname, parse_vhost(path)?) {
+            (Some(_), Some(_)) => return Err(UriError::Requires("hostname", "an empty path")),
+            (Some(name), None) => name.strip_prefix("vhost:").map(str::to_owned),
+            (None, vhost) => vhost,
+        };
         Ok(Self {
             address,
-            vhost: parse_vhost(path)?,
+            vhost,
             user: decode(user)?,
             password: decode(password)?,
             options: query.options,
-            target_queue: None,
+            has_login: authority.contains('@'),
+            routing: LocalRouting::default(),
+            protocol: Protocol::default(),
         })
+    }
+
+    /// Sets the protocol, and checks that it has the URI's options.
+    pub(super) fn with_protocol(self, protocol: &Protocol) -> Result<Self, UriError> {
+        match protocol {
+            Protocol::Amqp091 if self.options.amqp10 != Amqp10Options::default() => {
+                Err(UriError::Requires(
+                    "hostname, sasl, container_id, idle_time_out or max_frame_size",
+                    "the protocol amqp10",
+                ))
+            }
+            Protocol::Amqp10(_) if self.options.shared_connection.is_some() => Err(
+                UriError::Requires("shared_connection", "the protocol amqp091"),
+            ),
+            Protocol::Amqp091 | Protocol::Amqp10(_) => Ok(Self {
+                protocol: protocol.clone(),
+                ..self
+            }),
+        }
+    }
+
+    /// Returns the SASL mechanism for AMQP 1.0.
+    pub(crate) fn amqp10_mechanism(&self) -> Amqp10Mechanism {
+        self.options
+            .amqp10
+            .mechanism
+            .unwrap_or(match self.options.mechanisms.first() {
+                Some(Mechanism::External) => Amqp10Mechanism::External,
+                _ if self.has_login => Amqp10Mechanism::Plain,
+                _ => Amqp10Mechanism::Anonymous,
+            })
+    }
+
+    pub(crate) fn is_anonymous(&self) -> bool {
+        self.protocol != Protocol::Amqp091 && self.amqp10_mechanism() == Amqp10Mechanism::Anonymous
     }
 
     /// Returns whether a link may log in with the user name and password.
     pub(crate) fn may_send_password(&self) -> bool {
-        (self.options.mechanisms.iter()).any(|mechanism| *mechanism != Mechanism::External)
+        match self.protocol {
+            Protocol::Amqp091 => {
+                (self.options.mechanisms.iter()).any(|mechanism| *mechanism != Mechanism::External)
+            }
+            Protocol::Amqp10(_) => self.amqp10_mechanism() == Amqp10Mechanism::Plain,
+        }
     }
 
     /// Returns the virtual host to open. `local_default` is that of a URI without host and path.
@@ -140,6 +208,20 @@ impl Uri {
             local_default
         };
         self.vhost.as_deref().unwrap_or(default)
+    }
+}
+
+/// Removes the login and the query from every URI in a parameter's value.
+pub fn hide_credentials(value: &mut Value) {
+    match value {
+        Value::String(text) if text.starts_with("amqp://") || text.starts_with("amqps://") => {
+            *text = Uri::parse(text)
+                .map(|uri| uri.to_string())
+                .unwrap_or_default();
+        }
+        Value::Array(items) => items.iter_mut().for_each(hide_credentials),
+        Value::Object(fields) => fields.values_mut().for_each(hide_credentials),
+        Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }
 

@@ -1,6 +1,7 @@
-//! The query of an AMQP URI. It has the options of RabbitMQ's Erlang client, and
+//! The query of an AMQP URI. It has the options of RabbitMQ's Erlang clients, and
 //! `shared_connection`. No error quotes a key or a value, because either may be part of a password.
 
+use super::amqp10::Amqp10Options;
 use super::error::UriError::{self, InvalidOption};
 use super::uri::{FRAME_MAX, decode};
 use std::fmt;
@@ -28,6 +29,7 @@ pub(crate) struct ConnectionOptions {
     pub(crate) frame_max: u32,
     /// The name of the connection, if links with equal URIs share it.
     pub(crate) shared_connection: Option<String>,
+    pub(crate) amqp10: Amqp10Options,
 }
 
 impl Default for ConnectionOptions {
@@ -38,6 +40,7 @@ impl Default for ConnectionOptions {
             channel_max: 0,
             frame_max: FRAME_MAX,
             shared_connection: None,
+            amqp10: Amqp10Options::default(),
         }
     }
 }
@@ -133,6 +136,7 @@ impl Query {
                 options.shared_connection = Some(value.to_owned());
             }
             ("shared_connection", _) => return Err(UriError::SharedConnectionName),
+            _ if options.amqp10.set(key, value)? => {}
             _ => self.tls.set(key, value)?,
         }
         Ok(())

@@ -6,7 +6,7 @@
 //! | Failure | Reaction |
 //! |---|---|
 //! | Of the destination | The source stays connected. The held messages go to the next connection. |
-//! | Of the source | The held messages are forwarded first. Only then does the link consume again, [throttled](super::throttle) if it had stopped reading. |
+//! | Of the source | The held messages are forwarded first. Only then does the link consume again, [throttled](super::throttle) if the failure may repeat. If it does, the link halts. |
 //! | Caused by one message | The link forwards the earlier ones, requeues the rest once, and halts. |
 //!
 //! Invariant: a link consumes only after it has checked the destination, and after the destination
@@ -15,17 +15,21 @@
 use super::held_bytes::{HeldBytes, NODE_BYTES_MAX};
 use super::pump::Pump;
 use super::subscription::Retention;
+use super::throttle::Interruption;
 use super::{Flow, Task, Transfer, subscription};
 use crate::client::Connection;
 use crate::definition::AckMode;
+use crate::definition::amqp10::Protocol;
 use crate::definition::uri::Uri;
-use crate::status::{End, Failure, Phase};
+use crate::status::{Backlog, End, Failure, Phase};
 use std::convert::Infallible;
 use std::future::pending;
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
+use warren_model::QueueSettings;
+use warren_protocol::INTERNAL_ERROR;
 
 /// Why a link makes no more attempts.
 pub(super) enum Outcome {
@@ -87,6 +91,11 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             };
             if failure.end == End::Destination {
                 self.pump.diagnose(&mut failure);
+            } else if let Some(source) = &self.pump.source
+                && self.pump.retention() == Retention::Requeued
+                && self.pump.is_subscribed()
+            {
+                self.protect_delivery_limit(self.interruption(source, &failure), &mut failure);
             }
             self.task.fail(failure.clone());
             self.detach(&failure).await;
@@ -104,7 +113,45 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         self.record();
         let mut status = self.task.status.lock();
         (status.pending, status.is_blocked, status.is_refused) = (0, false, false);
+        status.backlog = Backlog::default();
         outcome
+    }
+
+    /// Describes a failure of the source, if it may have counted towards a delivery limit.
+    fn interruption(&self, source: &Connection, failure: &Failure) -> Option<Interruption> {
+        let is_internal_error = failure.reply_code == Some(INTERNAL_ERROR) && !source.is_local();
+        let had_deliveries = self.pump.pending() > 0
+            || source.incomplete_size() > 0
+            || source.usage.expects_delivery();
+        let may_have_limit =
+            local_source_settings(self.task, &*self.transfer, &source.consumed_queue)
+                .is_none_or(|settings| settings.delivery_limit.is_some());
+        // An internal error can be the only sign of a message that has just been published.
+        let is_suspicious = had_deliveries || (is_internal_error && !source.is_throttled);
+        (may_have_limit && is_suspicious && !failure.is_permanent).then(|| Interruption {
+            prefetch: self.transfer.options().prefetch,
+            was_throttled: source.is_throttled,
+            deliveries: source.usage.deliveries,
+            is_internal_error,
+        })
+    }
+
+    /// Throttles the link, or makes the failure permanent.
+    fn protect_delivery_limit(
+        &mut self,
+        interruption: Option<Interruption>,
+        failure: &mut Failure,
+    ) {
+        if let Some(interruption) = interruption
+            && self.pump.throttle.record_failure(interruption)
+        {
+            failure.is_permanent = true;
+            failure.reason += "; the source has failed repeatedly on its first message, and further attempts could use up its delivery limit";
+            let (_, [sources, _]) = self.transfer.ends();
+            if interruption.is_internal_error && *sources.protocol() == Protocol::Amqp091 {
+                failure.reason += "; if that message was published over AMQP 1.0, use the protocol amqp10 or `warrenctl migrate start --amqp10`";
+            }
+        }
     }
 
     /// Connects whichever end is needed next, and forwards messages.
@@ -139,7 +186,11 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             let mut status = task.status.lock();
             status.source_attempt = Some(status.attempt);
         }
-        let (name, [uri, _]) = self.pick_uris();
+        let (name, [mut uri, _]) = self.pick_uris();
+        if self.pump.throttle.is_active() {
+            // The failure of a shared connection does not show which link's message has caused it.
+            uri.options.shared_connection = None;
+        }
         let source = task.unless_stopped(task.connect(End::Source, &uri, &name));
         let mut source = source.await.ok_or(Interrupt::Stopped)??;
         source.is_throttled = self.pump.throttle.is_active();
@@ -154,7 +205,11 @@ impl<'a, T: Transfer> Attempts<'a, T> {
                 subscription::abandon(source).await;
                 return Err(Interrupt::Stopped);
             }
-            Err(failure) => {
+            Err(mut failure) => {
+                // The source may have begun to deliver without confirming the consumer.
+                if !source.is_open() && source.usage.has_consumed() {
+                    self.protect_delivery_limit(self.interruption(&source, &failure), &mut failure);
+                }
                 source.close().await;
                 return Err(failure.into());
             }
@@ -221,13 +276,17 @@ impl<'a, T: Transfer> Attempts<'a, T> {
     async fn step(&mut self) -> Result<(), Interrupt> {
         let (pump, transfer) = (&mut self.pump, &mut *self.transfer);
         pump.forward(|delivery| transfer.convert(delivery))?;
-        pump.select_allowance(|queue| refuses_publishes(self.task, &*transfer, queue));
+        pump.select_allowance(|queue| {
+            local_source_settings(self.task, &*transfer, queue)
+                .is_some_and(|settings| settings.rejects_publishes())
+        });
         if pump.has_acknowledgements() {
             if let Some(delay) = transfer.before_acknowledging(pump).await {
                 self.tick.as_mut().reset(Instant::now() + delay);
             }
             pump.acknowledge();
         }
+        pump.refresh_backlog();
         self.record();
         match (&self.pump.source, &self.pump.destination) {
             // A consumer keeps its prefetch count, so the throttle ends with a new connection.
@@ -280,12 +339,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         match failure.end {
             // The source is intact, and the messages before the faulty one can be acknowledged.
             End::Source if std::mem::take(&mut self.pump.has_left_message) => {}
-            End::Source => {
-                if self.pump.source.is_some() && self.pump.retention() == Retention::Requeued {
-                    (self.pump.throttle).record_failure(self.transfer.options().prefetch);
-                }
-                self.close_source(failure.reply_code.is_none()).await;
-            }
+            End::Source => self.close_source(failure.reply_code.is_none()).await,
             End::Destination => {
                 self.failed_destination = self.pump.detach_destination();
                 let options = self.transfer.options();
@@ -370,13 +424,17 @@ fn new_pump(task: &Task, transfer: &impl Transfer) -> Pump {
     )
 }
 
-/// Returns whether a link's source is a queue of this cluster that refuses publishes when it is full.
-fn refuses_publishes(task: &Task, transfer: &impl Transfer, queue: &str) -> bool {
+/// Returns the settings of a link's source, if that is a queue of this cluster.
+fn local_source_settings(
+    task: &Task,
+    transfer: &impl Transfer,
+    queue: &str,
+) -> Option<QueueSettings> {
     let (_, [sources, destinations]) = transfer.ends();
     let [uri, _] = task.status.lock().uris(sources, destinations);
     let ((_, vhost), table) = (task.endpoint(uri), task.host.table());
     let queue = table.queue(vhost, queue).filter(|_| uri.address.is_none());
-    queue.is_some_and(|queue| table.queue_settings(&queue).rejects_publishes())
+    queue.map(|queue| table.queue_settings(&queue))
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ impl Target {
             }
             Self::Shovel(Destination::Exchange {
                 name: Some(name), ..
-            }) if !name.is_empty() => {
+            }) if !name.is_empty() && !destination.is_amqp10() => {
                 let passive = ExchangeDeclare {
                     exchange: short(name),
                     passive: true,
@@ -51,7 +51,8 @@ impl Target {
             | Self::FederatedExchange
             | Self::FederatedQueue => {}
         }
-        if ack_mode == AckMode::OnConfirm {
+        // In AMQP 1.0 this attaches the sender, which also checks an exchange.
+        if ack_mode == AckMode::OnConfirm || destination.is_amqp10() {
             let select = ConfirmSelect { no_wait: false };
             destination.call(CHANNEL, select).await?;
         }

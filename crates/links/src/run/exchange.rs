@@ -396,6 +396,9 @@ impl Transfer for ExchangeTransfer<'_> {
         endpoint: Endpoint<'_>,
     ) -> Result<Subscription, Failure> {
         let (task, options, (_, vhost)) = (self.task, self.options(), endpoint);
+        if upstream.is_amqp10() {
+            return Err(End::Source.failure("only queues can be federated over AMQP 1.0; use an upstream without the key protocol"));
+        }
         self.set_sites(upstream, endpoint);
         upstream.call(COMMAND_CHANNEL, Method::ChannelOpen).await?;
         let name = self.downstream_name.choose(task, upstream, vhost).await?;
@@ -413,6 +416,7 @@ impl Transfer for ExchangeTransfer<'_> {
             ack_mode: options.ack_mode,
         };
         Ok(Subscription {
+            own_queue: (!self.link.upstream.keeps_queue).then(|| self.queues.current().to_owned()),
             watched_queue: self.queues.retired().map(str::to_owned),
             ..consumer.start(upstream).await?
         })
@@ -449,17 +453,16 @@ impl Transfer for ExchangeTransfer<'_> {
         let user_id = properties
             .user_id
             .filter(|_| self.link.upstream.trusts_user_id);
-        let properties = headers::encode(
-            Properties {
-                user_id,
-                ..properties
-            },
-            Some(new.as_table()),
-        );
         Ok(Some(Message {
             exchange: self.exchange.clone(),
-            properties,
-            ..message
+            ..headers::rewrite(
+                &message,
+                Properties {
+                    user_id,
+                    ..properties
+                },
+                Some(new.as_table()),
+            )
         }))
     }
 

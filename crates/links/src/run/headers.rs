@@ -2,6 +2,8 @@
 
 use crate::status::{End, Failure};
 use bytes::Bytes;
+use warren_client::Message;
+use warren_model::message::Native;
 use warren_protocol::{OwnedTable, OwnedValue, Properties, Table, TableBuilder, Value};
 
 pub(super) fn parse(properties: &[u8]) -> Result<Properties<'_>, Failure> {
@@ -19,6 +21,45 @@ pub(super) fn encode(properties: Properties<'_>, headers: Option<Table<'_>>) -> 
     }
     .encode(&mut encoded);
     encoded.into()
+}
+
+/// Returns `message` with other properties and headers, in the forms of both protocols.
+pub(super) fn rewrite(
+    message: &Message,
+    properties: Properties<'_>,
+    headers: Option<Table<'_>>,
+) -> Message {
+    let align = || {
+        let old = Properties::parse(&message.properties).ok()?;
+        let new = Properties {
+            headers,
+            ..properties
+        };
+        warren_amqp10::align_native(Native::from_bytes(&message.native), &old, &new)
+    };
+    let native = (!message.native.is_empty()).then(align).flatten();
+    Message {
+        properties: encode(properties, headers),
+        native: native.map_or_else(|| message.native.clone(), Bytes::from),
+        ..message.clone()
+    }
+}
+
+/// Removes the headers by which the default exchange would reach further queues, and keeps `CC`
+/// under another name.
+pub(super) fn without_extra_keys(message: Message) -> Message {
+    const ORIGINAL_CC: &str = "x-original-cc";
+    // The destination refuses properties that are invalid.
+    let properties = Properties::parse(&message.properties).unwrap_or_default();
+    let old = properties.headers.unwrap_or_default();
+    if old.get("CC").is_none() && old.get("BCC").is_none() {
+        return message;
+    }
+    let mut new = copy_without(old, &["CC", "BCC"]);
+    if let Some(keys) = old.get("CC").filter(|_| old.get(ORIGINAL_CC).is_none()) {
+        new.put_value(ORIGINAL_CC.as_bytes(), &keys);
+    }
+    rewrite(&message, properties, Some(new.as_table()))
 }
 
 /// Copies a table, except for the entries with the given keys.

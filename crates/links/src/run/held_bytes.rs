@@ -119,6 +119,10 @@ impl HeldBytes {
         }
     }
 
+    pub(super) fn is_limited(&self) -> bool {
+        self.allowance.is_some()
+    }
+
     /// Returns whether an incomplete message of this size may have to wait for the allowance.
     pub(super) fn may_need_allowance(&self, incomplete: usize) -> bool {
         self.allowance.is_some() && self.arriving == 0 && incomplete >= LINK_BYTES_MIN
@@ -180,6 +184,10 @@ impl HeldBytes {
     /// has begun to receive, or 0.
     pub(super) fn poll_room(&mut self, cx: &mut Context<'_>, incomplete: usize) -> Room {
         if self.arriving > 0 {
+            // The size of an AMQP 1.0 message is known only at its end.
+            let growth = incomplete.saturating_sub(self.arriving);
+            self.arriving += growth;
+            self.node.fetch_add(growth, Ordering::Relaxed);
             return Room::Available;
         }
         let has_room = self.link.max(incomplete) < LINK_BYTES_MIN

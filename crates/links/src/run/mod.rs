@@ -2,6 +2,7 @@
 //! moves its messages. Each kind of link implements [`Transfer`].
 
 mod attempts;
+mod backlog;
 mod destination;
 mod downstream_name;
 mod exchange;
@@ -251,6 +252,7 @@ impl Task {
             .remaining
             .map(|left| left.saturating_sub(counts.moved));
         status.pending = pump.pending() as u64;
+        status.backlog = pump.backlog();
         status.is_blocked = pump.is_blocked();
         status.is_refused = pump.has_refusals();
     }

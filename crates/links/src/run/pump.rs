@@ -12,13 +12,14 @@
 //! - The source is not read while the held messages exceed the limits of [`HeldBytes`].
 //! - A source is attached only while no message is held, so all delivery tags are of one channel.
 
+use super::backlog::QueueGauge;
 use super::held_bytes::{ALLOWANCE_BYTES, HeldBytes, LINK_BYTES_MAX, Room};
 use super::publish_turns::{PublishTurns, TURN_BYTES_MIN, Turn};
 use super::subscription::{Consumer, Retention, Subscription, stream_offset};
 use super::throttle::Throttle;
 use crate::client::{Connection, short};
 use crate::definition::AckMode;
-use crate::status::{End, Failure};
+use crate::status::{Backlog, End, Failure};
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -75,7 +76,10 @@ struct Held {
 
 impl Held {
     fn size(&self) -> usize {
-        MESSAGE_OVERHEAD + self.message.properties.len() + self.message.body.len()
+        MESSAGE_OVERHEAD
+            + self.message.properties.len()
+            + self.message.body.len()
+            + self.message.native.len()
     }
 }
 
@@ -89,6 +93,7 @@ pub(super) struct Pump {
     cancellations: u32,
     /// The last counts of the subscription's watched queue.
     pub(super) source_counts: Option<QueueCounts>,
+    gauge: QueueGauge,
     pub(super) counts: Counts,
     /// Why the last of the dropped messages could not be forwarded.
     pub(super) drop_reason: Option<String>,
@@ -136,6 +141,7 @@ impl Pump {
             subscription: Subscription::default(),
             cancellations: 0,
             source_counts: None,
+            gauge: QueueGauge::default(),
             counts: Counts::default(),
             drop_reason: None,
             waiting: VecDeque::new(),
@@ -161,12 +167,13 @@ impl Pump {
     }
 
     pub(super) fn attach_source(&mut self, source: Connection, subscription: Subscription) {
+        self.throttle.start_connection(source.usage.counts);
+        self.gauge = QueueGauge::default();
         (self.source, self.subscription) = (Some(source), subscription);
         if self.ack_mode == AckMode::NoAck {
             self.subscription.retention = Retention::Lost;
         }
         (self.last_tag, self.last_offset, self.cancellations) = (0, None, 0);
-        self.throttle.start_connection();
     }
 
     /// Takes the source for closing. Unless the broker has closed its channel, acknowledges the
@@ -273,7 +280,7 @@ impl Pump {
             Some((_, offset)) => *offset,
             // The link may wait long for the memory to read its first message.
             None if self.last_tag == 0 && self.subscription.may_be_stream => {
-                stream_offset(self.source.as_ref()?.incomplete_message()?)
+                stream_offset(self.source.as_ref()?.incomplete_properties()?)
             }
             None => self.last_offset?.checked_add(1),
         }
@@ -282,6 +289,46 @@ impl Pump {
     /// Returns how the source treats the held messages if the link ends now.
     pub(super) fn retention(&self) -> Retention {
         self.subscription.retention
+    }
+
+    /// Returns whether the source may have deliveries for the link that are not acknowledged.
+    pub(super) fn is_subscribed(&self) -> bool {
+        self.is_consuming() || self.cancellations > 0 || self.pending() > 0
+    }
+
+    /// Keeps [`Self::backlog`] current.
+    pub(super) fn refresh_backlog(&mut self) {
+        if self.pending() > 0
+            && let (Some(source), Some(queue)) = (&mut self.source, &self.subscription.own_queue)
+            && source.describes_queues()
+        {
+            self.gauge.refresh(source, queue);
+        }
+    }
+
+    pub(super) fn backlog(&self) -> Backlog {
+        let (held, has_own_queue) = (self.pending() as u64, self.subscription.own_queue.is_some());
+        let all = if held > 0 {
+            held + self.gauge.ready()
+        } else {
+            0
+        };
+        let lost_on_stop = match (self.retention(), &self.source) {
+            (Retention::Lost, Some(_)) if self.subscription.is_exclusive => all,
+            // A source that has failed may have dropped them.
+            (Retention::Lost, _) | (Retention::Requeued, None) => held,
+            (Retention::Requeued, Some(_)) | (Retention::Stream, _) => 0,
+        };
+        let is_counted = self.throttle.is_reading()
+            && self
+                .source
+                .as_ref()
+                .is_some_and(Connection::describes_queues);
+        Backlog {
+            lost_on_stop,
+            lost_on_delete: if has_own_queue { all } else { lost_on_stop },
+            is_lower_bound: !is_counted && (has_own_queue || self.retention() == Retention::Lost),
+        }
     }
 
     pub(super) fn has_refusals(&self) -> bool {
@@ -310,11 +357,11 @@ impl Pump {
                     self.held_bytes.end_arrival();
                     held?;
                 }
-                Event::Oversized { tag, size, limit } => {
-                    if self.admit(tag)? {
-                        let reason = format!(
-                            "a message has {size} bytes, and this node's limits.message_bytes_max is {limit}"
-                        );
+                Event::Oversized { tag, size, .. } => {
+                    if self.admit(tag)?
+                        && let Some(source) = &self.source
+                    {
+                        let reason = source.reason_for_skip(size);
                         self.hold(tag, None, Err(End::Source.failure(reason)))?;
                     }
                 }
@@ -347,7 +394,9 @@ impl Pump {
     /// the source's queue.
     pub(super) fn select_allowance(&mut self, refuses_publishes: impl FnOnce(&str) -> bool) {
         if let Some(source) = &self.source
-            && self.held_bytes.may_need_allowance(source.incomplete_size())
+            && self
+                .held_bytes
+                .may_need_allowance(source.incomplete_size_max())
         {
             (self.held_bytes).set_draining(refuses_publishes(&source.consumed_queue));
         }
@@ -398,8 +447,13 @@ impl Pump {
             Ok(Method::BasicCancelOk(_)) => {
                 self.cancellations = self.cancellations.saturating_sub(1);
             }
-            Ok(Method::QueueDeclareOk(ok)) if Some(ok.queue) == watched.map(short) => {
-                self.source_counts = QueueCounts::from_reply(payload);
+            Ok(Method::QueueDeclareOk(ok)) => {
+                if Some(ok.queue) == watched.map(short) {
+                    self.source_counts = QueueCounts::from_reply(payload);
+                }
+                if let Some(own) = &self.subscription.own_queue {
+                    self.gauge.record(ok.queue == short(own), ok.message_count);
+                }
             }
             Ok(_) | Err(_) => {}
         }
@@ -488,7 +542,8 @@ impl Pump {
     /// Returns a delivery's offset. The first delivery without one shows that the source is no
     /// stream.
     fn offset_of(&mut self, delivery: &Delivery) -> Option<u64> {
-        let offset = (self.subscription.may_be_stream).then(|| stream_offset(&delivery.message));
+        let offset =
+            (self.subscription.may_be_stream).then(|| stream_offset(&delivery.message.properties));
         self.subscription.may_be_stream = offset.flatten().is_some();
         offset.flatten()
     }
@@ -536,7 +591,7 @@ impl Pump {
             return;
         }
         while let Some(destination) = &mut self.destination
-            && !destination.is_blocked
+            && destination.can_publish()
             && destination.output_len() < OUTPUT_MAX
             && self.published.len() < self.window
             && let Some(held) = self.waiting.pop_front()
@@ -598,7 +653,12 @@ impl Pump {
                 is_ready |= destination.poll_io(cx, true)?.is_ready();
             }
             if let Some(source) = &mut self.source {
-                let room = self.held_bytes.poll_room(cx, source.incomplete_size());
+                // A claim on the allowance cannot grow.
+                let incomplete = match self.held_bytes.is_limited() {
+                    true => source.incomplete_size_max(),
+                    false => source.incomplete_size(),
+                };
+                let room = self.held_bytes.poll_room(cx, incomplete);
                 let has_room = room == Room::Available && source.output_len() < LINK_BYTES_MAX;
                 is_ready |= room == Room::TimedOut;
                 self.throttle.record_reading(has_room);

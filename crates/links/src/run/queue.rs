@@ -1,5 +1,5 @@
 //! The link of a federated queue. It consumes upstream, at a low priority, only while the local
-//! queue is empty and has an idle consumer.
+//! queue has a client that it cannot serve.
 //!
 //! Demand is checked periodically, and before each batch of acknowledgements, which would draw more
 //! messages. The local queue thus receives about one prefetch more than its consumers take.
@@ -11,12 +11,14 @@ use super::{Endpoint, Task, Transfer, headers};
 use crate::client::{Connection, passive_queue, short, table};
 use crate::definition::TransferOptions;
 use crate::definition::uri::Uris;
+use crate::host::LocalRouting;
 use crate::plan::Federated;
 use crate::status::{End, Failure};
 use bytes::Bytes;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_client::{CHANNEL, Delivery, Message};
+use warren_model::link::{FEDERATION_PRIORITY, ORIGINAL_ROUTING_KEY};
 use warren_protocol::{OwnedTable, Properties, QueueDeclare, Table, Value};
 use warren_routing::RECEIVED_FROM;
 
@@ -28,14 +30,14 @@ const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 const VISIT_COUNT: &str = "visit-count";
 
 pub(super) async fn run(task: &Task, link: &Federated) {
-    let target = link
-        .upstream
-        .keeps_route
-        .then(|| Uris::local().with_target_queue(&task.id.name));
+    let routing = match link.upstream.keeps_route {
+        true => LocalRouting::Into(task.id.name.clone()),
+        false => LocalRouting::AllKeys,
+    };
     let mut transfer = QueueTransfer {
         task,
         link,
-        local: target.flatten().unwrap_or_else(Uris::local),
+        local: Uris::local().with_routing(&routing),
         key: task.id.name.clone().into(),
         uri: String::new(),
         interval: CHECK_INTERVAL_MIN,
@@ -63,10 +65,11 @@ impl QueueTransfer<'_> {
         if pump.source.is_none() {
             return;
         }
-        if !self.task.host.has_idle_consumer(&id.vhost, &id.name).await {
+        if !self.task.host.has_demand(&id.vhost, &id.name).await {
             pump.cancel();
         } else if pump.may_consume() {
-            let arguments = OwnedTable::from_iter([("x-priority", -1_i64)]).to_bytes();
+            let arguments =
+                OwnedTable::from_iter([("x-priority", i64::from(FEDERATION_PRIORITY))]).to_bytes();
             let tag = self.link.upstream.consumer_tag(&id.upstream);
             pump.request_consume(&id.upstream_name, &tag, &arguments);
             self.last_used = Some(Instant::now());
@@ -151,17 +154,16 @@ impl Transfer for QueueTransfer<'_> {
         if self.link.upstream.keeps_route {
             return Ok(Some(message));
         }
+        let message = headers::without_extra_keys(message);
         let properties = headers::parse(&message.properties)?;
         let old = properties.headers.unwrap_or_default();
-        // The default exchange would route to the queues that `CC` names.
-        let mut new = headers::copy_without(old, &[RECEIVED_FROM, "CC"]);
+        let mut new = headers::copy_without(old, &[RECEIVED_FROM]);
         let originals = [
             (
                 "x-original-exchange",
                 Some(Value::LongStr(&message.exchange)),
             ),
-            ("x-original-routing-key", Some(Value::LongStr(&message.key))),
-            ("x-original-cc", old.get("CC")),
+            (ORIGINAL_ROUTING_KEY, Some(Value::LongStr(&message.key))),
         ];
         for (key, value) in originals {
             if let Some(value) = value.filter(|_| old.get(key).is_none()) {
@@ -185,14 +187,14 @@ impl Transfer for QueueTransfer<'_> {
         Ok(Some(Message {
             exchange: Bytes::new(),
             key: self.key.clone(),
-            properties: headers::encode(
+            ..headers::rewrite(
+                &message,
                 Properties {
                     user_id,
                     ..properties
                 },
                 Some(new.as_table()),
-            ),
-            body: message.body.clone(),
+            )
         }))
     }
 

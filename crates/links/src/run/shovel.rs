@@ -8,8 +8,9 @@ use super::pump::Pump;
 use super::stream_position::PositionTracker;
 use super::subscription::{Consumer, Retention, Subscription};
 use super::{Endpoint, Flow, Task, Transfer, destination, headers};
-use crate::client::{Connection, passive_queue, short};
+use crate::client::{Connection, amqp10, passive_queue, short};
 use crate::definition::TransferOptions;
+use crate::definition::amqp10::Protocol;
 use crate::definition::shovel::{Destination, Limit, Shovel, Source};
 use crate::definition::uri::Uris;
 use crate::status::{End, Failure};
@@ -20,7 +21,7 @@ use tokio::time::{Instant, sleep};
 use warren_client::{CHANNEL, Delivery, Message};
 use warren_model::Refusal;
 use warren_model::link::LinkAction;
-use warren_protocol::{OwnedTable, QueueBind, QueueDeclare};
+use warren_protocol::{OwnedTable, OwnedValue, QueueBind, QueueDeclare, Table};
 
 const TICK: Duration = Duration::from_secs(1);
 const FORWARD_HEADER: &str = "x-shovelled";
@@ -134,6 +135,8 @@ impl ShovelTransfer<'_> {
                 let declare = destination::durable_queue(name, declare.as_deref());
                 Ok(source.ensure_queue(declare).await?.ready)
             }
+            // The broker creates the temporary queue.
+            Source::Exchange { .. } if source.is_amqp10() => Ok(0),
             Source::Exchange { name, key } => {
                 let exclusive = QueueDeclare {
                     exclusive: true,
@@ -166,30 +169,49 @@ impl ShovelTransfer<'_> {
         entry
     }
 
-    fn rewrite_properties(&self, encoded: &[u8]) -> Result<Bytes, Failure> {
-        let shovel = self.shovel;
-        let mut properties = headers::parse(encoded)?;
-        if let Some(overrides) = &shovel.overrides {
+    fn rewrite_properties(&self, message: &Message) -> Result<Message, Failure> {
+        let mut properties = headers::parse(&message.properties)?;
+        if let Some(overrides) = &self.shovel.overrides {
             properties = overrides.apply(properties);
         }
         let old = properties.headers.unwrap_or_default();
-        let forward = shovel.adds_forward_header.then_some(FORWARD_HEADER);
-        let timestamp = shovel.adds_timestamp_header.then_some(TIMESTAMP_HEADER);
-        let added: Vec<&str> = forward.into_iter().chain(timestamp).collect();
+        let added = self.added_headers(old);
         if added.is_empty() {
-            return Ok(headers::encode(properties, properties.headers));
+            return Ok(headers::rewrite(message, properties, properties.headers));
         }
-        let mut new = headers::copy_without(old, &added);
-        if let Some(key) = forward {
-            new.put(
-                key,
-                &headers::prepend(self.forward_entry.clone(), headers::items(old, key)),
-            );
+        let keys: Vec<&str> = added.iter().map(|(key, _)| *key).collect();
+        let mut new = headers::copy_without(old, &keys);
+        for (key, value) in &added {
+            new.put(key, value);
         }
-        if let Some(key) = timestamp {
-            new.put(key, &self.task.host.unix_time().cast_signed().into());
+        Ok(headers::rewrite(message, properties, Some(new.as_table())))
+    }
+
+    /// Returns the forward and timestamp headers, which RabbitMQ names differently in each protocol.
+    fn added_headers(&self, old: Table<'_>) -> Vec<(&'static str, OwnedValue)> {
+        let (shovel, mut added) = (self.shovel, Vec::new());
+        let is_amqp10 = *shovel.destination_uris.protocol() != Protocol::Amqp091;
+        if shovel.adds_forward_header && is_amqp10 {
+            added.extend([
+                ("x-opt-shovelled-by", self.task.host.cluster_name().into()),
+                ("x-opt-shovel-type", "dynamic".into()),
+                ("x-opt-shovel-name", self.task.id.name.as_str().into()),
+            ]);
+        } else if shovel.adds_forward_header {
+            let earlier = headers::items(old, FORWARD_HEADER);
+            added.push((
+                FORWARD_HEADER,
+                headers::prepend(self.forward_entry.clone(), earlier),
+            ));
         }
-        Ok(headers::encode(properties, Some(new.as_table())))
+        if shovel.adds_timestamp_header {
+            let seconds = self.task.host.unix_time().cast_signed();
+            added.push(match is_amqp10 {
+                true => ("x-opt-shovelled-timestamp", (seconds * 1000).into()),
+                false => (TIMESTAMP_HEADER, seconds.into()),
+            });
+        }
+        added
     }
 
     /// Counts the ticks on which the source has nothing left. The count may never reach 0, because
@@ -278,6 +300,8 @@ impl Transfer for ShovelTransfer<'_> {
             }
             Source::Exchange { .. } => Subscription {
                 retention: Retention::Lost,
+                own_queue: Some(self.queue.clone()),
+                is_exclusive: true,
                 ..consumer.start(source).await?
             },
         };
@@ -292,7 +316,17 @@ impl Transfer for ShovelTransfer<'_> {
         let shovel = self.shovel;
         if shovel.overrides.is_some() || shovel.adds_forward_header || shovel.adds_timestamp_header
         {
-            message.properties = self.rewrite_properties(&message.properties)?;
+            message = self.rewrite_properties(&message)?;
+        }
+        if let Some(overrides) = &shovel.section_overrides {
+            message = amqp10::message::amend(&message, &overrides.amendment())
+                .map_err(|error| End::Source.failure(error))?;
+        }
+        // Only this cluster can be told to ignore the headers.
+        if matches!(shovel.destination, Destination::Queue { .. })
+            && !shovel.destination_uris.are_local()
+        {
+            message = headers::without_extra_keys(message);
         }
         message.exchange = self.exchange.clone().unwrap_or(message.exchange);
         message.key = self.key.clone().unwrap_or(message.key);

@@ -90,8 +90,9 @@ impl<'a> PositionTracker<'a> {
         }
         let is_stream = match known {
             Some(Some(offset)) => return self.resume(source, consumer, offset, length).await,
-            // A remote queue may since have been replaced by a stream. Its offsets will show that.
-            Some(None) if uri.address.is_some() => {
+            // A remote queue may since have been replaced by a stream, or its type may be unknown.
+            // Its offsets will show that.
+            _ if (known.is_some() && uri.address.is_some()) || !source.describes_queues() => {
                 let subscription = consumer.start(source).await?;
                 return Ok(Subscription {
                     may_be_stream: true,
@@ -348,9 +349,11 @@ async fn next_delivery(source: &mut Connection) -> Result<Probe, Failure> {
     let found = |offset: Option<u64>| offset.map_or(Probe::NotStream, |_| Probe::Delivered(offset));
     loop {
         match source.next_event()? {
-            Some(Event::Delivered(delivery)) => return Ok(found(stream_offset(&delivery.message))),
-            None if source.incomplete_size() > 0 => {
-                let offset = source.incomplete_message().and_then(stream_offset);
+            Some(Event::Delivered(delivery)) => {
+                return Ok(found(stream_offset(&delivery.message.properties)));
+            }
+            None if source.incomplete_properties().is_some() => {
+                let offset = source.incomplete_properties().and_then(stream_offset);
                 source.skip_current_body();
                 return Ok(found(offset));
             }

@@ -5,7 +5,7 @@ use crate::definition::AckMode;
 use crate::status::Failure;
 use std::time::Duration;
 use tokio::time::timeout;
-use warren_client::{CHANNEL, Message};
+use warren_client::CHANNEL;
 use warren_model::stream::OFFSET;
 use warren_protocol::{BasicConsume, BasicQos, Method, Properties};
 
@@ -36,6 +36,10 @@ pub(super) struct Subscription {
     pub(super) quota: Option<u64>,
     /// The queue whose counts the link requests while it runs.
     pub(super) watched_queue: Option<String>,
+    /// The queue that exists only for this link, and is deleted with it.
+    pub(super) own_queue: Option<String>,
+    /// Whether that queue already ends with the connection.
+    pub(super) is_exclusive: bool,
 }
 
 /// The settings of a consumer.
@@ -127,7 +131,7 @@ pub(super) async fn abandon(mut source: Connection) {
 }
 
 /// Returns the offset in a delivery's headers.
-pub(super) fn stream_offset(message: &Message) -> Option<u64> {
-    let headers = Properties::parse(&message.properties).ok()?.headers?;
+pub(super) fn stream_offset(properties: &[u8]) -> Option<u64> {
+    let headers = Properties::parse(properties).ok()?.headers?;
     headers.get(OFFSET)?.as_integer()?.try_into().ok()
 }

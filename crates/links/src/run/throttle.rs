@@ -1,12 +1,31 @@
-//! Lowers a link's prefetch count to 1 after its source has closed a connection that was not read.
+//! Keeps repeated failures of a source from using up its delivery limit.
 //!
-//! A link with a slow destination stops reading, and brokers close such a connection. The requeued
-//! messages count as failed deliveries. With the same prefetch count the link would stop at the same
-//! message again, until the source's delivery limit dropped it. With a count of 1, the source sends
-//! nothing that the link does not read.
+//! Each lost connection is a failed delivery for up to a prefetch count of messages, including those
+//! that the link has never read. If the next connection could fail in the same way, the link takes
+//! the requeued messages one at a time, so that a further failure concerns only one of them. If the
+//! source then keeps failing, the link halts.
+//!
+//! | The lost connection | Throttles | While throttled, halts |
+//! |---|---|---|
+//! | Had no delivery outstanding | No | No |
+//! | Went unread, because the destination was slow | Yes | At the second failure on one message |
+//! | Had not got past its first prefetch count of messages | Yes | At the second failure on one message |
+//! | Ended with an internal error, as RabbitMQ's does on a message that it cannot convert | Yes | At once |
 
 use super::held_bytes::ALLOWANCE_TIMEOUT;
 use tokio::time::Instant;
+use warren_client::QueueCounts;
+
+/// A failure of a source that may have had deliveries outstanding.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Interruption {
+    /// The configured prefetch count, where 0 is no limit.
+    pub(super) prefetch: u16,
+    pub(super) was_throttled: bool,
+    /// The deliveries that have arrived on the connection.
+    pub(super) deliveries: u64,
+    pub(super) is_internal_error: bool,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
@@ -18,10 +37,21 @@ pub(super) struct Throttle {
     has_stalled: bool,
     /// How many more messages to receive one at a time.
     remaining: u16,
+    /// Whether the last throttled connection has failed on the message that comes next.
+    has_suspect: bool,
 }
 
 impl Throttle {
-    pub(super) fn start_connection(&mut self) {
+    /// Records a new connection, and the counts of the source queue before the link consumed.
+    pub(super) fn start_connection(&mut self, counts: Option<QueueCounts>) {
+        // Another consumer may be the lost connection, whose messages are yet to be requeued.
+        if let Some(QueueCounts {
+            ready,
+            consumers: 0,
+        }) = counts
+        {
+            self.remaining = self.remaining.min(ready.try_into().unwrap_or(u16::MAX));
+        }
         (self.unread_since, self.idle_since, self.has_stalled) = (None, None, false);
     }
 
@@ -32,6 +62,10 @@ impl Throttle {
         } else if let Some(since) = self.unread_since.take() {
             self.has_stalled |= since.elapsed() >= ALLOWANCE_TIMEOUT;
         }
+    }
+
+    pub(super) fn is_reading(&self) -> bool {
+        self.unread_since.is_none()
     }
 
     /// Records whether the link holds many bytes, or leaves deliveries unread.
@@ -49,12 +83,26 @@ impl Throttle {
         (self.idle_since).is_some_and(|since| since.elapsed() >= ALLOWANCE_TIMEOUT)
     }
 
-    /// Records that the source has failed, and requeued up to `prefetch` messages, where 0 is no limit.
-    pub(super) fn record_failure(&mut self, prefetch: u16) {
+    /// Records a failure, and returns whether the link must halt.
+    pub(super) fn record_failure(&mut self, failure: Interruption) -> bool {
         self.record_reading(true);
-        if self.has_stalled {
-            self.remaining = if prefetch == 0 { u16::MAX } else { prefetch };
+        let had_suspect = std::mem::replace(&mut self.has_suspect, failure.was_throttled);
+        if failure.was_throttled {
+            self.remaining = self.remaining.max(1);
+            // A second delivery shows that the source has accepted the first one's acknowledgement.
+            return failure.is_internal_error || (had_suspect && failure.deliveries <= 1);
         }
+        let window = if failure.prefetch == 0 {
+            u16::MAX
+        } else {
+            failure.prefetch
+        };
+        // Up to one window of the deliveries was unacknowledged.
+        let is_early = failure.deliveries < 2 * u64::from(window);
+        if self.has_stalled || is_early || failure.is_internal_error {
+            self.remaining = window;
+        }
+        false
     }
 
     pub(super) fn record_acknowledged(&mut self, count: usize) {
@@ -71,11 +119,56 @@ impl Throttle {
 mod tests {
     use super::*;
 
+    fn failure(was_throttled: bool, deliveries: u64) -> Interruption {
+        Interruption {
+            prefetch: 10,
+            was_throttled,
+            deliveries,
+            is_internal_error: false,
+        }
+    }
+
+    #[test]
+    fn only_repeated_failures_on_one_message_halt() {
+        let mut throttle = Throttle::default();
+        assert!(!throttle.record_failure(failure(false, 5)) && throttle.is_active());
+        for deliveries in [0, 2, 3] {
+            assert!(!throttle.record_failure(failure(true, deliveries)));
+        }
+        assert!(throttle.record_failure(failure(true, 1)));
+    }
+
+    #[test]
+    fn second_internal_error_halts() {
+        let mut throttle = Throttle::default();
+        for was_throttled in [false, true] {
+            let failure = Interruption {
+                is_internal_error: true,
+                ..failure(was_throttled, 500)
+            };
+            assert_eq!(throttle.record_failure(failure), was_throttled);
+            assert!(throttle.is_active());
+        }
+    }
+
+    #[test]
+    fn empty_source_without_consumers_ends_the_throttle() {
+        let mut throttle = Throttle::default();
+        throttle.record_failure(failure(false, 5));
+        for consumers in [1, 0] {
+            throttle.start_connection(Some(QueueCounts {
+                ready: 0,
+                consumers,
+            }));
+            assert_eq!(throttle.is_active(), consumers > 0);
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn failure_after_a_stall_throttles_the_requeued_messages() {
         let mut throttle = Throttle::default();
         for (unread, is_active) in [(ALLOWANCE_TIMEOUT / 2, false), (ALLOWANCE_TIMEOUT, true)] {
-            throttle.start_connection();
+            throttle.start_connection(None);
             throttle.record_reading(false);
             throttle.record_backlog(true);
             tokio::time::advance(unread).await;
@@ -83,12 +176,12 @@ mod tests {
             throttle.record_reading(true);
             throttle.record_backlog(false);
             assert!(!throttle.is_stalled());
-            throttle.record_failure(10);
+            assert!(!throttle.record_failure(failure(false, 20)));
             assert_eq!(throttle.is_active(), is_active);
         }
-        throttle.start_connection();
+        throttle.start_connection(None);
         throttle.record_acknowledged(9);
-        throttle.record_failure(10);
+        assert!(!throttle.record_failure(failure(true, 9)));
         assert!(throttle.is_active());
         throttle.record_acknowledged(1);
         assert!(!throttle.is_active());

@@ -55,6 +55,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         "put policies/{vhost}/{name}, delete policies/{vhost}/{name}, get parameters/{component}/{vhost}, get policy-preview/{vhost},
         get shovels/vhost/{vhost}/{name}, put shovels/vhost/{vhost}/{name}, delete shovels/vhost/{vhost}/{name}, delete shovels/vhost/{vhost}/{name}/restart,
         put shovels/vhost/{vhost}/{name}/pause, put shovels/vhost/{vhost}/{name}/resume, put shovels/{vhost}/{name}/pause, put shovels/{vhost}/{name}/resume,
+        get link-backlogs/{vhost},
         put federation-upstreams/{vhost}/{name}/pause, put federation-upstreams/{vhost}/{name}/resume, delete federation-links/vhost/{vhost}/{id}/{node}/restart,
         get parameters/{component}/{vhost}/{name}, put parameters/{component}/{vhost}/{name}, delete parameters/{component}/{vhost}/{name}",
     ),

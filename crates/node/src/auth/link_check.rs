@@ -187,6 +187,10 @@ impl AccessControl {
                 return require(user.is_administrator(table), UserDenial::NotAdministrator);
             }
             Permission::LogInAs(name) => {
+                let anonymous = self.cluster.settings().auth.anonymous.as_ref();
+                let Some(name) = name.as_ref().or(anonymous.map(|login| &login.user)) else {
+                    return Ok(());
+                };
                 // A directory ignores letter case and surrounding spaces.
                 let folded = |name: &str| name.trim().to_lowercase();
                 let mut restricted = self.cluster.settings().loopback_users.iter();

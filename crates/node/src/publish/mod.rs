@@ -160,6 +160,8 @@ pub(crate) struct Publisher {
     /// The workers that hold state for this session.
     contacted_workers: BTreeSet<WorkerAddress>,
     pub(crate) firehose: firehose::Firehose,
+    /// Whether `CC` and `BCC` route nothing, because the publisher is a link to one queue.
+    pub(crate) ignores_cc: bool,
 }
 
 impl Publisher {
@@ -169,6 +171,7 @@ impl Publisher {
             route: handles.cluster.new_route(id.number),
             memory: MemoryCharge::new(handles.alarms.clone()),
             is_memory_scarce: false,
+            ignores_cc: false,
             handles,
             id,
             cache: RouteCache::default(),

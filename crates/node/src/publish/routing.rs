@@ -90,9 +90,14 @@ impl Publisher {
         }
         let properties = Properties::parse(message.properties)
             .map_err(|_| Refusal::new(SYNTAX_ERROR, "malformed properties"))?;
-        let cc_keys = cc_keys::from_headers(properties.headers.unwrap_or_default())?;
+        let mut cc_keys = cc_keys::from_headers(properties.headers.unwrap_or_default())?;
+        let has_ignored_keys = self.ignores_cc && !std::mem::take(&mut cc_keys).is_empty();
         self.resolve_route(publishing_user, message, &cc_keys, &mut hops)?;
-        let flags = self.flags(&hops, &properties)?;
+        let mut flags = self.flags(&hops, &properties)?;
+        if has_ignored_keys {
+            // The keys must not route a dead letter either.
+            flags = flags.without(RecordFlags::HAS_BCC) | RecordFlags::KEYS_REPLACED;
+        }
         // Only a dead letter can return.
         let may_be_returning = publishing_user.principal.is_link()
             && (properties.headers)

@@ -31,7 +31,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-backup", &["warren-model"]),
     ("warren-routing", &["warren-model"]),
     ("warren-queue", &["warren-model"]),
-    ("warren-links", &["warren-routing", "warren-client"]),
+    (
+        "warren-links",
+        &["warren-routing", "warren-client", "warren-amqp10-client"],
+    ),
     ("warren-placement", &["warren-model"]),
     ("warren-passwords", &["warren-model"]),
     ("warren-rabbitmq-conf", &["warren-model"]),

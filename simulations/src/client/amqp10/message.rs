@@ -100,6 +100,7 @@ pub(super) fn decode(delivery: &Delivery<'_>) -> Option<WireDelivery> {
         tag: u64::from(delivery.id) + 1,
         redelivered: first_acquirer != Value::Bool(true),
         message: Message {
+            native: Default::default(),
             exchange: annotation(b"x-exchange")?,
             key: annotation(b"x-routing-key")?,
             properties: Bytes::new(),

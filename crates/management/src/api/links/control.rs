@@ -2,7 +2,7 @@
 
 use super::authorize;
 use crate::api::propose_change;
-use crate::api::topology::parameters::{check_value_depth, parameter_json};
+use crate::api::topology::parameters::{as_seen_by, check_value_depth, parameter_json};
 use crate::auth::access::Access;
 use crate::error::Error;
 use crate::limits::PEER_TIMEOUT;
@@ -11,7 +11,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use serde_json::Value;
-use warren_links::{Link, LinkId, LinkKind, Parameter, Runner, newer_form, plan};
+use warren_links::{Link, LinkId, LinkKind, Parameter, Runner, plan, unsupported_form};
 use warren_model::author::{Author, AuthoredChange};
 use warren_model::command::ParameterKey;
 use warren_model::link::{LinkAction, LinkChange, ProgressChange, is_startable};
@@ -45,8 +45,7 @@ pub(super) fn start(
 
 /// Names a part of a parameter with which an older node that took over the link would not run it.
 pub(super) fn unsupported_option(node: &Node, value: &Value) -> Option<&'static str> {
-    let has_older_nodes = node.metadata().table().level() < FeatureLevel::LINK_PROGRESS;
-    newer_form(value).filter(|_| has_older_nodes)
+    unsupported_form(value, node.metadata().table().level())
 }
 
 /// Validates and authorizes a parameter that is about to be set. If it defines links, returns the
@@ -154,10 +153,12 @@ fn pause_command(parameter: ParameterKey) -> Command {
 
 pub(crate) async fn get_shovel(
     State(node): NodeState,
+    Extension(access): Extension<Access>,
     PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<Json<Value>, Error> {
     let key = LinkId::shovel(&vhost, &name).parameter();
-    Ok(Json(parameter_json((&key, &stored_value(&node, &key)?))))
+    let row = parameter_json((&key, &stored_value(&node, &key)?));
+    Ok(Json(as_seen_by(&access, row)))
 }
 
 /// Replaces the definition of an existing shovel. Unlike setting its parameter, this neither starts a

@@ -2,14 +2,14 @@
 
 use super::control::Component;
 use super::status::Selection;
-use super::{control, failures, status};
+use super::{backlogs, control, failures, status};
 use crate::api::topology::schemas::{new_parameter, parameter};
 use crate::auth::rights::AccessRule::{Monitor, PolicymakerInVhost};
 use crate::route::Consistency::Linearizable;
 use crate::route::ResponseKind::{Check, Done, List, One};
 use crate::route::schema::{array, object, row, typed};
 use crate::route::{Route, delete, get, put};
-use warren_api_types::links::{FailedLink, FederationLink, Shovel, Upstream};
+use warren_api_types::links::{FailedLink, FederationLink, LinkBacklog, Shovel, Upstream};
 use warren_model::link::{SHOVEL, UPSTREAM};
 
 pub(crate) fn routes() -> Vec<Route> {
@@ -47,6 +47,8 @@ fn shovel_routes() -> Vec<Route> {
         put("/api/shovels/{vhost}/{name}/resume", control::resume, PolicymakerInVhost, Linearizable)
             .describe("Start a paused shovel, with LavinMQ's path", Done)
             .with(Component(SHOVEL)),
+        get("/api/link-backlogs/{vhost}", backlogs::list, PolicymakerInVhost, Linearizable)
+            .describe("List the messages that stopping or deleting each link would discard", List(row::<LinkBacklog>)),
         get("/api/health/checks/links", failures::check, Monitor, Linearizable)
             .describe("Check that no shovel or federation link has failed", Check(|| object().field("links", array(typed::<FailedLink>())))),
     ]

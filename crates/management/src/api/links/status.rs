@@ -30,7 +30,7 @@ pub(crate) enum Selection {
 /// A link with what its node reports.
 pub(super) struct Observed {
     pub(super) id: LinkId,
-    definition: Result<Definition, DefinitionError>,
+    pub(super) definition: Result<Definition, DefinitionError>,
     pub(super) is_paused: bool,
     pub(super) node: Option<String>,
     /// The default if the link has not started or its node has not responded.
@@ -111,9 +111,11 @@ impl Observed {
         let unconsumed = (status.remaining).map(|left| left.saturating_sub(status.pending));
         Shovel {
             src_uri: Some(source.to_string()),
-            src_protocol: Some("amqp091".to_owned()),
+            src_protocol: Some(shovel.source_uris.protocol_name().to_owned()),
             dest_uri: Some(destination.to_string()),
-            dest_protocol: Some("amqp091".to_owned()),
+            dest_protocol: Some(shovel.destination_uris.protocol_name().to_owned()),
+            src_address: endpoint("src-address"),
+            dest_address: endpoint("dest-address"),
             src_queue: endpoint("src-queue"),
             src_exchange: endpoint("src-exchange"),
             src_exchange_key: endpoint("src-exchange-key"),

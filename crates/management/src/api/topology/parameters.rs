@@ -24,6 +24,7 @@ use axum::{Extension, Json};
 use serde_json::{Map, Value, json};
 use warren_model::Command;
 use warren_model::command::ParameterKey;
+use warren_model::link::{MIGRATION_OPTIONS, is_of_migration};
 use warren_node::Node;
 use warren_protocol::MAX_NESTING;
 use warren_routing::{MIGRATING_QUEUE, Table};
@@ -40,6 +41,16 @@ pub(crate) fn parameter_json((parameter, value): (&ParameterKey, &str)) -> Value
         "name": parameter.name,
         "value": value,
     })
+}
+
+/// Hides the credentials in a migration's parameter from users who are not administrators. They are
+/// those of an administrator of the source, whom the migration also copies to this cluster.
+pub(crate) fn as_seen_by(access: &Access, mut row: Value) -> Value {
+    let name = row["name"].as_str().unwrap_or_default();
+    if !access.is_administrator() && (is_of_migration(name) || name == MIGRATION_OPTIONS) {
+        warren_links::hide_credentials(&mut row["value"]);
+    }
+    row
 }
 
 /// Parses a parameter's body into the commands that set it.
@@ -137,7 +148,10 @@ fn list_parameters(
         let all = vhosts.iter().flat_map(|vhost| parameter_rows(table, vhost));
         let of_component =
             |row: &Value| component.is_none_or(|component| row["component"] == component);
-        Ok(all.filter(of_component).collect())
+        Ok(all
+            .filter(of_component)
+            .map(|row| as_seen_by(access, row))
+            .collect())
     })
 }
 
@@ -184,12 +198,13 @@ fn parameter_key((component, vhost, name): (String, String, String)) -> Paramete
 
 pub(crate) async fn get(
     State(node): NodeState,
+    Extension(access): Extension<Access>,
     PathParams(names): PathParams<(String, String, String)>,
 ) -> Result<Json<Value>, Error> {
     let parameter = parameter_key(names);
     let table = node.metadata().table().read();
     find_parameter(&table, &parameter)
-        .map(Json)
+        .map(|row| Json(as_seen_by(&access, row)))
         .ok_or_else(|| parameter_not_found(&parameter))
 }
 

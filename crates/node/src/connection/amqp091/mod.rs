@@ -28,6 +28,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_host::{LoginError, MessageCounts, ProtocolSession as _, QueueSession as _, Stage};
+use warren_links::LocalRouting;
 use warren_protocol::{CONNECTION_FORCED, Table, Value};
 use warren_session::Session;
 
@@ -35,8 +36,8 @@ use warren_session::Session;
 pub(crate) struct LinkSession {
     /// The EXTERNAL mechanism logs in as this principal.
     pub(crate) principal: Principal,
-    /// The queue that receives every publish, without routing.
-    pub(crate) target_queue: Option<String>,
+    /// `None` for the local operator, whose client is not a link.
+    pub(crate) routing: Option<LocalRouting>,
 }
 
 /// Serves one accepted connection, or the session of a link, until it ends. Returns the connection
@@ -71,7 +72,11 @@ impl Amqp091 {
             header = ProtocolHeader::Other;
             session.set_certificate_user(link.principal.name().to_owned());
             queues.identity.set_principal(link.principal);
-            queues.target_queue = link.target_queue;
+            if let Some(routing) = link.routing {
+                session.carry_native_parts();
+                queues.publisher.ignores_cc = routing == LocalRouting::KeyOnly;
+                queues.link_routing = Some(routing);
+            }
         }
         Self {
             session,

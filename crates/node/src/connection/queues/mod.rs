@@ -135,8 +135,8 @@ pub(super) struct QueueClient {
     pub(super) is_link: bool,
     replay_wait_since: Option<Instant>,
     pub(super) publisher: Publisher,
-    /// The queue that receives every publish of a link that keeps routes.
-    pub(super) target_queue: Option<String>,
+    /// Set if the client is a shovel or federation link of this node.
+    pub(super) link_routing: Option<warren_links::LocalRouting>,
     transactions: Transactions,
     /// Direct reply-to addresses, keyed by consumer.
     reply_addresses: BTreeMap<u32, ReplyAddress>,
@@ -188,7 +188,7 @@ impl QueueClient {
             awaits_turn: false,
             is_link: false,
             replay_wait_since: None,
-            target_queue: None,
+            link_routing: None,
             transactions: Transactions::default(),
             reply_addresses: BTreeMap::new(),
             reply_bytes: Arc::default(),

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use warren_host::{
     NoLease, Publish, PublishOutcome, PublishStatus, Publishing, QueueSession, Stage,
 };
+use warren_links::LocalRouting;
 use warren_routing::RouteError;
 
 /// How long a publish waits for an exchange to finish replaying its history.
@@ -105,9 +106,13 @@ impl QueueClient {
             .sequence
             .map(|sequence| PublishTag { series, sequence });
         let receivers = match timing {
-            PublishTiming::Now => match &self.target_queue {
-                None => self.publisher.publish(&user, &outgoing, tag),
-                Some(queue) => self.publisher.publish_into(&user, queue, &outgoing, tag),
+            PublishTiming::Now => match &self.link_routing {
+                None | Some(LocalRouting::AllKeys | LocalRouting::KeyOnly) => {
+                    self.publisher.publish(&user, &outgoing, tag)
+                }
+                Some(LocalRouting::Into(queue)) => {
+                    self.publisher.publish_into(&user, queue, &outgoing, tag)
+                }
             },
             PublishTiming::AtCommit => self.publisher.stage(&user, &outgoing).map(|staged| {
                 staged.map_or(0, |(message, receivers)| {

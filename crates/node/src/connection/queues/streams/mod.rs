@@ -223,7 +223,11 @@ impl QueueClient {
             condition: None,
         };
         let frame_max = self.handles.cluster.settings().limits.frame_max;
-        Ok((selection, Converter::new(name).with_frame_max(frame_max)))
+        let converter = match self.link_routing {
+            Some(_) => Converter::native(name),
+            None => Converter::new(name),
+        };
+        Ok((selection, converter.with_frame_max(frame_max)))
     }
 
     fn reader_label(&self, tag: &[u8]) -> ReaderLabel {

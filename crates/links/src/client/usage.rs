@@ -1,0 +1,48 @@
+//! What a link has seen of its source on one connection. After a failure, this shows whether the
+//! source may have counted a failed delivery that never arrived.
+
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_client::QueueCounts;
+
+/// A source that has been quiet for longer was not trying to deliver. This exceeds the time in which
+/// missed heartbeats end a connection.
+const QUIET_TIME: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Usage {
+    /// The highest counts that the source reported before the link consumed.
+    pub(crate) counts: Option<QueueCounts>,
+    pub(crate) deliveries: u64,
+    /// When the link last requested a consumer or received a delivery.
+    active_at: Option<Instant>,
+}
+
+impl Usage {
+    pub(crate) fn record_counts(&mut self, new: QueueCounts) {
+        let counts = self.counts.get_or_insert(new);
+        counts.ready = counts.ready.max(new.ready);
+        counts.consumers = counts.consumers.max(new.consumers);
+    }
+
+    pub(crate) fn record_consume(&mut self) {
+        self.active_at = Some(Instant::now());
+    }
+
+    pub(crate) fn record_delivery(&mut self) {
+        self.deliveries += 1;
+        self.active_at = Some(Instant::now());
+    }
+
+    pub(crate) fn has_consumed(&self) -> bool {
+        self.active_at.is_some()
+    }
+
+    /// Returns whether the source probably has another message for the consumer.
+    pub(crate) fn expects_delivery(&self) -> bool {
+        self.active_at.is_some_and(|at| at.elapsed() < QUIET_TIME)
+            && self
+                .counts
+                .is_none_or(|counts| self.deliveries < counts.ready.into())
+    }
+}
