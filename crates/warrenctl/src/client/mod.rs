@@ -185,6 +185,12 @@ impl Client {
         })
     }
 
+    /// Fails if [`Self::new`] would refuse this address.
+    pub fn check_url(url: &str) -> Result<(), Failure> {
+        Addresses::parse(url)?;
+        Ok(())
+    }
+
     /// Sends requests through the socket of `local`, if it is set, and without a login.
     pub fn with_local_node(self, local: Option<LocalNode>) -> Self {
         Self {

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use warren_model::link::MIGRATION_OPTIONS;
 
 use super::links::Links;
 use super::{delete, list, setting, text};
@@ -41,7 +42,8 @@ impl Copies {
             rows.retain(|row| only.is_none_or(|vhost| row["vhost"] == vhost));
             Ok::<_, Failure>(rows)
         };
-        let records = read(&format!("/api/parameters/{COMPONENT}"), &[])?;
+        let mut records = read(&format!("/api/parameters/{COMPONENT}"), &[])?;
+        records.retain(|row| row["name"] != MIGRATION_OPTIONS);
         let queues = read("/api/queues", &[("columns", COLUMNS)])?;
         Ok(Self::new(queues, &records, |vhost| links.exist_in(vhost)))
     }

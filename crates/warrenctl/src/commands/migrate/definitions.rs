@@ -8,7 +8,8 @@ use warren_api_types::migration::MigrationPreview;
 
 use super::copies::{COMPONENT, Copies, name_of};
 use super::links::is_own;
-use super::source::{AmqpAddress, Source};
+use super::routes::Routes;
+use super::source::Source;
 use super::topology::{Object, QueueKind, Topology};
 use super::{import, items, notes, text};
 use crate::client::{Client, Typed, shell_quote};
@@ -30,7 +31,7 @@ pub(super) struct DefinitionsCopy<'a> {
 impl<'a> DefinitionsCopy<'a> {
     pub(super) fn read(
         client: &Client,
-        source: &Source<'_>,
+        source: &Source,
         ignore: Option<&'a str>,
     ) -> Result<Self, Failure> {
         let login = client.get("/api/whoami", &[])?;
@@ -82,12 +83,13 @@ impl<'a> DefinitionsCopy<'a> {
     pub(super) fn report(
         &self,
         client: &Client,
-        source: &Source<'_>,
-        address: &AmqpAddress,
+        source: &Source,
+        routes: &Routes,
         preview: &Value,
     ) -> Result<MigrationPreview, Failure> {
         let message_max = client.get("/api/overview", &[])?["message_bytes_max"].as_u64();
         let mut notes = notes::collect(source, &self.topology, &self.definitions, message_max)?;
+        notes.extend(notes::conversions(source, &self.topology, routes));
         notes.extend(self.kept_user.iter().map(|user| {
             format!("user '{user}' keeps its Warren password, tags and permissions, because this command logs in with it")
         }));
@@ -98,7 +100,7 @@ impl<'a> DefinitionsCopy<'a> {
             .filter_map(|queue| queue["messages"].as_u64());
         Ok(MigrationPreview {
             source: source.description(),
-            amqp: address.redacted(),
+            amqp: routes.describe(),
             messages: messages.sum(),
             queues: linked.count(),
             definitions: preview.clone(),
@@ -132,7 +134,7 @@ pub(super) fn format_report(report: &MigrationPreview, import: &ImportReport) ->
 }
 
 /// Fails if the source's definitions show that links could not log in to a virtual host with queues.
-fn check_access(definitions: &Value, source: &Source<'_>) -> Result<(), Failure> {
+fn check_access(definitions: &Value, source: &Source) -> Result<(), Failure> {
     let user = source.user();
     // The permissions of a user from another backend, such as LDAP, are not in the definitions.
     if !items(definitions, "users").any(|row| row["name"] == user) {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use warren_api_types::links::{self, FederationLink, Shovel};
 
 use super::copies::QueueName;
-use super::links::{NAME, is_own, shovel_name};
+use super::links::{is_own, shovel_name};
 use super::list;
 use crate::client::Client;
 use crate::failure::Failure;
@@ -58,7 +58,7 @@ impl LinkStatuses {
             (key, LinkStatus::new(row.state, row.reason, row.status))
         });
         let federation = list::<FederationLink>(client, "/api/federation-links", &[])?.into_iter();
-        let federation = federation.filter(|row| row.upstream == NAME).map(|row| {
+        let federation = federation.filter(|row| is_own(&row.upstream)).map(|row| {
             let key = (row.status.vhost.clone(), row.queue.unwrap_or_default());
             (key, LinkStatus::new(row.state, row.error, row.status))
         });

@@ -1,7 +1,7 @@
 //! The parameters and policies by which a migration links queues. Their names start with [`NAME`].
 //!
-//! A drained queue has a shovel. Other queues are federated with one upstream per virtual host.
-//! Both put each message into the queue's copy unchanged, with its exchange and routing key.
+//! A drained queue has a shovel. Other queues are federated with one upstream per virtual host
+//! and protocol. Both put each message into the queue's copy unchanged, with its route.
 //!
 //! Federation needs a policy, and only one policy applies to a queue. So the migration copies each
 //! queue's policy, adds the upstream and raises the priority; the originals are never changed. A
@@ -15,14 +15,14 @@ use sha2::{Digest as _, Sha256};
 use super::copies::QueueName;
 use super::link_status::LinkStatuses;
 use super::progress::QueueProgress;
-use super::source::AmqpAddress;
+use super::routes::{Protocol, Routes};
 use super::topology::QueueKind;
 use super::{delete, import, list, name_queues, text};
 use crate::client::{Client, segment};
 use crate::failure::Failure;
 
-/// The name of the upstream, the prefix of all other names, and the links' consumer tag.
-pub(super) const NAME: &str = "warren-migration";
+pub(super) use warren_model::link::{MIGRATION as NAME, is_of_migration as is_own};
+
 const SHOVEL: &str = "shovel";
 const UPSTREAM: &str = "federation-upstream";
 /// Keeps a policy's pattern far below the size limit for compiled patterns.
@@ -119,10 +119,11 @@ impl Links {
         &self,
         client: &Client,
         wanted: &[(&QueueProgress, LinkKind)],
-        address: &AmqpAddress,
+        routes: &Routes,
         records: Vec<Value>,
     ) -> Result<(), Failure> {
-        let (policies, mut parameters) = self.define(wanted, |vhost| address.uri(vhost));
+        let (policies, mut parameters) =
+            self.define(wanted, |queue| routes.of_queue(&queue.vhost, &queue.name));
         let kept = policies.iter().chain(&parameters).map(path_of).collect();
         let unchanged =
             (parameters.iter()).filter(|row| self.shovels.get(&key_of(row)) == Some(&row["value"]));
@@ -171,15 +172,18 @@ impl Links {
     fn define(
         &self,
         wanted: &[(&QueueProgress, LinkKind)],
-        uri: impl Fn(&str) -> String,
+        route: impl Fn(&QueueProgress) -> Option<(Protocol, String)>,
     ) -> (Vec<Value>, Vec<Value>) {
         let mut parameters = Vec::new();
-        let mut federated = BTreeMap::<&str, BTreeMap<&str, Vec<&str>>>::new();
+        let mut federated = BTreeMap::<_, BTreeMap<&str, Vec<&str>>>::new();
         for (queue, kind) in wanted {
+            let Some((protocol, uri)) = route(queue) else {
+                continue;
+            };
             match kind {
-                LinkKind::Shovel => parameters.push(shovel(queue, &uri(&queue.vhost))),
+                LinkKind::Shovel => parameters.push(shovel(queue, protocol, &uri)),
                 LinkKind::Federation => {
-                    let groups = federated.entry(&queue.vhost).or_default();
+                    let groups = federated.entry((&queue.vhost, protocol, uri)).or_default();
                     groups
                         .entry(original_policy(&queue.policy))
                         .or_default()
@@ -188,15 +192,20 @@ impl Links {
             }
         }
         let mut policies = Vec::new();
-        for (vhost, groups) in federated {
-            parameters.push(upstream(vhost, &uri(vhost)));
-            policies.extend(self.policy_copies(vhost, &groups));
+        for ((vhost, protocol, uri), groups) in federated {
+            parameters.push(upstream(vhost, protocol, &uri));
+            policies.extend(self.policy_copies(vhost, protocol, &groups));
         }
         (policies, parameters)
     }
 
     /// Returns the policies that federate `groups`, which lists queues by their original policy.
-    fn policy_copies(&self, vhost: &str, groups: &BTreeMap<&str, Vec<&str>>) -> Vec<Value> {
+    fn policy_copies(
+        &self,
+        vhost: &str,
+        protocol: Protocol,
+        groups: &BTreeMap<&str, Vec<&str>>,
+    ) -> Vec<Value> {
         let existing = self.policies.get(vhost);
         let originals = existing
             .into_iter()
@@ -205,16 +214,20 @@ impl Links {
         let highest = originals
             .filter_map(|(_, policy)| policy["priority"].as_i64())
             .max();
+        let series = match protocol {
+            Protocol::Amqp091 => "",
+            Protocol::Amqp10 => "amqp10-",
+        };
         let mut copies = Vec::new();
         for (original, queues) in groups {
             let policy = existing.and_then(|policies| policies.get(*original));
             let definition = policy.and_then(|policy| policy["definition"].as_object());
             let mut definition = definition.cloned().unwrap_or_default();
             definition.retain(|key, _| !key.starts_with(UPSTREAM));
-            definition.insert(UPSTREAM.into(), NAME.into());
+            definition.insert(UPSTREAM.into(), upstream_name(protocol).into());
             copies.extend(queues.chunks(QUEUES_PER_POLICY).zip(1..).map(|(queues, number)| {
                 json!({
-                    "vhost": vhost, "name": format!("{NAME}:{number}:{original}"),
+                    "vhost": vhost, "name": format!("{NAME}:{series}{number}:{original}"),
                     "pattern": exact_pattern(queues), "apply-to": "queues",
                     "priority": highest.unwrap_or(0).saturating_add(1), "definition": definition,
                 })
@@ -222,12 +235,6 @@ impl Links {
         }
         copies
     }
-}
-
-/// Whether a policy or parameter belongs to a migration.
-pub(super) fn is_own(name: &str) -> bool {
-    name.strip_prefix(NAME)
-        .is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
 }
 
 /// Whether a policy could federate exchanges with an upstream that it does not name.
@@ -270,21 +277,38 @@ fn exact_pattern(names: &[&str]) -> String {
     )
 }
 
-fn upstream(vhost: &str, uri: &str) -> Value {
-    let value = json!({
+fn upstream_name(protocol: Protocol) -> String {
+    match protocol {
+        Protocol::Amqp091 => NAME.to_owned(),
+        Protocol::Amqp10 => format!("{NAME}:amqp10"),
+    }
+}
+
+fn upstream(vhost: &str, protocol: Protocol, uri: &str) -> Value {
+    let mut value = json!({
         "uri": uri, "ack-mode": "on-confirm", "trust-user-id": true, "consumer-tag": NAME,
         "reconnect-delay": 1, "prefetch-count": PREFETCH, "keep-route": true,
     });
-    json!({"component": UPSTREAM, "vhost": vhost, "name": NAME, "value": value})
+    if protocol == Protocol::Amqp10 {
+        value["protocol"] = "amqp10".into();
+    }
+    json!({"component": UPSTREAM, "vhost": vhost, "name": upstream_name(protocol), "value": value})
 }
 
-fn shovel(queue: &QueueProgress, uri: &str) -> Value {
+fn shovel(queue: &QueueProgress, protocol: Protocol, uri: &str) -> Value {
+    let (key, source) = match protocol {
+        Protocol::Amqp091 => ("src-queue", queue.name.clone()),
+        Protocol::Amqp10 => ("src-address", format!("/queues/{}", segment(&queue.name))),
+    };
     let mut value = json!({
-        "src-uri": uri, "src-queue": queue.name, "src-predeclared": true, "src-consumer-name": NAME,
+        "src-uri": uri, key: source, "src-predeclared": true, "src-consumer-name": NAME,
         "dest-uri": format!("amqp:///{}", segment(&queue.vhost)), "dest-queue": queue.name,
         "dest-predeclared": true, "dest-keep-route": true, "ack-mode": "on-confirm",
         "reconnect-delay": 1, "src-prefetch-count": PREFETCH,
     });
+    if protocol == Protocol::Amqp10 {
+        value["src-protocol"] = "amqp10".into();
+    }
     if queue.kind == QueueKind::Stream {
         value["src-consumer-args"] = json!({"x-stream-offset": "first"});
     }
@@ -324,7 +348,9 @@ mod tests {
                 .iter()
                 .map(|queue| (queue, LinkKind::Federation))
                 .collect();
-            Links::new(policies, &[]).define(&wanted, str::to_owned).0
+            Links::new(policies, &[])
+                .define(&wanted, |_| Some((Protocol::Amqp091, String::new())))
+                .0
         };
         let copies = define(vec![original.clone()], "a:b");
         let last = json!({

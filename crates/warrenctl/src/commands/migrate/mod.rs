@@ -6,14 +6,16 @@
 //!
 //! Each command reads both brokers and derives the [`links`] that should exist, so any of them can
 //! be interrupted and repeated, through any node. The only other state is a record for each of the
-//! [`copies`]. The commands only read from RabbitMQ's HTTP API.
+//! [`copies`], and the [`options`]. The commands only read from RabbitMQ's HTTP API.
 
 mod copies;
 mod definitions;
 mod link_status;
 mod links;
 mod notes;
+mod options;
 mod progress;
+mod routes;
 mod source;
 mod steps;
 mod topology;
@@ -24,6 +26,7 @@ use clap::Subcommand;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use warren_api_types::cluster::Cluster;
+use warren_model::FeatureLevel;
 
 use super::Context;
 use super::definitions::{change_summary, import_summary};
@@ -34,15 +37,15 @@ use crate::output;
 use copies::{Copies, QueueName};
 use definitions::DefinitionsCopy;
 use links::{LinkKind, Links};
+use options::StoredOptions;
 use progress::{Orphan, Progress, QueueProgress};
-use source::{AmqpAddress, AmqpOption, Source, SourceOptions};
+use routes::{Given, Routes};
+use source::{AmqpOption, Source, SourceOptions};
 use topology::{Object, QueueKind};
 
 /// Response timeout for lists and definitions, which are slow on a large broker.
 const LIST_TIMEOUT: Duration = Duration::from_secs(130);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The feature level at which all nodes understand the links and the records.
-const FEATURE_LEVEL: u8 = 9;
 
 /// Subcommands of `warrenctl migrate`.
 #[derive(Debug, Subcommand)]
@@ -50,7 +53,8 @@ pub enum Verb {
     /// Report what does not carry over, copy the definitions and link the queues.
     ///
     /// Consumers of this cluster then receive the messages that RabbitMQ's consumers do not take.
-    /// Repeat the command to resume it, or to copy and link newer queues.
+    /// Repeat the command to resume it, or to copy and link newer queues. Later commands remember its
+    /// options.
     #[command(
         after_help = "Example: warrenctl migrate start --from http://rabbit:15672 --from-user admin --dry-run"
     )]
@@ -95,6 +99,10 @@ pub struct Start {
     source: SourceOptions,
     #[command(flatten)]
     amqp: AmqpOption,
+    /// Link the queues whose names match this regular expression over AMQP 1.0, which keeps the
+    /// messages of that protocol unchanged [default: as given before, or none].
+    #[arg(long, value_name = "PATTERN")]
+    amqp10: Option<String>,
     /// Print the report and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -146,7 +154,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::Start(options) => start(context, options),
         Verb::Status { source, skip } => {
-            let source = Source::connect(context, source)?;
+            let source = Source::resume(context, source)?;
             Progress::read(&context.client, &source)?.print(context, &skip.skipped)
         }
         Verb::Drain(options) => drain(context, options),
@@ -157,10 +165,25 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
 
 fn start(context: &Context, options: &Start) -> Result<(), Failure> {
     let (client, source) = (&context.client, Source::connect(context, &options.source)?);
-    let address = source.amqp_address(&options.amqp)?;
-    let copy = DefinitionsCopy::read(client, &source, options.ignore.as_deref())?;
+    let given = Given {
+        from_amqp: options.amqp.from_amqp.as_deref(),
+        amqp10: options.amqp10.as_deref(),
+        ignore: options.ignore.as_deref(),
+    };
+    let routes = Routes::new(&source, &given)?;
+    if routes.has_amqp10() && source.is_before_rabbitmq_4() {
+        return Err(Failure::Usage(
+            "--amqp10 requires RabbitMQ 4.0 or later".into(),
+        ));
+    }
+    let ignored_before = source.stored.common(|stored| &stored.ignore).flatten();
+    let ignore = given
+        .ignore
+        .or(ignored_before.as_deref())
+        .filter(|kinds| !kinds.is_empty());
+    let copy = DefinitionsCopy::read(client, &source, ignore)?;
     let preview = context.with_progress("checking the definitions", || copy.preview(client))?;
-    let report = copy.report(client, &source, &address, &preview.json)?;
+    let report = copy.report(client, &source, &routes, &preview.json)?;
     context.print_text(&json!(report), || {
         definitions::format_report(&report, &preview)
     })?;
@@ -168,7 +191,7 @@ fn start(context: &Context, options: &Start) -> Result<(), Failure> {
         context.print_status("dry run: nothing was changed");
         return Ok(());
     }
-    check_feature_level(client)?;
+    check_feature_level(client, &routes)?;
     if let Some(changes) = change_summary(&preview) {
         context.confirm(&format!("Change existing definitions: {changes}"))?;
     }
@@ -190,7 +213,7 @@ fn start(context: &Context, options: &Start) -> Result<(), Failure> {
         Some(LinkKind::Federation) | None => Some((queue, LinkKind::Federation)),
     });
     let wanted: Vec<_> = wanted.collect();
-    link(client, &progress, &wanted, &address)?;
+    link(client, &progress, &wanted, &routes)?;
     context.print_status(&format!(
         "linked {}; move the consumers, and follow the progress with `warrenctl migrate status`",
         output::count(wanted.len(), "queue")
@@ -199,8 +222,12 @@ fn start(context: &Context, options: &Start) -> Result<(), Failure> {
 }
 
 fn drain(context: &Context, options: &Drain) -> Result<(), Failure> {
-    let (client, source) = (&context.client, Source::connect(context, &options.source)?);
-    let address = source.amqp_address(&options.amqp)?;
+    let (client, source) = (&context.client, Source::resume(context, &options.source)?);
+    let given = Given {
+        from_amqp: options.amqp.from_amqp.as_deref(),
+        ..Given::default()
+    };
+    let routes = Routes::new(&source, &given)?;
     let progress = Progress::read(client, &source)?;
     let is_known = |name: &&String| progress.linkable().any(|queue| queue.name == **name);
     if let Some(name) = options.queues.iter().find(|name| !is_known(name)) {
@@ -230,36 +257,46 @@ fn drain(context: &Context, options: &Drain) -> Result<(), Failure> {
     if options.dry_run {
         context.print_status("dry run: nothing was changed");
     } else {
-        check_feature_level(client)?;
-        link(client, &progress, &wanted, &address)?;
+        check_feature_level(client, &routes)?;
+        link(client, &progress, &wanted, &routes)?;
     }
     context.print_list(&rows.into(), "", &["vhost", "queue", "remaining", "action"])
 }
 
-/// Makes `wanted` the migration's links. Also writes the records that a migration of an earlier
-/// release lacks.
+/// Makes `wanted` the migration's links. Also stores the options, and the records that a migration
+/// of an earlier release lacks.
 fn link(
     client: &Client,
     progress: &Progress,
     wanted: &[(&QueueProgress, LinkKind)],
-    address: &AmqpAddress,
+    routes: &Routes,
 ) -> Result<(), Failure> {
     let names = (progress.linkable()).map(|queue| (queue.vhost.clone(), queue.name.clone()));
-    (progress.links).replace(client, wanted, address, progress.copies.definitions(names))
+    let mut records = progress.copies.definitions(names);
+    let vhosts = list::<Value>(client, "/api/vhosts", &[("columns", "name")])?;
+    records.extend(
+        vhosts
+            .iter()
+            .filter_map(|row| routes.definition(text(row, "name"))),
+    );
+    (progress.links).replace(client, wanted, routes, records)
 }
 
-fn check_feature_level(client: &Client) -> Result<(), Failure> {
-    let level = client.get_typed::<Cluster>("/api/cluster", &[])?.level;
-    match level >= FEATURE_LEVEL {
+fn check_feature_level(client: &Client, routes: &Routes) -> Result<(), Failure> {
+    let (needed, feature) = match routes.has_amqp10() {
+        true => (FeatureLevel::AMQP_1_0_LINKS, "use AMQP 1.0"),
+        false => (FeatureLevel::LINK_PROGRESS, "keep each message's route"),
+    };
+    match client.get_typed::<Cluster>("/api/cluster", &[])?.level >= needed.0 {
         true => Ok(()),
-        false => Err(Failure::Unavailable(
-            "links that keep each message's route need a newer release on all nodes; complete the upgrade first".into(),
-        )),
+        false => Err(Failure::Unavailable(format!(
+            "links that {feature} need a newer release on all nodes; complete the upgrade first"
+        ))),
     }
 }
 
 fn finish(context: &Context, options: &Finish) -> Result<(), Failure> {
-    let (client, source) = (&context.client, Source::connect(context, &options.source)?);
+    let (client, source) = (&context.client, Source::resume(context, &options.source)?);
     let progress = context
         .with_progress("waiting for RabbitMQ to stay empty and unused", || {
             await_completion(client, &source, options)
@@ -287,6 +324,7 @@ fn finish(context: &Context, options: &Finish) -> Result<(), Failure> {
     }
     progress.links.remove(client, false)?;
     progress.copies.release(client, &[])?;
+    source.stored.remove(client)?;
     context.print_status("removed the migration's links");
     if let Some(named) = name_queues(&progress.copies.at_risk_of_expiry()) {
         context.print_status(&format!(
@@ -299,7 +337,7 @@ fn finish(context: &Context, options: &Finish) -> Result<(), Failure> {
 /// Returns the state of the migration once it has been complete for the settling time.
 fn await_completion(
     client: &Client,
-    source: &Source<'_>,
+    source: &Source,
     options: &Finish,
 ) -> Result<Progress, Failure> {
     let (started, mut idle_since, mut last_copied) = (Instant::now(), None, 0);
@@ -337,6 +375,7 @@ fn unlink(context: &Context, vhost: Option<&str>, force: bool) -> Result<(), Fai
     let copies = Copies::read(client, vhost, &links)?;
     let kept = copies.at_risk_of_expiry();
     copies.release(client, &kept)?;
+    StoredOptions::read(client, vhost)?.remove(client)?;
     context.print_status("removed the migration's links");
     if let Some(named) = name_queues(&kept) {
         context.print_status(&format!(

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::Value;
 
 use super::links::{NAME, federates_exchanges_widely};
+use super::routes::{Protocol, Routes};
 use super::source::Source;
 use super::topology::{Object, QueueKind, Topology};
 use super::{first_and_more, items, setting, text};
@@ -22,7 +23,7 @@ const ALWAYS: [&str; 2] = [
 
 /// Returns the warnings. `message_max` is this cluster's limit on the size of a message.
 pub(super) fn collect(
-    source: &Source<'_>,
+    source: &Source,
     topology: &Topology,
     definitions: &Value,
     message_max: Option<u64>,
@@ -52,6 +53,33 @@ pub(super) fn collect(
     );
     notes.extend(ALWAYS.map(str::to_owned));
     Ok(notes)
+}
+
+/// Says which messages the links would convert. The source does not show a message's protocol.
+pub(super) fn conversions(source: &Source, topology: &Topology, routes: &Routes) -> Vec<String> {
+    let named = |protocol| {
+        let lasting = topology
+            .queues
+            .iter()
+            .filter(|row| QueueKind::of(row) != QueueKind::Temporary);
+        first_and_more(
+            lasting
+                .map(Object::queue)
+                .filter(|queue| routes.protocol(queue.vhost, queue.name) == protocol),
+        )
+    };
+    let amqp091 = named(Protocol::Amqp091).filter(|_| !source.is_before_rabbitmq_4()).map(|named| {
+        format!("{named}: linked over AMQP 0-9-1, so messages that were published over AMQP 1.0 are converted; they lose their subject, footer and the types of their ids, and a UUID property halts the link; select such queues with --amqp10 PATTERN")
+    });
+    let amqp10 = match named(Protocol::Amqp10) {
+        Some(named) => Some(format!(
+            "{named}: linked over AMQP 1.0, so messages that were published over AMQP 0-9-1 are converted; they lose headers that are tables or arrays, unless the name starts with x-"
+        )),
+        None => routes
+            .has_amqp10()
+            .then(|| "--amqp10 selects no queue".to_owned()),
+    };
+    amqp091.into_iter().chain(amqp10).collect()
 }
 
 fn unlinked_queue_notes(queues: &[Value]) -> Vec<String> {
@@ -164,7 +192,7 @@ fn limit_notes(row: &Value) -> Vec<String> {
     let needs = [
         (
             "max-connections",
-            "one connection for each Warren node, virtual host and 256 queues",
+            "one connection for each Warren node, virtual host and 256 queues, and one for each queue that --amqp10 selects",
         ),
         ("max-channels", "one channel for each queue"),
     ];

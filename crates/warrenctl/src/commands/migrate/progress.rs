@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use warren_api_types::migration::{
     ExclusiveQueue, MigratedQueue, MigrationStatus, OrphanedCopy, SourceClient,
 };
+use warren_model::link::RECEIVER_HANDLE;
 
 use super::copies::{Copies, QueueName, name_of};
 use super::link_status::{LinkStatus, LinkStatuses};
@@ -64,7 +65,7 @@ pub(super) struct Progress {
 }
 
 impl Progress {
-    pub(super) fn read(client: &Client, source: &Source<'_>) -> Result<Self, Failure> {
+    pub(super) fn read(client: &Client, source: &Source) -> Result<Self, Failure> {
         let links = Links::read(client, source.vhost())?;
         // Clients come first: one that publishes and leaves then shows in at least one list.
         let mut clients = BTreeMap::<(String, String), usize>::new();
@@ -184,13 +185,16 @@ fn format_status(context: &Context, status: &MigrationStatus) -> String {
 
 fn read_queues(
     client: &Client,
-    source: &Source<'_>,
+    source: &Source,
     topology: &Topology,
     copies: &Copies,
 ) -> Result<Vec<QueueProgress>, Failure> {
     let consumers = source.list("consumers")?;
     let mut old_consumers = BTreeMap::<Object<'_>, usize>::new();
-    for consumer in consumers.iter().filter(|row| row["consumer_tag"] != NAME) {
+    for consumer in consumers
+        .iter()
+        .filter(|row| !is_link_consumer(source, row))
+    {
         *old_consumers
             .entry(Object::queue(&consumer["queue"]))
             .or_default() += 1;
@@ -264,7 +268,7 @@ fn find_orphans(topology: &Topology, copies: &Copies) -> Vec<Orphan> {
 
 fn find_obstacles(
     client: &Client,
-    source: &Source<'_>,
+    source: &Source,
     topology: &Topology,
 ) -> Result<Vec<Obstacle>, Failure> {
     let (nodes, bindings) = (
@@ -284,6 +288,18 @@ fn find_obstacles(
         .extend((topology.lacking_bindings(&bindings).into_iter()).map(Obstacle::missing_binding));
     obstacles.extend(delaying.map(|row| Obstacle::delayed_messages(Object::exchange(row))));
     Ok(obstacles)
+}
+
+/// Whether a consumer of the source is one of the migration's links.
+fn is_link_consumer(source: &Source, consumer: &Value) -> bool {
+    let options = source
+        .stored
+        .by_vhost
+        .get(text(&consumer["queue"], "vhost"));
+    let tag = text(consumer, "consumer_tag");
+    tag == NAME
+        || (tag.parse() == Ok(RECEIVER_HANDLE)
+            && options.is_some_and(|options| options.amqp10.is_some()))
 }
 
 /// Whether a connection of the source belongs to one of the migration's links.

@@ -6,34 +6,34 @@ use serde_json::Value;
 use warren_api_types::cluster::Cluster;
 
 use super::links::NAME;
+use super::options::{Options, StoredOptions};
+use super::routes::Protocol;
 use super::{LIST_TIMEOUT, items, text};
 use crate::client::{Client, Method, Request, Typed, segment};
 use crate::commands::Context;
 use crate::failure::Failure;
 use crate::profile::ApiTarget;
 
+const GUEST: &str = "guest";
+
 /// Selects the RabbitMQ to migrate.
 #[derive(Debug, clap::Args)]
 pub struct SourceOptions {
-    /// RabbitMQ's management address, usually on port 15672.
+    /// RabbitMQ's management address, usually on port 15672 [default: as given to start].
     #[arg(long, value_name = "URL", env = "WARREN_FROM", hide_env_values = true)]
-    from: String,
-    /// An administrator of RabbitMQ. The links log in as this user too.
-    #[arg(
-        long,
-        value_name = "USER",
-        env = "WARREN_FROM_USER",
-        default_value = "guest"
-    )]
-    from_user: String,
-    /// That user's password; safer in the environment.
+    from: Option<String>,
+    /// An administrator of RabbitMQ. The links log in as this user too [default: as given to start,
+    /// or guest].
+    #[arg(long, value_name = "USER", env = "WARREN_FROM_USER")]
+    from_user: Option<String>,
+    /// That user's password; safer in the environment [default: that of the links, or guest].
     #[arg(long, value_name = "PASSWORD", env = "WARREN_FROM_PASSWORD")]
-    #[arg(default_value = "guest", hide_env_values = true)]
-    from_password: String,
+    #[arg(hide_env_values = true)]
+    from_password: Option<String>,
     /// PEM file with the CA of RabbitMQ's management certificate, for https.
     #[arg(long, value_name = "FILE", env = "WARREN_FROM_CA")]
     from_ca: Option<PathBuf>,
-    /// Migrate only this virtual host [default: all].
+    /// Migrate only this virtual host [default: as given to start, or all].
     #[arg(long)]
     vhost: Option<String>,
 }
@@ -42,19 +42,22 @@ pub struct SourceOptions {
 #[derive(Debug, clap::Args)]
 pub struct AmqpOption {
     /// Where Warren's nodes reach RabbitMQ, as an amqp or amqps URI without a login or a virtual
-    /// host [default: the host of --from, with RabbitMQ's AMQP port].
+    /// host [default: as given before, or the host of --from, with RabbitMQ's AMQP port].
     #[arg(
         long,
         value_name = "URI",
         env = "WARREN_FROM_AMQP",
         hide_env_values = true
     )]
-    from_amqp: Option<String>,
+    pub(super) from_amqp: Option<String>,
 }
 
 /// Read access to the source's HTTP API.
-pub(super) struct Source<'a> {
-    options: &'a SourceOptions,
+pub(super) struct Source {
+    /// The options that select the source, as given or remembered.
+    pub(super) options: Options,
+    pub(super) stored: StoredOptions,
+    password: String,
     client: Client,
     overview: Value,
 }
@@ -68,25 +71,48 @@ pub(super) struct AmqpAddress {
     query: String,
 }
 
-impl<'a> Source<'a> {
+impl Source {
+    /// Like [`Self::connect`], but keeps to the virtual host that `start` was limited to.
+    pub(super) fn resume(context: &Context, given: &SourceOptions) -> Result<Self, Failure> {
+        let mut source = Self::connect(context, given)?;
+        if given.vhost.is_none()
+            && let Some(Some(vhost)) = source.stored.common(|options| &options.vhost)
+        {
+            context.print_status(&format!("the migration covers only vhost '{vhost}'"));
+            source.options.vhost = Some(vhost);
+        }
+        Ok(source)
+    }
+
     /// Logs in, and checks that the source is another cluster and has the selected virtual host.
-    pub(super) fn connect(context: &Context, options: &'a SourceOptions) -> Result<Self, Failure> {
+    pub(super) fn connect(context: &Context, given: &SourceOptions) -> Result<Self, Failure> {
         // Error messages quote the address.
-        if options.from.contains('@') {
+        if given.from.as_ref().is_some_and(|from| from.contains('@')) {
             return Err(Failure::Usage(
                 "--from must not contain a login; use --from-user and --from-password".into(),
             ));
         }
+        if let Some(Err(failure)) = given.from.as_deref().map(Client::check_url) {
+            return Err(Failure::Config(with_source_remedy(&failure)));
+        }
+        let stored = StoredOptions::read(&context.client, given.vhost.as_deref())?;
+        let options = given.complete(&stored)?;
+        let password = given
+            .from_password
+            .clone()
+            .or_else(|| stored.password(&options.from, &options.from_user));
         let target = ApiTarget {
             url: options.from.clone(),
             user: options.from_user.clone(),
-            password: options.from_password.clone(),
+            password: password.unwrap_or_else(|| GUEST.to_owned()),
             token: None,
             ca: options.from_ca.clone(),
         };
         let client = Client::new(&target, None);
         let mut source = Self {
             options,
+            stored,
+            password: target.password,
             client: client.map_err(|failure| Failure::Config(with_source_remedy(&failure)))?,
             overview: Value::Null,
         };
@@ -122,6 +148,12 @@ impl<'a> Source<'a> {
         let version = self.overview["product_version"].as_str();
         let version = version.unwrap_or(text(&self.overview, "rabbitmq_version"));
         format!("{product} {version} at {}", self.options.from)
+    }
+
+    /// Returns whether the source is a RabbitMQ that stores every message as AMQP 0-9-1.
+    pub(super) fn is_before_rabbitmq_4(&self) -> bool {
+        self.overview["product_name"] != "Warren"
+            && text(&self.overview, "rabbitmq_version").starts_with("3.")
     }
 
     /// Fetches a document.
@@ -164,10 +196,9 @@ impl<'a> Source<'a> {
     }
 
     /// Returns the address for links: the one given, or else the source's plain AMQP listener.
-    pub(super) fn amqp_address(&self, option: &AmqpOption) -> Result<AmqpAddress, Failure> {
-        let login =
-            [&self.options.from_user, &self.options.from_password].map(|part| segment(part));
-        if let Some(uri) = &option.from_amqp {
+    pub(super) fn amqp_address(&self, given: Option<&str>) -> Result<AmqpAddress, Failure> {
+        let login = [&self.options.from_user, &self.password].map(|part| segment(part));
+        if let Some(uri) = given {
             return AmqpAddress::parse(uri, login.join(":"));
         }
         let listener = items(&self.overview, "listeners").find(|row| row["protocol"] == "amqp");
@@ -202,6 +233,37 @@ impl<'a> Source<'a> {
     }
 }
 
+impl SourceOptions {
+    fn complete(&self, stored: &StoredOptions) -> Result<Options, Failure> {
+        let earlier = stored
+            .common(|options| &options.from)
+            .filter(|from| !from.is_empty());
+        let from = self.from.clone().or(earlier).ok_or_else(|| {
+            Failure::Usage("set --from to RabbitMQ's management address; it is optional only while a migration from one address is in progress".into())
+        })?;
+        let earlier = stored
+            .by_vhost
+            .values()
+            .find(|options| options.from == from);
+        let user = self
+            .from_user
+            .as_ref()
+            .or(earlier.map(|options| &options.from_user));
+        // A later command may run in another directory.
+        let ca = self
+            .from_ca
+            .as_ref()
+            .map(|file| std::path::absolute(file).unwrap_or_else(|_| file.clone()));
+        Ok(Options {
+            from_user: user.map_or(GUEST, String::as_str).to_owned(),
+            from_ca: ca.or_else(|| earlier?.from_ca.clone()),
+            vhost: self.vhost.clone(),
+            from,
+            ..Options::default()
+        })
+    }
+}
+
 /// Replaces the remedy in a client's error message, which names the options for this cluster.
 fn with_source_remedy(failure: &Failure) -> String {
     let message = failure.to_string();
@@ -228,12 +290,16 @@ impl AmqpAddress {
         })
     }
 
-    /// Returns the URI of a virtual host, which contains the password. The links of a virtual host
+    /// Returns the URI of a virtual host, which contains the password. Its AMQP 0-9-1 links
     /// share a connection, so that they do not use up the source's connection limits.
-    pub(super) fn uri(&self, vhost: &str) -> String {
+    pub(super) fn uri(&self, vhost: &str, protocol: Protocol) -> String {
         let (scheme, login, host, query) = (&self.scheme, &self.login, &self.host, &self.query);
         let (vhost, separator) = (segment(vhost), if query.is_empty() { '?' } else { '&' });
-        format!("{scheme}://{login}@{host}/{vhost}{query}{separator}shared_connection={NAME}")
+        let uri = format!("{scheme}://{login}@{host}/{vhost}{query}");
+        match protocol {
+            Protocol::Amqp091 => format!("{uri}{separator}shared_connection={NAME}"),
+            Protocol::Amqp10 => uri,
+        }
     }
 
     /// Returns the address without the login and the options.
@@ -251,7 +317,7 @@ mod tests {
         let uri = |text| {
             AmqpAddress::parse(text, "u:p".into())
                 .ok()
-                .map(|address| address.uri("/"))
+                .map(|address| address.uri("/", Protocol::Amqp091))
         };
         assert_eq!(
             uri("amqps://[::1]:5671/?cacertfile=/a/ca.pem").as_deref(),

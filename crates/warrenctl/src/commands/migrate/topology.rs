@@ -91,7 +91,7 @@ pub(super) struct Topology {
 }
 
 impl Topology {
-    pub(super) fn read(source: &Source<'_>) -> Result<Self, Failure> {
+    pub(super) fn read(source: &Source) -> Result<Self, Failure> {
         let mut bindings = source.list("bindings")?;
         bindings.retain(|binding| binding["source"] != "");
         Ok(Self {
