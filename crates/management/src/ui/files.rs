@@ -37,6 +37,7 @@ const FILES: &[(&str, &str)] = embedded![
     "lib/shards.js",
     "lib/sign-on.js",
     "lib/view.js",
+    "links/backlog.js",
     "links/passwords.js",
     "links/shovel-form.js",
     "logo.svg",

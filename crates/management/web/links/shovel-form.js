@@ -16,6 +16,7 @@ import {
   vhostField,
 } from "../parts/fields.js";
 import { ensureNameUnused } from "../parts/name-check.js";
+import { discardWarning } from "./backlog.js";
 import { MASK, maskPasswords, restorePasswords } from "./passwords.js";
 
 const URI_KEYS = ["src-uri", "dest-uri"];
@@ -48,13 +49,13 @@ export async function editShovel(shovel) {
   const effects = [
     `Leave ${MASK} in place to keep a password. `,
     "Saving restarts the shovel, unless it is paused. It then runs with your permissions. ",
-    ...restartWarnings(shovel),
     typeof remaining === "number" && "Its count of messages to move starts again.",
   ];
+  const warning = await discardWarning("shovel", shovel, "lost_on_stop");
   const form = openDialog({
     title: `Edit shovel “${name}” in ${vhost}`,
     verb: "Save",
-    body: [...fields(stored), h("small", "", effects)],
+    body: [...fields(stored), h("small", "", effects), warning],
     async act(edited) {
       const changed = changes(readDefinition(initial, stored), readDefinition(edited, stored));
       if (!Object.keys(changed).length) return "Nothing was changed.";
@@ -69,26 +70,20 @@ export async function editShovel(shovel) {
 }
 
 /** @param {Shovel} shovel */
-export function restartShovel(shovel) {
+export async function restartShovel(shovel) {
+  const warning = await discardWarning("shovel", shovel, "lost_on_stop");
   const { vhost, name } = shovel;
   openDialog({
     title: `Restart shovel “${name}” in ${vhost}?`,
     verb: "Restart",
-    body: h("p", "", "It disconnects from both ends and connects again. ", restartWarnings(shovel)),
+    body: [h("p", "", "It disconnects from both ends and connects again."), warning],
     async act() {
       await send("DELETE", path`shovels/vhost/${vhost}/${name}/restart`);
       return `Done: restart “${name}”.`;
     },
   });
+  return undefined;
 }
-
-/** @param {Shovel} shovel */
-const restartWarnings = ({ src_exchange, pending }) => [
-  src_exchange !== undefined &&
-    "A restart deletes its temporary queue, with any messages that wait there. ",
-  pending > 0 &&
-    "Pending messages that it can neither forward nor return to the source are discarded. ",
-];
 
 /** @param {Fields} stored */
 function fields(stored) {

@@ -1,12 +1,14 @@
 // Shovels, federation upstreams and federation links, with their status.
 
 /** @import { FederationLink, Page, Shovel, Upstream } from "../api.js" */
+/** @import { Content } from "../lib/dom.js" */
 import { path, put, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { has, scope, vhosts } from "../lib/session.js";
 import { View } from "../lib/view.js";
+import { discardWarning } from "../links/backlog.js";
 import { addShovel, editShovel, restartShovel } from "../links/shovel-form.js";
-import { actionButton, destroyButton, openDialog } from "../parts/dialog.js";
+import { actionButton, openDialog } from "../parts/dialog.js";
 import { input, nameField, pairsField, readPairs, vhostField } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
 import { ensureNameUnused } from "../parts/name-check.js";
@@ -107,7 +109,7 @@ function end(name, uri) {
 /** @param {Shovel} shovel */
 function shovelActions(shovel) {
   if (!vhosts().includes(shovel.vhost)) return false;
-  const restart = button("Restart", () => restartShovel(shovel));
+  const restart = actionButton("Restart", () => restartShovel(shovel));
   restart.disabled = shovel.state === "paused";
   const edit = actionButton("Edit", () => editShovel(shovel));
   return h("div", "actions", edit, restart, actions("shovel", "shovels/vhost", shovel));
@@ -117,29 +119,58 @@ function shovelActions(shovel) {
  * @param {string} component @param {string} route
  * @param {{vhost: string, name: string, state: string}} row
  */
-function actions(component, route, { vhost, name, state }) {
+function actions(component, route, row) {
+  const { vhost, name, state } = row;
   const [label, action] = state === "paused" ? ["Resume", "resume"] : ["Pause", "pause"];
+  const object = `${component} “${name}” in ${vhost}`;
+  const toggle = async () => {
+    await send("PUT", `${route}/${path`${vhost}/${name}/${action}`}`);
+    return `Done: ${action} “${name}”.`;
+  };
   return [
     actionButton(label, async () => {
-      await send("PUT", `${route}/${path`${vhost}/${name}/${action}`}`);
-      return `Done: ${action} “${name}”.`;
+      const warning = state !== "paused" && (await discardWarning(component, row, "lost_on_stop"));
+      return confirmDiscard(label, object, warning, toggle);
     }),
-    destroyButton(
-      "Delete",
-      `${component} “${name}” in ${vhost}`,
-      component === "shovel"
-        ? "Messages that it has not moved stay in the source queue."
-        : "Its exchange links delete their upstream queues, with any messages that wait there.",
-      () => path`parameters/${component}/${vhost}/${name}`,
-    ),
+    button("Delete", () => confirmDeletion(component, row, object), "danger"),
   ];
 }
 
+/** @param {string} component @param {{vhost: string, name: string}} row @param {string} object */
+async function confirmDeletion(component, row, object) {
+  const consequence =
+    component === "shovel"
+      ? "Messages that it has not moved stay in the source queue, unless that is its own."
+      : "Its exchange links delete their upstream queues, with any messages that wait there.";
+  const warning = await discardWarning(component, row, "lost_on_delete").catch(() =>
+    h("p", "failure", "Its pending messages could not be counted."),
+  );
+  await confirmDiscard("Delete", object, [h("p", "", consequence), warning], async () => {
+    await send("DELETE", path`parameters/${component}/${row.vhost}/${row.name}`);
+    return `Done: delete ${object}.`;
+  });
+}
+
+/**
+ * Runs an action, after a confirmation if there is a warning.
+ * @param {string} verb @param {string} object @param {Content} warning
+ * @param {() => Promise<string>} act
+ */
+async function confirmDiscard(verb, object, warning, act) {
+  if (!warning) return act();
+  openDialog({ title: `${verb} ${object}?`, body: warning, verb, destroys: true, act });
+  return undefined;
+}
+
 /** @param {FederationLink} link */
-function restartButton({ vhost, id, node }) {
+function restartButton({ vhost, id, node, upstream }) {
   return actionButton("Restart", async () => {
-    await send("DELETE", path`federation-links/vhost/${vhost}/${id}/${node}/restart`);
-    return "Done: restart the link.";
+    const row = { vhost, name: upstream };
+    const warning = await discardWarning("federation-upstream", row, "lost_on_stop", id);
+    return confirmDiscard("Restart", "the link", warning, async () => {
+      await send("DELETE", path`federation-links/vhost/${vhost}/${id}/${node}/restart`);
+      return "Done: restart the link.";
+    });
   });
 }
 

@@ -1,12 +1,14 @@
 //! `warrenctl federation`: shows federation links, and pauses and resumes their upstreams.
 
-use super::{Named, fetch_where};
+use super::backlog::Links;
+use super::{Named, Stop, fetch_where};
 use crate::client::{Method, segment};
 use crate::commands::Context;
 use crate::commands::listing::ListOptions;
 use crate::failure::Failure;
 use clap::Subcommand;
 use warren_api_types::links::{FederationLink, Upstream};
+use warren_model::link::UPSTREAM;
 
 const LINKS_PATH: &str = "/api/federation-links";
 const COLUMNS: [&str; 13] = [
@@ -37,7 +39,7 @@ pub enum Verb {
     Upstreams(ListOptions),
     /// Stop the links of an upstream until it is resumed.
     #[command(after_help = "Example: warrenctl federation pause origin")]
-    Pause(Named),
+    Pause(Stop),
     /// Start an upstream that is paused, was imported, or was stored by an older release.
     #[command(after_help = "Example: warrenctl federation resume origin")]
     Resume(Named),
@@ -77,7 +79,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             let rows = fetch_where(context, path, |row: &Upstream| options.includes(&row.vhost))?;
             context.print_list(&rows, path, &["vhost", "name", "state", "uris", "error"])
         }
-        Verb::Pause(upstream) => act(upstream, "pause"),
+        Verb::Pause(options) => options.pause(context, UPSTREAM, |upstream| act(upstream, "pause")),
         Verb::Resume(upstream) => act(upstream, "resume"),
         Verb::Restart(link) => restart(context, link),
     }
@@ -102,6 +104,7 @@ pub fn restart(context: &Context, LinkId { id }: &LinkId) -> Result<(), Failure>
             "no federation link '{id}'; `warrenctl federation list` shows the ids"
         ))
     })?;
+    Links::WithId(id).warn_of_stop(context, &link.status.vhost)?;
     // The API finds the link's node by itself.
     let path = format!(
         "{LINKS_PATH}/vhost/{}/{}/any/restart",

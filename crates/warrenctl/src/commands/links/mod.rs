@@ -1,5 +1,6 @@
 //! Commands for shovels and federation.
 
+pub mod backlog;
 pub mod federation;
 pub mod shovel;
 
@@ -19,7 +20,48 @@ pub struct Named {
     pub vhost: String,
 }
 
+/// Arguments of the commands that pause or delete links.
+#[derive(Debug, clap::Args)]
+pub struct Stop {
+    #[command(flatten)]
+    named: Named,
+    /// Report the messages that would be discarded, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl Stop {
+    /// Reports the messages that a pause would discard, and then calls `pause`.
+    fn pause(
+        &self,
+        context: &Context,
+        component: &str,
+        pause: impl FnOnce(&Named) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        self.named
+            .links(component)
+            .warn_of_stop(context, &self.named.vhost)?;
+        match self.dry_run {
+            true => self.end_dry_run(context, component),
+            false => pause(&self.named),
+        }
+    }
+
+    /// Fails if the parameter does not exist, because the lack of a warning would then mislead.
+    fn end_dry_run(&self, context: &Context, component: &str) -> Result<(), Failure> {
+        context
+            .client
+            .get(&self.named.path(&format!("parameters/{component}")), &[])?;
+        context.print_status("dry run: nothing was changed");
+        Ok(())
+    }
+}
+
 impl Named {
+    fn links<'a>(&'a self, component: &'a str) -> backlog::Links<'a> {
+        backlog::Links::OfParameter(component, &self.name)
+    }
+
     fn path(&self, prefix: &str) -> String {
         format!(
             "/api/{prefix}/{}/{}",

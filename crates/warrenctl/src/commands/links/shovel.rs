@@ -1,6 +1,6 @@
 //! `warrenctl shovel`: manages shovels.
 
-use super::Named;
+use super::{Named, Stop};
 use crate::client::Method;
 use crate::commands::Context;
 use crate::commands::listing::{self, ListOptions};
@@ -8,6 +8,7 @@ use crate::commands::topology::parameter::json_value;
 use crate::failure::Failure;
 use clap::Subcommand;
 use serde_json::{Value, json};
+use warren_model::link::SHOVEL;
 
 const PREFIX: &str = "shovels/vhost";
 const COLUMNS: [&str; 12] = [
@@ -40,10 +41,10 @@ pub enum Verb {
     Declare(Declare),
     /// Stop and delete a shovel.
     #[command(after_help = "Example: warrenctl shovel delete move --yes")]
-    Delete(Named),
+    Delete(Stop),
     /// Stop a shovel until it is resumed.
     #[command(after_help = "Example: warrenctl shovel pause move")]
-    Pause(Named),
+    Pause(Stop),
     /// Start a shovel that is paused, was imported, or was stored by an older release.
     #[command(after_help = "Example: warrenctl shovel resume move")]
     Resume(Named),
@@ -67,6 +68,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(options) => list(context, options),
         Verb::Declare(Declare { shovel, definition }) => {
+            shovel.links(SHOVEL).warn_of_stop(context, &shovel.vhost)?;
             let (path, body) = (
                 shovel.path("parameters/shovel"),
                 json!({"value": definition}),
@@ -74,11 +76,19 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
             let done = format!("{} started", shovel.describe("shovel"));
             context.send_change(Method::Put, &path, Some(&body), &done)
         }
-        Verb::Delete(shovel) => {
+        Verb::Delete(options @ Stop { named: shovel, .. }) => {
+            shovel
+                .links(SHOVEL)
+                .warn_of_deletion(context, &shovel.vhost)?;
+            if options.dry_run {
+                return options.end_dry_run(context, SHOVEL);
+            }
             context.confirm(&format!("Delete {}", shovel.describe("shovel")))?;
-            delete(context, shovel)
+            remove(context, shovel)
         }
-        Verb::Pause(shovel) => act(context, Method::Put, shovel, "pause", "paused"),
+        Verb::Pause(options) => options.pause(context, SHOVEL, |shovel| {
+            act(context, Method::Put, shovel, "pause", "paused")
+        }),
         Verb::Resume(shovel) => act(context, Method::Put, shovel, "resume", "resumed"),
         Verb::Restart(shovel) => restart(context, shovel),
     }
@@ -91,6 +101,13 @@ pub fn list(context: &Context, options: &ListOptions) -> Result<(), Failure> {
 
 /// Deletes a shovel without prompting.
 pub fn delete(context: &Context, shovel: &Named) -> Result<(), Failure> {
+    shovel
+        .links(SHOVEL)
+        .warn_of_deletion(context, &shovel.vhost)?;
+    remove(context, shovel)
+}
+
+fn remove(context: &Context, shovel: &Named) -> Result<(), Failure> {
     context.delete_resource(
         &shovel.path("parameters/shovel"),
         &shovel.describe("shovel"),
@@ -99,6 +116,7 @@ pub fn delete(context: &Context, shovel: &Named) -> Result<(), Failure> {
 
 /// Restarts a shovel.
 pub fn restart(context: &Context, shovel: &Named) -> Result<(), Failure> {
+    shovel.links(SHOVEL).warn_of_stop(context, &shovel.vhost)?;
     act(context, Method::Delete, shovel, "restart", "restarted")
 }
 

@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::client::{Method, segment};
 use crate::commands::Context;
+use crate::commands::links::backlog::Links;
 use crate::failure::Failure;
 
 /// Subcommands of `warrenctl parameter`.
@@ -101,8 +102,9 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Set(ScopedSet { set: options, of }) => set(context, of.scope(), options),
         Verb::Clear(ParameterArgs { name, of }) => {
+            of.scope().warn_of_deletion(context, name)?;
             context.confirm(&format!("Remove parameter '{name}'"))?;
-            clear(context, of.scope(), name)
+            context.delete_resource(&of.scope().path(name), &of.scope().describe(name))
         }
     }
 }
@@ -126,6 +128,15 @@ impl ScopeArgs {
 }
 
 impl ParameterScope<'_> {
+    fn warn_of_deletion(self, context: &Context, name: &str) -> Result<(), Failure> {
+        match self {
+            Self::Cluster => Ok(()),
+            Self::Component(component, vhost) => {
+                Links::OfParameter(component, name).warn_of_deletion(context, vhost)
+            }
+        }
+    }
+
     fn path(self, name: &str) -> String {
         match self {
             Self::Cluster => format!("/api/global-parameters/{}", segment(name)),
@@ -154,6 +165,9 @@ pub fn set(
     scope: ParameterScope<'_>,
     Set { name, value }: &Set,
 ) -> Result<(), Failure> {
+    if let ParameterScope::Component(component, vhost) = scope {
+        Links::OfParameter(component, name).warn_of_stop(context, vhost)?;
+    }
     let done = format!("{} set", scope.describe(name));
     let body = json!({"value": value});
     context.send_change(Method::Put, &scope.path(name), Some(&body), &done)
@@ -161,6 +175,7 @@ pub fn set(
 
 /// Removes a parameter without prompting.
 pub fn clear(context: &Context, scope: ParameterScope<'_>, name: &str) -> Result<(), Failure> {
+    scope.warn_of_deletion(context, name)?;
     context.delete_resource(&scope.path(name), &scope.describe(name))
 }
 

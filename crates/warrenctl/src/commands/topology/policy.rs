@@ -6,6 +6,7 @@ use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
 
 use crate::client::{Method, segment};
+use crate::commands::links::backlog::Links;
 use crate::commands::listing::{ListOptions, VhostResource};
 use crate::commands::{Context, arguments};
 use crate::failure::Failure;
@@ -125,6 +126,9 @@ pub fn run(context: &Context, kind: PolicyKind, verb: &Verb) -> Result<(), Failu
             put(context, kind, &options.policy, &body)
         }
         Verb::Delete(policy) => {
+            if !matches!(kind, PolicyKind::Operator) {
+                Links::OfPolicy(&policy.name).warn_of_deletion(context, &policy.vhost)?;
+            }
             context.confirm(&format!(
                 "Delete {} '{}' in vhost '{}'",
                 kind.noun(),
