@@ -10,7 +10,7 @@ use crate::options::node_name;
 use rand::Rng;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use warren_links::{LinkId, Phase};
+use warren_links::{LinkId, Phase, Status};
 use warren_model::FeatureLevel;
 use warren_protocol::OwnedTable;
 
@@ -40,10 +40,12 @@ pub(crate) enum ShovelScenario {
     SharedConnection,
     /// The author is a policymaker, who at times lacks permissions or has too many links.
     Policymaker,
+    /// Both ends are AMQP 1.0 connections to any node.
+    Amqp10,
 }
 
 impl ShovelScenario {
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Plain,
         Self::FullDestination,
         Self::KeptRoute,
@@ -51,7 +53,12 @@ impl ShovelScenario {
         Self::StreamSource,
         Self::SharedConnection,
         Self::Policymaker,
+        Self::Amqp10,
     ];
+
+    fn uses_network(self) -> bool {
+        matches!(self, Self::SharedConnection | Self::Amqp10)
+    }
 
     /// Returns the definition of the shovel from `source`. `hosts` are the cluster's nodes.
     pub(crate) fn definition(self, source: &str, hosts: &[String]) -> String {
@@ -62,18 +69,29 @@ impl ShovelScenario {
             | Self::StreamSource
             | Self::Policymaker => ("dest-queue", "1"),
             Self::SharedConnection => ("dest-queue", "0.1"),
+            Self::Amqp10 => ("dest-address", "0.1"),
             Self::FailingDestination => ("dest-exchange", "0.1"),
         };
-        let uris = if self == Self::SharedConnection {
+        let uris = if self.uses_network() {
             // The operator may remove all of today's nodes.
             let hosts = hosts.iter().map(String::as_str).chain(["127.0.0.1"]);
-            let query = "shared_connection=all&heartbeat=1&connection_timeout=500";
+            let sharing = if self == Self::Amqp10 {
+                ""
+            } else {
+                "shared_connection=all&"
+            };
+            let query = format!("{sharing}heartbeat=1&connection_timeout=500");
             let uris = hosts.map(|host| format!(r#""amqp://guest:guest@{host}?{query}""#));
             format!("[{}]", uris.collect::<Vec<_>>().join(", "))
         } else {
             r#""amqp://""#.to_owned()
         };
         let destination = destination_of(source);
+        if self == Self::Amqp10 {
+            return format!(
+                r#"{{"src-protocol": "amqp10", "src-uri": {uris}, "src-address": "/queues/{source}", "dest-protocol": "amqp10", "dest-uri": {uris}, "{key}": "/queues/{destination}", "reconnect-delay": {delay}}}"#
+            );
+        }
         let route = if self == Self::KeptRoute {
             r#", "dest-keep-route": true"#
         } else {
@@ -161,6 +179,14 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         if is_failing && oracle.now() >= next_repair && repair(ctx, &source).await.is_ok() {
             next_repair = oracle.now() + ARRIVAL_TIMEOUT / 4;
         }
+        // Faults can end several source connections in a row, after which a shovel needs an operator.
+        if ctx.shovel_scenario.uses_network() && has_status(ctx, &source, is_halted_by_source) {
+            let (node, action) = (
+                ctx.any_node(),
+                OperatorAction::StartShovel(ctx.shovel_scenario),
+            );
+            let _ = operate(&ctx.cluster, node, &source, action).await;
+        }
         if matches!(collect(ctx, &destination, &mut missing).await, Ok(true)) {
             deadline = oracle.now() + ARRIVAL_TIMEOUT;
         }
@@ -189,9 +215,18 @@ async fn start(
     {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+    while scenario == ShovelScenario::Amqp10 && ctx.oracle.level() < FeatureLevel::AMQP_1_0_LINKS {
+        if ctx.oracle.is_stopping() {
+            return Ok(());
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     let (mut of_source, mut of_destination) = (OwnedTable::new(), OwnedTable::new());
     match scenario {
-        ShovelScenario::Plain | ShovelScenario::SharedConnection | ShovelScenario::Policymaker => {}
+        ShovelScenario::Plain
+        | ShovelScenario::SharedConnection
+        | ShovelScenario::Policymaker
+        | ShovelScenario::Amqp10 => {}
         ShovelScenario::FullDestination | ShovelScenario::KeptRoute => {
             of_destination.put("x-max-length", 150_i64);
             of_destination.put("x-overflow", "reject-publish");
@@ -212,7 +247,7 @@ async fn start(
     operate(&ctx.cluster, client.node(), source, action).await?;
     // A shovel owes a stream only the messages that are published once it runs.
     while scenario == ShovelScenario::StreamSource
-        && !is_running(ctx, source)
+        && !has_status(ctx, source, |status| status.phase == Phase::Running)
         && !ctx.oracle.is_stopping()
     {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -220,11 +255,16 @@ async fn start(
     Ok(())
 }
 
-fn is_running(ctx: &WorkloadContext, source: &str) -> bool {
+fn is_halted_by_source(status: &Status) -> bool {
+    status.is_halted
+        && matches!(&status.phase, Phase::Failed(failure) if failure.reason.contains("delivery limit"))
+}
+
+fn has_status(ctx: &WorkloadContext, source: &str, is_wanted: fn(&Status) -> bool) -> bool {
     let nodes = ctx.oracle.running();
     let mut reports =
         (nodes.iter()).flat_map(|(_, node)| node.admin().forwarding().reports(None, usize::MAX));
-    reports.any(|report| report.id.name == source && report.status.phase == Phase::Running)
+    reports.any(|report| report.id.name == source && is_wanted(&report.status))
 }
 
 /// Replaces the destination exchange. It routes through its alternate exchange, which has the

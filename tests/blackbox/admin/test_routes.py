@@ -21,7 +21,7 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
         "stream/connections", "stream/connections/%2F", "stream/publishers", "stream/publishers/%2F", "stream/publishers/%2F/ws", "stream/consumers", "stream/consumers/%2F",
         "streams", "streams/%2F", "streams/%2F/ws", "streams/%2F/ws/messages", "queues/%2F/w/delayed", "queues/%2F/w/groups", "queues/%2F/w/settled", "stream/%2F/ws/tracking", "stream/super-streams", "stream/super-streams/%2F",
         "shovels", "shovels/%2F", "shovels/vhost/%2F/w", "federation-links", "federation-links/%2F", "federation-links/state/down", "federation-links/%2F/state/down",
-        "federation-upstreams", "health/checks/links", "routing/history",
+        "federation-upstreams", "link-backlogs/%2F", "health/checks/links", "routing/history",
         "session", "session/permissions/%2F", "history", "topology/%2F", "binding-summary/%2F", "totals/%2F", "policy-preview/%2F", "ring/what-if/node1",
         "ring/preview/drain/node1", "ring/preview/revive/node1", "ring/preview/rebalance",
         "log", "queues/%2F/w", "queues/%2F/w/bindings", "queues/%2F/w/messages", "queues/%2F/w/parked", "health/checks/parked-messages", "queues/quorum/%2F/w/status", "bindings/%2F/e/amq.topic/q/w", "bindings/%2F/e/amq.topic/q/w/k",

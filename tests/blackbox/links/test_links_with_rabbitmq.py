@@ -4,7 +4,19 @@ from __future__ import annotations
 
 import pytest
 from launcher import Node
-from links import Site, check_exchange_federation, check_halt_keeps_messages, check_queue_federation, check_shovel_from_stream, check_upstream_edit, numbered, until
+from links import (
+    Site,
+    amqp10_end,
+    check_amqp10_queue_federation,
+    check_amqp10_shovel,
+    check_exchange_federation,
+    check_halt_keeps_messages,
+    check_queue_federation,
+    check_shovel_from_stream,
+    check_upstream_edit,
+    numbered,
+    until,
+)
 from rabbitmq import own_rabbitmq
 
 pytestmark = pytest.mark.suite("rabbitmq")
@@ -73,3 +85,16 @@ def test_shovel_continues_in_a_stream(sites):
 
 def test_upstream_queue_is_replaced_without_a_gap(sites):
     check_upstream_edit(sites["rabbitmq"], sites["warren"])
+
+
+@pytest.mark.parametrize(("source", "destination"), [("rabbitmq", "warren"), ("warren", "rabbitmq")])
+def test_amqp10_shovel(sites, source, destination):
+    check_amqp10_shovel(sites[source], sites[destination], sites["warren"])
+
+
+def test_amqp10_shovel_continues_in_a_stream(sites):
+    check_shovel_from_stream(sites["rabbitmq"], sites["rabbitmq"].uri, sites["warren"], **amqp10_end("src", "/queues/q"))
+
+
+def test_amqp10_queue_federation(sites):
+    check_amqp10_queue_federation(sites["rabbitmq"], sites["warren"])

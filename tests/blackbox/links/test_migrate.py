@@ -6,12 +6,15 @@ The standard suite migrates from a second Warren, whose API is RabbitMQ's. The f
 import contextlib
 import itertools
 import threading
+from urllib.parse import quote
 
 import pytest
 
 from amqp import Closed, Connection, Deadline
 from launcher import Cluster
+from links import Site, rich_message
 from migration import PASSWORD, USER, await_step, from_source, progress
+from programs import warrenctl
 from rabbitmq import own_rabbitmq
 from replicated import bodies, fill
 from targets import HOST, eventually
@@ -158,6 +161,42 @@ def test_unlink_keeps_a_link_that_holds_the_only_copy_of_messages(brokers):
     from_source(node, source, "migrate", "unlink", "--yes", "--force")
     assert api.get("shovels") == []
     eventually(lambda: "link stopped with messages" in node.log, 60, "the node logs the discarded messages")
+
+
+def test_later_steps_remember_the_options_and_policymakers_see_no_password(brokers):
+    old, new = brokers
+    source, api, node = Site(old.api(1), old.amqp(1)[1], "shop"), new.api(1), new.nodes[0]
+    source.api.put("queues", "/", "not migrated", body={"durable": True})
+    for queue in ("plain", ODD):
+        source.channel.queue_declare(queue)
+    source.channel.queue_bind(ODD, "amq.direct", "k")
+    assert "not a valid pattern" in from_source(node, source.api, "migrate", "start", "--amqp10", "(", status=64)
+    address = f"amqp://{HOST}:{source.port}?heartbeat=7"
+    report = from_source(node, source.api, "migrate", "start", "-p", "shop", "--amqp10", "^a", "--from-amqp", address)
+    assert "'plain' in vhost 'shop': linked over AMQP 0-9-1" in report and f"'{ODD}' in vhost 'shop': linked over AMQP 1.0" in report
+    receiver = Site(api, node.amqp, "shop").open_session().receiver(f"/queues/{quote(ODD)}", credit=5, settled=True)
+
+    def check_message_crosses():
+        source.send("/exchanges/amq.direct/k", [rich_message(b"m")])
+        delivery = receiver.receive()
+        assert (delivery.bare, delivery.message.annotations["x-routing-key"]) == (rich_message(b"m").bare(), "k")
+
+    check_message_crosses()
+    warrenctl(node, "migrate", "drain", "--queue", ODD)
+    name = f"warren-migration:{ODD}"
+    value = api.get("parameters", "shovel", "shop", name)["value"]
+    assert value["src-protocol"] == "amqp10" and value["src-uri"].endswith("?heartbeat=7")
+    check_message_crosses()
+
+    api.put("users", "maker", body={"password": "p", "tags": "policymaker"})
+    api.put("permissions", "shop", "maker", body=EVERYTHING)
+    for path in [("parameters",), ("parameters", "federation-upstream", "shop", "warren-migration"), ("shovels", "vhost", "shop", name)]:
+        assert "p%40ss" in str(api.get(*path)) and "p%40ss" not in str(new.api(1, "maker", "p").get(*path))
+    for connection in source.connections:
+        connection.close()
+    warrenctl(node, "migrate", "finish", "--timeout", "20", "--settle", "0.1")
+    assert api.get("parameters") == []
+    assert "set --from" in warrenctl(node, "migrate", "status", status=64).stderr
 
 
 class Application(threading.Thread):

@@ -8,9 +8,12 @@ import time
 
 import pytest
 
+import random_amqp10
 from amqp import Connection, Deadline
+from amqp10_client import Client
+from amqp10_types import Message
 from launcher import Node
-from links import EVERYTHING, Site, numbered, until
+from links import EVERYTHING, Site, numbered, rich_message, until
 from migration import PASSWORD, USER, await_step, from_source, progress
 from rabbitmq import own_rabbitmq
 from random_topology import RandomTopology
@@ -59,6 +62,10 @@ class Migration:
         self.connections.append(Connection((HOST, self.warren.amqp), vhost=self.vhost, timeout=60))
         return self.connections[-1].channel()
 
+    def new_session(self):
+        self.connections.append(Client((HOST, self.warren.amqp), vhost=self.vhost, timeout=60))
+        return self.connections[-1].session()
+
     def counts(self):
         return {queue["name"]: queue["messages"] for queue in self.api.get("queues", self.vhost)}
 
@@ -105,23 +112,40 @@ def reject_everything(channel, queues, expected=0):
     return seen
 
 
+def receive_amqp10(session, queue):
+    deliveries = random_amqp10.subscribe(session, queue).take(random_amqp10.MESSAGES)
+    # RabbitMQ 4.2 distinguishes only two priorities in a quorum queue.
+    deliveries.sort(key=lambda delivery: delivery.message.header.get("priority", -1))
+    return [random_amqp10.describe(delivery) for delivery in deliveries]
+
+
 @pytest.mark.parametrize("seed", range(int(FIRST_SEED), int(LAST_SEED or FIRST_SEED) + 1))
 def test_random_topology_behaves_like_its_twin_that_stayed(brokers, migration, seed):
     with contextlib.closing(Site(brokers[0].api, brokers[0].amqp)) as twin:
         queues = RandomTopology(seed, migration.old).queues
         RandomTopology(seed, twin)
+        for site in migration.old, twin:
+            random_amqp10.fill(seed, site)
         migration.disconnect_old_clients()
-        migration.run("start", "--yes")
+        migration.run("start", "--yes", "--amqp10", random_amqp10.PATTERN)
         # The messages of the queues that get a consumer now cross by federation.
         early = [queue for queue in random.Random(seed).sample(queues, len(queues) // 2) if queue.kind != "stream"]
         channel = migration.new_channel()
         subscribe(channel, early)
         until(lambda: any(link["forwarded"] for link in migration.api.get("federation-links", migration.vhost)))
-        migration.run("drain", *(f"--queue={queue.name}" for queue in queues))
+        federated = random_amqp10.QUEUES[seed % 3]
+        fetched = receive_amqp10(migration.new_session(), federated)
+        migration.run("drain", *(f"--queue={name}" for name in [queue.name for queue in queues] + random_amqp10.QUEUES))
         migration.run(*FINISH)
         assert migration.parameters() == []
         left = migration.old.open_channel()
         assert {queue.name: count for queue in queues if queue.kind != "stream" and (count := left.exists(queue.name).message_count)} == {}
+
+        for name in random_amqp10.QUEUES:
+            assert migration.counts()[name] == random_amqp10.MESSAGES
+            moved = fetched if name == federated else receive_amqp10(migration.new_session(), name)
+            for ours, theirs in zip(moved, receive_amqp10(twin.open_session(), name), strict=True):
+                assert ours == theirs, name
 
         subscribe(twin.channel, queues)
         expected = reject_everything(twin.channel, queues)
@@ -134,6 +158,19 @@ def test_random_topology_behaves_like_its_twin_that_stayed(brokers, migration, s
         order = describe if queue.layer > 0 else lambda message: message.properties.get("priority", -1)
         ours, theirs = ([describe(message) for message in sorted(side[queue.name], key=order)] for side in (found, expected))
         assert ours == theirs, queue
+
+
+def test_uuid_property_halts_its_link_until_amqp10_is_selected(migration):
+    migration.old.channel.queue_declare("q", arguments={"x-queue-type": "quorum", "x-delivery-limit": 2})
+    migration.old.send("/queues/q", [rich_message(body) if body == b"5" else Message(body) for body in numbered(0, 20)])
+    migration.disconnect_old_clients()
+    migration.run("start", "--yes")
+    migration.run("drain")
+    assert "--amqp10" in migration.await_step("it has halted")["next_step"]
+    migration.run("finish", status=69)
+    migration.run("start", "--yes", "--amqp10", "^q$")
+    migration.run(*FINISH)
+    assert set(migration.new_channel().bodies("q")) == set(numbered(0, 20))
 
 
 def test_retry_loop_continues_after_its_consumer_has_moved(migration):

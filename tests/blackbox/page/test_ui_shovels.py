@@ -136,3 +136,19 @@ def test_edit_does_not_inherit_the_rights_of_the_author(cluster: Cluster, site: 
     tab.submit(Source_queue="mine-too")
     [exported] = site.api.get("definitions", site.vhost)["parameters"]
     assert "mover" in json.dumps(exported["author"])
+
+
+def test_dialogs_count_the_messages_that_would_be_discarded(site: Site, tab: Tab) -> None:
+    site.channel.queue_declare("full", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    site.put("shovel", MARKUP, shovel(site.uri, site.uri, src_queue=None, src_exchange="amq.fanout", dest_queue="full"))
+    site.await_shovel(state="running")
+    for _ in range(4):
+        assert site.channel.routed("amq.fanout", "")
+    site.await_shovel(forwarded=1, pending=3)
+    tab.go("links")
+    for verb in "Pause", "Edit", "Restart", "Delete":
+        tab.press(verb)
+        expect(tab.dialog).to_contain_text("This discards 3 messages")
+        tab.press("Cancel")
+        expect(tab.dialog).to_have_count(0)
+    site.await_shovel(state="running", pending=3)

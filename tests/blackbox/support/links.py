@@ -7,6 +7,8 @@ from collections.abc import Callable
 from typing import Any
 
 from amqp import Channel, Connection
+from amqp10_client import Client, Session
+from amqp10_types import ACCEPTED, Message, Timestamp, Ulong
 from launcher import TIMEOUT_S
 from targets import HOST, Api, eventually
 
@@ -29,6 +31,17 @@ def shovel(source: str, destination: str, **keys: Any) -> dict[str, Any]:
     return {key: value for key, value in value.items() if value is not None}
 
 
+def amqp10_end(end: str, address: str) -> dict[str, Any]:
+    """Returns the keys for `shovel` with which the end `src` or `dest` uses AMQP 1.0."""
+    return {f"{end}-protocol": "amqp10", f"{end}-address": address, f"{end}-queue": None}
+
+
+def rich_message(body: bytes) -> Message:
+    """Returns a message that a conversion to AMQP 0-9-1 would change in every section."""
+    properties = {"message_id": Ulong(7), "correlation_id": b"\1\2", "subject": "created", "creation_time": Timestamp(1125), "group_sequence": 3}
+    return Message(body, header={"durable": True}, properties=properties, application={"x-tenant": uuid.UUID(int=7)}, footer={"x-sum": 1})
+
+
 class Site:
     """A new virtual host of a broker, with a channel in confirm mode."""
 
@@ -39,7 +52,7 @@ class Site:
         api.put("permissions", self.vhost, "guest", body=EVERYTHING)
         self.local_uri = f"amqp:///{self.vhost}"
         self.uri = f"amqp://guest:guest@{HOST}:{port}/{self.vhost}"
-        self.connections: list[Connection] = []
+        self.connections: list[Connection | Client] = []
         self.channel = self.open_channel()
 
     def open_channel(self) -> Channel:
@@ -47,6 +60,19 @@ class Site:
         channel = self.connections[-1].channel()
         channel.confirm_select()
         return channel
+
+    def open_session(self) -> Session:
+        """Opens an AMQP 1.0 session."""
+        self.connections.append(Client((HOST, self.port), vhost=self.vhost, timeout=TIMEOUT_S))
+        return self.connections[-1].session()
+
+    def send(self, address: str, messages: list[Message]) -> None:
+        """Sends AMQP 1.0 messages, and waits until they are accepted."""
+        assert self.open_session().sender(address).send_all(messages) == [ACCEPTED] * len(messages)
+
+    def receive(self, queue: str, count: int) -> list[Any]:
+        """Consumes `count` messages over AMQP 1.0."""
+        return self.open_session().receiver(f"/queues/{queue}", credit=count, settled=True).take(count)
 
     def close(self) -> None:
         for connection in self.connections:
@@ -155,7 +181,7 @@ def check_queue_federation(upstream: Site, downstream: Site) -> None:
     downstream.await_links("running")
     until(lambda: upstream.names("queues") == ["fed"])
     upstream.fill("fed", numbered(0, 20))
-    assert downstream.channel.get("fed") is None
+    assert downstream.counts("fed") == (0, 0)
     assert upstream.counts("fed") == (20, 0)
     messages = downstream.take("fed", 20)
     assert [message.body for message in messages] == numbered(0, 20)
@@ -165,11 +191,11 @@ def check_queue_federation(upstream: Site, downstream: Site) -> None:
     until(lambda: upstream.counts("fed") == (0, 0))
 
 
-def check_halt_keeps_messages(source: Site, destination: Site, runner: Site, size_max: int) -> None:
+def check_halt_keeps_messages(source: Site, destination: Site, runner: Site, size_max: int, **keys: Any) -> None:
     """Checks that a message above `size_max` halts a shovel, which continues once the message is gone."""
     source.channel.queue_declare("q", arguments={"x-queue-type": "quorum", "x-delivery-limit": 2})
     source.fill("q", [*numbered(0, 20), bytes(size_max + 1), *numbered(20, 40)])
-    runner.put("shovel", "s", shovel(source.uri, destination.uri))
+    runner.put("shovel", "s", shovel(source.uri, destination.uri, **keys))
     assert str(size_max + 1) in runner.await_shovel(state="terminated", halted=True, forwarded=20)["reason"]
     until(lambda: source.counts("q") == (21, 0))
     assert len(source.channel.get("q").body) > size_max
@@ -179,12 +205,12 @@ def check_halt_keeps_messages(source: Site, destination: Site, runner: Site, siz
     assert list(dict.fromkeys(destination.channel.bodies("q"))) == numbered(0, 40)
 
 
-def check_shovel_from_stream(source: Site, uri: str, runner: Site) -> None:
+def check_shovel_from_stream(source: Site, uri: str, runner: Site, **keys: Any) -> None:
     """Checks that pauses and edits neither skip nor repeat messages, also before the first delivery."""
     source.channel.queue_declare("q", arguments={"x-queue-type": "stream"})
     source.fill("q", [b"old"] * 5)
     until(lambda: source.counts("q")[0] == 5)
-    value = shovel(uri, runner.local_uri, dest_queue="moved")
+    value = shovel(uri, runner.local_uri, dest_queue="moved", **keys)
     runner.put("shovel", "s", value)
     for start in 0, 10, 20:
         runner.await_shovel(state="running")
@@ -225,3 +251,35 @@ def check_upstream_edit(upstream: Site, downstream: Site) -> None:
     downstream.channel.consume("inbox", no_ack=True)
     while len(arrived) < len(sent):
         arrived.add(downstream.channel.deliveries(1)[0].body)
+
+
+def check_amqp10_shovel(source: Site, destination: Site, runner: Site) -> None:
+    """Checks that a shovel in RabbitMQ's form declares its destination, and moves an exact number of messages unchanged."""
+    messages = [rich_message(body) for body in [bytes(300_000), *numbered(0, 420)]]
+    source.channel.queue_declare("a b", arguments={"x-queue-type": "quorum"})
+    source.send("/queues/a%20b", messages)
+    uris = [f"amqp://guest:guest@{HOST}:{site.port}?hostname=vhost:{site.vhost}&sasl=plain" for site in (source, destination)]
+    ends = amqp10_end("src", "/queues/a%20b") | amqp10_end("dest", "/queues/moved")
+    runner.put("shovel", "s", shovel(*uris, **ends, src_delete_after=401, src_prefetch_count=300, dest_add_forward_headers=True))
+
+    def is_finished() -> bool:
+        assert runner.shovels() == [], runner.shovels()
+        return True
+
+    until(is_finished)
+    assert (source.counts("a b")[0], destination.counts("moved")[0]) == (20, 401)
+    moved = destination.receive("moved", 401)
+    assert [delivery.bare for delivery in moved] == [message.bare() for message in messages[:401]]
+    assert moved[1].message.annotations["x-opt-shovel-name"] == "s"
+
+
+def check_amqp10_queue_federation(upstream: Site, downstream: Site) -> None:
+    """Checks that a link that keeps starting and stopping requeues nothing, and detaches without demand."""
+    messages = [rich_message(body) for body in numbered(0, 60)]
+    upstream.channel.queue_declare("fed", arguments={"x-queue-type": "quorum", "x-delivery-limit": 0})
+    downstream.channel.queue_declare("fed")
+    upstream.send("/queues/fed", messages)
+    downstream.federate(upstream.uri, "queues", **{"protocol": "amqp10", "prefetch-count": 5})
+    for start in range(0, 60, 12):
+        assert [delivery.bare for delivery in downstream.receive("fed", 12)] == [message.bare() for message in messages[start : start + 12]]
+        until(lambda: upstream.counts("fed")[1] == 0)

@@ -350,13 +350,26 @@ def stalled_readers_of_compressed_batches(driver: Driver) -> None:
         driver.stall("s", 1, prefetch=1, arguments={"x-stream-offset": batch * 1000})
 
 
-@workload("Shovels", "Federation", "x-federation-upstream", "x-max-hops", "x-downstream-*", "x-received-from", may_block=True)
+@workload("Shovels", "Federation", "x-federation-upstream", "x-max-hops", "x-downstream-*", "x-received-from", "x-internal-purpose", "x-original-routing-key", may_block=True)
 def shovel_into_memory(driver: Driver) -> None:
     driver.declare("q")
     driver.declare("target", durable=False)
     driver.flood("", "q", size=8 * KIB)
     shovel = {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "target", "dest-predeclared": True}
     api = driver.cluster.api(1)
+    api.put("parameters", "shovel", "/", "move", body={"value": shovel})
+    eventually(lambda: api.get("nodes", "node1")["mem_alarm"], TIMEOUT_S, "the target raises the alarm")
+
+
+@workload("Shovels over AMQP 1.0", may_block=True)
+def amqp10_shovel_into_memory(driver: Driver) -> None:
+    driver.declare("q")
+    driver.declare("target", durable=False)
+    driver.flood("", "q", size=8 * KIB)
+    api, (host, port) = driver.cluster.api(1), driver.cluster.amqp(1)
+    shovel = {}
+    for end, queue in ("src", "q"), ("dest", "target"):
+        shovel |= {f"{end}-protocol": "amqp10", f"{end}-uri": f"amqp://guest:guest@{host}:{port}", f"{end}-address": f"/queues/{queue}"}
     api.put("parameters", "shovel", "/", "move", body={"value": shovel})
     eventually(lambda: api.get("nodes", "node1")["mem_alarm"], TIMEOUT_S, "the target raises the alarm")
 
