@@ -13,10 +13,11 @@ use warren_links::LinkId;
 use warren_model::author::{Author, Authored, AuthoredChange};
 use warren_model::command::{ApplyTo, PasswordHashing, Permission, Policy, User};
 use warren_model::link::{LinkAction, LinkChange};
-use warren_model::{Command, FeatureLevel};
+use warren_model::{Command, FeatureLevel, QueueRef, QueueSettings};
 use warren_node::browse::{self, Bookmark, QueueBrowser};
 use warren_node::{Node, Principal};
 use warren_protocol::OwnedTable;
+use warren_queue::preview::Restriction;
 use warren_queue::protocol::MessageSet;
 
 /// Timeout for an operator action. The action may still take effect afterwards.
@@ -29,9 +30,10 @@ pub(crate) enum OperatorAction {
     Resume,
     /// Returns parked messages to their queue.
     Unpark,
-    /// Sets the message TTL in milliseconds. It uses an operator policy, so that a regular policy
-    /// for the replica count stays in force.
-    SetTtl(i32),
+    /// Sets a message TTL of one millisecond.
+    SetTtl,
+    /// Previews a length limit of 0, and then sets it.
+    DropAll,
     /// Starts a shovel from the queue, with the queue's name.
     StartShovel(ShovelScenario),
     /// Changes the situation of the policymaker who has the queue's name.
@@ -90,19 +92,26 @@ impl OperatorRequest {
                 let positions = parked.iter().map(|found| found.cursor.position);
                 walk.unpark(positions.collect()).await.ok().map(drop)
             }
-            OperatorAction::SetTtl(ttl_ms) => {
-                let command = Command::PutPolicy(Policy {
-                    vhost: "/".into(),
-                    operator: true,
-                    name: self.queue.clone(),
-                    pattern: format!("^{}$", self.queue),
-                    apply_to: ApplyTo::Queues,
-                    priority: 0,
-                    definition: OwnedTable::new().put("message-ttl", ttl_ms).to_bytes(),
-                });
-                propose(node, command).await
+            OperatorAction::SetTtl => self.set_limit(node, "message-ttl", 1).await,
+            OperatorAction::DropAll => {
+                preview_dropping_all(node, queue).await;
+                self.set_limit(node, "max-length", 0).await
             }
         }
+    }
+
+    /// Uses an operator policy, so that a regular policy for the replica count stays in force.
+    async fn set_limit(&self, node: &Node, key: &str, value: i32) -> Option<()> {
+        let command = Command::PutPolicy(Policy {
+            vhost: "/".into(),
+            operator: true,
+            name: self.queue.clone(),
+            pattern: format!("^{}$", self.queue),
+            apply_to: ApplyTo::Queues,
+            priority: 0,
+            definition: OwnedTable::new().put(key, value).to_bytes(),
+        });
+        propose(node, command).await
     }
 
     async fn start_shovel(&self, node: &Node, scenario: ShovelScenario) -> Option<()> {
@@ -184,4 +193,26 @@ async fn define_shovel(node: &Node, name: &str, value: &str, author: Author) -> 
 async fn propose(node: &Node, command: Command) -> Option<()> {
     let proposed = node.metadata().propose(command, ACTION_TIMEOUT).await;
     proposed.ok().map(drop)
+}
+
+/// Makes the leader read all of a queue's messages for a preview, which must not disturb them.
+async fn preview_dropping_all(node: &Node, queue: QueueRef) {
+    let limited = QueueSettings {
+        bytes_max: Some(0),
+        ..QueueSettings::default()
+    };
+    let level = node.metadata().table().level();
+    let restriction = Restriction::of(&QueueSettings::default(), Some(&limited), level);
+    let queues = Vec::from_iter(restriction.map(|restriction| (queue, restriction)));
+    let losses = node
+        .admin()
+        .forecast_losses(queues, ACTION_TIMEOUT / 10)
+        .await;
+    assert!(
+        losses
+            .iter()
+            .flatten()
+            .all(|loss| loss.total() <= loss.messages),
+        "{losses:?}"
+    );
 }

@@ -12,6 +12,7 @@
 //!   performs its reads on any replica.
 //! - [`protocol::link`] has the messages of consumers with link credit.
 //! - [`load`] has the requests with which a restore fills queues.
+//! - [`preview`] predicts the messages that new settings would remove.
 //! - [`leader`] contains `QueueLeader`, which serves all queues of a shard, or all unreplicated
 //!   queues of one queue worker. It turns messages from sessions ([`protocol`]) into log
 //!   entries, deliveries and responses.
@@ -28,6 +29,7 @@ mod format;
 pub mod leader;
 pub mod load;
 mod message;
+pub mod preview;
 pub mod protocol;
 mod queue;
 mod replica;
@@ -51,4 +53,5 @@ pub use types::horizon::DeliveryHorizon;
 pub use types::keys::ExportedKey;
 pub use types::keys::KeyUpdate;
 pub use types::refused_items::RefusedItems;
+pub use types::ttl_history::TtlHistory;
 pub use types::{cause, delivery_state};

@@ -10,6 +10,7 @@
 #![allow(missing_docs)]
 
 pub mod link;
+pub mod survey;
 
 use crate::load::{LoadRequest, LoadResponse};
 use crate::stats::GroupStats;
@@ -19,6 +20,7 @@ use bytes::Bytes;
 use link::{LinkNotice, LinkRequest};
 use rkyv::with::Skip;
 use rkyv::{Archive, Deserialize, Serialize};
+use survey::{Survey, SurveyRequest};
 use warren_model::{
     ConsumerId, ConsumerOptions, Credit, QueueId, SessionId, Settlement, ShardId, Subscription,
     mutant,
@@ -454,6 +456,8 @@ pub enum QueueResponse {
     Groups(Box<BlockedGroups>),
     /// The response to [`QueueOperation::Progress`].
     Progress(Box<QueueProgress>),
+    /// The response to [`QueueOperation::Survey`].
+    Survey(Box<Survey>),
 }
 
 /// An administrative operation on a queue. Requires feature level 3.
@@ -489,6 +493,9 @@ pub enum QueueOperation {
     /// Reports how far the messages are finished. Response: [`QueueResponse::Progress`]. Requires
     /// feature level 9.
     Progress,
+    /// Examines a queue or stream for a preview. Response: [`QueueResponse::Survey`]. Requires feature
+    /// level 10.
+    Survey(Box<SurveyRequest>),
 }
 
 /// The blocked message groups of a queue. It is empty for a queue without groups.

@@ -45,6 +45,6 @@ def test_totals_cover_idle_queues(cluster, eventually):
     eventually(lambda: has_totals(QUEUES), "idle queues are counted")
     assert [channel.basic_get(name, auto_ack=True)[2] for name in ("idle0", "idle1")] == [b"x", b"x"]
     eventually(lambda: has_totals(QUEUES - 2), "a reopened queue is counted once")
-    policy = {"pattern": "^idle", "definition": {"message-ttl": 1}}
+    policy = {"pattern": "^idle", "definition": {"max-length": 0}}
     assert cluster[1].put("policies/%2F/expire", policy) == 201
     eventually(lambda: has_totals(0), "a policy reaches all idle queues")

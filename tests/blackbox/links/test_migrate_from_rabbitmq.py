@@ -190,7 +190,7 @@ def test_retry_loop_continues_after_its_consumer_has_moved(migration):
     old.cancel(tag)
     migration.await_step("run `warrenctl migrate drain`")
     migration.run("drain")
-    migration.api.put("operator-policies", migration.vhost, "due", body={"pattern": "^wait$", "definition": {"message-ttl": 100}})
+    migration.api.put("operator-policies", migration.vhost, "due", body={"pattern": "^wait$", "definition": {"max-length": 0}})
     new = migration.new_channel()
     new.consume("work")
     new.reject(new.deliveries(1)[0].delivery_tag, requeue=False)

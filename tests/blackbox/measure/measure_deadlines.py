@@ -121,7 +121,7 @@ def slowest_confirm_ms(cluster: Cluster, act: Callable[[], object], seconds: flo
 
 
 def at_once_ms(cluster: Cluster) -> float:
-    policy = {"pattern": "^q$", "definition": {"message-ttl": 1}}
+    policy = {"pattern": "^q$", "definition": {"max-length": 0}}
     return slowest_confirm_ms(cluster, lambda: cluster.api(1).put("policies", "/", "end", body=policy), 3, 0)
 
 

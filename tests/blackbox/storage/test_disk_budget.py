@@ -125,7 +125,7 @@ def test_dead_letters_that_multiply_data_wait_for_disk_space(tmp_path: Path, nod
             channel.queue_bind(queue, "amq.fanout")
         publish_confirmed(channel, "amq.fanout", "", numbers, 2 * SIZE)
         filler = leave_above_watermark(cluster, nodes, 0)
-        cluster.api(1).put("policies", "/", "expire", body={"pattern": "^source", "definition": {"message-ttl": 1}})
+        cluster.api(1).put("policies", "/", "expire", body={"pattern": "^source", "definition": {"max-length": 0}})
         eventually(lambda: logged(cluster, "wait for disk space") or logged(cluster, "storage failed"), 60, "the disk fills up")
 
         # Consuming frees the space for the rest.

@@ -353,6 +353,7 @@ fn required_level(operation: &QueueOperation) -> FeatureLevel {
         QueueOperation::Groups { .. } => FeatureLevel::MESSAGE_GROUPS,
         QueueOperation::Progress => FeatureLevel::MESSAGE_GROUPS,
         QueueOperation::LastValue { .. } => FeatureLevel::EXCHANGE_HISTORY,
+        QueueOperation::Survey(_) => FeatureLevel::PREVIEWS,
         QueueOperation::Load(_) => FeatureLevel::BACKUPS,
     }
 }

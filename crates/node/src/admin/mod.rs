@@ -13,6 +13,7 @@ pub(crate) mod integrity;
 mod links;
 mod local_objects;
 pub(crate) mod log_level;
+mod losses;
 pub(crate) mod membership;
 pub(crate) mod observe;
 pub(crate) mod process;

@@ -412,6 +412,52 @@ fn remaining_wire_messages() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
+fn survey_messages() -> [(&'static str, Vec<u8>); 3] {
+    use crate::protocol::survey::{QueueSurvey, Survey, SurveyRequest, SurveyedMessage};
+    let response = |response| to_session(ToSession::Response { id: 5, response });
+    let cursor = Some(BrowseCursor {
+        rank: 1,
+        due_ms: 2,
+        position: 3,
+    });
+    let asked = SurveyRequest {
+        ttl_ms: Some(4),
+        bytes_max: Some(5),
+        after: cursor,
+        count: 6,
+    };
+    let queue = Survey::Queue(QueueSurvey {
+        bytes_bound: 7,
+        has_deadlines: true,
+        messages: vec![SurveyedMessage {
+            rank: 1,
+            body_bytes: 8,
+            is_overdue: true,
+        }],
+        last: cursor,
+    });
+    let stream = Survey::Stream {
+        expired: 9,
+        overflowed: 10,
+    };
+    [
+        (
+            "ask-survey-10",
+            request(QueueRequestKind::Admin(
+                QueueOperation::Survey(asked.into()).into(),
+            )),
+        ),
+        (
+            "queue-survey-10",
+            response(QueueResponse::Survey(queue.into())),
+        ),
+        (
+            "stream-survey-10",
+            response(QueueResponse::Survey(stream.into())),
+        ),
+    ]
+}
+
 fn blocked_groups() -> BlockedGroups {
     BlockedGroups {
         stats: crate::stats::GroupStats {
@@ -474,7 +520,8 @@ fn formats_match_golden_bytes() {
         .chain(dead_letter_source_formats())
         .chain(links::stored_formats())
         .chain(links::requests())
-        .chain(links::notices());
+        .chain(links::notices())
+        .chain(survey_messages());
     let actual: String = formats
         .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
         .collect();

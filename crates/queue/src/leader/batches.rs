@@ -7,7 +7,7 @@
 
 use super::{QueueLeader, StepContext};
 use crate::protocol::{PublishBatch, PublishItem, SettlementItem, ShardBatch, ToSession};
-use crate::queue::{Admission, QueueChange};
+use crate::queue::{Admission, QueueChange, QueueEnv};
 use crate::types::refused_items::RefusedItems;
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
@@ -98,6 +98,7 @@ impl QueueLeader {
             }
             receivers.push(id);
             self.with_queue(id, step, |served, context| {
+                served.queue.record_ttl(None, context.level());
                 for (n, item) in run {
                     let is_open = served.deletions == 0;
                     if !(is_open
@@ -363,6 +364,7 @@ impl QueueLeader {
                 stream.was_written |= admitted.omitted.len() < omitted_if_all;
                 continue;
             }
+            served.queue.record_ttl(None, step.now.level);
             for (n, item) in run {
                 let record = &batch.block[item.offset as usize..][..item.len as usize];
                 let admission = if has_space {

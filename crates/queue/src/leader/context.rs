@@ -13,7 +13,7 @@ use crate::protocol::{Deliveries, ToSession};
 use crate::queue::{
     DeadLetter, Delivery, EventSink, QueueEnv, Record, RecordBuffer, WantedRecords,
 };
-use crate::replica::index::{Extent, ExtentLocation};
+use crate::replica::index::{Extent, ExtentLocation, QueueIndex};
 use crate::replica::shard::ShardState;
 use bytes::Bytes;
 use std::ops::Range;
@@ -69,6 +69,10 @@ impl<'a> QueueContext<'a> {
                 letters: self.dead_letters,
             });
         }
+    }
+
+    pub(super) fn index(&self) -> Option<&'a QueueIndex> {
+        self.state.queue(self.queue)
     }
 
     pub(super) fn outbox(&mut self) -> &mut Outbox {

@@ -72,7 +72,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use term::ShardTerm;
 use totals::IdleTotals;
-use warren_model::{QueueId, SessionId};
+use warren_model::{FeatureLevel, QueueId, SessionId};
 
 /// Maximum queues for which one iteration does each kind of background work, such as timers.
 const SLICE_MAX: usize = 256;
@@ -256,21 +256,33 @@ impl QueueLeader {
         let Some(definition) = step.env.definition(id) else {
             return;
         };
-        let (known, version) = match (self.queues.get_mut(&id), self.closed.get_mut(&id)) {
-            (Some(served), _) => (&served.definition, &mut served.settings_version),
-            (None, Some(closed)) => (&closed.definition, &mut closed.settings_version),
-            (None, None) => {
-                if definition.settings.expires_ms.is_some() || has_state(step.state.queue(id)) {
-                    self.open_new(id, definition, step);
+        let (known, version, lacks_ttls) =
+            match (self.queues.get_mut(&id), self.closed.get_mut(&id)) {
+                (Some(served), _) => (
+                    &served.definition,
+                    &mut served.settings_version,
+                    served.queue.lacks_ttl_history(),
+                ),
+                (None, Some(closed)) => (
+                    &closed.definition,
+                    &mut closed.settings_version,
+                    closed.state.lacks_ttl_history(),
+                ),
+                (None, None) => {
+                    if definition.settings.expires_ms.is_some() || has_state(step.state.queue(id)) {
+                        self.open_new(id, definition, step);
+                    }
+                    return;
                 }
-                return;
-            }
-        };
+            };
         *version = self.settings_version;
-        let settings = definition.settings;
-        if known.settings != settings {
+        let (settings, level) = (definition.settings, step.now.level);
+        if known.settings != settings || (lacks_ttls && level >= FeatureLevel::FIXED_DEADLINES) {
             let resets_idle_timer = known.settings.expires_ms != settings.expires_ms;
-            self.with_queue(id, step, |served, _| served.set_settings(settings));
+            self.with_queue(id, step, |served, _| {
+                served.queue.begin_ttl_history(level);
+                served.set_settings(settings);
+            });
             if resets_idle_timer {
                 self.reset_idle_timer(id, step);
             }

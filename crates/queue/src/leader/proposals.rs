@@ -119,6 +119,7 @@ impl EntryPipeline {
             QueueChange::Paused(paused) => self.urgently().paused(queue, paused),
             QueueChange::Active(consumer) => self.urgently().active(queue, consumer),
             QueueChange::Horizon(horizon) => self.urgently().horizon(queue, &horizon),
+            QueueChange::Ttls(ttls) => self.lazily().ttls(queue, &ttls),
             QueueChange::Keys(update) => self.lazily().keys(queue, &update),
         }
     }

@@ -12,9 +12,11 @@
 use super::context::QueueContext;
 use super::proposals::DeferredAction;
 use super::served::ServedQueue;
+use super::streams::survey_stream;
 use super::term::ShardTerm;
 use super::{QueueLeader, StepContext};
 use crate::protocol::link::LinkEvent;
+use crate::protocol::survey::Survey;
 use crate::protocol::{QueueOperation, QueueRequest, QueueRequestKind, QueueResponse, ToSession};
 use crate::queue::{EventSink, QueueEnv, ServiceMode, consumers_of};
 use crate::replica::index::{QueueIndex, USED_BY_CONSUMERS, USED_BY_GETS};
@@ -445,6 +447,16 @@ impl ServedQueue {
             QueueOperation::Groups { count } => {
                 let groups = queue.blocked_groups(*count, context);
                 return Disposition::Now(QueueResponse::Groups(Box::new(groups)));
+            }
+            QueueOperation::Survey(request) => {
+                let survey = match queue.settings().stream {
+                    Some(settings) => Some(survey_stream(request, settings, context)),
+                    None => queue
+                        .survey(request, context.index(), context)
+                        .map(Survey::Queue),
+                };
+                let respond = |survey| Disposition::Now(QueueResponse::Survey(Box::new(survey)));
+                return survey.map_or(Disposition::Later, respond);
             }
             // A failover could revive a message whose settlement is not applied yet.
             QueueOperation::Progress => QueueResponse::Progress(Box::new(queue.progress())),

@@ -7,9 +7,12 @@
 //! - A stream's layout is in the log before its first entry, so replicas know that it is a stream.
 //! - Reads need no lease, because applied entries never change. Queries do need one.
 
+use super::context::QueueContext;
 use super::proposals::DeferredAction;
 use super::{QueueLeader, StepContext};
-use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
+use crate::protocol::survey::{Survey, SurveyRequest};
+use crate::protocol::{QueueOperation, QueueRequest, QueueRequestKind, QueueResponse};
+use crate::queue::QueueEnv;
 use crate::replica::index::QueueIndex;
 use crate::stats::StreamGauges;
 use crate::stream::{
@@ -19,6 +22,7 @@ use crate::stream::{
 use crate::stream_read::ReadSource;
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use warren_model::stream::StreamSettings;
 use warren_model::{ConsumerId, QueueId, SessionId};
 use warren_protocol::NOT_IMPLEMENTED;
 
@@ -102,6 +106,11 @@ impl QueueLeader {
                 let response = served.refusal(406, "is not a stream");
                 step.out.outbox.respond(to.0, to.1, response);
                 return None;
+            }
+            (QueueRequestKind::Admin(operation), true)
+                if matches!(**operation, QueueOperation::Survey(_)) =>
+            {
+                return Some(request);
             }
             (QueueRequestKind::Get { .. }, true) => "basic.get",
             (QueueRequestKind::Purge, true) => "queue.purge",
@@ -311,6 +320,34 @@ impl QueueLeader {
 
     fn read_source<'a>(&self, queue: QueueId, step: &StepContext<'a>) -> Option<ReadSource<'a>> {
         ReadSource::new(queue, step.state, step.env, self.term())
+    }
+}
+
+/// Counts the messages that retention would remove under the limits of `request`.
+pub(super) fn survey_stream(
+    request: &SurveyRequest,
+    present: StreamSettings,
+    context: &QueueContext<'_>,
+) -> Survey {
+    let index = context.index();
+    let start_ms = index
+        .and_then(QueueIndex::load_state)
+        .map_or(0, |load| load.ttl_start_ms);
+    let removed = |bytes_max| {
+        let settings = StreamSettings {
+            bytes_max,
+            age_max_ms: request.ttl_ms,
+            ..present
+        };
+        index.and_then(QueueIndex::stream).map_or(0, |stream| {
+            let (offset, _) = stream.retention(settings, start_ms, context.now_ms());
+            offset.saturating_sub(stream.first_offset())
+        })
+    };
+    let expired = removed(None);
+    Survey::Stream {
+        expired,
+        overflowed: removed(request.bytes_max) - expired,
     }
 }
 

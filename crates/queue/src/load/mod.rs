@@ -20,6 +20,7 @@ pub use crate::types::load::{LoadChange, LoadPhase, LoadProgress, LoadState, Loa
 pub use validate::InvalidLoad;
 
 use crate::types::delivery_state::DeliveryState;
+use crate::types::ttl_history::TtlHistory;
 use bytes::Bytes;
 use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::QueueId;
@@ -90,6 +91,9 @@ pub enum LoadItem {
     /// A consumer's name and its stored offset.
     StoredOffset(QueueId, Vec<u8>, u64),
     Publisher(QueueId, LoadedPublisher),
+    /// The TTLs of the original queue, for its later messages in the same request. Requires feature
+    /// level 10.
+    Ttls(QueueId, TtlHistory),
 }
 
 /// A record, and the queues that share it.
@@ -170,9 +174,10 @@ impl LoadItem {
     pub fn queues(&self) -> impl Iterator<Item = QueueId> {
         let (placements, queue) = match self {
             Self::Message(message) => (&message.placements[..], None),
-            Self::Key(queue, _) | Self::StoredOffset(queue, ..) | Self::Publisher(queue, _) => {
-                (&[][..], Some(*queue))
-            }
+            Self::Key(queue, _)
+            | Self::StoredOffset(queue, ..)
+            | Self::Publisher(queue, _)
+            | Self::Ttls(queue, _) => (&[][..], Some(*queue)),
         };
         placements.iter().map(|placed| placed.queue).chain(queue)
     }
@@ -185,6 +190,7 @@ impl LoadItem {
                     message.record.len() + size_of_val(&message.placements[..])
                 }
                 Self::Key(..) => 0,
+                Self::Ttls(_, ttls) => size_of_val(&ttls.steps()[..]),
                 Self::StoredOffset(_, name, _) => name.len(),
                 Self::Publisher(_, publisher) => publisher.reference.len(),
             }

@@ -76,7 +76,9 @@ impl Seen {
                 )?;
                 return self.check_placement(message, &message.placements[n]);
             }
-            LoadItem::Key(..) => return require(!self.is_stream, InvalidLoad::Kind),
+            LoadItem::Key(..) | LoadItem::Ttls(..) => {
+                return require(!self.is_stream, InvalidLoad::Kind);
+            }
             LoadItem::StoredOffset(_, name, _) => name,
             LoadItem::Publisher(_, publisher) => &publisher.reference,
         };

@@ -14,6 +14,7 @@ use super::{Queue, RecordBuffer};
 use crate::stats::{Flow, GroupStats};
 use crate::types::annotations::AnnotationMap;
 use crate::types::delivery_state::DeliveryStateMap;
+use crate::types::ttl_history::TtlHistory;
 use std::sync::Arc;
 use warren_model::{ConsumerId, QueueSettings};
 
@@ -28,7 +29,9 @@ pub(crate) struct ClosedState {
     pub(crate) paused: bool,
     next: u64,
     ready: ReadyMessages,
-    message_ttl_end: u64,
+    /// The end of the per-message TTLs, and the TTL history. `None` if there are no TTLs.
+    ttls: Option<Box<(u64, TtlHistory)>>,
+    has_ttl_history: bool,
     has_priorities: bool,
     has_delays: bool,
     is_replicated: bool,
@@ -89,6 +92,7 @@ impl Queue {
             states,
             annotations,
             expiry,
+            ttls,
             replicated,
             has_priorities,
             has_delays,
@@ -122,7 +126,10 @@ impl Queue {
             paused,
             next,
             ready,
-            message_ttl_end: expiry.message_ttl_end,
+            has_ttl_history: ttls.is_some(),
+            ttls: Some((expiry.message_ttl_end, ttls.unwrap_or_default()))
+                .filter(|ttls| *ttls != Default::default())
+                .map(Box::new),
             has_priorities,
             has_delays,
             is_replicated,
@@ -143,6 +150,10 @@ impl Queue {
 impl ClosedState {
     pub(crate) fn ready(&self) -> u64 {
         self.ready.len()
+    }
+
+    pub(crate) fn lacks_ttl_history(&self) -> bool {
+        !self.has_ttl_history && self.ready() > 0
     }
 
     pub(crate) fn group_stats(&self) -> Option<GroupStats> {
@@ -170,6 +181,7 @@ impl ClosedState {
             replicated
         });
         let (states, annotations) = unbox(self.states);
+        let (message_ttl_end, ttls) = unbox(self.ttls);
         let mut queue = Queue {
             name,
             flow: self.flow,
@@ -177,6 +189,7 @@ impl ClosedState {
             next: self.next,
             next_at_last_tick: self.next,
             ready: self.ready,
+            ttls: self.has_ttl_history.then_some(ttls),
             has_priorities: self.has_priorities,
             has_delays: self.has_delays,
             replicated,
@@ -185,7 +198,7 @@ impl ClosedState {
             annotations,
             ..Queue::new(settings)
         };
-        queue.expiry.message_ttl_end = self.message_ttl_end;
+        queue.expiry.message_ttl_end = message_ttl_end;
         queue.consumers.active = self.active_consumer.map(|id| *id);
         queue.rebuild_groups();
         if let Some(groups) = &mut queue.groups {

@@ -8,6 +8,7 @@ use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::horizon::DeliveryHorizon;
 use crate::types::keys::KeyUpdate;
+use crate::types::ttl_history::TtlHistory;
 use bytes::Bytes;
 use std::ops::Range;
 use warren_model::metadata::RecordMetadata;
@@ -81,4 +82,5 @@ pub(crate) enum QueueChange {
     Active(ConsumerId),
     Horizon(DeliveryHorizon),
     Keys(Box<KeyUpdate>),
+    Ttls(TtlHistory),
 }

@@ -1,6 +1,6 @@
 //! A queue's timers: message TTLs, delivery delays and consumer timeouts.
 //!
-//! A message's deadline is computed from its logged arrival time and the current settings.
+//! A message's deadline is computed from its logged arrival time and its [TTL](super::ttl).
 //!
 //! Cost: by default only the head of the queue is checked. With exact expiry the queue keeps 16
 //! bytes per ready message, which a new leader rebuilds by reading the messages incrementally.
@@ -113,10 +113,16 @@ impl Queue {
     /// Returns when a message expires.
     #[inline]
     pub(super) fn deadline_ms(&self, info: &MessageInfo) -> u64 {
+        self.deadline_under(self.settings.message_ttl_ms, info)
+    }
+
+    /// Returns when a message expires if the queue's TTL is `setting_ms`.
+    #[inline]
+    pub(super) fn deadline_under(&self, setting_ms: Option<u64>, info: &MessageInfo) -> u64 {
         let message_ttl = info.metadata.ttl_ms.filter(|_| info.arrived_ms > 0);
         let ttl_ms = message_ttl
             .unwrap_or(NEVER)
-            .min(self.settings.message_ttl_ms.unwrap_or(NEVER));
+            .min(self.queue_ttl_ms(info.position, setting_ms));
         if mutant!(ExpiresEarly) && ttl_ms != NEVER {
             return deadline_after(self.waiting_since_ms(info), ttl_ms / 2);
         }
@@ -201,7 +207,9 @@ impl Queue {
         let now_ms = context.now_ms();
         loop {
             let head = self.ready.ranks[rank_index].first()?;
-            if self.settings.message_ttl_ms.is_none() && head >= self.expiry.message_ttl_end {
+            if self.queue_ttl_ms(head, self.settings.message_ttl_ms) == NEVER
+                && head >= self.expiry.message_ttl_end
+            {
                 return Some(NEVER);
             }
             if let Some((cached, deadline_ms)) = self.ready.ranks[rank_index].cached_head

@@ -43,8 +43,10 @@ mod replicated;
 mod runs;
 mod settlement;
 mod shared_block;
+mod survey;
 #[cfg(test)]
 mod tests;
+mod ttl;
 mod unacked;
 mod window;
 
@@ -69,6 +71,7 @@ use crate::types::annotations::AnnotationMap;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::delivery_state::DeliveryStateMap;
+use crate::types::ttl_history::TtlHistory;
 use claims::Claims;
 use consumers::Consumers;
 use dead_letter::DeadLetterState;
@@ -147,6 +150,7 @@ pub(crate) struct Queue {
     delayed_bytes: u64,
     dead_letters: Option<Box<DeadLetterState>>,
     expiry: Expiry,
+    ttls: Option<TtlHistory>,
     keyed: Option<Box<KeyedState>>,
     /// Set exactly if the settings group the messages.
     groups: Option<Box<GroupState>>,
@@ -185,7 +189,7 @@ impl Queue {
         &self.settings
     }
 
-    /// Replaces the settings. They also apply to existing messages.
+    /// Replaces the settings. Except for a shorter TTL, they also apply to existing messages.
     pub(crate) fn set_settings(&mut self, settings: Arc<QueueSettings>) {
         let before = std::mem::replace(&mut self.settings, settings);
         self.reset_deadlines();
@@ -246,6 +250,7 @@ impl Queue {
         let due_ms = self.delayed.first().map(|(due_ms, _)| *due_ms);
         let next = [
             expiry_ms,
+            self.review_ttl_history(context),
             self.is_busy().then_some(now_ms),
             due_ms.filter(|due_ms| !self.is_behind || *due_ms > now_ms),
             self.expiry.timeout_ms,

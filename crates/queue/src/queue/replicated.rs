@@ -66,6 +66,7 @@ impl Queue {
             mode: ServiceMode::Suspended,
             paused: index.is_paused(),
             next: index.next(),
+            ttls: index.ttl_history().cloned(),
             next_at_last_tick: index.next(),
             replicated: Some(replicated),
             ..Self::new(settings)

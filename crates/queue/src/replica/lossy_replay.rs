@@ -192,6 +192,7 @@ impl ExactEnds {
             | EntryOp::Cause(_)
             | EntryOp::Unused(..)
             | EntryOp::DeadLetterSource(..)
+            | EntryOp::Ttls(..)
             | EntryOp::Horizon(..) => ops.push(op),
         }
     }

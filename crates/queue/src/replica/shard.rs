@@ -326,6 +326,9 @@ impl ShardState {
                     }
                 }
                 EntryOp::Annotated(queue, position, added) => self.annotate(queue, position, added),
+                EntryOp::Ttls(queue, ttls) => {
+                    self.queues.get_or_create(queue).set_ttl_history(ttls)
+                }
                 EntryOp::Cause(next) => cause = Some(next),
                 EntryOp::Unused(queue, ms) => self.queues.get_or_create(queue).set_unused_ms(ms),
                 EntryOp::Time(time) => at_ms = time,

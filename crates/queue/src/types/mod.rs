@@ -8,6 +8,7 @@ pub(crate) mod horizon;
 pub(crate) mod keys;
 pub(crate) mod load;
 pub(crate) mod refused_items;
+pub(crate) mod ttl_history;
 
 /// The first position of a queue. Position 0 is never used.
 pub(crate) const FIRST_POSITION: u64 = 1;

@@ -30,6 +30,7 @@ const CRATES: &[LayeredCrate] = &[
             "protocol",
             "replica",
             "stream_read",
+            "preview",
             "queue",
             "leader",
         ],

@@ -26,8 +26,10 @@ pub(crate) enum Case {
     /// Dead letters count towards their queue's length until the target has confirmed them.
     AtLeastOnce,
     AtMostOnce,
-    /// A policy sets the TTL after the messages have been enqueued.
+    /// A policy sets a length limit of 0 after the messages have been enqueued.
     Policy,
+    /// A policy sets a TTL after the messages have been enqueued, which must not expire them.
+    LateTtl,
     Rejection,
     DeliveryLimit,
     DropHead,
@@ -53,7 +55,7 @@ pub(crate) enum Case {
 use Case::*;
 
 impl Case {
-    pub(super) const ALL: [Self; 23] = [
+    pub(super) const ALL: [Self; 24] = [
         Ttl,
         ExactExpiry,
         Delay,
@@ -62,6 +64,7 @@ impl Case {
         AtLeastOnce,
         AtMostOnce,
         Policy,
+        LateTtl,
         Rejection,
         DeliveryLimit,
         DropHead,
@@ -89,6 +92,7 @@ impl Case {
             AtLeastOnce => "at-least-once",
             AtMostOnce => "at-most-once",
             Policy => "policy",
+            LateTtl => "late-ttl",
             Rejection => "rejection",
             DeliveryLimit => "delivery-limit",
             DropHead => "drop-head",
@@ -141,7 +145,9 @@ impl Case {
             RejectPublishDlx => vec![passing_on(), plain()],
             ClassicPriorities => vec![with("x-max-priority", PRIORITY_MAX.into())],
             QuorumPriorities => vec![quorum()],
-            Delay | DelayingExchange | Pause | Transactions | RolledBackAcks => vec![plain()],
+            Delay | DelayingExchange | Pause | LateTtl | Transactions | RolledBackAcks => {
+                vec![plain()]
+            }
         }
     }
 
@@ -150,7 +156,7 @@ impl Case {
             Ttl | TtlInMemory | AtLeastOnce | AtMostOnce | Policy | DropHead => {
                 (ArrivalOrder::DeadLetter, None)
             }
-            ClassicPriorities | QuorumPriorities | Pause | Transactions => {
+            ClassicPriorities | QuorumPriorities | Pause | LateTtl | Transactions => {
                 (ArrivalOrder::Queue, None)
             }
             RejectPublish | RejectPublishDlx => (ArrivalOrder::Any, Some(LengthLimit::Messages(1))),
@@ -180,7 +186,7 @@ impl Case {
 
     /// Returns whether consuming starts only after all messages have been published.
     pub(super) fn consumes_after_publishing(self) -> bool {
-        self.has_priorities() || self == Parking
+        self.has_priorities() || matches!(self, Parking | LateTtl)
     }
 
     pub(super) fn is_transacted(self) -> bool {
@@ -194,7 +200,8 @@ impl Case {
     /// Returns the operator action that is required before any message can arrive.
     pub(super) fn release(self) -> Option<OperatorAction> {
         let releases = [
-            (Policy, OperatorAction::SetTtl(WAIT_MS)),
+            (Policy, OperatorAction::DropAll),
+            (LateTtl, OperatorAction::SetTtl),
             (Parking, OperatorAction::Unpark),
             (Pause, OperatorAction::Resume),
         ];
@@ -212,7 +219,7 @@ impl Case {
     pub(super) fn delay(self, ctx: &mut WorkloadContext) -> Duration {
         if matches!(self, ExactExpiry | Delay | DelayingExchange) {
             Duration::from_millis(1 + ctx.below(2 * WAIT_MS as usize) as u64)
-        } else if matches!(self, Ttl | TtlInMemory | AtLeastOnce | AtMostOnce | Policy) {
+        } else if matches!(self, Ttl | TtlInMemory | AtLeastOnce | AtMostOnce) {
             WAIT
         } else {
             Duration::ZERO

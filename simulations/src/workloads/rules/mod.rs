@@ -88,6 +88,12 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         if ctx.oracle.level() < FeatureLevel::DEAD_LETTER_SOURCES && has_others {
             rules.retain(|rule| *rule != DeletedSource);
         }
+        if ctx.oracle.level() < FeatureLevel::FIXED_DEADLINES {
+            let late = rules
+                .iter_mut()
+                .filter(|rule| **rule == Trace(Case::LateTtl));
+            late.for_each(|rule| *rule = Trace(Case::Ttl));
+        }
         let scenario = Scenario {
             kind: *ctx.pick(&rules),
             queue: format!("r.{}.{round}", ctx.host),

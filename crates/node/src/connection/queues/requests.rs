@@ -580,6 +580,7 @@ fn to_reply(response: QueueResponse) -> HostReply {
         | QueueResponse::Stream(_)
         | QueueResponse::Groups(_)
         | QueueResponse::Progress(_)
+        | QueueResponse::Survey(_)
         | QueueResponse::Browsed { .. } => HostReply::Refused(Refusal::new(
             541,
             "unexpected response from the queue leader",

@@ -3,7 +3,7 @@
 use super::{
     ACTIVE, ANNOTATED, BATCH, CAUSE, DEAD_LETTER_SOURCE, DELIVERED_TO, DROPPED, ENDED, GONE,
     HORIZON, KEYS, LOAD, MessageSpan, PAUSED, REFUSED, REMOVED, RETURNED, STATE_SET, STREAM, TIME,
-    UNUSED, VERSION,
+    TTLS, UNUSED, VERSION,
 };
 use crate::codec::{put_consumer, put_session, put_u32, put_u64};
 use crate::stream::StreamChange;
@@ -15,6 +15,7 @@ use crate::types::horizon::DeliveryHorizon;
 use crate::types::keys::KeyUpdate;
 use crate::types::load::LoadChange;
 use crate::types::refused_items::RefusedItems;
+use crate::types::ttl_history::TtlHistory;
 use bytes::Bytes;
 use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId};
 
@@ -185,6 +186,13 @@ impl EntryBuilder {
         let bytes = self.op(HORIZON);
         put_u64(bytes, queue.0);
         horizon.encode(bytes);
+    }
+
+    /// Records the queue TTLs that a queue's messages keep.
+    pub fn ttls(&mut self, queue: QueueId, history: &TtlHistory) {
+        let bytes = self.op(TTLS);
+        put_u64(bytes, queue.0);
+        history.encode(bytes);
     }
 
     /// Records a change of a stream.

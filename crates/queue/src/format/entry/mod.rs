@@ -42,6 +42,9 @@
 //! source    17 queue (8) source                      see `DeadLetterSource`
 //! load      18 queue (8) change                      see `LoadChange`
 //! annotated 19 queue (8) position (8) annotations    see `Annotations`
+//!
+//! from feature level 10:
+//! ttls      20 queue (8) history                     see `TtlHistory`
 //! ```
 //!
 //! The runs of a queue are in arrival order. A record is written once, however many queues of the shard receive
@@ -68,6 +71,7 @@ use crate::types::horizon::DeliveryHorizon;
 use crate::types::keys::KeyUpdate;
 use crate::types::load::LoadChange;
 use crate::types::refused_items::RefusedItems;
+use crate::types::ttl_history::TtlHistory;
 use std::sync::Arc;
 use warren_model::{ConsumerId, Incarnation, NodeId, QueueId, SessionId};
 
@@ -92,6 +96,7 @@ const KEYS: u8 = 16;
 const DEAD_LETTER_SOURCE: u8 = 17;
 const LOAD: u8 = 18;
 const ANNOTATED: u8 = 19;
+const TTLS: u8 = 20;
 const STREAM: u8 = 24;
 /// Size of a batch header, excluding the op code.
 const BATCH_HEADER_BYTES: usize = 24 + 8 + 4 * 4;
@@ -173,4 +178,6 @@ pub enum EntryOp<'a> {
     Annotated(QueueId, u64, Annotations),
     /// Says where the queue's dead letters go, in case it is deleted.
     DeadLetterSource(QueueId, Arc<DeadLetterSource>),
+    /// Replaces the queue TTLs that the queue's messages keep.
+    Ttls(QueueId, TtlHistory),
 }

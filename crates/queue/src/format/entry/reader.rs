@@ -3,7 +3,8 @@
 use super::{
     ACTIVE, ANNOTATED, BATCH, BATCH_HEADER_BYTES, CAUSE, DEAD_LETTER_SOURCE, DELIVERED_TO, DROPPED,
     ENDED, EntryOp, GONE, HORIZON, ITEM_BYTES, KEYS, LOAD, MessageRun, MessageSpan, PAUSED,
-    REFUSED, REMOVED, RETURNED, RUN_BYTES, SPAN_BYTES, STATE_SET, STREAM, TIME, UNUSED, VERSION,
+    REFUSED, REMOVED, RETURNED, RUN_BYTES, SPAN_BYTES, STATE_SET, STREAM, TIME, TTLS, UNUSED,
+    VERSION,
 };
 use crate::codec::ByteReader;
 use crate::stream::StreamChange;
@@ -15,6 +16,7 @@ use crate::types::horizon::DeliveryHorizon;
 use crate::types::keys::KeyUpdate;
 use crate::types::load::LoadChange;
 use crate::types::refused_items::RefusedItems;
+use crate::types::ttl_history::TtlHistory;
 use warren_model::{Incarnation, NodeId, QueueId, SessionId};
 
 /// The error for an entry that cannot be decoded.
@@ -137,6 +139,10 @@ impl<'a> EntryReader<'a> {
             [HORIZON] => EntryOp::Horizon(
                 QueueId(self.read(ByteReader::u64)?),
                 self.read(DeliveryHorizon::decode)?,
+            ),
+            [TTLS] => EntryOp::Ttls(
+                QueueId(self.read(ByteReader::u64)?),
+                self.read(TtlHistory::decode)?,
             ),
             [KEYS] => EntryOp::Keys(
                 QueueId(self.read(ByteReader::u64)?),

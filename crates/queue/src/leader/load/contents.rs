@@ -9,9 +9,10 @@ use crate::load::{LoadChange, LoadItem, LoadRequest, LoadedMessage, LoadedPlacem
 use crate::stream::StreamChange;
 use crate::types::delivery_state::DeliveryState;
 use crate::types::load::LOAD_SESSION;
+use crate::types::ttl_history::TtlHistory;
 use std::collections::{BTreeMap, BTreeSet};
-use warren_model::QueueId;
 use warren_model::stream::StreamPayload;
+use warren_model::{FeatureLevel, QueueId};
 
 impl QueueLeader {
     /// Logs the valid `items` that the request's loading targets lack. The caller must add each such
@@ -35,6 +36,8 @@ impl QueueLeader {
             queues: &mut self.queues,
             loading: targets.iter().map(|target| target.queue).collect(),
             next_offsets: BTreeMap::new(),
+            original_ttls: BTreeMap::new(),
+            level: step.now.level,
             batch: Batch::default(),
             now_ms: step.now.wall_ms,
         };
@@ -57,6 +60,8 @@ struct ContentsWriter<'a> {
     loading: BTreeSet<QueueId>,
     /// The offset that follows each stream's last entry with a stated offset.
     next_offsets: BTreeMap<QueueId, u64>,
+    original_ttls: BTreeMap<QueueId, TtlHistory>,
+    level: FeatureLevel,
     batch: Batch,
     now_ms: u64,
 }
@@ -79,6 +84,9 @@ impl ContentsWriter<'_> {
         }
         match item {
             LoadItem::Message(message) => self.add_message(message),
+            LoadItem::Ttls(queue, ttls) => {
+                self.original_ttls.insert(*queue, ttls.clone());
+            }
             LoadItem::Key(queue, key) => {
                 if let Some(served) = self.queues.get_mut(queue) {
                     served.queue.load_detached_key(*key, self.now_ms);
@@ -152,6 +160,10 @@ impl ContentsWriter<'_> {
             stream.was_written = true;
             return true;
         }
+        let original = self.original_ttls.get(&placed.queue);
+        served
+            .queue
+            .record_ttl(original.map(|ttls| ttls.at(placed.position)), self.level);
         let Some(admitted) = served.queue.admit_loaded(record, placed, self.now_ms) else {
             return false;
         };

@@ -118,6 +118,23 @@ fn flags(rig: &Rig) -> Vec<(u64, bool)> {
 }
 
 #[test]
+fn restored_messages_keep_the_ttls_of_their_original_queue() {
+    let (mut rig, restore) = (Rig::replicated(super::ttl_changes::ttl(10)), Restore::new());
+    let ttls = crate::TtlHistory::from_steps(&[(6, u64::MAX), (7, 101_000), (u64::MAX, 10)]);
+    restore.load(
+        &mut rig,
+        [vec![LoadItem::Ttls(QUEUE, ttls.unwrap())], messages(5..=7)].concat(),
+    );
+    restore.complete(&mut rig);
+    rig.publish([plain(8)]);
+    for left in [&[5, 6][..], &[5]] {
+        rig.fail_over();
+        rig.advance(600);
+        assert_eq!(rig.ready(), left);
+    }
+}
+
+#[test]
 fn restoring_queue_refuses_publishes_and_delivers_nothing() {
     let (mut rig, restore) = (Rig::replicated(QueueSettings::default()), Restore::new());
     restore.run(&mut rig, LoadStep::Begin);

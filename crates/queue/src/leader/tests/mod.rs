@@ -20,6 +20,7 @@ mod modifications;
 #[cfg(feature = "mutants")]
 mod mutants;
 mod naive;
+mod preview;
 mod progress;
 mod reading;
 mod redelivery;
@@ -27,3 +28,4 @@ mod settings;
 mod settings_combined;
 mod slow_disk;
 mod streams;
+mod ttl_changes;

@@ -157,6 +157,10 @@ fn messages_over_memory_limit_stay_on_disk() {
             ..QueueSettings::default()
         });
         rig.consume(1, 1, 0);
+        // The first entry is larger than the others, because it has the TTL history.
+        rig.publish([plain(99)]);
+        rig.accept_received();
+        rig.advance(100);
         for number in 100..200 {
             rig.publish([plain(number)]);
         }

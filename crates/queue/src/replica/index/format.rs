@@ -21,6 +21,8 @@
 //!               queue, which requires feature level 9
 //! version 10  10 annotations, then an index of version 1 to 4; it follows all other prefixes, and is
 //!               used only if a message has annotations, which requires feature level 9
+//! version 11  11 TTL history, then an index of version 1 to 5 or 10; it follows the prefixes 6 to 9,
+//!               and is used from feature level 10
 //! version 16  16 stream index, then an index of an earlier version; used only for streams
 //! extent      first (8) entry (8) bytes (8) count (4) items at (4) block at (4) prefix (4)
 //!               has gaps (1) [bitmap of removed messages]
@@ -40,6 +42,7 @@ use crate::types::delivery_state::DeliveryState;
 use crate::types::delivery_state::DeliveryStateMap;
 use crate::types::keys::KeyIndex;
 use crate::types::load::LoadState;
+use crate::types::ttl_history::TtlHistory;
 use std::ops::Range;
 use warren_model::FeatureLevel;
 
@@ -59,6 +62,8 @@ const WITH_SOURCE: u8 = 8;
 const WITH_LOAD: u8 = 9;
 /// The version that prefixes an index with the annotations of its messages.
 const WITH_ANNOTATIONS: u8 = 10;
+/// The version that prefixes an index with its TTL history.
+const WITH_TTLS: u8 = 11;
 
 impl QueueIndex {
     /// Encodes the index in a format that a cluster at `level` can read.
@@ -99,6 +104,10 @@ impl QueueIndex {
         if let Some(load) = &self.load {
             out.push(WITH_LOAD);
             load.encode(&mut out);
+        }
+        if let Some(ttls) = &self.ttls {
+            out.push(WITH_TTLS);
+            ttls.encode(&mut out);
         }
         if !self.horizon.is_unbounded() {
             out.push(WITH_HORIZON);
@@ -187,6 +196,10 @@ impl QueueIndex {
             [WITH_LOAD] => (Some(Box::new(LoadState::decode(&mut read)?)), read.take()?),
             version => (None, version),
         };
+        let (ttls, version) = match version {
+            [WITH_TTLS] => (Some(TtlHistory::decode(&mut read)?), read.take()?),
+            version => (None, version),
+        };
         let (horizon, version) = match version {
             [WITH_HORIZON] => (DeliveryHorizon::decode(&mut read)?, read.take()?),
             version => (DeliveryHorizon::default(), version),
@@ -205,6 +218,7 @@ impl QueueIndex {
             next: read.u64()?,
             delivered_to: read.u64()?,
             horizon,
+            ttls,
             annotations,
             stream,
             keys,

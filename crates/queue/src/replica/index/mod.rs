@@ -33,6 +33,7 @@ use crate::types::delivery_state::DeliveryStateMap;
 use crate::types::horizon::DeliveryHorizon;
 use crate::types::keys::{KeyIndex, KeyUpdate};
 use crate::types::load::LoadState;
+use crate::types::ttl_history::TtlHistory;
 use journal::Journal;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -65,6 +66,7 @@ pub struct QueueIndex {
     /// `None` while there are no keys.
     keys: Option<Box<KeyIndex>>,
     expiring_to: u64,
+    ttls: Option<TtlHistory>,
     paused: bool,
     active: Option<ConsumerId>,
     unused_ms: u64,
@@ -97,6 +99,7 @@ impl Default for QueueIndex {
             horizon: DeliveryHorizon::default(),
             keys: None,
             expiring_to: 0,
+            ttls: None,
             paused: false,
             active: None,
             unused_ms: 0,
@@ -167,6 +170,15 @@ impl QueueIndex {
     /// Returns the position from which no message has a per-message TTL.
     pub fn expiring_to(&self) -> u64 {
         self.expiring_to
+    }
+
+    /// Returns the queue TTLs that the messages keep, unless no leader has logged them yet.
+    pub fn ttl_history(&self) -> Option<&TtlHistory> {
+        self.ttls.as_ref()
+    }
+
+    pub(crate) fn set_ttl_history(&mut self, ttls: TtlHistory) {
+        (self.dirty, self.ttls) = (true, Some(ttls));
     }
 
     /// Whether an operator has paused the queue.

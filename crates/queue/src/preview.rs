@@ -1,0 +1,270 @@
+//! Predicts the messages that a queue would lose if its settings changed, or if it were deleted.
+//!
+//! A [`Forecast`] starts from the queue's statistics. If the result depends on individual messages, it
+//! requests [surveys](crate::protocol::survey) from the leader. The caller may stop at any time, and
+//! then gets an estimate.
+//!
+//! Cost: eight bytes for each surveyed message, up to `SURVEYED_MAX`.
+
+use crate::protocol::survey::{QueueSurvey, Survey, SurveyRequest};
+use crate::stats::{MessageCounts, QueueGauges};
+use warren_model::queue_settings::{DeadLetterStrategy, Overflow};
+use warren_model::{FeatureLevel, QueueSettings};
+
+/// Maximum messages that one forecast examines. The others are assumed to have the average size.
+const SURVEYED_MAX: u64 = 100_000;
+
+/// The parts of a change of settings that can remove messages.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Restriction {
+    is_stream: bool,
+    is_quorum: bool,
+    /// The limits at which the oldest messages are dropped, if they are new or lower.
+    length_max: Option<u64>,
+    bytes_max: Option<u64>,
+    /// A queue's TTL or a stream's maximum age, even if it stays the same.
+    ttl_ms: Option<u64>,
+    /// Whether that shortens the life of the present messages.
+    shortens_ttl: bool,
+    begins_exact_expiry: bool,
+    drops_dead_letters: bool,
+    deletes_if_unused: bool,
+    deletes: bool,
+}
+
+/// The messages that a queue would lose. Each counts under one cause.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Loss {
+    /// All messages of the queue, in any state.
+    pub messages: u64,
+    /// Those that would expire at once.
+    pub expired: u64,
+    /// Those that would exceed a length limit.
+    pub overflowed: u64,
+    /// Those that would be deleted with the queue, and dead letters that would be given up.
+    pub deleted: u64,
+    /// Whether the numbers are extrapolated.
+    pub is_estimate: bool,
+}
+
+/// A prediction in progress.
+#[derive(Debug)]
+pub struct Forecast {
+    restriction: Restriction,
+    counts: MessageCounts,
+    gauges: QueueGauges,
+    /// The responses so far, joined into one.
+    survey: Option<Survey>,
+}
+
+impl Restriction {
+    /// Returns `None` if the change cannot remove any message. `after` is `None` for a deletion.
+    pub fn of(
+        before: &QueueSettings,
+        after: Option<&QueueSettings>,
+        level: FeatureLevel,
+    ) -> Option<Self> {
+        let Some(after) = after else {
+            return Some(Self {
+                deletes: true,
+                ..Self::default()
+            });
+        };
+        let lowered = |limit: fn(&QueueSettings) -> Option<u64>| {
+            limit(after).filter(|new| limit(before).is_none_or(|old| *new < old))
+        };
+        let harmless = Self {
+            is_stream: after.stream.is_some(),
+            is_quorum: after.quorum,
+            ttl_ms: ttl_ms(after),
+            ..Self::default()
+        };
+        let restriction = Self {
+            length_max: lowered(|of| of.length_max.filter(|_| of.overflow == Overflow::DropHead)),
+            bytes_max: lowered(|of| match of.stream {
+                Some(stream) => stream.bytes_max,
+                None => of.bytes_max.filter(|_| of.overflow == Overflow::DropHead),
+            }),
+            shortens_ttl: lowered(ttl_ms).is_some()
+                && (harmless.is_stream || level < FeatureLevel::FIXED_DEADLINES),
+            begins_exact_expiry: after.exact_expiry && !before.exact_expiry,
+            drops_dead_letters: keeps_dead_letters(before) && !keeps_dead_letters(after),
+            deletes_if_unused: lowered(|of| of.expires_ms).is_some(),
+            ..harmless
+        };
+        (restriction != harmless).then_some(restriction)
+    }
+}
+
+fn ttl_ms(settings: &QueueSettings) -> Option<u64> {
+    (settings.stream).map_or(settings.message_ttl_ms, |stream| stream.age_max_ms)
+}
+
+fn keeps_dead_letters(settings: &QueueSettings) -> bool {
+    settings.dead_letters.is_some() && settings.strategy() != Some(DeadLetterStrategy::AtMostOnce)
+}
+
+impl Loss {
+    /// Returns the number of lost messages.
+    pub fn total(&self) -> u64 {
+        self.expired
+            .saturating_add(self.overflowed)
+            .saturating_add(self.deleted)
+    }
+}
+
+impl Forecast {
+    /// Starts a prediction for a queue with these statistics.
+    pub fn new(restriction: Restriction, counts: MessageCounts, gauges: QueueGauges) -> Self {
+        Self {
+            restriction,
+            counts,
+            gauges,
+            survey: None,
+        }
+    }
+
+    /// Returns the next request for the queue's leader, if one would improve the result.
+    pub fn next_request(&self) -> Option<SurveyRequest> {
+        let (after, count) = match self.queue_survey() {
+            None => (None, 0),
+            Some(survey) => {
+                let left = (self.counts.ready.min(SURVEYED_MAX))
+                    .saturating_sub(survey.messages.len() as u64);
+                (survey.last, (left > 0).then_some(left as u32)?)
+            }
+        };
+        let Restriction {
+            ttl_ms, bytes_max, ..
+        } = self.restriction;
+        self.needs_survey().then_some(SurveyRequest {
+            ttl_ms,
+            bytes_max,
+            after,
+            count,
+        })
+    }
+
+    /// Adds the response to the last request.
+    pub fn handle_survey(&mut self, response: Survey) {
+        match (&mut self.survey, response) {
+            (Some(Survey::Queue(all)), Survey::Queue(page)) => {
+                if page.messages.is_empty() {
+                    // Consumers have taken the others meanwhile.
+                    self.counts.ready = all.messages.len() as u64;
+                }
+                all.messages.extend(page.messages);
+                all.last = page.last;
+            }
+            (survey, response) => *survey = Some(response),
+        }
+    }
+
+    /// Returns the result, or `None` if too little is known to tell whether any message would be lost.
+    pub fn loss(&self) -> Option<Loss> {
+        let Self {
+            restriction,
+            counts,
+            gauges,
+            ..
+        } = self;
+        let (expired, overflowed) = match self.survey {
+            Some(Survey::Stream {
+                expired,
+                overflowed,
+            }) => (expired, overflowed),
+            None if restriction.is_stream => (0, 0),
+            Some(Survey::Queue(_)) | None => {
+                let overflowed = self.excess_by_length().max(self.excess_by_bytes());
+                (self.expired_after(overflowed), overflowed)
+            }
+        };
+        let messages =
+            counts.ready + counts.unacked + gauges.delayed + gauges.parked + gauges.dead_lettering;
+        let mut deleted = u64::from(restriction.drops_dead_letters) * gauges.dead_lettering;
+        if restriction.deletes || (restriction.deletes_if_unused && counts.consumers == 0) {
+            // A deleted queue still forwards its dead letters.
+            deleted += messages.saturating_sub(expired + overflowed + gauges.dead_lettering);
+        }
+        let loss = Loss {
+            messages,
+            expired,
+            overflowed,
+            deleted,
+            is_estimate: self.needs_survey(),
+        };
+        let can_extrapolate = !restriction.is_stream && !restriction.begins_exact_expiry;
+        (!loss.is_estimate || can_extrapolate || loss.total() > 0).then_some(loss)
+    }
+
+    fn needs_survey(&self) -> bool {
+        let Restriction {
+            bytes_max,
+            shortens_ttl,
+            begins_exact_expiry,
+            ..
+        } = self.restriction;
+        // Dropping the head can uncover overdue messages.
+        let may_expire = shortens_ttl || begins_exact_expiry || self.excess_by_length() > 0;
+        match &self.survey {
+            None => self.counts.ready > 0 && (may_expire || bytes_max.is_some()),
+            Some(Survey::Stream { .. }) => false,
+            Some(Survey::Queue(survey)) => {
+                let may_overflow = bytes_max.is_some_and(|max| survey.bytes_bound > max);
+                (survey.messages.len() as u64) < self.counts.ready
+                    && (may_overflow || (may_expire && survey.has_deadlines))
+            }
+        }
+    }
+
+    fn excess_by_length(&self) -> u64 {
+        (self.restriction.length_max).map_or(0, |max| self.counts.ready.saturating_sub(max))
+    }
+
+    fn excess_by_bytes(&self) -> u64 {
+        let Some(max) = self.restriction.bytes_max else {
+            return 0;
+        };
+        let surveyed = self
+            .queue_survey()
+            .map_or(&[][..], |survey| &survey.messages);
+        let sizes = surveyed.iter().map(|message| u64::from(message.body_bytes));
+        let others = self.counts.ready.saturating_sub(surveyed.len() as u64);
+        let mut bytes: u64 = sizes.clone().sum();
+        if others > 0 {
+            bytes = bytes.max(self.gauges.ready_bytes);
+        }
+        for (dropped, size) in (0..).zip(sizes) {
+            if bytes <= max {
+                return dropped;
+            }
+            bytes -= size;
+        }
+        let excess = u128::from(bytes.saturating_sub(max)) * u128::from(others);
+        surveyed.len() as u64 + excess.div_ceil(bytes.max(1).into()) as u64
+    }
+
+    /// Counts the messages that expire once the first `dropped` have gone.
+    fn expired_after(&self, dropped: u64) -> u64 {
+        let restriction = &self.restriction;
+        let Some(survey) = self.queue_survey() else {
+            let is_overdue =
+                restriction.shortens_ttl && restriction.ttl_ms <= Some(self.gauges.oldest_age_ms);
+            return u64::from(is_overdue) * (self.counts.ready - dropped);
+        };
+        // Each priority of a quorum queue has its own head. With exact expiry, every message is one.
+        let left = survey.messages.get(dropped as usize..).unwrap_or_default();
+        let runs = left.chunk_by(|a, b| {
+            !restriction.begins_exact_expiry && (!restriction.is_quorum || a.rank == b.rank)
+        });
+        runs.flat_map(|run| run.iter().take_while(|message| message.is_overdue))
+            .count() as u64
+    }
+
+    fn queue_survey(&self) -> Option<&QueueSurvey> {
+        match self.survey.as_ref()? {
+            Survey::Queue(survey) => Some(survey),
+            Survey::Stream { .. } => None,
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! Keeps a change of the queue's TTL from shortening the life of a message that has already arrived.
+//!
+//! A message's queue TTL is the longest that the queue has had since the message was admitted. The
+//! leader keeps that in a [`TtlHistory`], which it logs in the same entry as the first message under
+//! a new TTL. A queue without a history applies its present TTL to all messages, as it did before
+//! feature level 10.
+//!
+//! Cost: one comparison per run of publishes. A change of the TTL logs nothing for an empty queue.
+
+use super::{Queue, QueueChange, QueueEnv, STALE_SETTINGS_RETRY_MS};
+use crate::types::ttl_history::{NO_TTL, TtlHistory};
+use warren_model::FeatureLevel;
+
+impl Queue {
+    /// Returns the queue TTL of a message if the queue's setting is `setting_ms`.
+    #[inline]
+    pub(super) fn queue_ttl_ms(&self, position: u64, setting_ms: Option<u64>) -> u64 {
+        let kept_ms = || self.ttls.as_ref().map_or(0, |ttls| ttls.at(position));
+        setting_ms.map_or(NO_TTL, |ttl_ms| ttl_ms.max(kept_ms()))
+    }
+
+    /// Records the TTL of the messages that are admitted next. A restored message keeps the TTL that
+    /// it had in its `original` queue, if that is longer.
+    #[inline]
+    pub(crate) fn record_ttl(&mut self, original: Option<u64>, level: FeatureLevel) {
+        let (first, ttl_ms) = (
+            self.next_admitted(),
+            self.ttl_setting_ms().max(original.unwrap_or(0)),
+        );
+        if level >= FeatureLevel::FIXED_DEADLINES
+            && self
+                .ttls
+                .as_ref()
+                .is_none_or(|ttls| ttls.at(first) != ttl_ms)
+        {
+            self.begin_ttl_history(level);
+            self.set_ttl_history(match &self.ttls {
+                Some(ttls) if self.total_messages() > 0 => ttls.changed_from(first, ttl_ms),
+                Some(_) | None => TtlHistory::constant(ttl_ms),
+            });
+        }
+    }
+
+    /// Records the present TTL for the messages that arrived before feature level 10.
+    pub(crate) fn begin_ttl_history(&mut self, level: FeatureLevel) {
+        if level >= FeatureLevel::FIXED_DEADLINES && self.lacks_ttl_history() {
+            self.set_ttl_history(TtlHistory::constant(self.ttl_setting_ms()));
+        }
+    }
+
+    pub(crate) fn lacks_ttl_history(&self) -> bool {
+        self.ttls.is_none() && self.total_messages() > 0
+    }
+
+    /// Makes a longer TTL permanent for the present messages. Returns when to try again.
+    pub(super) fn review_ttl_history(&mut self, context: &impl QueueEnv) -> Option<u64> {
+        self.begin_ttl_history(context.level());
+        let (ttls, ttl_ms) = (self.ttls.as_ref()?, self.ttl_setting_ms());
+        if !ttls.has_shorter_than(ttl_ms) || self.total_messages() == 0 {
+            return None;
+        }
+        // A new leader may not have seen the policy that its predecessor applied.
+        if !context.settings_are_current() {
+            return Some(context.now_ms() + STALE_SETTINGS_RETRY_MS);
+        }
+        self.set_ttl_history(ttls.extended_to(ttl_ms));
+        None
+    }
+
+    fn ttl_setting_ms(&self) -> u64 {
+        self.settings.message_ttl_ms.unwrap_or(NO_TTL)
+    }
+
+    #[cold]
+    fn set_ttl_history(&mut self, ttls: TtlHistory) {
+        self.ttls = Some(ttls.clone());
+        self.log(QueueChange::Ttls(ttls));
+    }
+}
