@@ -1,5 +1,6 @@
 //! The history of changes to the routing table, and the result of undoing one.
 
+use crate::preview::QueueLoss;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -64,7 +65,8 @@ pub struct ChangedObject {
     pub after: Value,
     /// Whether a password or a parameter's value was written. Neither is stored.
     pub secret_changed: bool,
-    /// `last-binding-gone` for an auto-delete exchange that the change left unused.
+    /// `last-binding-gone` for an auto-delete exchange that the change left unused, or why an undo
+    /// skips the object.
     pub cause: Option<String>,
 }
 
@@ -97,10 +99,20 @@ pub struct RoutingNetChange {
 pub struct RoutingUndo {
     /// The change that is reversed.
     pub undoes: u64,
-    /// The new change, or null in a dry run.
+    /// The new change, or null in a dry run and if nothing was left to do.
     pub id: Option<u64>,
     /// The objects before and after the undo.
     pub objects: Vec<ChangedObject>,
     /// The number of further objects.
     pub more_objects: u64,
+    /// The queues that lose messages.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub queues: Vec<QueueLoss>,
+    /// Up to 1,000 objects that the undo leaves out. Their `cause` is `already-exists` or
+    /// `temporary-object-gone`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped: Vec<ChangedObject>,
+    /// The number of further skipped objects, if there are any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub more_skipped: Option<u64>,
 }

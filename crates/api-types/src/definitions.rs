@@ -1,5 +1,6 @@
 //! The report of an import.
 
+use crate::preview::Preview;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,8 @@ pub struct ImportReport {
     pub changed_users: Vec<ChangedUser>,
     /// The parts that are skipped, paused, or stored without effect.
     pub without_effect: Vec<WithoutEffect>,
+    /// The objects that change, and the messages that queues lose.
+    pub preview: Option<Preview>,
 }
 
 /// Numbers of objects by kind.
@@ -74,6 +77,9 @@ impl ImportReport {
         self.changes.merge(&other.changes);
         self.changed_users.extend(other.changed_users);
         self.without_effect.extend(other.without_effect);
+        if let Some(preview) = other.preview {
+            self.preview.get_or_insert_default().merge(preview);
+        }
     }
 }
 

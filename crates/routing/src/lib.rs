@@ -57,6 +57,7 @@ pub use policy::group_by::{GroupByError, group_by_argument};
 pub use policy::locator::Locator;
 pub use policy::matcher::PolicyMatcher;
 pub use policy::pattern::{Pattern, PatternError};
+pub use policy::proposed::{ProposedPolicies, QueueCopy};
 pub use policy::queue_arguments::{QUEUE_VERSION, QUORUM, STREAM, check_consumer, queue_types};
 pub use policy::queue_settings::{SettingSource, is_setting_policy_key, setting_arguments};
 pub use policy::stream_arguments::stream_consumer;

@@ -57,6 +57,20 @@ fn bind(key: &str) -> Command {
     Command::Bind(binding("x", key, "q"))
 }
 
+fn temporary_queue(name: &str) -> Command {
+    Command::DeclareQueue(DeclareQueue {
+        auto_delete: true,
+        ..queue(name)
+    })
+}
+
+fn skipped(world: &RecordedTable, id: u64) -> Vec<String> {
+    let skipped = world.plan(id).unwrap().skipped.into_iter();
+    skipped
+        .map(|(object, reason)| format!("{} {reason:?}", names(&[object])))
+        .collect()
+}
+
 fn put_user(hash: &str) -> Command {
     Command::PutUser(User {
         name: "u".into(),
@@ -371,13 +385,62 @@ fn undo_respects_the_queue_limit() {
 fn conflict_that_arises_after_planning_changes_nothing() {
     let mut world = bound(empty());
     world.run(&[delete_queue("q")]);
-    let undo = Command::Undo(world.plan(4).unwrap().into());
-    world.run(&[Command::DeclareQueue(queue("q"))]);
+    let undo = Command::Undo(world.plan(4).unwrap().undo.into());
+    world.run(&[temporary_queue("q")]);
     let digest = world.table.digest();
     assert!(
         matches!(&world.run(&[undo])[0], CommandOutcome::Refused(refusal) if refusal.code == 409)
     );
     assert_eq!((world.table.digest(), world.log.newest()), (digest, 5));
+}
+
+#[test]
+fn undo_accepts_objects_that_are_declared_again_before_or_after_planning() {
+    let mut world = bound(empty());
+    world.run(&[delete_queue("q")]);
+    let undo = [Command::Undo(world.plan(4).unwrap().undo.into())];
+    world.run(&[Command::DeclareQueue(queue("q"))]);
+    let id = world.table.queue("/", "q").unwrap().id;
+    assert_eq!(skipped(&world, 4), ["q Exists"]);
+    assert_eq!(world.run(&undo), [CommandOutcome::Done]);
+    assert_eq!(
+        (
+            world.table.queue("/", "q").unwrap().id,
+            world.table.binding_count()
+        ),
+        (id, 1)
+    );
+    assert!(matches!(world.run(&undo)[0], CommandOutcome::Refused(_)));
+    assert_eq!(world.plan(4).unwrap().undo.records, []);
+}
+
+#[test]
+fn undo_skips_the_bindings_of_temporary_queues_only() {
+    let durable = Command::DeclareQueue(DeclareQueue {
+        durable: true,
+        ..queue("t")
+    });
+    for (declare, cause, is_temporary) in [
+        (temporary_queue("t"), None, true),
+        (durable.clone(), Some(Cause::Expired), true),
+        (durable, None, false),
+    ] {
+        let mut world = bound(empty());
+        world.run(&[
+            declare,
+            Command::Bind(binding("x", "k", "t")),
+            delete_exchange("x"),
+        ]);
+        world.origin.cause = cause;
+        world.run(&[delete_queue("t")]);
+        if is_temporary {
+            assert_eq!(skipped(&world, 6), ["x -> t [k] Gone"]);
+            world.undo(6).unwrap();
+            assert_eq!(world.table.binding_count(), 1);
+        } else {
+            assert_conflict(&mut world, 6, "no queue 't'");
+        }
+    }
 }
 
 #[test]

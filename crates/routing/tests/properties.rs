@@ -463,7 +463,7 @@ proptest! {
     }
 
     #[test]
-    fn undo_is_refused_or_is_the_exact_inverse(
+    fn undo_is_refused_or_is_the_inverse_without_its_skipped_objects(
         steps in prop::collection::vec((command(), prop::option::weighted(0.3, 0..4u64)), 1..150),
     ) {
         let mut world = RecordedTable::new(bootstrapped_table(), LogLimits::default());
@@ -474,13 +474,22 @@ proptest! {
             }
             let newest = world.log.newest();
             let Some(id) = age.filter(|age| *age < newest).map(|age| newest - age) else { continue };
+            let skipped = world.plan(id).map(|plan| plan.skipped).unwrap_or_default();
             if world.undo(id).is_ok() {
                 let states = |id| world.read(|reader| reader.find_map(id..id + 1, |_, change| {
                     let objects = change.objects.iter().filter_map(|object| object.describe(|raw| raw.into()));
                     Some(objects.map(|object| (object.before, object.after)).unzip::<_, _, Vec<_>, Vec<_>>())
                 }));
                 let (before, after) = states(id).unwrap().unwrap();
-                prop_assert_eq!(states(newest + 1).unwrap(), Some((after, before)));
+                let mut inverse = Vec::from_iter(after.into_iter().zip(before));
+                let (before, after) = states(newest + 1).unwrap().unwrap_or_default();
+                let skipped = skipped.iter().filter_map(|(object, _)| object.describe(|raw| raw.into()));
+                let mut covered = Vec::from_iter(before.into_iter().zip(after));
+                covered.extend(skipped.map(|object| (object.before, object.after)));
+                for objects in [&mut inverse, &mut covered] {
+                    objects.sort_by_cached_key(|object| format!("{object:?}"));
+                }
+                prop_assert_eq!(covered, inverse);
             }
         }
         let digest = world.table.digest();

@@ -22,6 +22,8 @@ struct Round {
     /// The name of both objects, and of the user who changes them.
     name: String,
     change: Command,
+    /// Whether the queue and the exchange are declared again before the undo.
+    redeclares: bool,
 }
 
 /// The cluster's id and shard count. A forced recovery changes the first and the retirement of a shard
@@ -40,11 +42,13 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
             Command::Bind(binding(&name, "new")),
         ];
         let change = ctx.pick(&changes).clone();
+        let redeclares = ctx.chance(0.5);
         let verdict = change_and_undo(
             ctx,
             Round {
                 name: name.clone(),
                 change,
+                redeclares,
             },
         )
         .await;
@@ -107,6 +111,7 @@ impl Round {
         (metadata.table().level() >= FeatureLevel::ROUTING_HISTORY).then_some(())?;
         let cluster = metadata.table().read().cluster()?;
         let definitions = self.definitions(&node)?;
+        let ends = definitions[..2].to_vec();
         let created = metadata.propose(Command::Import { definitions }, TIMEOUT);
         (created.await.ok()?.outcome == CommandOutcome::Done).then_some(())?;
         let actor = Actor {
@@ -115,6 +120,12 @@ impl Round {
         };
         let changed = node.propose_for(&|| actor.clone(), self.change, TIMEOUT);
         changed.await.ok()?;
+        if self.redeclares {
+            metadata
+                .propose(Command::Import { definitions: ends }, TIMEOUT)
+                .await
+                .ok()?;
+        }
         let id = metadata.read_changes(move |history| {
             history.find_map(0..u64::MAX, |id, change| {
                 (change.header.user == actor.user).then_some(id)
@@ -134,7 +145,7 @@ impl Round {
         let metadata = node.metadata();
         metadata.barrier(TIMEOUT).await.ok()?;
         (metadata.table().read().cluster()? == cluster).then_some(())?;
-        let undone = node.admin().undo(id, &Actor::default()).await;
+        let undone = node.admin().undo(id, &Actor::default(), |_| async {}).await;
         let table = metadata.table().read();
         (table.cluster()? == cluster).then_some(())?;
         match undone {

@@ -25,6 +25,7 @@ GETS = ["whoami", "overview", "cluster-name", "nodes", "nodes/node1", "nodes/nod
         "session", "session/permissions/%2F", "history", "topology/%2F", "binding-summary/%2F", "totals/%2F", "policy-preview/%2F", "ring/what-if/node1",
         "ring/preview/drain/node1", "ring/preview/revive/node1", "ring/preview/rebalance",
         "log", "queues/%2F/w", "queues/%2F/w/bindings", "queues/%2F/w/messages", "queues/%2F/w/parked", "health/checks/parked-messages", "queues/quorum/%2F/w/status", "bindings/%2F/e/amq.topic/q/w", "bindings/%2F/e/amq.topic/q/w/k",
+        "policies/%2F/w/deletion-preview", "operator-policies/%2F/w/deletion-preview",
         "policies/%2F/w", "operator-policies/%2F/w", "parameters/c/%2F/w", "global-parameters/w"]
 #: What is answered without a login, as in RabbitMQ.
 OPEN_CHECKS = {f"health/checks/{check}" for check in ("below-node-connection-limit", "ready-to-serve-clients", "is-in-service", "reached-target-cluster-size")}
@@ -91,6 +92,7 @@ CHANGES = [
     *(("POST", f"restores/{'0' * 32}/{step}", None) for step in ("check", "begin", "load", "finish", "end")), ("POST", "restores/abort", None),
     ("POST", "queues/%2F/w/import", {"messages": []}), ("POST", "backup", None),
     ("DELETE", "connections/username/guest", None), ("PUT", "policies/%2F/w", {"pattern": "", "definition": {"max-length": 1}}), ("DELETE", "policies/%2F/w", None),
+    ("POST", "policies/%2F/w/preview", {"pattern": "", "definition": {"max-length": 0}}), ("POST", "operator-policies/%2F/w/preview", {"pattern": "", "definition": {"max-length": 0}}),
     ("PUT", "operator-policies/%2F/w", {"pattern": "", "definition": {"max-length": 1}}), ("DELETE", "operator-policies/%2F/w", None),
     ("PUT", "vhost-limits/%2F/max-queues", {"value": 1}), ("DELETE", "vhost-limits/%2F/max-queues", None),
     ("PUT", "user-limits/guest/max-channels", {"value": 1}), ("DELETE", "user-limits/guest/max-channels", None),

@@ -65,6 +65,8 @@ QUERIES = ["", f"vhost=v&{OPTIONS}&{SAMPLES}", "page=1&diff=true"]
 
 #: The body for each operation other than `GET` whose response has one, in the order of the requests.
 CHANGES = {
+    ("post", "/api/policies/{vhost}/{name}/preview"): {"pattern": "", "definition": {"max-length": 0}},
+    ("post", "/api/operator-policies/{vhost}/{name}/preview"): {"pattern": "", "definition": {"max-length": 0}},
     ("post", "/api/exchanges/{vhost}/{exchange}/publish"): MESSAGE,
     ("post", "/api/queues/{vhost}/{queue}/get"): GET,
     ("post", "/api/queues/{vhost}/{queue}/return"): {"dry_run": True},

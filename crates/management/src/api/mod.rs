@@ -8,6 +8,7 @@ pub(crate) mod doctor;
 pub(crate) mod health;
 pub(crate) mod links;
 pub(crate) mod messages;
+mod preview;
 mod restore;
 pub(crate) mod routing;
 mod schemas;
@@ -34,6 +35,7 @@ pub(crate) fn routes() -> impl Iterator<Item = Route> {
         routing::routes::routes(),
         clients::routes::routes(),
         topology::routes::routes(),
+        preview::routes::routes(),
         messages::routes::routes(),
         streams::routes::routes(),
         links::routes::routes(),

@@ -53,6 +53,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
     (
         ["--", "?+", "--", "++"],
         "put policies/{vhost}/{name}, delete policies/{vhost}/{name}, get parameters/{component}/{vhost}, get policy-preview/{vhost},
+        post policies/{vhost}/{name}/preview, get policies/{vhost}/{name}/deletion-preview,
         get shovels/vhost/{vhost}/{name}, put shovels/vhost/{vhost}/{name}, delete shovels/vhost/{vhost}/{name}, delete shovels/vhost/{vhost}/{name}/restart,
         put shovels/vhost/{vhost}/{name}/pause, put shovels/vhost/{vhost}/{name}/resume, put shovels/{vhost}/{name}/pause, put shovels/{vhost}/{name}/resume,
         get link-backlogs/{vhost},
@@ -116,7 +117,8 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         delete vhosts/{vhost}/deletion/protection, post vhosts/{vhost}/deletion/protection,
         post users/bulk-delete, put users/{user}, delete users/{user}, put permissions/{vhost}/{user}, delete permissions/{vhost}/{user},
         put topic-permissions/{vhost}/{user}, delete topic-permissions/{vhost}/{user}, delete topic-permissions/{vhost}/{user}/{exchange},
-        put operator-policies/{vhost}/{name}, delete operator-policies/{vhost}/{name}, put vhost-limits/{vhost}/{name},
+        put operator-policies/{vhost}/{name}, delete operator-policies/{vhost}/{name},
+        post operator-policies/{vhost}/{name}/preview, get operator-policies/{vhost}/{name}/deletion-preview, put vhost-limits/{vhost}/{name},
         delete vhost-limits/{vhost}/{name}, put user-limits/{user}/{name}, delete user-limits/{user}/{name},
         put ring/settings/{name}, put ring/pins/{shard}, delete ring/pins/{shard}, delete ring/shards/{shard},
         get routing/history, post routing/history/{id}/undo,

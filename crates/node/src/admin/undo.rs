@@ -5,13 +5,12 @@ use crate::auth::audit::{self, Actor};
 use crate::auth::proposals::Proposer;
 use std::time::Duration;
 use warren_consensus::ProposeError;
-use warren_model::change::Undo;
 use warren_model::{Command, CommandOutcome};
-use warren_routing::changes::ChangeError;
+use warren_routing::changes::{ChangeError, UndoPlan};
 
 /// An undo can be as large as an import.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(30);
-/// Maximum number of attempts, each with newly chosen queue locations.
+/// Maximum number of attempts, each with a new plan.
 const ATTEMPTS_MAX: usize = 5;
 
 /// The reason why a change was not undone.
@@ -48,17 +47,24 @@ impl UndoError {
 }
 
 impl Admin {
-    /// Reverses change `id` atomically.
+    /// Reverses change `id` atomically. `describe` gets each plan before it is proposed, and its result
+    /// for the applied one is returned.
     ///
     /// # Errors
     /// Only after [`UndoError::Propose`] can anything have changed.
-    pub async fn undo(&self, id: u64, actor: &Actor) -> Result<(), UndoError> {
+    pub async fn undo<F: Future>(
+        &self,
+        id: u64,
+        actor: &Actor,
+        describe: impl Fn(UndoPlan) -> F,
+    ) -> Result<F::Output, UndoError> {
         let proposer = Proposer {
             cluster: self.cluster.clone(),
             counters: self.counters.clone(),
         };
+        let mut failure = UndoError::Unplaced;
         for _ in 0..ATTEMPTS_MAX {
-            let undo = self.plan_undo(id).await.inspect_err(|error| {
+            let plan = self.plan_undo(id).await.inspect_err(|error| {
                 audit::change_refused(
                     actor,
                     "routing.undo",
@@ -67,33 +73,61 @@ impl Admin {
                     &error.to_string(),
                 );
             })?;
+            let undo = plan.undo.clone();
+            let description = describe(plan).await;
+            if undo.records.is_empty() {
+                return Ok(description);
+            }
             let proposed =
                 proposer.propose_for(&|| actor.clone(), Command::Undo(undo.into()), UNDO_TIMEOUT);
-            match proposed.await?.outcome {
-                CommandOutcome::Done | CommandOutcome::Queue { .. } => return Ok(()),
-                CommandOutcome::Refused(refusal) => return Err(UndoError::Conflict(refusal.text)),
-                CommandOutcome::Retry => {}
-            }
+            failure = match proposed.await?.outcome {
+                CommandOutcome::Done | CommandOutcome::Queue { .. } => return Ok(description),
+                // The next plan may skip the object that has changed meanwhile.
+                CommandOutcome::Refused(refusal) => UndoError::Conflict(refusal.text),
+                CommandOutcome::Retry => UndoError::Unplaced,
+            };
         }
-        Err(UndoError::Unplaced)
+        Err(failure)
     }
 
-    /// Returns the command that would reverse change `id` now.
+    /// Returns the plan that would reverse change `id` now.
     ///
     /// # Errors
     /// Fails if the change is not in the history, or cannot be undone.
-    pub async fn plan_undo(&self, id: u64) -> Result<Undo, UndoError> {
+    pub async fn plan_undo(&self, id: u64) -> Result<UndoPlan, UndoError> {
         let cluster = self.cluster.clone();
         let planned = self.cluster.metadata().read_changes(move |history| {
+            let departures = history.departures_since(id)?;
             let planned = history.find_map(id..id.saturating_add(1), |_, change| {
                 let table = cluster.metadata().table().read();
-                Some(table.plan_undo(id, &change, |queue| cluster.locate_new_queue(&table, queue)))
+                Some(table.plan_undo(id, &change, &departures, |queue| {
+                    cluster.locate_new_queue(&table, queue)
+                }))
             })?;
             Ok(match planned {
                 Some(planned) => planned.map_err(|refusal| UndoError::Conflict(refusal.text)),
                 None => Err(UndoError::missing(id, &history.retained())),
             })
         });
-        planned.await?
+        let plan = planned.await??;
+        if plan.undo.records.is_empty()
+            && let Some(by) = self.undone_by(id).await?
+        {
+            return Err(UndoError::Conflict(plan.refuse_repetition(by).text));
+        }
+        Ok(plan)
+    }
+
+    /// Returns the newest change that has reversed change `id`.
+    ///
+    /// # Errors
+    /// Fails if the history cannot be read.
+    pub async fn undone_by(&self, id: u64) -> Result<Option<u64>, ChangeError> {
+        let found = self.cluster.metadata().read_changes(move |history| {
+            history.find_map(id..u64::MAX, |later, change| {
+                (change.header.undoes == Some(id)).then_some(later)
+            })
+        });
+        found.await
     }
 }

@@ -15,6 +15,7 @@ mod describe;
 mod filter;
 mod format;
 mod log;
+mod proposed;
 mod reader;
 mod recorder;
 pub(crate) mod undo;
@@ -24,7 +25,7 @@ pub use filter::{ChangeFilter, RangeEnd};
 pub use format::{Change, ChangeHeader, ChangeSummary, ObjectChange};
 pub use log::{ChangeLog, LogLimits, LogView};
 pub use reader::{ChangePage, ChangeReader, NetDifference, ObjectPage, Paging};
-pub use undo::UNDO_CONFLICT;
+pub use undo::{Departures, SkipReason, UNDO_CONFLICT, UndoPlan};
 
 /// The reason why the history could not be read.
 #[derive(Debug, thiserror::Error)]

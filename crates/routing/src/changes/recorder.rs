@@ -212,7 +212,7 @@ fn to_object<'a>(record: &'a RecordChange, command: &Command) -> ObjectChange<'a
 /// Returns the value to store, and the secret that was removed from it.
 ///
 /// A queue loses its id and location, so that it compares equal after it has been declared again.
-fn split_value<'a>(key: &[u8], value: &'a [u8]) -> (Cow<'a, [u8]>, Vec<u8>) {
+pub(super) fn split_value<'a>(key: &[u8], value: &'a [u8]) -> (Cow<'a, [u8]>, Vec<u8>) {
     if !matches!(
         key[0],
         kind::USER | kind::QUEUE | kind::PARAMETER | kind::GLOBAL

@@ -247,6 +247,14 @@ impl Table {
         Some(Undo::Command(command))
     }
 
+    /// Returns the definition that importing `definition` would overwrite.
+    pub(crate) fn replaced_definition(&self, definition: &Definition) -> Option<Definition> {
+        match self.prepare_undo(definition)? {
+            Undo::Command(command) => command.try_into().ok(),
+            Undo::Binding(_) | Undo::Author(..) => None,
+        }
+    }
+
     fn roll_back(&mut self, undo: Vec<Undo<'_>>) {
         let discarded = &mut ApplyOutput::default();
         for undo_step in undo.into_iter().rev() {

@@ -21,6 +21,7 @@ pub(crate) mod locator;
 pub(crate) mod matcher;
 pub(crate) mod pattern;
 pub(crate) mod pcre;
+pub(crate) mod proposed;
 pub(crate) mod queue_arguments;
 pub(crate) mod queue_settings;
 pub(crate) mod stream_arguments;

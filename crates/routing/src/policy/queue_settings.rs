@@ -114,12 +114,12 @@ impl Table {
             return settings;
         }
         let policies = self.policy_of_queue(queue.vhost, queue.name, queue.kind);
-        let is_plain = queue.arguments.is_empty() && policies.definition.is_empty();
-        if is_plain || self.level() < FeatureLevel::QUEUE_SETTINGS {
-            return QueueSettings::default();
-        }
-        let mut settings =
-            SettingInputs::new(queue, &policies.definition).to_settings(self.level());
+        let mut settings = settings_of(
+            queue.kind,
+            queue.arguments,
+            &policies.definition,
+            self.level(),
+        );
         settings.expires_ms.take_if(|_| self.is_migrating(queue));
         settings
     }
@@ -153,7 +153,7 @@ impl Table {
         queue: &QueueView<'_>,
     ) -> Vec<(&'static str, OwnedValue, SettingSource)> {
         let policies = self.policy_of_queue(queue.vhost, queue.name, queue.kind);
-        let inputs = SettingInputs::new(queue, &policies.definition);
+        let inputs = SettingInputs::new(queue.kind, queue.arguments, &policies.definition);
         let operator_definition = policies
             .operator_policy
             .and_then(|name| self.policy(queue.vhost, true, name));
@@ -172,13 +172,27 @@ impl Table {
     }
 }
 
+/// Computes the settings of a queue of this type from its arguments and its merged policy definition.
+pub(super) fn settings_of(
+    kind: &str,
+    arguments: &[u8],
+    policies: &[u8],
+    level: FeatureLevel,
+) -> QueueSettings {
+    let is_plain = arguments.is_empty() && policies.is_empty();
+    if is_plain || level < FeatureLevel::QUEUE_SETTINGS {
+        return QueueSettings::default();
+    }
+    SettingInputs::new(kind, arguments, policies).to_settings(level)
+}
+
 impl<'a> SettingInputs<'a> {
-    fn new(queue: &QueueView<'a>, policies: &'a [u8]) -> Self {
+    fn new(kind: &str, arguments: &'a [u8], policies: &'a [u8]) -> Self {
         Self {
-            arguments: FieldTable::parse(queue.arguments).unwrap_or_default(),
+            arguments: FieldTable::parse(arguments).unwrap_or_default(),
             policies: FieldTable::parse(policies).unwrap_or_default(),
-            quorum: queue.kind == QUORUM,
-            stream: queue.kind == STREAM,
+            quorum: kind == QUORUM,
+            stream: kind == STREAM,
         }
     }
 

@@ -4,11 +4,11 @@
 
 use bytes::Bytes;
 use std::collections::BTreeMap;
-use warren_model::change::{Attribution, Origin, Undo};
+use warren_model::change::{Attribution, Origin};
 use warren_model::command::QueueLocation;
 use warren_model::{Command, CommandOutcome, Refusal, ShardId};
 use warren_routing::changes::{
-    ChangeFilter, ChangeLog, ChangeReader, LogLimits, NetDifference, RangeEnd,
+    ChangeFilter, ChangeLog, ChangeReader, LogLimits, NetDifference, RangeEnd, UndoPlan,
 };
 use warren_routing::{ApplyOutput, Table};
 
@@ -85,11 +85,12 @@ impl RecordedTable {
         self.read(|reader| reader.difference(&filter)).unwrap()
     }
 
-    pub fn plan(&self, id: u64) -> Result<Undo, Refusal> {
+    pub fn plan(&self, id: u64) -> Result<UndoPlan, Refusal> {
         let location = Some(QueueLocation::Shard(ShardId(1)));
         let planned = self.read(|reader| {
+            let departures = reader.departures_since(id)?;
             reader.find_map(id..id + 1, |_, change| {
-                Some(self.table.plan_undo(id, &change, |_| location))
+                Some(self.table.plan_undo(id, &change, &departures, |_| location))
             })
         });
         planned.unwrap().unwrap()
@@ -97,7 +98,7 @@ impl RecordedTable {
 
     /// Undoes a change, and asserts that an undo that could be planned also succeeds.
     pub fn undo(&mut self, id: u64) -> Result<(), String> {
-        let undo = self.plan(id).map_err(|refusal| refusal.text)?;
+        let undo = self.plan(id).map_err(|refusal| refusal.text)?.undo;
         assert_eq!(
             self.run(&[Command::Undo(undo.into())]),
             [CommandOutcome::Done]

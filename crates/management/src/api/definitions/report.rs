@@ -2,6 +2,7 @@
 //! changed, which users change, and which parts have no effect.
 
 use super::parse::Definitions;
+use crate::api::preview::{ChangeSet, preview};
 use crate::api::topology::effects::without_effect;
 use crate::api::topology::vhosts;
 use crate::limits::CHUNK_SIZE;
@@ -94,6 +95,11 @@ pub(super) async fn build_report(node: &Node, definitions: &Definitions) -> Impo
         ineffective.extend(chunk.iter().flat_map(ineffective_entries));
         tokio::task::yield_now().await;
     }
+    let changes = ChangeSet {
+        put: &definitions.all,
+        remove: &[],
+    };
+    let preview = Some(preview(node, changes).await);
     let counts_by_kind = |column: usize| {
         let count = |kind: &str| counts.get(kind).map_or(0, |counts| counts[column]);
         ObjectCounts {
@@ -116,6 +122,7 @@ pub(super) async fn build_report(node: &Node, definitions: &Definitions) -> Impo
         changes: counts_by_kind(2),
         changed_users: users,
         without_effect: ineffective,
+        preview,
     }
 }
 

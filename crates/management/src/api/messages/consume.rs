@@ -69,6 +69,7 @@ pub(crate) async fn consume(
     find_queue(&node, &login, &vhost, &queue, false).await?;
     let number = |key| optional_u64(&body, key).map(Option::unwrap_or_default);
     let (acknowledged, count) = (number("acknowledge")?, number("count")?);
+    let prefetch = optional_u64(&body, "prefetch")?.unwrap_or(COUNT_MAX.into());
     let closes = body.flag("close")?;
     if count > COUNT_MAX.into() || (closes && count > 0) {
         let reason = format!("count must be at most {COUNT_MAX}, and 0 if close is set");
@@ -99,7 +100,7 @@ pub(crate) async fn consume(
         }
         return Ok(Json(json!({"messages": []})));
     }
-    let count = count.min(u64::from(COUNT_MAX) - session.unacknowledged);
+    let count = count.min(prefetch.saturating_sub(session.unacknowledged));
     let format = |fetched| importable_row(fetched, &key);
     let (rows, _memory) = fetch(session.client()?, &key.queue, count, &bounds, format).await?;
     session.unacknowledged += rows.len() as u64;

@@ -69,6 +69,7 @@ pub(crate) fn new_consume() -> Schema {
         .explained("receipt", text(), "From the previous response; omit it to start a session")
         .explained("acknowledge", count(), "The number of messages to acknowledge, oldest first")
         .explained("count", range(0, 1000), "Maximum number of further messages; default 0")
+        .explained("prefetch", count(), "Maximum number of unacknowledged messages; default 1000")
         .explained("close", boolean(), "Ends the session and requeues its other messages")
         .named("NewConsume")
 }

@@ -183,7 +183,7 @@ fn describe_change(id: u64, change: &Change<'_>, page: ObjectPage<'_>) -> Routin
     }
 }
 
-pub(super) fn describe_object(object: &ObjectChange<'_>) -> Option<ChangedObject> {
+pub(crate) fn describe_object(object: &ObjectChange<'_>) -> Option<ChangedObject> {
     let description = object.describe(arguments::to_json)?;
     Some(ChangedObject {
         kind: description.kind.to_owned(),

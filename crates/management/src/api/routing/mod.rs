@@ -2,6 +2,6 @@
 
 pub(crate) mod diff;
 pub(crate) mod explain;
-mod history;
+pub(super) mod history;
 pub(super) mod routes;
 mod undo;

@@ -1,6 +1,7 @@
 //! `POST /api/routing/history/{id}/undo`: reverses a change, or shows what that would do.
 
 use super::history::{describe_object, require_history};
+use crate::api::preview::{ChangeSet, preview};
 use crate::auth::access;
 use crate::error::Error;
 use crate::server::extract::{NodeState, PathParams, QueryParams};
@@ -8,8 +9,8 @@ use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use warren_api_types::changes::{ChangedObject, RoutingUndo};
-use warren_node::UndoError;
-use warren_routing::changes::{Change, ObjectChange, ObjectPage};
+use warren_node::{Node, UndoError};
+use warren_routing::changes::{ObjectPage, SkipReason, UndoPlan};
 
 pub(crate) async fn undo(
     State(node): NodeState,
@@ -22,48 +23,53 @@ pub(crate) async fn undo(
     // A mistyped request for a dry run must not change anything.
     let is_dry_run = (parameters.get("dry_run").map_or(Ok(false), str::parse))
         .map_err(|_| Error::bad_request("dry_run must be true or false"))?;
-    let preview = node.metadata().read_changes(move |history| {
-        let inverse = history.find_map(id..id.saturating_add(1), |id, change| {
-            Some(inverse(id, change))
-        })?;
-        Ok((inverse, history.retained()))
-    });
-    let (inverse, retained) = preview.await?;
-    let mut response = inverse.ok_or_else(|| UndoError::missing(id, &retained))?;
     if is_dry_run {
-        node.admin().plan_undo(id).await?;
-        return Ok(Json(response));
+        return Ok(Json(
+            describe(&node, node.admin().plan_undo(id).await?).await,
+        ));
     }
-    node.admin().undo(id, &access::current_actor()).await?;
-    let recorded = node.metadata().read_changes(move |history| {
-        history.find_map(retained.end..u64::MAX, |new_id, change| {
-            (change.header.undoes == Some(id)).then_some(new_id)
-        })
-    });
-    let context = |error| Error::from(error).with_context("the change was undone");
-    response.id = recorded.await.map_err(context)?;
+    let describe = |plan| describe(&node, plan);
+    let mut response = node
+        .admin()
+        .undo(id, &access::current_actor(), describe)
+        .await?;
+    if !response.objects.is_empty() {
+        let context = |error| Error::from(error).with_context("the change was undone");
+        response.id = node.admin().undone_by(id).await.map_err(context)?;
+    }
     Ok(Json(response))
 }
 
-fn inverse(id: u64, mut change: Change<'_>) -> RoutingUndo {
-    change.objects.retain(ObjectChange::is_visible);
-    let page = ObjectPage::new(&change.objects, 0);
-    let invert = |object: ChangedObject| ChangedObject {
-        before: object.after,
-        after: object.before,
-        cause: None,
-        ..object
-    };
+async fn describe(node: &Node, mut plan: UndoPlan) -> RoutingUndo {
+    let (put, remove) = (&plan.restored(), &plan.removed());
+    let preview = preview(node, ChangeSet { put, remove }).await;
+    // The objects that do not return matter most.
+    plan.skipped
+        .sort_by_key(|(_, reason)| *reason != SkipReason::Gone);
+    let (objects, reasons): (Vec<_>, Vec<_>) = plan.skipped.into_iter().unzip();
+    let page = ObjectPage::new(&objects, 0);
+    let skipped = page
+        .objects
+        .iter()
+        .zip(reasons)
+        .filter_map(|(object, reason)| {
+            let cause = match reason {
+                SkipReason::Exists => "already-exists",
+                SkipReason::Gone => "temporary-object-gone",
+            };
+            Some(ChangedObject {
+                cause: Some(cause.to_owned()),
+                ..describe_object(object)?
+            })
+        });
     RoutingUndo {
-        undoes: id,
+        undoes: plan.undo.change,
         id: None,
-        objects: page
-            .objects
-            .iter()
-            .filter_map(describe_object)
-            .map(invert)
-            .collect(),
-        more_objects: page.remaining as u64,
+        more_objects: preview.more_objects(),
+        objects: preview.objects,
+        queues: preview.queues,
+        skipped: skipped.collect(),
+        more_skipped: (page.remaining > 0).then_some(page.remaining as u64),
     }
 }
 

@@ -20,6 +20,7 @@ use serde_json::{Map, Value, json};
 use warren_model::command::{ApplyTo, Policy};
 use warren_model::group_by::GroupBy;
 use warren_model::{Command, Definition};
+use warren_node::Node;
 use warren_routing::{EffectivePolicy, Pattern, QUEUE_VERSION};
 
 /// The parameter component that holds operator policies in RabbitMQ's exports.
@@ -397,7 +398,7 @@ pub(crate) async fn list(
 }
 
 fn list_policies(
-    node: &warren_node::Node,
+    node: &Node,
     access: &Access,
     kind: PolicyKind,
     vhost: Option<&str>,
@@ -417,11 +418,7 @@ pub(crate) async fn get(
     Extension(kind): Extension<PolicyKind>,
     PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<Json<Value>, Error> {
-    let table = node.metadata().table().read();
-    let found = table.policy(&vhost, kind.is_operator(), &name);
-    found
-        .map(|policy| Json(policy_json(policy)))
-        .ok_or_else(|| policy_not_found(&vhost, &name))
+    Ok(Json(policy_json(&find_policy(&node, kind, &vhost, &name)?)))
 }
 
 /// Creates or replaces a policy, which takes effect immediately. Responds with 201 if it is new,
@@ -433,13 +430,8 @@ pub(crate) async fn put(
     PathParams((vhost, name)): PathParams<(String, String)>,
     body: JsonBody,
 ) -> Result<(StatusCode, HeaderMap), Error> {
-    check_name("policy name", &name)?;
-    let existed = {
-        let table = node.metadata().table().read();
-        table.policy(&vhost, kind.is_operator(), &name).is_some()
-    };
-    let policy = parse_policy(kind, PolicySource::Request, vhost, name, &body)?;
-    (node.metadata().table().read()).check_policy_grouping(&policy)?;
+    let existed = find_policy(&node, kind, &vhost, &name).is_ok();
+    let policy = requested_policy(&node, kind, vhost, name, &body)?;
     let headers = effects::without_effect_header(&Definition::Policy(policy.clone()));
     let put = authorize::put_policy(&node, &access, policy).await?;
     propose_change(&node, put).await?;
@@ -451,12 +443,7 @@ pub(crate) async fn delete(
     Extension(kind): Extension<PolicyKind>,
     PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
-    {
-        let table = node.metadata().table().read();
-        if table.policy(&vhost, kind.is_operator(), &name).is_none() {
-            return Err(policy_not_found(&vhost, &name));
-        }
-    }
+    find_policy(&node, kind, &vhost, &name)?;
     let operator = kind.is_operator();
     let delete = Command::DeletePolicy {
         vhost,
@@ -467,6 +454,27 @@ pub(crate) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-fn policy_not_found(vhost: &str, name: &str) -> Error {
-    Error::not_found(format!("no policy '{name}' in vhost '{vhost}'"))
+/// Parses and validates the policy that a request sets.
+pub(crate) fn requested_policy(
+    node: &Node,
+    kind: PolicyKind,
+    vhost: String,
+    name: String,
+    body: &JsonBody,
+) -> Result<Policy, Error> {
+    check_name("policy name", &name)?;
+    let policy = parse_policy(kind, PolicySource::Request, vhost, name, body)?;
+    (node.metadata().table().read()).check_policy_grouping(&policy)?;
+    Ok(policy)
+}
+
+pub(crate) fn find_policy(
+    node: &Node,
+    kind: PolicyKind,
+    vhost: &str,
+    name: &str,
+) -> Result<Policy, Error> {
+    let table = node.metadata().table().read();
+    let found = table.policy(vhost, kind.is_operator(), name).cloned();
+    found.ok_or_else(|| Error::not_found(format!("no policy '{name}' in vhost '{vhost}'")))
 }

@@ -2,6 +2,7 @@
 //!
 //! Objects are compared by value, so a series of changes can be undone from the newest backwards.
 
+use super::skips::is_redeclared;
 use super::{refusal, to_definition};
 use crate::changes::describe::describe;
 use crate::changes::filter::KeyNames;
@@ -17,7 +18,7 @@ use warren_model::command::{
     Binding, DeclareExchange, DeclareQueue, Destination, IMPORTED_QUEUES_MAX, Permission, Policy,
     TopicPermission, VhostLimit,
 };
-use warren_model::{Definition, Refusal};
+use warren_model::{Definition, FeatureLevel, Refusal};
 
 /// The number of conflicts that a refusal names.
 const NAMED_MAX: usize = 5;
@@ -29,7 +30,7 @@ enum Conflict {
     NotCovered,
     #[error("was created by it, and an undo never deletes a queue")]
     DeletesQueue,
-    #[error("has been created again since")]
+    #[error("has been created again since, with other properties")]
     Recreated,
     #[error("has been deleted since")]
     Deleted,
@@ -61,9 +62,17 @@ pub(super) fn check(table: &Table, undo: &Undo) -> Result<(), Refusal> {
         queue_ids: 0,
     };
     let objects = (undo.records.iter()).filter(|record| record.key.first() != Some(&kind::AUTHOR));
+    // Clients may declare more objects after the undo was planned. If nothing else is left, the
+    // proposer must find out whether another undo came first.
+    let accepts_equal = table.level() >= FeatureLevel::TOLERANT_UNDO
+        && !objects.clone().all(|record| is_redeclared(table, record));
+    let objects = objects.filter(|record| !(accepts_equal && is_redeclared(table, record)));
     let mut conflicts = objects.filter_map(|record| Some((record, check.record(record).err()?)));
     let mut reasons: Vec<_> = (conflicts.by_ref().take(NAMED_MAX))
-        .map(|(record, conflict)| format!("{} {conflict}", label(record)))
+        .map(|(record, conflict)| {
+            let values = [record.expected.as_deref(), record.restored.as_deref()];
+            format!("{} {conflict}", label(&record.key, values))
+        })
         .collect();
     if reasons.is_empty() {
         return Ok(());
@@ -72,9 +81,8 @@ pub(super) fn check(table: &Table, undo: &Undo) -> Result<(), Refusal> {
     Err(refusal(undo.change, &reasons.join("; ")))
 }
 
-fn label(record: &UndoRecord) -> String {
-    let values = [record.expected.as_deref(), record.restored.as_deref()];
-    let Some(object) = describe(&record.key, values, |_| serde_json::Value::Null) else {
+pub(super) fn label(key: &[u8], values: [Option<&[u8]>; 2]) -> String {
+    let Some(object) = describe(key, values, |_| serde_json::Value::Null) else {
         return "an unknown object".to_owned();
     };
     let vhost = object.vhost.filter(|_| !object.kind.starts_with("vhost"));

@@ -1,12 +1,16 @@
 //! Reverses a change atomically.
 //!
-//! The proposer builds the command from the history, so applying it reads no history. It checks for
+//! The proposer builds the command from the history, without the objects that it [`skips`]. Applying
+//! the command reads no history. It checks for
 //! [`conflicts`], restores the earlier objects like an import, which rolls back if one is refused, and
 //! then removes the objects that the change created. Those removals cannot fail.
 
 mod conflicts;
+mod skips;
 
-use super::format::Change;
+pub use skips::{Departures, SkipReason};
+
+use super::format::{Change, ObjectChange};
 use crate::policy::queue_arguments::DEFAULT_TYPE;
 use crate::record::{self, QueueValue, Record, kind};
 use crate::vhost::details::with_type;
@@ -25,8 +29,48 @@ pub(crate) fn restored_definitions(undo: &Undo) -> Vec<Definition> {
     undo.records.iter().filter_map(restored).collect()
 }
 
+/// How a change is reversed.
+#[derive(Debug)]
+pub struct UndoPlan {
+    /// The command. It has no records if nothing is left to do.
+    pub undo: Undo,
+    /// The parts of the change's inverse that the command leaves out.
+    pub skipped: Vec<(ObjectChange<'static>, SkipReason)>,
+}
+
+impl UndoPlan {
+    /// Returns the objects that return or get their earlier value.
+    pub fn restored(&self) -> Vec<Definition> {
+        restored_definitions(&self.undo)
+    }
+
+    /// Returns the refusal of a plan that is empty because change `by` has done its work.
+    pub fn refuse_repetition(&self, by: u64) -> Refusal {
+        let mut reason = format!("change {by} has already undone it");
+        if let Some((object, SkipReason::Exists)) = self.skipped.first()
+            && object.before.is_none()
+        {
+            let object = conflicts::label(&object.key, [None, object.after.as_deref()]);
+            reason += &format!(", and {object} has been created again");
+        }
+        refusal(self.undo.change, &reason)
+    }
+
+    /// Returns the objects that are removed.
+    pub fn removed(&self) -> Vec<Definition> {
+        let records = self
+            .undo
+            .records
+            .iter()
+            .filter(|record| record.restored.is_none());
+        records
+            .filter_map(|record| to_definition(&record.key, record.expected.as_ref()?))
+            .collect()
+    }
+}
+
 impl Table {
-    /// Returns the command that reverses the change `id`. `locate` places a queue that returns.
+    /// Plans the reversal of the change `id`. `locate` places a queue that returns.
     ///
     /// # Errors
     /// [`UNDO_CONFLICT`], with the reasons why the change cannot be undone now.
@@ -34,8 +78,9 @@ impl Table {
         &self,
         id: u64,
         change: &Change<'_>,
+        departures: &Departures,
         locate: impl Fn(&DeclareQueue) -> Option<QueueLocation>,
-    ) -> Result<Undo, Refusal> {
+    ) -> Result<UndoPlan, Refusal> {
         if change.summary.is_some() {
             return Err(refusal(id, "it was so large that only a summary is kept"));
         }
@@ -56,11 +101,12 @@ impl Table {
                 restored,
             });
         }
+        let skipped = skips::extract(self, &mut records, departures);
         let undo = Undo {
             change: id,
             records,
         };
-        conflicts::check(self, &undo).map(|()| undo)
+        conflicts::check(self, &undo).map(|()| UndoPlan { undo, skipped })
     }
 
     /// Returns the value of a deleted queue with a new location.

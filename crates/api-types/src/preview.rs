@@ -1,0 +1,117 @@
+//! The effects that a set of changes would have.
+
+use crate::changes::ChangedObject;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use std::fmt;
+
+/// What a policy, an import, a restore or an undo would do to the cluster as it is now.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Preview {
+    /// The number of new objects.
+    pub added: u64,
+    /// The number of existing objects that change.
+    pub changed: u64,
+    /// The number of objects that are removed.
+    pub removed: u64,
+    /// Up to 1,000 of these objects. New ones are the first to be left out.
+    pub objects: Vec<ChangedObject>,
+    /// All queues and streams that would or might lose messages, the largest loss first.
+    pub queues: Vec<QueueLoss>,
+}
+
+/// The messages that one queue or stream would lose. Each counts under one cause.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct QueueLoss {
+    /// The virtual host.
+    pub vhost: String,
+    /// The queue's name.
+    pub name: String,
+    /// The messages that it has, in any state.
+    pub messages: u64,
+    /// Those that would expire at once.
+    pub expired: u64,
+    /// Those that would exceed a length limit.
+    pub overflowed: u64,
+    /// Those that would be deleted with the queue, also by `expires` unless a client uses it in time,
+    /// and pending dead letters that would be given up.
+    pub deleted: u64,
+    /// The exchange that would receive the expired and overflowed messages.
+    pub dead_letter_exchange: Option<String>,
+    /// How reliable the numbers are.
+    pub accuracy: Accuracy,
+}
+
+/// How reliable the numbers of a loss are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "snake_case")]
+pub enum Accuracy {
+    /// They were counted.
+    Exact,
+    /// They are extrapolated, because not all messages could be examined.
+    Estimated,
+    /// The queue could not be examined. The numbers are 0, but any message might be lost.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Preview {
+    /// The maximum length of [`Self::objects`].
+    pub const OBJECTS_MAX: usize = 1000;
+
+    /// Returns the number of objects that are counted but not listed.
+    pub fn more_objects(&self) -> u64 {
+        (self.added + self.changed + self.removed).saturating_sub(self.objects.len() as u64)
+    }
+
+    /// Adds the preview of independent changes.
+    pub fn merge(&mut self, other: Self) {
+        self.added += other.added;
+        self.changed += other.changed;
+        self.removed += other.removed;
+        self.objects.extend(other.objects);
+        self.objects.sort_by_key(|object| object.before.is_null());
+        self.objects.truncate(Self::OBJECTS_MAX);
+        self.queues.extend(other.queues);
+        self.queues
+            .sort_by_key(|loss| std::cmp::Reverse(loss.total()));
+    }
+}
+
+impl QueueLoss {
+    /// Returns the number of messages that would leave the queue.
+    pub fn total(&self) -> u64 {
+        self.expired
+            .saturating_add(self.overflowed)
+            .saturating_add(self.deleted)
+    }
+}
+
+impl fmt::Display for QueueLoss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "queue '{}' in vhost '{}' ", self.name, self.vhost)?;
+        let about = match self.accuracy {
+            Accuracy::Exact => "",
+            Accuracy::Estimated => "about ",
+            Accuracy::Unknown => return f.write_str("may lose messages: it could not be examined"),
+        };
+        let causes = [
+            (self.expired, "expired"),
+            (self.overflowed, "over the length limit"),
+            (self.deleted, "deleted"),
+        ];
+        let causes = causes.iter().filter(|(count, _)| *count > 0);
+        let causes = Vec::from_iter(causes.map(|(count, cause)| format!("{count} {cause}")));
+        write!(
+            f,
+            "loses {about}{} of {} messages: {}",
+            self.total(),
+            self.messages,
+            causes.join(", ")
+        )?;
+        match &self.dead_letter_exchange {
+            Some(exchange) => write!(f, " (dead-letter exchange '{exchange}')"),
+            None => Ok(()),
+        }
+    }
+}

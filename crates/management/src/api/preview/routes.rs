@@ -1,0 +1,31 @@
+//! The routes that preview a change of a policy.
+
+use super::policies;
+use crate::api::topology::policies::PolicyKind;
+use crate::api::topology::schemas;
+use crate::auth::rights::AccessRule::{Administrator, PolicymakerInVhost};
+use crate::route::Consistency::Linearizable;
+use crate::route::ResponseKind::One;
+use crate::route::schema::typed;
+use crate::route::{Route, get, post};
+use warren_api_types::preview::Preview;
+
+#[rustfmt::skip]
+pub(crate) fn routes() -> Vec<Route> {
+    vec![
+        post("/api/policies/{vhost}/{name}/preview", policies::put, PolicymakerInVhost, Linearizable)
+            .describe("Preview creating or updating a policy", One(typed::<Preview>))
+            .body(schemas::new_policy)
+            .with(PolicyKind::Policy),
+        get("/api/policies/{vhost}/{name}/deletion-preview", policies::delete, PolicymakerInVhost, Linearizable)
+            .describe("Preview deleting a policy", One(typed::<Preview>))
+            .with(PolicyKind::Policy),
+        post("/api/operator-policies/{vhost}/{name}/preview", policies::put, Administrator, Linearizable)
+            .describe("Preview creating or updating an operator policy", One(typed::<Preview>))
+            .body(schemas::new_policy)
+            .with(PolicyKind::Operator),
+        get("/api/operator-policies/{vhost}/{name}/deletion-preview", policies::delete, Administrator, Linearizable)
+            .describe("Preview deleting an operator policy", One(typed::<Preview>))
+            .with(PolicyKind::Operator),
+    ]
+}

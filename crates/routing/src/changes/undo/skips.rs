@@ -1,0 +1,150 @@
+//! Finds the objects that an undo leaves out instead of reporting a conflict, because clients keep
+//! working after an accident: they declare their objects again, and subscribers leave.
+
+use super::to_definition;
+use crate::changes::filter::KeyNames;
+use crate::changes::{ChangeError, ChangeReader, ObjectChange};
+use crate::record::{self, kind};
+use crate::{ImportEffect, Table};
+use std::collections::BTreeSet;
+use warren_model::Definition;
+use warren_model::author::policy_key;
+use warren_model::change::{Cause, UndoRecord};
+
+/// The causes that delete only temporary objects.
+const DEPARTURE_CAUSES: [Cause; 6] = [
+    Cause::Expired,
+    Cause::LastConsumerGone,
+    Cause::ConnectionClosed,
+    Cause::NodeDown,
+    Cause::Restart,
+    Cause::ForcedRecovery,
+];
+
+/// Why an undo leaves an object out.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SkipReason {
+    /// An equal object exists again.
+    Exists,
+    /// The object, or an end of the binding, was temporary and has gone.
+    Gone,
+}
+
+/// The record keys of the temporary queues and exchanges that have gone since a change.
+#[derive(Debug)]
+pub struct Departures(BTreeSet<Vec<u8>>);
+
+impl ChangeReader<'_> {
+    /// Finds the departures among the queues and exchanges that change `id` refers to. It may read
+    /// all later changes.
+    pub fn departures_since(&mut self, id: u64) -> Result<Departures, ChangeError> {
+        let (later, mut gone) = (id.saturating_add(1), BTreeSet::new());
+        let wanted = self.find_map(id..later, |_, change| {
+            Some(
+                change
+                    .objects
+                    .iter()
+                    .flat_map(|object| ends(&object.key))
+                    .collect(),
+            )
+        })?;
+        let mut wanted: BTreeSet<Vec<u8>> = wanted.unwrap_or_default();
+        self.find_map(later..u64::MAX, |_, change| {
+            // Only the newest change of each object counts.
+            for object in &change.objects {
+                let key = wanted.take(&*object.key);
+                gone.extend(key.filter(|_| is_departure(object, change.header.cause)));
+            }
+            wanted.is_empty().then_some(())
+        })?;
+        Ok(Departures(gone))
+    }
+}
+
+/// Returns the keys of a binding's ends, or the key itself for a queue or an exchange.
+fn ends(key: &[u8]) -> Vec<Vec<u8>> {
+    if !is_topology(key) {
+        return Vec::new();
+    }
+    let KeyNames {
+        vhost,
+        exchanges,
+        queue,
+    } = KeyNames::of(key);
+    let vhost = vhost.unwrap_or_default();
+    (exchanges.iter().flatten())
+        .map(|name| record::exchange_key(&vhost, name))
+        .chain(queue.map(|name| record::queue_key(&vhost, &name)))
+        .collect()
+}
+
+fn is_topology(key: &[u8]) -> bool {
+    matches!(
+        key.first(),
+        Some(&(kind::EXCHANGE | kind::QUEUE | kind::BINDING))
+    )
+}
+
+fn is_departure(object: &ObjectChange<'_>, cause: &str) -> bool {
+    let (Some(before), None) = (&object.before, &object.after) else {
+        return false;
+    };
+    if object.is_auto_deleted || DEPARTURE_CAUSES.iter().any(|known| known.name() == cause) {
+        return true;
+    }
+    // A subscriber may also delete its queue itself.
+    let Some(Definition::Queue(queue)) = to_definition(&object.key, before) else {
+        return false;
+    };
+    let arguments = crate::arguments::parse(&queue.arguments).unwrap_or_default();
+    queue.auto_delete || !queue.durable || arguments.get("x-expires").is_some()
+}
+
+/// Removes the records that the undo leaves out, and returns them as the changes they would have been.
+pub(super) fn extract(
+    table: &Table,
+    records: &mut Vec<UndoRecord>,
+    departures: &Departures,
+) -> Vec<(ObjectChange<'static>, SkipReason)> {
+    // An object that the change itself deleted returns, even if a successor has come and gone.
+    let mut gone = departures.0.clone();
+    for record in records.iter().filter(|record| record.restored.is_some()) {
+        gone.remove(&record.key);
+    }
+    let (mut skipped, mut kept_authors) = (Vec::new(), BTreeSet::new());
+    for record in std::mem::take(records) {
+        let reason = if let Some(definition) = already_restored(table, &record) {
+            if let Definition::Policy(policy) = definition
+                && !policy.operator
+            {
+                kept_authors.insert(record::author_key(&policy_key(&policy.vhost, &policy.name)));
+            }
+            SkipReason::Exists
+        } else if ends(&record.key).iter().any(|end| gone.contains(end)) {
+            SkipReason::Gone
+        } else {
+            records.push(record);
+            continue;
+        };
+        let object = ObjectChange {
+            key: record.key.into(),
+            before: record.expected.map(Into::into),
+            after: record.restored.map(Into::into),
+            secret_changed: false,
+            is_auto_deleted: false,
+        };
+        skipped.push((object, reason));
+    }
+    records.retain(|record| !kept_authors.contains(&record.key));
+    skipped
+}
+
+/// Whether a client has declared the exchange, queue or binding that a record restores.
+pub(super) fn is_redeclared(table: &Table, record: &UndoRecord) -> bool {
+    is_topology(&record.key) && already_restored(table, record).is_some()
+}
+
+fn already_restored(table: &Table, record: &UndoRecord) -> Option<Definition> {
+    to_definition(&record.key, record.restored.as_ref()?)
+        .filter(|definition| table.import_effect(definition) == ImportEffect::Unchanged)
+}

@@ -1,0 +1,84 @@
+//! Computes queue settings under policies that have not been applied, for previews. It works on
+//! copies, because a proposed pattern may be slow and must not hold the table's lock.
+
+use super::queue_settings::settings_of;
+use super::{CompiledPolicy, Policies, PolicyTarget};
+use crate::table::Table;
+use crate::table::view::QueueView;
+use warren_model::command::Policy;
+use warren_model::{FeatureLevel, QueueRef, QueueSettings, Refusal};
+
+/// The policies and operator policies of a virtual host, before and after a change.
+#[derive(Debug)]
+pub struct ProposedPolicies {
+    before: Policies,
+    after: Policies,
+    level: FeatureLevel,
+}
+
+/// A queue, with everything but the policies that determines its settings.
+#[derive(Debug)]
+pub struct QueueCopy {
+    /// The queue's id and location.
+    pub reference: QueueRef,
+    /// The queue's name.
+    pub name: String,
+    kind: &'static str,
+    arguments: Vec<u8>,
+    is_migrating: bool,
+}
+
+impl Table {
+    /// Starts a change of a virtual host's policies. It has none if it does not exist.
+    pub fn propose_policies(&self, vhost: &str) -> ProposedPolicies {
+        let of_vhost = |number| self.vhosts[number].policies.clone();
+        let before: Policies = self.find_vhost(vhost).map(of_vhost).unwrap_or_default();
+        ProposedPolicies {
+            after: before.clone(),
+            before,
+            level: self.level(),
+        }
+    }
+
+    /// Copies a queue for [`ProposedPolicies::settings`].
+    pub fn copy_queue(&self, queue: &QueueView<'_>) -> QueueCopy {
+        QueueCopy {
+            reference: QueueRef {
+                id: queue.id,
+                location: queue.place,
+            },
+            name: queue.name.to_owned(),
+            kind: queue.kind,
+            arguments: queue.arguments.to_vec(),
+            is_migrating: self.is_migrating(queue),
+        }
+    }
+}
+
+impl ProposedPolicies {
+    /// Adds or replaces a policy.
+    ///
+    /// # Errors
+    /// Fails if the policy's pattern is invalid.
+    pub fn put(&mut self, policy: &Policy) -> Result<(), Refusal> {
+        let compiled = CompiledPolicy::new(policy.clone(), self.level)?;
+        (self.after.of_kind(policy.operator)).insert(policy.name.clone(), compiled);
+        Ok(())
+    }
+
+    /// Removes the policy that has the same kind and name.
+    pub fn remove(&mut self, policy: &Policy) {
+        self.after.of_kind(policy.operator).remove(&policy.name);
+    }
+
+    /// Returns a queue's settings before and after the change.
+    pub fn settings(&self, queue: &QueueCopy) -> [QueueSettings; 2] {
+        [&self.before, &self.after].map(|policies| {
+            let target = PolicyTarget::Queue(&queue.name, queue.kind, self.level);
+            let definition = policies.effective(target).definition;
+            let mut settings = settings_of(queue.kind, &queue.arguments, &definition, self.level);
+            settings.expires_ms.take_if(|_| queue.is_migrating);
+            settings
+        })
+    }
+}
