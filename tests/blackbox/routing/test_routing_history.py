@@ -136,6 +136,28 @@ def test_deleted_queue_returns_empty_with_its_bindings(node, channel):
     assert refusal(undo, node, result)[0] == 409
 
 
+def test_undo_lists_redeclared_objects_and_departed_subscribers(node, channel):
+    channel.exchange_declare("events", "topic", durable=True)
+    for queue in ("service", "monitor"):
+        channel.queue_declare(queue, durable=True, auto_delete=queue == "monitor")
+        channel.queue_bind(queue, "events", "#")
+    channel.exchange_delete("events")
+    deletion = latest(node)
+    channel.exchange_declare("events", "topic", durable=True)
+    channel.queue_delete("monitor")
+    assert warrenctl(node, "routing", "undo", str(deletion["id"]), "--yes").stdout.splitlines() == [
+        "+ binding events -> service [#] in vhost /",
+        "skipped: binding events -> monitor [#] in vhost / (temporary-object-gone)",
+        "skipped: exchange events in vhost / (already-exists)",
+    ]
+    assert [binding["destination"] for binding in node.api().get("exchanges", "/", "events", "bindings", "source")] == ["service"]
+
+    channel.queue_unbind("service", "events", "#")
+    unbinding = latest(node)
+    channel.queue_bind("service", "events", "#")
+    assert "nothing was left" in warrenctl(node, "routing", "undo", str(unbinding["id"]), "--yes").stderr
+
+
 def test_difference_shows_fields_but_no_secrets_or_control_characters(node):
     api = node.api()
     for number in (1, 2):

@@ -15,6 +15,7 @@ mod listing;
 pub mod local;
 pub mod message;
 pub mod migrate;
+mod preview;
 pub mod rabbitmqctl;
 mod read_only;
 pub mod routing;

@@ -15,8 +15,8 @@ use clap::Subcommand;
 use serde_json::Value;
 use warren_api_types::definitions::{ImportReport, ObjectCounts};
 
-use super::Context;
 use super::users::user::Force;
+use super::{Context, preview};
 use crate::client::{Method, Request, Typed, segment};
 use crate::failure::Failure;
 use crate::output;
@@ -221,14 +221,19 @@ pub fn import(
         let report = post("checking", "dry_run")?;
         return output::print(context.format, &report.json, || format_dry_run(&report));
     }
-    if !context.yes
-        && let Some(changes) = change_summary(&post("checking", "dry_run")?.body)
-    {
-        context.confirm(&format!(
-            "Change existing definitions: {changes} (see --dry-run for the full plan)"
-        ))?;
+    if !context.yes {
+        let plan = post("checking", "dry_run")?;
+        warn_about_losses(&plan);
+        if let Some(changes) = change_summary(&plan) {
+            context.confirm(&format!(
+                "Change existing definitions: {changes} (see --dry-run for the full plan)"
+            ))?;
+        }
     }
     let report = post("importing", "report")?;
+    if context.yes {
+        warn_about_losses(&report);
+    }
     context.print_status(&format!(
         "imported the definitions in {name}: {}",
         import_summary(&report)
@@ -238,6 +243,13 @@ pub fn import(
         context.print_status(&format!("accepted but has no effect:\n{ineffective}"));
     }
     Ok(())
+}
+
+/// Reports the messages and rights that an import removes.
+pub(super) fn warn_about_losses(report: &ImportReport) {
+    if let Some(effects) = &report.preview {
+        preview::warn(&effects.objects, &effects.queues);
+    }
 }
 
 /// Parses the response to an import. RabbitMQ sends no report, which counts as an empty one.
@@ -275,7 +287,15 @@ fn format_dry_run(report: &ImportReport) -> String {
     } else {
         format!("accepted but has no effect:\n{ineffective}")
     };
-    format!("would be imported: {}\n{rest}", import_summary(report))
+    let effects = report
+        .preview
+        .as_ref()
+        .map(preview::describe)
+        .unwrap_or_default();
+    format!(
+        "would be imported: {}\n{rest}{effects}",
+        import_summary(report)
+    )
 }
 
 /// Summarizes how many objects an import creates and changes.

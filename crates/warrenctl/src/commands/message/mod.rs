@@ -4,32 +4,18 @@
 pub mod browse;
 mod consume;
 pub mod delayed;
+mod get;
 mod import;
 mod publish;
+mod session;
 pub mod stream;
 
 use clap::Subcommand;
-use serde_json::json;
 
 use super::Context;
-use super::listing;
 use super::listing::VhostResource;
 use super::topology::queue;
-use crate::cli::Format;
-use crate::client::Method;
 use crate::failure::Failure;
-use crate::output;
-
-const COLUMNS: [&str; 7] = [
-    "routing_key",
-    "exchange",
-    "redelivered",
-    "message_count",
-    "payload_bytes",
-    "payload",
-    "properties",
-];
-const WIDE_ONLY: [&str; 2] = ["message_count", "properties"];
 
 /// Subcommands of `warrenctl message`.
 #[derive(Debug, Subcommand)]
@@ -47,7 +33,7 @@ Example: warrenctl message publish --queue orders --payload hello --header regio
     Consume(consume::Consume),
     /// Get messages from a queue; they are requeued unless --take is given.
     #[command(after_help = "Example: warrenctl message get orders --count 5")]
-    Get(Get),
+    Get(get::Get),
     /// Show a queue's next messages without removing them or marking them as redelivered.
     #[command(after_help = "Example: warrenctl message peek orders --count 5")]
     Peek(browse::Peek),
@@ -67,49 +53,12 @@ Example: warrenctl message publish --queue orders --payload hello --header regio
     Purge(VhostResource),
 }
 
-/// Arguments of `message get`.
-#[derive(Debug, clap::Args)]
-pub struct Get {
-    #[command(flatten)]
-    queue: VhostResource,
-    /// Maximum number of messages.
-    #[arg(long, default_value_t = 1)]
-    count: u32,
-    /// Remove the messages from the queue.
-    #[arg(long)]
-    take: bool,
-    /// Show at most BYTES of each body.
-    #[arg(long, value_name = "BYTES")]
-    truncate: Option<u32>,
-}
-
 /// Runs a `message` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
     match verb {
         Verb::Publish(message) => publish::run(context, message),
         Verb::Consume(options) => consume::run(context, options),
-        Verb::Get(options) => {
-            let mode = if options.take {
-                "ack_requeue_false"
-            } else {
-                "ack_requeue_true"
-            };
-            let mut body = json!({"count": options.count, "ackmode": mode, "encoding": "auto"});
-            if let Some(bytes) = options.truncate {
-                body["truncate"] = json!(bytes);
-            }
-            let path = format!("{}/get", options.queue.path("queues"));
-            let response = context.client.send(Method::Post, &path, Some(&body))?;
-            if options.take && context.format == Format::Table && context.columns.is_empty() {
-                // The messages are gone, so the command cannot be repeated with wider output.
-                let mut rows = listing::rows(&response, &path)?.to_vec();
-                if let Some(sort) = &context.sort {
-                    output::sort(&mut rows, sort);
-                }
-                return output::print_list(Format::Wide, &rows, &COLUMNS, false, context.headings);
-            }
-            context.print_narrowed_list(&response, &path, &COLUMNS, &WIDE_ONLY)
-        }
+        Verb::Get(options) => get::run(context, options),
         Verb::Peek(options) => browse::peek(context, options),
         Verb::Move(options) => browse::move_to(context, options),
         Verb::Return(options) => browse::return_dead_letters(context, options),

@@ -25,11 +25,16 @@ pub(super) fn summarize(change: &RoutingChange) -> String {
 }
 
 /// Returns a heading for each object, followed by its fields.
-pub(super) fn describe(objects: &[ChangedObject]) -> String {
+pub fn describe(objects: &[ChangedObject]) -> String {
     let lines = objects
         .iter()
         .flat_map(|object| std::iter::once(heading(object)).chain(fields(object)));
     lines.map(|line| line + "\n").collect()
+}
+
+/// Returns the line for an object that an undo leaves out.
+pub(super) fn describe_skipped(object: &ChangedObject) -> String {
+    format!("skipped: {}\n", label(object))
 }
 
 fn heading(object: &ChangedObject) -> String {
@@ -38,7 +43,11 @@ fn heading(object: &ChangedObject) -> String {
         (_, true) => '-',
         (false, false) => '~',
     };
-    let mut text = format!("{mark} {} {}", cell_of(&object.kind), cell_of(&object.name));
+    format!("{mark} {}", label(object))
+}
+
+fn label(object: &ChangedObject) -> String {
+    let mut text = format!("{} {}", cell_of(&object.kind), cell_of(&object.name));
     let vhost = object
         .vhost
         .iter()

@@ -1,7 +1,7 @@
 //! `warrenctl routing`: checks that all nodes have the same routing table, explains how a message is
 //! routed, and lists and undoes changes.
 
-mod changed_objects;
+pub(super) mod changed_objects;
 mod diff;
 mod digest;
 mod explain;

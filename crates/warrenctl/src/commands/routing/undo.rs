@@ -7,6 +7,7 @@ use warren_api_types::changes::RoutingUndo;
 use super::{Context, changed_objects, history};
 use crate::cli::Format;
 use crate::client::{Method, Request, Typed};
+use crate::commands::preview;
 use crate::failure::Failure;
 
 /// An undo can be as large as an import.
@@ -28,7 +29,9 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     let plan = request(context, id, &[("dry_run", "true")])?;
     // A script reads one document, which should be the result.
     let prints_result = !options.dry_run && matches!(context.format, Format::Json | Format::Csv);
-    if !prints_result {
+    if prints_result {
+        preview::warn(&plan.objects, &plan.queues);
+    } else {
         context.print_text(&plan.json, || describe(&plan))?;
     }
     if options.dry_run {
@@ -38,6 +41,10 @@ pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     let done = request(context, id, &[])?;
     if prints_result {
         context.print_object(&done.json)?;
+    }
+    if done.objects.is_empty() {
+        context.print_status(&format!("nothing was left to undo of change {id}"));
+        return Ok(());
     }
     let recorded = done.id.map(|new_id| format!(" by change {new_id}"));
     context.print_status(&format!(
@@ -60,8 +67,13 @@ fn request(
 }
 
 fn describe(plan: &RoutingUndo) -> String {
-    let mut text = changed_objects::describe(&plan.objects);
-    text.extend((plan.more_objects > 0).then(|| format!("and {} more\n", plan.more_objects)));
+    let mut text = preview::describe_objects(&plan.objects, plan.more_objects);
+    text.extend(plan.skipped.iter().map(changed_objects::describe_skipped));
+    text.extend(
+        plan.more_skipped
+            .map(|more| format!("skipped: {more} more\n")),
+    );
+    text += &preview::describe_losses(&plan.queues);
     if plan.objects.iter().any(|object| object.kind == "queue") {
         text.push_str("A deleted queue returns empty.\n");
     }

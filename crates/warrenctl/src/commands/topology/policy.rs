@@ -4,11 +4,12 @@
 
 use clap::{Subcommand, ValueEnum};
 use serde_json::{Value, json};
+use warren_api_types::preview::Preview;
 
-use crate::client::{Method, segment};
+use crate::client::{Method, Request, Typed, segment};
 use crate::commands::links::backlog::Links;
 use crate::commands::listing::{ListOptions, VhostResource};
-use crate::commands::{Context, arguments};
+use crate::commands::{Context, arguments, preview};
 use crate::failure::Failure;
 
 const COLUMNS: [&str; 6] = [
@@ -36,7 +37,7 @@ pub enum Verb {
     Declare(Declare),
     /// Delete a policy.
     #[command(after_help = "Example: warrenctl policy delete lost --yes")]
-    Delete(VhostResource),
+    Delete(Delete),
 }
 
 /// The kind of object that a policy applies to.
@@ -81,6 +82,19 @@ pub struct Declare {
     /// Policy key and value; may be repeated.
     #[arg(long = "set", value_name = "NAME=VALUE", value_parser = arguments::pair, required = true)]
     definition: Vec<(String, Value)>,
+    /// Only show what would change, and the messages that queues would lose.
+    #[arg(long)]
+    dry_run: bool,
+}
+
+/// Arguments of `policy delete`.
+#[derive(Debug, clap::Args)]
+pub struct Delete {
+    #[command(flatten)]
+    policy: VhostResource,
+    /// Only show what would change, and the messages that queues would lose.
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// Distinguishes regular policies from operator policies.
@@ -123,19 +137,27 @@ pub fn run(context: &Context, kind: PolicyKind, verb: &Verb) -> Result<(), Failu
                 "priority": options.priority,
                 "definition": definition,
             });
+            if options.dry_run {
+                return dry_run(context, kind, &options.policy, Some(&body));
+            }
             put(context, kind, &options.policy, &body)
         }
-        Verb::Delete(policy) => {
+        Verb::Delete(options) => {
+            let policy = &options.policy;
             if !matches!(kind, PolicyKind::Operator) {
                 Links::OfPolicy(&policy.name).warn_of_deletion(context, &policy.vhost)?;
             }
+            if options.dry_run {
+                return dry_run(context, kind, policy, None);
+            }
+            warn_about_losses(context, kind, policy, None)?;
             context.confirm(&format!(
                 "Delete {} '{}' in vhost '{}'",
                 kind.noun(),
                 policy.name,
                 policy.vhost
             ))?;
-            delete(context, kind, policy)
+            send_deletion(context, kind, policy)
         }
     }
 }
@@ -157,12 +179,66 @@ pub fn put(
     policy: &VhostResource,
     body: &Value,
 ) -> Result<(), Failure> {
+    warn_about_losses(context, kind, policy, Some(body))?;
     let done = format!("{} '{}' set", kind.noun(), policy.name);
     context.send_change(Method::Put, &policy.path(kind.path()), Some(body), &done)
 }
 
 /// Deletes a policy without prompting.
 pub fn delete(context: &Context, kind: PolicyKind, policy: &VhostResource) -> Result<(), Failure> {
+    warn_about_losses(context, kind, policy, None)?;
+    send_deletion(context, kind, policy)
+}
+
+fn send_deletion(
+    context: &Context,
+    kind: PolicyKind,
+    policy: &VhostResource,
+) -> Result<(), Failure> {
     let description = format!("{} '{}'", kind.noun(), policy.name);
     context.delete_resource(&policy.path(kind.path()), &description)
+}
+
+fn dry_run(
+    context: &Context,
+    kind: PolicyKind,
+    policy: &VhostResource,
+    body: Option<&Value>,
+) -> Result<(), Failure> {
+    let effects = request_preview(context, kind, policy, body)?;
+    context.print_text(&effects.json, || preview::describe(&effects))
+}
+
+fn warn_about_losses(
+    context: &Context,
+    kind: PolicyKind,
+    policy: &VhostResource,
+    body: Option<&Value>,
+) -> Result<(), Failure> {
+    match request_preview(context, kind, policy, body) {
+        Ok(effects) => preview::warn(&[], &effects.queues),
+        Err(failure @ Failure::Login { .. }) => return Err(failure),
+        // The change must not depend on its preview, which earlier releases lack. If the request is at
+        // fault, the change reports that itself.
+        Err(_) => {}
+    }
+    Ok(())
+}
+
+/// Previews setting the policy to `body`, or else deleting it.
+fn request_preview(
+    context: &Context,
+    kind: PolicyKind,
+    policy: &VhostResource,
+    body: Option<&Value>,
+) -> Result<Typed<Preview>, Failure> {
+    let (method, route) = match body {
+        Some(_) => (Method::Post, "preview"),
+        None => (Method::Get, "deletion-preview"),
+    };
+    let path = format!("{}/{route}", policy.path(kind.path()));
+    context.client.send_typed(&Request {
+        body,
+        ..Request::new(method, &path)
+    })
 }

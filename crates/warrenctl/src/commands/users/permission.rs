@@ -4,6 +4,7 @@
 use clap::Subcommand;
 use serde_json::json;
 
+use super::lost_rights;
 use crate::client::{Method, segment};
 use crate::commands::Context;
 use crate::failure::Failure;
@@ -117,7 +118,10 @@ pub fn set(
 ) -> Result<(), Failure> {
     let body = json!({"configure": configure, "write": write, "read": read});
     let done = format!("permissions of user '{user}' in vhost '{vhost}' set");
-    context.send_change(Method::Put, &path(user, vhost), Some(&body), &done)
+    let before = lost_rights::existing(context, &path(user, vhost))?;
+    context.send_change(Method::Put, &path(user, vhost), Some(&body), &done)?;
+    lost_rights::warn_about_permission(user, vhost, &before, &body);
+    Ok(())
 }
 
 /// Sets a user's permissions in every existing virtual host.

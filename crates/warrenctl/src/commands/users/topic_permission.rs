@@ -4,6 +4,7 @@
 use clap::Subcommand;
 use serde_json::json;
 
+use super::lost_rights;
 use crate::client::{Method, Request, segment};
 use crate::commands::Context;
 use crate::failure::Failure;
@@ -125,7 +126,15 @@ pub fn set(
 ) -> Result<(), Failure> {
     let body = json!({"exchange": exchange, "write": write, "read": read});
     let done = format!("topic permissions of user '{user}' for exchange '{exchange}' set");
-    context.send_change(Method::Put, &path(user, vhost), Some(&body), &done)
+    let all = lost_rights::existing(context, &path(user, vhost))?;
+    let before = all
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|row| row["exchange"] == exchange);
+    context.send_change(Method::Put, &path(user, vhost), Some(&body), &done)?;
+    lost_rights::warn_about_topic_permission(user, vhost, before.unwrap_or_default(), &body);
+    Ok(())
 }
 
 /// Removes topic permissions without prompting.

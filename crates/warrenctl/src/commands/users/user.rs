@@ -6,7 +6,7 @@
 use clap::Subcommand;
 use serde_json::{Value, json};
 
-use super::password;
+use super::{lost_rights, password};
 use crate::client::{Method, Request, segment};
 use crate::commands::Context;
 use crate::failure::Failure;
@@ -109,7 +109,7 @@ pub struct Declare {
     name: String,
     #[command(flatten)]
     password: Password,
-    /// Comma-separated user tags.
+    /// Comma-separated user tags; an existing user loses all others.
     #[arg(long, value_delimiter = ',')]
     tags: Vec<String>,
     #[command(flatten)]
@@ -148,18 +148,18 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         Verb::Declare(options) => {
             let mut body = json!({"tags": options.tags});
             let mut done = format!("user '{}' declared", options.name);
-            if !add_password(&mut body, &options.password)? {
-                match context.client.get(&path(&options.name), &[]) {
-                    Ok(existing) => keep_password(&mut body, &existing),
-                    // The user does not exist yet and is created without a password.
-                    Err(Failure::Data(_)) => {}
-                    Err(failure) => return Err(failure),
+            let has_password = add_password(&mut body, &options.password)?;
+            let existing = lost_rights::existing(context, &path(&options.name))?;
+            if !has_password {
+                if !existing.is_null() {
+                    keep_password(&mut body, &existing);
                 }
                 if body["password_hash"].as_str().is_none_or(str::is_empty) {
                     done += " (without a password: cannot log in)";
                 }
             }
             put(context, &options.name, &body, options.force, &done)?;
+            lost_rights::warn_about_tags(&options.name, &existing, &body);
             warn_about_unknown_tags(context, &options.tags);
             Ok(())
         }
@@ -278,9 +278,11 @@ pub fn set_tags(
     force: Force,
 ) -> Result<(), Failure> {
     let mut body = json!({"tags": tags});
-    keep_password(&mut body, &context.client.get(&path(name), &[])?);
+    let existing = context.client.get(&path(name), &[])?;
+    keep_password(&mut body, &existing);
     let done = format!("tags of user '{name}' set to: {}", tags.join(", "));
     put(context, name, &body, force, &done)?;
+    lost_rights::warn_about_tags(name, &existing, &body);
     warn_about_unknown_tags(context, tags);
     Ok(())
 }

@@ -1,0 +1,112 @@
+"""Commands say which messages and rights they remove, and remove no message that they have not written."""
+
+import json
+
+import pytest
+
+from launcher import Cluster, Node
+from programs import warrenctl
+from targets import eventually
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Node(tmp_path_factory.mktemp("previews")) as node:
+        yield node
+
+
+def fill(node, queue, count, durable=True):
+    with node.connect() as connection:
+        channel = connection.channel()
+        channel.queue_declare(queue, durable=durable)
+        channel.tx_select()
+        for number in range(count):
+            channel.basic_publish("", queue, b"%04d" % number)
+        channel.tx_commit()
+
+
+def depth(node, queue):
+    with node.connect() as connection:
+        return connection.channel().queue_declare(queue, passive=True).method.message_count
+
+
+def printed(node, *arguments, **options):
+    return json.loads(warrenctl(node, *arguments, "-o", "json", **options).stdout)
+
+
+def losses(preview):
+    return {queue["name"]: (queue["overflowed"], queue["accuracy"]) for queue in preview["queues"]}
+
+
+@pytest.mark.parametrize("noun", ["policy", "operator-policy"])
+def test_policy_reports_its_losses_without_a_prompt(node, noun):
+    fill(node, noun, 10)
+    fill(node, f"{noun}.short", 2)
+    command = (noun, "declare", "limit", "--pattern", f"^{noun}", "--set", "max-length-bytes=13")
+    preview = printed(node, *command, "--dry-run")
+    assert (preview["added"], losses(preview), depth(node, noun)) == (1, {noun: (7, "exact")}, 10)
+    assert "loses 7 of 10 messages" in warrenctl(node, *command, "--quiet").stderr
+    eventually(lambda: depth(node, noun) == 3, 30)
+
+
+def test_deletion_import_and_undo_preview_the_policy_that_takes_over(node):
+    policy = {"vhost": "/", "name": "generous", "pattern": "^orders", "priority": 1, "definition": {"max-length": 100}}
+    node.api().put("policies", "/", "strict", body={"pattern": "^orders", "definition": {"max-length": 4}})
+    node.api().put("policies", "/", "generous", body=policy)
+    [change] = printed(node, "routing", "history", "--limit", "1")
+    fill(node, "orders", 10)
+    file = json.dumps({"policies": [policy | {"priority": -1}]})
+    for command in (("policy", "delete", "generous"), ("routing", "undo", str(change["id"])), ("definitions", "import")):
+        report = printed(node, *command, "--dry-run", stdin=file)
+        assert losses(report.get("preview", report)) == {"orders": (6, "exact")}
+        declined = warrenctl(node, *command, stdin=file, status=64)
+        assert "loses 6 of 10" in declined.stdout + declined.stderr
+    assert depth(node, "orders") == 10
+    assert "loses 6 of 10" in warrenctl(node, "definitions", "import", "--yes", stdin=file).stderr
+    eventually(lambda: depth(node, "orders") == 4, 30)
+
+
+@pytest.mark.suite("scenarios")
+def test_every_node_previews_a_backlog_that_outlives_a_ttl_policy_and_its_leader(tmp_path):
+    with Cluster(tmp_path, 3, shards=1) as cluster:
+        fill(cluster.nodes[0], "q", 3000)
+        cluster.api(1).put("policies", "/", "p", body={"pattern": "q", "definition": {"message-ttl": 1, "expiry": "exact"}})
+        fill(cluster.nodes[0], "q", 10)
+        leader = cluster.api(1).get("queues", "/", "q")["node"]
+        cluster.kill(cluster.number_of(leader))
+        command = ("policy", "declare", "p", "--pattern", "q", "--set", "max-length-bytes=400", "--dry-run")
+        survivors = [node for node in cluster.nodes if node.name != leader]
+        eventually(lambda: all(losses(printed(node, *command)) == {"q": (2900, "exact")} for node in survivors), 60)
+
+
+def test_take_removes_only_messages_that_it_has_written(node):
+    fill(node, "taken", 1200, durable=False)
+    take = ("message", "get", "taken", "--take", "--count")
+    for option in ("--columns", "--sort"):
+        assert "did you mean 'payload'" in warrenctl(node, *take, "5", option, "paylod", status=64).stderr
+    for redirection in ("> /dev/full", "| true"):
+        warrenctl(node, *take, "5", within=("bash", "-o", "pipefail", "-c", f'"$@" {redirection}', "-"), status=74)
+    assert depth(node, "taken") == 1200
+    assert [int(row["payload"]) for row in printed(node, *take, "1100")] == list(range(1100))
+    assert depth(node, "taken") == 100
+
+
+def test_removed_rights_are_reported(node):
+    def warnings(*command, stdin=""):
+        return warrenctl(node, *command, "--quiet", stdin=stdin).stderr
+
+    assert warnings("user", "declare", "ops", "--tags", "administrator,monitoring,management") == ""
+    assert warnings("user", "set-tags", "ops", "administrator", "management") == "warning: user 'ops' loses the tag monitoring\n"
+    assert warnings("permission", "set", "ops", "--read", ".*", "--write", ".*") == ""
+    assert "loses write access in vhost '/'" in warnings("permission", "set", "ops", "--read", ".*")
+    assert "loses read access to the topics" in warnings("topic-permission", "set", "ops", "amq.topic", "--write", ".*")
+    file = json.dumps({
+        "users": [{"name": "ops", "password": "SECRET", "tags": ["administrator"]}],
+        "permissions": [{"user": "ops", "vhost": "/", "configure": "", "write": "", "read": "^a"}],
+        "global_parameters": [{"name": "token", "value": "SECRET"}],
+    })
+    preview = printed(node, "definitions", "import", "--dry-run", stdin=file)["preview"]
+    assert (preview["added"], preview["changed"]) == (1, 2) and "SECRET" not in str(preview)
+    imported = warnings("definitions", "import", "--yes", stdin=file)
+    assert "loses the tag management" in imported and "may lose some read access" in imported
+    assert "loses the tag administrator" in warnings("user", "declare", "ops", "--new-password", "other")
