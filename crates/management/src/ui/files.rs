@@ -55,6 +55,7 @@ const FILES: &[(&str, &str)] = embedded![
     "parts/findings.js",
     "parts/listing.js",
     "parts/login.js",
+    "parts/losses.js",
     "parts/name-check.js",
     "parts/publish.js",
     "parts/queue-actions.js",

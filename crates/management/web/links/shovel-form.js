@@ -7,6 +7,7 @@ import { h } from "../lib/dom.js";
 import { plain } from "../lib/format.js";
 import { openDialog } from "../parts/dialog.js";
 import {
+  changes,
   field,
   input,
   nameField,
@@ -140,14 +141,4 @@ function readDefinition({ others, ...ends }, stored) {
     definition[key] = uris.length === 1 ? uris[0] : uris;
   }
   return definition;
-}
-
-/**
- * Returns the keys that differ, with `undefined` for those that were removed.
- * @param {Fields} before @param {Fields} after
- */
-function changes(before, after) {
-  const keys = Object.keys({ ...before, ...after });
-  const changed = keys.filter((key) => JSON.stringify(before[key]) !== JSON.stringify(after[key]));
-  return Object.fromEntries(changed.map((key) => [key, after[key]]));
 }

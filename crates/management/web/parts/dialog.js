@@ -1,12 +1,13 @@
 // Modal dialogs for changes, and toasts that report the result. Dialogs are rendered outside the
 // view, so that a refresh cannot alter what the user is about to confirm.
 
+/** @import { Fields } from "../api.js" */
 /** @import { Content } from "../lib/dom.js" */
 import { send } from "../lib/api.js";
 import { h, update } from "../lib/dom.js";
 import { reason } from "../lib/format.js";
 import { TYPING_MS } from "../lib/view.js";
-import { valuesOf } from "./fields.js";
+import { changes, valuesOf } from "./fields.js";
 import { button } from "./widgets.js";
 
 const TOAST_MS = 6000;
@@ -18,8 +19,10 @@ const TOAST_MS = 6000;
  * @property {string} verb
  * @property {boolean} [destroys]
  * @property {boolean} [isRefused] Whether the body explains why the action is not possible.
- * @property {(values: Record<string, string>) => Promise<string>} act Returns a status message.
- * @property {(values: Record<string, string>) => Promise<Content>} [preview] Runs on input.
+ * @property {(values: Record<string, string>, edited: Fields) => Promise<string>} act Returns a
+ *   status message. `edited` has only the fields that the user has changed.
+ * @property {(values: Record<string, string>, edited: Fields) => Promise<Content>} [preview] Runs
+ *   on input.
  */
 
 /** @param {DialogOptions} question */
@@ -37,12 +40,14 @@ export function openDialog({ title, body, verb, destroys, isRefused, act, previe
   const form = h("form", "", h("h2", "", title), body, preview && previewArea, failure, footer);
   /** @type {HTMLDialogElement} */
   const dialog = h("dialog", { "aria-label": title, onclose: () => dialog.remove() }, form);
+  const initial = valuesOf(form);
+  const edited = () => changes(initial, valuesOf(form));
   form.onsubmit = async (event) => {
     event.preventDefault();
     const focused = /** @type {HTMLElement} */ (document.activeElement);
     submit.disabled = true;
     try {
-      announceChange(await act(valuesOf(form)));
+      announceChange(await act(valuesOf(form), edited()));
       dialog.close();
     } catch (error) {
       if (dialog.open) failure.textContent = reason(error);
@@ -52,7 +57,7 @@ export function openDialog({ title, body, verb, destroys, isRefused, act, previe
     // Disabling the submit button removed its focus, so restore it.
     if (dialog.open && document.activeElement === document.body) focused.focus();
   };
-  if (preview) updatePreviewOnInput(form, previewArea, preview);
+  if (preview) updatePreviewOnInput(form, previewArea, () => preview(valuesOf(form), edited()));
   document.body.append(dialog);
   dialog.showModal();
   return form;
@@ -61,13 +66,13 @@ export function openDialog({ title, body, verb, destroys, isRefused, act, previe
 /**
  * @param {HTMLFormElement} form
  * @param {Element} into
- * @param {Required<DialogOptions>["preview"]} preview
+ * @param {() => Promise<Content>} preview
  */
 function updatePreviewOnInput(form, into, preview) {
   let timer = 0;
   const show = async () => {
     const ownTimer = timer;
-    const content = await preview(valuesOf(form)).catch((e) => h("pre", "failure", reason(e)));
+    const content = await preview().catch((e) => h("pre", "failure", reason(e)));
     if (ownTimer === timer) update(into, content);
   };
   form.oninput = () => {

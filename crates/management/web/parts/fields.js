@@ -96,3 +96,13 @@ export function readPairs(text) {
 export function valuesOf(form) {
   return Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, String(value)]));
 }
+
+/**
+ * Returns the keys that differ, with `undefined` for those that were removed.
+ * @param {Fields} before @param {Fields} after
+ */
+export function changes(before, after) {
+  const keys = Object.keys({ ...before, ...after });
+  const changed = keys.filter((key) => JSON.stringify(before[key]) !== JSON.stringify(after[key]));
+  return Object.fromEntries(changed.map((key) => [key, after[key]]));
+}

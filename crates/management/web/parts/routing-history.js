@@ -6,6 +6,7 @@ import { h } from "../lib/dom.js";
 import { number, reason } from "../lib/format.js";
 import { has } from "../lib/session.js";
 import { openDialog } from "./dialog.js";
+import { lostMessages, overwrittenFields } from "./losses.js";
 import { button, card, empty, pairs } from "./widgets.js";
 
 const PAGE_SIZE = 20;
@@ -121,12 +122,27 @@ function effect({ kind, name, before, after, cause }) {
   return h("div", "", text, pairs(Object(after ?? before).arguments ?? {}));
 }
 
+/** @param {RoutingUndo} plan */
+function planned(plan) {
+  const { objects, queues, skipped = [], more_skipped = 0 } = plan;
+  const more = skipped.slice(OBJECTS_MAX).length + more_skipped;
+  return [
+    objects.length ? effects(plan) : h("p", "", "Nothing is left to undo."),
+    ...skipped
+      .slice(0, OBJECTS_MAX)
+      .map(({ kind, name, cause }) => h("div", "muted", `Skips ${kind} ${name} (${cause})`)),
+    more > 0 && h("small", "", `and skips ${number(more)} more`),
+    overwrittenFields(objects),
+    lostMessages(queues),
+  ];
+}
+
 /** Shows all effects of the undo first, since a row lists only those on its page's object. */
 async function undo(/** @type {number} */ id) {
   const target = `routing/history/${id}/undo`;
   /** @type {Promise<RoutingUndo>} */
-  const planned = post(`${target}?dry_run=true`);
-  const plan = await planned.catch(reason);
+  const dryRun = post(`${target}?dry_run=true`);
+  const plan = await dryRun.catch(reason);
   const isRefused = typeof plan === "string";
   const restores = (/** @type {string} */ kind) =>
     !isRefused && plan.objects.some((object) => object.kind === kind && !object.before);
@@ -134,7 +150,7 @@ async function undo(/** @type {number} */ id) {
     title: `Undo change #${id}?`,
     verb: "Undo",
     body: [
-      isRefused ? h("p", "", plan) : effects(plan),
+      isRefused ? h("p", "", plan) : planned(plan),
       restores("queue") && h("p", "", "A deleted queue returns empty."),
       restores("exchange") &&
         h("p", "", "Bindings of exclusive and server-named queues do not return."),

@@ -8,6 +8,7 @@ import { loadSession, scope, session } from "../lib/session.js";
 import { View } from "../lib/view.js";
 import { actionButton, openDialog } from "../parts/dialog.js";
 import { input } from "../parts/fields.js";
+import { lostMessages, overwrittenFields } from "../parts/losses.js";
 import { table } from "../parts/table.js";
 import { button, card, heading, notice } from "../parts/widgets.js";
 
@@ -106,24 +107,33 @@ export class DefinitionsView extends View {
       openDialog({
         title: `Import “${file.name}” into ${this.#data.scopeName}?`,
         verb: "Import",
-        body: h(
-          "p",
-          "",
-          "Existing users, permissions and policies will be overwritten by those in the file.",
-        ),
+        body: [
+          h(
+            "p",
+            "",
+            "Existing users, permissions and policies will be overwritten by those in the file.",
+          ),
+          losses(report),
+        ],
+        destroys: !!report.preview?.queues.length,
         act: async () => {
           await send("POST", this.#data.target, file);
           this.#dryRun = undefined;
           return "Imported.";
         },
       });
-    return card(
-      `Dry run of “${file.name}”`,
-      reportTables(report),
-      button("Import", confirm, "primary"),
-    );
+    return [
+      ...losses(report),
+      card(`Dry run of “${file.name}”`, reportTables(report), button("Import", confirm, "primary")),
+    ];
   }
 }
+
+/** @param {ImportReport} report */
+const losses = ({ preview }) => [
+  lostMessages(preview?.queues),
+  overwrittenFields(preview?.objects),
+];
 
 /** @param {ImportReport} report */
 function reportTables(report) {

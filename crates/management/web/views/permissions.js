@@ -1,7 +1,7 @@
 // Permissions and topic permissions, for the whole cluster, one virtual host or one user.
 
 /** @import { Page, Permission } from "../api.js" */
-import { path, put } from "../lib/api.js";
+import { ApiError, get, path, put } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { scope } from "../lib/session.js";
 import { View } from "../lib/view.js";
@@ -96,6 +96,29 @@ function edit({ route, isTopic }, provided) {
       input("Write regexp", "write", { value: provided.write ?? ".*" }),
       input("Read regexp", "read", { value: provided.read ?? ".*" }),
     ],
-    act: ({ user, vhost, ...patterns }) => put(path`${route}/${vhost}/${user}`, patterns),
+    async act({ user, vhost, ...patterns }, edited) {
+      const target = path`${route}/${vhost}/${user}`;
+      const stored = await storedPermission(target, patterns.exchange);
+      if (provided.vhost) {
+        if (!stored) throw new Error("The permission has been removed since you opened it.");
+        return put(target, { ...stored, ...edited });
+      }
+      const saved = await put(target, patterns);
+      if (!stored) return saved;
+      const { configure, write, read } = stored;
+      return `${saved} It replaces ${JSON.stringify({ configure, write, read })}.`;
+    },
   });
+}
+
+/** @param {string} target @param {string} [exchange] Selects a topic permission. */
+async function storedPermission(target, exchange) {
+  try {
+    /** @type {Permission | Permission[]} */
+    const stored = await get(target);
+    return [stored].flat().find((permission) => permission.exchange === exchange);
+  } catch (error) {
+    if (error instanceof ApiError && error.status === 404) return undefined;
+    throw error;
+  }
 }

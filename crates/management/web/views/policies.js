@@ -1,14 +1,24 @@
-// Policies and operator policies. The edit dialog previews the objects that a pattern matches.
+// Policies and operator policies. The edit dialog previews the objects that a pattern matches, and
+// the messages that queues would lose.
 
-/** @import { Page, Policy, PolicyPreview } from "../api.js" */
-import { get, path, put } from "../lib/api.js";
+/** @import { Fields, Page, Policy, PolicyPreview, Preview } from "../api.js" */
+import { get, parseVerbatim, path, post, put, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
-import { number, pluralize } from "../lib/format.js";
+import { number, pluralize, reason } from "../lib/format.js";
 import { has, scope, vhosts } from "../lib/session.js";
 import { View } from "../lib/view.js";
-import { destroyButton, openDialog } from "../parts/dialog.js";
-import { input, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
+import { openDialog } from "../parts/dialog.js";
+import {
+  changes,
+  input,
+  nameField,
+  pairsField,
+  readPairs,
+  select,
+  vhostField,
+} from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
+import { lostMessages } from "../parts/losses.js";
 import { ensureNameUnused } from "../parts/name-check.js";
 import { vhostColumn } from "../parts/table.js";
 import { badge, button, card, code, heading, pairs } from "../parts/widgets.js";
@@ -97,22 +107,58 @@ export class PoliciesView extends View {
 function deleteButton({ route, noun }, { vhost, name }) {
   const consequence =
     "Its settings stop applying immediately, and the next matching policy takes effect.";
-  return destroyButton(
-    "Delete",
-    `${noun} “${name}” in ${vhost}`,
-    consequence,
-    () => path`${route}/${vhost}/${name}`,
-  );
+  const object = `${noun} “${name}” in ${vhost}`;
+  const target = () => path`${route}/${vhost}/${name}`;
+  /** @type {() => Promise<Preview>} */
+  const effects = () => get(`${target()}/deletion-preview`);
+  const open = () => {
+    const confirmLosses = lossGuard("Delete");
+    openDialog({
+      title: `Delete ${object}?`,
+      verb: "Delete",
+      destroys: true,
+      body: h("p", "", consequence),
+      preview: async () => lostMessages((await effects()).queues),
+      async act() {
+        confirmLosses(await effects());
+        await send("DELETE", target());
+        return `Done: delete ${object}.`;
+      },
+    });
+  };
+  return button("Delete", open, "danger");
+}
+
+/**
+ * Returns a check that refuses a change once if it would lose messages, because the user may submit
+ * it before its preview appears.
+ * @param {string} verb
+ */
+function lossGuard(verb) {
+  let announced = "";
+  return (/** @type {Preview} */ { objects, queues }) => {
+    if (!queues.length || announced === JSON.stringify(objects)) return;
+    announced = JSON.stringify(objects);
+    throw new Error(
+      `This removes messages from ${pluralize(queues.length, "queue")}. Press ${verb} again to confirm.`,
+    );
+  };
 }
 
 /** @param {Kind} kind @param {Policy} [policy] */
 function edit({ route, noun, keys }, policy) {
+  const confirmLosses = lossGuard("Save");
   openDialog({
     title: `${policy ? "Edit" : "Add"} ${noun}`,
     verb: "Save",
     body: [
       h("div", "beside", nameField(policy?.name), vhostField(policy && [policy.vhost])),
-      input("Pattern", "pattern", { value: policy?.pattern, placeholder: "^orders\\." }),
+      input("Pattern", "pattern", {
+        // An empty pattern matches every name. One that was stored through the API may stay.
+        required: policy?.pattern !== "",
+        value: policy?.pattern,
+        placeholder: "Regular expression; .* matches all names",
+      }),
       h(
         "div",
         "beside",
@@ -125,21 +171,50 @@ function edit({ route, noun, keys }, policy) {
       ),
       pairsField("Definition", "definition", keys, policy?.definition),
     ],
-    async preview({ vhost, definition: _, ...fields }) {
-      return matches(
+    async preview(form, edited) {
+      const { vhost, definition, ...fields } = form;
+      if (!form.pattern && policy?.pattern !== "") return h("p", "", "Enter a pattern.");
+      const matched = matches(
         await get(path`policy-preview/${vhost}`, { ...fields, operator: route !== "policies" }),
       );
+      if (!form.name || !definition.trim()) return matched;
+      const target = path`${route}/${vhost}/${form.name}`;
+      try {
+        /** @type {Preview} */
+        const { queues } = await post(
+          `${target}/preview`,
+          await toSave(target, form, edited, policy),
+        );
+        return [...matched, lostMessages(queues) ?? h("p", "", "No queue loses messages.")];
+      } catch (error) {
+        return [...matched, h("p", "muted", `Losses are unknown: ${reason(error)}`)];
+      }
     },
-    async act({ vhost, name, priority, definition, ...rest }) {
-      const target = path`${route}/${vhost}/${name}`;
+    async act(form, edited) {
+      const target = path`${route}/${form.vhost}/${form.name}`;
       if (!policy) await ensureNameUnused(target);
-      return put(target, {
-        ...rest,
-        priority: Number(priority),
-        definition: readPairs(definition),
-      });
+      const body = await toSave(target, form, edited, policy);
+      confirmLosses(await post(`${target}/preview`, body));
+      return put(target, body);
     },
   });
+}
+
+/**
+ * Returns the policy to save. An edit changes only the fields and keys that the user has changed.
+ * @param {string} target @param {Record<string, string>} form @param {Fields} edited
+ * @param {Policy} [shown] The policy with which the form was filled.
+ */
+async function toSave(target, form, edited, shown) {
+  const [priority, definition] = [Number(form.priority), readPairs(form.definition)];
+  if (!shown) return { ...form, priority, definition };
+  const stored = parseVerbatim(await (await send("GET", target)).text());
+  return {
+    ...stored,
+    ...edited,
+    priority: "priority" in edited ? priority : stored.priority,
+    definition: { ...stored.definition, ...changes(shown.definition, definition) },
+  };
 }
 
 /** @param {PolicyPreview} preview */

@@ -89,15 +89,18 @@ function edit(user) {
         checkbox(`${tag}: ${description}`, tag, user?.tags.includes(tag)),
       ),
     ],
-    async act(form) {
-      const target = path`users/${form.name}`;
-      if (!user) await ensureNameUnused(target);
-      const others = user?.tags.filter((tag) => !known.includes(tag)) ?? [];
-      const tags = [...known.filter((tag) => form[tag]), ...others];
-      if (form.password || !user)
-        return put(target, { tags, password: form.password || undefined });
+    async act({ name, password }, edited) {
+      const target = path`users/${name}`;
+      const added = known.filter((tag) => edited[tag]);
+      if (!user) {
+        await ensureNameUnused(target);
+        return put(target, { tags: added, password: password || undefined });
+      }
+      /** @type {User} */
+      const { tags: stored, password_hash, hashing_algorithm } = await get(target);
+      const tags = [...stored.filter((tag) => !(known.includes(tag) && tag in edited)), ...added];
+      if (password) return put(target, { tags, password });
       // A PUT without a password removes the existing one, so send the current hash back.
-      const { password_hash, hashing_algorithm } = await get(target);
       return put(target, password_hash ? { tags, password_hash, hashing_algorithm } : { tags });
     },
   });

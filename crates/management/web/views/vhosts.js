@@ -64,14 +64,21 @@ function edit(vhost) {
       select(
         "Default queue type",
         "default_queue_type",
-        ["classic", "quorum"],
+        ["classic", "quorum", "stream"],
         vhost?.default_queue_type,
       ),
       checkbox("Protected from deletion", "protect", vhost?.protected_from_deletion),
     ],
-    async act({ name, protect, ...details }) {
+    async act({ name, protect, ...details }, edited) {
       if (!vhost) await ensureNameUnused(path`vhosts/${name}`);
-      return put(path`vhosts/${name}`, { ...details, protected_from_deletion: !!protect });
+      // The node keeps the fields that a request omits.
+      const { description, default_queue_type } = vhost ? edited : details;
+      const protected_from_deletion = "protect" in edited ? !!protect : undefined;
+      return put(path`vhosts/${name}`, {
+        description,
+        default_queue_type,
+        protected_from_deletion,
+      });
     },
   });
 }

@@ -1,0 +1,61 @@
+// Shows what a change would take away, from the node's preview of it.
+
+/** @import { ChangedObject, QueueLoss } from "../api.js" */
+import { h } from "../lib/dom.js";
+import { exchangeName, number, pluralize } from "../lib/format.js";
+
+/** The number of queues or objects that a notice lists. */
+const LISTED_MAX = 10;
+
+/** @param {QueueLoss[]} [queues] */
+export const lostMessages = (queues = []) =>
+  listNotice(
+    "bad",
+    `${pluralize(queues.length, "queue")} would lose messages`,
+    queues.map(describeLoss),
+  );
+
+/** Lists the fields that change in existing objects. @param {ChangedObject[]} [objects] */
+export function overwrittenFields(objects = []) {
+  const updated = objects.filter(({ before, after }) => before && after);
+  const isRight = (/** @type {ChangedObject} */ { kind }) => /^user$|permission$/.test(kind);
+  updated.sort((a, b) => Number(isRight(b)) - Number(isRight(a)));
+  return listNotice("warn", "Existing objects would change", updated.map(describeUpdate));
+}
+
+/** @param {string} tone @param {string} title @param {string[]} lines */
+function listNotice(tone, title, lines) {
+  if (!lines.length) return undefined;
+  const listed = lines.slice(0, LISTED_MAX).map((line) => h("p", "", line));
+  const more = lines.length - listed.length;
+  return h(
+    "div",
+    `notice ${tone}`,
+    h("strong", "", title),
+    listed,
+    more > 0 && h("p", "", `and ${number(more)} more`),
+  );
+}
+
+/** @param {QueueLoss} loss */
+function describeLoss(loss) {
+  const { expired, overflowed, deleted, accuracy, dead_letter_exchange: exchange } = loss;
+  const queue = `“${loss.name}” in ${loss.vhost}`;
+  if (accuracy === "unknown") return `${queue} could not be examined, and may lose any number.`;
+  const causes = Object.entries({ expired, "over the length limit": overflowed, deleted })
+    .filter(([, count]) => count > 0)
+    .map(([cause, count]) => `${number(count)} ${cause}`);
+  const lost = `${accuracy === "exact" ? "" : "about "}${number(expired + overflowed + deleted)}`;
+  const target = exchange === null ? "" : ` Dead letters go to “${exchangeName(exchange)}”.`;
+  return `${queue} loses ${lost} of ${number(loss.messages)}: ${causes.join(", ")}.${target}`;
+}
+
+/** @param {ChangedObject} object */
+function describeUpdate({ kind, vhost, name, before, after, secret_changed }) {
+  const fields = Object.keys({ ...Object(before), ...Object(after) }).flatMap((key) => {
+    const [old, now] = [before, after].map((side) => JSON.stringify(Object(side)[key] ?? null));
+    return old === now ? [] : `${key} from ${old} to ${now}`;
+  });
+  if (secret_changed) fields.push(kind === "user" ? "password" : "value");
+  return `${kind.replace("_", " ")} “${name}”${vhost ? ` in ${vhost}` : ""}: ${fields.join(", ")}`;
+}
