@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use warren_links::LinkId;
 use warren_model::author::{Author, Authored, AuthoredChange};
 use warren_model::command::{ApplyTo, PasswordHashing, Permission, Policy, User};
-use warren_model::link::{LinkAction, LinkChange};
+use warren_model::link::{LinkAction, LinkChange, RestoredLink};
 use warren_model::{Command, FeatureLevel, QueueRef, QueueSettings};
 use warren_node::browse::{self, Bookmark, QueueBrowser};
 use warren_node::{Node, Principal};
@@ -180,6 +180,23 @@ async fn define_shovel(node: &Node, name: &str, value: &str, author: Author) -> 
         value: value.clone(),
     };
     propose(node, put).await?;
+    // Half of the shovels start as restored ones. A repeated definition must not lose its progress.
+    if node.metadata().table().level() >= FeatureLevel::COMPLETE_RESTORES
+        && name.bytes().fold(0, u8::wrapping_add).is_multiple_of(2)
+    {
+        let action = LinkAction::Restore(Box::new(RestoredLink {
+            value: value.clone(),
+            remaining: None,
+            position: None,
+            downstream_name: None,
+        }));
+        let parameter = parameter.clone();
+        propose(
+            node,
+            Command::ChangeLink(Box::new(LinkChange { parameter, action })),
+        )
+        .await?;
+    }
     let action = LinkAction::Resume { value };
     let change = AuthoredChange::Link(LinkChange { parameter, action });
     let start = if node.metadata().table().level() >= FeatureLevel::LINK_AUTHORS {

@@ -80,6 +80,21 @@ pub enum LinkAction {
         /// Boxed, because a larger variant would change the layout of the released ones.
         change: Box<ProgressChange>,
     },
+    /// Gives a paused link the progress from a backup. Ignored if this value was started before.
+    Restore(Box<RestoredLink>),
+}
+
+/// The progress of a shovel or upstream in a backup.
+#[derive(Archive, Serialize, Deserialize, Clone, PartialEq, Eq, Debug)]
+pub struct RestoredLink {
+    /// The value that made the progress. Refused if the parameter has another one.
+    pub value: String,
+    /// The messages that a shovel with a limit had left to move.
+    pub remaining: Option<u64>,
+    /// Where a shovel continues in its source.
+    pub position: Option<StreamPosition>,
+    /// The original cluster's name in the names of an upstream's queues.
+    pub downstream_name: Option<String>,
 }
 
 impl LinkAction {
@@ -93,6 +108,7 @@ impl LinkAction {
             | Self::Progress { .. }
             | Self::Finish { .. } => FeatureLevel::LINKS,
             Self::Store { .. } => FeatureLevel::LINK_PROGRESS,
+            Self::Restore(_) => FeatureLevel::COMPLETE_RESTORES,
         }
     }
 }

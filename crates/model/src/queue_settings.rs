@@ -53,7 +53,12 @@ pub struct QueueSettings {
     /// Whether a message replaces the previous one with the same routing key. Only the history queue of
     /// an `x-lvc` exchange has this setting.
     pub keeps_last_values: bool,
+    /// Whether the queue is a restored copy, in which not even a message's own TTL applies.
+    pub is_inert: bool,
 }
+
+/// The name and the value of the argument that marks a restored copy of a queue.
+pub const RESTORED_COPY: (&str, &str) = ("x-internal-purpose", "restored-copy");
 
 /// How long a queue remembers the keys of its messages, and how many.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -8,7 +8,9 @@ use warren_model::author::{
     Author, Authored, AuthoredChange, ExternalAuthor, ExternalRights, ImportedAuthor, policy_key,
 };
 use warren_model::command::{ApplyTo, ParameterKey, Policy};
-use warren_model::link::{Halt, LinkAction, LinkChange, ProgressChange, StreamPosition};
+use warren_model::link::{
+    Halt, LinkAction, LinkChange, ProgressChange, RestoredLink, StreamPosition,
+};
 use warren_model::{Command, Definition, FeatureLevel, NodeId};
 use warren_protocol::{OwnedTable, OwnedValue};
 use warren_routing::{FEDERATION_UPSTREAM, LinkState};
@@ -388,4 +390,40 @@ fn federation_gate_drops_loops_and_messages_at_the_hop_limit() {
         assert_eq!(queues == ["q"], crosses, "{received_from:?}");
     }
     assert!(!world.cacheable("gate"));
+}
+
+#[test]
+fn restored_link_is_paused_and_never_replaces_live_progress() {
+    let mut world = TableFixture::new();
+    world.run_ok(Command::RaiseLevel {
+        level: FeatureLevel::COMPLETE_RESTORES.0,
+    });
+    let at = |source, offset| {
+        Some(StreamPosition {
+            source: [source; 2],
+            offset: Some(offset),
+        })
+    };
+    for (value, saved, expected) in [
+        ("1", at(1, 10), at(1, 10)),
+        ("1", at(2, 5), at(1, 10)),
+        ("2", at(1, 5), at(1, 10)),
+        ("3", at(2, 5), at(2, 5)),
+    ] {
+        let restored = RestoredLink {
+            value: value.into(),
+            remaining: Some(7),
+            position: saved,
+            downstream_name: Some(value.into()),
+        };
+        world.run_ok(put("s", value));
+        world.run_ok(change("s", LinkAction::Restore(restored.into())));
+        let state = world.table.link_state(&key("s")).unwrap();
+        let progress = world.table.link_progress(&key("s")).unwrap();
+        assert_eq!((state.paused, state.remaining), (true, Some(7)));
+        assert_eq!(
+            (progress.position, progress.downstream_name.as_deref()),
+            (expected, Some("1"))
+        );
+    }
 }

@@ -450,6 +450,7 @@ impl AuditAction {
                 let action = match change.action {
                     LinkAction::Start { .. } | LinkAction::Resume { .. } => "link.start",
                     LinkAction::Pause => "link.pause",
+                    LinkAction::Restore(_) => "link.restore",
                     LinkAction::Finish { .. } => "link.finish",
                     LinkAction::Progress { .. } | LinkAction::Store { .. } => return None,
                 };

@@ -131,6 +131,7 @@ impl Queue {
         }
         match ttl_ms {
             NEVER => NEVER,
+            _ if self.settings.is_inert => NEVER,
             ttl_ms if ttl_ms < PERMIT_TTL_MIN_MS && self.consumers.any_needs_permits() => {
                 deadline_after(self.waiting_since_ms(info), PERMIT_TTL_MIN_MS)
             }

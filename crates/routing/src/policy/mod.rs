@@ -24,6 +24,7 @@ pub(crate) mod pcre;
 pub(crate) mod proposed;
 pub(crate) mod queue_arguments;
 pub(crate) mod queue_settings;
+pub(crate) mod restored_copy;
 pub(crate) mod stream_arguments;
 
 use crate::command::apply::{ApplyOutput, TableEvent};
@@ -497,7 +498,8 @@ impl Table {
 
     /// The policies in effect for a queue of this type.
     pub fn policy_of_queue(&self, vhost: &str, name: &str, kind: &str) -> EffectivePolicy<'_> {
-        let number = self.find_vhost(vhost);
+        let is_inert = (self.queue(vhost, name)).is_some_and(|queue| self.is_inert_copy(&queue));
+        let number = self.find_vhost(vhost).filter(|_| !is_inert);
         number.map_or_else(EffectivePolicy::default, |number| {
             let policies = &self.vhosts[number].policies;
             policies.effective(PolicyTarget::Queue(name, kind, self.level()))

@@ -26,6 +26,8 @@ pub struct QueueCopy {
     kind: &'static str,
     arguments: Vec<u8>,
     is_migrating: bool,
+    /// The settings of a restored copy, to which no policy applies.
+    fixed_settings: Option<Box<QueueSettings>>,
 }
 
 impl Table {
@@ -51,6 +53,7 @@ impl Table {
             kind: queue.kind,
             arguments: queue.arguments.to_vec(),
             is_migrating: self.is_migrating(queue),
+            fixed_settings: (self.is_inert_copy(queue)).then(|| self.queue_settings(queue).into()),
         }
     }
 }
@@ -74,6 +77,9 @@ impl ProposedPolicies {
     /// Returns a queue's settings before and after the change.
     pub fn settings(&self, queue: &QueueCopy) -> [QueueSettings; 2] {
         [&self.before, &self.after].map(|policies| {
+            if let Some(settings) = &queue.fixed_settings {
+                return QueueSettings::clone(settings);
+            }
             let target = PolicyTarget::Queue(&queue.name, queue.kind, self.level);
             let definition = policies.effective(target).definition;
             let mut settings = settings_of(queue.kind, &queue.arguments, &definition, self.level);

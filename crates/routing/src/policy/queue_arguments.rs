@@ -8,13 +8,14 @@
 
 use crate::arguments::{as_name, as_text, parse};
 use crate::command::aliases::KEY_HEADER;
+use crate::policy::restored_copy::is_restored_copy;
 use crate::policy::stream_arguments::{
     self, CLUSTER_SIZE, CONSUMER_ARGUMENTS, FILTER_SIZE, MAX_AGE, SEGMENT_SIZE,
 };
 use crate::text;
 use warren_model::command::DeclareQueue;
 use warren_model::group_by::GroupBy;
-use warren_model::queue_settings::Deduplication;
+use warren_model::queue_settings::{Deduplication, RESTORED_COPY};
 use warren_model::{FeatureLevel, Refusal};
 use warren_protocol::{Table, Value};
 
@@ -231,6 +232,10 @@ pub(crate) fn check_supported_values(
             Some(Some(_)) | None => continue,
         };
         return Err(invalid(declare, argument, reason));
+    }
+    if is_restored_copy(&declare.arguments) {
+        let reason = "\"only a restore can create a restored copy\"";
+        return Err(invalid(declare, RESTORED_COPY.0, reason));
     }
     if type_name(&declare.arguments) == STREAM
         && table.get("x-message-deduplication") == Some(Value::Bool(true))

@@ -121,6 +121,9 @@ impl Table {
             self.level(),
         );
         settings.expires_ms.take_if(|_| self.is_migrating(queue));
+        if self.is_inert_copy(queue) {
+            (settings.is_inert, settings.delivery_limit) = (true, None);
+        }
         settings
     }
 
@@ -234,6 +237,7 @@ impl<'a> SettingInputs<'a> {
             disconnected_timeout_ms: self.number("consumer-disconnected-timeout"),
             default_prefetch: None,
             keeps_last_values: false,
+            is_inert: false,
             single_active_consumer: self.value("single-active-consumer") == Some(Value::Bool(true)),
             group_by: (self.text(GroupBy::POLICY_KEY).and_then(GroupBy::parse))
                 .filter(|_| level >= FeatureLevel::MESSAGE_GROUPS),

@@ -13,7 +13,7 @@ use crate::table::Table;
 use std::collections::BTreeMap;
 use warren_model::FeatureLevel;
 use warren_model::command::ParameterKey;
-use warren_model::link::{Halt, ProgressChange, StreamPosition};
+use warren_model::link::{Halt, ProgressChange, RestoredLink, StreamPosition};
 
 /// Maximum number of stored halts for one parameter. Further links stay halted only until they
 /// move to another node.
@@ -50,6 +50,28 @@ impl Table {
             progress.first_revision = Some(self.index);
         }
         progress.halts.clear();
+        self.set_link_progress(parameter, progress, applied);
+    }
+
+    /// Adds the progress from a backup. A position that this cluster has in the same source is more
+    /// recent, and stays.
+    pub(crate) fn restore_link_progress(
+        &mut self,
+        parameter: &ParameterKey,
+        restored: &RestoredLink,
+        applied: &mut ApplyOutput,
+    ) {
+        let live = self.link_progress(parameter).cloned().unwrap_or_default();
+        let has_same_source = |live: &StreamPosition| {
+            (restored.position).is_none_or(|saved| saved.source[0] == live.source[0])
+        };
+        let progress = LinkProgress {
+            // A task of the replaced value may still be stopping, and must not store its position.
+            first_revision: Some(self.index),
+            position: live.position.filter(has_same_source).or(restored.position),
+            downstream_name: (live.downstream_name).or_else(|| restored.downstream_name.clone()),
+            halts: BTreeMap::new(),
+        };
         self.set_link_progress(parameter, progress, applied);
     }
 

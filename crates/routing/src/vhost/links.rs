@@ -90,6 +90,16 @@ impl Table {
                 self.store_link_progress(parameter, (*revision, change), applied);
                 None
             }
+            LinkAction::Restore(_) if current.is_some() => None,
+            LinkAction::Restore(restored) => {
+                let started = self.started_link(parameter, &restored.value)?;
+                self.restore_link_progress(parameter, restored, applied);
+                Some(LinkState {
+                    paused: true,
+                    remaining: restored.remaining,
+                    ..started
+                })
+            }
         };
         if changed.is_some() {
             self.set_link_state(parameter, changed, applied);
