@@ -10,12 +10,15 @@ pub struct RestoreTargets {
     pub now_ms: u64,
     /// The cluster's feature level.
     pub feature_level: u32,
+    /// The total size of the uploads that the node should get at a time.
+    #[serde(default)]
+    pub upload_bytes: u64,
     /// One row for each queue of the request, in the same order.
     pub queues: Vec<RestoreTarget>,
 }
 
 /// A queue, a stream or an exchange's history that a restore loads.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, PartialEq, Eq, Debug)]
+#[derive(Serialize, Deserialize, JsonSchema, Clone, PartialEq, Eq, Debug, Default)]
 pub struct RestoreTarget {
     /// How far this restore has come with it.
     pub state: RestoreState,
@@ -27,13 +30,53 @@ pub struct RestoreTarget {
     pub conflict: Option<String>,
     /// The message TTL of a queue, or the maximum age of a stream, in milliseconds.
     pub ttl_ms: Option<u64>,
+    /// The other settings that remove messages.
+    #[serde(default)]
+    pub rules: TargetRules,
+    /// Whether a declaration without a type may create something other than a classic queue.
+    #[serde(default)]
+    pub needs_explicit_type: bool,
+    /// Whether the conflict is the claim of another restore.
+    #[serde(default)]
+    pub is_claimed_by_other: bool,
+    /// Whether a restore has created it under another name.
+    #[serde(default)]
+    pub is_copy: bool,
+    /// The ready messages of a bounded queue. Only a check with `append` and definitions counts them.
+    #[serde(default)]
+    pub ready: u64,
+    /// The body bytes of those messages.
+    #[serde(default)]
+    pub ready_bytes: u64,
+}
+
+/// The settings that determine which of a backup's messages a queue keeps.
+#[derive(Serialize, Deserialize, JsonSchema, Clone, PartialEq, Eq, Debug, Default)]
+pub struct TargetRules {
+    /// The number of ready messages beyond which the queue drops its head.
+    pub length_max: Option<u64>,
+    /// The same limit in body bytes, or the size of the closed segments that a stream keeps.
+    pub bytes_max: Option<u64>,
+    /// The size at which a stream's segment is closed.
+    pub segment_bytes: Option<u64>,
+    /// Whether it orders messages as a quorum queue.
+    pub is_quorum: bool,
+    /// The highest priority of a classic queue.
+    pub priority_max: Option<u8>,
+    /// The exchange that receives the removed messages.
+    pub dead_letter_exchange: Option<String>,
+    /// The routing key that they get there, instead of their own.
+    pub dead_letter_routing_key: Option<String>,
+    /// Whether not even a message's own TTL applies.
+    pub is_inert: bool,
 }
 
 /// The progress of one restore with one queue.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Serialize, Deserialize, JsonSchema, Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[serde(rename_all = "snake_case")]
 pub enum RestoreState {
     /// The queue does not exist.
+    #[default]
     Missing,
     /// The queue has no record of this restore.
     Untouched,

@@ -51,9 +51,14 @@ pub struct Row {
     pub user: String,
     /// The component of a parameter.
     pub component: String,
-    source: String,
-    destination: String,
-    destination_type: String,
+    /// Set if a shovel or upstream has stored progress.
+    pub progress: Option<IgnoredAny>,
+    /// The exchange that a binding routes from.
+    pub source: String,
+    /// The queue or exchange that a binding routes to.
+    pub destination: String,
+    /// The kind of that destination: `queue` or `exchange`.
+    pub destination_type: String,
 }
 
 /// The part of a cluster that a backup or a restore covers. The default is all of it.
@@ -73,6 +78,26 @@ impl Scope {
             .as_ref()
             .is_none_or(|vhost| *vhost == queue.vhost)
             && self.queue.as_ref().is_none_or(is_named)
+    }
+
+    /// Returns a document with only those of `definitions` that are in the scope.
+    pub fn narrow(&self, definitions: Vec<u8>) -> serde_json::Result<Vec<u8>> {
+        if self.vhost.is_none() {
+            return Ok(definitions);
+        }
+        // The version marks an export, whose arguments an import does not translate.
+        let (mut text, mut open_list) = (br#"{"rabbit_version":"","users":["#.to_vec(), None);
+        let read = |visit: RowSink<'_, serde_json::Error>| read_rows(&definitions[..], visit)?;
+        self.select(read, &mut |list, row| {
+            match open_list.replace(list) == Some(list) {
+                true => text.push(b','),
+                false => text.extend(format!("],{}:[", serde_json::json!(list)).bytes()),
+            }
+            text.extend(row.json.get().bytes());
+            Ok(())
+        })?;
+        text.extend(b"]}");
+        Ok(text)
     }
 
     /// Passes the rows in the scope to `visit`. `read` makes one pass over all rows.

@@ -1,7 +1,7 @@
 //! The backup format, which is independent of the storage engine, the nodes and the shards.
 //!
 //! A node turns its queues into [`Frame`]s, and loads them from frames. [`BackupWriter`] stores
-//! frames in a directory, for `warrenctl` and `warren export`. [`Backup`] verifies and reads one.
+//! frames in a directory or an archive, for `warrenctl` and `warren export`. [`Backup`] verifies and reads one.
 //!
 //! Invariant: every later release restores a released format. The golden tests must not change.
 //!
@@ -12,11 +12,16 @@ mod directory;
 mod frame;
 
 pub use definitions::{List, Row, Scope};
-pub use directory::{Backup, BackupWriter, Manifest, ReadError, StoredQueue, WriteError};
+pub use directory::{
+    ARCHIVE_MAGIC, ArchiveWriter, Backup, BackupWriter, DirectoryClaim, Manifest, ReadError,
+    StoredQueue, WriteError,
+};
 pub use frame::*;
 
-/// The version of the format that this release writes. It also reads all earlier ones.
-pub const FORMAT_VERSION: u32 = 1;
+/// The newest version of the format. Version 2 adds [`QueueInfo::ttls`].
+pub const FORMAT_VERSION: u32 = 2;
+/// The version of a backup without any later addition, which all releases can read.
+const BASE_VERSION: u32 = 1;
 
 /// The media type of an HTTP body that consists of frames.
 pub const CONTENT_TYPE: &str = "application/octet-stream";

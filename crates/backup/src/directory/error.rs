@@ -31,6 +31,12 @@ pub enum WriteError {
     /// The operating system failed to write a file.
     #[error("{0}: {1}")]
     Io(PathBuf, io::Error),
+    /// The directory has a complete backup, or other files.
+    #[error("{0} is not empty; a backup needs a new or empty directory")]
+    NotEmpty(PathBuf),
+    /// Another command has claimed the directory.
+    #[error("another command is writing a backup to {0}; wait for it, or use another directory")]
+    InUse(PathBuf),
     /// The frames do not form a backup.
     #[error("the source sent an invalid backup: {0}")]
     Invalid(String),

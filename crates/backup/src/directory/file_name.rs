@@ -23,6 +23,19 @@ impl FileName {
     /// The files that every manifest lists.
     pub(super) const REQUIRED: [Self; 2] = [Self::Definitions, Self::Queues];
 
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let section = text.trim_matches(|c: char| !c.is_ascii_digit()).parse();
+        let messages = Self::Messages(section.unwrap_or(0));
+        let candidates = [
+            Self::Manifest,
+            Self::Definitions,
+            Self::Queues,
+            messages,
+            Self::State,
+        ];
+        candidates.into_iter().find(|name| name.to_string() == text)
+    }
+
     pub(super) fn path(self, directory: &Path) -> PathBuf {
         directory.join(self.to_string())
     }
@@ -51,10 +64,7 @@ impl TryFrom<String> for FileName {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        let section = text.trim_matches(|c: char| !c.is_ascii_digit()).parse();
-        let messages = Self::Messages(section.unwrap_or(0));
-        let mut candidates = [Self::Definitions, Self::Queues, messages, Self::State].into_iter();
-        (candidates.find(|name| name.to_string() == text))
+        (Self::parse(&text).filter(|name| *name != Self::Manifest))
             .ok_or_else(|| format!("{text:?} is not the name of a backup's file"))
     }
 }

@@ -1,12 +1,13 @@
 //! Reads the files of a backup, and compares them with the manifest.
 
 use super::ReadError;
+use super::archive::Archive;
 use super::file_name::FileName;
 use super::manifest::{FileSummary, Manifest};
 use crate::definitions::{RowSink, read_rows};
 use crate::{Frame, FrameDecoder, List, Row, Scope};
 use std::fs::File;
-use std::io::{self, ErrorKind, Read as _};
+use std::io::{ErrorKind, Read};
 use std::path::{Path, PathBuf};
 
 const READ_BYTES: u64 = 256 << 10;
@@ -16,27 +17,48 @@ const MANIFEST_BYTES_MAX: u64 = 16 << 20;
 /// A backup whose manifest is intact.
 #[derive(Debug)]
 pub struct Backup {
-    directory: PathBuf,
+    files: Files,
     manifest: Manifest,
+}
+
+/// The files of a directory or of an archive.
+#[derive(Debug)]
+struct Files {
+    path: PathBuf,
+    archive: Option<Archive>,
 }
 
 impl Backup {
     /// Reads the manifest, and checks that each file has its size. [`Self::verify`] checks the rest.
     pub fn open(directory: &Path) -> Result<Self, ReadError> {
-        let path = FileName::Manifest.path(directory);
-        if regular_file_size(&path)? > MANIFEST_BYTES_MAX {
+        let (path, archive) = (directory.to_owned(), None);
+        Self::from_files(Files { path, archive })
+    }
+
+    /// Like [`Self::open`], for an archive that starts at the current position of a regular file.
+    /// `path` names it in errors.
+    pub fn open_archive(file: File, path: &Path) -> Result<Self, ReadError> {
+        let (path, archive) = (path.to_owned(), Some(Archive::open(file, path)?));
+        Self::from_files(Files { path, archive })
+    }
+
+    fn from_files(files: Files) -> Result<Self, ReadError> {
+        let path = FileName::Manifest.path(&files.path);
+        if files.size(FileName::Manifest)? > MANIFEST_BYTES_MAX {
             return Err(ReadError::Damaged(
                 path,
                 "it is too large for a manifest".to_owned(),
             ));
         }
-        let bytes = std::fs::read(&path).map_err(|error| ReadError::Io(path.clone(), error))?;
+        let mut bytes = Vec::new();
+        (files.open(FileName::Manifest)?.read_to_end(&mut bytes))
+            .map_err(|error| ReadError::Io(path.clone(), error))?;
         let backup = Self {
-            directory: directory.to_owned(),
+            files,
             manifest: Manifest::parse(&bytes, &path)?,
         };
         for (name, file) in &backup.manifest.files {
-            let size = regular_file_size(&name.path(directory))?;
+            let size = backup.files.size(*name)?;
             if size != file.bytes {
                 return Err(backup.damaged(
                     *name,
@@ -62,18 +84,29 @@ impl Backup {
         // Rows have no checksums of their own.
         self.read_file::<ReadError>(NAME, &mut |_| Ok(()))?;
         let read = |visit: RowSink<'_, E>| {
-            read_rows(self.open_file(NAME)?, visit).map_err(|error| self.damaged(NAME, error))?
+            read_rows(self.files.open(NAME)?, visit).map_err(|error| self.damaged(NAME, error))?
         };
         scope.select(read, visit)
     }
 
-    /// Passes the `Message` frames to `visit` in order, and then the `Keys` and `Tracking` frames.
-    pub fn read_contents<E: From<ReadError>>(
+    /// Passes the `Message` frames of a section to `visit`, in order.
+    pub fn read_section<E: From<ReadError>>(
+        &self,
+        section: u32,
+        visit: &mut dyn FnMut(Frame) -> Result<(), E>,
+    ) -> Result<(), E> {
+        self.read_frames(FileName::Messages(section), visit)
+    }
+
+    /// Passes the `Keys` and `Tracking` frames to `visit`.
+    pub fn read_state<E: From<ReadError>>(
         &self,
         visit: &mut dyn FnMut(Frame) -> Result<(), E>,
     ) -> Result<(), E> {
-        self.content_files()
-            .try_for_each(|name| self.read_frames(name, visit))
+        match self.manifest.files.contains_key(&FileName::State) {
+            true => self.read_frames(FileName::State, visit),
+            false => Ok(()),
+        }
     }
 
     pub(super) fn content_files(&self) -> impl Iterator<Item = FileName> {
@@ -102,10 +135,10 @@ impl Backup {
         name: FileName,
         visit: &mut dyn FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
-        let (file, mut hash, mut piece) =
-            (self.open_file(name)?, blake3::Hasher::new(), Vec::new());
-        let unreadable = |error| self.unreadable(name, error);
-        while (&file)
+        let (mut file, mut hash, mut piece) =
+            (self.files.open(name)?, blake3::Hasher::new(), Vec::new());
+        let unreadable = |error| ReadError::Io(name.path(&self.files.path), error);
+        while (&mut file)
             .take(READ_BYTES)
             .read_to_end(&mut piece)
             .map_err(unreadable)?
@@ -123,16 +156,26 @@ impl Backup {
         Ok(())
     }
 
-    fn open_file(&self, name: FileName) -> Result<File, ReadError> {
-        File::open(name.path(&self.directory)).map_err(|error| self.unreadable(name, error))
-    }
-
-    fn unreadable(&self, name: FileName, error: io::Error) -> ReadError {
-        ReadError::Io(name.path(&self.directory), error)
-    }
-
     pub(super) fn damaged(&self, name: FileName, cause: impl ToString) -> ReadError {
-        ReadError::Damaged(name.path(&self.directory), cause.to_string())
+        ReadError::Damaged(name.path(&self.files.path), cause.to_string())
+    }
+}
+
+impl Files {
+    fn size(&self, name: FileName) -> Result<u64, ReadError> {
+        let path = name.path(&self.path);
+        match &self.archive {
+            Some(archive) => archive.size(name).ok_or(ReadError::Missing(path)),
+            None => regular_file_size(&path),
+        }
+    }
+
+    fn open(&self, name: FileName) -> Result<Box<dyn Read + '_>, ReadError> {
+        let path = name.path(&self.path);
+        Ok(match &self.archive {
+            Some(archive) => Box::new(archive.reader(name)),
+            None => Box::new(File::open(&path).map_err(|error| ReadError::Io(path, error))?),
+        })
     }
 }
 

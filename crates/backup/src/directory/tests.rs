@@ -5,6 +5,8 @@ use super::*;
 use crate::frame::tests::{at, message, queue};
 use crate::{BackupHeader, Frame, QueueKind, QueueNumber, Scope};
 use std::fs;
+use std::io::{Seek as _, Write as _};
+use std::path::Path;
 use tempfile::TempDir;
 
 const DEFINITIONS: &str = r#"{"users":[{"name":"u"}],"vhosts":[{"name":"/"},{"name":"v"}],"rabbit_version":"4",
@@ -58,10 +60,11 @@ fn sections_are_read_in_order_and_state_comes_last() {
         frames.push(frame);
         Ok(())
     };
-    Backup::open(directory.path())
-        .unwrap()
-        .read_contents::<ReadError>(&mut collect)
-        .unwrap();
+    let backup = Backup::open(directory.path()).unwrap();
+    for section in &verify(&directory).unwrap()[0].sections {
+        (backup.read_section::<ReadError>(*section, &mut collect)).unwrap();
+    }
+    backup.read_state::<ReadError>(&mut collect).unwrap();
     assert_eq!(frames.pop(), Some(keys(1)));
     assert_eq!(
         frames,
@@ -161,4 +164,76 @@ fn writer_neither_overwrites_nor_discards_another_backup() {
     assert!(writer.finish().is_err());
     writer.discard().unwrap();
     verify(&directory).unwrap();
+}
+
+/// Returns an archive with two messages, whose backup has started over `restarts` times.
+fn archive(restarts: usize) -> Vec<u8> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let mut archive = ArchiveWriter::new(file.reopen().unwrap());
+    for attempt in 0..=restarts {
+        let mut writer = BackupWriter::new(file.path(), BackupHeader::default(), Scope::default())
+            .with_archive(&mut archive);
+        for frame in [
+            queue(1, "q", QueueKind::Queue),
+            message(&[at(1, 1)]),
+            Frame::Definitions(DEFINITIONS.into()),
+            message(&[at(1, 2)]),
+        ] {
+            writer.write(&frame).unwrap();
+        }
+        match attempt == restarts {
+            true => writer.finish().unwrap(),
+            false => writer.discard().unwrap(),
+        }
+    }
+    fs::read(file).unwrap()
+}
+
+fn verify_archive(bytes: &[u8]) -> Result<Vec<StoredQueue>, ReadError> {
+    let mut file = tempfile::tempfile().unwrap();
+    file.write_all(bytes).and_then(|()| file.rewind()).unwrap();
+    Backup::open_archive(file, Path::new("archive"))?.verify(&mut |_| {})
+}
+
+#[test]
+fn archive_holds_only_its_last_attempt() {
+    for restarts in 0..3 {
+        assert_eq!(verify_archive(&archive(restarts)).unwrap()[0].messages, 2);
+    }
+}
+
+#[test]
+fn truncated_extended_or_altered_archive_is_refused() {
+    let intact = archive(0);
+    assert!(verify_archive(&intact.repeat(2)).is_err());
+    for offset in 0..intact.len() {
+        let mut altered = intact.clone();
+        altered[offset] ^= 1;
+        assert!(verify_archive(&altered).is_err(), "{offset}");
+        assert!(verify_archive(&intact[..offset]).is_err(), "{offset}");
+    }
+}
+
+#[test]
+fn claim_replaces_only_an_interrupted_backup() {
+    let directory = tempfile::tempdir().unwrap();
+    let acquire = || DirectoryClaim::acquire(directory.path());
+    let [partial, foreign] = ["definitions.json", "notes"].map(|name| directory.path().join(name));
+    fs::create_dir(directory.path().join("lost+found")).unwrap();
+    let interrupted = acquire().unwrap();
+    fs::write(&partial, "").unwrap();
+    assert!(matches!(acquire(), Err(WriteError::InUse(_))));
+    drop(interrupted);
+
+    fs::write(&foreign, "").unwrap();
+    assert!(matches!(acquire(), Err(WriteError::NotEmpty(_))) && partial.exists());
+    fs::remove_file(&foreign).unwrap();
+    let repeated = acquire().unwrap();
+    assert!(!partial.exists());
+
+    fs::write(&partial, "").unwrap();
+    repeated.release().unwrap();
+    for _ in 0..2 {
+        assert!(matches!(acquire(), Err(WriteError::NotEmpty(_))) && partial.exists());
+    }
 }

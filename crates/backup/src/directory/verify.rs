@@ -3,8 +3,11 @@
 
 use super::file_name::FileName;
 use super::{Backup, ReadError};
-use crate::{Frame, List, QueueInfo, QueueKind, QueueNumber, Scope};
+use crate::{
+    Frame, List, MessageFrame, Phase, Placement, QueueInfo, QueueKind, QueueNumber, Scope,
+};
 use std::collections::{BTreeMap, BTreeSet};
+use warren_model::metadata::RecordMetadata;
 
 /// A queue of a verified backup.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -13,7 +16,50 @@ pub struct StoredQueue {
     pub info: QueueInfo,
     /// The number of its messages.
     pub messages: u64,
+    /// The total size of their records.
+    pub bytes: u64,
+    /// The size of the largest record.
+    pub record_bytes_max: usize,
+    /// The earliest arrival time, or `u64::MAX` without messages.
+    pub oldest_ms: u64,
+    /// Whether a message has a TTL of its own, or is a pending dead letter.
+    pub has_departing_messages: bool,
+    /// Whether it has keys without a message, stored offsets or publisher sequences.
+    pub has_state: bool,
+    /// The sections that hold its messages, in order.
+    pub sections: Vec<u32>,
     next_position: u64,
+}
+
+impl StoredQueue {
+    /// Describes a queue without contents.
+    pub fn new(info: QueueInfo) -> Self {
+        Self {
+            info,
+            messages: 0,
+            bytes: 0,
+            record_bytes_max: 0,
+            oldest_ms: u64::MAX,
+            has_departing_messages: false,
+            has_state: false,
+            sections: Vec::new(),
+            next_position: 0,
+        }
+    }
+
+    fn add(&mut self, section: u32, message: &MessageFrame, placement: &Placement) {
+        self.next_position = placement.position + 1;
+        self.messages += 1;
+        self.bytes += message.record.len() as u64;
+        self.record_bytes_max = self.record_bytes_max.max(message.record.len());
+        self.oldest_ms = self.oldest_ms.min(message.arrived_ms);
+        self.has_departing_messages |= RecordMetadata::of(&message.record).ttl_ms.is_some()
+            || (placement.state)
+                .is_some_and(|state| matches!(state.phase, Phase::DeadLettering(_)));
+        if self.sections.last() != Some(&section) {
+            self.sections.push(section);
+        }
+    }
 }
 
 type Queues = BTreeMap<QueueNumber, StoredQueue>;
@@ -52,12 +98,7 @@ impl Backup {
             let Frame::Queue(info) = frame else {
                 return Err(self.damaged(FileName::Queues, MISPLACED));
             };
-            let queue = StoredQueue {
-                info,
-                messages: 0,
-                next_position: 0,
-            };
-            match queues.insert(queue.info.number, queue) {
+            match queues.insert(info.number, StoredQueue::new(info)) {
                 Some(_) => Err(self.damaged(FileName::Queues, "two queues have the same number")),
                 None => Ok(()),
             }
@@ -94,19 +135,19 @@ impl Backup {
 fn count_frame(queues: &mut Queues, name: FileName, frame: &Frame) -> Result<u64, &'static str> {
     const UNKNOWN: &str = "a frame refers to an unknown queue";
     match (name, frame) {
-        (FileName::Messages(_), Frame::Message(message)) => {
+        (FileName::Messages(section), Frame::Message(message)) => {
             for placement in &message.placements {
                 let queue = queues.get_mut(&placement.queue).ok_or(UNKNOWN)?;
                 if placement.position < queue.next_position {
                     return Err("the messages of a queue are out of order");
                 }
-                queue.next_position = placement.position + 1;
-                queue.messages += 1;
+                queue.add(section, message, placement);
             }
             Ok(message.placements.len() as u64)
         }
         (FileName::State, Frame::Keys(queue, _) | Frame::Tracking(queue, _)) => {
-            queues.contains_key(queue).then_some(0).ok_or(UNKNOWN)
+            queues.get_mut(queue).ok_or(UNKNOWN)?.has_state = true;
+            Ok(0)
         }
         _ => Err(MISPLACED),
     }

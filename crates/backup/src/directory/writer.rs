@@ -1,13 +1,12 @@
-//! Sorts the frames of a backup into files that only their owner can read.
+//! Sorts the frames of a backup into files that only their owner can read, or into an archive.
 
-use super::WriteError;
 use super::file_name::FileName;
 use super::manifest::{FileSummary, Manifest};
-use crate::definitions::{RowSink, read_rows};
-use crate::{BackupHeader, FORMAT_VERSION, Frame, Scope};
+use super::{ArchiveWriter, WriteError};
+use crate::{BASE_VERSION, BackupHeader, FORMAT_VERSION, Frame, Scope};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, Seek as _, Write as _};
+use std::io::{self, Write as _};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
@@ -15,9 +14,13 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// Files are synced after this many bytes. One large sync would stall a node that shares the disk.
 const SYNC_BYTES: usize = 16 << 20;
 
-/// Writes a backup to an existing directory. It overwrites no file.
-pub struct BackupWriter {
+/// Writes a backup to an existing directory, in which it overwrites no file, or to an archive.
+pub struct BackupWriter<'a> {
+    /// The directory, or the archive's name in errors.
     directory: PathBuf,
+    archive: Option<&'a mut ArchiveWriter>,
+    /// The definitions of a partial backup. An earlier release sends those of other scopes too.
+    unfiltered_definitions: Vec<u8>,
     manifest: Manifest,
     /// The hash of each file that has been created.
     files: BTreeMap<FileName, blake3::Hasher>,
@@ -29,13 +32,15 @@ pub struct BackupWriter {
     unsynced_bytes: usize,
 }
 
-impl BackupWriter {
+impl<'a> BackupWriter<'a> {
     /// Starts a backup. Definitions outside `scope` are left out of it.
     pub fn new(directory: &Path, header: BackupHeader, scope: Scope) -> Self {
         Self {
             directory: directory.to_owned(),
+            archive: None,
+            unfiltered_definitions: Vec::new(),
             manifest: Manifest {
-                format: FORMAT_VERSION,
+                format: BASE_VERSION,
                 created_ms: header.created_ms,
                 cluster: header.cluster,
                 feature_level: header.feature_level,
@@ -60,9 +65,18 @@ impl BackupWriter {
         }
     }
 
-    /// Returns the number of messages so far.
-    pub fn messages(&self) -> u64 {
-        self.manifest.messages
+    /// Sends the files to `archive` instead of the directory.
+    #[must_use]
+    pub fn with_archive(self, archive: &'a mut ArchiveWriter) -> Self {
+        Self {
+            archive: Some(archive),
+            ..self
+        }
+    }
+
+    /// Returns the description of what has been written so far.
+    pub fn manifest(&self) -> &Manifest {
+        &self.manifest
     }
 
     /// Records what an export could not read, so that the backup does not pass for a complete one.
@@ -74,12 +88,18 @@ impl BackupWriter {
     /// Adds one of the frames between `Begin` and `End`.
     pub fn write(&mut self, frame: &Frame) -> Result<(), WriteError> {
         match frame {
+            Frame::Definitions(text) if self.manifest.scope != Scope::default() => {
+                self.unfiltered_definitions.extend_from_slice(text);
+            }
             Frame::Definitions(text) => self
                 .buffer_for(FileName::Definitions)?
                 .extend_from_slice(text),
             Frame::Queue(queue) => {
                 self.manifest.restoring_queues += u64::from(queue.is_restoring);
                 self.manifest.queues += 1;
+                if !queue.ttls.is_empty() {
+                    self.manifest.format = FORMAT_VERSION;
+                }
                 frame.encode(self.buffer_for(FileName::Queues)?);
             }
             Frame::Section(number) => self.section = *number,
@@ -101,7 +121,10 @@ impl BackupWriter {
     /// Completes the backup. The manifest is written once all other files are durable.
     pub fn finish(&mut self) -> Result<(), WriteError> {
         if self.manifest.scope != Scope::default() {
-            self.narrow_definitions()?;
+            let all = std::mem::take(&mut self.unfiltered_definitions);
+            let selected = (self.manifest.scope.narrow(all))
+                .map_err(|error| WriteError::Invalid(error.to_string()))?;
+            self.buffer_for(FileName::Definitions)?.extend(selected);
         }
         for name in FileName::REQUIRED {
             self.buffer_for(name)?;
@@ -120,6 +143,9 @@ impl BackupWriter {
     pub fn sync(&mut self) -> Result<(), WriteError> {
         self.flush()?;
         self.unsynced_bytes = 0;
+        if let Some(archive) = &self.archive {
+            return (archive.sync()).map_err(|error| WriteError::Io(self.directory.clone(), error));
+        }
         let files = std::mem::take(&mut self.unsynced).into_iter();
         for path in files
             .map(|name| name.path(&self.directory))
@@ -133,40 +159,13 @@ impl BackupWriter {
 
     /// Removes the files that this writer has created.
     pub fn discard(self) -> Result<(), WriteError> {
+        if let Some(archive) = self.archive {
+            return (archive.discard()).map_err(|error| WriteError::Io(self.directory, error));
+        }
         self.files.keys().try_for_each(|name| {
             let path = name.path(&self.directory);
             fs::remove_file(&path).map_err(|error| WriteError::Io(path, error))
         })
-    }
-
-    /// Rewrites the definitions with only the rows in the backup's scope.
-    fn narrow_definitions(&mut self) -> Result<(), WriteError> {
-        const NAME: FileName = FileName::Definitions;
-        self.flush()?;
-        let path = NAME.path(&self.directory);
-        let failed = |error| WriteError::Io(path.clone(), error);
-        let all = File::open(&path).map_err(failed)?;
-        fs::remove_file(&path).map_err(failed)?;
-        self.files.remove(&NAME);
-        let read = |visit: RowSink<'_, WriteError>| {
-            (&all).rewind().map_err(failed)?;
-            read_rows(&all, visit).map_err(|error| WriteError::Invalid(error.to_string()))?
-        };
-        // The version marks an export, whose arguments an import does not translate.
-        self.buffer_for(NAME)?
-            .extend(br#"{"rabbit_version":"","users":["#);
-        let mut open_list = None;
-        self.manifest.scope.clone().select(read, &mut |list, row| {
-            let separator = match open_list.replace(list) == Some(list) {
-                true => ",".to_owned(),
-                false => format!("],{}:[", serde_json::json!(list)),
-            };
-            self.buffer_for(NAME)?
-                .extend(separator.bytes().chain(row.json.get().bytes()));
-            Ok(())
-        })?;
-        self.buffer_for(NAME)?.extend(b"]}");
-        Ok(())
     }
 
     /// Returns the buffer whose contents are appended to the file `name`.
@@ -189,17 +188,23 @@ impl BackupWriter {
 
     /// Opens the file for each write, because there may be more sections than file descriptors.
     fn append_buffer(&mut self, path: &Path) -> io::Result<()> {
-        let is_new = !self.files.contains_key(&self.current);
-        let mut file = File::options()
-            .append(true)
-            .create_new(is_new)
-            .mode(0o600)
-            .open(path)?;
+        if let Some(archive) = &mut self.archive {
+            archive.append(self.current, &self.buffer)?;
+        } else {
+            let is_new = !self.files.contains_key(&self.current);
+            let mut file = File::options()
+                .append(true)
+                .create_new(is_new)
+                .mode(0o600)
+                .open(path)?;
+            // `discard` must remove the file even if its first write fails.
+            self.files.entry(self.current).or_default();
+            file.write_all(&self.buffer)?;
+        }
         self.files
             .entry(self.current)
             .or_default()
             .update(&self.buffer);
-        file.write_all(&self.buffer)?;
         self.unsynced.insert(self.current);
         self.unsynced_bytes += self.buffer.len();
         self.buffer.clear();

@@ -19,7 +19,7 @@
 
 use super::fields::Field;
 use super::{Frame, FrameError, MessageFrame, StreamNames};
-use crate::FORMAT_VERSION;
+use crate::BASE_VERSION;
 use bytes::Bytes;
 use warren_model::message::{Message, extension};
 
@@ -55,7 +55,7 @@ impl Frame {
     fn encode_body(&self, out: &mut Vec<u8>) {
         match self {
             Self::Begin(header) => {
-                (BEGIN, FORMAT_VERSION).put(out);
+                (BEGIN, BASE_VERSION).put(out);
                 header.put(out);
             }
             Self::Definitions(text) => {
@@ -98,7 +98,7 @@ impl Frame {
         let kind = u8::take(input).ok_or(FrameError::Malformed)?;
         if kind == BEGIN {
             let version = u32::take(input).ok_or(FrameError::Malformed)?;
-            if version != FORMAT_VERSION {
+            if version != BASE_VERSION {
                 return Err(FrameError::Version(version));
             }
         }

@@ -6,7 +6,9 @@
 //! placement   queue (8) position (8) present (1) [state] [key] [offset (8)]
 //! state       phase (1) reason (1) at (8) returns (4) failures (4)
 //! key         hash (16) expires (8)
-//! queue info  number (8) vhost name kind flags (1): 1 paused, 2 restoring
+//! queue info  number (8) vhost name kind flags (1) [list of TTLs]
+//! flags       1 paused, 2 restoring, 4 has TTLs
+//! TTL         end position (8) milliseconds (8)
 //! kind        0 queue | 1 stream: start (8) first (8) next (8) | 2 history
 //! ```
 //!
@@ -148,12 +150,22 @@ impl Field for QueueInfo {
         self.vhost.put(out);
         self.name.put(out);
         self.kind.put(out);
-        out.push(u8::from(self.is_paused) | u8::from(self.is_restoring) << 1);
+        let has_ttls = !self.ttls.is_empty();
+        out.push(
+            u8::from(self.is_paused) | u8::from(self.is_restoring) << 1 | u8::from(has_ttls) << 2,
+        );
+        if has_ttls {
+            self.ttls.put(out);
+        }
     }
 
     fn take(input: &mut &[u8]) -> Option<Self> {
         let ((number, vhost), (name, kind)) = Field::take(input)?;
-        let flags = u8::take(input).filter(|bits| *bits < 4)?;
+        let flags = u8::take(input).filter(|bits| *bits < 8)?;
+        let ttls = match flags & 4 {
+            0 => Vec::new(),
+            _ => Vec::take(input).filter(|ttls| are_valid_ttls(ttls))?,
+        };
         Some(Self {
             number,
             vhost,
@@ -161,8 +173,16 @@ impl Field for QueueInfo {
             kind,
             is_paused: flags & 1 != 0,
             is_restoring: flags & 2 != 0,
+            ttls,
         })
     }
+}
+
+fn are_valid_ttls(ttls: &[(u64, u64)]) -> bool {
+    const RANGES_MAX: usize = 33;
+    ttls.len() <= RANGES_MAX
+        && ttls.is_sorted_by(|a, b| a.0 < b.0)
+        && ttls.last().is_some_and(|(end, _)| *end == u64::MAX)
 }
 
 impl Field for QueueKind {

@@ -91,6 +91,24 @@ pub struct QueueInfo {
     pub is_paused: bool,
     /// Whether a restore was loading it, so that it may lack messages, keys or stored offsets.
     pub is_restoring: bool,
+    /// The queue's TTL for each range of positions, in order: the end of the range, and the TTL in
+    /// milliseconds or `u64::MAX`. The last end is `u64::MAX`. Empty if the TTLs are unknown.
+    pub ttls: Vec<(u64, u64)>,
+}
+
+impl QueueInfo {
+    /// Names a queue, without any state.
+    pub fn new(number: QueueNumber, vhost: String, name: String, kind: QueueKind) -> Self {
+        Self {
+            number,
+            vhost,
+            name,
+            kind,
+            is_paused: false,
+            is_restoring: false,
+            ttls: Vec::new(),
+        }
+    }
 }
 
 /// The kinds of objects that hold messages.

@@ -15,6 +15,7 @@ pub(crate) fn queue(number: u64, name: &str, kind: QueueKind) -> Frame {
         kind,
         is_paused: number == 1,
         is_restoring: name == "restoring",
+        ttls: Vec::new(),
     })
 }
 
@@ -217,4 +218,18 @@ fn later_version_is_named() {
         Frame::decode_body(&vec![1, 2, 0, 0, 0].into()),
         Err(FrameError::Version(2))
     );
+}
+
+#[test]
+fn ttls_of_format_2_have_a_fixed_encoding() {
+    let Frame::Queue(mut info) = queue(1, "q", QueueKind::Queue) else {
+        unreachable!()
+    };
+    (info.is_paused, info.ttls) = (false, vec![(u64::MAX, 7)]);
+    let (frame, mut bytes) = (Frame::Queue(info), Vec::new());
+    frame.encode(&mut bytes);
+    assert!(
+        bytes.ends_with(b"q\0\x04\x01\0\0\0\xff\xff\xff\xff\xff\xff\xff\xff\x07\0\0\0\0\0\0\0")
+    );
+    assert_eq!(Frame::decode_all(bytes.into()), Ok(vec![frame]));
 }

@@ -60,7 +60,7 @@ pub(crate) fn run(file: &ConfigFile, others: &[PathBuf], to: &Path) -> anyhow::R
 }
 
 /// Adds the queues and the manifest. Returns the number of unreadable messages.
-fn complete_backup(cluster: &StoredCluster, mut backup: BackupWriter) -> anyhow::Result<u64> {
+fn complete_backup(cluster: &StoredCluster, mut backup: BackupWriter<'_>) -> anyhow::Result<u64> {
     let unreadable =
         cluster.backup_frames(&mut |frame| {
         if let Frame::Queue(queue) = &frame && queue.is_restoring {

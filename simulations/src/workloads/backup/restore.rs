@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use warren_backup::{Frame, MessageFrame, QueueInfo};
 use warren_node::browse::{self, Bookmark, QueueBrowser};
-use warren_node::restore::{Restore, RestoreError, RestoreOptions, TargetState};
+use warren_node::restore::{Pace, Restore, RestoreError, RestoreOptions, TargetState};
 use warren_node::{Node, Principal};
 use warren_queue::protocol::MessageSet;
 
@@ -141,7 +141,7 @@ impl Job {
         for contents in self.contents.chunks(upload).filter(|_| !is_loaded) {
             let mut frames = Vec::from_iter(self.targets.iter().cloned().map(Frame::Queue));
             frames.extend_from_slice(contents);
-            restore.load(frames).await?;
+            restore.load(frames, Pace::Full).await?;
         }
         restore.finish(&self.targets).await.map(Ok)
     }

@@ -30,9 +30,12 @@ async fn create(
     let exemption = slot.map(|slot| slot.exempt_from_lifetime());
     // A disconnect cannot stop the copying of the table, so it must not release that copy's permit.
     let begun = tokio::spawn(async move { Backup::begin(node.admin(), &scope, &actor).await });
-    let backup = begun
+    let mut backup = begun
         .await
         .map_err(|error| Error::unavailable(error.to_string()))??;
+    if !parameters.is_true("ttls") {
+        backup.omit_ttls();
+    }
     let (client, parts) = mpsc::channel(1);
     tokio::spawn(async move {
         let last = backup.send(export_definitions, &client).await;

@@ -6,10 +6,14 @@ use crate::route::ResponseKind::Frames;
 use crate::route::query::Query;
 use crate::route::{Budget, Route, post};
 
-const SCOPE: [Query; 2] = [
+const OPTIONS: [Query; 3] = [
+    Query::flag(
+        "ttls",
+        "Include the TTLs under which messages were published, as in format 2",
+    ),
     Query::text(
         "vhost",
-        "Include only the exchanges, queues and messages of this virtual host",
+        "Include only the definitions and messages of this virtual host",
     ),
     Query::text(
         "queue",
@@ -22,7 +26,7 @@ pub(crate) fn routes() -> Vec<Route> {
     vec![
         post("/api/backup", super::create, Administrator, Linearizable)
             .describe("Create a backup of the definitions and messages", Frames)
-            .query(SCOPE)
+            .query(OPTIONS)
             .budget(Budget::Definitions),
     ]
 }

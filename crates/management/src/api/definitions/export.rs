@@ -8,6 +8,7 @@
 
 use super::authors::with_author;
 use super::put_arguments;
+use crate::api::restore::links::with_progress;
 use crate::api::topology::bindings::{collect_bindings, put_destination};
 use crate::api::topology::{globals, parameters, policies, vhosts};
 use crate::api::users;
@@ -39,10 +40,10 @@ pub(crate) async fn export_cluster(
     Ok((headers, stream_export(node, document, vhosts, true)))
 }
 
-/// Exports all definitions in a routing table that no node is using, as JSON text.
+/// Exports all definitions in a routing table that no node is using, as the JSON text of a backup.
 pub fn export_definitions(table: &Table) -> Vec<u8> {
     let (document, vhosts) = cluster_document(table);
-    let mut export = Export::begin(|| table, document, &vhosts, true);
+    let mut export = Export::begin(|| table, document, &vhosts, true, with_progress);
     let mut vhosts: Vec<_> = vhosts.into_iter().map(ExportedVhost::new).collect();
     export.text.write_raw(",\"exchanges\":[");
     for vhost in &mut vhosts {
@@ -123,6 +124,7 @@ fn stream_export(
         document,
         &vhosts,
         includes_vhost,
+        |_, row| row,
     );
     let vhosts = vhosts.into_iter().map(ExportedVhost::new).collect();
     streamed_response(|sender| export.write(node, vhosts, sender))
@@ -174,6 +176,7 @@ impl Export {
         mut document: Value,
         vhosts: &[String],
         includes_vhost: bool,
+        extend_parameter: fn(&Table, Value) -> Value,
     ) -> Self {
         document["rabbit_version"] = COMPATIBLE_VERSION.into();
         document["rabbitmq_version"] = COMPATIBLE_VERSION.into();
@@ -190,6 +193,7 @@ impl Export {
             let table = read_table();
             let export_row = |row| strip_vhost(with_author(&table, vhost, row));
             let parameters = parameters::parameter_rows(&table, vhost).into_iter();
+            let parameters = parameters.map(|row| extend_parameter(&table, row));
             all_parameters.extend(parameters.map(export_row));
             let policies = table.policies(vhost, false).map(policies::policy_json);
             all_policies.extend(policies.map(export_row));

@@ -1,6 +1,8 @@
 //! The steps of `warrenctl backup restore`; see [`warren_node::restore`]. Any request may be repeated,
 //! on any node. Status 503 asks the client to do so.
 
+pub(super) mod links;
+mod report;
 mod request;
 pub(super) mod routes;
 
@@ -13,14 +15,14 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
 use request::{Frames, Options, QueueList};
-use warren_api_types::restore::{RestoreState, RestoreTarget, RestoreTargets};
-use warren_backup::{QueueInfo, QueueKind};
-use warren_model::QueueSettings;
-use warren_node::restore::{LoadConflict, Restore, RestoreError, RestoreOptions, TargetState};
-use warren_node::{Node, audit};
-use warren_routing::Table;
+use warren_api_types::restore::RestoreTargets;
+use warren_backup::QueueInfo;
+use warren_node::audit;
+use warren_node::restore::{
+    LoadConflict, Restore, RestoreError, RestoreOptions, TargetState, paced,
+};
 
-/// Reports the state of each queue. Definitions, if there are any, only determine the reported TTLs.
+/// Reports the state of each queue. Definitions, if there are any, only determine the reported rules.
 async fn check(
     State(node): NodeState,
     Options(options): Options,
@@ -33,7 +35,11 @@ async fn check(
         Some(definitions) => Some(validate::preview_import(&node, definitions).await),
         None => None,
     };
-    Ok(report(&node, &list.queues, &states, preview.as_ref()))
+    let mut targets = report::build(&node, &list.queues, &states, preview.as_ref());
+    if options.appends && preview.is_some() {
+        report::add_backlogs(&node, &list.queues, &mut targets.queues).await?;
+    }
+    Ok(Json(targets))
 }
 
 async fn begin(
@@ -48,7 +54,7 @@ async fn begin(
             record("restore.begin", queue, &describe(options));
         }
     }
-    Ok(report(&node, &queues, &states, None))
+    Ok(Json(report::build(&node, &queues, &states, None)))
 }
 
 async fn load(
@@ -56,7 +62,8 @@ async fn load(
     Options(options): Options,
     Frames(frames): Frames,
 ) -> Result<StatusCode, Error> {
-    Restore::new(node.admin(), options).load(frames).await?;
+    let restore = Restore::new(node.admin(), options);
+    paced(node.admin(), |pace| restore.load(frames, pace)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -123,49 +130,6 @@ async fn abort(State(node): NodeState, list: QueueList) -> Result<StatusCode, Er
         record("restore.abort", queue, "");
     }
     Ok(StatusCode::NO_CONTENT)
-}
-
-fn report(
-    node: &Node,
-    queues: &[QueueInfo],
-    states: &[TargetState],
-    preview: Option<&Table>,
-) -> Json<RestoreTargets> {
-    let table = node.metadata().table().read();
-    let row = |(queue, state): (&QueueInfo, &TargetState)| {
-        let (state, next_position, messages, conflict) = match *state {
-            TargetState::Missing => (RestoreState::Missing, 0, 0, None),
-            TargetState::Untouched => (RestoreState::Untouched, 0, 0, None),
-            TargetState::Conflict(why) => (RestoreState::Untouched, 0, 0, Some(why.to_string())),
-            TargetState::Loading {
-                next_position,
-                messages,
-            } => (RestoreState::Loading, next_position, messages, None),
-            TargetState::Loaded {
-                next_position,
-                messages,
-            } => (RestoreState::Loaded, next_position, messages, None),
-        };
-        let settings = settings_of(preview.unwrap_or(&table), queue);
-        RestoreTarget {
-            state,
-            next_position,
-            messages,
-            conflict,
-            ttl_ms: (settings.stream).map_or(settings.message_ttl_ms, |stream| stream.age_max_ms),
-        }
-    };
-    Json(RestoreTargets {
-        now_ms: node.now_ms(),
-        feature_level: table.level().0.into(),
-        queues: queues.iter().zip(states).map(row).collect(),
-    })
-}
-
-fn settings_of(table: &Table, queue: &QueueInfo) -> QueueSettings {
-    let view = table.queue(&queue.vhost, &queue.name);
-    let view = view.filter(|_| queue.kind != QueueKind::History);
-    view.map_or_else(QueueSettings::default, |view| table.queue_settings(&view))
 }
 
 fn record(action: &str, queue: &QueueInfo, detail: &str) {

@@ -1,6 +1,6 @@
 //! The routes that restore a backup.
 
-use super::{abort, begin, check, end, finish, load};
+use super::{abort, begin, check, end, finish, links, load};
 use crate::auth::rights::AccessRule::Administrator;
 use crate::route::Consistency::Linearizable;
 use crate::route::ResponseKind::{Done, One};
@@ -28,6 +28,8 @@ pub(crate) fn routes() -> Vec<Route> {
             .describe("Load messages into claimed queues", Done),
         post("/api/restores/{id}/finish", finish, Administrator, Linearizable)
             .describe("Put loaded queues into service", Done),
+        post("/api/restores/{id}/links", links::restore, Administrator, Linearizable)
+            .describe("Restore the progress of imported shovels and upstreams", Done),
         post("/api/restores/{id}/end", end, Administrator, Linearizable)
             .describe("Import the last definitions of a restore, and clear its progress", Done),
     ];

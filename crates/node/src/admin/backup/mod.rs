@@ -27,6 +27,7 @@ pub(crate) use source::serve_peer;
 pub use transfer::encode_frame;
 
 use crate::admin::Admin;
+use crate::admin::restore::Pacer;
 use crate::auth::audit::{self, Actor};
 use bytes::Bytes;
 use sources::Sources;
@@ -34,7 +35,7 @@ use std::sync::Arc;
 use table_copy::TableCopy;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use transfer::Transfer;
-use warren_backup::{BackupHeader, Frame};
+use warren_backup::{BackupHeader, Frame, Scope};
 use warren_model::FeatureLevel;
 use warren_routing::Table;
 
@@ -45,6 +46,7 @@ const COORDINATED_MAX: usize = 2;
 pub(crate) struct Backups {
     permits: Arc<Semaphore>,
     copies: source::Copies,
+    pub(super) restore_pacer: Pacer,
 }
 
 /// A backup whose contents are fixed. Dropping it releases them.
@@ -54,6 +56,7 @@ pub struct Backup {
     definitions: TableCopy,
     scope: BackupScope,
     actor: Actor,
+    includes_ttls: bool,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -62,6 +65,7 @@ impl Default for Backups {
         Self {
             permits: Arc::new(Semaphore::new(COORDINATED_MAX)),
             copies: source::Copies::default(),
+            restore_pacer: Pacer::default(),
         }
     }
 }
@@ -105,22 +109,36 @@ impl Backup {
             definitions,
             scope: scope.clone(),
             actor: actor.clone(),
+            includes_ttls: true,
             _permit,
         })
     }
 
+    /// Leaves out the TTLs of the queues, for a client that reads only format 1.
+    pub fn omit_ttls(&mut self) {
+        self.includes_ttls = false;
+    }
+
     /// Sends the backup to `client` in parts that consist of whole frames. `export` renders the
-    /// definitions, on a blocking thread.
+    /// definitions, on a blocking thread. Those outside the backup's scope are not sent.
     ///
     /// Returns the last frame instead of sending it, because a stalled client has no room for it.
     pub async fn send(self, export: fn(&Table) -> Vec<u8>, client: &mpsc::Sender<Bytes>) -> Frame {
         let TableCopy { table, charge } = self.definitions;
         let messages = self.header.expected_messages;
-        let definitions = run_blocking(self.sources.admin(), move || (export(&table), charge));
+        let (vhost, queue) = self.scope.names();
+        let [vhost, queue] = [vhost, queue].map(|name| name.map(str::to_owned));
+        let definitions = run_blocking(self.sources.admin(), move || {
+            let text = Scope { vhost, queue }.narrow(export(&table));
+            Ok((
+                text.map_err(|error| BackupError::Definitions(error.to_string()))?,
+                charge,
+            ))
+        });
         let sent = tokio::select! {
             biased;
             () = client.closed() => Err(BackupError::Disconnected),
-            sent = Transfer::new(&self.sources, client).run(self.header, definitions) => sent,
+            sent = Transfer::new(&self.sources, client, self.includes_ttls).run(self.header, definitions) => sent,
         };
         let (actor, names) = (&self.actor, self.scope.names());
         match sent {

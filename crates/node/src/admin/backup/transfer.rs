@@ -22,29 +22,35 @@ pub(super) struct Transfer<'a> {
     /// The number of each shard's last part.
     parts: BTreeMap<ShardId, u64>,
     part_bytes: usize,
+    includes_ttls: bool,
 }
 
 impl<'a> Transfer<'a> {
-    pub(super) fn new(sources: &'a Sources, client: &'a mpsc::Sender<Bytes>) -> Self {
+    pub(super) fn new(
+        sources: &'a Sources,
+        client: &'a mpsc::Sender<Bytes>,
+        includes_ttls: bool,
+    ) -> Self {
         let part_bytes = PART_BYTES_MAX.min(sources.admin().shards.snapshot_burst_bytes());
         Self {
             sources,
             client,
             parts: BTreeMap::new(),
             part_bytes,
+            includes_ttls,
         }
     }
 
     pub(super) async fn run(
         mut self,
         header: BackupHeader,
-        definitions: impl Future<Output = (Vec<u8>, MemoryCharge)>,
+        definitions: impl Future<Output = Result<(Vec<u8>, MemoryCharge), BackupError>>,
     ) -> Result<(), BackupError> {
         self.send_frame(&Frame::Begin(header)).await?;
         self.send_pass(Pass::Queues).await?;
         // A pinned log keeps everything that is published, so the logs go first.
         self.send_pass(Pass::Log).await?;
-        let (text, charge) = definitions.await;
+        let (text, charge) = definitions.await?;
         for piece in text.chunks(self.part_bytes) {
             self.send_frame(&Frame::Definitions(Bytes::copy_from_slice(piece)))
                 .await?;
@@ -56,9 +62,12 @@ impl<'a> Transfer<'a> {
     async fn send_pass(&mut self, pass: Pass) -> Result<(), BackupError> {
         for (shard, (node, _)) in self.sources.pins() {
             let mut section = pass.section(shard);
-            while let Some(frames) = self.next_part(shard, node, pass).await? {
+            while let Some(mut frames) = self.next_part(shard, node, pass).await? {
                 if let Some(section) = section.take() {
                     self.send_frame(&section).await?;
+                }
+                if matches!(pass, Pass::Queues) && !self.includes_ttls {
+                    frames = without_ttls(frames);
                 }
                 self.send(frames).await?;
             }
@@ -95,6 +104,21 @@ impl<'a> Transfer<'a> {
         let sent = sent.map_err(|_| BackupError::Stalled(STALL_MAX))?;
         sent.map_err(|_| BackupError::Disconnected)
     }
+}
+
+fn without_ttls(part: Bytes) -> Bytes {
+    // The client reports an invalid part.
+    let Ok(frames) = Frame::decode_all(part.clone()) else {
+        return part;
+    };
+    let mut bytes = Vec::new();
+    for mut frame in frames {
+        if let Frame::Queue(queue) = &mut frame {
+            queue.ttls.clear();
+        }
+        frame.encode(&mut bytes);
+    }
+    bytes.into()
 }
 
 /// Encodes a frame as a part of its own.

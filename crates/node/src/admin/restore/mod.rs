@@ -10,15 +10,19 @@
 //! the progress of others has been cleared.
 
 mod error;
+mod pacing;
 mod targets;
 mod upload;
 
 pub use error::RestoreError;
+pub(crate) use pacing::Pacer;
+pub use pacing::{Pace, paced};
 pub use warren_queue::load::{LoadConflict, RestoreOptions, TargetState};
 
 use crate::admin::Admin;
 use crate::admin::browse::execute;
 use crate::alarms::charge::MemoryCharge;
+use crate::cluster::clock::backups::shift_times;
 use crate::publish::PublishHandles;
 use futures::{StreamExt, TryStreamExt, stream};
 use std::collections::BTreeSet;
@@ -37,12 +41,13 @@ use warren_queue::protocol::{MessageSet, QueueOperation, QueueResponse};
 /// Maximum shards that one call uses at a time.
 const CONCURRENT_SHARDS_MAX: usize = 8;
 /// Large messages go to fewer shards at a time, so that about this much is in flight.
-const IN_FLIGHT_BYTES: usize = 8 << 20;
+const IN_FLIGHT_BYTES: usize = 16 << 20;
 /// How long a load waits for an alarm or a replay to end, before it tells its caller.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The longest pause after a load. A slower load has waited for an election, not used resources.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+/// The concurrent uploads of a restore may take this fraction of the memory watermark. A node holds
+/// several copies of each until it is applied.
+const UPLOAD_MEMORY_DIVISOR: u64 = 16;
 
 /// One restore. The value itself has no state.
 pub struct Restore {
@@ -101,18 +106,21 @@ impl Restore {
     ///
     /// # Errors
     /// See [`RestoreError`]. A part of the frames may have been loaded.
-    pub async fn load(&self, frames: Vec<Frame>) -> Result<(), RestoreError> {
+    pub async fn load(&self, mut frames: Vec<Frame>, pace: Pace) -> Result<(), RestoreError> {
         let queues = upload::queues_of(&frames);
         let targets = self.resolve(&queues)?;
         targets.require_all()?;
         self.wait_until_ready(&targets).await?;
-        let (upload, started) = (Upload::new(&targets, frames)?, Instant::now());
+        let stepped_ms = self.handles.cluster.clock.stepped_ms();
+        (frames.iter_mut()).for_each(|frame| shift_times(frame, -stepped_ms));
+        let upload = Upload::new(&targets, frames, pace)?;
         let concurrency =
             (IN_FLIGHT_BYTES / upload.part_bytes_max()).clamp(1, CONCURRENT_SHARDS_MAX);
+        let in_flight_bytes = concurrency.min(upload.shard_count()) * upload.part_bytes_max();
         let mut charge = MemoryCharge::new(self.handles.alarms.clone());
         charge.set(MemoryUse {
             required: 0,
-            reclaimable: (concurrency * upload.part_bytes_max()) as u64,
+            reclaimable: in_flight_bytes as u64,
         });
         let loads: Vec<_> = (upload.into_shards())
             .map(|parts| self.load_shard(&targets, parts))
@@ -120,11 +128,7 @@ impl Restore {
         stream::iter(loads)
             .buffer_unordered(concurrency)
             .try_collect::<()>()
-            .await?;
-        drop(charge);
-        // Clients get the shards to themselves for at least half of the time.
-        sleep(started.elapsed().min(PAUSE_MAX)).await;
-        Ok(())
+            .await
     }
 
     /// Puts those of the queues that are loading into service.
@@ -199,9 +203,12 @@ impl Restore {
         targets: &Targets<'_>,
         parts: Vec<Vec<LoadItem>>,
     ) -> Result<(), RestoreError> {
-        for items in parts {
+        for mut items in parts {
             let ids: BTreeSet<QueueId> = items.iter().flat_map(LoadItem::queues).collect();
             let group: Vec<_> = ids.iter().filter_map(|id| targets.found.get(id)).collect();
+            let ttls = (group.iter())
+                .filter_map(|target| Some(LoadItem::Ttls(target.load.queue, target.ttls.clone()?)));
+            items.splice(..0, ttls);
             let states = self.request(&group, LoadStep::Load(items)).await?;
             for (target, state) in group.iter().zip(states) {
                 if !matches!(
@@ -290,6 +297,11 @@ impl Restore {
         let response = execute(&self.handles, target.queue(), first).await;
         matches!(response, Ok(QueueResponse::Browsed { messages, .. }) if !messages.is_empty())
     }
+}
+
+/// Returns the total size of the uploads that a restore should send to this node at a time.
+pub fn upload_budget(admin: &Admin) -> u64 {
+    admin.alarms.watermarks.memory_budget() / UPLOAD_MEMORY_DIVISOR
 }
 
 /// Returns whether any restore has claimed a queue, or false if its leader does not respond.

@@ -4,7 +4,8 @@ use super::RestoreError;
 use std::collections::BTreeMap;
 use warren_backup::{QueueInfo, QueueKind, QueueNumber, StreamOffsets};
 use warren_model::command::QueueLocation;
-use warren_model::{QueueId, QueueRef, ShardId};
+use warren_model::{FeatureLevel, QueueId, QueueRef, ShardId};
+use warren_queue::TtlHistory;
 use warren_queue::load::{InvalidLoad, LoadConflict, LoadTarget, LoadedOffsets, TargetState};
 use warren_routing::Table;
 
@@ -15,6 +16,8 @@ pub(super) struct Target<'a> {
     pub(super) index: usize,
     pub(super) shard: ShardId,
     pub(super) load: LoadTarget,
+    /// The TTLs of the original queue, if the backup has them and the cluster supports them.
+    pub(super) ttls: Option<TtlHistory>,
 }
 
 /// The queues of one call.
@@ -115,6 +118,9 @@ impl<'a> Target<'a> {
             info,
             index,
             shard,
+            ttls: TtlHistory::from_steps(&info.ttls).filter(|_| {
+                !info.ttls.is_empty() && table.level() >= FeatureLevel::FIXED_DEADLINES
+            }),
             load: LoadTarget {
                 queue: view.id,
                 is_paused: info.is_paused && info.kind == QueueKind::Queue,

@@ -1,7 +1,7 @@
 //! Divides the frames of a backup among the shards of this cluster. Records are not copied.
 
-use super::RestoreError;
 use super::targets::Targets;
+use super::{Pace, RestoreError};
 use std::collections::BTreeMap;
 use warren_backup::{
     Frame, Key, MessageFrame, MessageState, Phase, QueueInfo, Reason, StreamNames,
@@ -10,11 +10,13 @@ use warren_model::{QueueId, ShardId};
 use warren_queue::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use warren_queue::load::{LoadItem, LoadedKey, LoadedMessage, LoadedPlacement, LoadedPublisher};
 
-/// The size at which a part is closed. A part becomes one log entry, which clients' publishes wait for.
-const PART_BYTES: usize = 1 << 20;
-
-/// The items of each shard, in parts that each come with their size.
-pub(super) struct Upload(BTreeMap<ShardId, Vec<(usize, Vec<LoadItem>)>>);
+/// The items of one request.
+pub(super) struct Upload {
+    /// The items of each shard, in parts that each come with their size.
+    shards: BTreeMap<ShardId, Vec<(usize, Vec<LoadItem>)>>,
+    /// The size at which a part is closed. A part becomes one log entry.
+    part_bytes: usize,
+}
 
 /// Returns the queues that `frames` describe.
 pub(super) fn queues_of(frames: &[Frame]) -> Vec<QueueInfo> {
@@ -28,8 +30,19 @@ pub(super) fn queues_of(frames: &[Frame]) -> Vec<QueueInfo> {
 }
 
 impl Upload {
-    pub(super) fn new(targets: &Targets<'_>, frames: Vec<Frame>) -> Result<Self, RestoreError> {
-        let mut upload = Self(BTreeMap::new());
+    pub(super) fn new(
+        targets: &Targets<'_>,
+        frames: Vec<Frame>,
+        pace: Pace,
+    ) -> Result<Self, RestoreError> {
+        let mut upload = Self {
+            shards: BTreeMap::new(),
+            part_bytes: match pace {
+                // An upload of 8 MiB must fit with the overhead of its items.
+                Pace::Full => 10 << 20,
+                Pace::Yielding => 1 << 20,
+            },
+        };
         for frame in frames {
             match frame {
                 Frame::Queue(_) => {}
@@ -54,9 +67,13 @@ impl Upload {
         Ok(upload)
     }
 
+    pub(super) fn shard_count(&self) -> usize {
+        self.shards.len()
+    }
+
     /// Returns the size of the largest part, which is at least 1.
     pub(super) fn part_bytes_max(&self) -> usize {
-        self.0
+        self.shards
             .values()
             .flatten()
             .map(|(bytes, _)| *bytes)
@@ -66,7 +83,7 @@ impl Upload {
 
     /// Returns the parts of each shard, in order.
     pub(super) fn into_shards(self) -> impl Iterator<Item = Vec<Vec<LoadItem>>> {
-        (self.0.into_values()).map(|parts| parts.into_iter().map(|(_, items)| items).collect())
+        (self.shards.into_values()).map(|parts| parts.into_iter().map(|(_, items)| items).collect())
     }
 
     fn add_message(
@@ -113,9 +130,9 @@ impl Upload {
     }
 
     fn add(&mut self, shard: ShardId, item: LoadItem) {
-        let parts = self.0.entry(shard).or_default();
+        let parts = self.shards.entry(shard).or_default();
         match parts.last_mut() {
-            Some((bytes, items)) if *bytes < PART_BYTES => {
+            Some((bytes, items)) if *bytes < self.part_bytes => {
                 *bytes += item.bytes();
                 items.push(item);
             }

@@ -1,18 +1,19 @@
-//! `warrenctl backup create`: writes the frames of one response to a directory.
+//! `warrenctl backup create`: writes the frames of one response to a directory or an archive.
 //!
 //! A backup cannot be resumed, because a node's failure releases the state that it was read from.
 //! A failed attempt removes its files, and the next one starts over.
 
-use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::Read;
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::io::{self, IsTerminal as _, Read};
+use std::os::fd::AsFd as _;
 use std::time::Duration;
 
-use warren_backup::{Backup, BackupWriter, Frame, FrameDecoder, FrameError, WriteError};
+use warren_backup::{
+    ArchiveWriter, BackupWriter, DirectoryClaim, Frame, FrameDecoder, FrameError, Manifest,
+    WriteError,
+};
 
 use super::progress::Progress;
-use super::{Selection, TIMEOUT, verify};
+use super::{STANDARD_STREAM, Selection, TIMEOUT, verify};
 use crate::client::{Method, Request};
 use crate::commands::Context;
 use crate::failure::Failure;
@@ -41,11 +42,39 @@ impl<T: Into<Failure>> From<T> for AttemptError {
 pub(super) fn run(context: &Context, selection: &Selection) -> Result<(), Failure> {
     // A wrong address or password is reported at once, and creates no directory.
     context.client.get("/api/whoami", &[])?;
-    prepare_directory(&selection.dir)?;
+    if selection.dir.as_os_str() == STANDARD_STREAM {
+        let manifest = create(context, selection, Some(&mut standard_output()?))?;
+        context.print_status(verify::summary("created an archive", &manifest).trim_end());
+        return Ok(());
+    }
+    let claim = DirectoryClaim::acquire(&selection.dir)?;
+    let created = create(context, selection, None);
+    let released = claim.release();
+    let manifest = created?;
+    released?;
+    verify::describe("created", &selection.dir, &manifest, context.format)
+}
+
+fn standard_output() -> Result<ArchiveWriter, Failure> {
+    if io::stdout().is_terminal() {
+        return Err(Failure::Usage(
+            "an archive is binary; redirect standard output to a file or a pipe".to_owned(),
+        ));
+    }
+    let output = (io::stdout().as_fd().try_clone_to_owned())
+        .map_err(|error| Failure::Output(error.to_string()))?;
+    Ok(ArchiveWriter::new(output.into()))
+}
+
+fn create(
+    context: &Context,
+    selection: &Selection,
+    mut archive: Option<&mut ArchiveWriter>,
+) -> Result<Manifest, Failure> {
     let mut restarts = 0;
-    let backup = loop {
-        match attempt(context, selection) {
-            Ok(backup) => break backup,
+    loop {
+        match attempt(context, selection, archive.as_deref_mut()) {
+            Ok(manifest) => return Ok(manifest),
             Err(AttemptError::Retryable(reason)) if restarts < RESTARTS_MAX => {
                 restarts += 1;
                 context.print_status(&format!(
@@ -56,37 +85,21 @@ pub(super) fn run(context: &Context, selection: &Selection) -> Result<(), Failur
             Err(AttemptError::Retryable(reason)) => return Err(not_created(&reason)),
             Err(AttemptError::Final(failure)) => return Err(failure),
         }
-    };
-    verify::describe("created", &selection.dir, backup.manifest(), context.format)
+    }
 }
 
 fn not_created(reason: &str) -> Failure {
     Failure::Unavailable(format!("no backup was created: {reason}"))
 }
 
-/// Provides an empty directory that only its owner can read.
-fn prepare_directory(directory: &Path) -> Result<(), Failure> {
-    const PRIVATE: u32 = 0o700;
-    let failed = |error| Failure::from(WriteError::Io(directory.to_owned(), error));
-    DirBuilder::new()
-        .recursive(true)
-        .mode(PRIVATE)
-        .create(directory)
-        .map_err(failed)?;
-    if directory.read_dir().map_err(failed)?.next().is_some() {
-        return Err(Failure::Data(format!(
-            "{} is not empty; a backup needs a new or empty directory",
-            directory.display()
-        )));
-    }
-    fs::set_permissions(directory, Permissions::from_mode(PRIVATE)).map_err(failed)?;
-    // The directory's own name must survive a power loss too, but its parent may be unreadable.
-    File::open(directory.join("..")).map_or(Ok(()), |parent| parent.sync_all().map_err(failed))
-}
-
-fn attempt(context: &Context, selection: &Selection) -> Result<Backup, AttemptError> {
+fn attempt(
+    context: &Context,
+    selection: &Selection,
+    archive: Option<&mut ArchiveWriter>,
+) -> Result<Manifest, AttemptError> {
     let mut query = Vec::from_iter(selection.vhost.as_deref().map(|vhost| ("vhost", vhost)));
     query.extend(selection.queue.as_deref().map(|queue| ("queue", queue)));
+    query.push(("ttls", "true"));
     let request = Request {
         query: &query,
         timeout: Some(TIMEOUT),
@@ -103,9 +116,17 @@ fn attempt(context: &Context, selection: &Selection) -> Result<Backup, AttemptEr
     };
     let progress = Progress::new("copying", header.expected_messages, context.quiet);
     let mut writer = BackupWriter::new(&selection.dir, header, selection.scope());
-    let written = frames.copy_to(&mut writer, progress);
-    let verified =
-        written.and_then(|()| Ok(verify::open_verified(&selection.dir, context.quiet)?.0));
+    let is_readable = archive.is_none();
+    if let Some(archive) = archive {
+        writer = writer.with_archive(archive);
+    }
+    let verified = frames.copy_to(&mut writer, progress).and_then(|()| {
+        match is_readable {
+            true => drop(verify::open_verified(&selection.dir, context.quiet)?),
+            false => verify::warn_of_losses(writer.manifest(), &[]),
+        }
+        Ok(writer.manifest().clone())
+    });
     if verified.is_err() {
         writer.discard()?;
     }
@@ -122,17 +143,17 @@ struct Download {
 impl Download {
     fn copy_to(
         mut self,
-        writer: &mut BackupWriter,
+        writer: &mut BackupWriter<'_>,
         mut progress: Progress,
     ) -> Result<(), AttemptError> {
         loop {
-            progress.update(writer.messages());
+            progress.update(writer.manifest().messages);
             let frame = self.next_frame()?;
             if let Frame::End { messages } = frame {
-                if messages != writer.messages() {
+                if messages != writer.manifest().messages {
                     let cause = format!(
                         "it has {} messages instead of {messages}",
-                        writer.messages()
+                        writer.manifest().messages
                     );
                     return Err(WriteError::Invalid(cause).into());
                 }
@@ -167,7 +188,7 @@ impl Download {
         match self.body.read(&mut self.piece) {
             Ok(0) => return Err(broken("the response ended early".to_owned())),
             Ok(length) => self.decoder.push(&self.piece[..length]),
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(broken(error.to_string())),
         }
         Ok(())

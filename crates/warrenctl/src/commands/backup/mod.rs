@@ -1,9 +1,10 @@
 //! `warrenctl backup`: creates, verifies and restores backups of definitions and messages.
 //!
-//! `warren-backup` implements the format. These commands move its frames between a directory and a
-//! node, a few megabytes at a time.
+//! `warren-backup` implements the format. These commands move its frames between a directory or an
+//! archive and a node, a few megabytes at a time.
 
 mod create;
+mod input;
 mod progress;
 mod restore;
 pub(super) mod verify;
@@ -20,19 +21,24 @@ use crate::failure::Failure;
 /// The response timeout. A node may wait for an election, or for a large import.
 const TIMEOUT: Duration = Duration::from_secs(90);
 
+/// The path that stands for an archive on standard input or output.
+const STANDARD_STREAM: &str = "-";
+
 /// Subcommands of `warrenctl backup`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     /// Back up definitions and messages to a new or empty directory, while clients run.
+    ///
+    /// With `-`, write an archive to standard output. After an interruption, repeat the command.
     #[command(after_help = "Example: warrenctl backup create /backups/monday")]
     Create(Selection),
     /// Check that a backup is complete and unchanged. Needs no cluster.
     #[command(after_help = "Example: warrenctl backup verify /backups/monday")]
     Verify {
-        /// The backup's directory.
+        /// The backup's directory or archive, or `-` for standard input.
         dir: PathBuf,
     },
-    /// Verify a backup and load it into the cluster. Deletes nothing.
+    /// Verify a backup and load it into the cluster. Drops no live message.
     ///
     /// After a failure, repeat the command to continue without duplicates.
     #[command(after_help = "Example: warrenctl backup restore /backups/monday --dry-run")]
@@ -45,7 +51,7 @@ pub enum Verb {
 /// A backup's directory, and the part of the cluster to copy.
 #[derive(Debug, clap::Args)]
 pub struct Selection {
-    /// The backup's directory, on this machine.
+    /// The backup's directory on this machine, an archive to restore, or `-` for a piped archive.
     dir: PathBuf,
     /// Only this virtual host, without users and global parameters.
     #[arg(long)]
@@ -100,6 +106,7 @@ impl From<WriteError> for Failure {
     fn from(error: WriteError) -> Self {
         match error {
             WriteError::Io(..) => Self::Output(error.to_string()),
+            WriteError::NotEmpty(_) | WriteError::InUse(_) => Self::Data(error.to_string()),
             WriteError::Invalid(_) => Self::Software(error.to_string()),
         }
     }

@@ -5,6 +5,7 @@ use std::path::Path;
 use serde_json::json;
 use warren_backup::{Backup, Manifest, StoredQueue};
 
+use super::input;
 use super::progress::Progress;
 use crate::cli::Format;
 use crate::failure::Failure;
@@ -20,7 +21,7 @@ pub(super) fn open_verified(
     directory: &Path,
     quiet: bool,
 ) -> Result<(Backup, Vec<StoredQueue>), Failure> {
-    let backup = Backup::open(directory)?;
+    let backup = input::open(directory)?;
     let mut progress = Progress::new("verifying", backup.manifest().messages, quiet);
     progress.update(0);
     let queues = backup.verify(&mut |messages| progress.update(messages))?;
@@ -29,13 +30,17 @@ pub(super) fn open_verified(
 }
 
 /// Reports the confirmed messages that a backup is known to lack.
-fn warn_of_losses(manifest: &Manifest, queues: &[StoredQueue]) {
-    if let Some(StoredQueue { info, .. }) = queues.iter().find(|queue| queue.info.is_restoring) {
+pub(super) fn warn_of_losses(manifest: &Manifest, queues: &[StoredQueue]) {
+    if manifest.restoring_queues > 0 {
+        let example = (queues
+            .iter()
+            .map(|queue| &queue.info)
+            .find(|info| info.is_restoring))
+        .map(|info| format!(", such as '{}' in vhost '{}'", info.name, info.vhost));
         output::write_status(&format!(
-            "warning: the backup may hold only part of {} that a restore was loading, such as '{}' in vhost '{}'; keep that restore's backup",
+            "warning: the backup may hold only part of {} that a restore was loading{}; keep that restore's backup",
             count(manifest.restoring_queues as usize, "queue"),
-            info.name,
-            info.vhost
+            example.unwrap_or_default()
         ));
     }
     if manifest.deleted_queues > 0 {
@@ -61,14 +66,17 @@ pub(super) fn describe(
     format: Format,
 ) -> Result<(), Failure> {
     output::print(format, &json!(manifest), || {
-        format!(
-            "{action} {}: definitions and {} in {}, {}\nomitted: the messages of {} and {}\n",
-            directory.display(),
-            count(manifest.messages as usize, "message"),
-            count(manifest.queues as usize, "queue"),
-            output::format_size(manifest.bytes()),
-            count(manifest.non_durable_queues as usize, "non-durable queue"),
-            count(manifest.exclusive_queues as usize, "exclusive queue"),
-        )
+        summary(&format!("{action} {}", directory.display()), manifest)
     })
+}
+
+pub(super) fn summary(subject: &str, manifest: &Manifest) -> String {
+    format!(
+        "{subject}: definitions and {} in {}, {}\nomitted: the messages of {} and {}\n",
+        count(manifest.messages as usize, "message"),
+        count(manifest.queues as usize, "queue"),
+        output::format_size(manifest.bytes()),
+        count(manifest.non_durable_queues as usize, "non-durable queue"),
+        count(manifest.exclusive_queues as usize, "exclusive queue"),
+    )
 }

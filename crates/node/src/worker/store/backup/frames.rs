@@ -6,10 +6,10 @@ use warren_backup::{
     QueueKind, QueueNumber, Reason, StreamNames, StreamOffsets,
 };
 use warren_model::QueueId;
-use warren_queue::ExportedKey;
 use warren_queue::delivery_state::{DeathReason, DeliveryPhase, DeliveryState};
 use warren_queue::index::QueueIndex;
 use warren_queue::stream::StreamIndex;
+use warren_queue::{ExportedKey, TtlHistory};
 
 /// Describes a queue. It has no index if it was never used.
 pub(crate) fn queue_frame(queue: SelectedQueue, index: Option<&QueueIndex>) -> Frame {
@@ -26,6 +26,9 @@ pub(crate) fn queue_frame(queue: SelectedQueue, index: Option<&QueueIndex>) -> F
         is_paused: index.is_some_and(QueueIndex::is_paused),
         is_restoring: (index.and_then(QueueIndex::load_progress))
             .is_some_and(|load| load.is_loading()),
+        ttls: (index.and_then(QueueIndex::ttl_history))
+            .filter(|_| kind == QueueKind::Queue)
+            .map_or_else(Vec::new, TtlHistory::steps),
     })
 }
 

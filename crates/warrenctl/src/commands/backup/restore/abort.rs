@@ -22,18 +22,17 @@ pub struct Options {
 
 /// Ends whichever restore is loading the queue.
 pub fn run(context: &Context, options: &Options) -> Result<(), Failure> {
-    let queue = QueueInfo {
-        number: QueueNumber(0),
-        vhost: options.vhost.clone(),
-        name: options.name.clone(),
-        kind: if options.exchange {
-            QueueKind::History
-        } else {
-            QueueKind::Queue
-        },
-        is_paused: false,
-        is_restoring: false,
+    let kind = if options.exchange {
+        QueueKind::History
+    } else {
+        QueueKind::Queue
     };
+    let queue = QueueInfo::new(
+        QueueNumber(0),
+        options.vhost.clone(),
+        options.name.clone(),
+        kind,
+    );
     let (description, mut body) = (describe_queue(&queue), Vec::new());
     context.confirm(&format!(
         "Abort the restore of {description}, so that it cannot be continued"

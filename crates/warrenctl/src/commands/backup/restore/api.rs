@@ -1,7 +1,8 @@
 //! The requests of a restore. All are idempotent, so they are repeated while the cluster is
 //! unavailable, on another node if `--url` lists several.
 
-use std::cell::{Cell, RefCell};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
@@ -26,6 +27,7 @@ pub(super) enum Step {
     Begin,
     Load,
     Finish,
+    Links,
     End,
     Abort,
 }
@@ -37,6 +39,7 @@ impl Step {
             Self::Begin => "begin",
             Self::Load => "load",
             Self::Finish => "finish",
+            Self::Links => "links",
             Self::End => "end",
             Self::Abort => return "/api/restores/abort".to_owned(),
         };
@@ -46,21 +49,30 @@ impl Step {
 
 pub(super) struct RestoreApi<'a> {
     context: &'a Context,
-    client: RefCell<Client>,
+    client: Mutex<Client>,
     id: String,
     flags: Vec<(&'a str, &'a str)>,
     /// Until a node has responded, a failure is more likely a wrong address than an outage.
-    has_response: Cell<bool>,
+    has_response: AtomicBool,
 }
 
 impl<'a> RestoreApi<'a> {
     pub(super) fn new(context: &'a Context, id: String, flags: Vec<(&'a str, &'a str)>) -> Self {
         Self {
             context,
-            client: RefCell::new(context.client.clone()),
+            client: Mutex::new(context.client.clone()),
             id,
             flags,
-            has_response: Cell::new(false),
+            has_response: AtomicBool::new(false),
+        }
+    }
+
+    /// Returns the requests of an appending restore with another id, to the same node.
+    pub(super) fn appending(&self, id: String) -> Self {
+        Self {
+            client: Mutex::new(self.client().clone()),
+            has_response: AtomicBool::new(true),
+            ..Self::new(self.context, id, vec![("append", "true")])
         }
     }
 
@@ -126,9 +138,9 @@ impl<'a> RestoreApi<'a> {
         request.timeout = Some(TIMEOUT);
         let (mut failing_since, mut reported) = (None, String::new());
         loop {
-            let mut client = self.client.borrow_mut();
+            let client = self.client().clone();
             let result = client.send_bytes(&request, body).and_then(|response| {
-                self.has_response.set(true);
+                self.has_response.store(true, Ordering::Relaxed);
                 let Some(reason) = alarm_reason(&response.text) else {
                     return client.parse_response(response);
                 };
@@ -138,7 +150,7 @@ impl<'a> RestoreApi<'a> {
             let Err(Failure::Unavailable(reason)) = &result else {
                 return result;
             };
-            if !self.has_response.get()
+            if !self.has_response.load(Ordering::Relaxed)
                 || failing_since.get_or_insert_with(Instant::now).elapsed() > RETRY_TIME
             {
                 return result;
@@ -148,8 +160,12 @@ impl<'a> RestoreApi<'a> {
                 reported.clone_from(reason);
             }
             std::thread::sleep(RETRY_DELAY);
-            *client = client.reselecting();
+            *self.client() = client.reselecting();
         }
+    }
+
+    fn client(&self) -> MutexGuard<'_, Client> {
+        self.client.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

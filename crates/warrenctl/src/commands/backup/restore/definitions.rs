@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
-use warren_api_types::definitions::{ImportReport, WithoutEffect};
+use warren_api_types::definitions::{ImportReport, ObjectCounts, WithoutEffect};
+use warren_api_types::preview::QueueLoss;
 use warren_backup::{List, Row};
 
-use super::api::RestoreApi;
+use super::api::{RestoreApi, Step};
 use super::source::Source;
 use crate::client::{Method, Request};
 use crate::commands::definitions::parse_report;
@@ -32,7 +33,7 @@ pub(super) enum Stage {
 }
 
 impl Stage {
-    const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 7] = [
         Self::Vhosts,
         Self::Policies,
         Self::Objects,
@@ -109,6 +110,9 @@ pub(super) struct Importer<'a> {
     withheld_user: Option<&'a str>,
 }
 
+/// Definitions by their virtual host.
+pub(super) type RowsByVhost = BTreeMap<String, Vec<(List, Row)>>;
+
 impl<'a> Importer<'a> {
     pub(super) fn new(source: &'a Source, api: &'a RestoreApi<'a>) -> Result<Self, Failure> {
         let mut existing_users = None;
@@ -149,10 +153,55 @@ impl<'a> Importer<'a> {
         })
     }
 
-    /// Validates all stages, and returns the effects that they would have.
-    pub(super) fn dry_run(&self) -> Result<ImportReport, Failure> {
+    /// Gives the imported shovels and upstreams the progress that they had.
+    pub(super) fn restore_link_progress(
+        &self,
+        is_supported: bool,
+        total: &mut ImportReport,
+    ) -> Result<(), Failure> {
+        let send = |document: Document| match document.lists.is_empty() {
+            true => Ok(()),
+            false => (self.api).send_pages(Step::Links, &[], Some(&document.to_json())),
+        };
+        let mut document = Document::default();
+        self.source.read_definitions(&mut |list, row| {
+            if list == List::Parameters && row.progress.is_some() {
+                match is_supported {
+                    true => document.push(list, &row),
+                    false => total.without_effect.push(WithoutEffect {
+                        object: format!("{} '{}' in vhost '{}'", row.component, row.name, row.vhost),
+                        what: "its progress is not restored: that requires a newer release on all nodes".to_owned(),
+                    }),
+                }
+            }
+            match document.is_full() {
+                true => send(std::mem::take(&mut document)),
+                false => Ok(()),
+            }
+        })?;
+        send(document)
+    }
+
+    /// Returns the live messages that the cluster would lose by importing `rows` of a stage together.
+    pub(super) fn losses_of(
+        &self,
+        stage: Stage,
+        rows: &[&(List, Row)],
+    ) -> Result<Vec<QueueLoss>, Failure> {
+        let mut document = Document::default();
+        rows.iter()
+            .for_each(|(list, row)| document.push(*list, row));
+        Ok(self
+            .validate(stage, document)?
+            .preview
+            .unwrap_or_default()
+            .queues)
+    }
+
+    /// Validates the stages, and returns the effects that they would have.
+    pub(super) fn dry_run(&self, stages: &[Stage]) -> Result<ImportReport, Failure> {
         let mut total = ImportReport::default();
-        for stage in Stage::ALL {
+        for &stage in stages {
             self.send_stage(stage, &mut total, &|document| {
                 self.validate(stage, document)
             })?;
@@ -165,6 +214,14 @@ impl<'a> Importer<'a> {
         // A placeholder looks like the removal of an administrator.
         let force = (stage == Stage::Permissions).to_string();
         let mut report = self.post(&document, &[("dry_run", "true"), ("force", &force)])?;
+        if let Some(preview) = &mut report.preview
+            && !document.required.is_empty()
+        {
+            let placeholders = |counts: &ObjectCounts| counts.vhosts + counts.users;
+            preview.added = preview.added.saturating_sub(placeholders(&report.creates));
+            preview.changed = preview.changed.saturating_sub(report.changes.users);
+            (preview.objects).retain(|object| !["vhost", "user"].contains(&object.kind.as_str()));
+        }
         for counts in [&mut report.listed, &mut report.creates, &mut report.changes] {
             counts.vhosts *= u64::from(stage == Stage::Vhosts);
             counts.users *= u64::from(stage == Stage::Users);
@@ -175,6 +232,10 @@ impl<'a> Importer<'a> {
             let skipped = (bindings.len() as u64).saturating_sub(report.listed.bindings);
             report.listed.bindings += skipped;
             report.creates.bindings += skipped;
+            report
+                .preview
+                .iter_mut()
+                .for_each(|preview| preview.added += skipped);
             report.without_effect.clear();
         }
         Ok(report)
@@ -187,7 +248,7 @@ impl<'a> Importer<'a> {
         send: &dyn Fn(Document) -> Result<ImportReport, Failure>,
     ) -> Result<(), Failure> {
         let mut document = Document::default();
-        self.source.read_definitions(&mut |list, row| {
+        let mut add = |list: List, row: Row, may_split: bool| {
             let is_withheld = list == List::Users && self.withheld_user == Some(&row.name);
             if Stage::of(list, &row) != stage || is_withheld {
                 return Ok(());
@@ -200,12 +261,21 @@ impl<'a> Importer<'a> {
                 });
                 return Ok(());
             }
-            if document.is_full() {
+            if may_split && document.is_full() {
                 total.merge(send(std::mem::take(&mut document))?);
             }
             document.push(list, &row);
             Ok(())
-        })?;
+        };
+        if stage == Stage::Policies {
+            // A part of a virtual host's policies could drop messages that all of them keep.
+            let vhosts = rows_by_vhost(self.source, &[stage])?.into_values();
+            for (index, (list, row)) in vhosts.flat_map(|rows| rows.into_iter().enumerate()) {
+                add(list, row, index == 0)?;
+            }
+        } else {
+            (self.source).read_definitions(&mut |list, row| add(list, row, true))?;
+        }
         if !document.lists.is_empty() {
             total.merge(send(document)?);
         }
@@ -223,4 +293,21 @@ impl<'a> Importer<'a> {
         )?;
         Ok(parse_report(response)?.body)
     }
+}
+
+/// Reads the definitions of these stages into memory.
+pub(super) fn rows_by_vhost(source: &Source, stages: &[Stage]) -> Result<RowsByVhost, Failure> {
+    let mut rows = RowsByVhost::new();
+    source.read_definitions(&mut |list, row| {
+        if stages.contains(&Stage::of(list, &row)) {
+            let vhost = if list == List::Vhosts {
+                &row.name
+            } else {
+                &row.vhost
+            };
+            rows.entry(vhost.clone()).or_default().push((list, row));
+        }
+        Ok(())
+    })?;
+    Ok(rows)
 }

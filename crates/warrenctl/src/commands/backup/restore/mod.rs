@@ -5,32 +5,40 @@
 
 pub(super) mod abort;
 mod api;
+mod claims;
+mod conflicts;
 mod definitions;
-mod expiry;
+mod forecast;
+mod lanes;
+mod object;
 mod plan;
+mod queue_row;
+mod report;
 mod source;
 mod upload;
 
 use warren_api_types::definitions::ImportReport;
-use warren_api_types::restore::RestoreState;
+use warren_model::FeatureLevel;
 
-use super::Selection;
+use super::{STANDARD_STREAM, Selection};
 use crate::commands::Context;
-use crate::commands::definitions::format_without_effect;
+use crate::commands::definitions::{format_without_effect, warn_about_losses};
 use crate::commands::follow::Stop;
 use crate::failure::Failure;
 use crate::output;
 use api::{RestoreApi, Step};
 use definitions::{Importer, Stage};
+use forecast::Forecast;
 use plan::Plan;
-use source::{Source, describe_queue};
+use report::Report;
+use source::Source;
 
 /// Arguments of `backup restore`.
 #[derive(Debug, clap::Args)]
 pub struct Options {
     #[command(flatten)]
     selection: Selection,
-    /// Restore the queue under another name, without bindings.
+    /// Restore the queue as an inert copy: without bindings, policies, limits, TTLs or dead-lettering.
     #[arg(long = "as", value_name = "NAME", requires = "queue")]
     #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     new_name: Option<String>,
@@ -40,13 +48,21 @@ pub struct Options {
     /// Count TTLs and retention from now instead of from the original arrival.
     #[arg(long)]
     restart_ttl: bool,
-    /// Show the conflicts, the changes and the messages that would expire, without restoring.
+    /// Leave out the queues, streams, exchanges and policies that conflict, and restore the rest.
+    #[arg(long)]
+    skip_conflicts: bool,
+    /// Show the conflicts, the changes and what would become of each message, without restoring.
     #[arg(long)]
     dry_run: bool,
 }
 
 pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
-    let source = Source::open(options, context.quiet)?;
+    if options.selection.dir.as_os_str() == STANDARD_STREAM && !(context.yes || options.dry_run) {
+        return Err(Failure::Usage(
+            "standard input holds the archive, so it cannot confirm the restore; add --dry-run or --yes".to_owned(),
+        ));
+    }
+    let mut source = Source::open(options, context.quiet)?;
     let flags = [
         ("append", options.append),
         ("restart_ttl", options.restart_ttl),
@@ -57,33 +73,36 @@ pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
         .map(|flag| (flag.0, "true"))
         .collect();
     let api = RestoreApi::new(context, source.restore_id(&flags), flags);
-    let importer = Importer::new(&source, &api)?;
-    let plan = context.with_progress("checking the cluster", || {
-        Plan::new(&source, &api, &importer)
-    })?;
-    if options.dry_run {
-        let expired = expiry::count(&source, &api, options.restart_ttl, context.quiet)?;
-        return plan.print_dry_run(context, expired);
+    let make_plan = |source: &mut Source| {
+        context.with_progress("checking the cluster", || Plan::new(source, &api, options))
+    };
+    let mut plan = make_plan(&mut source)?;
+    if plan.definitions.preview.is_none() {
+        output::write_status(
+            "warning: the node's release cannot tell whether the restore drops live messages; upgrade it first if the cluster is in use",
+        );
     }
-    context.confirm(&format!("Restore {}", plan.summary()))?;
-    let mut restore = Restore {
+    let report = Report::new(&source, &plan);
+    let (summary, preview) = (report.summary(), report.preview(options.append));
+    if options.dry_run {
+        return context.print_text(&report.to_json(), || {
+            format!("would restore {summary}\n{preview}")
+        });
+    }
+    warn_about_losses(&plan.definitions);
+    if !context.yes {
+        context.confirm(&format!("{preview}Restore {summary}"))?;
+        // Clients have continued while the prompt waited.
+        plan = make_plan(&mut source)?;
+    }
+    let restore = Restore {
         context,
         source: &source,
         api: &api,
-        importer,
+        importer: Importer::new(&source, &api)?,
         report: ImportReport::default(),
     };
-    restore.load_queues(&plan).map_err(advise_repeat)?;
-    let own_user = restore.import_rest(&plan).map_err(advise_repeat)?;
-    let notes = format_without_effect(&restore.report);
-    if !notes.is_empty() {
-        context.print_status(&format!("not in effect:\n{}", notes.trim_end()));
-    }
-    // Once the progress is cleared, repeating the command would load everything again. It must
-    // therefore report its result first, and then must not look as if it had failed.
-    let _ignored = Stop::on_signal()?;
-    plan.print_result(context)?;
-    restore.end(own_user.as_deref())
+    restore.run(plan, options)
 }
 
 /// The steps that change the cluster.
@@ -96,42 +115,78 @@ struct Restore<'a> {
 }
 
 impl Restore<'_> {
+    fn run(mut self, mut plan: Plan, options: &Options) -> Result<(), Failure> {
+        self.load_queues(&plan).map_err(advise_repeat)?;
+        if plan.forecast.depends_on_time() && !plan.is_loaded {
+            let forecast = || Forecast::new(self.source, self.api, options.restart_ttl);
+            plan.forecast = (self
+                .context
+                .with_progress("counting expired messages", forecast))
+            .map_err(advise_repeat)?;
+        }
+        let own_user = self.import_rest(&plan).map_err(advise_repeat)?;
+        let notes = format_without_effect(&self.report);
+        if !notes.is_empty() {
+            (self.context).print_status(&format!("not in effect:\n{}", notes.trim_end()));
+        }
+        // Once the progress is cleared, repeating the command would load everything again. It must
+        // therefore report its result first, and then must not look as if it had failed.
+        let _ignored = Stop::on_signal()?;
+        let report = Report::new(self.source, &plan);
+        self.context
+            .print_text(&report.to_json(), || report.result())?;
+        self.end(&plan, own_user.as_deref())
+    }
+
     fn load_queues(&mut self, plan: &Plan) -> Result<(), Failure> {
         if plan.is_loaded {
             return Ok(());
         }
+        self.check_again(Stage::Policies, "nothing was restored")?;
+        if !plan.abandoned.queues.is_empty() {
+            self.api
+                .send_pages(Step::Abort, &plan.abandoned.queues, None)?;
+        }
         self.import(&[Stage::Vhosts, Stage::Policies])?;
-        let targets = plan.begin(self.source, self.api, || self.import(&[Stage::Objects]))?;
+        let claims = plan
+            .loads
+            .begin(self.api, || self.import(&[Stage::Objects]))?;
+        self.load_states(plan)?;
         // An earlier binding could let a publish into a queue before the restore has claimed it. A
         // later one would receive its exchange's restored history for a second time.
         self.import(&[Stage::Bindings])?;
-        upload::run(self.source, self.api, &targets, self.context.quiet)?;
-        self.finish()
+        upload::run(
+            self.source,
+            self.api,
+            &claims,
+            plan.upload_bytes,
+            self.context.quiet,
+        )?;
+        claims.finish(self.api)
     }
 
-    /// Puts the queues in service.
-    fn finish(&self) -> Result<(), Failure> {
-        let targets = self.api.check_all(&self.source.queues)?.queues;
-        for (queue, target) in self.source.queues.iter().zip(targets) {
-            let problem = match target.state {
-                RestoreState::Loaded => continue,
-                RestoreState::Loading if target.messages == queue.messages => continue,
-                // A forced recovery of a shard can lose messages that it had accepted.
-                RestoreState::Loading => format!(
-                    "has received only {} of {} messages; move any messages of clients elsewhere, delete it, and repeat the command",
-                    target.messages, queue.messages
-                ),
-                RestoreState::Missing | RestoreState::Untouched if queue.messages == 0 => continue,
-                RestoreState::Missing | RestoreState::Untouched => {
-                    "is not being restored: it was deleted, or another command has completed or aborted the restore".to_owned()
-                }
-            };
-            return Err(Failure::Data(format!(
-                "{} {problem}",
-                describe_queue(&queue.info)
-            )));
+    /// Fails if live queues have grown since the plan, so that a stage would now drop their messages.
+    fn check_again(&self, stage: Stage, outcome: &str) -> Result<(), Failure> {
+        let dry_run = self.importer.dry_run(&[stage])?;
+        match &conflicts::destructive(self.source, &self.importer, stage, &dry_run)?[..] {
+            [] => Ok(()),
+            found => Err(conflicts::failure(outcome, found)),
         }
-        self.api.send_pages(Step::Finish, &self.source.queues, None)
+    }
+
+    /// Restores the queues without messages in a short restore of their own, so that they do not wait
+    /// for the others. Repeating it is harmless.
+    fn load_states(&self, plan: &Plan) -> Result<(), Failure> {
+        let api = self
+            .api
+            .appending(self.source.restore_id(&[("only_state", "true")]));
+        let claims = plan.state_loads.begin_available(&api)?;
+        if claims.queues.is_empty() {
+            return Ok(());
+        }
+        upload::run(self.source, &api, &claims, plan.upload_bytes, true)?;
+        api.send_pages(Step::Finish, &claims.queues, None)?;
+        api.send_pages(Step::End, &claims.queues, None)
     }
 
     /// Imports the remaining definitions. A change of the operator's own user may end the access to
@@ -142,13 +197,22 @@ impl Restore<'_> {
             true => Some(self.importer.withhold_user(user)?),
             false => None,
         };
-        self.import(&[Stage::Parameters, Stage::Users, Stage::Permissions])?;
+        self.check_again(
+            Stage::Parameters,
+            "the messages were restored, but not the parameters and users",
+        )?;
+        self.import(&[Stage::Parameters])?;
+        self.importer.restore_link_progress(
+            plan.feature_level >= FeatureLevel::COMPLETE_RESTORES.0.into(),
+            &mut self.report,
+        )?;
+        self.import(&[Stage::Users, Stage::Permissions])?;
         Ok(own_user)
     }
 
     /// Imports the operator's own user, and clears the progress.
-    fn end(&self, own_user: Option<&str>) -> Result<(), Failure> {
-        let ended = (self.api).send_pages(Step::End, &self.source.queues, own_user);
+    fn end(&self, plan: &Plan, own_user: Option<&str>) -> Result<(), Failure> {
+        let ended = (self.api).send_pages(Step::End, &plan.loads.queues, own_user);
         let failure = match ended {
             Ok(()) | Err(Failure::Data(_)) => return ended,
             Err(failure) => failure,

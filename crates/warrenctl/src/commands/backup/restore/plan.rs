@@ -1,115 +1,97 @@
-//! Compares a backup with the cluster: finds the conflicts, and the progress of an earlier attempt.
+//! Compares a backup with the cluster: finds the conflicts, the queues to load, and the progress of an
+//! earlier attempt.
 
-use serde_json::{Value, json};
+use std::collections::BTreeSet;
+
 use warren_api_types::definitions::ImportReport;
 use warren_api_types::restore::{RestoreState, RestoreTarget};
-use warren_backup::StoredQueue;
+use warren_backup::{QueueKind, StoredQueue};
 
-use super::api::{PAGE_QUEUES, RestoreApi, Step};
-use super::definitions::Importer;
-use super::source::{Source, describe_queue};
-use crate::commands::Context;
-use crate::commands::definitions::{format_without_effect, import_summary};
+use super::Options;
+use super::api::RestoreApi;
+use super::claims::{Claims, is_claimed};
+use super::conflicts;
+use super::definitions::{Importer, Stage};
+use super::forecast::Forecast;
+use super::source::{Skip, Source};
 use crate::failure::Failure;
-use crate::output::{self, cell_of, count};
+use crate::output;
 
-/// Starts an import's note on an object that exists with other properties.
-const DIFFERS: &str = "left unchanged: ";
-/// How often the queues are declared, because one with `x-expires` may expire before its claim.
-const DECLARE_ATTEMPTS: usize = 3;
-
-/// A restore without conflicts.
+/// A restore without conflicts. It does not claim a queue for which it has nothing to load.
 pub(super) struct Plan {
-    /// One for each queue of the source.
-    targets: Vec<RestoreTarget>,
-    definitions: ImportReport,
-    messages: u64,
+    /// The queues that get messages.
+    pub(super) loads: Claims,
+    /// The queues that get only keys, offsets or a pause.
+    pub(super) state_loads: Claims,
+    /// The queues that an earlier attempt has claimed, and that are now skipped.
+    pub(super) abandoned: Claims,
+    pub(super) definitions: ImportReport,
+    pub(super) forecast: Forecast,
     /// Whether an earlier attempt has put all queues in service. It may have cleared the progress of
     /// some, which then look untouched.
     pub(super) is_loaded: bool,
+    pub(super) feature_level: u32,
+    pub(super) upload_bytes: u64,
 }
 
 impl Plan {
+    /// With `--skip-conflicts`, removes the conflicting parts from `source` instead of failing.
     pub(super) fn new(
-        source: &Source,
+        source: &mut Source,
         api: &RestoreApi<'_>,
-        importer: &Importer<'_>,
+        options: &Options,
     ) -> Result<Self, Failure> {
         let cluster = api.check_all(&source.queues)?;
-        let level = source.backup.manifest().feature_level;
-        if level > cluster.feature_level {
-            return Err(Failure::Data(format!(
-                "the backup's manifest.json has feature level {level}, but the cluster is at level {}; upgrade all nodes first",
-                cluster.feature_level
-            )));
-        }
-        let has = |state| cluster.queues.iter().any(|target| target.state == state);
+        check_level(source, cluster.feature_level)?;
+        source.adapt_to(&cluster.queues);
+        let (loads, state_loads) = select_loads(source, cluster.queues);
         // A queue that was deleted since is loaded again, unless others may have lost their progress.
-        let is_loaded = has(RestoreState::Loaded)
-            && !has(RestoreState::Loading)
-            && (has(RestoreState::Untouched) || !has(RestoreState::Missing));
-        let mut plan = Self {
+        let is_loaded = loads.has(RestoreState::Loaded)
+            && !loads.has(RestoreState::Loading)
+            && (loads.has(RestoreState::Untouched) || !loads.has(RestoreState::Missing));
+        if is_loaded {
+            source.skip(ended_earlier(&loads));
+        }
+
+        let (importer, first_conflict) = (Importer::new(source, api)?, source.skipped.len());
+        let mut definitions = importer.dry_run(&Stage::ALL)?;
+        let mut found = conflicts::destructive(source, &importer, Stage::Parameters, &definitions)?;
+        if !is_loaded {
+            found.extend(loads.conflicts());
+            found.extend(conflicts::differing(source, &definitions)?);
+            found.extend(conflicts::destructive(
+                source,
+                &importer,
+                Stage::Policies,
+                &definitions,
+            )?);
+        }
+        // The forecast must not apply a policy that is skipped.
+        source.skip(found);
+        let forecast = Forecast::new(source, api, options.restart_ttl)?;
+        if !is_loaded {
+            source.skip(forecast.conflicts(source, api)?);
+        }
+        let selected = BTreeSet::from_iter(source.queues.iter().map(|queue| queue.info.number));
+        let is_selected =
+            |queue: &StoredQueue, _: &RestoreTarget| selected.contains(&queue.info.number);
+        if let found @ [_, ..] = &source.skipped[first_conflict..] {
+            if !options.skip_conflicts {
+                return Err(conflicts::failure("nothing was restored", found));
+            }
+            definitions = Importer::new(source, api)?.dry_run(&Stage::ALL)?;
+        }
+        Ok(Self {
+            abandoned: loads
+                .filter(|queue, target| is_claimed(target) && !is_selected(queue, target)),
+            loads: loads.filter(is_selected),
+            state_loads: state_loads.filter(is_selected),
+            definitions,
+            forecast,
             is_loaded,
-            targets: cluster.queues,
-            definitions: importer.dry_run()?,
-            messages: source.messages(),
-        };
-        if plan.is_loaded {
-            plan.messages = plan.loaded_earlier();
-            plan.warn_of_skipped_queues(source);
-            return Ok(plan);
-        }
-        let mut conflicts = queue_conflicts(&source.queues, &plan.targets);
-        conflicts.extend(plan.definitions.without_effect.iter().filter_map(|note| {
-            let cause = note.what.strip_prefix(DIFFERS)?;
-            Some(cell_of(&format!("{}: {cause}", note.object)))
-        }));
-        match conflicts.is_empty() {
-            true => Ok(plan),
-            false => Err(conflict_failure("nothing was restored", &conflicts)),
-        }
-    }
-
-    fn warn_of_skipped_queues(&self, source: &Source) {
-        for (queue, target) in source.queues.iter().zip(&self.targets) {
-            if target.state != RestoreState::Loaded {
-                output::write_status(&format!(
-                    "warning: skipping {}, which an earlier attempt has loaded; if it has lost its messages since, restore it with --queue",
-                    describe_queue(&queue.info)
-                ));
-            }
-        }
-    }
-
-    /// Declares and claims the queues, and returns the state of each. Clients may have caused a
-    /// conflict since the check. The new claims are then released.
-    pub(super) fn begin(
-        &self,
-        source: &Source,
-        api: &RestoreApi<'_>,
-        mut declare: impl FnMut() -> Result<(), Failure>,
-    ) -> Result<Vec<RestoreTarget>, Failure> {
-        let mut targets = self.targets.clone();
-        for _ in 0..DECLARE_ATTEMPTS {
-            declare()?;
-            claim(&source.queues, &mut targets, api)?;
-            if targets.iter().all(is_claimed) {
-                return Ok(targets);
-            }
-        }
-        let mut new_claims = Vec::new();
-        for ((queue, before), target) in source.queues.iter().zip(&self.targets).zip(&mut targets) {
-            if target.state == RestoreState::Missing {
-                target.conflict = Some("was deleted, or has expired".to_owned());
-            } else if is_claimed(target) && target.messages == 0 && !is_claimed(before) {
-                new_claims.push(queue.clone());
-            }
-        }
-        api.send_pages(Step::Abort, &new_claims, None)?;
-        Err(conflict_failure(
-            "the queues were declared, but not loaded",
-            &queue_conflicts(&source.queues, &targets),
-        ))
+            feature_level: cluster.feature_level,
+            upload_bytes: cluster.upload_bytes,
+        })
     }
 
     pub(super) fn changes_user(&self, name: &str) -> bool {
@@ -118,91 +100,44 @@ impl Plan {
             .iter()
             .any(|user| user.name == name)
     }
-
-    fn loaded_earlier(&self) -> u64 {
-        self.targets.iter().map(|target| target.messages).sum()
-    }
-
-    pub(super) fn summary(&self) -> String {
-        let earlier = match self.loaded_earlier() {
-            0 => String::new(),
-            messages => format!(" ({messages} loaded by an earlier attempt)"),
-        };
-        format!(
-            "{}{earlier} into {}; definitions: {}",
-            count(self.messages as usize, "message"),
-            count(self.targets.len(), "queue"),
-            import_summary(&self.definitions)
-        )
-    }
-
-    fn to_json(&self) -> Value {
-        json!({
-            "queues": self.targets.len(),
-            "messages": self.messages,
-            "messages_loaded_earlier": self.loaded_earlier(),
-            "definitions": self.definitions,
-        })
-    }
-
-    pub(super) fn print_dry_run(&self, context: &Context, expired: u64) -> Result<(), Failure> {
-        let mut json = self.to_json();
-        json["messages_expired"] = expired.into();
-        context.print_text(&json, || {
-            format!(
-                "would restore {}\n{}{} would expire immediately\n",
-                self.summary(),
-                format_without_effect(&self.definitions),
-                count(expired as usize, "message"),
-            )
-        })
-    }
-
-    pub(super) fn print_result(&self, context: &Context) -> Result<(), Failure> {
-        context.print_text(&self.to_json(), || format!("restored {}\n", self.summary()))
-    }
 }
 
-/// Tries to claim the queues that are not claimed yet, and updates their states.
-fn claim(
-    queues: &[StoredQueue],
-    targets: &mut [RestoreTarget],
-    api: &RestoreApi<'_>,
-) -> Result<(), Failure> {
-    let (queues, mut unclaimed): (Vec<_>, Vec<_>) = (queues.iter().cloned().zip(targets))
-        .filter(|(_, target)| !is_claimed(target))
-        .unzip();
-    for (page, targets) in queues
-        .chunks(PAGE_QUEUES)
-        .zip(unclaimed.chunks_mut(PAGE_QUEUES))
-    {
-        let begun = api.targets(Step::Begin, page, None)?.queues;
-        for (target, state) in targets.iter_mut().zip(begun) {
-            **target = state;
+fn check_level(source: &Source, cluster_level: u32) -> Result<(), Failure> {
+    let level = source.backup.manifest().feature_level;
+    if level <= cluster_level {
+        return Ok(());
+    }
+    Err(Failure::Data(format!(
+        "the backup's manifest.json has feature level {level}, but the cluster is at level {cluster_level}; upgrade all nodes first"
+    )))
+}
+
+/// Returns the queues that get messages, and those that get only other state.
+fn select_loads(source: &Source, targets: Vec<RestoreTarget>) -> (Claims, Claims) {
+    let (mut loads, mut state_loads) = (Vec::new(), Vec::new());
+    for (mut queue, target) in source.queues.iter().cloned().zip(targets) {
+        let is_new = target.state == RestoreState::Missing;
+        // The claim on a single queue keeps a live exchange from replaying its history to it.
+        if queue.messages > 0 || is_claimed(&target) || (is_new && source.scope.queue.is_some()) {
+            loads.push((queue, target));
+            continue;
+        }
+        // A live queue is not paused. An interrupted attempt looks like another restore.
+        queue.info.is_paused &= is_new || target.is_claimed_by_other;
+        let has_offsets = matches!(queue.info.kind, QueueKind::Stream(offsets) if offsets.next > 0);
+        if queue.has_state || has_offsets || queue.info.is_paused {
+            state_loads.push((queue, target));
         }
     }
-    Ok(())
+    (Claims::from_iter(loads), Claims::from_iter(state_loads))
 }
 
-fn is_claimed(target: &RestoreTarget) -> bool {
-    matches!(target.state, RestoreState::Loading | RestoreState::Loaded)
-}
-
-fn queue_conflicts(queues: &[StoredQueue], targets: &[RestoreTarget]) -> Vec<String> {
-    let conflicts = queues.iter().zip(targets).filter_map(|(queue, target)| {
-        Some(format!(
-            "{}: {}",
-            describe_queue(&queue.info),
-            target.conflict.as_ref()?
-        ))
-    });
-    conflicts.collect()
-}
-
-fn conflict_failure(outcome: &str, conflicts: &[String]) -> Failure {
-    Failure::Data(format!(
-        "{outcome}, because of {}:\n  {}\nUse --append to add to a queue that has messages, or --queue with --as to restore under another name.",
-        count(conflicts.len(), "conflict"),
-        conflicts.join("\n  ")
-    ))
+fn ended_earlier(loads: &Claims) -> Vec<Skip> {
+    const REASON: &str = "an earlier attempt has loaded or skipped it; if it lacks its messages, restore it with --queue";
+    let ended = loads.iter().filter(|(_, target)| !is_claimed(target));
+    let skips = Vec::from_iter(ended.map(|(queue, _)| Skip::of_queue(&queue.info, REASON)));
+    for skip in &skips {
+        output::write_status(&format!("warning: skipping {}: {REASON}", skip.object));
+    }
+    skips
 }

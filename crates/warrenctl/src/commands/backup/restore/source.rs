@@ -1,13 +1,19 @@
-//! The selected part of a verified backup, under the names that it gets in the cluster.
+//! The selected part of a verified backup, in the form in which the cluster gets it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Serialize;
 use serde_json::json;
-use serde_json::value::{RawValue, to_raw_value};
+use serde_json::value::to_raw_value;
 use sha2::{Digest as _, Sha256};
-use warren_backup::{Backup, List, QueueInfo, QueueKind, Row, Scope, StoredQueue};
+use warren_api_types::restore::{RestoreState, RestoreTarget};
+use warren_backup::{
+    Backup, Frame, List, MessageFrame, Phase, QueueInfo, QueueKind, Row, Scope, StoredQueue,
+};
 
 use super::Options;
+use super::object::Object;
+use super::queue_row::QueueRow;
 use crate::commands::backup::verify::open_verified;
 use crate::failure::Failure;
 use crate::output::cell_of;
@@ -17,7 +23,58 @@ pub(super) struct Source {
     /// The selection, or the backup's own scope where that is narrower.
     pub(super) scope: Scope,
     pub(super) queues: Vec<StoredQueue>,
+    /// The parts of the selection that are not restored.
+    pub(super) skipped: Vec<Skip>,
+    /// Whether the queue becomes an inert copy.
+    pub(super) is_copy: bool,
     new_name: Option<String>,
+    omitted: BTreeSet<Object>,
+    /// The objects whose bindings are left out.
+    unbound: BTreeSet<Object>,
+    /// The queues to which the cluster could give another type than classic.
+    explicitly_typed: BTreeSet<Object>,
+}
+
+/// A part of a backup that is left out.
+#[derive(Serialize)]
+pub(super) struct Skip {
+    pub(super) object: String,
+    pub(super) reason: String,
+    /// The backup's messages that are left out with it.
+    pub(super) messages: u64,
+    #[serde(skip)]
+    part: Part,
+}
+
+enum Part {
+    /// An object with its bindings and messages.
+    Whole(Object),
+    Bindings(Object),
+    /// A history, without its exchange.
+    Messages(Object),
+}
+
+impl Skip {
+    pub(super) fn of_object(object: Object, reason: &str) -> Self {
+        Self::new(cell_of(&object.to_string()), reason, Part::Whole(object))
+    }
+
+    pub(super) fn of_queue(queue: &QueueInfo, reason: &str) -> Self {
+        let part = match queue.kind {
+            QueueKind::Queue | QueueKind::Stream(_) => Part::Whole,
+            QueueKind::History => Part::Messages,
+        };
+        Self::new(describe_queue(queue), reason, part(Object::of_queue(queue)))
+    }
+
+    fn new(object: String, reason: &str, part: Part) -> Self {
+        Self {
+            object,
+            reason: cell_of(&reason),
+            messages: 0,
+            part,
+        }
+    }
 }
 
 impl Source {
@@ -33,13 +90,21 @@ impl Source {
         if let (Some(name), [queue]) = (&new_name, &mut queues[..]) {
             queue.info.name.clone_from(name);
         }
-        let source = Self {
+        let mut source = Self {
             backup,
             scope,
             queues,
+            skipped: Vec::new(),
+            is_copy: false,
             new_name,
+            omitted: BTreeSet::new(),
+            unbound: BTreeSet::new(),
+            explicitly_typed: BTreeSet::new(),
         };
         source.check_selection()?;
+        if source.scope.queue.is_none() {
+            source.skip_temporary_queues()?;
+        }
         Ok(source)
     }
 
@@ -64,6 +129,69 @@ impl Source {
         )))
     }
 
+    /// A temporary queue whose subscriber has gone would collect messages forever. One with confirmed
+    /// messages returns them, but gets no others until a client binds it.
+    fn skip_temporary_queues(&mut self) -> Result<(), Failure> {
+        const REASON: &str = "the queue is temporary";
+        let (backlogs, mut skips) = (self.backlogs(), Vec::new());
+        self.read_definitions(&mut |list, row| {
+            if list == List::Queues
+                && QueueRow::parse(&row.json)
+                    .map_err(invalid_row)?
+                    .is_temporary()
+                && let Some(queue) = Object::of_row(list, &row)
+            {
+                skips.push(match backlogs.get(&queue) {
+                    Some(1..) => {
+                        let bindings = cell_of(&format!("the bindings of {queue}"));
+                        Skip::new(bindings, REASON, Part::Bindings(queue))
+                    }
+                    Some(0) | None => Skip::of_object(queue, REASON),
+                });
+            }
+            Ok(())
+        })?;
+        self.skip(skips);
+        Ok(())
+    }
+
+    fn backlogs(&self) -> BTreeMap<Object, u64> {
+        let queues = self.queues.iter();
+        queues
+            .map(|queue| (Object::of_queue(&queue.info), queue.messages))
+            .collect()
+    }
+
+    /// Removes parts from the selection.
+    pub(super) fn skip(&mut self, skips: Vec<Skip>) {
+        let mut backlogs = self.backlogs();
+        for mut skip in skips {
+            if let Part::Whole(object) = &skip.part {
+                self.omitted.insert(object.clone());
+            }
+            if let Part::Whole(object) | Part::Bindings(object) = &skip.part {
+                self.unbound.insert(object.clone());
+            }
+            if let Part::Whole(object) | Part::Messages(object) = &skip.part {
+                skip.messages = backlogs.remove(object).unwrap_or(0);
+            }
+            self.skipped.push(skip);
+        }
+        (self.queues).retain(|queue| backlogs.contains_key(&Object::of_queue(&queue.info)));
+    }
+
+    /// Adapts the definitions to the cluster. `targets` has the state of each queue.
+    pub(super) fn adapt_to(&mut self, targets: &[RestoreTarget]) {
+        for (queue, target) in self.queues.iter().zip(targets) {
+            if target.needs_explicit_type {
+                self.explicitly_typed.insert(Object::of_queue(&queue.info));
+            }
+            // A queue that the operator has declared keeps its own behaviour.
+            self.is_copy = self.new_name.is_some()
+                && (target.state == RestoreState::Missing || target.is_copy);
+        }
+    }
+
     /// Returns the id under which the cluster records this restore's progress.
     pub(super) fn restore_id(&self, flags: &[(&str, &str)]) -> String {
         let identity = json!([
@@ -79,34 +207,78 @@ impl Source {
         self.queues.iter().map(|queue| queue.messages).sum()
     }
 
+    /// Passes the messages of a section to `visit` in the form in which they are loaded.
+    pub(super) fn read_messages(
+        &self,
+        section: u32,
+        visit: &mut dyn FnMut(MessageFrame) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        self.backup.read_section(section, &mut |frame| {
+            let Frame::Message(mut message) = frame else {
+                return Ok(());
+            };
+            // A copy has no dead-letter exchange, so it would drop its pending dead letters.
+            for placement in message.placements.iter_mut().filter(|_| self.is_copy) {
+                (placement.state).take_if(|state| matches!(state.phase, Phase::DeadLettering(_)));
+            }
+            visit(message)
+        })
+    }
+
     /// Passes each definition to `visit` in the form in which it is imported.
     pub(super) fn read_definitions(
         &self,
         visit: &mut dyn FnMut(List, Row) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let invalid =
-            |error| Failure::Data(format!("definitions.json has an invalid row: {error}"));
-        self.backup
-            .read_definitions(&self.scope, &mut |list, mut row| {
-                if list == List::Vhosts && self.scope.queue.is_some() {
-                    // Restoring one queue must not change the settings of its virtual host.
-                    row.json = to_raw_value(&json!({"name": row.name})).map_err(invalid)?;
-                } else if let Some(name) = &self.new_name {
-                    if list != List::Queues {
-                        return Ok(());
-                    }
-                    row.json = renamed(&row.json, name).map_err(invalid)?;
-                    row.name.clone_from(name);
-                }
-                visit(list, row)
-            })
+        self.backup.read_definitions(&self.scope, &mut |list, row| {
+            let prepared = self.prepare(list, row).map_err(invalid_row)?;
+            prepared.map_or(Ok(()), |row| visit(list, row))
+        })
+    }
+
+    fn prepare(&self, list: List, mut row: Row) -> serde_json::Result<Option<Row>> {
+        if list == List::Vhosts && self.scope.queue.is_some() {
+            // Restoring one queue must not change the settings of its virtual host.
+            row.json = to_raw_value(&json!({"name": row.name}))?;
+        } else if list == List::Queues {
+            self.prepare_queue(&mut row)?;
+        } else if self.new_name.is_some() {
+            return Ok(None);
+        }
+        let is_skipped = match Object::of_row(list, &row) {
+            Some(object) => self.omitted.contains(&object),
+            None => {
+                list == List::Bindings
+                    && Object::ends_of(&row)
+                        .iter()
+                        .any(|end| self.unbound.contains(end))
+            }
+        };
+        Ok((!is_skipped).then_some(row))
+    }
+
+    fn prepare_queue(&self, row: &mut Row) -> serde_json::Result<()> {
+        row.name = self.new_name.clone().unwrap_or_else(|| row.name.clone());
+        let needs_type = Object::of_row(List::Queues, row)
+            .is_some_and(|queue| self.explicitly_typed.contains(&queue));
+        if self.new_name.is_none() && !needs_type {
+            return Ok(());
+        }
+        let mut queue = QueueRow::parse(&row.json)?;
+        queue.rename(&row.name)?;
+        if self.is_copy {
+            queue.make_inert()?;
+        }
+        if needs_type {
+            queue.make_type_explicit()?;
+        }
+        row.json = queue.into_json()?;
+        Ok(())
     }
 }
 
-fn renamed(row: &RawValue, name: &str) -> serde_json::Result<Box<RawValue>> {
-    let mut fields: BTreeMap<String, Box<RawValue>> = serde_json::from_str(row.get())?;
-    fields.insert("name".to_owned(), to_raw_value(name)?);
-    to_raw_value(&fields)
+fn invalid_row(error: serde_json::Error) -> Failure {
+    Failure::Data(format!("definitions.json has an invalid row: {error}"))
 }
 
 pub(super) fn describe_queue(queue: &QueueInfo) -> String {
