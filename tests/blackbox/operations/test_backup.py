@@ -195,6 +195,8 @@ def test_ttls_and_retention_count_from_the_arrival_unless_restarted(empty_node):
     api.put("policies", "shop", "age", body={"pattern": "^log", "definition": {"max-age": "10m"}})
     for queue, visible in (("ranked", 2), ("log", 4)):
         for name, options, expired, left in ((f"{queue}.new", ["--restart-ttl"], 0, visible), (f"{queue}.old", [], visible, 0)):
+            # Policies apply to a queue that the operator has declared, but not to a copy.
+            api.put("queues", "shop", name, body={"durable": True, "arguments": STREAM if queue == "log" else {"x-max-priority": 5}})
             options = ["--vhost", "shop", "--queue", queue, "--as", name, *options]
             assert f"\n{expired} messages would expire" in restore(empty_node, stored, "--dry-run", *options).stdout
             restore(empty_node, stored, *options)

@@ -122,13 +122,13 @@ def test_at_most_once_dead_letters_reach_a_target_that_is_restored_too(tmp_path,
     fill(channel, "q", 1, 3)
     create(node, tmp_path / "backup")
     channel.queue_purge("q")
-    node.api().put("policies", "/", "ttl", body={"pattern": "^q$", "definition": {"message-ttl": 1}})
+    node.api().put("policies", "/", "none", body={"pattern": "^q$", "definition": {"max-length": 0}})
 
-    def await_expiry(steps):
+    def await_overflow(steps):
         if steps[-1] == "load":
-            eventually(lambda: channel.exists("q").message_count == 0, TIMEOUT_S, "the messages expire")
+            eventually(lambda: channel.exists("q").message_count == 0, TIMEOUT_S, "the messages overflow")
 
-    with intercepted(node, await_expiry) as proxy:
+    with intercepted(node, await_overflow) as proxy:
         restore(proxy, tmp_path / "backup", "--append")
     eventually(lambda: node.api().get("queues", "/", "log")["messages"] == 3, TIMEOUT_S, "the dead letters arrive")
 

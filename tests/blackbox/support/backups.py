@@ -8,7 +8,7 @@ import json
 import subprocess
 import threading
 from collections.abc import Callable, Iterator
-from http.server import BaseHTTPRequestHandler, HTTPServer
+from http.server import BaseHTTPRequestHandler, HTTPServer, ThreadingHTTPServer
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -72,9 +72,10 @@ def await_exit(process: subprocess.Popen[str], status: int = 0) -> str:
 
 
 @contextlib.contextmanager
-def intercepted(node: HttpNode, after: Callable[[list[str]], int | None]) -> Iterator[HttpNode]:
+def intercepted(node: HttpNode, after: Callable[[list[str]], int | None], concurrent: bool = False) -> Iterator[HttpNode]:
     """Yields a proxy for a node's API. After each of the node's responses, it calls `after` with the last
-    path segments of all requests so far. If that returns a status, the client gets it instead."""
+    path segments of all requests so far. If that returns a status, the client gets it instead.
+    Requests wait for each other unless `concurrent` is set."""
     steps: list[str] = []
 
     class Handler(BaseHTTPRequestHandler):
@@ -92,7 +93,7 @@ def intercepted(node: HttpNode, after: Callable[[list[str]], int | None]) -> Ite
 
         do_GET = do_POST
 
-    with HTTPServer((HOST, 0), Handler) as server:
+    with (ThreadingHTTPServer if concurrent else HTTPServer)((HOST, 0), Handler) as server:
         threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         try:
             yield SimpleNamespace(http=server.server_port)

@@ -1,0 +1,247 @@
+"""A restore into a cluster that has changed since the backup: it returns what was there, and harms nothing live."""
+
+import json
+import threading
+import uuid
+
+import pytest
+
+from backups import STREAM, confirming, create, intercepted, restore
+from launcher import TIMEOUT_S, Node
+from programs import warrenctl
+from replicated import bodies, fill
+from targets import ApiError, eventually
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory):
+    with Node(tmp_path_factory.mktemp("live"), {"cluster.shards": 2}) as node:
+        yield node
+
+
+@pytest.fixture
+def vhost(node):
+    name = uuid.uuid4().hex
+    node.api().put("vhosts", name)
+    yield name
+    node.api().delete("vhosts", name)
+
+
+@pytest.fixture
+def channel(node, vhost):
+    """A channel whose virtual host has the queue "q" with three messages."""
+    with confirming(node, vhost) as channel:
+        channel.queue_declare("q")
+        fill(channel, "q", 1, 3)
+        yield channel
+
+
+@pytest.fixture
+def back_up(tmp_path, node, vhost, channel):
+    """Returns a function that backs up the virtual host, and then deletes "q" and the given queues."""
+
+    def run(*deleted):
+        create(node, tmp_path, "--vhost", vhost)
+        for queue in ("q", *deleted):
+            channel.queue_delete(queue)
+
+    return run
+
+
+def put_policy(node, vhost, name, pattern, definition, kind="policies"):
+    node.api().put(kind, vhost, name, body={"pattern": pattern, "definition": definition, "apply-to": "queues"})
+
+
+def dead_letters_to(queue):
+    return {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": queue}
+
+
+def report(node, backup, *options):
+    return json.loads(restore(node, backup, "-o", "json", *options).stdout)
+
+
+@pytest.mark.parametrize(("kind", "definition"), [("policies", {"max-length": 2}), ("operator-policies", {"max-length-bytes": 2}), ("policies", {"expires": 1})])
+def test_policy_that_would_drop_live_messages_is_a_conflict(tmp_path, node, vhost, channel, back_up, kind, definition):
+    put_policy(node, vhost, "harmful", "^live", definition, kind)
+    put_policy(node, vhost, "harmless", "^q", {"max-length": 9}, kind)
+    back_up()
+    for name in ("harmful", "harmless"):
+        node.api().delete(kind, vhost, name)
+    channel.queue_declare("live")
+    fill(channel, "live", 1, 5)
+    for options in ([], ["--dry-run"], ["--append"]):
+        errors = restore(node, tmp_path, *options, status=65).stderr
+        assert "1 conflict" in errors and "policy 'harmful'" in errors and "queue 'live'" in errors
+    assert "policy 'harmful'" in restore(node, tmp_path, "--skip-conflicts").stdout
+    assert [policy["name"] for policy in node.api().get(kind, vhost)] == ["harmless"]
+    assert (channel.bodies("live"), channel.bodies("q")) == (bodies(1, 5), bodies(1, 3))
+
+
+def test_queue_that_outgrows_a_policy_after_the_plan_is_a_conflict(tmp_path, node, vhost, channel, back_up):
+    put_policy(node, vhost, "limit", "^live", {"max-length": 2})
+    back_up()
+    node.api().delete("policies", vhost, "limit")
+    channel.queue_declare("live")
+    with intercepted(node, lambda steps: fill(channel, "live", 1, 5) if steps[-1] == "check" and steps.count("check") == 2 else None) as proxy:
+        assert "policy 'limit'" in restore(proxy, tmp_path, status=65).stderr
+    assert channel.bodies("live") == bodies(1, 5)
+
+
+def test_restored_messages_and_their_dead_letters_displace_no_live_ones(tmp_path, node, vhost, channel, back_up):
+    channel.queue_declare("bounded", arguments={"x-max-length": 3})
+    channel.queue_declare("source", arguments=dead_letters_to("bounded"))
+    for queue in ("bounded", "source"):
+        fill(channel, queue, 1, 3)
+    back_up("source")
+    fill(channel, "bounded", 4, 6)
+    put_policy(node, vhost, "limit", "^source", {"max-length": 1})
+    assert "2 conflicts" in restore(node, tmp_path, "--append", status=65).stderr
+    result = report(node, tmp_path, "--append", "--skip-conflicts")
+    assert (result["messages"], result["messages_skipped"]) == (3, 6)
+    assert channel.bodies("bounded") == bodies(4, 6)
+
+
+def test_queues_without_messages_in_the_backup_stay_in_service(tmp_path, node, vhost, channel, back_up):
+    deduplicating = {"x-message-deduplication": True, "x-cache-ttl": 3_600_000}
+    queues = {"idle": None, "used": None, "deleted": None, "resumed": None, "keyed": deduplicating, "written": STREAM, "truncated": STREAM}
+    for queue, arguments in queues.items():
+        channel.queue_declare(queue, arguments=arguments)
+    for queue in ("keyed", "truncated"):
+        assert channel.routed("", queue, b"old", headers={"x-deduplication-header": "seen"})
+    channel.queue_purge("keyed")
+    node.api().post("streams", vhost, "truncated", "truncate", body={"all": True})
+    node.api().put("queues", vhost, "resumed", "pause")
+    back_up("deleted", "keyed", "truncated")
+    node.api().delete("queues", vhost, "resumed", "pause")
+    for queue in ("used", "written"):
+        fill(channel, queue, 1, 1)
+    outcomes = {}
+
+    def publish(steps):
+        if steps[-1] == "load":
+            outcomes.update({queue: channel.publish_confirmed("", queue, b"new").outcome for queue in ("q", *queues)})
+
+    with intercepted(node, publish) as proxy:
+        restore(proxy, tmp_path)
+    assert outcomes == dict.fromkeys(queues, "ack") | {"q": "nack"}
+    assert channel.routed("", "keyed", b"old", headers={"x-deduplication-header": "seen"})
+    assert set(channel.bodies("keyed")) == set(channel.bodies("resumed")) == {b"new"}
+
+
+def test_prompt_dry_run_and_result_count_the_messages_over_a_limit(tmp_path, node, vhost, channel, back_up):
+    channel.queue_declare("bounded", arguments={"x-max-length": 3})
+    fill(channel, "bounded", 1, 2)
+    assert channel.get("bounded", no_ack=False) and channel.get("bounded", no_ack=False)
+    fill(channel, "bounded", 3, 5)
+    back_up("bounded")
+    prompt = warrenctl(node, "backup", "restore", tmp_path, status=64).stderr
+    for text in (prompt, restore(node, tmp_path, "--dry-run").stdout, restore(node, tmp_path).stdout):
+        assert "keeps 3 of 5: 2 over the length limit" in text
+    restore(node, tmp_path, "--vhost", vhost, "--queue", "bounded", "--as", "copy")
+    assert (channel.bodies("bounded"), channel.bodies("copy")) == (bodies(3, 5), bodies(1, 5))
+
+
+def test_copy_is_inert(tmp_path, node, vhost, channel, back_up):
+    api = node.api()
+    channel.queue_declare("live", arguments={"x-max-length": 0, "x-overflow": "reject-publish"})
+    channel.queue_declare("retry", auto_delete=True, arguments=dead_letters_to("live") | {"x-message-ttl": 600_000, "x-expires": 600_000})
+    fill(channel, "retry", 1, 2)
+    channel.reject(channel.get("retry", no_ack=False).delivery_tag, requeue=False)
+    assert channel.routed("", "retry", b"3", properties={"expiration": "1"})
+    back_up()
+    channel.queue_declare("q")
+    put_policy(node, vhost, "all", "^copy", {"dead-letter-exchange": "", "dead-letter-routing-key": "q", "message-ttl": 1})
+    put_policy(node, vhost, "all", "^copy", {"max-length": 1}, "operator-policies")
+    assert report(node, tmp_path, "--vhost", vhost, "--queue", "retry", "--as", "copy")["messages_remaining"] == 3
+    copy = api.get("queues", vhost, "copy")
+    assert not (copy["auto_delete"] or copy.get("policy") or "x-dead-letter-exchange" in copy["arguments"])
+    assert (channel.bodies("copy"), channel.bodies("q")) == (bodies(1, 3), [])
+    with pytest.raises(ApiError, match="only a restore"):
+        api.put("queues", vhost, "copy.forged", body={"durable": True, "arguments": copy["arguments"]})
+
+
+def test_temporary_queues_do_not_subscribe_again(tmp_path, node, vhost, channel, back_up):
+    queues = [
+        channel.queue_declare(name, **options).queue
+        for name, options in {
+            "": {"durable": False},
+            "auto-delete": {"durable": False, "auto_delete": True},
+            "expiring": {"durable": False, "arguments": {"x-expires": 600_000}},
+            "durable": {"auto_delete": True},
+            "backlog": {"auto_delete": True},
+            "permanent": {"durable": False},
+        }.items()
+    ]
+    for queue in queues:
+        channel.queue_bind(queue, "amq.fanout")
+    fill(channel, "backlog", 1, 1)
+    back_up(*queues)
+    assert restore(node, tmp_path).stdout.count("the queue is temporary") == 5
+    assert channel.routed("amq.fanout", "", b"event")
+    assert {row["name"]: channel.bodies(row["name"]) for row in node.api().get("queues", vhost)} == {"q": bodies(1, 3), "backlog": [b"1"], "permanent": [b"event"]}
+
+
+def test_classic_queues_ignore_the_default_type(tmp_path, tmp_path_factory, node, vhost, channel, back_up):
+    channel.queue_declare("ranked", arguments={"x-max-priority": 5, "note": b"\xff"})
+    back_up()
+    node.api().put("vhosts", vhost, body={"default_queue_type": "stream"})
+    restore(node, tmp_path, "--vhost", vhost, "--queue", "q")
+    with Node(tmp_path_factory.mktemp("quorum"), {"limits.default_queue_type": "quorum", "cluster.shards": 1}) as other:
+        restore(other, tmp_path)
+        for target in (node, other):
+            assert [queue["type"] for queue in target.api().get("queues", vhost)] == ["classic"] * 2
+
+
+def test_messages_keep_their_deadlines(tmp_path, node, vhost, channel, back_up):
+    channel.queue_declare("later")
+    fill(channel, "later", 1, 3)
+    put_policy(node, vhost, "before", "^q", {"message-ttl": 1})
+    fill(channel, "q", 4, 5)
+    back_up("later")
+    put_policy(node, vhost, "after", "^later", {"message-ttl": 1})
+    assert report(node, tmp_path)["messages_expired"] == 2
+    assert channel.bodies("q") == channel.bodies("later") == bodies(1, 3)
+
+
+def test_shovel_continues_at_its_offset_and_with_its_remaining_count(tmp_path, node, vhost, channel):
+    api, uri = node.api(), f"amqp:///{vhost}"
+    channel.queue_declare("log", arguments=STREAM)
+    fill(channel, "log", 4, 5)
+    value = {"src-uri": uri, "src-queue": "log", "src-consumer-args": {"x-stream-offset": "first"}, "src-delete-after": 4, "dest-uri": uri, "dest-queue": "q"}
+    api.put("parameters", "shovel", vhost, "feed", body={"value": value})
+
+    def is_stored():
+        probe = tmp_path.with_name(uuid.uuid4().hex)
+        create(node, probe, "--vhost", vhost)
+        (row,) = json.loads((probe / "definitions.json").read_text())["parameters"]
+        return (row["progress"]["offset"], row["progress"]["remaining"]) == (2, 2) if "progress" in row else False
+
+    eventually(is_stored, TIMEOUT_S, "the shovel has stored its progress")
+    create(node, tmp_path, "--vhost", vhost)
+    with Node(tmp_path.with_name(vhost), {"cluster.shards": 1}) as other:
+        restore(other, tmp_path)
+        with confirming(other, vhost) as restored:
+            fill(restored, "log", 6, 9)
+            eventually(lambda: [row["state"] for row in other.api().get("shovels")] == ["paused"], TIMEOUT_S, "the shovel is paused")
+            warrenctl(other, "shovel", "resume", "feed", "--vhost", vhost)
+            eventually(lambda: not other.api().get("parameters", "shovel"), TIMEOUT_S, "the shovel finishes")
+            assert restored.bodies("q") == bodies(1, 7)
+
+
+def test_shards_are_loaded_concurrently(tmp_path, node, vhost, channel, back_up):
+    queues = [f"q{number}" for number in range(20)]
+    for queue in queues:
+        channel.queue_declare(queue)
+        fill(channel, queue, 1, 1)
+    back_up(*queues)
+    both_in_flight = threading.Barrier(2, timeout=20)
+
+    def meet(steps):
+        if steps[-1] == "load":
+            both_in_flight.wait()
+
+    with intercepted(node, meet, concurrent=True) as proxy:
+        restore(proxy, tmp_path)
+    assert not both_in_flight.broken
