@@ -53,14 +53,15 @@ pub use health::election_log::ElectionLog;
 pub use health::{DiskState, NodeHealth};
 pub use metadata::{
     Config, MemberStatus, Metadata, MetadataHooks, OpenError, PeerRefusal, ProposeError, Proposed,
-    SharedTable, Status,
+    SharedTable, Status, WrongName,
 };
 pub use raft::blocking::BlockingPool;
 pub use raft::heartbeat_schedule::HeartbeatSchedule;
 pub use raft::shared_bodies::{BatchId, BatchLocator, BodyCache, BodySpan, SharedBody};
 pub use raft::snapshot_sender::{IncrementalSnapshot, ShardSnapshot};
 pub use recovery::{
-    DataGenerations, RollbackStatus, StateComparison, StateDifference, StateSample, Verdict,
+    DataGenerations, DataHistory, GenerationEvidence, RollbackStatus, StateComparison,
+    StateDifference, StateSample, Verdict,
 };
 pub use repair::RepairOutcome;
 pub use shards::{

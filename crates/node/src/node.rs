@@ -14,6 +14,7 @@ mod lifecycle;
 pub(crate) mod lost_shards;
 mod readiness;
 mod start;
+mod verification;
 mod wiring;
 mod withdrawal;
 
@@ -84,6 +85,11 @@ pub enum NodeError {
 }
 
 impl NodeError {
+    /// Whether the data belongs to a member with another name than the configured one.
+    pub fn is_wrong_name(&self) -> bool {
+        matches!(self, Self::Metadata(OpenError::WrongName(_)))
+    }
+
     /// Returns the corruption that prevented the start on `storage`, if stored data is missing or
     /// damaged. Only a quarantine or a backup can then bring the node back.
     ///
@@ -101,9 +107,9 @@ impl NodeError {
             Self::Metadata(OpenError::Malformed(_) | OpenError::Table(_) | OpenError::Raft(_)) => {
                 storage.corruption()
             }
-            Self::Identity { .. } | Self::Metadata(OpenError::Config(_)) | Self::Transport(_) => {
-                None
-            }
+            Self::Identity { .. }
+            | Self::Metadata(OpenError::Config(_) | OpenError::WrongName(_))
+            | Self::Transport(_) => None,
         }
     }
 }
@@ -128,6 +134,8 @@ pub struct Node {
     /// The action required after a data rollback. It is set at most once per process.
     recovery_action: Arc<OnceLock<RecoveryAction>>,
     fence: Fence,
+    /// The `cluster.name` of each peer that has linked recently.
+    peer_cluster_names: Mutex<std::collections::BTreeMap<NodeId, String>>,
     incarnations: Mutex<IncarnationTracker>,
 }
 

@@ -16,6 +16,7 @@
 pub(crate) mod fence;
 mod force;
 pub(crate) mod force_guard;
+pub(crate) mod identity;
 pub(crate) mod log_repair;
 pub(crate) mod quarantine_guard;
 pub(crate) mod shard_comparison;
@@ -23,6 +24,7 @@ mod stored_backup;
 pub(crate) mod stored_cluster;
 pub(crate) mod stored_shard;
 pub(crate) mod supervisor;
+mod survivor_ranking;
 #[cfg(test)]
 mod tests;
 
@@ -98,7 +100,7 @@ pub(crate) async fn watch_for_rollback(
             Dependence::Permanent | Dependence::SoleVoter => {
                 if !std::mem::replace(&mut logged_remedy, true) {
                     tracing::error!(
-                        "the peers have no quorum without this node, and its rolled-back data would overwrite theirs; stop all nodes and run `warren force-new-cluster` on the newest data"
+                        "the peers have no quorum without this node, and its rolled-back data would overwrite theirs; stop all nodes and run `warren force-new-cluster` with the data of each as a survivor"
                     );
                 }
             }

@@ -30,6 +30,26 @@ pub trait Handler: Send + Sync + 'static {
     /// sent to the peer. Called on every attempt, including dial-back requests.
     fn admit(&self, peer: &Hello) -> Result<(), AdmitError>;
 
+    /// Returns what `peer` needs to [verify](Self::verify) this node, in less than 64 KiB.
+    fn statement(&self, peer: &Hello) -> Vec<u8> {
+        let _ = peer;
+        Vec::new()
+    }
+
+    /// Decides from the statement of an admitted peer whether to link with it. The dialler decides
+    /// first. Not called if either node is below feature level 10.
+    fn verify(&self, peer: &Hello, statement: &[u8]) -> Result<(), AdmitError> {
+        let _ = (peer, statement);
+        Ok(())
+    }
+
+    /// Returns the recorded address of `peer`, if it has unexpectedly announced another. The link is
+    /// refused while the node still responds there.
+    fn moved_from(&self, peer: &Hello) -> Option<String> {
+        let _ = peer;
+        None
+    }
+
     /// Called when a link comes up, before any of its frames are delivered. Sending to the peer
     /// works from now on.
     fn link_up(&self, peer: &Hello, link: LinkId);

@@ -51,6 +51,7 @@ mod handshake;
 mod link;
 mod network;
 mod peers;
+mod refusals;
 mod round_trip;
 mod stalls;
 mod threads;
@@ -70,6 +71,7 @@ pub use link::{LinkId, LinkInfo};
 #[cfg(feature = "turmoil")]
 pub use network::sim::SimNetwork;
 pub use network::{Network, TokioNetwork};
+pub use refusals::RefusedPeer;
 pub use round_trip::RoundTripMax;
 pub use threads::ShardThreads;
 pub use tls::{SERVER_NAME, Tls, TlsError};

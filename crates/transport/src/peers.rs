@@ -32,6 +32,14 @@ pub(crate) struct Peers {
     closed: bool,
 }
 
+impl Peers {
+    /// Whether the named peer is configured with this address.
+    pub(crate) fn lists(&self, name: &str, address: &str) -> bool {
+        let task = self.tasks.get(name).filter(|task| task.listed);
+        task.is_some_and(|task| task.addresses.iter().any(|listed| listed == address))
+    }
+}
+
 struct PeerTask {
     addresses: Vec<String>,
     /// Whether the peer is configured, rather than known only from a dial-back request.
@@ -214,7 +222,7 @@ fn report_dial_failure(
         Disconnect::Refused(problem) => (problem, true),
         lost @ (Disconnect::Lost(_) | Disconnect::DialBackAccepted) => (lost.into_message(), false),
     };
-    inner.set_refusal(name, refused.then(|| problem.clone()));
+    (inner.refusals.lock()).set(name, address, refused.then(|| problem.clone()));
     let first = inner.record_error(&format!("to {name}"), &problem);
     match (first, refused) {
         (true, true) => tracing::warn!("link to node {name:?} at {address} was refused: {problem}"),

@@ -15,6 +15,7 @@ use crate::network::offload::{self, Offload};
 use crate::network::quic::{self, EndpointRole, PeerEndpoint};
 use crate::network::socket::PeerSocket;
 use crate::peers::{self, Peers};
+use crate::refusals::{Refusals, RefusedPeer};
 use crate::stalls::{self, LastTick, StallNotices};
 use crate::tls::credentials::{self, Credentials};
 use crate::{
@@ -97,8 +98,9 @@ pub(crate) struct TransportState {
     last_link: AtomicU64,
     /// The last error reported for each peer. Repeats are logged at debug level.
     reported_errors: Mutex<BTreeMap<String, String>>,
-    /// The reason for each peer, by name, whose last dial was refused by either side.
-    refusals: Mutex<BTreeMap<String, String>>,
+    pub refusals: Mutex<Refusals>,
+    /// The last cluster that turned out to be forced from a copy of a running member.
+    pub copied_cluster: Mutex<Option<u128>>,
     loopback: Arc<Loopback>,
 }
 
@@ -131,7 +133,9 @@ impl Transport {
             round_trip_max: config.round_trip_max,
             thread_ports: thread_links::announced_ports(&config, local, &threads),
             claim: None,
+            process: handshake::duplicate::new_process_id(&config),
         };
+        let handshake_timeout = handshake::handshake_timeout(config.idle_timeout);
         let runtime = runtime::Handle::current();
         let inner = Arc::new(TransportState {
             credentials: Credentials::new(config.clone()),
@@ -143,7 +147,7 @@ impl Transport {
             threads,
             limits: config.limits,
             names_checked: config.tls.checks_peer_names(&config.hello.name),
-            handshake_timeout: handshake::handshake_timeout(config.idle_timeout),
+            handshake_timeout,
             loopback: Loopback::start(config.hello.node, config.limits, &handler, &runtime),
             handler,
             network,
@@ -160,7 +164,8 @@ impl Transport {
             install_lock: tokio::sync::Mutex::new(false),
             last_link: AtomicU64::new(0),
             reported_errors: Mutex::default(),
-            refusals: Mutex::default(),
+            refusals: Mutex::new(Refusals::new(handshake_timeout)),
+            copied_cluster: Mutex::default(),
         });
         let accept = |endpoint| handshake::accept_loop(inner.clone(), endpoint);
         inner.runtime.spawn(accept(inner.endpoint.clone()));
@@ -293,9 +298,14 @@ impl Transport {
         self.inner.link(to).is_some()
     }
 
-    /// Returns the reason if the last attempt to dial the named peer was refused by either side.
-    pub fn refusal(&self, name: &str) -> Option<String> {
-        self.inner.refusals.lock().get(name).cloned()
+    /// Returns the nodes with which a link was recently refused, by either side.
+    pub fn refused_peers(&self) -> Vec<RefusedPeer> {
+        let mut refused = self.inner.refusals.lock().recent();
+        for peer in &mut refused {
+            let is_listed = self.inner.peers.lock().lists(&peer.name, &peer.address);
+            peer.is_wanted = is_listed && !self.inner.is_linked(&peer.name);
+        }
+        refused
     }
 
     /// Returns the established links, sorted by node id.
@@ -437,6 +447,7 @@ impl TransportState {
             socket,
             hello,
             thread_ports,
+            process,
             streams,
         } = established;
         let mut id = None;
@@ -468,7 +479,7 @@ impl TransportState {
             let _ = self.changes.subscribe().wait_for(is_gone).await;
         };
         let mut link = Link::new(id, hello, connection, dialled, self.limits);
-        link.thread_ports = thread_ports;
+        (link.thread_ports, link.process) = (thread_ports, process);
         striping::prepare(self, &mut link);
         let link = Arc::new(link);
         let previous = self.links.write().insert(link.hello.node, link.clone());
@@ -573,17 +584,8 @@ impl TransportState {
         true
     }
 
-    /// Records why the last dial of a peer was refused, or with `None` that it was not.
-    pub(crate) fn set_refusal(&self, name: &str, reason: Option<String>) {
-        let mut refusals = self.refusals.lock();
-        match reason {
-            Some(reason) => refusals.insert(name.to_owned(), reason),
-            None => refusals.remove(name),
-        };
-    }
-
     fn clear_errors(&self, name: &str) {
-        self.set_refusal(name, None);
+        self.refusals.lock().clear(name);
         let (to, from) = (format!("to {name}"), format!("from node {name:?} "));
         self.reported_errors
             .lock()

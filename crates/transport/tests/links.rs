@@ -177,14 +177,18 @@ async fn restarted_dialler_replaces_old_link() {
         matches!(&events[..], [HandlerEvent::Up(_, first), HandlerEvent::Down(_, down), HandlerEvent::Up(_, second)] if first == down && first != second),
         "{events:?}"
     );
-    // The previous incarnation is now refused.
-    let earlier = Node::start(config(ca.tls("b"), "b", 2, vec![a.peer()])).await;
-    until("it is refused", || !earlier.log.refusals().is_empty()).await;
-    assert!(
-        earlier.log.refusals()[0].contains("newer incarnation"),
-        "{:?}",
-        earlier.log.refusals()
-    );
+    // While that process responds, no other with its id is accepted.
+    for incarnation in 1..=3 {
+        let mut copy = config(ca.tls("b"), "b", 2, vec![a.peer()]);
+        copy.hello.incarnation = Incarnation(incarnation);
+        let copy = Node::start(copy).await;
+        until("it is refused", || !copy.log.refusals().is_empty()).await;
+        let refusals = copy.log.refusals();
+        assert!(refusals[0].contains("a duplicate"), "{refusals:?}");
+        copy.transport.shutdown().await;
+    }
+    let reported = a.transport.refused_peers();
+    assert!(matches!(&reported[..], [copy] if copy.name == "b" && !copy.is_wanted));
     assert!(a.is_linked(&b) && a.log.downs() == 1);
 }
 

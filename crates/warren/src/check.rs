@@ -1,9 +1,10 @@
 //! `warren --check`: validates the files and addresses that a configuration refers to, as startup
 //! would.
 //!
-//! The check writes nothing and opens no port, so it can run while the node is running.
+//! The check writes nothing and binds no configured port, so it can run while the node is running.
 
 use crate::config::{ConfigError, ConfigFile};
+use crate::data_dir::ownership;
 use crate::definitions::StartupDefinitions;
 use crate::listen::tls::{ClientTls, ClientTlsError, read_certificates};
 use std::collections::BTreeMap;
@@ -12,7 +13,7 @@ use std::path::Path;
 use warren_transport::{Tls, TlsError};
 
 /// Runs the checks that [`ConfigFile::load`] does not.
-pub(crate) fn check_config(file: &ConfigFile) -> Result<(), ConfigError> {
+pub(crate) fn check_config(file: &ConfigFile, path: Option<&Path>) -> Result<(), ConfigError> {
     file.auth_settings()?;
     let config_dir = file.sources.dir();
     let first_problem = check_peer_tls(file, config_dir)
@@ -22,7 +23,7 @@ pub(crate) fn check_config(file: &ConfigFile) -> Result<(), ConfigError> {
         .or_else(|| check_paths(file, config_dir));
     match first_problem {
         Some((key, problem)) => Err(file.sources.key_error(&key, problem)),
-        None => StartupDefinitions::read(file).map(drop),
+        None => StartupDefinitions::read(file).and_then(|_| ownership::check(file, path)),
     }
 }
 

@@ -196,7 +196,7 @@ fn check(file: &ConfigFile, path: Option<&Path>) -> ExitCode {
     for warning in &file.sources.warnings {
         eprintln!("warren: {warning}");
     }
-    if let Err(error) = check::check_config(file) {
+    if let Err(error) = check::check_config(file, path) {
         return fail(EX_CONFIG, &error);
     }
     let verdict = if file.sources.is_empty_file() {

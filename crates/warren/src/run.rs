@@ -1,7 +1,9 @@
 //! Runs a node: opens its storage, starts its listeners and stops it again.
 
 use crate::config::ConfigFile;
-use crate::data_dir::{copy_marker, failed_start, name_file, permissions, quarantine, space};
+use crate::data_dir::{
+    copy_marker, failed_start, member_file, name_file, permissions, quarantine, space,
+};
 use crate::definitions::StartupDefinitions;
 use crate::discovery;
 use crate::listen::local;
@@ -61,7 +63,10 @@ pub(crate) async fn run(
         }
         opened => Arc::new(opened?),
     };
-    name_file::record(&file.node.data_dir, &file.node.name);
+    // A recorded name is replaced only once the node has accepted the new one.
+    if name_file::read(&file.node.data_dir).is_none() {
+        name_file::record(&file.node.data_dir, &file.node.name);
+    }
     if let Some(name) = &file.cluster.peers_dns {
         // Unreadable data counts as none here; starting the node reports the error.
         let is_member =
@@ -102,6 +107,7 @@ pub(crate) async fn run(
             return unless_stopped(remedy, stop).await;
         }
     };
+    name_file::record(&file.node.data_dir, &file.node.name);
     node.sockets().set_limit(sockets_max);
     let mut serving = JoinSet::new();
     let mut api = JoinSet::new();
@@ -110,6 +116,8 @@ pub(crate) async fn run(
     import.spawn_on(definitions.import(node.clone()), work);
     let marker_renewal = copy_marker::renew_when_complete(node.clone(), file.node.data_dir.clone());
     serving.spawn_on(marker_renewal, work);
+    let members = member_file::keep_current(node.clone(), file.node.data_dir.clone());
+    serving.spawn_on(members, work);
     match local::open(&file.node.data_dir) {
         Ok(socket) => {
             let http = file.http.listen.iter().chain(file.http.tls_listen.iter());
@@ -158,6 +166,7 @@ pub(crate) async fn run(
             readiness::announce_stop();
             node.shutdown().await;
             api.abort_all();
+            member_file::record(&node, file.node.data_dir.clone()).await;
             copy_marker::renew_if_complete(node, file.node.data_dir).await;
             result
         }

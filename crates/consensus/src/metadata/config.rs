@@ -185,6 +185,9 @@ pub enum OpenError {
     /// The configuration is invalid.
     #[error("invalid metadata group configuration: {0}")]
     Config(String),
+    /// The data belongs to another member.
+    #[error(transparent)]
+    WrongName(#[from] super::WrongName),
     /// The storage failed.
     #[error(transparent)]
     Storage(#[from] StorageError),
@@ -212,6 +215,9 @@ impl From<Malformed> for OpenError {
 /// Why the metadata group refuses a link.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRefusal {
+    /// The peer runs on the data of another member.
+    #[error(transparent)]
+    WrongName(#[from] super::WrongName),
     /// The peer belongs to another cluster.
     #[error(
         "node '{peer}' belongs to cluster {theirs:032x}, but node '{node}' belongs to cluster {ours:032x}; wipe the data directory of the node that should join the other cluster"

@@ -32,7 +32,6 @@ pub(super) mod install;
 pub(crate) mod offline;
 mod table_copy;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -262,31 +261,9 @@ impl MetadataMachine {
         }));
     }
 
-    /// Returns the members' names and whether each votes, according to the `logged` membership or
-    /// else the applied one. Beside a sole voter, the members that are `up` count as voters. Empty
-    /// before bootstrap.
-    ///
-    /// This node is listed under its current name, `own`. Otherwise a renamed node would wait for a
-    /// report from its former name.
-    pub(crate) fn members(
-        &self,
-        own: &str,
-        logged: Option<&crate::raft::Membership>,
-        up: &BTreeSet<NodeId>,
-    ) -> BTreeMap<String, bool> {
-        let position = self.position.lock();
-        let membership = logged.unwrap_or(position.membership.membership());
-        let mut voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-        if voters.iter().eq([&self.me]) {
-            voters.extend(up);
-        }
-        let mut members = BTreeMap::new();
-        for (node, member) in membership.nodes() {
-            // A replacement node shares the name of the node it replaces.
-            let name = if *node == self.me { own } else { &member.name };
-            *members.entry(name.to_owned()).or_default() |= voters.contains(node);
-        }
-        members
+    /// Returns the last applied membership.
+    pub(crate) fn membership(&self) -> crate::raft::Membership {
+        self.position.lock().membership.membership().clone()
     }
 
     /// Returns the id of the last applied entry.

@@ -156,7 +156,7 @@ fn prepare_rollback_check(
         generations.disable_check();
         return Ok(());
     }
-    let mut members = awaited_members(config, machine, generations.storage().log());
+    let mut members = awaited_members(config, machine, generations.storage().log())?;
     if members.is_empty() {
         members.extend(config.names().into_iter().map(|name| (name, false)));
     }
@@ -167,6 +167,7 @@ fn prepare_rollback_check(
     let check = RecoveryConfig {
         name: &config.name,
         incarnation: config.incarnation,
+        random: (config.max_level >= FeatureLevel::VERIFIED_IDENTITY).then_some(config.seed as u32),
         may_be_restored: config.may_be_restored,
         // Wait as long as it takes for an unresponsive node to be marked down.
         report_timeout: config.lease + config.node_down_after,
@@ -200,7 +201,7 @@ async fn build_raft(
         Err(OpenFailure::Damaged(index)) => index,
         Err(OpenFailure::Other(reason)) => return Err(OpenError::Raft(reason)),
     };
-    let members = awaited_members(config, machine, generations.storage().log());
+    let members = awaited_members(config, machine, generations.storage().log())?;
     if members.len().max(config.names().len()) < 2 {
         log.payload(index)?;
         return Err(OpenError::Raft(format!("failed to read log entry {index}")));

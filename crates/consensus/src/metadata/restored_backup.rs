@@ -90,10 +90,15 @@ impl MetadataCore {
 
     pub(crate) fn members(&self) -> Members {
         let metrics = self.raft.metrics();
-        let membership = &metrics.borrow_watched().membership_config;
-        let names = membership
-            .nodes()
-            .map(|(node, member)| (*node, member.name.clone()));
+        let membership = metrics.borrow_watched().membership_config.clone();
+        let table = self.machine.table().read();
+        // The first node may have been renamed while it was alone.
+        let names = membership.nodes().map(|(node, member)| {
+            let name = table
+                .node(*node)
+                .map_or(&member.name, |record| &record.name);
+            (*node, name.clone())
+        });
         Members {
             as_of: membership.log_id().map(Into::into),
             names: names.collect(),

@@ -15,7 +15,7 @@ use warren_model::{Incarnation, NodeId};
 use warren_transport::{Frame, Hello, TrafficClass};
 
 use crate::metadata::lease::table::{AppliedReport, LeaseRefusal};
-use crate::metadata::{BOOTSTRAP, MetadataCore, PeerRefusal};
+use crate::metadata::{BOOTSTRAP, MetadataCore, PeerRefusal, WrongName};
 use crate::raft::bulk::unpack_entries;
 use crate::raft::entry::{Malformed, Proposal};
 use crate::raft::log::METADATA;
@@ -29,6 +29,10 @@ impl MetadataCore {
     pub(crate) fn admit(&self, peer: &Hello) -> Result<(), PeerRefusal> {
         let (ours, level) = {
             let table = self.machine.table().read();
+            // An earlier release starts under any name. A stale table may have an outdated one.
+            if let Some(record) = table.node(peer.node).filter(|_| self.lease.is_valid()) {
+                WrongName::check(&peer.name, &record.name, table.nodes().count())?;
+            }
             (table.cluster().map(|(cluster, _)| cluster), table.level())
         };
         match (ours, peer.cluster) {

@@ -81,7 +81,9 @@ impl MetadataCore {
             .zip(seen)
             .map(|((node, member), seen)| MemberStatus {
                 node: *node,
-                name: member.name.clone(),
+                name: (table.node(*node))
+                    .map_or(&member.name, |record| &record.name)
+                    .clone(),
                 voter: latest
                     .membership_config
                     .voter_ids()

@@ -21,8 +21,9 @@ use warren_storage::{Storage, StorageError};
 use warren_transport::Hello;
 
 use super::gate::RequestGate;
+use super::history::{DataHistory, HistoryRecord};
 use super::peer_reports::DataGeneration;
-use super::state::{RecoveryConfig, RecoveryState, RollbackStatus, decode};
+use super::state::{GenerationEvidence, RecoveryConfig, RecoveryState, RollbackStatus, decode};
 use super::storage::{TrackedStorage, WriteSignal};
 use super::vote_bound::VoteLowerBounds;
 use crate::raft::blocking::BlockingPool;
@@ -34,6 +35,8 @@ use crate::raft::{LogId, MetricsReceiver};
 
 /// Name of the record in the metadata group's log that holds the known generations of all nodes.
 const RECORD: &str = "editions";
+/// Name of the record that holds the `HistoryRecord`.
+const HISTORY: &str = "history";
 /// Name of the record that lists, one per line, the peers that exposed a rollback.
 const WITNESSES: &str = "witnesses";
 /// Name of the record that is not empty if this node participated with rolled-back data.
@@ -189,6 +192,31 @@ impl DataGenerations {
     pub fn has_diverged(&self) -> bool {
         let record = self.inner.raw.log().get_record(METADATA, DIVERGED);
         record.map_or(true, |record| record.is_some_and(|set| !set.is_empty()))
+            || self.inner.state.lock().has_diverged()
+    }
+
+    /// Returns what this node knows about its own data and that of `peer`.
+    #[must_use]
+    pub fn evidence_for(&self, peer: NodeId) -> GenerationEvidence {
+        self.inner.state.lock().evidence_for(peer)
+    }
+
+    /// Like [`Self::evidence_for`], for a stopped node. Returns `None` if its records are unreadable.
+    #[must_use]
+    pub fn stored_evidence_for(&self, peer: NodeId) -> Option<GenerationEvidence> {
+        let record = |name| self.inner.raw.log().get_record(METADATA, name).ok();
+        let (own, known) = decode(&record(RECORD)??).ok()?;
+        let history = HistoryRecord::decode(record(HISTORY)?.as_deref(), own).ok()?;
+        Some(GenerationEvidence {
+            known: known.get(&peer).map_or(0, |known| known.0),
+            is_peer_former: history.former_peers.contains(&peer),
+            history: history.own,
+        })
+    }
+
+    /// Records the history that a peer has presented. Call it before the link comes up.
+    pub fn record_history(&self, peer: NodeId, history: &DataHistory) {
+        self.inner.state.lock().handle_history(peer, history);
     }
 
     /// Persists the peers that exposed the rollback, so that the next start waits for them. The
@@ -219,7 +247,14 @@ impl DataGenerations {
         applied: Option<LogId>,
     ) -> Result<(), E> {
         let record = self.inner.raw.log().get_record(METADATA, RECORD)?;
-        let opened = RecoveryState::new(config, record.as_deref(), members, applied)?;
+        let history = self.inner.raw.log().get_record(METADATA, HISTORY)?;
+        let opened = RecoveryState::new(
+            config,
+            record.as_deref(),
+            history.as_deref(),
+            members,
+            applied,
+        )?;
         self.input(|state| *state = opened);
         Ok(())
     }
@@ -398,18 +433,20 @@ impl DataGenerations {
         while self.rollback_status() == RollbackStatus::Participating {
             let has_raft_writes = self.inner.write_signal.wait().await;
             let in_order = Arc::clone(&self.inner.submitting).lock_owned().await;
-            let (next, record) = {
+            let (next, history, record) = {
                 let mut state = self.inner.state.lock();
                 let Some(next) = state.next_generation(has_raft_writes, &should_retain) else {
                     return;
                 };
-                (next, state.encode(next))
+                (next, state.take_unsaved_history(), state.encode(next))
             };
             // Shard threads hold the log store's lock often. If one stalls with it, waiting here
             // would stop this thread's heartbeats and cause elections.
             let generations = self.clone();
             let submitted = blocking.run(move || {
                 let _in_order = in_order;
+                // The log keeps the order of its writes, so only the last must be awaited.
+                drop(history.map(|history| generations.put(HISTORY, history)));
                 generations.put(RECORD, record)
             });
             if let Err(error) = async { submitted.await?.await }.await {

@@ -11,9 +11,9 @@
 //!   Raft. Incoming votes and appends wait (`gate`), and the node does not stand for
 //!   election, renew its lease or propose. After that, each peer's requests still wait until its
 //!   report has arrived on the current link.
-//! - If a peer knows a later generation, this node stays out of Raft until the caller resolves the
-//!   rollback. That peer also serves none of this node's requests, some of which may already be in
-//!   flight.
+//! - If a peer knows a generation that this node's `history` lacks, this node stays out of Raft until
+//!   the caller resolves the rollback. That peer also serves none of this node's requests, some of
+//!   which may already be in flight.
 //!
 //! Generations do not detect three cases: a copy that lacks only the last half second before the
 //! node stopped, a copy whose only informed peer is absent, and copies on a majority before a node
@@ -34,6 +34,7 @@
 mod comparison;
 mod gate;
 pub(crate) mod generations;
+mod history;
 mod peer_reports;
 mod state;
 mod storage;
@@ -41,5 +42,6 @@ pub(crate) mod vote_bound;
 
 pub use comparison::{StateComparison, StateDifference, StateSample, Verdict};
 pub use generations::DataGenerations;
+pub use history::DataHistory;
 pub(crate) use state::RecoveryConfig;
-pub use state::RollbackStatus;
+pub use state::{GenerationEvidence, RollbackStatus};

@@ -42,6 +42,11 @@ impl DataGeneration {
         Self(incarnation.0 << INCARNATION_SHIFT)
     }
 
+    /// Returns an incarnation's first generation. The counter has room for 34 years after it.
+    pub(crate) fn first(incarnation: Incarnation, random: u32) -> Self {
+        Self(Self::before(incarnation).0 + u64::from(random >> 1) + 1)
+    }
+
     pub(crate) fn next(self) -> Self {
         Self(self.0 + 1)
     }
@@ -64,7 +69,7 @@ pub(crate) struct PeerReports {
     /// The peers that have reported, and whether each was in contact with this node until it
     /// stopped.
     reported: BTreeMap<String, bool>,
-    /// The highest reported generation that is later than this node's data, if any.
+    /// The highest reported generation that this node's data lacks, if any.
     later: Option<DataGeneration>,
     /// The peers that have reported a later generation.
     witnesses: BTreeSet<String>,
@@ -101,28 +106,18 @@ impl PeerReports {
         }
     }
 
-    /// Records the generation of this node's data that peer `name` knows. `current` is the
-    /// generation now on disk. `known` is `None` for a peer whose release predates generations,
-    /// which counts as knowing nothing later.
-    pub(crate) fn record(
-        &mut self,
-        name: &str,
-        known: Option<DataGeneration>,
-        current: DataGeneration,
-    ) {
-        let is_first = !self.reported.contains_key(name);
-        // A peer that has reported before was since sent the generations of this run. A peer that
-        // reports for the first time can only know those of earlier runs.
-        let latest = if is_first { self.at_startup } else { current };
-        let known = known.unwrap_or(latest);
-        if known > latest {
-            self.later = self.later.max(Some(known));
-            self.witnesses.insert(name.to_owned());
-        }
-        if is_first {
-            let in_contact = known.0 + UNREPORTED_MAX >= self.at_startup.0;
-            self.reported.insert(name.to_owned(), in_contact);
-        }
+    /// Records that peer `name` knows a generation that this node's data contains. `known` is `None`
+    /// for a peer whose release predates generations.
+    pub(crate) fn record(&mut self, name: &str, known: Option<DataGeneration>) {
+        let in_contact =
+            known.is_none_or(|known| known.0.saturating_add(UNREPORTED_MAX) >= self.at_startup.0);
+        self.reported.entry(name.to_owned()).or_insert(in_contact);
+    }
+
+    /// Records that peer `name` knows a generation that this node's data lacks.
+    pub(crate) fn record_rollback(&mut self, name: &str, known: DataGeneration) {
+        self.later = self.later.max(Some(known));
+        self.witnesses.insert(name.to_owned());
     }
 
     /// Returns the generation that was on disk at startup.
@@ -131,7 +126,7 @@ impl PeerReports {
     }
 
     /// Whether peer `name` has reported since this node started.
-    pub(crate) fn has_reported(&self, name: &str) -> bool {
+    fn has_reported(&self, name: &str) -> bool {
         self.reported.contains_key(name)
     }
 
@@ -226,15 +221,15 @@ mod tests {
         let (at_startup, now) = (generation(4, 9), Instant::now());
         for later in [generation(4, 10), generation(5, 1)] {
             let mut three = reports(at_startup, &["b", "c"]);
-            three.record("b", Some(later), at_startup);
+            three.record_rollback("b", later);
             assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
-            three.record("c", Some(at_startup), at_startup);
+            three.record("c", Some(at_startup));
             assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
             assert_eq!(three.later(), Some(later));
         }
         // A new or replacement node is not among the awaited peers, but its report still counts.
         let mut three = reports(at_startup, &["b", "c"]);
-        three.record("d", Some(generation(4, 10)), at_startup);
+        three.record_rollback("d", generation(4, 10));
         assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
     }
 
@@ -244,7 +239,7 @@ mod tests {
         for known in [at_startup, generation(3, 2), DataGeneration::default()] {
             let mut three = reports(at_startup, &["b", "c"]);
             for name in ["b", "c"] {
-                three.record(name, Some(known), at_startup);
+                three.record(name, Some(known));
             }
             assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::Current);
         }
@@ -259,20 +254,20 @@ mod tests {
             three.evaluate(now, TIMEOUT),
             RollbackVerdict::Undecided(None)
         );
-        three.record("b", Some(generation(4, 7)), at_startup);
+        three.record("b", Some(generation(4, 7)));
         assert_eq!(
             three.evaluate(now, TIMEOUT),
             RollbackVerdict::Undecided(Some(soon))
         );
         assert_eq!(three.evaluate(soon, TIMEOUT), RollbackVerdict::Current);
         let mut five = reports(at_startup, &["b", "c", "d", "e"]);
-        five.record("b", Some(at_startup), at_startup);
+        five.record("b", Some(at_startup));
         let late = now + TIMEOUT * NO_MAJORITY_FACTOR;
         assert_eq!(
             five.evaluate(now, TIMEOUT),
             RollbackVerdict::Undecided(Some(late))
         );
-        five.record("c", Some(generation(2, 7)), at_startup);
+        five.record("c", Some(generation(2, 7)));
         assert_eq!(
             five.evaluate(now, TIMEOUT),
             RollbackVerdict::Undecided(Some(soon))
@@ -285,7 +280,7 @@ mod tests {
         let (at_startup, now) = (generation(4, 9), Instant::now());
         let mut three = reports(at_startup, &["b", "c"]);
         // Peer b was absent when this node last wrote.
-        three.record("b", Some(generation(4, 2)), at_startup);
+        three.record("b", Some(generation(4, 2)));
         let until = now + TIMEOUT;
         assert_eq!(
             three.evaluate(now, TIMEOUT),
@@ -313,12 +308,12 @@ mod tests {
             let mut seven = PeerReports::new(at_startup, me, all.clone());
             for name in reported {
                 let late = now + TIMEOUT * NO_MAJORITY_FACTOR;
-                seven.record("g", Some(at_startup), at_startup);
+                seven.record("g", Some(at_startup));
                 assert_eq!(
                     seven.evaluate(now, TIMEOUT),
                     RollbackVerdict::Undecided(Some(late))
                 );
-                seven.record(name, Some(at_startup), at_startup);
+                seven.record(name, Some(at_startup));
             }
             assert_eq!(
                 seven.evaluate(now + LINK_GRACE_PERIOD, TIMEOUT),
@@ -337,7 +332,7 @@ mod tests {
         let (at_startup, now) = (generation(4, 9), Instant::now());
         let mut three = reports(at_startup, &["b", "c"]);
         for name in ["d", "e"] {
-            three.record(name, Some(DataGeneration::default()), at_startup);
+            three.record(name, Some(DataGeneration::default()));
         }
         let late = now + TIMEOUT * NO_MAJORITY_FACTOR;
         assert_eq!(
@@ -355,11 +350,7 @@ mod tests {
         let names = names.map(|name| (name.to_owned(), false)).into();
         let mut new = PeerReports::new(DataGeneration::default(), "e", names);
         assert_eq!(new.evaluate(now, TIMEOUT), RollbackVerdict::Undecided(None));
-        new.record(
-            "a",
-            Some(DataGeneration::default()),
-            DataGeneration::default(),
-        );
+        new.record("a", Some(DataGeneration::default()));
         assert_eq!(
             new.evaluate(now, TIMEOUT),
             RollbackVerdict::Undecided(Some(now + LINK_GRACE_PERIOD))
@@ -371,33 +362,11 @@ mod tests {
     }
 
     #[test]
-    fn current_incarnation_generation_is_not_rollback() {
-        let (at_startup, now) = (generation(4, 9), Instant::now());
-        let mut three = reports(at_startup, &["b", "c"]);
-        three.record("b", Some(at_startup), at_startup);
-        // The link to b reconnects.
-        three.record("b", Some(generation(5, 3)), generation(5, 4));
-        assert_eq!(
-            three.evaluate(now, TIMEOUT),
-            RollbackVerdict::Undecided(Some(now + LINK_GRACE_PERIOD))
-        );
-        // A peer that was absent throughout cannot know of this run, so its later generation comes
-        // from a run that the disk does not show.
-        three.record("c", Some(generation(4, 10)), generation(5, 4));
-        assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
-        // A process that resumes from restored memory, as in a restored virtual machine.
-        let mut resumed = reports(at_startup, &["b"]);
-        resumed.record("b", Some(at_startup), at_startup);
-        resumed.record("b", Some(generation(5, 8)), generation(5, 4));
-        assert_eq!(resumed.evaluate(now, TIMEOUT), RollbackVerdict::RolledBack);
-    }
-
-    #[test]
     fn peers_on_older_release_report_no_rollback() {
         let (at_startup, now) = (generation(4, 9), Instant::now());
         let mut three = reports(at_startup, &["b", "c"]);
         for name in ["b", "c"] {
-            three.record(name, None, at_startup);
+            three.record(name, None);
         }
         assert_eq!(three.evaluate(now, TIMEOUT), RollbackVerdict::Current);
     }

@@ -13,13 +13,14 @@
 //! A possibly restored backup starts with lower bounds. It stays `Pending` until every peer has
 //! reported its positions, and keeps the bounds while `Participating` until it has caught up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use tokio::time::Instant;
 use warren_model::{Incarnation, NodeId, mutant};
 
+use super::history::{DataHistory, HistoryRecord};
 use super::peer_reports::{DataGeneration, PeerReports, RollbackVerdict};
 use super::vote_bound::VoteLowerBounds;
 use crate::raft::LogId;
@@ -31,6 +32,9 @@ pub(crate) struct RecoveryConfig<'a> {
     /// This node's name.
     pub(crate) name: &'a str,
     pub(crate) incarnation: Incarnation,
+    /// Selects the first generation of each incarnation. `None` below feature level 10, which keeps no
+    /// history.
+    pub(crate) random: Option<u32>,
     /// Whether the data may be a restored backup.
     pub(crate) may_be_restored: bool,
     /// How long to wait for missing reports once a majority has reported.
@@ -52,6 +56,17 @@ pub enum RollbackStatus {
     },
 }
 
+/// What a node knows about its own data and that of one peer, before they link.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct GenerationEvidence {
+    /// The generations that the node's data contains.
+    pub history: DataHistory,
+    /// The latest generation of the peer that the node knows, or 0.
+    pub known: u64,
+    /// Whether the node has seen the peer leave the cluster.
+    pub is_peer_former: bool,
+}
+
 /// Everything that a node knows about whether its data is current.
 #[derive(Default)]
 pub(super) struct RecoveryState {
@@ -64,6 +79,16 @@ pub(super) struct RecoveryState {
     incarnation: Incarnation,
     /// The latest known generation of each peer.
     known: BTreeMap<NodeId, DataGeneration>,
+    /// The value of `known` at startup.
+    known_at_startup: BTreeMap<NodeId, DataGeneration>,
+    history: HistoryRecord,
+    /// Whether `history` has a change that the stored generation does not imply.
+    is_history_unsaved: bool,
+    random: Option<u32>,
+    /// The peers whose last handshake showed that they have continued from an older copy.
+    diverged_peers: BTreeSet<NodeId>,
+    /// The peers that have reported since startup. A name would not identify them.
+    reporters: BTreeSet<NodeId>,
     reports: PeerReports,
     /// The connected peers.
     linked: BTreeMap<NodeId, LinkedPeer>,
@@ -82,11 +107,12 @@ struct LinkedPeer {
 }
 
 impl RecoveryState {
-    /// Returns the state at startup, given the stored `record`. `members` maps each member's name
+    /// Returns the state at startup, given the stored records. `members` maps each member's name
     /// to whether it votes, as of the last applied entry, `applied`, or of a later one.
     pub(super) fn new(
         config: &RecoveryConfig<'_>,
         record: Option<&[u8]>,
+        history: Option<&[u8]>,
         members: BTreeMap<String, bool>,
         applied: Option<LogId>,
     ) -> Result<Self, Malformed> {
@@ -100,10 +126,13 @@ impl RecoveryState {
             lower_bounds,
             own,
             incarnation: config.incarnation,
+            known_at_startup: known.clone(),
             known,
+            history: HistoryRecord::decode(history, own)?,
+            random: config.random,
             reports: PeerReports::new(own, config.name, members),
-            linked: BTreeMap::new(),
             report_timeout: config.report_timeout,
+            ..Self::default()
         })
     }
 
@@ -172,15 +201,14 @@ impl RecoveryState {
     }
 
     pub(super) fn report_for(&self, to: NodeId) -> Option<Notification> {
-        let peer = self
-            .linked
+        self.linked
             .get(&to)
             .filter(|peer| peer.supports_generations)?;
         // Until the peer has reported, send only the generation found at startup. Otherwise its
         // report could echo a generation of this run, which would be mistaken for one of an earlier
         // run. A rolled-back node has nothing newer to report either.
         let is_rolled_back = matches!(self.status, RollbackStatus::RolledBack { .. });
-        let own = if self.reports.has_reported(&peer.name) && !is_rolled_back {
+        let own = if self.reporters.contains(&to) && !is_rolled_back {
             self.own
         } else {
             self.reports.at_startup()
@@ -189,6 +217,27 @@ impl RecoveryState {
             own: own.0,
             yours: self.known.get(&to).copied().unwrap_or_default().0,
         })
+    }
+
+    pub(super) fn evidence_for(&self, peer: NodeId) -> GenerationEvidence {
+        GenerationEvidence {
+            history: self.history.own.clone(),
+            known: self.known.get(&peer).map_or(0, |known| known.0),
+            is_peer_former: self.history.former_peers.contains(&peer),
+        }
+    }
+
+    /// Handles the history that a peer has presented in an accepted handshake.
+    pub(super) fn handle_history(&mut self, peer: NodeId, history: &DataHistory) {
+        match (self.known.get(&peer)).is_some_and(|known| history.skips(known.0)) {
+            true => self.diverged_peers.insert(peer),
+            false => self.diverged_peers.remove(&peer),
+        };
+    }
+
+    /// Whether this node had already continued from rolled-back data before it started.
+    pub(super) fn has_diverged(&self) -> bool {
+        (self.reports.later()).is_some_and(|lost| self.history.own.skips(lost.0))
     }
 
     /// Registers a new link. A peer whose release predates generations counts as having reported.
@@ -201,7 +250,7 @@ impl RecoveryState {
         };
         self.linked.insert(node, peer);
         if !supports_generations {
-            self.reports.record(name, None, self.own);
+            self.reports.record(name, None);
         }
     }
 
@@ -218,16 +267,24 @@ impl RecoveryState {
         ours: DataGeneration,
     ) -> ReportEffects {
         let known = self.known.entry(from).or_default();
-        let (is_rolled_back, must_persist) = (theirs < *known, theirs > *known);
-        *known = theirs.max(*known);
+        let is_rolled_back = theirs < *known || self.diverged_peers.contains(&from);
+        let must_persist = theirs > *known && !is_rolled_back;
+        if must_persist {
+            *known = theirs;
+        }
         let mut must_reply = false;
         if let Some(peer) = self.linked.get_mut(&from) {
             if !peer.has_reported {
                 (peer.has_reported, peer.is_rolled_back) = (true, is_rolled_back);
             }
-            must_reply =
-                !self.reports.has_reported(&peer.name) && self.own != self.reports.at_startup();
-            self.reports.record(&peer.name, Some(ours), self.own);
+            let (is_first, at_startup) = (self.reporters.insert(from), self.reports.at_startup());
+            must_reply = is_first && self.own != at_startup;
+            // A peer is sent the generations of this run only after its first report.
+            if self.history.own.contains(ours.0) && !(is_first && ours > at_startup) {
+                self.reports.record(&peer.name, Some(ours));
+            } else if !(peer.is_rolled_back && self.status == RollbackStatus::Participating) {
+                self.reports.record_rollback(&peer.name, ours);
+            }
         }
         ReportEffects {
             must_persist,
@@ -262,19 +319,38 @@ impl RecoveryState {
         if self.status != RollbackStatus::Participating {
             return None;
         }
-        self.known.retain(|node, _| should_retain(*node));
-        Some(if has_raft_writes {
-            self.own
-                .max(DataGeneration::before(self.incarnation))
-                .next()
-        } else {
-            self.own
-        })
+        let former = self.history.former_peers.clone();
+        (self.history.former_peers).retain(|node| !should_retain(*node));
+        self.known.retain(|node, _| {
+            let is_retained = should_retain(*node);
+            if !is_retained {
+                self.history.add_former_peer(*node);
+            }
+            is_retained
+        });
+        self.is_history_unsaved |= former != self.history.former_peers;
+        if !has_raft_writes {
+            return Some(self.own);
+        }
+        if self.own.incarnation() >= self.incarnation {
+            return Some(self.own.next());
+        }
+        let first = DataGeneration::first(self.incarnation, self.random.unwrap_or(0));
+        self.history.own.begin_run(first);
+        self.is_history_unsaved = true;
+        Some(first)
+    }
+
+    /// Returns the history record, if it must be written before the next generation.
+    pub(super) fn take_unsaved_history(&mut self) -> Option<Bytes> {
+        let is_unsaved = std::mem::take(&mut self.is_history_unsaved);
+        (is_unsaved && self.random.is_some()).then(|| self.history.encode())
     }
 
     /// Records that a new generation is durable, so that it may be reported.
     pub(super) fn handle_persisted(&mut self, generation: DataGeneration) {
         self.own = generation;
+        self.history.own.end_at(generation);
     }
 
     /// Adopts the later generation that a peer knows, if any. Returns the incarnation that wrote it
@@ -285,22 +361,28 @@ impl RecoveryState {
         Some((later.incarnation(), self.encode(self.own)))
     }
 
-    /// Encodes the stored record with the generation found at startup.
+    /// Encodes the stored record as it was found at startup. What the node has since learned about its
+    /// peers belongs to the rolled-back history, and must not count against them.
     pub(super) fn encode_reverted(&self) -> Bytes {
-        self.encode(self.reports.at_startup())
+        encode(self.reports.at_startup(), &self.known_at_startup)
     }
 
-    /// Encodes the stored record, with `own` as this node's generation: a version byte, `u64 own`,
-    /// then `u64 node, u64 generation` for each peer. Integers are little-endian.
+    /// Encodes the stored record, with `own` as this node's generation.
     pub(super) fn encode(&self, own: DataGeneration) -> Bytes {
-        let mut bytes = vec![VERSION];
-        bytes.put_u64_le(own.0);
-        for (node, generation) in &self.known {
-            bytes.put_u64_le(node.0);
-            bytes.put_u64_le(generation.0);
-        }
-        bytes.into()
+        encode(own, &self.known)
     }
+}
+
+/// Encodes a version byte, `u64 own`, then `u64 node, u64 generation` for each peer. Integers are
+/// little-endian.
+fn encode(own: DataGeneration, known: &BTreeMap<NodeId, DataGeneration>) -> Bytes {
+    let mut bytes = vec![VERSION];
+    bytes.put_u64_le(own.0);
+    for (node, generation) in known {
+        bytes.put_u64_le(node.0);
+        bytes.put_u64_le(generation.0);
+    }
+    bytes.into()
 }
 
 /// The work that a peer's report causes.
@@ -341,6 +423,9 @@ mod tests {
         let members = ["a", "b", "c"].map(|name| (name.to_owned(), true));
         let mut state = RecoveryState {
             own: DataGeneration(5),
+            history: HistoryRecord::decode(None, DataGeneration(5)).unwrap(),
+            incarnation: Incarnation(1),
+            random: Some(80),
             reports: PeerReports::new(DataGeneration(5), "a", members.into()),
             ..RecoveryState::default()
         };
@@ -366,6 +451,50 @@ mod tests {
         assert_eq!(report(&mut state, B, 5), RolledBack { late: true });
         assert_eq!(state.admitted_peers().count(), 0);
         assert_eq!(state.next_generation(true, |_| true), None);
+    }
+
+    /// Returns a participating node that has written a generation since `B` reported, with that
+    /// generation.
+    fn running() -> (RecoveryState, u64) {
+        let mut state = started();
+        report(&mut state, B, 5);
+        state.advance(Instant::now() + Duration::from_secs(1));
+        let next = state.next_generation(true, |_| true).unwrap();
+        state.handle_persisted(next);
+        (state, next.0)
+    }
+
+    #[test]
+    fn renamed_peer_may_know_generations_of_this_run() {
+        let (mut state, own) = running();
+        state.handle_link_up(B, "z", true);
+        assert_eq!(report(&mut state, B, own), Participating);
+        // The process has resumed from restored memory, as in a restored virtual machine.
+        assert_eq!(report(&mut state, B, own + 1), RolledBack { late: true });
+    }
+
+    #[test]
+    fn peer_that_reports_first_cannot_know_generations_of_this_run() {
+        let (mut state, own) = running();
+        assert_eq!(report(&mut state, C, own), RolledBack { late: true });
+    }
+
+    #[test]
+    fn rolled_back_peer_is_no_witness_against_participating_node() {
+        let (mut state, own) = running();
+        state.known.insert(C, DataGeneration(2));
+        assert_eq!(report(&mut state, C, own + 9), Participating);
+        assert_eq!(Vec::from_iter(state.admitted_peers()), [B]);
+    }
+
+    #[test]
+    fn peer_that_continued_from_older_copy_is_not_admitted() {
+        let (mut state, _) = running();
+        state.known.insert(C, DataGeneration(20));
+        state.handle_history(C, &DataHistory(vec![(0, 10), (50, 60)]));
+        state.handle_report(C, DataGeneration(60), DataGeneration(5));
+        assert_eq!(Vec::from_iter(state.admitted_peers()), [B]);
+        assert_eq!(state.evidence_for(C).known, 20);
     }
 
     #[test]

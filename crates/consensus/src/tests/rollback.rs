@@ -159,6 +159,39 @@ async fn late_detected_rollback_persists_across_restart() {
         world.wait_rolled_back(name, false).await;
     }
     assert_eq!(log_of_c(&world), newer);
+
+    // Replacing the witness by an empty node undoes the verdict.
+    for name in NAMES {
+        world.power_off(name).await;
+    }
+    tokio::time::sleep(LINK_LOSS_NOTICED).await;
+    world.create("c", 9, &seeds(&NAMES));
+    for name in NAMES {
+        world.start(name).await;
+    }
+    world.all_routable().await;
+    assert!(has_queue(world.at("c"), "more"));
+}
+
+/// After a restart, the generations of the restored nodes are higher than those that they have lost.
+#[tokio::test(start_paused = true)]
+async fn rollback_is_detected_after_restored_nodes_have_restarted() {
+    let mut world = MetadataCluster::cluster(&NAMES).await;
+    let copies = ["a", "b"].map(|name| (name, world.copy(name)));
+    declare_ok(world.at("a"), "after").await;
+    tokio::time::sleep(GENERATION_REPORTED).await;
+    for name in NAMES {
+        world.power_off(name).await;
+    }
+    for (name, copy) in copies {
+        world.restore(name, copy).await;
+    }
+    world.all_routable().await;
+    world.shutdown("a").await;
+    world.start("a").await;
+    world.all_routable().await;
+    world.start("c").await;
+    world.wait_rolled_back("a", true).await;
 }
 
 /// A backup from before the other nodes joined names its node as the only voter, so the node has no
@@ -400,8 +433,8 @@ async fn flagged_backup_does_not_await_forgotten_node() {
     world.wait_participating("a").await;
 }
 
-/// After a power loss, the stored table can be older than the shards' logs. A restored peer that is
-/// told of no shard would vote for replicas that lack committed entries.
+/// After a power loss, the stored table can be older than the shards' logs. If the report omitted those
+/// shards, a restored peer would vote for replicas that lack committed entries.
 #[tokio::test(start_paused = true)]
 async fn node_whose_table_has_no_shards_reports_positions_of_its_shard_logs() {
     let mut world = MetadataCluster::new();

@@ -8,6 +8,7 @@ pub mod browse;
 pub(crate) mod certificates;
 pub(crate) mod counts;
 pub(crate) mod history;
+pub(crate) mod identity;
 mod import;
 pub(crate) mod integrity;
 mod links;

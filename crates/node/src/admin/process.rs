@@ -3,6 +3,7 @@
 use super::process_usage::ProcessUsage;
 use crate::admin::Admin;
 use crate::admin::certificates::Certificate;
+use crate::admin::identity::IdentityReport;
 use crate::admin::integrity::IntegrityReport;
 use crate::cluster::clock::ClockStatus;
 use crate::config::ProcessFiles;
@@ -85,6 +86,8 @@ pub struct NodeInfo {
     pub stuck_dead_letters: Vec<StuckDeadLetters>,
     /// Corrupt, differing and quarantined data.
     pub integrity: IntegrityReport,
+    /// Refused links, and other conflicts with the peers.
+    pub identity: IdentityReport,
     /// Warren version.
     pub version: String,
     /// Number of threads.
@@ -171,12 +174,6 @@ impl Admin {
             .collect()
     }
 
-    /// Returns why the last attempt to link to the named peer was refused, by either side. Returns
-    /// `None` if the peer is linked or did not respond at all.
-    pub fn link_refusal(&self, peer: &str) -> Option<String> {
-        self.cluster.transport()?.refusal(peer)
-    }
-
     fn link_traffic(&self) -> Vec<LinkTraffic> {
         let links = self
             .cluster
@@ -237,6 +234,7 @@ impl Admin {
             stuck_dead_letters: self.counters.deleted_queues.stuck(),
             unroutable: self.counters.unroutable.recent(Instant::now()),
             integrity: self.integrity(),
+            identity: self.identity(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             threads: usage.threads,
             threads_total: usage.threads_max,

@@ -93,9 +93,9 @@ impl Node {
                 transport.close_link(linked, "the node is fenced");
             }
         }
-        let node = self.clone();
+        let (node, scope) = (self.clone(), cause.scope(self.config()));
         self.cluster.local.spawn_blocking(move || {
-            match fence::store(&*node.storage, Some(reason)) {
+            match fence::store(&*node.storage, Some(reason), scope) {
                 Ok(()) => drop(node.recovery_action.set(RecoveryAction::Restart)),
                 Err(error) => tracing::error!(%error, "failed to persist the fence; empty the data directory before this node restarts"),
             }

@@ -219,6 +219,10 @@ impl Node {
                 "has replicas that have stopped but may be intact (on {}); restart or replace those nodes",
                 names(nodes)
             ),
+            NotLost::RolledBack(nodes) => format!(
+                "may have its newest messages on nodes whose data was rolled back ({}); follow `warrenctl doctor`, or replace those nodes to give up their data",
+                names(nodes)
+            ),
             NotLost::OlderRelease(nodes) => format!(
                 "may have replicas on nodes of an older release ({}), which cannot describe them; upgrade those nodes",
                 names(nodes)

@@ -59,6 +59,11 @@ impl Node {
             "data rollback detected (restored backup?); this node is not voting and will resync once its peers are up to date"
         } else if metadata.is_suspended() {
             "this node's metadata log has a damaged entry; it is waiting for an intact copy from another node"
+        } else if let Some(refused) = self.isolating_refusal() {
+            // Health checks need no login, so they must not reveal the addresses in the reason.
+            &format!(
+                "this node has no peer: its link with {refused} is refused; its log and `warrenctl doctor` give the cause and the remedy"
+            )
         } else if !awaited.is_empty() {
             &format!(
                 "this node's data may be a restored backup, so it is waiting for all other nodes; start {awaited}"
@@ -81,6 +86,16 @@ impl Node {
             "this node has no lease: it is catching up with the cluster or is partitioned from it"
         };
         reason.to_owned()
+    }
+
+    /// Returns the name of a peer with which the link is refused, if this node has no other link.
+    fn isolating_refusal(&self) -> Option<String> {
+        let mut refused = self.admin.refused_links().into_iter();
+        let wanted = refused.find(|link| link.is_wanted)?;
+        self.cluster
+            .linked_peers()
+            .is_empty()
+            .then_some(wanted.peer)
     }
 }
 

@@ -135,7 +135,7 @@ impl Node {
         let shards = Shards::new(shards_config, generations.clone());
         let local = LocalNode::new(id, incarnation, config, runtime.clone(), random);
         local.name_in_log(id, &local.config.name);
-        let fence = Fence::load(&*storage)?;
+        let fence = Fence::load(&*storage, &local.config)?;
         let node = Arc::new_cyclic(|node| {
             Self::assemble(
                 node,
@@ -365,6 +365,7 @@ impl Node {
             connections,
             recovery_action: Arc::default(),
             fence,
+            peer_cluster_names: Mutex::default(),
             incarnations: Mutex::default(),
         }
     }

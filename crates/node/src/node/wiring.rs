@@ -19,7 +19,7 @@ use crate::worker::{ShardMessage, WorkerMessage};
 use futures::future::BoxFuture;
 use std::sync::Weak;
 use std::time::Duration;
-use warren_consensus::MetadataHooks;
+use warren_consensus::{MetadataHooks, RollbackStatus};
 use warren_model::command::QueueLocation;
 use warren_model::{NodeId, QueueId};
 use warren_routing::{NodeRecord, RecordChange, TableEvent};
@@ -186,6 +186,21 @@ impl Handler for NodeCallbacks {
         Ok(metadata.admit(peer)?)
     }
 
+    fn statement(&self, peer: &Hello) -> Vec<u8> {
+        let statement = self.0.upgrade().map(|node| node.statement_for(peer));
+        // The peer refuses a missing statement.
+        serde_json::to_vec(&statement).unwrap_or_default()
+    }
+
+    fn verify(&self, peer: &Hello, statement: &[u8]) -> Result<(), AdmitError> {
+        let node = self.0.upgrade().ok_or(LinkRefusal::Stopping)?;
+        node.verify_peer(peer, statement)
+    }
+
+    fn moved_from(&self, peer: &Hello) -> Option<String> {
+        self.0.upgrade()?.peer_moved_from(peer)
+    }
+
     fn superseded(&self, peer: &str) {
         if let Some(node) = self.0.upgrade() {
             node.on_superseded(peer);
@@ -217,6 +232,11 @@ impl Handler for NodeCallbacks {
         };
         // The table of a starting node may still list a member that was removed and is now reused.
         if !node.metadata().may_route() && node.cluster.local.started.elapsed() < CATCH_UP_TIME {
+            return Vec::new();
+        }
+        // So may the table of a copy.
+        let status = node.metadata().rollback_status();
+        if node.has_moved() || matches!(status, RollbackStatus::RolledBack { .. }) {
             return Vec::new();
         }
         let linked = node.cluster.linked_peers();

@@ -4,14 +4,18 @@
 //! already keeps it out of the new cluster. The fence also keeps it from forming a quorum with other
 //! former members, even after a restart at which the new cluster is unreachable. A forced recovery
 //! sets it too, while it rewrites the data, and so does a replacement node that finds that it has
-//! bootstrapped a second cluster.
+//! bootstrapped a second cluster. That last fence holds only under the name and address that were
+//! claimed, because the data may be another node's volume that was attached by mistake.
 
+use crate::config::Config;
 use std::sync::OnceLock;
 use warren_model::mutant;
 use warren_storage::{Space, Storage, StorageError, Write};
 
 /// The key in [`Space::Node`] whose value is the reason, as text.
 const KEY: &str = "fence";
+/// The key whose value is the [`FenceCause::scope`], if the fence has one.
+const SCOPE_KEY: &str = "fence-scope";
 
 /// Why a running node fences itself.
 #[derive(Clone, Copy)]
@@ -22,12 +26,27 @@ pub(crate) enum FenceCause<'a> {
     SecondCluster { peer: &'a str },
 }
 
+impl FenceCause<'_> {
+    /// Returns the name and address to which the fence is limited, if it is.
+    pub(crate) fn scope(self, config: &Config) -> Option<String> {
+        matches!(self, Self::SecondCluster { .. }).then(|| scope_of(config))
+    }
+}
+
+fn scope_of(config: &Config) -> String {
+    format!("{}={}", config.name, config.address)
+}
+
 /// Whether a running node is fenced, and why.
 pub(crate) struct Fence(OnceLock<String>);
 
 impl Fence {
-    pub(crate) fn load(storage: &dyn Storage) -> Result<Self, StorageError> {
+    pub(crate) fn load(storage: &dyn Storage, config: &Config) -> Result<Self, StorageError> {
         let mut stored = storage.state().get(Space::Node, KEY.as_bytes())?;
+        let scope = storage.state().get(Space::Node, SCOPE_KEY.as_bytes())?;
+        if scope.is_some_and(|scope| scope != scope_of(config)) {
+            stored = None;
+        }
         if mutant!(FenceForgotten) {
             stored = None;
         }
@@ -61,11 +80,15 @@ impl Fence {
 }
 
 /// Durably sets the fence, or lifts it if `reason` is `None`.
-pub(crate) fn store(storage: &dyn Storage, reason: Option<String>) -> Result<(), StorageError> {
-    let write = match reason {
-        Some(reason) => Write::Put(KEY.into(), reason.into()),
-        None => Write::Delete(KEY.into()),
-    };
-    storage.state().write(Space::Node, vec![write])?;
+pub(crate) fn store(
+    storage: &dyn Storage,
+    reason: Option<String>,
+    scope: Option<String>,
+) -> Result<(), StorageError> {
+    let writes = [(KEY, reason), (SCOPE_KEY, scope)].map(|(key, value)| match value {
+        Some(value) => Write::Put(key.into(), value.into()),
+        None => Write::Delete(key.into()),
+    });
+    storage.state().write(Space::Node, writes.into())?;
     storage.state().sync()
 }

@@ -40,7 +40,7 @@ impl StoredCluster {
     async fn rewrite(self, address: &str, random: u32, now_ms: u64) -> io::Result<()> {
         let founder = self.founder(address)?;
         let (storage, level) = (&*self.survivors[0].1.storage, self.table().level());
-        fence::store(storage, Some(INTERRUPTED.into())).map_err(io::Error::other)?;
+        fence::store(storage, Some(INTERRUPTED.into()), None).map_err(io::Error::other)?;
         store_incarnation(storage, founder.incarnation).map_err(io::Error::other)?;
         if recorded_steps(&*storage.log()).map_err(io::Error::other)? != self.clock_steps {
             record_steps(&*storage.log(), &self.clock_steps);
@@ -58,7 +58,7 @@ impl StoredCluster {
             .metadata
             .found_successor(storage, founder, random, now_ms))
         .await?;
-        fence::store(storage, None).map_err(io::Error::other)
+        fence::store(storage, None, None).map_err(io::Error::other)
     }
 
     fn founder(&self, address: &str) -> io::Result<NodeUp> {

@@ -47,25 +47,29 @@ pub enum ForceRefusal {
 }
 
 impl PeerAccess {
-    /// Returns how many of the peers serve clients, as far as the node `name` can tell. A node of an
-    /// older release refuses the probe, and counts as serving.
+    /// Asks the peers on behalf of the node `name`, and returns the hello and the state of those that
+    /// respond under their configured names.
     ///
     /// # Errors
     /// Fails if no socket can be bound.
-    pub async fn count_serving(
+    pub async fn running_peers(
         &self,
         name: &str,
         network: &dyn Network,
-    ) -> Result<usize, StartError> {
-        let serves = |result: &&ProbeResult| {
-            matches!(
-                result,
-                ProbeResult::Reported(_, ServiceState::Serving) | ProbeResult::Refused
-            )
-        };
+    ) -> Result<Vec<(Hello, ServiceState)>, StartError> {
         // The node's id may be unreadable, and no node has this one.
         let results = self.probe(NodeId(0), name, network).await?;
-        Ok(results.iter().filter(serves).count())
+        let running = self
+            .peers
+            .iter()
+            .zip(results)
+            .filter_map(|(peer, result)| match result {
+                ProbeResult::Reported(hello, state) => {
+                    (hello.name == peer.name).then_some((hello, state))
+                }
+                ProbeResult::Refused | ProbeResult::Unreachable => None,
+            });
+        Ok(running.collect())
     }
 
     async fn probe(

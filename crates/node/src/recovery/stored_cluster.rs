@@ -6,6 +6,7 @@
 //! Cost: one replay of each replica's log. Only queue indexes stay in memory.
 
 use super::stored_shard::{StoredMessage, StoredShard};
+use super::survivor_ranking::{find_rolled_back, have_rolled_back_more};
 use crate::cluster::clock::recorded_steps;
 use crate::cluster::clock::steps::{ClockSteps, shifted};
 use crate::local::load_number;
@@ -79,6 +80,8 @@ pub struct StoredCluster {
     pub(super) survivors: Vec<(NodeId, Survivor)>,
     pub(super) metadata: StoredMetadata,
     metadata_source: usize,
+    /// For each survivor, whether its data was rolled back.
+    rolled_back: Vec<bool>,
     /// For each shard, the newest replica with the index of its survivor.
     pub(super) replicas: Vec<Option<(usize, StoredShard)>>,
     reports: Vec<ShardReport>,
@@ -92,27 +95,36 @@ impl StoredCluster {
     /// # Errors
     /// Fails if a routing table is unreadable or missing, or the nodes are not of one cluster.
     pub fn read(first: Survivor, others: Vec<Survivor>) -> Result<Self, OfflineError> {
-        let (id, metadata) = read_metadata(&first)?;
+        let (id, mut metadata) = read_metadata(&first)?;
+        let mut clock_steps = read_clock_steps(&first)?;
+        let (mut survivors, mut ends) = (vec![(id, first)], vec![metadata.end()]);
+        for other in others {
+            let (id, theirs) = read_metadata(&other)?;
+            if theirs.cluster() != metadata.cluster() {
+                let first = survivors[0].1.name.clone();
+                return Err(OfflineError::DifferentClusters(first, other.name));
+            }
+            clock_steps = read_clock_steps(&other)?.max(clock_steps);
+            survivors.push((id, other));
+            ends.push(theirs.end());
+        }
+        let rolled_back = find_rolled_back(&survivors);
+        let preferred = have_rolled_back_more(&survivors, &rolled_back, metadata.shards());
+        // Of equal tables, the first survivor's is taken.
+        let rank = |source: &usize| (rolled_back[*source] == preferred, ends[*source]);
+        let metadata_source = (0..ends.len()).rev().max_by_key(rank).unwrap_or(0);
+        if metadata_source > 0 {
+            (_, metadata) = read_metadata(&survivors[metadata_source].1)?;
+        }
         let mut cluster = Self {
-            clock_steps: read_clock_steps(&first)?,
-            survivors: vec![(id, first)],
+            clock_steps,
+            survivors,
             metadata,
-            metadata_source: 0,
+            metadata_source,
+            rolled_back,
             replicas: Vec::new(),
             reports: Vec::new(),
         };
-        for other in others {
-            let (id, metadata) = read_metadata(&other)?;
-            if metadata.cluster() != cluster.metadata.cluster() {
-                let first = cluster.survivors[0].1.name.clone();
-                return Err(OfflineError::DifferentClusters(first, other.name));
-            }
-            if metadata.end() > cluster.metadata.end() {
-                (cluster.metadata, cluster.metadata_source) = (metadata, cluster.survivors.len());
-            }
-            cluster.clock_steps = read_clock_steps(&other)?.max(cluster.clock_steps);
-            cluster.survivors.push((id, other));
-        }
         for shard in cluster.metadata.shards() {
             let is_retired = cluster.table().read().is_retired(shard);
             if is_retired {
@@ -132,6 +144,14 @@ impl StoredCluster {
     /// Returns the name of the survivor that has the newest routing table.
     pub fn table_source(&self) -> &str {
         &self.survivors[self.metadata_source].1.name
+    }
+
+    /// Returns the names of the survivors whose data was rolled back. They may have confirmed other
+    /// messages since than the rest.
+    pub fn rolled_back(&self) -> Vec<&str> {
+        let all = self.survivors.iter().zip(&self.rolled_back);
+        all.filter_map(|((_, survivor), is)| is.then_some(survivor.name.as_str()))
+            .collect()
     }
 
     /// Returns the state of each shard that is not retired, in order.
@@ -170,12 +190,14 @@ impl StoredCluster {
             match StoredShard::read(&*survivor.storage, shard) {
                 Ok(None) => {}
                 Ok(Some(replica)) => {
-                    holders.extend((!replica.log.is_refilling()).then_some(*id));
+                    let has_all = !replica.log.is_refilling() && !self.rolled_back[source];
+                    holders.extend(has_all.then_some(*id));
                     if mutant!(StaleSurvivorChosen) && newest.is_some() {
                         continue;
                     }
-                    let is_newer =
-                        |(_, other): &(usize, StoredShard)| replica.log.end() > other.log.end();
+                    let is_newer = |(best, other): &(usize, StoredShard)| {
+                        self.outranks((source, &replica), (*best, other))
+                    };
                     if newest.as_ref().is_none_or(is_newer) {
                         newest = Some((source, replica));
                     }
@@ -196,6 +218,20 @@ impl StoredCluster {
             unreadable,
         });
         self.replicas.push(newest);
+    }
+
+    /// Compares two replicas of a shard, each with the index of its survivor.
+    fn outranks(&self, one: (usize, &StoredShard), other: (usize, &StoredShard)) -> bool {
+        if !self.rolled_back[one.0] && !self.rolled_back[other.0] {
+            return one.1.log.end() > other.1.log.end();
+        }
+        let table = self.table().read();
+        let rank = |(source, replica): (usize, &StoredShard)| {
+            let received = replica.received_count(|queue| table.queue_by_id(queue).is_some());
+            let matches_table = self.rolled_back[source] == self.rolled_back[self.metadata_source];
+            (received, matches_table, replica.log.end())
+        };
+        rank(one) > rank(other)
     }
 
     fn queues_of(&self, shard: ShardId, replica: Option<&StoredShard>) -> Vec<QueueReport> {

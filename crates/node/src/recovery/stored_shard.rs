@@ -83,6 +83,16 @@ impl StoredShard {
         self.replica.state.queue(queue).map_or(0, QueueIndex::live)
     }
 
+    /// Returns the number of messages that the selected queues have ever received.
+    pub(super) fn received_count(&self, is_selected: impl Fn(QueueId) -> bool) -> u64 {
+        let selected = self
+            .replica
+            .state
+            .queues()
+            .filter(|(id, _)| is_selected(*id));
+        selected.fold(0, |sum, (_, index)| sum.saturating_add(index.next()))
+    }
+
     pub(super) fn messages(
         &self,
         queue: QueueId,

@@ -62,7 +62,7 @@ impl MemberClaim {
         }
     }
 
-    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn decode(bytes: &mut &[u8]) -> Option<Self> {
         let is_current = bytes.try_get_u8().ok()? != 0;
         let count = bytes.try_get_u8().ok()?;
         let members = (0..count).map(|_| bytes.try_get_u64_le().ok());

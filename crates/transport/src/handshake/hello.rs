@@ -5,7 +5,7 @@
 //! length), and `u8 level`. From feature level 8, the [`LinkOptions`] follow: `u16 round_trip_max_ms`,
 //! `u8 threads`, and a `u16` port per thread. From feature level 9, a dialler may append a
 //! [`MemberClaim`]: a `u8` that is 1, `u8 is_current`, `u8 members`, and a `u64` digest per member.
-//! Integers are little-endian.
+//! From feature level 10, a `u8` that is 2 and a `u64` process id follow. Integers are little-endian.
 //!
 //! The version comes first so that incompatible releases can still report the mismatch. Trailing
 //! bytes added by newer releases are ignored.
@@ -44,6 +44,8 @@ pub(crate) struct LinkOptions {
     pub thread_ports: Vec<u16>,
     /// The members that the sender is missing, if it is dialling one of them.
     pub claim: Option<MemberClaim>,
+    /// A random number that tells the sender's process from others with the same data.
+    pub process: Option<u64>,
 }
 
 impl LinkOptions {
@@ -58,6 +60,10 @@ impl LinkOptions {
             body.put_u8(1);
             claim.encode(body);
         }
+        if let Some(process) = self.process {
+            body.put_u8(2);
+            body.put_u64_le(process);
+        }
     }
 
     fn decode(mut bytes: &[u8]) -> Option<Self> {
@@ -68,14 +74,20 @@ impl LinkOptions {
         let count = usize::from(bytes.try_get_u8().ok()?);
         let ports = (0..count).map(|_| bytes.try_get_u16_le().ok());
         let thread_ports = ports.collect::<Option<_>>()?;
-        let claim = match bytes {
-            [1, claim @ ..] => Some(MemberClaim::decode(claim)?),
+        let mut claim = None;
+        if let [1, rest @ ..] = bytes {
+            bytes = rest;
+            claim = Some(MemberClaim::decode(&mut bytes)?);
+        }
+        let process = match bytes {
+            [2, rest @ ..] => Some(u64::from_le_bytes(*rest.first_chunk()?)),
             _ => None,
         };
         (count <= ShardThreads::MAX).then_some(Self {
             round_trip_max,
             thread_ports,
             claim,
+            process,
         })
     }
 }
@@ -223,6 +235,7 @@ mod tests {
             round_trip_max: RoundTripMax(200),
             thread_ports: vec![40_000, 7],
             claim: None,
+            process: None,
         }
     }
 
@@ -243,7 +256,11 @@ mod tests {
                     members: vec![7, u64::MAX],
                 }),
             ] {
-                let options = LinkOptions { claim, ..options() };
+                let options = LinkOptions {
+                    claim,
+                    process: sent.cluster.map(|_| 5),
+                    ..options()
+                };
                 let bytes = sent.encode(&options);
                 assert_eq!(Hello::decode(9, &bytes[6..]), Some((sent.clone(), options)));
             }

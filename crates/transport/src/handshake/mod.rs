@@ -3,16 +3,18 @@
 //! The dialler connects, opens a stream, and sends a purpose byte and its [`Hello`]. The acceptor
 //! validates the hello and replies with its own. The dialler validates that, then opens one stream
 //! per traffic class, each starting with the class byte. A side that refuses the link closes the
-//! connection with the reason.
+//! connection with the reason. A main link also needs each side's [`statement`].
 //!
 //! A dial-back request ends after the acceptor's validation: the acceptor closes the connection and
 //! dials the requester. A thread link has the same handshake, between the endpoints of two threads.
 
 pub(crate) mod claim;
+pub(crate) mod duplicate;
 pub(crate) mod hello;
 pub(crate) mod paths;
 pub(crate) mod probe;
 pub(crate) mod slots;
+mod statement;
 pub(crate) mod succession;
 pub(crate) mod validation;
 
@@ -57,6 +59,7 @@ pub(crate) struct Established {
     pub socket: Arc<PeerSocket>,
     pub hello: Hello,
     pub thread_ports: Vec<u16>,
+    pub process: Option<u64>,
     pub streams: Streams,
 }
 
@@ -202,6 +205,14 @@ async fn dialler_handshake(
     }
     verify_peer_name(inner, &identity, &hello).map_err(|problem| refuse(connection, problem))?;
     validate_peer(inner, &own, &hello, &options).map_err(|problem| refuse(connection, problem))?;
+    if purpose == Purpose::Link {
+        (duplicate::check(inner, connection, &hello, &options).await)
+            .map_err(|problem| refuse(connection, problem))?;
+    }
+    if statement::is_exchanged(purpose, &own, &hello) {
+        statement::verify(inner, connection, &mut recv, &hello).await?;
+        statement::send(inner, &mut send, &hello).await?;
+    }
     let open = async |class: TrafficClass| -> Result<(SendStream, RecvStream), Disconnect> {
         let (mut send, recv) = connection
             .open_bi()
@@ -225,6 +236,7 @@ async fn dialler_handshake(
         socket: socket.clone(),
         hello,
         thread_ports: options.thread_ports,
+        process: options.process,
         streams,
     })
 }
@@ -268,10 +280,10 @@ async fn handle_incoming(
     mut slot: HandshakeSlot,
 ) {
     let handshake_timeout = inner.handshake_timeout;
-    let mut peer_label = None;
+    let mut peer: Option<Hello> = None;
     let result = tokio::select! {
         biased;
-        ended = timeout(handshake_timeout, accept(&inner, &endpoint, incoming, &mut peer_label)) => ended,
+        ended = timeout(handshake_timeout, accept(&inner, &endpoint, incoming, &mut peer)) => ended,
         () = slot.evicted() => {
             let reason = "evicted by a newer connection: too many pending handshakes";
             Ok(Err(Disconnect::Lost(reason.into())))
@@ -284,10 +296,18 @@ async fn handle_incoming(
             tracing::debug!(%address, "incoming peer connection failed during the handshake: {problem}");
             return;
         }
-        Ok(Err(Disconnect::Refused(problem))) => problem,
+        Ok(Err(Disconnect::Refused(problem))) => {
+            if let Some(peer) = peer
+                .as_ref()
+                .filter(|_| endpoint.role == EndpointRole::Main)
+            {
+                (inner.refusals.lock()).set(&peer.name, &peer.address, Some(problem.clone()));
+            }
+            problem
+        }
         Err(_) => format!("handshake timed out after {handshake_timeout:?}"),
     };
-    let peer_label = peer_label.unwrap_or_else(|| "a node".to_owned());
+    let peer_label = peer.map_or("a node".to_owned(), |peer| format!("node {:?}", peer.name));
     if inner.record_error(&format!("from {peer_label} {}", address.ip()), &problem) {
         tracing::warn!("refused link from {peer_label} at {address}: {problem}");
         let address = address.to_string();
@@ -299,15 +319,15 @@ async fn handle_incoming(
     }
 }
 
-/// Accepts one connection. Sets `peer_label` as soon as the peer's name is verified.
+/// Accepts one connection. Sets `peer` as soon as the peer's name is verified.
 async fn accept(
     inner: &Arc<TransportState>,
     endpoint: &PeerEndpoint,
     incoming: Incoming,
-    peer_label: &mut Option<String>,
+    peer: &mut Option<Hello>,
 ) -> Result<(), Disconnect> {
     let connection = paths::complete(incoming, inner.idle_timeout).await?;
-    let handshake = acceptor_handshake(inner, endpoint, &connection, peer_label);
+    let handshake = acceptor_handshake(inner, endpoint, &connection, peer);
     let result = tokio::select! {
         biased;
         result = offload::watch_during(&endpoint.socket, &connection, handshake) => result,
@@ -336,7 +356,7 @@ async fn acceptor_handshake(
     inner: &Arc<TransportState>,
     endpoint: &PeerEndpoint,
     connection: &Connection,
-    peer_label: &mut Option<String>,
+    peer: &mut Option<Hello>,
 ) -> Result<Option<Established>, Disconnect> {
     let lost = |e: &dyn std::fmt::Display| Disconnect::Lost(e.to_string());
     // Check this before reading any data. TLS only verified that the cluster CA signed the
@@ -356,7 +376,7 @@ async fn acceptor_handshake(
         Err(HelloError::Unacceptable(problem)) => return Err(refuse(connection, problem)),
     };
     verify_peer_name(inner, &identity, &hello).map_err(|problem| refuse(connection, problem))?;
-    *peer_label = Some(format!("node {:?}", hello.name));
+    *peer = Some(hello.clone());
     let requested = Purpose::from_byte(purpose[0]);
     if requested == Some(Purpose::Probe) {
         return probe::reply(inner, connection, send).await.map(|()| None);
@@ -368,6 +388,11 @@ async fn acceptor_handshake(
     if requested == Some(Purpose::BusyNotice) {
         stalls::receive_busy(inner, connection, &hello);
         return Ok(None);
+    }
+    // This comes first, because a duplicate must not fence this node either.
+    if endpoint.role == EndpointRole::Main {
+        (duplicate::check(inner, connection, &hello, &options).await)
+            .map_err(|problem| refuse(connection, problem))?;
     }
     succession::check(inner, connection, &own, &hello)?;
     if let Some(claim) = &options.claim {
@@ -407,6 +432,10 @@ async fn acceptor_handshake(
     send.write_all(&own.encode(&inner.options))
         .await
         .map_err(|e| lost(&e))?;
+    if requested.is_some_and(|purpose| statement::is_exchanged(purpose, &own, &hello)) {
+        statement::send(inner, &mut send, &hello).await?;
+        statement::verify(inner, connection, &mut recv, &hello).await?;
+    }
     // The peer may already have refused the link and closed the connection.
     let _ = send.finish();
     Ok(Some(Established {
@@ -415,6 +444,7 @@ async fn acceptor_handshake(
         socket: endpoint.socket.clone(),
         hello,
         thread_ports: options.thread_ports,
+        process: options.process,
     }))
 }
 

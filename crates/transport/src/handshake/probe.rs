@@ -123,7 +123,7 @@ async fn probe(config: &Config, endpoint: &Endpoint, target: SocketAddr) -> Prob
     report.ok().flatten().unwrap_or(ProbeResult::Refused)
 }
 
-async fn request_report(connection: &Connection, own: &Hello) -> Option<ProbeResult> {
+pub(super) async fn request_report(connection: &Connection, own: &Hello) -> Option<ProbeResult> {
     // An older release compares cluster ids before it reads the purpose, and might fence itself.
     let own = Hello {
         cluster: None,

@@ -56,7 +56,8 @@ pub(crate) fn check(
             "node {former:?} is fenced: `warren force-new-cluster` has replaced its cluster by that of node {current:?}; empty its data directory to let it join"
         )
     };
-    if supersedes(theirs, ours) {
+    // A cluster that was forced from a copy of a running member has replaced nothing.
+    if supersedes(theirs, ours) && *inner.copied_cluster.lock() != Some(theirs) {
         inner.handler.superseded(&peer.name);
         return Err(refuse(connection, problem(&own.name, &peer.name)));
     }

@@ -4,6 +4,7 @@ use crate::handshake::hello::LinkOptions;
 use crate::tls::identity::CertificateIdentity;
 use crate::transport::TransportState;
 use crate::{AdmitError, Hello, RoundTripMax};
+use std::net::IpAddr;
 use warren_model::NodeId;
 
 /// Why a link is refused. Both nodes log the text. In a pair of values, the peer's is the second.
@@ -31,6 +32,14 @@ pub(crate) enum LinkRefusal {
     )]
     DuplicateId { node: NodeId, names: [String; 2] },
     #[error(
+        "node {name:?} is running at {original:?}, and a duplicate on {copy} uses a copy of its data directory; stop the duplicate, or keep it from reaching this cluster"
+    )]
+    DuplicateProcess {
+        name: String,
+        original: String,
+        copy: IpAddr,
+    },
+    #[error(
         "a newer incarnation of node {name:?} is already connected ({linked} is newer than {refused})"
     )]
     StaleIncarnation {
@@ -39,7 +48,7 @@ pub(crate) enum LinkRefusal {
         refused: u64,
     },
     #[error(
-        "node {:?} belongs to cluster {ours:032x}, node {:?} to cluster {theirs:032x}",
+        "node {:?} belongs to cluster {ours:032x}, node {:?} to cluster {theirs:032x}; correct cluster.peers or the data volume, or empty the data directory of the node that should join the other",
         .names[0], .names[1]
     )]
     OtherCluster {

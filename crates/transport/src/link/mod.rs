@@ -93,6 +93,8 @@ pub(crate) struct Link {
     pub connection: Connection,
     /// The ports of the peer's shard threads. Empty on a thread link.
     pub thread_ports: Vec<u16>,
+    /// The random id of the peer's process, if its release sends one.
+    pub process: Option<u64>,
     pub thread_links: ThreadLinks,
     /// One sender per striped class. Empty on a thread link, and if messages are not striped.
     pub stripe_senders: Vec<StripeSender>,
@@ -138,6 +140,7 @@ impl Link {
             stalls: StallNotices::default(),
             connection,
             thread_ports: Vec::new(),
+            process: None,
             thread_links: ThreadLinks::default(),
             stripe_senders: Vec::new(),
             stripe_receivers: Arc::default(),

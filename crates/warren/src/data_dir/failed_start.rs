@@ -4,7 +4,7 @@
 //! its data. It probes them instead, and keeps its files in place until they serve clients without
 //! it. Before that it could not rejoin anyway, and the operator may need the files.
 
-use super::quarantine;
+use super::{member_file, quarantine};
 use crate::config::ConfigFile;
 use crate::discovery;
 use crate::restart::restart;
@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use warren_node::NodeError;
 use warren_storage::{Storage, StorageError};
-use warren_transport::{Tls, TokioNetwork};
+use warren_transport::{ServiceState, Tls, TokioNetwork};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long some peers must serve before they count as a quorum. Their leases may date from this
@@ -29,6 +29,9 @@ pub(crate) async fn recover_node(
     storage: &dyn Storage,
     error: NodeError,
 ) -> anyhow::Error {
+    if error.is_wrong_name() {
+        return (file.sources.key_error("node.name", error.to_string())).into();
+    }
     if let Some(failure @ StorageError::Corrupt { .. }) = storage.failure() {
         // A compaction has found the damage, and the storage reopens without compacting.
         tracing::error!(%failure, "failed to start the node");
@@ -83,11 +86,17 @@ async fn do_peers_serve(file: &ConfigFile, tls: &Tls) -> anyhow::Result<bool> {
     };
     let others = peers.iter().filter(|peer| peer.name != file.node.name);
     let access = peer_access(file, others, tls.clone());
+    let cluster = member_file::read(&file.node.data_dir).map(|recorded| recorded.cluster);
     let started = Instant::now();
     loop {
         let is_lasting = started.elapsed() >= SERVING_TIME;
         let network = TokioNetwork::default();
-        let serving = access.count_serving(&file.node.name, &network).await?;
+        let mut running = access.running_peers(&file.node.name, &network).await?;
+        // Another cluster has no copy of this data.
+        running.retain(|(hello, state)| {
+            *state == ServiceState::Serving && (cluster.is_none() || hello.cluster == cluster)
+        });
+        let serving = running.len();
         // Two or more nodes that all serve are a majority of those and this one.
         if serving == 0 || is_lasting || serving >= access.peers.len().max(2) {
             return Ok(serving > 0);

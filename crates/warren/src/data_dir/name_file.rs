@@ -7,8 +7,6 @@ use std::io::{Result, Write as _};
 use std::path::Path;
 
 pub(super) const NAME_FILE: &str = "node-name";
-/// The temporary name used while the file is written.
-const PARTIAL_FILE: &str = "node-name.part";
 /// A file that the storage has from its first start on.
 pub(crate) const STORAGE_FILE: &str = "CURRENT";
 
@@ -32,18 +30,19 @@ pub(crate) fn has_storage(data_dir: &Path) -> bool {
 /// Records the node's name. The caller must hold the storage's lock on the directory.
 pub(crate) fn record(data_dir: &Path, name: &str) {
     if read_in(data_dir).as_deref() != Some(name)
-        && let Err(error) = write(data_dir, name)
+        && let Err(error) = replace_file(data_dir, NAME_FILE, name)
     {
         // A full disk must not prevent the start, because the node frees space by delivering.
         tracing::warn!(%error, name, "failed to record the node name in the data directory; set node.name so that the next start uses the same name");
     }
 }
 
-fn write(data_dir: &Path, name: &str) -> Result<()> {
-    let partial = data_dir.join(PARTIAL_FILE);
+/// Replaces a text file in the data directory, atomically and durably.
+pub(super) fn replace_file(data_dir: &Path, file_name: &str, text: &str) -> Result<()> {
+    let partial = data_dir.join(format!("{file_name}.part"));
     let mut file = File::create(&partial)?;
-    writeln!(file, "{name}")?;
+    writeln!(file, "{text}")?;
     file.sync_all()?;
-    fs::rename(partial, data_dir.join(NAME_FILE))?;
+    fs::rename(partial, data_dir.join(file_name))?;
     File::open(data_dir)?.sync_all()
 }

@@ -19,7 +19,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Why the records cannot be used yet.
 #[derive(Debug, thiserror::Error)]
-enum DiscoveryError {
+pub(crate) enum DiscoveryError {
     #[error("the lookup failed: {0}")]
     Lookup(#[from] srv::LookupError),
     #[error("found {} of the {needed} nodes that cluster.initial_size requires: {found:?}", .found.len())]
@@ -69,7 +69,12 @@ pub(crate) async fn wait_for_other_peers(file: &ConfigFile, node: &Node) {
     std::future::pending().await
 }
 
-async fn lookup_peers(name: &str, own: &str, needed: usize) -> Result<Vec<Peer>, DiscoveryError> {
+/// Looks the peers up once. There must be at least `needed`, including the node `own`.
+pub(crate) async fn lookup_peers(
+    name: &str,
+    own: &str,
+    needed: usize,
+) -> Result<Vec<Peer>, DiscoveryError> {
     let found: Vec<String> = srv::lookup(name).await?.into_iter().collect();
     let peers = found
         .iter()

@@ -18,7 +18,7 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a name server gave no usable response.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum LookupError {
+pub(crate) enum LookupError {
     #[error(transparent)]
     Io(#[from] std::io::Error),
     #[error("invalid DNS name or response: {0}")]

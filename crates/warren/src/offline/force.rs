@@ -2,6 +2,7 @@
 
 use super::{read_cluster, report};
 use crate::config::ConfigFile;
+use crate::data_dir::member_file;
 use crate::peer_tls::PeerTls;
 use crate::setup::peer_access;
 use anyhow::Context as _;
@@ -41,6 +42,7 @@ pub(crate) fn run(
         let network = TokioNetwork::default();
         runtime.block_on(cluster.check_replaceable(access, &network))?;
     }
+    member_file::remove(&file.node.data_dir);
     runtime.block_on(cluster.force_new_cluster(
         &address,
         random,

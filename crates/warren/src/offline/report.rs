@@ -38,6 +38,12 @@ pub(super) fn describe(cluster: &StoredCluster) -> String {
                 .map(|queue| format!("  {:?} in vhost {:?}", queue.name, queue.vhost)),
         );
     }
+    if let rolled_back @ [_, ..] = &cluster.rolled_back()[..] {
+        lines.push(format!(
+            "The data of {} was rolled back. Messages confirmed before and after that cannot be merged:\nsave the copies that are not used with `warren export`, without --survivor.",
+            rolled_back.join(", ")
+        ));
+    }
     lines.push(WARNING.into());
     lines.join("\n")
 }

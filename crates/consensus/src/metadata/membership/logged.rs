@@ -9,8 +9,8 @@ use std::sync::Arc;
 use warren_model::{Command, NodeId};
 use warren_storage::LogStore;
 
-use crate::metadata::Config;
 use crate::metadata::machine::MetadataMachine;
+use crate::metadata::{Config, OpenError, WrongName};
 use crate::raft::entry::{Malformed, ProposalBatch};
 use crate::raft::log::{METADATA, RaftLog};
 use crate::raft::{Entry, EntryPayload, Membership};
@@ -20,18 +20,20 @@ use crate::raft::{Entry, EntryPayload, Membership};
 /// A sole voter starts without any report, so that its drained peers can be stopped for good. A peer
 /// that was still up counts as a voter then: it may since have been revived, and have entries that
 /// this node's data lacks.
+///
+/// Fails if this node has peers, and they know it by another name.
 pub(crate) fn awaited_members(
     config: &Config,
     machine: &MetadataMachine,
     store: Arc<dyn LogStore>,
-) -> BTreeMap<String, bool> {
-    let up = {
+) -> Result<BTreeMap<String, bool>, OpenError> {
+    let mut logged = {
         let table = machine.table().read();
-        table.nodes().filter(|n| n.up).map(|n| n.id).collect()
-    };
-    let mut logged = LoggedMembers {
-        membership: None,
-        up,
+        LoggedMembers {
+            membership: None,
+            up: table.nodes().filter(|n| n.up).map(|n| n.id).collect(),
+            names: table.nodes().map(|n| (n.id, n.name.clone())).collect(),
+        }
     };
     let replayed = RaftLog::open_offline(store, METADATA).and_then(|log| {
         let applied = machine.applied();
@@ -52,7 +54,8 @@ pub(crate) fn awaited_members(
     if let Err(error) = replayed {
         tracing::warn!(%error, "failed to read the membership from the metadata log");
     }
-    machine.members(&config.name, logged.membership.as_ref(), &logged.up)
+    let membership = (logged.membership.take()).unwrap_or_else(|| machine.membership());
+    Ok(logged.by_name(config, &membership)?)
 }
 
 /// The members as of the end of the log.
@@ -60,9 +63,33 @@ struct LoggedMembers {
     /// The last membership after the applied entry, if any.
     membership: Option<Membership>,
     up: BTreeSet<NodeId>,
+    /// The name under which each node was last up. A membership keeps the one that it joined with.
+    names: BTreeMap<NodeId, String>,
 }
 
 impl LoggedMembers {
+    fn by_name(
+        &self,
+        config: &Config,
+        membership: &Membership,
+    ) -> Result<BTreeMap<String, bool>, WrongName> {
+        let mut voters: BTreeSet<NodeId> = membership.voter_ids().collect();
+        if voters.iter().eq([&config.node]) {
+            voters.extend(&self.up);
+        }
+        let mut members = BTreeMap::new();
+        for (node, member) in membership.nodes() {
+            let mut name = self.names.get(node).unwrap_or(&member.name);
+            if *node == config.node {
+                WrongName::check(&config.name, name, membership.nodes().count())?;
+                name = &config.name;
+            }
+            // A replacement node shares the name of the node it replaces.
+            *members.entry(name.clone()).or_default() |= voters.contains(node);
+        }
+        Ok(members)
+    }
+
     fn apply(&mut self, config: &Config, entry: Entry) -> Result<(), Malformed> {
         match entry.payload {
             EntryPayload::Blank => {}
@@ -72,6 +99,7 @@ impl LoggedMembers {
                     let (command, _) = proposal.command.split_attribution();
                     if let Command::NodeUp(up) = &command {
                         self.up.insert(up.node);
+                        self.names.insert(up.node, up.name.clone());
                     } else if let Command::NodeDown { node, .. } = &command {
                         self.up.remove(node);
                     }

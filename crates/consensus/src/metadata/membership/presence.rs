@@ -110,13 +110,13 @@ impl MetadataCore {
         let mut peers: BTreeMap<String, String> = BTreeMap::new();
         {
             let metrics = self.raft.metrics();
-            let latest = metrics.borrow_watched();
-            peers.extend(
-                latest
-                    .membership_config
-                    .nodes()
-                    .map(|(_, member)| (member.name.clone(), member.address.clone())),
-            );
+            let membership = metrics.borrow_watched().membership_config.clone();
+            let table = self.machine.table().read();
+            // The membership keeps the first name of a node that was renamed while it was alone.
+            let unlisted = membership
+                .nodes()
+                .filter(|(node, _)| table.node(**node).is_none());
+            peers.extend(unlisted.map(|(_, member)| (member.name.clone(), member.address.clone())));
         }
         peers.extend(
             self.machine

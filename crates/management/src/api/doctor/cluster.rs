@@ -1,6 +1,7 @@
 //! Checks of nodes, peer links and quorums.
 
 use super::finding::{Check, Finding, Findings};
+use super::identity;
 use super::shards::awaited_nodes;
 use super::text::{count, list, quote};
 use crate::api::cluster::availability::{Activity, Availability, Member};
@@ -13,13 +14,12 @@ pub(super) fn check(node: &Node, cluster: &Availability, findings: &mut Findings
         findings.add(finding);
     }
     super::shards::check(node, cluster, findings);
+    identity::check(node.name(), cluster, findings);
     for member in cluster.down() {
         // A refusal means that the process runs, so advice to start it would mislead.
-        let refusal = node.admin().link_refusal(&member.name);
-        findings.add(match refusal.filter(|_| findings.is_for_monitor) {
-            Some(reason) => link_refused(node.name(), &member.name, &reason),
-            None => no_response(node.name(), cluster, member),
-        });
+        if !(findings.is_for_monitor && identity::is_refused(cluster, &member.name)) {
+            findings.add(no_response(node.name(), cluster, member));
+        }
     }
     for (member, report) in cluster.running() {
         check_serving(node, cluster, member, report, findings);
@@ -132,16 +132,6 @@ fn node_down(me: &str, cluster: &Availability, member: &Member) -> Finding {
     };
     let summary = format!("{name} is down, or unreachable from {me}.");
     Finding::error(Check::NodeDown, summary, remedy).on_node(name)
-}
-
-fn link_refused(me: &str, peer: &str, reason: &str) -> Finding {
-    let summary = format!("{peer} is running, but the link from {me} to it is refused: {reason}.");
-    let remedy = format!(
-        "Run `warrenctl doctor` on both nodes. If a certificate has expired or comes from another \
-         CA, renew it with `warrenctl cert generate NODE --folder CA_DIRECTORY`, and copy it to \
-         the node, which reloads it. Otherwise correct the [cluster] section of {peer}."
-    );
-    Finding::error(Check::LinkRefused, summary, remedy).on_node(peer)
 }
 
 fn check_serving(

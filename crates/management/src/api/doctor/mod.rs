@@ -20,6 +20,7 @@ pub(crate) mod credentials;
 mod deleted_queues;
 mod finding;
 mod groups;
+mod identity;
 mod integrity;
 mod links;
 mod partial_failures;

@@ -4,6 +4,7 @@
 //! lost.
 
 use super::finding::{Check, Finding, Findings};
+use super::identity::{COMBINE_ALL_DATA, is_majority_rolled_back};
 use super::text::{count, list};
 use crate::api::cluster::availability::Availability;
 use std::collections::BTreeSet;
@@ -30,10 +31,10 @@ fn shard_lost(
     queues: u64,
 ) -> Finding {
     let (number, affected) = (shard.id.0, count(queues, "queue"));
-    let (rest, remedy) = match remains.survivors.first() {
+    let (rest, mut remedy) = match remains.survivors.first() {
         Some((survivor, _)) => (
             format!(
-                "The most up-to-date one is on {}.",
+                "The most up-to-date intact one is on {}.",
                 cluster.name_or_id(*survivor)
             ),
             format!(
@@ -49,6 +50,16 @@ fn shard_lost(
             ),
         ),
     };
+    let damaged = (shard.replicas.iter()).filter(|replica| replica.state == ReplicaState::Damaged);
+    let damaged = names(cluster, damaged.map(|replica| replica.node));
+    if is_majority_rolled_back(cluster) {
+        // Both commands need a quorum of the metadata group.
+        remedy = COMBINE_ALL_DATA.to_owned();
+    } else if !damaged.is_empty() {
+        remedy += &format!(
+            " The damaged data of {damaged} may have other messages, so save it first with `warren export`."
+        );
+    }
     let summary = format!(
         "Shard {number}, with {affected}, is unavailable: it has lost a majority of its replicas \
          for good. {rest}"
@@ -63,7 +74,11 @@ fn check_quorums(cluster: &Availability, findings: &mut Findings) {
         return;
     }
     let absent = names(cluster, shards.iter().copied().flat_map(awaited_nodes));
-    let (cause, remedy) = if absent.is_empty() {
+    let is_rolled_back = |shard: &&ShardHealth| matches!(shard.loss, Err(NotLost::RolledBack(_)));
+    let (cause, remedy) = if absent.is_empty() && shards.iter().any(is_rolled_back) {
+        let cause = "their newest replicas may be on nodes whose data was rolled back";
+        (cause.to_owned(), COMBINE_ALL_DATA.to_owned())
+    } else if absent.is_empty() {
         (
             "too few of their replicas work".to_owned(),
             "`warrenctl ring show` lists the shards and the states of their replicas. Check the \

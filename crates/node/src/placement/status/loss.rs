@@ -35,6 +35,8 @@ pub enum NotLost {
     SoleReplicaDown(NodeId),
     /// The replicas on these nodes have stopped, and may work after a restart.
     Failed(Vec<NodeId>),
+    /// These nodes do not vote after a rollback, but may have messages that all other replicas lack.
+    RolledBack(Vec<NodeId>),
     /// These nodes may hold replicas, but run a release that does not describe them.
     OlderRelease(Vec<NodeId>),
 }
@@ -64,6 +66,15 @@ pub(super) fn assess(
 
     let mut survivors: Vec<_> = view.holders().map(|(node, _, end)| (node, end)).collect();
     survivors.sort_by_key(|(node, end)| (Reverse(*end), *node));
+    // A rollback is relative to the node's own past, and the other replicas may be older still.
+    let best = survivors.first().map(|(_, end)| *end);
+    let may_be_ahead = |node: NodeId| match view.report_of(node) {
+        Some(replica) => replica.log_end() > best,
+        None => involved.contains(&node),
+    };
+    let ahead =
+        (evidence.current()).filter(|(node, report)| report.is_rolled_back && may_be_ahead(*node));
+    refuse_if_any(ahead.map(|(node, _)| node).collect(), NotLost::RolledBack)?;
     let has_all = |node: NodeId| {
         view.holders()
             .any(|(holder, report, _)| holder == node && report.is_complete)

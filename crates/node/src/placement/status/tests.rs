@@ -464,3 +464,14 @@ fn stalled_thread_counts_as_not_responding_although_its_heartbeats_continue() {
         assert!(health.loss.is_err());
     }
 }
+
+#[test]
+fn stale_replica_is_not_recommended_over_rolled_back_ones_with_longer_logs() {
+    let mut scene = Scene::new(&[1, 2, 3]);
+    scene.node(1).is_rolled_back = true;
+    scene.node(2).is_rolled_back = true;
+    scene.replica(3).log_end = Some((4, 1));
+    assert_eq!(scene.health().loss, Err(NotLost::RolledBack(ids(&[1, 2]))));
+    scene.replica(3).log_end = Some((4, 101));
+    assert_eq!(scene.survivors(), (vec![3], false));
+}

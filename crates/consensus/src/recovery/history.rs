@@ -1,0 +1,130 @@
+//! The generations that a node's data has passed through. The module does no I/O.
+//!
+//! Each incarnation counts from a random number, so two processes that start on copies of the same
+//! data write different generations. A generation that a peer knows and the history lacks was
+//! therefore written by another copy, even if it is lower than the current one.
+
+use bytes::{Buf, BufMut, Bytes};
+use warren_model::NodeId;
+
+use super::peer_reports::DataGeneration;
+use crate::raft::entry::{Malformed, VERSION, strip_version};
+
+/// The number of incarnations that are told apart. All earlier generations count as the node's own.
+const RUNS_MAX: usize = 32;
+/// The number of former peers that are remembered.
+const FORMER_PEERS_MAX: usize = 64;
+const DESCRIPTION: &str = "data history";
+
+/// The first and the last generation of each recent incarnation of a node, in ascending order.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct DataHistory(pub Vec<(u64, u64)>);
+
+impl DataHistory {
+    /// Whether the data has everything that was written up to `generation`.
+    #[must_use]
+    pub fn contains(&self, generation: u64) -> bool {
+        generation == 0
+            || (self.0.iter()).any(|&(first, last)| (first..=last).contains(&generation))
+    }
+
+    /// Whether the data lacks `generation`, although it has higher ones: the node has continued from
+    /// an older copy.
+    pub(super) fn skips(&self, generation: u64) -> bool {
+        !self.contains(generation) && self.0.last().is_some_and(|(_, last)| generation < *last)
+    }
+
+    /// Makes `own` the last generation. The stored history is not rewritten for each generation, and
+    /// is ahead after a crash or a detected rollback.
+    pub(super) fn end_at(&mut self, own: DataGeneration) {
+        self.0.retain(|(first, _)| *first <= own.0);
+        let (first, _) = self.0.pop().unwrap_or_default();
+        self.0.push((first, own.0));
+    }
+
+    pub(super) fn begin_run(&mut self, first: DataGeneration) {
+        self.0.push((first.0, first.0));
+        if self.0.len() > RUNS_MAX {
+            self.0.remove(0);
+            self.0[0].0 = 0;
+        }
+    }
+}
+
+/// The stored record of a node's history.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub(super) struct HistoryRecord {
+    pub(super) own: DataHistory,
+    /// The peers that have left the cluster, oldest first.
+    pub(super) former_peers: Vec<NodeId>,
+}
+
+impl HistoryRecord {
+    pub(super) fn add_former_peer(&mut self, node: NodeId) {
+        self.former_peers.retain(|former| *former != node);
+        self.former_peers.push(node);
+        if self.former_peers.len() > FORMER_PEERS_MAX {
+            self.former_peers.remove(0);
+        }
+    }
+
+    /// Encodes a version byte, `u64 runs`, `u64 first, u64 last` for each run, and a `u64` for each
+    /// former peer. Integers are little-endian.
+    pub(super) fn encode(&self) -> Bytes {
+        let mut bytes = vec![VERSION];
+        bytes.put_u64_le(self.own.0.len() as u64);
+        let runs = self.own.0.iter().flat_map(|&(first, last)| [first, last]);
+        for number in runs.chain(self.former_peers.iter().map(|node| node.0)) {
+            bytes.put_u64_le(number);
+        }
+        bytes.into()
+    }
+
+    /// Decodes the record, if there is one, of data at the generation `own`.
+    pub(super) fn decode(record: Option<&[u8]>, own: DataGeneration) -> Result<Self, Malformed> {
+        let number = |rest: &mut &[u8]| {
+            (rest.try_get_u64_le()).map_err(|_| Malformed::new(DESCRIPTION, "truncated"))
+        };
+        let mut decoded = Self::default();
+        if let Some(record) = record {
+            let rest = &mut strip_version(record, DESCRIPTION)?;
+            for _ in 0..number(rest)? {
+                decoded.own.0.push((number(rest)?, number(rest)?));
+            }
+            while !rest.is_empty() {
+                decoded.former_peers.push(NodeId(number(rest)?));
+            }
+        }
+        decoded.own.end_at(own);
+        Ok(decoded)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stored_history_follows_stored_generation() {
+        let mut record = HistoryRecord::decode(None, DataGeneration(10)).unwrap();
+        record.own.begin_run(DataGeneration(50));
+        record.add_former_peer(NodeId(7));
+        let at = |own| HistoryRecord::decode(Some(&record.encode()), DataGeneration(own)).unwrap();
+        assert_eq!(at(50), record);
+        assert_eq!(at(10).own.0, [(0, 10)]);
+        let history = at(60).own;
+        assert_eq!(
+            [3, 11, 55, 61].map(|n| history.contains(n)),
+            [true, false, true, false]
+        );
+        assert!(history.skips(11) && !history.skips(61));
+    }
+
+    #[test]
+    fn generations_of_forgotten_runs_count_as_own() {
+        let mut history = DataHistory::default();
+        (1..=100).for_each(|run| history.begin_run(DataGeneration(run * 10)));
+        assert_eq!(history.0.len(), RUNS_MAX);
+        assert!(history.contains(10) && !history.contains(995));
+    }
+}

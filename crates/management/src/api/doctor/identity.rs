@@ -1,0 +1,113 @@
+//! Checks that the nodes belong together: refused links, cluster names and rolled-back data.
+
+use super::finding::{Check, Finding, Findings};
+use super::text::list;
+use crate::api::cluster::availability::Availability;
+use std::collections::{BTreeMap, BTreeSet};
+use warren_node::{RefusedLink, ShardState};
+
+/// The recovery that loses the least when rolled-back nodes are needed for a quorum.
+pub(super) const COMBINE_ALL_DATA: &str = "Delete no data directory. If the current volumes of the rolled-back nodes still exist, attach \
+     them. Otherwise stop all nodes, and run `warren force-new-cluster` on one, with `--survivor` for \
+     the data of every other: it takes the copy of each shard that has the most messages.";
+
+pub(super) fn check(me: &str, cluster: &Availability, findings: &mut Findings) {
+    check_rollbacks(cluster, findings);
+    if findings.is_for_monitor {
+        check_refusals(me, cluster, findings);
+        check_cluster_names(cluster, findings);
+    }
+}
+
+/// Whether a process runs in the place of the member `name`, but no link with it is accepted.
+pub(super) fn is_refused(cluster: &Availability, name: &str) -> bool {
+    refusals(cluster).any(|(_, link)| link.is_wanted && link.peer == name)
+}
+
+/// Whether the metadata group has no quorum without the rolled-back nodes.
+pub(super) fn is_majority_rolled_back(cluster: &Availability) -> bool {
+    let voters = cluster.members.iter().filter(|member| member.is_voter);
+    let rolled_back = (cluster.running())
+        .filter(|(member, report)| member.is_voter && report.identity.is_rolled_back);
+    rolled_back.count() * 2 >= voters.count().max(1)
+}
+
+fn refusals(cluster: &Availability) -> impl Iterator<Item = (&str, &RefusedLink)> {
+    cluster.running().flat_map(|(member, report)| {
+        let links = report.identity.refused_links.iter();
+        links.map(|link| (member.name.as_str(), link))
+    })
+}
+
+fn check_refusals(me: &str, cluster: &Availability, findings: &mut Findings) {
+    let mut all: Vec<_> = refusals(cluster).collect();
+    all.sort_by_key(|(member, link)| (!link.is_wanted, *member != me));
+    let mut reported = BTreeSet::new();
+    for (member, link) in all {
+        if reported.insert(&link.peer) {
+            findings.add(link_refused(member, link).on_node(&link.peer));
+        }
+    }
+}
+
+fn link_refused(member: &str, link: &RefusedLink) -> Finding {
+    let (peer, address, reason) = (&link.peer, &link.address, &link.reason);
+    if !link.is_wanted {
+        let summary = format!(
+            "A node named {peer} at {address} tried to link with {member}, and was refused: {reason}."
+        );
+        let remedy =
+            "Stop that node, or correct its configuration. It has not affected the cluster.";
+        return Finding::warning(Check::NodeRefused, summary, remedy);
+    }
+    let summary =
+        format!("{peer} is running, but the link from {member} to it is refused: {reason}.");
+    let remedy = format!(
+        "Run `warrenctl doctor` on both nodes. If a certificate has expired or comes from another \
+         CA, renew it with `warrenctl cert generate NODE --folder CA_DIRECTORY`, and copy it to \
+         the node, which reloads it. Otherwise correct the [cluster] section or the data volume of \
+         {peer}. Before you empty a data directory, save its messages with `warren export`."
+    );
+    Finding::error(Check::LinkRefused, summary, remedy)
+}
+
+fn check_cluster_names(cluster: &Availability, findings: &mut Findings) {
+    let mut members_by_name: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (member, report) in cluster.running() {
+        if let Some(name) = &report.identity.cluster_name {
+            members_by_name.entry(name).or_default().push(&member.name);
+        }
+    }
+    if members_by_name.len() > 1 {
+        let names = (members_by_name.iter())
+            .map(|(name, members)| format!("{name:?} on {}", list(members)));
+        let summary = format!("cluster.name is {}.", Vec::from_iter(names).join(", but "));
+        let remedy =
+            "Set the same cluster.name on all nodes, and restart the changed ones in turn.";
+        findings.add(Finding::warning(Check::ClusterNameDiffers, summary, remedy));
+    }
+}
+
+fn check_rollbacks(cluster: &Availability, findings: &mut Findings) {
+    let rolled_back = (cluster.running()).filter(|(_, report)| report.identity.is_rolled_back);
+    let names: Vec<&str> = rolled_back
+        .map(|(member, _)| member.name.as_str())
+        .collect();
+    if names.is_empty() {
+        return;
+    }
+    let is_needed = is_majority_rolled_back(cluster)
+        || cluster.shards_in(ShardState::NoQuorum).next().is_some();
+    let remedy = if cluster.down().next().is_some() {
+        "Start the nodes that are down with their data, and delete no data directory.".to_owned()
+    } else if is_needed {
+        format!("Check again in a minute, because a node may resync by itself. {COMBINE_ALL_DATA}")
+    } else {
+        "Wait: a rolled-back node resyncs once its peers are up to date. If this persists, read its log.".to_owned()
+    };
+    let summary = format!(
+        "The data of {} was rolled back to an older copy, and does not count towards any quorum.",
+        list(&names)
+    );
+    findings.add(Finding::error(Check::DataRolledBack, summary, remedy));
+}

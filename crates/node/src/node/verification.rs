@@ -1,0 +1,130 @@
+//! This node's side of the [identity check](crate::recovery::identity) in a peer handshake.
+
+use super::Node;
+use crate::cluster::DEFAULT_CLUSTER_NAME;
+use crate::recovery::identity::{self, Party, RecordedAddress, Statement};
+use std::collections::BTreeSet;
+use warren_model::NodeId;
+use warren_transport::{AdmitError, Hello};
+
+/// Limits that keep a statement below the transport's maximum size.
+const NAME_CHARS_MAX: usize = 255;
+const ALIASES_MAX: usize = 8;
+
+impl Node {
+    /// Checks the statement of a peer that is about to link.
+    pub(super) fn verify_peer(&self, hello: &Hello, statement: &[u8]) -> Result<(), AdmitError> {
+        let own = Party {
+            name: self.name(),
+            address: &self.config().address,
+            statement: self.statement_for(hello),
+        };
+        let peer = Party {
+            name: &hello.name,
+            address: &hello.address,
+            statement: serde_json::from_slice(statement)?,
+        };
+        identity::verify(&own, &peer)?;
+        (self.metadata().generations()).record_history(hello.node, &peer.history());
+        let (ours, theirs) = (
+            own.statement.cluster_name,
+            shorten(&peer.statement.cluster_name),
+        );
+        let linked = self.cluster.linked_peers();
+        let mut names = self.peer_cluster_names.lock();
+        if ours != theirs && names.get(&hello.node) != Some(&theirs) {
+            tracing::warn!(
+                peer = hello.name,
+                ours,
+                theirs,
+                "cluster.name differs from a peer's; set the same name on all nodes"
+            );
+        }
+        if names.len() > linked.len() + ALIASES_MAX {
+            names.retain(|node, _| linked.contains(node));
+        }
+        names.insert(hello.node, theirs);
+        Ok(())
+    }
+
+    pub(super) fn statement_for(&self, peer: &Hello) -> Statement {
+        let metadata = self.metadata();
+        let evidence = metadata.generations().evidence_for(peer.node);
+        let is_peer_member = metadata.first_address(peer.node).is_some();
+        Statement {
+            cluster_name: shorten(&self.config().cluster_name),
+            cluster_aliases: self.cluster_aliases(),
+            is_new: metadata.is_new(),
+            is_serving: metadata.may_route(),
+            is_relocated_copy: self.is_relocated_copy(),
+            history: evidence.history.0,
+            own_record: self.recorded_address(self.id()),
+            peer_record: self.recorded_address(peer.node),
+            peer_generation: evidence.known,
+            is_peer_configured: self.is_configured(peer),
+            is_peer_member,
+            is_peer_former: evidence.is_peer_former && !is_peer_member,
+        }
+    }
+
+    /// Returns the recorded address of `peer`, unless it is there or at its configured address.
+    pub(super) fn peer_moved_from(&self, peer: &Hello) -> Option<String> {
+        let recorded = self.recorded_address(peer.node)?.address;
+        (recorded != peer.address && !self.is_configured(peer)).then_some(recorded)
+    }
+
+    /// Whether this node runs at an address that its cluster has not recorded yet.
+    pub(super) fn has_moved(&self) -> bool {
+        (self.recorded_address(self.id())).is_some_and(|own| own.address != self.config().address)
+    }
+
+    fn is_relocated_copy(&self) -> bool {
+        let config = self.config();
+        if !config.may_be_restored || !self.has_moved() {
+            return false;
+        }
+        let members = Vec::from_iter(self.metadata().table().read().nodes().cloned());
+        let others = members.iter().filter(|member| member.id != self.id());
+        let are_new = others.filter_map(|member| {
+            let listed = &config
+                .peers
+                .iter()
+                .find(|peer| peer.name == member.name)?
+                .address;
+            // An address that the member had earlier only shows that the configuration is outdated.
+            let first = self.metadata().first_address(member.id);
+            Some(*listed != member.address && Some(listed) != first.as_ref())
+        });
+        are_new.reduce(|all, is_new| all && is_new).unwrap_or(false)
+    }
+
+    /// Returns the displayed name, which `cluster prepare-join` configures. A node without a name of its
+    /// own adds those of the other members.
+    fn cluster_aliases(&self) -> Vec<String> {
+        let mut of_members = BTreeSet::new();
+        if self.config().cluster_name == DEFAULT_CLUSTER_NAME {
+            let mut names = self.peer_cluster_names.lock().clone();
+            names.retain(|node, _| self.metadata().first_address(*node).is_some());
+            of_members.extend(names.into_values());
+        }
+        let displayed = std::iter::once(shorten(&self.cluster_name()));
+        displayed.chain(of_members).take(ALIASES_MAX).collect()
+    }
+
+    fn recorded_address(&self, node: NodeId) -> Option<RecordedAddress> {
+        let table = self.metadata().table().read();
+        table.node(node).map(|record| RecordedAddress {
+            address: record.address.clone(),
+            incarnation: record.incarnation.0,
+        })
+    }
+
+    fn is_configured(&self, peer: &Hello) -> bool {
+        let mut listed = self.config().peers.iter();
+        listed.any(|listed| listed.name == peer.name && listed.address == peer.address)
+    }
+}
+
+fn shorten(name: &str) -> String {
+    name.chars().take(NAME_CHARS_MAX).collect()
+}

@@ -1,0 +1,277 @@
+//! Decides whether two nodes may link, from the statements that they exchange in the handshake. The
+//! module does no I/O, and both nodes reach the same result.
+//!
+//! A linked peer can prove that this node's data was rolled back, which stops the node. Copies of a
+//! cluster have its ids and certificates, so those do not make a witness credible. A link between
+//! nodes whose histories conflict is therefore accepted only if the conflict is a rollback of one
+//! member in its own place. Any other is refused, which changes nothing on either node.
+
+use crate::cluster::DEFAULT_CLUSTER_NAME;
+use serde::{Deserialize, Serialize};
+use warren_consensus::DataHistory;
+
+/// What a node knows about itself and one peer. It travels as JSON, so field names are part of the
+/// wire format.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Statement {
+    /// The node's `cluster.name`.
+    pub(crate) cluster_name: String,
+    /// The other names by which its cluster is known.
+    pub(crate) cluster_aliases: Vec<String>,
+    /// Whether the node has never belonged to a cluster.
+    pub(crate) is_new: bool,
+    /// Whether the node holds a lease, so that its routing table is current.
+    pub(crate) is_serving: bool,
+    /// Whether the node runs on copied data at a new address, and is configured with new addresses for
+    /// its peers too.
+    pub(crate) is_relocated_copy: bool,
+    /// The generations that the node's data contains; see [`DataHistory`].
+    pub(crate) history: Vec<(u64, u64)>,
+    pub(crate) own_record: Option<RecordedAddress>,
+    pub(crate) peer_record: Option<RecordedAddress>,
+    /// The latest generation of the peer that the node knows.
+    pub(crate) peer_generation: u64,
+    /// Whether `cluster.peers` lists the peer with the address that it has announced.
+    pub(crate) is_peer_configured: bool,
+    pub(crate) is_peer_member: bool,
+    /// Whether the node has seen the peer be removed or replaced.
+    pub(crate) is_peer_former: bool,
+}
+
+/// Where an incarnation of a member ran, according to a routing table.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RecordedAddress {
+    pub(crate) address: String,
+    pub(crate) incarnation: u64,
+}
+
+/// One side of a handshake.
+pub(crate) struct Party<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) address: &'a str,
+    pub(crate) statement: Statement,
+}
+
+/// Why two nodes must not link.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum IdentityConflict {
+    #[error(
+        "cluster.name is {wanted:?} on the new {new}, but {actual:?} on {other}; correct cluster.name or cluster.peers"
+    )]
+    ClusterName {
+        new: String,
+        wanted: String,
+        other: String,
+        actual: String,
+    },
+    #[error(
+        "{0} and {1} have different histories: one runs on data from a copy of the cluster; stop that node, then attach its own volume or empty its data directory"
+    )]
+    OtherHistory(String, String),
+    #[error(
+        "{0} runs on an outdated copy of the data of the member at {1:?}; stop it, or empty its data directory if it is to replace that member"
+    )]
+    OutdatedCopy(String, String),
+    #[error(
+        "{0} runs on a copy of a data directory, and its cluster.peers lists no current member; if it is to join {1}, list that node"
+    )]
+    RelocatedCopy(String, String),
+    #[error(
+        "{0} was removed from the cluster, and has data that {1} lacks; save its messages with `warren export`, then empty its data directory"
+    )]
+    FormerMember(String, String),
+}
+
+/// Checks that two nodes may link.
+pub(crate) fn verify(one: &Party<'_>, other: &Party<'_>) -> Result<(), IdentityConflict> {
+    for (node, peer) in [(one, other), (other, one)] {
+        check_cluster_name(node, peer)?;
+        check_addresses(node, peer)?;
+        if node.knows_newer_data_of(peer) {
+            check_witness(node, peer)?;
+        }
+    }
+    Ok(())
+}
+
+fn check_cluster_name(node: &Party<'_>, peer: &Party<'_>) -> Result<(), IdentityConflict> {
+    let (wanted, theirs) = (&node.statement.cluster_name, &peer.statement);
+    let is_accepted = !node.statement.is_new
+        || theirs.is_peer_member
+        || [DEFAULT_CLUSTER_NAME, &theirs.cluster_name].contains(&wanted.as_str())
+        || theirs.cluster_aliases.contains(wanted)
+        || theirs.is_new && theirs.cluster_name == DEFAULT_CLUSTER_NAME;
+    if is_accepted {
+        return Ok(());
+    }
+    Err(IdentityConflict::ClusterName {
+        new: node.describe(),
+        wanted: wanted.clone(),
+        other: peer.describe(),
+        actual: theirs.cluster_name.clone(),
+    })
+}
+
+fn check_addresses(node: &Party<'_>, peer: &Party<'_>) -> Result<(), IdentityConflict> {
+    let statement = &node.statement;
+    let Some(ours) = &statement.peer_record else {
+        return Ok(());
+    };
+    if statement.is_relocated_copy && ours.address == peer.address {
+        return Err(IdentityConflict::RelocatedCopy(
+            node.describe(),
+            peer.describe(),
+        ));
+    }
+    // A move that a current table lacks was committed by another quorum.
+    let would_know = statement.is_serving && !statement.is_peer_configured;
+    let is_foreign = |theirs: &RecordedAddress| {
+        theirs.address != ours.address
+            && (theirs.incarnation == ours.incarnation
+                || theirs.incarnation > ours.incarnation && would_know)
+    };
+    match peer.statement.own_record.as_ref().is_some_and(is_foreign) {
+        true => Err(other_history(node, peer)),
+        false => Ok(()),
+    }
+}
+
+/// Checks that `witness` is credible, given that it knows data which `suspect` lacks.
+fn check_witness(witness: &Party<'_>, suspect: &Party<'_>) -> Result<(), IdentityConflict> {
+    let (says, replies) = (&witness.statement, &suspect.statement);
+    // Of two copies from one history, only the later knows more about the other.
+    if suspect.knows_newer_data_of(witness) || witness.moved_from(&says.own_record).is_some() {
+        return Err(other_history(witness, suspect));
+    }
+    // The suspect's view of the members may be as old as its data.
+    let has_only_quorum = says.is_serving && !replies.is_serving;
+    if replies.is_peer_former && !has_only_quorum {
+        return Err(IdentityConflict::FormerMember(
+            witness.describe(),
+            suspect.describe(),
+        ));
+    }
+    let is_unexpected =
+        witness.moved_from(&replies.peer_record).is_some() && !replies.is_peer_configured;
+    match suspect.moved_from(&says.peer_record) {
+        Some(_) if is_unexpected => Err(other_history(witness, suspect)),
+        None if is_unexpected && replies.is_serving => Err(other_history(witness, suspect)),
+        Some(recorded) if !(says.is_peer_configured && has_only_quorum) => Err(
+            IdentityConflict::OutdatedCopy(suspect.describe(), recorded.to_owned()),
+        ),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn other_history(one: &Party<'_>, other: &Party<'_>) -> IdentityConflict {
+    let mut nodes = [one.describe(), other.describe()];
+    nodes.sort();
+    let [first, second] = nodes;
+    IdentityConflict::OtherHistory(first, second)
+}
+
+impl Party<'_> {
+    pub(crate) fn history(&self) -> DataHistory {
+        DataHistory(self.statement.history.clone())
+    }
+
+    fn knows_newer_data_of(&self, peer: &Party<'_>) -> bool {
+        !peer.history().contains(self.statement.peer_generation)
+    }
+
+    /// Returns the address in a record of this node, if the node has announced another.
+    fn moved_from<'r>(&self, record: &'r Option<RecordedAddress>) -> Option<&'r str> {
+        Some(record.as_ref()?.address.as_str()).filter(|recorded| *recorded != self.address)
+    }
+
+    fn describe(&self) -> String {
+        format!("node {:?} at {:?}", self.name, self.address)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::IdentityConflict::*;
+    use super::*;
+
+    fn recorded(address: &str, incarnation: u64) -> Option<RecordedAddress> {
+        Some(RecordedAddress {
+            address: address.into(),
+            incarnation,
+        })
+    }
+
+    /// Verifies a serving member and a starting one after `change`, from both sides.
+    fn conflict(change: impl Fn(&mut Party<'_>, &mut Party<'_>)) -> Option<IdentityConflict> {
+        let [mut serving, mut starting] = [("a", "b"), ("b", "a")].map(|(name, peer)| Party {
+            name,
+            address: name,
+            statement: Statement {
+                cluster_name: "production".into(),
+                is_serving: name == "a",
+                history: vec![(0, 10)],
+                own_record: recorded(name, 2),
+                peer_record: recorded(peer, 2),
+                peer_generation: 10,
+                ..Statement::default()
+            },
+        });
+        change(&mut serving, &mut starting);
+        let result = verify(&serving, &starting);
+        assert_eq!(result, verify(&starting, &serving));
+        result.err()
+    }
+
+    #[test]
+    fn moved_or_rolled_back_member_links() {
+        assert_eq!(conflict(|_, b| b.address = "new"), None);
+        assert_eq!(conflict(|a, b| (a.address, b.address) = ("x", "y")), None);
+        assert_eq!(conflict(|a, _| a.statement.peer_generation = 11), None);
+        assert_eq!(conflict(|_, b| b.statement.peer_generation = 11), None);
+        let predates_move = conflict(|a, b| {
+            (a.statement.peer_generation, b.statement.peer_record) = (11, recorded("old", 1));
+        });
+        assert_eq!(predates_move, None);
+    }
+
+    #[test]
+    fn node_from_copy_of_cluster_is_refused() {
+        for found in [
+            conflict(|a, b| (a.statement.peer_generation, b.statement.peer_generation) = (11, 11)),
+            conflict(|_, b| (b.address, b.statement.peer_generation) = ("copy", 11)),
+            conflict(|_, b| (b.address, b.statement.own_record) = ("copy", recorded("copy", 3))),
+            conflict(|_, b| b.statement.own_record = recorded("copy", 2)),
+        ] {
+            assert!(matches!(found, Some(OtherHistory(..))), "{found:?}");
+        }
+        let outdated = conflict(|a, b| (a.statement.peer_generation, b.address) = (11, "copy"));
+        assert!(matches!(outdated, Some(OutdatedCopy(..))));
+        let current = conflict(|_, b| (b.address, b.statement.is_relocated_copy) = ("copy", true));
+        assert!(matches!(current, Some(RelocatedCopy(..))));
+    }
+
+    #[test]
+    fn former_member_may_rejoin_but_is_no_witness() {
+        assert_eq!(conflict(|a, _| a.statement.is_peer_former = true), None);
+        let found =
+            conflict(|a, b| (a.statement.is_peer_former, b.statement.peer_generation) = (true, 11));
+        assert!(matches!(found, Some(FormerMember(..))));
+    }
+
+    #[test]
+    fn only_new_node_with_other_explicit_cluster_name_is_refused() {
+        for (name, is_new, is_refused) in [
+            ("staging", true, true),
+            ("staging", false, false),
+            ("displayed", true, false),
+            (DEFAULT_CLUSTER_NAME, true, false),
+        ] {
+            let found = conflict(|a, b| {
+                a.statement.cluster_aliases = vec!["displayed".into()];
+                (b.statement.cluster_name, b.statement.is_new) = (name.into(), is_new);
+            });
+            assert_eq!(found.is_some(), is_refused, "{name}");
+        }
+    }
+}

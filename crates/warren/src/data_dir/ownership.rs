@@ -1,0 +1,124 @@
+//! The part of `warren --check` that finds a data directory which the node or its peers would refuse.
+//!
+//! It compares the [member file](super::member_file) with the configuration, and with what the
+//! configured peers say about themselves. A peer that does not respond proves nothing.
+
+use super::member_file::{self, Membership};
+use super::{copy_marker, name_file};
+use crate::config::{ConfigError, ConfigFile, Peer};
+use crate::discovery;
+use crate::peer_tls::PeerTls;
+use crate::setup::peer_access;
+use std::path::Path;
+use warren_node::WrongName;
+use warren_transport::{Hello, ServiceState, TokioNetwork};
+
+/// Why the peers would refuse a node with this data.
+#[derive(Debug, thiserror::Error)]
+enum ForeignData {
+    #[error(
+        "the data belongs to cluster {ours:032x}, but the peer '{peer}' to cluster {theirs:032x}; correct cluster.peers or attach the right volume; to join that peer, save any messages with `warren export` and empty the data directory"
+    )]
+    OtherCluster {
+        ours: u128,
+        peer: String,
+        theirs: u128,
+    },
+    #[error(
+        "the data has another history than the peer '{0}': it comes from a copy of the cluster, in which that node ran at {1}; attach the right volume, or empty the data directory"
+    )]
+    OtherHistory(String, String),
+    #[error(
+        "the data is a copy of that of the node running at {0}; stop that node first, or list only other copies in cluster.peers"
+    )]
+    Duplicate(String),
+}
+
+/// Checks that the data directory belongs to the configured node. `config` is the path of `file`.
+pub(crate) fn check(file: &ConfigFile, config: Option<&Path>) -> Result<(), ConfigError> {
+    let (name, data_dir) = (&file.node.name, &file.node.data_dir);
+    let Some(recorded) = member_file::read(data_dir) else {
+        if let Some(last) = name_file::read(data_dir).filter(|last| last != name) {
+            eprintln!(
+                "warren: the data directory belongs to the node '{last}'; it starts as '{name}' only if it has no peers"
+            );
+        }
+        return Ok(());
+    };
+    WrongName::check(name, &recorded.name, recorded.members.len())
+        .map_err(|error| file.sources.key_error("node.name", error.to_string()))?;
+    let running = probe(file, config, &recorded).unwrap_or_else(|error| {
+        eprintln!("warren: failed to compare the data directory with the peers: {error:#}");
+        Vec::new()
+    });
+    compare(&recorded, &running)
+        .map_err(|error| file.sources.key_error("node.data_dir", error.to_string()))
+}
+
+/// Returns the configured peers that serve clients. For a copy, it also looks for the original.
+fn probe(
+    file: &ConfigFile,
+    config: Option<&Path>,
+    recorded: &Membership,
+) -> anyhow::Result<Vec<Hello>> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let name = &file.node.name;
+    let mut peers = match &file.cluster.peers_dns {
+        Some(dns) => runtime.block_on(discovery::lookup_peers(dns, name, 0))?,
+        None => file.cluster.peers.clone(),
+    };
+    let original = recorded.members.get(name).map(|own| Peer {
+        name: name.clone(),
+        address: own.address.clone(),
+    });
+    let original =
+        original.filter(|own| !peers.contains(own) && copy_marker::is_copy(&file.node.data_dir));
+    peers.retain(|peer| peer.name != *name);
+    if peers.is_empty() {
+        return Ok(Vec::new());
+    }
+    let access = peer_access(
+        file,
+        peers.iter().chain(&original),
+        PeerTls::load(file, config)?.tls,
+    );
+    let running = runtime.block_on(access.running_peers(name, &TokioNetwork::default()));
+    // A name lookup that hangs must not delay the exit.
+    runtime.shutdown_background();
+    let serving = running?
+        .into_iter()
+        .filter(|(_, state)| *state == ServiceState::Serving);
+    Ok(serving.map(|(hello, _)| hello).collect())
+}
+
+fn compare(recorded: &Membership, running: &[Hello]) -> Result<(), ForeignData> {
+    let ours = recorded.cluster;
+    let member = |hello: &Hello| {
+        (recorded.members.get(&hello.name)).filter(|member| member.id == hello.node.0)
+    };
+    let (original, peers): (Vec<_>, Vec<_>) =
+        (running.iter()).partition(|hello| hello.name == recorded.name && member(hello).is_some());
+    // While some peer is of this cluster, a foreign one is that peer's problem.
+    if peers.iter().all(|peer| peer.cluster != Some(ours))
+        && let Some((peer, theirs)) = peers
+            .iter()
+            .find_map(|peer| Some((peer.name.clone(), peer.cluster?)))
+    {
+        return Err(ForeignData::OtherCluster { ours, peer, theirs });
+    }
+    for (peer, member) in peers.iter().filter_map(|peer| Some((peer, member(peer)?))) {
+        // A member moves only by restarting, which raises its incarnation.
+        if peer.address != member.address && peer.incarnation.0 <= member.incarnation {
+            return Err(ForeignData::OtherHistory(
+                peer.name.clone(),
+                member.address.clone(),
+            ));
+        }
+        if let Some(original) = original.first().filter(|_| peer.address == member.address) {
+            return Err(ForeignData::Duplicate(original.address.clone()));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,198 @@
+"""Nodes with a wrong name, a copied volume or another cluster's data are refused, and the cluster keeps serving."""
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from amqp import Connection
+from launcher import TIMEOUT_S, Cluster, Node, logged
+from replicated import bodies, fill
+from targets import HOST, eventually
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+
+
+def data(node: Node) -> Path:
+    return node.folder / "data"
+
+
+def findings(node: Node, check: str) -> list[dict]:
+    return [finding for finding in node.api().get("doctor")["findings"] if finding["check"] == check]
+
+
+def await_finding(node: Node, check: str) -> dict:
+    return eventually(lambda: findings(node, check), TIMEOUT_S, f"{node.name} reports {check}")[0]
+
+
+def publish(node: Node, first: int, last: int) -> None:
+    with Connection((HOST, node.amqp), timeout=TIMEOUT_S) as connection:
+        channel = connection.channel()
+        channel.queue_declare("q", durable=True)
+        channel.confirm_select()
+        fill(channel, "q", first, last)
+
+
+def contents(node: Node) -> list[bytes]:
+    with Connection((HOST, node.amqp), timeout=TIMEOUT_S) as connection:
+        return connection.channel().bodies("q")
+
+
+def copy_of(cluster: Cluster, node: Node) -> Node:
+    """Returns a node with other ports, on a copy of the data of a stopped one."""
+    copy = cluster.stranger(node.name)
+    shutil.copytree(data(node), data(copy))
+    return copy
+
+
+def test_renamed_member_and_duplicate_are_refused(tmp_path: Path) -> None:
+    with Cluster(tmp_path, shards=1) as cluster:
+        first, _, third = cluster.nodes
+        third.stop()
+        renamed = cluster.stranger("renamed")
+        renamed.config["node.data_dir"] = data(third)
+        cluster.configure(renamed)
+        for arguments in (["--check"], []):
+            assert "belongs to the cluster member 'node3'" in renamed.run(*arguments, status=78).stderr
+        assert (data(third) / "node-name").read_text() == "node3\n"
+
+        copy = copy_of(cluster, third)
+        cluster.configure(copy)
+        cluster.start(3)
+        third.run("--check")
+        assert "a copy of that of the node running at" in copy.run("--check", status=78).stderr
+        copy.start()
+        try:
+            assert "a duplicate" in await_finding(first, "node-refused")["summary"]
+            publish(third, 1, 10)
+            third.stop()
+            logged(copy, "outdated copy")
+            cluster.start(3)
+            assert not copy.healthy()
+        finally:
+            copy.stop()
+        assert contents(third) == bodies(1, 10)
+
+
+def test_other_cluster_name_refuses_new_node_but_not_member(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, shards=1) as cluster:
+        new = cluster.stranger("node2")
+        cluster.configure(new)
+        new.config["cluster.name"] = "staging"
+        new.start()
+        try:
+            logged(new, 'cluster.name is "staging"')
+            assert await_finding(cluster.nodes[0], "node-refused")["node"] == "node2"
+            assert len(cluster.view(1)["members"]) == 1
+        finally:
+            new.stop()
+        new.config["cluster.name"] = "own"
+        with new:
+            assert not findings(new, "cluster-name-differs")
+        new.config["cluster.name"] = "staging"
+        with new:
+            assert await_finding(new, "cluster-name-differs")["severity"] == "warning"
+
+
+def test_configured_peer_of_another_cluster_is_reported(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 1, shards=1) as cluster:
+        with cluster.stranger("node2") as other:
+            cluster.configure(other)
+        assert "the data belongs to cluster" in other.run("--check", status=78).stderr
+        with other:
+            finding = await_finding(other, "link-refused")
+            assert finding["node"] == "node1" and "belongs to cluster" in finding["summary"]
+            assert other.api().get("cluster")["verdict"]["state"] != "available"
+
+
+@pytest.mark.suite("scenarios")
+def test_volume_that_was_fenced_in_place_of_member_serves_in_its_own(tmp_path: Path) -> None:
+    with Cluster(tmp_path, shards=1) as cluster:
+        with cluster.stranger("single") as single:
+            publish(single, 1, 10)
+        third = cluster.nodes[2]
+        third.stop()
+        third.config["node.data_dir"] = data(single)
+        third.start()
+        eventually(lambda: third.log.count("has formed a second cluster") > 1, TIMEOUT_S, "the fence is stored")
+        third.stop()
+        with single:
+            assert contents(single) == bodies(1, 10)
+
+
+@pytest.mark.suite("scenarios")
+def test_rehearsal_and_its_volumes_spare_production(tmp_path: Path) -> None:
+    with Cluster(tmp_path, shards=1) as cluster:
+        first, _, third = cluster.nodes
+        publish(first, 1, 10)
+        for node in cluster.nodes:
+            node.stop()
+        copies = [copy_of(cluster, node) for node in cluster.nodes]
+        # The copy of node3 is current, and its original does not respond.
+        cluster.start(1, 2)
+        try:
+            for copy in copies:
+                cluster.configure(copy, {peer.name: peer.quic for peer in copies})
+                copy.start()
+            for copy in copies:
+                copy.wait_ready()
+            cluster.start(3)
+            publish(third, 11, 20)
+            assert contents(copies[2]) == bodies(1, 10)
+        finally:
+            for copy in copies:
+                copy.stop()
+
+        third.stop()
+        third.config["node.data_dir"] = data(copies[2])
+        assert "another history" in third.run("--check", status=78).stderr
+        third.start()
+        assert "different histories" in await_finding(first, "link-refused")["summary"]
+        third.stop()
+        third.config["node.data_dir"] = data(third)
+        cluster.start(3)
+        assert contents(third) == bodies(1, 20)
+        assert not any("rollback detected" in node.log for node in cluster.nodes)
+
+
+@pytest.mark.suite("scenarios")
+@pytest.mark.parametrize(("before", "after"), [(500, 20), (20, 500)])
+def test_advice_for_rolled_back_majority_keeps_larger_history(tmp_path: Path, before: int, after: int) -> None:
+    with Cluster(tmp_path, shards=1) as cluster:
+        first, second, witness = cluster.nodes
+        cluster.settle()
+        publish(first, 1, 10)
+        for node in cluster.nodes:
+            node.stop()
+        snapshots = [data(copy_of(cluster, node)) for node in (first, second)]
+        # With two nodes, the witness has every confirmed message.
+        cluster.start(1, 3)
+        publish(first, 11, before)
+        cluster.start(2)
+        cluster.kill(1)
+        eventually(lambda: second.api().get("cluster")["verdict"]["state"] == "degraded", TIMEOUT_S, "node2 serves with the witness")
+        cluster.kill(2)
+        await_finding(witness, "quorum-lost")
+        cluster.kill(3)
+        for node, snapshot in zip((first, second), snapshots, strict=True):
+            # A volume snapshot is not recognizable as a copy.
+            (snapshot / "seal").unlink()
+            node.config["node.data_dir"] = snapshot
+        # Each start raises the terms and the generations of the restored nodes.
+        for _ in range(2):
+            cluster.start(1, 2)
+            cluster.kill(1, 2)
+        cluster.start(1, 2)
+        publish(first, 11, after)
+
+        witness.start()
+        for node in (first, second):
+            logged(node, "data rollback detected (restored backup?)")
+        eventually(lambda: "--survivor" in await_finding(witness, "data-rolled-back")["remedy"], TIMEOUT_S, "the advice is given")
+        assert not re.search("ring (recover|retire)", str(witness.api().get("doctor")))
+        cluster.kill(1, 2, 3)
+        report = witness.run("force-new-cluster", "--survivor", snapshots[0], "--survivor", snapshots[1], "--yes").stdout
+        assert "node1, node2 was rolled back" in report
+        cluster.start(3)
+        assert contents(witness) == bodies(1, max(before, after))
