@@ -6,6 +6,7 @@
 //! oracle observe the node.
 
 mod config;
+pub(crate) mod strays;
 
 use crate::certificates::Certificates;
 use crate::faults::Fault;

@@ -84,7 +84,7 @@ pub(crate) const LINK_CREDIT: &str = "link-credit";
 pub(crate) const LINKS_CONTINUE: &str = "links-continue";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 45] = [
+pub const ALL: [(&str, &str); 47] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -92,6 +92,14 @@ pub const ALL: [(&str, &str); 45] = [
     (
         crate::random_operator::GUARDS,
         "retiring or recovering a shard, and forcing a new cluster, are refused while the data is intact",
+    ),
+    (
+        crate::random_operator::STRAYS_REFUSED,
+        "a node with a wrong name, cluster name or copied disk is refused, and displaces no member",
+    ),
+    (
+        crate::random_operator::ADVICE,
+        "the recommended recovery of a shard keeps every entry that a running node has applied",
     ),
     (
         CommittedEntries::NAME,

@@ -16,8 +16,8 @@ use crate::workloads::{ConsumeMode, Workload};
 use std::time::Duration;
 use warren_model::FeatureLevel;
 
-/// The feature level from which the random operator upgrades.
-const OLDER_LEVEL: FeatureLevel = FeatureLevel(8);
+/// The feature levels from which the random operator upgrades.
+const OLDER_LEVELS: [FeatureLevel; 2] = [FeatureLevel(8), FeatureLevel(9)];
 /// The faults that a cluster must ride out without any node being restarted.
 const LASTING_FAULTS: [FaultKind; 8] = [
     FaultKind::HungDisk,
@@ -192,7 +192,8 @@ impl Options {
         self.shards = self.shards.min(4);
         let hosts = (self.nodes + draws.within("spare hosts", 0..=2)).clamp(3, HOSTS_MAX);
         let newest = FeatureLevel::NEWEST;
-        self.level = draws.pick("level", &[OLDER_LEVEL, newest, newest]);
+        let older = draws.pick("older level", &OLDER_LEVELS);
+        self.level = draws.pick("level", &[older, newest, newest]);
         let zones = draws.pick("zones", &[0, 0, 2, 3, 3]);
         for (host, machine) in self.machines.iter_mut().enumerate() {
             machine.ring.profile.zone = host.checked_rem(zones).map(zone_name);
@@ -225,7 +226,7 @@ impl Options {
         self.operator = Some(OperatorPlan {
             hosts,
             operations,
-            patience: draws.pick("patience", &[0.3, 0.8, 1.0]),
+            wait_probability: draws.pick("wait probability", &[0.3, 0.8, 1.0]),
             triggered_faults,
         });
         self.draw_faults_with_operator(hosts);

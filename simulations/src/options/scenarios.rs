@@ -172,6 +172,13 @@ pub const SCENARIOS: &[Scenario] = &[
         },
     },
     Scenario {
+        name: "mistakes",
+        description: "the operator mixes up names, copies, volumes and peer lists, and undoes that",
+        reaches: &[Subject::Operation(Operation::Clone)],
+        seconds: 30,
+        script: mistakes,
+    },
+    Scenario {
         name: "forced-recovery",
         description: "a minority forces a new cluster, and former members return with their data",
         reaches: &[
@@ -422,7 +429,7 @@ fn operate(options: &mut Options, hosts: usize, operations: &[Operation], trigge
     options.operator = Some(OperatorPlan {
         hosts,
         operations: operations.to_vec(),
-        patience: 1.0,
+        wait_probability: 1.0,
         triggered_faults: triggered,
     });
 }
@@ -440,6 +447,26 @@ fn refilled_replica(options: &mut Options) {
     // The first changes are those of the joins.
     triggered.retain(|fault| fault.at > options.work / 3);
     operate(options, 3, &[Join, Drain, Drain, Revive], triggered);
+}
+
+fn mistakes(options: &mut Options) {
+    use Operation::{
+        Clone, LoseVolumes, Rename, StaleVolumes, SwapVolumes, WrongClusterName, WrongPeers,
+    };
+    (options.nodes, options.shards) = (3, 2);
+    publish_and_consume(options, 1, 1);
+    options.habits.think = Duration::from_millis(150);
+    let operations = [
+        Clone,
+        Clone,
+        Rename,
+        SwapVolumes,
+        WrongPeers,
+        WrongClusterName,
+        StaleVolumes,
+        LoseVolumes,
+    ];
+    operate(options, 3, &operations, Vec::new());
 }
 
 fn lasting_fault(options: &mut Options, kind: FaultKind) {

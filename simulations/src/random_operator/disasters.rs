@@ -37,7 +37,8 @@ impl Operator {
 
     async fn destroy_majority(&mut self, shard: ShardId, began: Duration) -> Option<()> {
         let victims = self.choose_victims(shard)?;
-        let can_recover = self.best_informed()?.metadata().status().level == FeatureLevel::NEWEST;
+        let can_recover =
+            self.best_informed()?.metadata().status().level >= FeatureLevel::SHARD_RECOVERY;
         can_recover.then_some(())?;
         let (mut lost, mut retired) = (Vec::new(), BTreeSet::new());
         for shard in self.active_shards() {
@@ -62,6 +63,10 @@ impl Operator {
             self.request_fault(FaultKind::Wipe, *node, POLL_INTERVAL);
         }
         sleep(POLL_INTERVAL * 2).await;
+        for node in &victims {
+            self.await_routing(*node).await;
+        }
+        self.check_advice(victims[0]).await;
         for shard in lost {
             self.oracle.state().committed_entries.forget_shard(shard);
             let asked_at = self.oracle.now();
@@ -95,13 +100,20 @@ impl Operator {
         let mut lost = self.active_shards();
         lost.retain(|shard| !self.replicas_of(*shard).contains(&founder));
         self.tolerate_losses(began, &lost.into_iter().collect());
+        self.announce(format_args!("loses all nodes but {}", node_name(founder)));
+        self.force_from(founder, false).await
+    }
+
+    /// Forces a new cluster on `founder`, from its own disk or from those of all members.
+    pub(super) async fn force_from(&mut self, founder: usize, uses_all_disks: bool) -> Option<()> {
         let mut others = self.cluster.members();
         others.retain(|node| *node != founder);
-        self.announce(format_args!("loses all nodes but {}", node_name(founder)));
         for node in &others {
             self.cluster.roster().nodes[*node].is_member = false;
         }
-        self.cluster.force_at_next_start(founder, Vec::new());
+        let survivors = others.iter().copied().filter(|_| uses_all_disks);
+        self.cluster
+            .force_at_next_start(founder, survivors.collect());
         self.inject(FaultKind::PowerLossOfAll, founder, POLL_INTERVAL)
             .await;
         // The new cluster's shards start again with low terms.
@@ -183,7 +195,7 @@ impl Operator {
 
     /// Suspends the faults until all replicas are current, so that it is known what each one holds.
     /// Returns the time up to which they have every message.
-    async fn begin_disaster(&mut self) -> Duration {
+    pub(super) async fn begin_disaster(&mut self) -> Duration {
         self.suspend_faults().await;
         sleep(REPLICATION_DELAY_MAX).await;
         self.oracle.now() - REPLICATION_DELAY_MAX
@@ -191,12 +203,24 @@ impl Operator {
 
     /// Tells the oracle that messages from `since` on may be lost, and all those of `emptied`.
     fn tolerate_losses(&self, since: Duration, emptied: &BTreeSet<ShardId>) {
+        self.tolerate_losses_by(|shard| {
+            match shard.is_some_and(|shard| emptied.contains(&shard)) {
+                true => Duration::ZERO,
+                false => since,
+            }
+        });
+    }
+
+    /// Tells the oracle from when on the messages of a queue may be lost, given its shard.
+    pub(super) fn tolerate_losses_by(&self, since: impl Fn(Option<ShardId>) -> Duration) {
         let observer = self.best_informed();
         for queue in traffic::QUEUES {
             let place = (observer.as_ref())
                 .and_then(|node| Some(node.metadata().table().read().queue("/", queue)?.place));
-            let is_emptied = matches!(place, Some(QueueLocation::Shard(s)) if emptied.contains(&s));
-            let since = if is_emptied { Duration::ZERO } else { since };
+            let since = since(match place {
+                Some(QueueLocation::Shard(shard)) => Some(shard),
+                Some(QueueLocation::Node(..)) | None => None,
+            });
             self.oracle.state().messages.begin_loss(queue, since);
         }
         self.mark_all_faulted();
@@ -223,7 +247,7 @@ impl Operator {
     }
 
     /// Acknowledged messages may be delivered again, whichever node their consumer was on.
-    fn mark_all_faulted(&self) {
+    pub(super) fn mark_all_faulted(&self) {
         let until = self.oracle.now() + REPLICATION_DELAY_MAX;
         (0..self.cluster.hosts()).for_each(|node| self.oracle.node_faulted(node, until));
     }

@@ -1,18 +1,24 @@
 //! The random operator, which performs one random [`Operation`] after another while clients work
 //! and faults strike.
 //!
-//! It follows the manual, and calls the same guards as the HTTP API. It checks two invariants:
+//! It follows the manual, and calls the same guards as the HTTP API. It checks these invariants:
 //!
 //! - `operations-finish`: every operation completes once the faults have ended.
 //! - `guards`: a destructive command is refused while the data that it would destroy is intact.
+//! - `strays-refused`: a node that the operator starts with a wrong identity displaces no member.
+//! - `advice`: the recommended recovery loses no more than another.
 
+mod advice;
 mod disasters;
 mod inspection;
 mod membership;
+mod mistakes;
 mod ring;
 mod scattered_damage;
 
+pub(crate) use advice::ADVICE;
 pub(crate) use disasters::GUARDS;
+pub(crate) use mistakes::STRAYS_REFUSED;
 pub(crate) use scattered_damage::{DAMAGE_HEALS, SCRUB_INTERVAL};
 
 use crate::cluster::Cluster;
@@ -78,11 +84,25 @@ pub enum Operation {
     ForceNewCluster,
     /// Damages different log entries and chunks on all nodes, and waits for their repair.
     ScatterDamage,
+    /// Starts a member's disk under a new name.
+    Rename,
+    /// Starts two members on each other's disks.
+    SwapVolumes,
+    /// Runs copies of some members beside the cluster, and restarts an original meanwhile.
+    Clone,
+    /// Restarts a member with a wrong peer list.
+    WrongPeers,
+    /// Adds a node that is configured for another cluster.
+    WrongClusterName,
+    /// Starts all nodes but one on older snapshots, and then on their current disks.
+    StaleVolumes,
+    /// Starts all nodes but one on older snapshots, and forces a new cluster from all disks.
+    LoseVolumes,
 }
 
 impl Operation {
     /// All operations.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 25] = [
         Self::Join,
         Self::Drain,
         Self::Revive,
@@ -101,6 +121,13 @@ impl Operation {
         Self::LoseShard,
         Self::ForceNewCluster,
         Self::ScatterDamage,
+        Self::Rename,
+        Self::SwapVolumes,
+        Self::Clone,
+        Self::WrongPeers,
+        Self::WrongClusterName,
+        Self::StaleVolumes,
+        Self::LoseVolumes,
     ];
 
     /// Returns the name used in output.
@@ -125,6 +152,13 @@ impl Operation {
             Self::LoseShard => "lose-shard",
             Self::ForceNewCluster => "force-new-cluster",
             Self::ScatterDamage => "scatter-damage",
+            Self::Rename => "rename",
+            Self::SwapVolumes => "swap-volumes",
+            Self::Clone => "clone",
+            Self::WrongPeers => "wrong-peers",
+            Self::WrongClusterName => "wrong-cluster-name",
+            Self::StaleVolumes => "stale-volumes",
+            Self::LoseVolumes => "lose-volumes",
         }
     }
 
@@ -142,7 +176,10 @@ impl Operation {
 
     /// Returns whether the operation may lose confirmed messages.
     pub(crate) fn is_lossy(self) -> bool {
-        matches!(self, Self::LoseShard | Self::ForceNewCluster)
+        matches!(
+            self,
+            Self::LoseShard | Self::ForceNewCluster | Self::LoseVolumes
+        )
     }
 }
 
@@ -154,7 +191,7 @@ pub(crate) struct OperatorPlan {
     /// The operations from which the operator picks.
     pub(crate) operations: Vec<Operation>,
     /// The probability that the operator lets a change complete before it starts the next.
-    pub(crate) patience: f64,
+    pub(crate) wait_probability: f64,
     /// Faults that wait, from their start time, for a replica's membership to change.
     pub(crate) triggered_faults: Vec<Fault>,
 }
@@ -196,7 +233,7 @@ pub(crate) async fn run(options: Options, cluster: Cluster, oracle: Oracle) {
         }
         operator.oracle.state().performed.push(operation);
         operator.oracle.cover(Subject::Operation(operation));
-        if operator.rng.random_bool(operator.plan.patience) {
+        if operator.rng.random_bool(operator.plan.wait_probability) {
             operator.await_ready().await;
         }
         sleep(operator.pause(0..1000)).await;
@@ -237,6 +274,10 @@ impl Operator {
             Operation::Restart => self.restart(node, "restarts").await,
             Operation::ChangeAddress => {
                 self.cluster.roster().change_address(node);
+                // A possible copy that lists no current address of a peer counts as a rehearsal.
+                if self.cluster.awaits_all() {
+                    self.cluster.roster().prepare_join(node);
+                }
                 self.restart(node, "changes the address of").await
             }
             Operation::ChangeZone => self.change_zone(node).await,
@@ -248,6 +289,13 @@ impl Operator {
             Operation::LoseShard => self.lose_shard().await,
             Operation::ForceNewCluster => self.force_new_cluster(node).await,
             Operation::ScatterDamage => self.scatter_damage().await,
+            Operation::WrongPeers => self.use_wrong_peers(node).await,
+            Operation::Rename
+            | Operation::SwapVolumes
+            | Operation::Clone
+            | Operation::WrongClusterName
+            | Operation::StaleVolumes
+            | Operation::LoseVolumes => self.make_mistake(operation, node).await,
         }
     }
 
