@@ -64,6 +64,8 @@ def test_deletion_import_and_undo_preview_the_policy_that_takes_over(node):
     assert depth(node, "orders") == 10
     assert "loses 6 of 10" in warrenctl(node, "definitions", "import", "--yes", stdin=file).stderr
     eventually(lambda: depth(node, "orders") == 4, 30)
+    cap = json.dumps({"pattern": "^orders", "definition": {"max-length": 1}})
+    assert "loses 3 of 4" in warrenctl(node, "set_parameter", "operator_policy", "cap", cap).stderr
 
 
 @pytest.mark.suite("scenarios")

@@ -249,6 +249,18 @@ pub fn import(
 pub(super) fn warn_about_losses(report: &ImportReport) {
     if let Some(effects) = &report.preview {
         preview::warn(&effects.objects, &effects.queues);
+        let unlisted = effects.changed.saturating_sub(effects.objects.len() as u64);
+        let ObjectCounts {
+            users,
+            permissions,
+            topic_permissions,
+            ..
+        } = report.changes;
+        if unlisted > 0 && users + permissions + topic_permissions > 0 {
+            output::write_status(&format!(
+                "warning: {unlisted} more objects change, which may remove further rights"
+            ));
+        }
     }
 }
 

@@ -29,7 +29,7 @@ use warren_api_types::cluster::Cluster;
 use warren_model::FeatureLevel;
 
 use super::Context;
-use super::definitions::{change_summary, import_summary};
+use super::definitions::{change_summary, import_summary, warn_about_losses};
 use crate::cli::seconds;
 use crate::client::{Client, Method, Request, segment};
 use crate::failure::Failure;
@@ -187,6 +187,7 @@ fn start(context: &Context, options: &Start) -> Result<(), Failure> {
     context.print_text(&json!(report), || {
         definitions::format_report(&report, &preview)
     })?;
+    warn_about_losses(&preview);
     if options.dry_run {
         context.print_status("dry run: nothing was changed");
         return Ok(());

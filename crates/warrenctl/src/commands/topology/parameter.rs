@@ -4,6 +4,7 @@
 use clap::Subcommand;
 use serde_json::{Value, json};
 
+use super::policy;
 use crate::client::{Method, segment};
 use crate::commands::Context;
 use crate::commands::links::backlog::Links;
@@ -132,6 +133,7 @@ impl ParameterScope<'_> {
         match self {
             Self::Cluster => Ok(()),
             Self::Component(component, vhost) => {
+                policy::warn_about_parameter(context, [component, vhost, name], None)?;
                 Links::OfParameter(component, name).warn_of_deletion(context, vhost)
             }
         }
@@ -166,6 +168,7 @@ pub fn set(
     Set { name, value }: &Set,
 ) -> Result<(), Failure> {
     if let ParameterScope::Component(component, vhost) = scope {
+        policy::warn_about_parameter(context, [component, vhost, name], Some(value))?;
         Links::OfParameter(component, name).warn_of_stop(context, vhost)?;
     }
     let done = format!("{} set", scope.describe(name));

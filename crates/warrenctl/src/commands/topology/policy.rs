@@ -209,6 +209,22 @@ fn dry_run(
     context.print_text(&effects.json, || preview::describe(&effects))
 }
 
+/// Reports the losses of setting or clearing a parameter, if it stands for an operator policy.
+pub(super) fn warn_about_parameter(
+    context: &Context,
+    [component, vhost, name]: [&str; 3],
+    value: Option<&Value>,
+) -> Result<(), Failure> {
+    if component != "operator_policy" {
+        return Ok(());
+    }
+    let policy = VhostResource {
+        name: name.to_owned(),
+        vhost: vhost.to_owned(),
+    };
+    warn_about_losses(context, PolicyKind::Operator, &policy, value)
+}
+
 fn warn_about_losses(
     context: &Context,
     kind: PolicyKind,
