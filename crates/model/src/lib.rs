@@ -1,6 +1,6 @@
 //! Data types shared by Warren's state machines and wire formats: ids, commands, queue settings and
-//! message records. The crate has no behaviour beyond encoding, simple accessors, [`redact`]
-//! and [`units`].
+//! message records. The crate has no behaviour beyond encoding, simple accessors, [`redact`],
+//! [`Backoff`] and [`units`].
 //!
 //! A session (one client connection) turns a client's request into a [`Command`]. The metadata Raft
 //! group orders the commands, and every node applies them to its routing table and gets the same
@@ -17,6 +17,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod author;
+mod backoff;
 pub mod change;
 pub mod command;
 pub mod consumer;
@@ -38,6 +39,7 @@ pub mod ring;
 pub mod stream;
 pub mod units;
 
+pub use backoff::Backoff;
 pub use command::Command;
 pub use consumer::{ConsumerId, ConsumerOptions, Credit, QueueRef, Settlement, Subscription};
 pub use definition::Definition;

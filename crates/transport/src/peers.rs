@@ -14,6 +14,7 @@ use crate::transport::TransportState;
 use crate::{Hello, PeerAddress};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
+use warren_model::Backoff;
 use tokio::{
     sync::Notify,
     task::AbortHandle,
@@ -154,8 +155,8 @@ async fn maintain_link(
     } else {
         Purpose::DialBack
     };
-    let (backoff_min, backoff_max) = (inner.limits.redial_min, inner.limits.redial_max);
-    let mut backoff = backoff_min;
+    let redial = Backoff { min: inner.limits.redial_min, max: inner.limits.redial_max };
+    let mut backoff = redial.min;
     let mut failures = 0;
     // Counted per name, so that each of its addresses gets a turn however the names rotate.
     let (mut address_failures, mut announced_failures) = (BTreeMap::new(), 0);
@@ -164,8 +165,8 @@ async fn maintain_link(
         if inner.is_linked(&name) {
             let since = Instant::now();
             inner.wait_unlinked(&name).await;
-            if since.elapsed() >= backoff_max {
-                backoff = backoff_min;
+            if since.elapsed() >= redial.max {
+                backoff = redial.min;
             }
             failures = 0;
         }
@@ -207,7 +208,7 @@ async fn maintain_link(
                 }
             }
         }
-        backoff = (backoff * 2).min(backoff_max);
+        backoff = redial.after(backoff);
     }
 }
 

@@ -20,7 +20,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use warren_model::change::Origin;
-use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
+use warren_model::{Backoff, Command, FeatureLevel, Incarnation, NodeId};
 use warren_storage::StorageError;
 use warren_transport::{Frame, Hello, ReplyTo, TrafficClass, Transport};
 
@@ -301,7 +301,8 @@ impl Metadata {
     pub async fn barrier(&self, timeout: Duration) -> Result<u64, ProposeError> {
         let core = &self.core;
         let until = Instant::now() + timeout;
-        let mut pause = Duration::from_millis(2);
+        let backoff = Backoff::from_millis(2, 50);
+let mut pause = backoff.min;
         loop {
             if core.lease.is_valid() {
                 return Ok(core.machine.table().version());
@@ -317,7 +318,7 @@ impl Metadata {
                 };
             }
             tokio::time::sleep(pause.min(left)).await;
-            pause = (pause * 2).min(Duration::from_millis(50));
+            pause = backoff.after(pause);
         }
     }
 

@@ -21,7 +21,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
-use warren_model::{Command, CommandOutcome, Incarnation, NodeId};
+use warren_model::{Backoff, Command, CommandOutcome, Incarnation, NodeId};
 
 use crate::metadata::config::ProposeError;
 use crate::metadata::dedup::WINDOW;
@@ -33,8 +33,7 @@ const BATCH_MAX: usize = 512;
 /// Maximum number of batches in flight.
 const IN_FLIGHT_MAX: usize = 16;
 /// Initial and maximum backoff before the queue is resent.
-const BACKOFF_MIN: Duration = Duration::from_millis(2);
-const BACKOFF_MAX: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::from_millis(2, 100);
 /// Interval at which deadlines are checked.
 const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -119,7 +118,7 @@ impl Proposer {
             leader: None,
             send: None,
             resume: None,
-            backoff: BACKOFF_MIN,
+            backoff: BACKOFF.min,
             in_flight: 0,
             stopped: false,
         };
@@ -421,10 +420,10 @@ impl InFlightBatch {
             !decided && self.round == queue.round,
         );
         if decided {
-            queue.backoff = BACKOFF_MIN;
+            queue.backoff = BACKOFF.min;
         } else if must_resend {
             let backoff = queue.backoff;
-            queue.backoff = (backoff * 2).min(BACKOFF_MAX);
+            queue.backoff = BACKOFF.after(backoff);
             queue.start_over(Some(Instant::now() + backoff));
         }
         drop(queue);

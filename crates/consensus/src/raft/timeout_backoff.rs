@@ -3,23 +3,25 @@
 //! An append that has timed out stays in its QUIC stream, and openraft sends its entries again. With a
 //! fixed timeout, each copy would wait behind the last and time out too, so the peer never caught up.
 
-use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
-const DOUBLINGS_MAX: u32 = 4;
+use warren_model::Backoff;
 
-/// How often the timeouts of one connection are doubled.
+const FACTOR_MAX: u32 = 16;
+
+/// The number of timeouts on one connection since its last quick reply.
 #[derive(Debug, Default)]
-pub(super) struct TimeoutBackoff(AtomicU32);
+pub(super) struct TimeoutBackoff(AtomicUsize);
 
 impl TimeoutBackoff {
     pub(super) fn scale(&self, base: Duration) -> Duration {
-        base * (1 << self.0.load(Relaxed))
+        let (min, max) = (base, base * FACTOR_MAX);
+Backoff { min, max }.nth(self.0.load(Relaxed))
     }
 
     pub(super) fn record_timeout(&self) {
-        let doublings = DOUBLINGS_MAX.min(self.0.load(Relaxed) + 1);
-        self.0.store(doublings, Relaxed);
+        self.0.fetch_add(1, Relaxed);
     }
 
     /// Records the reply to an append with entries. Only a quick one shows that no backlog is left.

@@ -25,6 +25,7 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
+use warren_model::Backoff;
 use tokio::time::{Sleep, sleep, timeout};
 use warren_client::{CHANNEL, Delivery, Event, Message, QueueCounts};
 use warren_protocol::{
@@ -39,8 +40,7 @@ const MESSAGE_OVERHEAD: usize = 1024;
 /// Nothing is added to an output buffer of this size.
 pub(super) const OUTPUT_MAX: usize = 256 * 1024;
 /// The pause after a nack doubles between these bounds.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(50);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Backoff = Backoff::from_millis(50, 1_000);
 /// Each retry sends the whole message, so the pause is multiplied by its size in this unit.
 const RETRY_BYTES: usize = 4 << 20;
 const RETRY_FACTOR_MAX: usize = 4;
@@ -162,7 +162,7 @@ impl Pump {
             is_recovering: false,
             has_left_message: false,
             retry: None,
-            retry_delay: RETRY_DELAY_MIN,
+            retry_delay: RETRY_DELAY.min,
         }
     }
 
@@ -518,7 +518,7 @@ impl Pump {
                 Some(suspects) => self.suspects = suspects,
                 None => self.window = self.window.saturating_add(1),
             }
-            (self.is_retrying, self.retry_delay) = (false, RETRY_DELAY_MIN);
+            (self.is_retrying, self.retry_delay) = (false, RETRY_DELAY.min);
         }
     }
 
@@ -586,7 +586,7 @@ impl Pump {
             if self.published.is_empty() && self.retry.is_none() {
                 let factor = first.size().div_ceil(RETRY_BYTES).min(RETRY_FACTOR_MAX);
                 self.retry = Some(Box::pin(sleep(self.retry_delay * factor as u32)));
-                self.retry_delay = (self.retry_delay * 2).min(RETRY_DELAY_MAX);
+                self.retry_delay = RETRY_DELAY.after(self.retry_delay);
             }
             return;
         }

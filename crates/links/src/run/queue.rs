@@ -16,6 +16,7 @@ use crate::plan::Federated;
 use crate::status::{End, Failure};
 use bytes::Bytes;
 use std::time::Duration;
+use warren_model::Backoff;
 use tokio::time::Instant;
 use warren_client::{CHANNEL, Delivery, Message};
 use warren_model::link::{FEDERATION_PRIORITY, ORIGINAL_ROUTING_KEY};
@@ -23,8 +24,7 @@ use warren_protocol::{OwnedTable, Properties, QueueDeclare, Table, Value};
 use warren_routing::RECEIVED_FROM;
 
 /// The interval between checks for demand doubles between these bounds while no messages move.
-const CHECK_INTERVAL_MIN: Duration = Duration::from_millis(5);
-const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Backoff = Backoff::from_millis(5, 250);
 /// How often a link that keeps routes declares the upstream queue while it is not consuming.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 const VISIT_COUNT: &str = "visit-count";
@@ -40,7 +40,7 @@ pub(super) async fn run(task: &Task, link: &Federated) {
         local: Uris::local().with_routing(&routing),
         key: task.id.name.clone().into(),
         uri: String::new(),
-        interval: CHECK_INTERVAL_MIN,
+        interval: CHECK_INTERVAL.min,
         last_used: None,
     };
     task.retry(&mut transfer).await;
@@ -200,7 +200,7 @@ impl Transfer for QueueTransfer<'_> {
 
     async fn before_acknowledging(&mut self, pump: &mut Pump) -> Option<Duration> {
         self.follow_demand(pump).await;
-        self.interval = CHECK_INTERVAL_MIN;
+        self.interval = CHECK_INTERVAL.min;
         Some(self.interval)
     }
 
@@ -210,7 +210,7 @@ impl Transfer for QueueTransfer<'_> {
         if self.link.upstream.keeps_route {
             self.renew_upstream_queue(pump);
         }
-        self.interval = (self.interval * 2).min(CHECK_INTERVAL_MAX);
+        self.interval = CHECK_INTERVAL.after(self.interval);
         self.interval
     }
 }

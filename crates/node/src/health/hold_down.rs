@@ -1,10 +1,10 @@
 //! [`HoldDown`], which keeps a fault that comes and goes from moving leaders back and forth.
 
 use std::time::Duration;
+use warren_model::Backoff;
 use tokio::time::Instant;
 
-const PERIOD_MIN: Duration = Duration::from_secs(2);
-const PERIOD_MAX: Duration = Duration::from_secs(16);
+const PERIOD: Backoff = Backoff::from_millis(2_000, 16_000);
 /// A fault that returns within this time doubles the period.
 const RECURRENCE_WINDOW: Duration = Duration::from_secs(60);
 
@@ -22,9 +22,9 @@ impl HoldDown {
         let was_seen_within = |last: Option<Instant>, time| last.is_some_and(|at| now - at < time);
         if is_present && !self.is_present {
             self.period = if was_seen_within(self.last_seen, RECURRENCE_WINDOW) {
-                (self.period * 2).min(PERIOD_MAX)
+                PERIOD.after(self.period)
             } else {
-                PERIOD_MIN
+                PERIOD.min
             };
         }
         self.is_present = is_present;

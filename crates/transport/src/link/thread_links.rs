@@ -30,13 +30,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
-use warren_model::ShardId;
+use warren_model::{Backoff, ShardId};
 
 /// Often enough for stateful firewalls, which commonly forget a UDP flow after 30 s.
 pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// The delay before a failed dial is repeated. It doubles with each failure.
-const REDIAL_MIN: Duration = Duration::from_secs(1);
-const REDIAL_MAX: Duration = Duration::from_secs(60);
+const REDIAL: Backoff = Backoff::from_millis(1_000, 60_000);
 /// The maximum number of thread links with one peer: one per pair of threads and direction.
 const LINKS_MAX: usize = 2 * ShardThreads::MAX * ShardThreads::MAX;
 
@@ -183,8 +182,8 @@ pub(crate) fn for_shard(
         Some(Outgoing::Up(link)) if !link.is_closing() => return Some(link.clone()),
         Some(Outgoing::Dialling) => return None,
         Some(Outgoing::Failed { at, backoff }) if at.elapsed() < *backoff => return None,
-        Some(Outgoing::Failed { backoff, .. }) => REDIAL_MAX.min(*backoff * 2),
-        Some(Outgoing::Up(_)) | None => REDIAL_MIN,
+        Some(Outgoing::Failed { backoff, .. }) => REDIAL.after(*backoff),
+        Some(Outgoing::Up(_)) | None => REDIAL.min,
     };
     state.outgoing.insert(pair, Outgoing::Dialling);
     drop(state);
@@ -203,7 +202,7 @@ async fn dial(inner: Arc<TransportState>, main: Arc<Link>, pair: ThreadPair, bac
         Ok(link) => Outgoing::Up(link),
         Err(problem) => {
             // The first failure is normal when the peer has just stopped.
-            let is_persistent = backoff > REDIAL_MIN && !main.is_closing();
+            let is_persistent = backoff > REDIAL.min && !main.is_closing();
             if is_persistent && !std::mem::replace(&mut state.has_warned, true) {
                 tracing::warn!(
                     peer = main.hello.name,

@@ -13,7 +13,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use warren_model::change::Origin;
 use warren_model::command::NodeUp;
-use warren_model::{Command, CommandOutcome, Incarnation, NodeId};
+use warren_model::{Backoff, Command, CommandOutcome, Incarnation, NodeId};
 use warren_transport::PeerAddress;
 
 use crate::metadata::{MetadataCore, PRESENCE};
@@ -25,8 +25,7 @@ const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Backoff before a flapping node is marked up again. It doubles from the minimum to the maximum
 /// with each `NodeUp` within `FLAP_WINDOW`.
-const FLAP_PAUSE_MIN: Duration = Duration::from_millis(250);
-const FLAP_PAUSE_MAX: Duration = Duration::from_secs(8);
+const FLAP_PAUSE: Backoff = Backoff::from_millis(250, 8_000);
 const FLAP_WINDOW: Duration = Duration::from_secs(60);
 
 impl MetadataCore {
@@ -63,11 +62,7 @@ impl MetadataCore {
                 let now = Instant::now();
                 recent_ups.retain(|at| now - *at < FLAP_WINDOW);
                 if !recent_ups.is_empty() {
-                    let doublings = u32::try_from(recent_ups.len() - 1)
-                        .unwrap_or(u32::MAX)
-                        .min(16);
-                    tokio::time::sleep((FLAP_PAUSE_MIN * 2u32.pow(doublings)).min(FLAP_PAUSE_MAX))
-                        .await;
+                    tokio::time::sleep(FLAP_PAUSE.nth(recent_ups.len() - 1)).await;
                 }
                 if self.propose_node_up(up).await {
                     recent_ups.push_back(Instant::now());

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
-use warren_model::{NodeId, SessionId, ShardId};
+use warren_model::{Backoff, NodeId, SessionId, ShardId};
 
 use super::Digest;
 
@@ -26,8 +26,7 @@ const BATCH_OVERHEAD_BYTES: usize = 160;
 const HOLDER_BYTES: usize = 24;
 /// How long a peer gets whole entries after it has lacked a body. The time doubles if that happens
 /// again within [`RELAPSE_WINDOW`] of its end, because each miss delays the peer's replica.
-const SUSPENSION_MIN: Duration = Duration::from_millis(250);
-const SUSPENSION_MAX: Duration = Duration::from_secs(8);
+const SUSPENSION: Backoff = Backoff::from_millis(250, 8_000);
 const RELAPSE_WINDOW: Duration = Duration::from_secs(2);
 
 /// A run of message records that several shards receive.
@@ -286,9 +285,9 @@ impl BodyCache {
         let duration = match state.suspensions.get(&peer) {
             Some(last) if now < last.until => return,
             Some(last) if now < last.until + RELAPSE_WINDOW => {
-                SUSPENSION_MAX.min(last.duration * 2)
+                SUSPENSION.after(last.duration)
             }
-            Some(_) | None => SUSPENSION_MIN,
+            Some(_) | None => SUSPENSION.min,
         };
         let until = now + duration;
         (state.suspensions).insert(peer, Suspension { until, duration });

@@ -13,11 +13,10 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use warren_model::ShardId;
+use warren_model::{Backoff, ShardId};
 
 /// The bounds of the delay between two rounds for one source, which doubles with each.
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(250);
-const RETRY_DELAY_MAX: Duration = Duration::from_secs(8);
+const RETRY_DELAY: Backoff = Backoff::from_millis(250, 8_000);
 /// The longest delay while reads keep failing on the source.
 const WANTED_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The rounds after which a repair counts as stuck. The first may only have found a link down.
@@ -79,7 +78,7 @@ impl DamageList {
 
     /// Returns the last entry that no lagging replica can get from this log, or 0.
     pub(in super::super) fn last_unreadable_entry(&self) -> u64 {
-        let is_lasting = |damage: &Damage| damage.is_permanent || damage.delay == RETRY_DELAY_MAX;
+        let is_lasting = |damage: &Damage| damage.is_permanent || damage.delay == RETRY_DELAY.max;
         let mut entries = self.entries().filter(|(_, damage)| is_lasting(damage));
         entries.next_back().map_or(0, |(index, _)| index)
     }
@@ -112,7 +111,7 @@ impl DamageList {
     /// Schedules a source's next round soon, because its messages are about to be removed.
     pub(crate) fn retry_soon(&mut self, source: DamagedSource, now: Duration) {
         if let Some(damage) = self.sources.get_mut(&source) {
-            (damage.delay, damage.due) = (RETRY_DELAY_MIN, now + RETRY_DELAY_MIN);
+            (damage.delay, damage.due) = (RETRY_DELAY.min, now + RETRY_DELAY.min);
         }
     }
 
@@ -141,7 +140,7 @@ impl ShardReplica {
         if let Some(damage) = sources.get_mut(&source) {
             let is_evicted = damage.lacking == 0 && damage.patch_bytes == 0;
             let delay = if is_evicted {
-                RETRY_DELAY_MIN
+                RETRY_DELAY.min
             } else {
                 WANTED_RETRY_DELAY
             };
@@ -259,7 +258,7 @@ impl ShardReplica {
         let since = same.map_or(now, |(_, since)| since);
         let confirmed_at = failure.fault.confirmation_time().map(|time| since + time);
         damage.is_permanent = confirmed_at.is_some_and(|at| at <= now);
-        damage.delay = (2 * damage.delay).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
+        damage.delay = RETRY_DELAY.after(damage.delay);
         let confirmation = confirmed_at.filter(|at| *at > now);
         damage.due = confirmation
             .unwrap_or(Duration::MAX)
