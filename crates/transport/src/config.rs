@@ -1,6 +1,6 @@
 //! Transport configuration and its validation.
 
-use crate::{ConfigError, Hello, RoundTripMax, ShardThreads, Tls};
+use crate::{ConfigError, Hello, RoundTripMax, ShardThreads, Timing, Tls};
 use std::{net::SocketAddr, time::Duration};
 use tokio::runtime::Handle;
 
@@ -50,13 +50,14 @@ pub struct Config {
 impl Config {
     /// Creates a configuration with default timeouts and limits.
     pub fn new(bind: SocketAddr, hello: Hello, tls: Tls, peers: Vec<PeerAddress>) -> Self {
+        let timing = Timing::default();
         Self {
             bind,
             hello,
             tls,
             peers,
-            heartbeat: Duration::from_millis(200),
-            idle_timeout: Duration::from_millis(1_500),
+            heartbeat: timing.keep_alive,
+            idle_timeout: timing.link_timeout,
             round_trip_max: RoundTripMax::default(),
             threads: None,
             first_thread_port: 0,
@@ -67,12 +68,13 @@ impl Config {
         }
     }
 
-    /// Scales the timers for a slower network.
+    /// Sets the timers for a network with this round-trip time.
     #[must_use]
     pub fn with_round_trip_max(self, round_trip_max: RoundTripMax) -> Self {
+        let timing = Timing::new(round_trip_max);
         Self {
-            heartbeat: round_trip_max.scale_node_timer(self.heartbeat),
-            idle_timeout: round_trip_max.scale_node_timer(self.idle_timeout),
+            heartbeat: timing.keep_alive,
+            idle_timeout: timing.link_timeout,
             round_trip_max,
             ..self
         }

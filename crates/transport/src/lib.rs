@@ -55,6 +55,7 @@ mod refusals;
 mod round_trip;
 mod stalls;
 mod threads;
+mod timing;
 mod tls;
 mod transport;
 
@@ -74,6 +75,7 @@ pub use network::{Network, TokioNetwork};
 pub use refusals::RefusedPeer;
 pub use round_trip::RoundTripMax;
 pub use threads::ShardThreads;
+pub use timing::Timing;
 pub use tls::{SERVER_NAME, Tls, TlsError};
 pub use transport::Transport;
 pub use warren_model::{Incarnation, NodeId};

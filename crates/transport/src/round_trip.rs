@@ -1,4 +1,4 @@
-//! [`RoundTripMax`], the one setting from which the timers between nodes are derived.
+//! [`RoundTripMax`], the one setting from which [`Timing`](crate::Timing) is derived.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -26,20 +26,6 @@ impl RoundTripMax {
     pub fn duration(self) -> Duration {
         Duration::from_millis(self.0.into())
     }
-
-    /// Scales a timer of the shard groups, whose default allows for 50 ms.
-    pub fn scale_shard_timer(self, default: Duration) -> Duration {
-        self.scale(default, 50)
-    }
-
-    /// Scales a timer of the metadata group or of a link, whose default allows for 100 ms.
-    pub fn scale_node_timer(self, default: Duration) -> Duration {
-        self.scale(default, 100)
-    }
-
-    fn scale(self, default: Duration, sized_for_ms: u16) -> Duration {
-        default * u32::from(self.0.max(sized_for_ms)) / u32::from(sized_for_ms)
-    }
 }
 
 /// The default also describes releases that lack the setting.
@@ -58,17 +44,6 @@ impl fmt::Display for RoundTripMax {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn timers_grow_only_beyond_the_round_trip_that_they_allow_for() {
-        let second = Duration::from_secs(1);
-        for (setting, shard_ms, node_ms) in [(50, 1000, 1000), (75, 1500, 1000), (200, 4000, 2000)]
-        {
-            let setting = RoundTripMax::from_millis(setting).unwrap();
-            assert_eq!(setting.scale_shard_timer(second).as_millis(), shard_ms);
-            assert_eq!(setting.scale_node_timer(second).as_millis(), node_ms);
-        }
-    }
 
     #[test]
     fn values_out_of_range_are_refused() {

@@ -25,8 +25,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 use warren_model::FeatureLevel;
 
-/// The time after a tick at which the next is overdue, and the interval between notices.
-const INTERVAL: Duration = Duration::from_millis(100);
 /// The number of intervals for which a notice is valid.
 const VALID_INTERVALS: u32 = 3;
 /// The number of notices that may follow each other at once. The election after the last must end
@@ -47,7 +45,8 @@ pub(crate) struct StallNotices {
 impl StallNotices {
     fn record(&self, inner: &TransportState) {
         self.count.fetch_add(1, Ordering::Relaxed);
-        *self.valid_until.lock() = Some(Instant::now() + interval(inner) * VALID_INTERVALS);
+        *self.valid_until.lock() =
+            Some(Instant::now() + inner.timing.stall_notice * VALID_INTERVALS);
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -118,10 +117,6 @@ impl NoticeBudget {
     }
 }
 
-fn interval(inner: &TransportState) -> Duration {
-    inner.options.round_trip_max.scale_shard_timer(INTERVAL)
-}
-
 /// Binds the standby thread's endpoint, if there is such a thread. The endpoint only dials.
 pub(crate) async fn bind_endpoint(
     config: &Config,
@@ -146,7 +141,7 @@ pub(crate) async fn bind_endpoint(
 
 /// Sends notices while a tick is overdue, until the transport shuts down. Runs on the standby thread.
 pub(crate) async fn watch_ticks(inner: Arc<TransportState>, endpoint: PeerEndpoint) {
-    let interval = interval(&inner);
+    let interval = inner.timing.stall_notice;
     let mut budget = NoticeBudget::new(interval, Instant::now());
     let mut next_busy_notice = Instant::now();
     loop {
@@ -214,6 +209,8 @@ pub(crate) fn receive_busy(inner: &TransportState, connection: &quinn::Connectio
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const INTERVAL: Duration = Duration::from_millis(100);
 
     fn notices(is_overdue: impl Fn(u32) -> bool) -> Vec<u32> {
         let start = Instant::now();

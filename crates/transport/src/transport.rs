@@ -20,7 +20,7 @@ use crate::stalls::{self, LastTick, StallNotices};
 use crate::tls::credentials::{self, Credentials};
 use crate::{
     Config, Frame, Handler, Hello, LinkId, LinkInfo, Network, PeerAddress, RequestError,
-    SendFrameError, StartError, Tls, TrafficClass, TransportLimits,
+    SendFrameError, StartError, Timing, Tls, TrafficClass, TransportLimits,
 };
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -73,6 +73,7 @@ pub(crate) struct TransportState {
     pub names_checked: bool,
     pub handshake_timeout: Duration,
     pub idle_timeout: Duration,
+    pub timing: Timing,
     pub options: LinkOptions,
     pub credentials: Credentials,
     /// The endpoints of the shard threads, by thread index.
@@ -143,6 +144,7 @@ impl Transport {
             name: config.hello.name.clone(),
             local,
             idle_timeout: config.idle_timeout,
+            timing: Timing::new(config.round_trip_max),
             options,
             threads,
             limits: config.limits,
@@ -326,8 +328,8 @@ impl Transport {
         Some(link.connection.stats().udp_rx.datagrams + link.stalls.count())
     }
 
-    /// Records that the main runtime was running at `at`. Once the last such time is 100 ms old,
-    /// scaled like the shard timers, a stall is reported to the peers.
+    /// Records that the main runtime was running at `at`. Once the last such time is older than
+    /// [`Timing::stall_notice`], a stall is reported to the peers.
     pub fn record_tick(&self, at: Instant) {
         self.inner.last_tick.record(at);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
 use warren_storage::StorageError;
-use warren_transport::{PeerAddress, RoundTripMax};
+use warren_transport::{PeerAddress, RoundTripMax, Timing};
 
 use crate::health::NodeHealth;
 use crate::raft::blocking::BlockingPool;
@@ -83,6 +83,7 @@ impl Config {
         seed: u64,
     ) -> Self {
         let (name, address) = (name.into(), address.into());
+        let timing = Timing::default();
         Self {
             node,
             incarnation,
@@ -99,14 +100,11 @@ impl Config {
             is_fenced: false,
             shards: 12,
             max_level: FeatureLevel::NEWEST,
-            heartbeat: Duration::from_millis(100),
-            // The timeout starts once followers may vote again, which is the maximum timeout after
-            // they last heard from the leader. A successor is therefore elected 0.75 to 0.9 s after
-            // a leader dies, before the leases it granted expire.
-            election_timeout: (Duration::from_millis(300), Duration::from_millis(450)),
-            lease: Duration::from_millis(1500),
-            node_down_after: Duration::from_millis(1500),
-            lag_max: Duration::from_secs(300),
+            heartbeat: timing.metadata_heartbeat,
+            election_timeout: timing.metadata_election,
+            lease: timing.routing_lease,
+            node_down_after: timing.node_down_after,
+            lag_max: Timing::LAG_MAX,
             snapshot_every: 50_000,
             log_kept: 5_000,
             blocking: BlockingPool::Threads,
@@ -117,18 +115,15 @@ impl Config {
         }
     }
 
-    /// Scales the timers for a slower network.
+    /// Sets the timers for a network with this round-trip time.
     #[must_use]
     pub fn with_round_trip_max(self, round_trip_max: RoundTripMax) -> Self {
-        let scale = |timer| round_trip_max.scale_node_timer(timer);
+        let timing = Timing::new(round_trip_max);
         Self {
-            heartbeat: scale(self.heartbeat),
-            election_timeout: (
-                scale(self.election_timeout.0),
-                scale(self.election_timeout.1),
-            ),
-            lease: scale(self.lease),
-            node_down_after: scale(self.node_down_after),
+            heartbeat: timing.metadata_heartbeat,
+            election_timeout: timing.metadata_election,
+            lease: timing.routing_lease,
+            node_down_after: timing.node_down_after,
             ..self
         }
     }

@@ -31,7 +31,7 @@ use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::Instant;
 use warren_model::NodeId;
 use warren_model::ring::RecoveryEpoch;
-use warren_transport::{Frame, RequestError, TrafficClass};
+use warren_transport::{Frame, RequestError, Timing, TrafficClass};
 
 use crate::health::NodeHealth;
 use crate::raft::blocking::BlockingPool;
@@ -50,8 +50,6 @@ use crate::raft::vote_policy::{VoteKind, VotePolicy};
 use crate::raft::wire::WireSlot;
 use crate::raft::{Entry, EntryPayload, LogId, Member, Snapshot, TypeConfig, Vote};
 
-/// Timeout for a vote request. The voter persists its vote before it replies.
-const VOTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval at which a sender checks whether a link is back.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Delay before the next snapshot, per consecutive failure. Each attempt copies the shard's indexes.
@@ -283,7 +281,7 @@ impl GroupConnection {
                     VoteKind::PreVote => Request::PreVote(candidacy),
                     VoteKind::Vote => Request::Vote(candidacy),
                 };
-                self.send_request(config.heartbeats, &request, NO_BULK, VOTE_TIMEOUT)
+                self.send_request(config.heartbeats, &request, NO_BULK, Timing::VOTE_TIMEOUT)
                     .await?
             }
         };

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
-use warren_transport::{RoundTripMax, ShardThreads};
+use warren_transport::{RoundTripMax, ShardThreads, Timing};
 
 use crate::health::NodeHealth;
 use crate::raft::blocking::BlockingPool;
@@ -22,6 +22,8 @@ pub struct ShardsConfig {
     /// How long after a leader's last message a follower refuses to vote for another node. A
     /// replica starts an election after 1.25 to 2 times this long without a leader.
     pub lease: Duration,
+    /// The longest round-trip time at which a leader keeps its lease.
+    pub usable_round_trip: Duration,
     /// Time after which an append is resent. Leader failure is detected by heartbeats, not by this
     /// timeout.
     pub append_timeout: Duration,
@@ -52,11 +54,13 @@ impl ShardsConfig {
     /// Returns a configuration with default timings.
     #[must_use]
     pub fn new(node: NodeId, seed: u64) -> Self {
+        let timing = Timing::default();
         Self {
             node,
-            heartbeat: Duration::from_millis(60),
-            lease: Duration::from_millis(200),
-            append_timeout: Duration::from_secs(5),
+            heartbeat: timing.shard_heartbeat,
+            lease: timing.shard_lease,
+            usable_round_trip: timing.usable_round_trip,
+            append_timeout: Timing::APPEND_TIMEOUT,
             append_entries_max: Self::APPEND_ENTRIES_MAX,
             catch_up_timeout: Duration::from_secs(600),
             snapshot_bytes_per_second: 0,
@@ -69,12 +73,14 @@ impl ShardsConfig {
         }
     }
 
-    /// Scales the timers for a slower network.
+    /// Sets the timers for a network with this round-trip time.
     #[must_use]
     pub fn with_round_trip_max(self, round_trip_max: RoundTripMax) -> Self {
+        let timing = Timing::new(round_trip_max);
         Self {
-            heartbeat: round_trip_max.scale_shard_timer(self.heartbeat),
-            lease: round_trip_max.scale_shard_timer(self.lease),
+            heartbeat: timing.shard_heartbeat,
+            lease: timing.shard_lease,
+            usable_round_trip: timing.usable_round_trip,
             ..self
         }
     }

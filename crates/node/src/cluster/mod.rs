@@ -30,7 +30,7 @@ use std::sync::{Arc, OnceLock};
 use warren_consensus::{BodyCache, Metadata};
 use warren_model::{FeatureLevel, Incarnation, NodeId};
 use warren_session::ServerIdentity;
-use warren_transport::{TrafficClass, Transport};
+use warren_transport::{Timing, TrafficClass, Transport};
 use wire::{NodeMessage, encode_to_node};
 
 /// Version of the peer protocol.
@@ -67,6 +67,7 @@ pub(crate) struct Cluster {
     /// The recent messages that several shards receive.
     pub(crate) bodies: Arc<BodyCache>,
     pub(crate) standing: Standing,
+    timing: Timing,
     leaders: ShardLeaders,
     loopback: Box<dyn Loopback>,
 }
@@ -80,6 +81,7 @@ impl Cluster {
         let config = &local.config;
         Self {
             clock: ClusterClock::new(config.settings.wall_clock_ms, config.max_feature_level),
+            timing: Timing::new(config.settings.round_trip_max),
             local,
             events: Events::new(),
             metadata: OnceLock::new(),
@@ -104,6 +106,10 @@ impl Cluster {
 
     pub(crate) fn settings(&self) -> &Settings {
         &self.local.config.settings
+    }
+
+    pub(crate) fn timing(&self) -> &Timing {
+        &self.timing
     }
 
     /// Returns the metadata group, which holds the routing table.

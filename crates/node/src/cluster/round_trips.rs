@@ -5,7 +5,7 @@ use super::Cluster;
 use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
-use warren_transport::{RoundTripMax, Transport};
+use warren_transport::{RoundTripMax, Timing, Transport};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A link is judged by the fastest of this many samples, because QUIC's estimate also rises while
@@ -61,16 +61,10 @@ pub(crate) async fn watch_round_trips(cluster: Weak<Cluster>) {
     }
 }
 
-/// Returns the longest round-trip time at which a leader keeps its lease. Beyond it, the
-/// acknowledgement of one heartbeat expires before that of the next arrives.
-pub(crate) fn usable_max(limit: RoundTripMax) -> Duration {
-    limit.duration() * 5 / 2
-}
-
 /// Describes the failure if the peers that are too slow leave this node without a majority.
 fn failure(limit: RoundTripMax, members: usize, measured: &[(String, Duration)]) -> Option<String> {
     let slow: Vec<String> = (measured.iter())
-        .filter(|(_, round_trip)| *round_trip > usable_max(limit))
+        .filter(|(_, round_trip)| *round_trip > Timing::new(limit).usable_round_trip)
         .map(|(peer, round_trip)| format!("{} ms to {peer}", round_trip.as_millis()))
         .collect();
     let usable = 1 + measured.len() - slow.len();

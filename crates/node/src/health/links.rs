@@ -6,17 +6,10 @@
 
 use crate::cluster::wire::NodeCondition;
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::DiskState;
 use warren_model::NodeId;
-
-/// How long peers must still reach a member after this node has lost its link. When a node dies,
-/// its links time out within less than this of each other.
-const LOST_LINK_GRACE: Duration = Duration::from_secs(1);
-/// How long peers must reach a member that was down. Its links come up one by one, and a dial that
-/// began too early has to time out first.
-const NEW_LINK_GRACE: Duration = Duration::from_secs(5);
+use warren_transport::Timing;
 
 /// Follows this node's links to the other members.
 #[derive(Debug, Default)]
@@ -44,13 +37,12 @@ pub(super) struct LinkView {
 
 impl LinkMonitor {
     /// Compares this node's links to the other `members` with the reports of its linked `peers`.
-    /// `scale` adapts a timer to the network.
     pub(super) fn examine(
         &mut self,
         members: &[NodeId],
         linked: &[NodeId],
         peers: &BTreeMap<NodeId, NodeCondition>,
-        scale: impl Fn(Duration) -> Duration,
+        timing: &Timing,
         now: Instant,
     ) -> LinkView {
         let before = std::mem::take(&mut self.members);
@@ -61,8 +53,8 @@ impl LinkMonitor {
             } else if peers.values().any(|peer| peer.linked.contains(&member)) {
                 let broken_from = match before.get(&member) {
                     Some(Reachability::Indirect { broken_from }) => *broken_from,
-                    Some(Reachability::Linked) => now + scale(LOST_LINK_GRACE),
-                    None => now + scale(NEW_LINK_GRACE),
+                    Some(Reachability::Linked) => now + timing.lost_link_grace,
+                    None => now + timing.new_link_grace,
                 };
                 (self.members).insert(member, Reachability::Indirect { broken_from });
                 view.indirect.insert(member);
@@ -86,6 +78,7 @@ impl LinkMonitor {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::time::Duration;
 
     /// Node 1's monitor in a cluster of five.
     struct Fixture(LinkMonitor, Instant);
@@ -103,7 +96,7 @@ mod tests {
             let peers: BTreeMap<_, _> = peers.collect();
             let linked: Vec<NodeId> = peers.keys().copied().collect();
             let members = [2, 3, 4, 5].map(NodeId);
-            let view = (self.0).examine(&members, &linked, &peers, |timer| timer, self.1);
+            let view = (self.0).examine(&members, &linked, &peers, &Timing::default(), self.1);
             (
                 view.broken.iter().map(|node| node.0).collect(),
                 view.fully_linked.iter().map(|node| node.0).collect(),

@@ -43,8 +43,6 @@ use warren_transport::ShardThreads;
 const TICK: Duration = Duration::from_millis(250);
 /// Minimum interval between two transfers of the metadata leadership.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(2);
-/// How long queues may be out of reach before the node stops being ready. Leaders move sooner.
-const UNREACHABLE_GRACE: Duration = Duration::from_secs(3);
 /// Interval between two searches for in-memory queues, each of which scans the routing table.
 const QUEUE_SCAN_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -316,14 +314,13 @@ impl Health {
         };
         let mut peers = self.peers.lock().clone();
         peers.retain(|peer, _| members.contains(peer) && linked.contains(peer));
-        let round_trip_max = self.cluster.settings().round_trip_max;
-        let scale = |timer| round_trip_max.scale_node_timer(timer);
-        let view = (examiner.links).examine(&members, &linked, &peers, scale, now);
+        let timing = self.cluster.timing();
+        let view = (examiner.links).examine(&members, &linked, &peers, timing, now);
 
         let is_unreachable = self.has_unreachable_queues(examiner, &view, &peers, now);
         let since = is_unreachable.then(|| examiner.unreachable_since.unwrap_or(now));
         examiner.unreachable_since = since;
-        let has_lasted = since.is_some_and(|since| now - since >= scale(UNREACHABLE_GRACE));
+        let has_lasted = since.is_some_and(|since| now - since >= timing.unreachable_grace);
         let is_broken = !view.broken.is_empty();
         let findings = LinkFindings {
             unreachable_queues: has_lasted.then(|| {

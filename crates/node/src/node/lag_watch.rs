@@ -2,16 +2,14 @@
 //! peer keeps confirming that it is up.
 
 use std::time::Duration;
-use warren_transport::RoundTripMax;
+use warren_transport::Timing;
 
 /// A shorter loss of the lease is usual during an election.
 const ASK_AFTER: Duration = Duration::from_secs(1);
-/// The time without a lease after which the leader marks down a node to which it has no link. A
-/// confirmation is valid for as long.
-pub(super) const LEFT_BEHIND_AFTER: Duration = Duration::from_millis(4500);
 
 /// One period during which the node is behind its peers.
 pub(super) struct LagWatch {
+    /// The time after which the node may be marked down. A confirmation is valid for as long.
     limit: Duration,
     behind_for: Duration,
     /// The value of `behind_for` at the last confirmation.
@@ -19,9 +17,9 @@ pub(super) struct LagWatch {
 }
 
 impl LagWatch {
-    pub(super) fn new(round_trip_max: RoundTripMax) -> Self {
+    pub(super) fn new(timing: &Timing) -> Self {
         Self {
-            limit: round_trip_max.scale_node_timer(LEFT_BEHIND_AFTER),
+            limit: timing.left_behind_after,
             behind_for: Duration::ZERO,
             confirmed_at: None,
         }
@@ -58,7 +56,7 @@ mod tests {
 
     #[test]
     fn clients_stay_only_while_a_peer_confirms_that_the_node_is_up() {
-        let mut watch = LagWatch::new(RoundTripMax::default());
+        let mut watch = LagWatch::new(&Timing::default());
         for (response, seconds, closes) in [
             (None, 4, false),
             (None, 1, true),

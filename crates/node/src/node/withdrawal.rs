@@ -7,7 +7,7 @@
 //! none confirms that it is up.
 
 use super::Node;
-use super::lag_watch::{LEFT_BEHIND_AFTER, LagWatch};
+use super::lag_watch::LagWatch;
 use crate::admin::standing::{Login, StandingCheck};
 use crate::cluster::messaging::LAG_REASON;
 use std::sync::{Arc, Weak};
@@ -17,9 +17,6 @@ use tokio::time::Instant;
 use warren_consensus::HeartbeatSchedule;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The time without a lease after which the cluster marks a node down. If the disk responds
-/// earlier, the node keeps its connections and their exclusive queues.
-const MARKED_DOWN_AFTER: Duration = Duration::from_millis(1500);
 /// The shortest interval between two requests for the standing of a lagging node.
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 const DISK_REASON: &str = "the node's disk is not responding; reconnect to another node";
@@ -31,10 +28,11 @@ pub(super) async fn follow_withdrawal(node: Weak<Node>, schedule: Arc<HeartbeatS
     loop {
         schedule.sleep_to_tick(POLL_INTERVAL).await;
         let Some(node) = node.upgrade() else { return };
-        let (metadata, round_trip_max) = (node.metadata(), node.cluster.settings().round_trip_max);
+        let metadata = node.metadata();
         let is_hung = metadata.should_withdraw() && !metadata.may_route();
         hung_since = is_hung.then(|| hung_since.unwrap_or_else(Instant::now));
-        let delay = round_trip_max.scale_node_timer(MARKED_DOWN_AFTER);
+        // If the disk responds earlier, the node keeps its connections and their exclusive queues.
+        let delay = node.cluster.timing().node_down_after;
         let is_withdrawn = hung_since.is_some_and(|since| since.elapsed() >= delay);
 
         let is_behind = !is_hung && node.health().is_behind_peers();
@@ -71,7 +69,7 @@ struct Lag {
 impl Lag {
     fn new(node: &Node) -> Self {
         Self {
-            watch: LagWatch::new(node.cluster.settings().round_trip_max),
+            watch: LagWatch::new(node.cluster.timing()),
             polled_at: Instant::now(),
             next_request_at: Instant::now(),
             request: JoinSet::new(),
@@ -91,7 +89,8 @@ impl Lag {
         if self.watch.should_ask() && self.request.is_empty() && now >= self.next_request_at {
             self.next_request_at = now + ASK_INTERVAL;
             let (admin, peers) = (node.admin.clone(), node.health().routing_peers());
-            let (first, until) = (self.next_login.clone(), now + LEFT_BEHIND_AFTER);
+            let first = self.next_login.clone();
+            let until = now + node.cluster.timing().left_behind_after;
             let check = async move { admin.check_standing(&peers, first, until).await };
             // Its cost grows with the connections, and would delay the heartbeats on this thread.
             self.request.spawn_on(check, &node.cluster.local.runtime);

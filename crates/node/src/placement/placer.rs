@@ -17,7 +17,6 @@
 //! - A node runs one membership change at a time, which paces replica moves.
 
 use crate::cluster::directory::assignment::preferred_leader;
-use crate::cluster::round_trips;
 use crate::cluster::wire::{LastLogIndex, NodeMessage};
 use crate::health::fitness::Fitness;
 use crate::placement::PlacementView;
@@ -370,7 +369,7 @@ impl Placer {
     /// Transfers leadership to the preferred leader `to`, unless that is this node or it lags. A
     /// node behind a link that is too slow would only lose the shard again.
     async fn transfer_if_caught_up(&mut self, shard: ShardId, status: &ShardStatus, to: NodeId) {
-        let limit = round_trips::usable_max(self.placement.cluster.settings().round_trip_max);
+        let limit = self.placement.cluster.timing().usable_round_trip;
         if to != self.placement.cluster.id()
             && !self.placement.health.has_broken_link(to)
             && has_caught_up(status, to)
@@ -390,7 +389,7 @@ impl Placer {
         status: &ShardStatus,
         placed: &[NodeId],
     ) -> Option<NodeId> {
-        let limit = round_trips::usable_max(self.placement.cluster.settings().round_trip_max);
+        let limit = self.placement.cluster.timing().usable_round_trip;
         let mut eligible = self.placement.health.successors();
         eligible.retain(|node| {
             placed.contains(node)

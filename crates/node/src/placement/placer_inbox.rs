@@ -11,14 +11,11 @@ use crate::worker::LeadershipObserver;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use warren_consensus::LogPosition;
 use warren_model::{NodeId, ShardId};
-
-/// Leadership is handed over only to a node that requested it within this time.
-const LEADERSHIP_REQUEST_TTL: Duration = Duration::from_secs(1);
+use warren_transport::Timing;
 
 #[derive(Debug, Default)]
 pub(crate) struct PlacerInbox {
@@ -66,7 +63,7 @@ impl PlacerInbox {
     pub(super) fn is_leadership_requested_by(&self, shard: ShardId, node: NodeId) -> bool {
         let request = self.leadership_requests.lock().get(&shard).copied();
         request.is_some_and(|(requester, at)| {
-            requester == node && at.elapsed() <= LEADERSHIP_REQUEST_TTL
+            requester == node && at.elapsed() <= Timing::LEADERSHIP_REQUEST_TTL
         })
     }
 

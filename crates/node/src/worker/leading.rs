@@ -166,9 +166,13 @@ impl Worker {
             .map(|leader| leader.node);
         let earlier =
             earlier.and_then(|id| Some((id, handles.cluster.transport()?.datagrams_received(id)?)));
-        let round_trip_max = handles.cluster.settings().round_trip_max;
-        let recovery = ConsumerRecovery::new(missing, earlier, self.now.monotonic)
-            .with_scaled_timeouts(|timeout| round_trip_max.scale_node_timer(timeout));
+        let timing = handles.cluster.timing();
+        let timeouts = [
+            timing.reattach_previous_leader,
+            timing.reattach_unlinked,
+            timing.reattach_linked,
+        ];
+        let recovery = ConsumerRecovery::new(missing, earlier, self.now.monotonic, timeouts);
         let leader = QueueLeader::for_shard((shard, term), state, recovery);
         self.leaders.insert(
             group,

@@ -9,11 +9,10 @@ use std::time::Duration;
 use warren_consensus::{ReplicaStatus, ShardStatus};
 use warren_model::{FeatureLevel, NodeId, ShardId};
 use warren_storage::Purpose;
+use warren_transport::Timing;
 
 /// A lagging replica may delay purging until it is behind by this multiple of the log size limit.
 const LAG_FACTOR_MAX: u64 = 16;
-/// A replica that has not responded for this long does not count towards a quorum.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
 
 /// Returns the entry after which other replicas need the log of a shard that this node leads.
 ///
@@ -77,13 +76,15 @@ pub(super) fn is_snapshot_urgent(
     let lacks_quorum = status.is_some_and(lacks_quorum_without_snapshot);
     replica.lacks_quorum_since = lacks_quorum.then(|| since.unwrap_or(now));
     // A new leader has yet to hear from the replicas that follow its log.
-    (replica.lacks_quorum_since).is_some_and(|since| now >= since + SILENCE_MAX)
+    (replica.lacks_quorum_since).is_some_and(|since| now >= since + Timing::REPLICA_SILENCE)
 }
 
 fn lacks_quorum_without_snapshot(status: &ShardStatus) -> bool {
     let follows_log = |node: &&NodeId| {
-        let has_responded =
-            |peer: &ReplicaStatus| peer.acked_ago.is_some_and(|ago| ago < SILENCE_MAX);
+        let has_responded = |peer: &ReplicaStatus| {
+            peer.acked_ago
+                .is_some_and(|ago| ago < Timing::REPLICA_SILENCE)
+        };
         let mut peers = status.replicas.iter().filter(|peer| peer.node == **node);
         status.leader == Some(**node)
             || peers.any(|peer| peer.matched >= status.purged && has_responded(peer))

@@ -6,13 +6,11 @@
 
 use super::{QueueGroup, Worker};
 use crate::stats::queue_rows::{GroupReport, QueueStatsReport};
-use std::time::Duration;
 use tokio::sync::oneshot;
 use warren_model::{QueueId, ShardId};
 use warren_queue::stats::QueueSelection;
+use warren_transport::Timing;
 
-/// A leader that no quorum has acknowledged for this long reports its queues as down.
-const QUORUM_SILENCE_MAX: Duration = Duration::from_secs(2);
 /// Maximum queues that one iteration visits.
 const QUEUES_PER_SLICE: usize = 1024;
 
@@ -158,6 +156,6 @@ impl Worker {
     }
 
     fn has_quorum(&self, shard: ShardId) -> bool {
-        (self.handles.shards).has_leader_lease(shard, QUORUM_SILENCE_MAX)
+        (self.handles.shards).has_leader_lease(shard, Timing::REPLICA_SILENCE)
     }
 }

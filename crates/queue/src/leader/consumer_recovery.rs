@@ -9,21 +9,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_model::{NodeId, mutant};
 
-/// Timeout for the previous leader if nothing arrives on its link. Its unresponsiveness caused the
-/// election, so it is probably down.
-const PREVIOUS_LEADER_TIMEOUT: Duration = Duration::from_millis(400);
-/// Timeout for nodes without a link. A link that was briefly interrupted needs time to recover.
-const UNLINKED_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for linked nodes. A node that hangs loses its links before this expires.
-const LINKED_TIMEOUT: Duration = Duration::from_secs(6);
-
 /// Tracks the nodes that have not yet reattached their consumers to a new leader.
 #[derive(Debug)]
 pub struct ConsumerRecovery {
     missing: BTreeSet<NodeId>,
     previous_leader: Option<(NodeId, u64)>,
     started_at: Duration,
-    /// The timeouts for the previous leader, for unlinked nodes and for linked nodes.
     timeouts: [Duration; 3],
 }
 
@@ -31,10 +22,13 @@ impl ConsumerRecovery {
     /// Starts waiting for the `missing` nodes. `previous_leader` holds that node and its current
     /// [`LeaderEnv::peer_activity`]. Pass `None` if it is not linked, since this node may be the
     /// one that was partitioned.
+    ///
+    /// `timeouts` ascend: for a silent previous leader, for unlinked nodes and for linked nodes.
     pub fn new(
         mut missing: BTreeSet<NodeId>,
         previous_leader: Option<(NodeId, u64)>,
         started_at: Duration,
+        timeouts: [Duration; 3],
     ) -> Self {
         if mutant!(GatherSkipped) {
             missing.clear();
@@ -43,15 +37,8 @@ impl ConsumerRecovery {
             missing,
             previous_leader,
             started_at,
-            timeouts: [PREVIOUS_LEADER_TIMEOUT, UNLINKED_TIMEOUT, LINKED_TIMEOUT],
+            timeouts,
         }
-    }
-
-    /// Adapts the timeouts to links whose timers are scaled by `scale`.
-    #[must_use]
-    pub fn with_scaled_timeouts(self, scale: impl Fn(Duration) -> Duration) -> Self {
-        let timeouts = self.timeouts.map(scale);
-        Self { timeouts, ..self }
     }
 
     pub(super) fn is_complete(&self) -> bool {

@@ -12,8 +12,8 @@
 //! - Requests may overtake each other when a thread link comes up.
 //!
 //! # Cost
-//! An idle thread link sends one keep-alive per [`KEEP_ALIVE`]. Failures are detected only while a
-//! request is waiting.
+//! An idle thread link sends one keep-alive per [`crate::Timing::THREAD_KEEP_ALIVE`]. Failures are
+//! detected only while a request is waiting.
 
 use crate::handshake::{self, Established};
 use crate::link::Link;
@@ -32,8 +32,6 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 use warren_model::{Backoff, ShardId};
 
-/// Often enough for stateful firewalls, which commonly forget a UDP flow after 30 s.
-pub(crate) const KEEP_ALIVE: Duration = Duration::from_secs(10);
 /// The delay before a failed dial is repeated. It doubles with each failure.
 const REDIAL: Backoff = Backoff::from_millis(1_000, 60_000);
 /// The maximum number of thread links with one peer: one per pair of threads and direction.

@@ -8,8 +8,8 @@
 //! Nothing runs while a socket sends no batch. A congested connection sends 13 KB of echo requests
 //! per [`RETEST_AFTER_SUCCESS`].
 
-use crate::Config;
 use crate::network::socket::PeerSocket;
+use crate::{Config, Timing};
 use parking_lot::Mutex;
 use quinn::Connection;
 use std::convert::Infallible;
@@ -19,8 +19,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// The time in which a batch is normally acknowledged, with the default round-trip time.
-const ACK_WAIT: Duration = Duration::from_millis(80);
 /// The number of batches that must be lost, while the single packets between them arrive.
 const TEST_BATCHES: usize = 4;
 /// The most packets that quinn puts in a batch.
@@ -44,7 +42,7 @@ impl Offload {
         Arc::new(Self {
             is_enabled: AtomicBool::new(config.segmentation_offload),
             failed_path: Mutex::default(),
-            ack_wait: config.round_trip_max.scale_shard_timer(ACK_WAIT),
+            ack_wait: Timing::new(config.round_trip_max).batch_ack,
         })
     }
 

@@ -1,12 +1,11 @@
 //! Creates QUIC endpoints, and holds their protocol parameters.
 
-use crate::link::thread_links::KEEP_ALIVE;
 use crate::network::congestion::CongestionConfig;
 use crate::network::liveness::{IDLE_TIMEOUT_FACTOR, Liveness};
 use crate::network::offload::Offload;
 use crate::network::restart;
 use crate::network::socket::PeerSocket;
-use crate::{Config, ConfigError, Network, StartError, Tls, TrafficClass};
+use crate::{Config, ConfigError, Network, StartError, Timing, Tls, TrafficClass};
 use quinn::{
     ClientConfig, Endpoint, EndpointConfig, MtuDiscoveryConfig, ServerConfig, TransportConfig,
     VarInt,
@@ -117,7 +116,7 @@ fn quic_config(config: &Config, role: EndpointRole) -> Result<Arc<TransportConfi
             (config.heartbeat, config.idle_timeout * IDLE_TIMEOUT_FACTOR)
         }
         EndpointRole::Standby | EndpointRole::Probe => (config.heartbeat, config.idle_timeout),
-        EndpointRole::Thread(_) => (KEEP_ALIVE, KEEP_ALIVE * 3),
+        EndpointRole::Thread(_) => (Timing::THREAD_KEEP_ALIVE, Timing::THREAD_KEEP_ALIVE * 3),
     };
     let window = config.limits.stream_window_bytes;
     // Allow a full window for every stream plus the handshake, so that no stream blocks another.

@@ -27,8 +27,6 @@ use warren_model::command::Destination;
 use warren_model::{FeatureLevel, Incarnation, NodeId};
 use warren_routing::Dependencies;
 
-/// How long after a node is marked down the queues that lost their consumers may be deleted.
-const AUTO_DELETE_DELAY: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The interval between the background checks of a suspected peer.
@@ -86,7 +84,7 @@ impl ClientIdentity {
 
 /// Returns a time that exceeds an election plus the time to mark an unresponsive node down.
 pub(super) fn mark_down_timeout(cluster: &Cluster) -> Duration {
-    (cluster.settings().round_trip_max).scale_node_timer(Duration::from_secs(6))
+    cluster.timing().mark_down_wait
 }
 
 fn dependencies(cluster: &Cluster, vhost: &str, object: &Destination) -> Dependencies {
@@ -105,8 +103,7 @@ pub(super) async fn wait_for_cleanup(
     if !join_all(waits).await.contains(&PeerState::Ended) {
         return;
     }
-    let round_trip_max = handles.cluster.settings().round_trip_max;
-    let until = Instant::now() + round_trip_max.scale_node_timer(AUTO_DELETE_DELAY);
+    let until = Instant::now() + handles.cluster.timing().auto_delete_wait;
     while current().on_consumers && Instant::now() < until {
         sleep(POLL_INTERVAL).await;
     }

@@ -395,7 +395,9 @@ impl Rig {
         (self.proposed, self.pending_read, self.out, self.is_stalled) = Default::default();
         let term = (ShardId(0), self.leader.term() + 1);
         let previous_leader = self.env.was_leader.then_some((NODE, self.env.activity));
-        let recovery = ConsumerRecovery::new([NODE].into(), previous_leader, self.now.monotonic);
+        let timeouts = [400, 2_000, 6_000].map(Duration::from_millis);
+        let recovery =
+            ConsumerRecovery::new([NODE].into(), previous_leader, self.now.monotonic, timeouts);
         self.leader = QueueLeader::for_shard(term, &self.state, recovery);
         self.act(|leader, step| {
             leader.set_lease_valid(true, step);

@@ -17,9 +17,6 @@ use warren_model::ShardId;
 
 /// The interval between examinations. A message is retained for about two of them.
 const TICK: Duration = Duration::from_millis(10);
-/// The shortest time for the reply to a query, before scaling. A stalled thread delays all later
-/// messages of the class for this long, while a false alarm only sends some messages twice.
-const QUERY_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 /// The time for which a thread link is left unused after a failure.
 const HOLD_DOWN: Duration = Duration::from_secs(1);
 
@@ -28,13 +25,12 @@ pub(super) async fn run(inner: &Arc<TransportState>, main: &Arc<Link>, sender: &
     let Some(token) = main.stripe_receivers.token else {
         return;
     };
-    let timeout_min = (inner.options.round_trip_max).scale_shard_timer(QUERY_TIMEOUT_MIN);
     let mut supervisor = Supervisor {
         inner,
         main,
         sender,
         token,
-        timeout: QueryTimeout::new(timeout_min, Instant::now()),
+        timeout: QueryTimeout::new(inner.timing.stripe_query_min, Instant::now()),
     };
     let mut gauge = BufferGauge::new(&*inner.handler, StripeBuffer::Retained);
     let unused = |index| CarrierHealth::unused(index, Instant::now());
