@@ -39,14 +39,14 @@ const BUSY_INTERVALS: u32 = 5;
 #[derive(Default)]
 pub(crate) struct StallNotices {
     count: AtomicU64,
-    valid_until: Mutex<Option<Instant>>,
+    /// When the last notice was recorded, and for how long it is valid.
+    last: Mutex<Option<(Instant, Duration)>>,
 }
 
 impl StallNotices {
     fn record(&self, inner: &TransportState) {
         self.count.fetch_add(1, Ordering::Relaxed);
-        *self.valid_until.lock() =
-            Some(Instant::now() + inner.timing.stall_notice * VALID_INTERVALS);
+        *self.last.lock() = Some((Instant::now(), inner.timing.stall_notice * VALID_INTERVALS));
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -54,7 +54,11 @@ impl StallNotices {
     }
 
     pub(crate) fn is_stalled(&self) -> bool {
-        (self.valid_until.lock()).is_some_and(|until| Instant::now() < until)
+        (self.last.lock()).is_some_and(|(at, validity)| at.elapsed() < validity)
+    }
+
+    pub(crate) fn age(&self) -> Option<Duration> {
+        self.last.lock().map(|(at, _)| at.elapsed())
     }
 }
 

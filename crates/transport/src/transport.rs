@@ -38,7 +38,7 @@ use std::{
 use tokio::{
     runtime,
     sync::watch,
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use warren_model::{FeatureLevel, NodeId, ShardId};
 
@@ -325,7 +325,25 @@ impl Transport {
     /// link. Keep-alives and stall notices increase the count while the node is running.
     pub fn datagrams_received(&self, from: NodeId) -> Option<u64> {
         let link = self.inner.link(from)?;
-        Some(link.connection.stats().udp_rx.datagrams + link.stalls.count())
+        Some(link.datagrams_received() + link.stalls.count())
+    }
+
+    /// Returns for how long no datagram or stall notice has arrived from a node, or `None` if there is no
+    /// link. Time during which this node could not receive does not count.
+    pub fn silent_for(&self, node: NodeId) -> Option<Duration> {
+        let link = self.inner.link(node)?;
+        let silence = link.silence.measure(link.datagrams_received());
+        Some(link.stalls.age().map_or(silence, |age| age.min(silence)))
+    }
+
+    /// Returns once a node has been silent for `limit` since this call, or has no link by then.
+    pub async fn wait_for_silence(&self, node: NodeId, limit: Duration) {
+        // This sample keeps earlier datagrams from counting as new ones.
+        self.silent_for(node);
+        sleep(limit).await;
+        while let Some(silence) = self.silent_for(node).filter(|silence| *silence < limit) {
+            sleep(limit - silence).await;
+        }
     }
 
     /// Records that the main runtime was running at `at`. Once the last such time is older than
@@ -510,7 +528,9 @@ impl TransportState {
     async fn serve(self: Arc<Self>, link: Arc<Link>, socket: Arc<PeerSocket>, streams: Streams) {
         let run = link.run(streams, self.handler.clone());
         let close_when_silent = async {
-            socket.wait_for_silence(&link.connection).await;
+            socket
+                .wait_for_silence(&link.connection, &link.silence)
+                .await;
             link.close(CloseCode::Stalled, SILENCE_REASON);
             std::future::pending::<std::convert::Infallible>().await
         };

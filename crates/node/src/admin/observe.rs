@@ -129,12 +129,10 @@ impl Admin {
     }
 
     /// Returns the peers that are missing from `reports`, although packets arrive from them.
-    pub async fn running_without_report<T>(&self, reports: &NodeResponses<T>) -> Vec<NodeId> {
+    pub fn running_without_report<T>(&self, reports: &NodeResponses<T>) -> Vec<NodeId> {
         let mut peers = self.cluster.linked_peers();
-        peers.retain(|peer| !reports.has_responded(*peer));
-        let listen = |peer| async move { self.cluster.hears_from(peer).await.then_some(peer) };
-        let heard = futures::future::join_all(peers.into_iter().map(listen)).await;
-        heard.into_iter().flatten().collect()
+        peers.retain(|peer| !reports.has_responded(*peer) && self.cluster.hears_from(*peer));
+        peers
     }
 
     /// Returns the publish counts of all exchanges, or of the exchange `only`, keyed by virtual

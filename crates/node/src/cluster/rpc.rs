@@ -17,11 +17,6 @@ use tokio::time::Instant;
 use warren_model::NodeId;
 use warren_transport::{Frame, TrafficClass};
 
-/// A peer is considered dead or paused after this many polls without traffic, which equals three
-/// heartbeats.
-const IDLE_POLLS_MAX: u32 = 12;
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
-
 /// A request to another node. Variant and field names are part of the wire format.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
@@ -313,19 +308,10 @@ impl Cluster {
             .ok()
     }
 
-    /// Returns whether a datagram from a peer arrives within the time of a keep-alive.
-    pub(crate) async fn hears_from(&self, node: NodeId) -> bool {
-        let received = || self.transport()?.datagrams_received(node);
-        let Some(before) = received() else {
-            return false;
-        };
-        for _ in 0..IDLE_POLLS_MAX / 2 {
-            tokio::time::sleep(POLL_INTERVAL).await;
-            if received().is_some_and(|now| now != before) {
-                return true;
-            }
-        }
-        false
+    /// Returns whether a peer is linked and has missed no keep-alive.
+    pub(crate) fn hears_from(&self, node: NodeId) -> bool {
+        let silence = (self.transport()).and_then(|transport| transport.silent_for(node));
+        silence.is_some_and(|silence| silence < self.timing().keep_alive_overdue)
     }
 
     /// Sends a request frame to a peer and waits while the peer shows signs of life. A killed or
@@ -348,17 +334,7 @@ impl Cluster {
         timeout: Duration,
     ) -> Option<Frame> {
         let transport = self.transport()?;
-        let unresponsive = async {
-            // Count polls instead of elapsed time, so that a pause of this process is not blamed on
-            // the peer.
-            let (mut received, mut idle_polls) = (transport.datagrams_received(node), 0);
-            while idle_polls < IDLE_POLLS_MAX {
-                tokio::time::sleep(POLL_INTERVAL).await;
-                let now = transport.datagrams_received(node);
-                idle_polls = if now == received { idle_polls + 1 } else { 0 };
-                received = now;
-            }
-        };
+        let unresponsive = transport.wait_for_silence(node, self.timing().request_silence);
         tokio::select! {
             biased;
             reply = transport.request(node, class, frame, timeout) => reply.ok(),

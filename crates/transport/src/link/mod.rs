@@ -20,6 +20,7 @@ use crate::link::queue::{PushError, SendQueue};
 use crate::link::striping::{Arrival, Receivers, StripeSender};
 use crate::link::thread_links::{PacketCounts, ThreadLinks};
 use crate::link::traffic::{ClassTraffic, Counters};
+use crate::network::silence::Silence;
 use crate::stalls::StallNotices;
 use crate::{Frame, Handler, Hello, RequestError, SendFrameError, TrafficClass};
 use bytes::Bytes;
@@ -105,6 +106,8 @@ pub(crate) struct Link {
     /// A copy of the connection's address. Reading that takes a lock, which a stalled thread may hold.
     pub remote_address: SocketAddr,
     pub stalls: StallNotices,
+    /// Sampled only on a main link. An idle thread link is always silent.
+    pub silence: Silence,
     dialled: bool,
     since: Instant,
     limits: TransportLimits,
@@ -138,6 +141,7 @@ impl Link {
             hello,
             remote_address: connection.remote_address(),
             stalls: StallNotices::default(),
+            silence: Silence::new(0),
             connection,
             thread_ports: Vec::new(),
             process: None,
@@ -223,6 +227,10 @@ impl Link {
         for queue in &self.queues {
             queue.close();
         }
+    }
+
+    pub(crate) fn datagrams_received(&self) -> u64 {
+        self.connection.stats().udp_rx.datagrams
     }
 
     pub(crate) fn is_closing(&self) -> bool {

@@ -20,6 +20,7 @@ use crate::link::Link;
 use crate::link::close::{CloseCode, Disconnect};
 use crate::network::offload::{self, Offload};
 use crate::network::quic::{self, EndpointRole, PeerEndpoint};
+use crate::network::silence::Silence;
 use crate::transport::TransportState;
 use crate::{Config, ConfigError, Network, ShardThreads, StartError};
 use parking_lot::Mutex;
@@ -254,14 +255,15 @@ pub(crate) fn install(
 /// Closes a thread link when the peer stops acknowledging packets, within `timeout`. Never returns.
 /// A request polls this while it waits.
 pub(crate) async fn close_when_silent(link: &Link, timeout: Duration) -> Infallible {
-    let mut received = None;
+    let step = timeout / 2;
+    sleep(step).await;
+    let silence = Silence::new(link.datagrams_received());
     loop {
-        sleep(timeout / 2).await;
-        let now = Some(link.connection.stats().udp_rx.datagrams);
-        if std::mem::replace(&mut received, now) == now {
-            link.close(CloseCode::Stalled, "the thread link is silent");
-        }
         // A peer that is only slow to reply sends nothing either, until it is asked.
         link.ping();
+        silence.listen(step).await;
+        if silence.measure(link.datagrams_received()) >= step {
+            link.close(CloseCode::Stalled, "the thread link is silent");
+        }
     }
 }

@@ -12,6 +12,7 @@
 //! Each send looks up its destination. Each link reads its statistics once per keep-alive interval.
 
 use crate::network::restart::ID_LEN;
+use crate::network::silence::Silence;
 use parking_lot::Mutex;
 use quinn::udp::Transmit;
 use quinn::{AsyncUdpSocket, Connection};
@@ -19,7 +20,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::sleep;
 
 /// QUIC's idle timeout for a watched connection, as a multiple of the configured one.
 pub(super) const IDLE_TIMEOUT_FACTOR: u32 = 4;
@@ -52,19 +52,21 @@ impl Liveness {
     }
 
     /// Sends the beacons of `connection`, and returns once its peer has been silent for the timeout.
-    pub(super) async fn watch(&self, socket: &dyn AsyncUdpSocket, connection: &Connection) {
+    pub(super) async fn watch(
+        &self,
+        socket: &dyn AsyncUdpSocket,
+        connection: &Connection,
+        silence: &Silence,
+    ) {
         let (src_ip, destination) = (connection.local_ip(), connection.remote_address());
         let slot = self.slot(destination);
-        let (mut stats, mut silence) = (connection.stats(), Duration::ZERO);
-        // The sum of the pauses leaves out the time during which this node did not run.
-        while silence < self.timeout {
-            let pause = self.interval.min(self.timeout - silence);
-            sleep(pause).await;
+        let mut stats = connection.stats();
+        let mut silent_for = silence.measure(stats.udp_rx.datagrams);
+        while silent_for < self.timeout {
+            let step = self.interval.min(self.timeout - silent_for);
+            silence.listen(step).await;
             let earlier = std::mem::replace(&mut stats, connection.stats());
-            silence = match stats.udp_rx.datagrams == earlier.udp_rx.datagrams {
-                true => silence + pause,
-                false => Duration::ZERO,
-            };
+            silent_for = silence.measure(stats.udp_rx.datagrams);
             // Only a new acknowledgement changes the round-trip time.
             let is_heard = stats.path.rtt != earlier.path.rtt && stats.path.rtt < self.interval / 4;
             let beacon = slot.lock().filter(|_| !is_heard);

@@ -6,6 +6,7 @@ mod liveness;
 pub(crate) mod offload;
 pub(crate) mod quic;
 pub(crate) mod restart;
+pub(crate) mod silence;
 #[cfg(feature = "turmoil")]
 pub(crate) mod sim;
 pub(crate) mod socket;

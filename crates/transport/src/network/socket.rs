@@ -8,6 +8,7 @@
 
 use crate::network::liveness::Liveness;
 use crate::network::offload::Offload;
+use crate::network::silence::Silence;
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Connection, UdpPoller};
 use std::io::{self, IoSliceMut};
@@ -65,8 +66,8 @@ impl PeerSocket {
     }
 
     /// Shows the connection's peer that this node is running, until that peer falls silent.
-    pub(crate) async fn wait_for_silence(&self, connection: &Connection) {
-        self.liveness.watch(&*self.inner, connection).await;
+    pub(crate) async fn wait_for_silence(&self, connection: &Connection, silence: &Silence) {
+        self.liveness.watch(&*self.inner, connection, silence).await;
     }
 
     /// Sends `copies` of an echo request in one batch. The result becomes `true` when the peer has

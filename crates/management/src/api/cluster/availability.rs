@@ -16,8 +16,8 @@ use warren_node::{Node, NodeInfo, NodeResponses, ShardHealth, ShardState, ShardS
 use warren_routing::Table;
 
 /// Returns the nodes that are up, which includes running nodes that are missing from `reports`.
-pub(crate) async fn nodes_up<T>(node: &Node, reports: &NodeResponses<T>) -> Vec<NodeId> {
-    let heard = node.admin().running_without_report(reports).await;
+pub(crate) fn nodes_up<T>(node: &Node, reports: &NodeResponses<T>) -> Vec<NodeId> {
+    let heard = node.admin().running_without_report(reports);
     let has_lease = node.metadata().status().has_lease;
     let table = node.metadata().table().read();
     let is_up =
@@ -93,7 +93,7 @@ impl Availability {
     async fn observe_with(node: &Node, survey: impl Future<Output = ShardSurvey>) -> Self {
         // Run both concurrently, because each may wait for an unresponsive node.
         let (reports, survey) = tokio::join!(node.admin().processes(PEER_TIMEOUT), survey);
-        let heard = node.admin().running_without_report(&reports).await;
+        let heard = node.admin().running_without_report(&reports);
         Self::combine(node, reports, survey, &heard)
     }
 

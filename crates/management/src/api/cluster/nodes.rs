@@ -59,7 +59,7 @@ pub(crate) async fn list(
 ) -> Result<Json<Value>, Error> {
     let listing = Listing::new(&parameters)?;
     let reports = node.admin().processes(PEER_TIMEOUT).await;
-    let up = nodes_up(&node, &reports).await;
+    let up = nodes_up(&node, &reports);
     let table = node.metadata().table().read();
     let mut members: Vec<&NodeRecord> = table.nodes().collect();
     members.sort_by_key(|member| &member.name);
@@ -77,7 +77,7 @@ pub(crate) async fn get(
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
     let reports = node.admin().processes(PEER_TIMEOUT).await;
-    let up = nodes_up(&node, &reports).await;
+    let up = nodes_up(&node, &reports);
     let table = node.metadata().table().read();
     let member = find_node(&table, &name)?;
     let mut row = node_json(member, &table, &reports, &up);

@@ -122,7 +122,7 @@ impl VhostStats {
         let (totals, reports) = node.admin().vhost_totals(PEER_TIMEOUT).await;
         Self {
             totals,
-            nodes_up: nodes_up(node, &reports).await,
+            nodes_up: nodes_up(node, &reports),
             growth,
             node_queue_type: node.settings().default_queue_type,
         }
@@ -262,7 +262,7 @@ pub(crate) async fn start(
     PathParams((vhost, name)): PathParams<(String, String)>,
 ) -> Result<StatusCode, Error> {
     let reports = node.admin().processes(PEER_TIMEOUT).await;
-    let up = nodes_up(&node, &reports).await;
+    let up = nodes_up(&node, &reports);
     let table = node.metadata().table().read();
     if !table.vhost_exists(&vhost) {
         return Err(Error::no_vhost(&vhost));
