@@ -50,6 +50,7 @@ mod shards;
 mod tests;
 
 pub use health::election_log::ElectionLog;
+pub use health::successor::{Fitness, TransferReason};
 pub use health::{DiskState, NodeHealth};
 pub use metadata::{
     Config, MemberStatus, Metadata, MetadataHooks, OpenError, PeerRefusal, ProposeError, Proposed,

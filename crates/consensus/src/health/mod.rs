@@ -15,6 +15,7 @@
 //! Nothing here affects safety. While the local disk works, each check costs one atomic load.
 
 pub(crate) mod election_log;
+pub(crate) mod successor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,6 +25,7 @@ use rkyv::{Archive, Deserialize, Serialize};
 use warren_model::NodeId;
 
 use election_log::ElectionLog;
+use successor::Fitness;
 
 /// Whether a node's disk completes its operations. Nodes send it to each other.
 #[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -47,6 +49,7 @@ pub struct NodeHealth {
     stalled_threads: AtomicU64,
     /// The last report of each linked peer.
     peer_disks: RwLock<BTreeMap<NodeId, DiskState>>,
+    peer_fitness: RwLock<BTreeMap<NodeId, Fitness>>,
     indirect_peers: RwLock<BTreeSet<NodeId>>,
     pub(crate) elections: ElectionLog,
 }
@@ -97,6 +100,21 @@ impl NodeHealth {
         };
     }
 
+    /// Records the fitness of all peers that have sent a report.
+    pub fn set_peer_fitness(&self, fitness: BTreeMap<NodeId, Fitness>) {
+        *self.peer_fitness.write() = fitness;
+    }
+
+    /// Returns whether a peer would keep a leadership.
+    #[must_use]
+    pub fn fitness(&self, peer: NodeId) -> Fitness {
+        if self.is_peer_disk_hung(peer) {
+            return Fitness::HungDisk;
+        }
+        let reported = self.peer_fitness.read().get(&peer).copied();
+        reported.unwrap_or(Fitness::Unconfirmed)
+    }
+
     /// Records the members to which this node has no link, although one of its peers has.
     pub fn set_indirect_peers(&self, peers: BTreeSet<NodeId>) {
         *self.indirect_peers.write() = peers;
@@ -124,8 +142,7 @@ impl NodeHealth {
 
     /// Whether a peer's disk is known to be fit to take over from this node's hung one. A peer that
     /// has not reported, such as one of an older release, may share the stall.
-    #[must_use]
-    pub fn may_take_over(&self, peer: NodeId) -> bool {
+    pub(crate) fn may_take_over(&self, peer: NodeId) -> bool {
         match self.peer_disks.read().get(&peer) {
             Some(DiskState::Working) => true,
             Some(DiskState::Suspect) => self.is_hang_lasting.load(Ordering::Relaxed),

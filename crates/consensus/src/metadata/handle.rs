@@ -24,6 +24,7 @@ use warren_model::{Backoff, Command, FeatureLevel, Incarnation, NodeId};
 use warren_storage::StorageError;
 use warren_transport::{Frame, Hello, ReplyTo, TrafficClass, Transport};
 
+use crate::health::successor::TransferReason;
 use crate::metadata::PeerRefusal;
 use crate::metadata::Raft;
 use crate::metadata::batcher::{ProposalBatcher, SharedLeaseTable};
@@ -302,7 +303,7 @@ impl Metadata {
         let core = &self.core;
         let until = Instant::now() + timeout;
         let backoff = Backoff::from_millis(2, 50);
-let mut pause = backoff.min;
+        let mut pause = backoff.min;
         loop {
             if core.lease.is_valid() {
                 return Ok(core.machine.table().version());
@@ -342,11 +343,11 @@ let mut pause = backoff.min;
         self.core.should_withdraw()
     }
 
-    /// Starts a transfer of the leadership to an up-to-date voter among `candidates`, and returns
-    /// that voter. Returns `None` if there is none, or if this node does not lead.
+    /// Starts a transfer of the leadership to the best successor, and returns that voter.
+    /// Returns `None` if there is none, or if this node does not lead.
     #[must_use]
-    pub fn begin_transfer(&self, candidates: &[NodeId]) -> Option<NodeId> {
-        self.core.begin_transfer(candidates)
+    pub fn begin_transfer(&self, reason: TransferReason) -> Option<NodeId> {
+        self.core.begin_transfer(reason)
     }
 
     /// Returns the group's current status.

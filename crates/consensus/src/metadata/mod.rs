@@ -21,6 +21,7 @@ mod serve;
 mod shared_table;
 mod snapshots;
 mod status;
+mod transfer;
 mod withdrawal;
 
 pub use config::{Config, OpenError, PeerRefusal, ProposeError};

@@ -24,6 +24,7 @@ use super::heartbeats::{self, NodeHeartbeats};
 use super::replica::Replica;
 use super::serve;
 use super::status::ShardStatus;
+use crate::health::successor::TransferReason;
 use crate::raft::blocking::BlockingPool;
 use crate::raft::flow_control::Throttle;
 use crate::raft::in_order;
@@ -295,6 +296,18 @@ impl Shards {
     #[must_use]
     pub fn status(&self, shard: ShardId) -> Option<ShardStatus> {
         Some(self.group(shard)?.status())
+    }
+
+    /// Returns the voter that should take over a shard from this node, among those that `is_allowed`
+    /// accepts. `preferred` wins among equally fit ones.
+    pub fn successor(
+        &self,
+        shard: ShardId,
+        reason: TransferReason,
+        preferred: Option<NodeId>,
+        is_allowed: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        self.group(shard)?.successor(reason, preferred, is_allowed)
     }
 
     /// Makes `replicas` the shard's replica set. Call it on the leader.

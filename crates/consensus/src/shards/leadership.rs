@@ -17,18 +17,18 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::raft::VoteRequest;
 use tokio::time::Instant;
 use warren_model::NodeId;
+use warren_transport::Timing;
 
 use super::config::ChangeError;
 use super::group::{Metrics, ShardGroup};
+use super::status::CAUGHT_UP_LAG_MAX;
+use crate::health::successor::{Candidate, Contact, TransferReason, choose_successor};
 use crate::raft::{LeaderId, LogId, Vote};
 
 /// How long to wait for the successor to receive all entries before transferring leadership anyway.
 const FINAL_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for the successor to nearly catch up. Proposals continue during this wait.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of entries by which the successor may lag when the term is fenced. A busy shard allows
-/// more: as many as were appended since the `LogHistory` sample.
-const SUCCESSOR_LAG_MAX: u64 = 64;
 /// Failed transfers after which a leader steps down without a successor.
 const TRANSFER_ATTEMPTS_MAX: u32 = 3;
 /// The candidate of the vote with which a leader steps down. openraft orders the votes of a term by
@@ -126,13 +126,14 @@ impl ShardGroup {
     }
 
     /// Fences `term` and transfers leadership until this node no longer leads in it. Tries `to`
-    /// first, then the voter with the longest log, and steps down if no voter takes over.
+    /// first, then the best successor, and steps down if no voter takes over.
     async fn hand_over(&self, term: u64, mut to: Option<NodeId>) {
         self.feed.fence(term);
         let timeout = self.config.lease * 3;
         let leads = || self.with_metrics(|metrics| elected(metrics, self.me())) == Some(term);
         for _ in (0..TRANSFER_ATTEMPTS_MAX).take_while(|_| leads()) {
-            let Some(next) = to.take().or_else(|| self.most_advanced()) else {
+            let best = || self.successor(TransferReason::Fenced, None, |_| true);
+            let Some(next) = to.take().or_else(best) else {
                 // There is no other voter to take over.
                 break;
             };
@@ -200,24 +201,31 @@ impl ShardGroup {
         }
     }
 
-    /// Returns the other voter with the longest log, preferring those that respond. A voter with a
-    /// hung disk could not persist its election.
-    fn most_advanced(&self) -> Option<NodeId> {
-        self.with_metrics(|metrics| {
-            let matched = |node: &NodeId| {
-                let known = metrics.replication.as_ref()?.get(node)?.as_ref();
-                known.map(|id| id.index)
-            };
-            let is_responsive = |node| {
-                let age = self.acked_ago(metrics, node);
-                age.is_some_and(|age| age <= self.config.lease)
-            };
-            metrics
-                .membership_config
-                .voter_ids()
-                .filter(|voter| *voter != self.me() && !self.has_hung_disk(*voter))
-                .max_by_key(|voter| (is_responsive(*voter), matched(voter)))
-        })
+    /// Returns the voter that should take over, among those that `is_allowed` accepts.
+    pub(super) fn successor(
+        &self,
+        reason: TransferReason,
+        preferred: Option<NodeId>,
+        is_allowed: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let (status, config) = (self.status(), &self.config);
+        let describe = |node| Candidate {
+            node,
+            contact: match status.replica(node).and_then(|replica| replica.acked_ago) {
+                Some(age) if age <= config.usable_round_trip => Contact::Prompt,
+                Some(age) if age <= config.lease => Contact::Recent,
+                Some(age) if age <= Timing::REPLICA_SILENCE => Contact::Late,
+                Some(_) | None => Contact::Silent,
+            },
+            has_caught_up: status.has_caught_up(node),
+            fitness: config.health.fitness(node),
+            has_working_disk: config.health.may_take_over(node),
+            is_preferred: preferred == Some(node),
+            matched: status.replica(node).and_then(|replica| replica.matched),
+        };
+        let voters = status.voters.iter().copied();
+        let others = voters.filter(|node| *node != self.me() && is_allowed(*node));
+        choose_successor(reason, others.map(describe))
     }
 
     /// Transfers leadership to the voter `to` and waits until it leads.
@@ -281,7 +289,7 @@ impl ShardGroup {
         );
         let all = metrics.last_log_index.map_or(0, |last| last + 1);
         let recently_appended = before.map_or(0, |before| all.saturating_sub(before + 1));
-        lag.is_some_and(|lag| lag <= SUCCESSOR_LAG_MAX.max(recently_appended))
+        lag.is_some_and(|lag| lag <= CAUGHT_UP_LAG_MAX.max(recently_appended))
     }
 
     pub(super) fn not_leading(&self) -> ChangeError {

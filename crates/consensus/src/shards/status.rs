@@ -3,6 +3,11 @@
 use std::time::Duration;
 
 use warren_model::{NodeId, ShardId};
+use warren_transport::Timing;
+
+/// A replica has caught up if it lacks at most this many entries, or only entries that were appended
+/// moments ago.
+pub(super) const CAUGHT_UP_LAG_MAX: u64 = 64;
 
 /// A shard group's current status, as seen by this node. An index is `None` if there is no such
 /// entry.
@@ -45,6 +50,23 @@ pub struct ShardStatus {
     pub failure: Option<String>,
 }
 
+impl ShardStatus {
+    /// Returns whether a voter could take over soon. One that lacks purged entries needs a snapshot,
+    /// however few they are.
+    #[must_use]
+    pub fn has_caught_up(&self, node: NodeId) -> bool {
+        let replica = self.replica(node).filter(|replica| replica.is_responding());
+        let near = self.last_log.unwrap_or(0).saturating_sub(CAUGHT_UP_LAG_MAX);
+        let enough = self.last_log_before.map_or(near, |before| near.min(before));
+        let enough = enough.max(self.purged.unwrap_or(0));
+        self.voters.contains(&node) && replica.and_then(|replica| replica.matched) >= Some(enough)
+    }
+
+    pub(super) fn replica(&self, node: NodeId) -> Option<&ReplicaStatus> {
+        self.replicas.iter().find(|replica| replica.node == node)
+    }
+}
+
 /// A replica's progress, as seen by the leader.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub struct ReplicaStatus {
@@ -56,4 +78,12 @@ pub struct ReplicaStatus {
     /// its value when a replica stops, so only this shows whether it is still running. It is `None`
     /// while the replica's disk hangs, even for the leader itself.
     pub acked_ago: Option<Duration>,
+}
+
+impl ReplicaStatus {
+    /// Returns whether the replica has recently acknowledged its leader.
+    #[must_use]
+    pub fn is_responding(&self) -> bool {
+        (self.acked_ago).is_some_and(|ago| ago <= Timing::REPLICA_SILENCE)
+    }
 }

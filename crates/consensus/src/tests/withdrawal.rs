@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{MetadataCluster, declare_ok, eventually, has_queue};
-use crate::DiskState;
+use crate::{DiskState, TransferReason};
 
 const HANG: Duration = Duration::from_secs(15);
 
@@ -36,7 +36,7 @@ async fn hung_disk_of_leader_or_follower_blocks_no_declares() {
         let began = Instant::now();
         set_hung(&world, &hung, true);
         assert!(world.at(&hung).should_withdraw());
-        let to = world.at(&hung).begin_transfer(&[world.id(&others[0])]);
+        let to = world.at(&hung).begin_transfer(TransferReason::HungDisk);
         assert_eq!(to.is_some(), is_leader);
         for queue in ["first", "second", "third"] {
             declare_ok(world.at(&others[1]), queue).await;

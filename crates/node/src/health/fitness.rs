@@ -1,53 +1,66 @@
-//! Judges peers as successors for a node that must give up its shards.
+//! Derives each peer's [`Fitness`] from the peers' reports, for the choice of a successor.
 
 use crate::cluster::wire::NodeCondition;
 use std::collections::BTreeMap;
+use warren_consensus::Fitness;
 use warren_model::NodeId;
 
-/// Whether a peer would keep a shard's leadership.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fitness {
-    /// The peer routes and accepts leadership.
-    Fit,
-    /// The peer has sent no report or has a broken link, or no peer routes.
-    Doubtful,
-    /// The peer refuses leadership, or its routing table may lag behind another peer's.
-    Unfit,
-}
-
-impl Fitness {
-    pub(super) fn of(node: NodeId, peers: &BTreeMap<NodeId, NodeCondition>) -> Self {
-        let Some(peer) = peers.get(&node) else {
-            return Self::Doubtful;
-        };
-        let is_behind = !peer.may_route && peers.values().any(|other| other.may_route);
-        if !peer.accepts_leadership || is_behind {
-            Self::Unfit
-        } else if peer.may_route && !peer.has_broken_link {
-            Self::Fit
+/// Returns the fitness of each peer. Those in `fully_linked` reach every running node.
+pub(super) fn of_peers(
+    peers: &BTreeMap<NodeId, NodeCondition>,
+    fully_linked: &[NodeId],
+) -> BTreeMap<NodeId, Fitness> {
+    let is_any_routing = peers.values().any(|peer| peer.may_route);
+    let judge = |node, peer: &NodeCondition| {
+        if !peer.accepts_leadership {
+            Fitness::Refusing
+        } else if !peer.may_route && is_any_routing {
+            Fitness::Behind
+        } else if peer.has_broken_link {
+            Fitness::BrokenLink
+        } else if !fully_linked.contains(&node) {
+            Fitness::Unconfirmed
+        } else if !peer.may_route {
+            Fitness::AwaitingLease
         } else {
-            Self::Doubtful
+            Fitness::Fit
         }
-    }
+    };
+    let judged = peers.iter().map(|(node, peer)| (*node, judge(*node, peer)));
+    judged.collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Fitness::{Doubtful, Fit, Unfit};
     use super::*;
+    use Fitness::*;
+
+    /// Judges peers by whether they accept leadership, route and have a broken link. The first two are
+    /// fully linked.
+    fn judge(reports: &[[bool; 3]]) -> Vec<Fitness> {
+        let report =
+            |&[accepts_leadership, may_route, has_broken_link]: &[bool; 3]| NodeCondition {
+                accepts_leadership,
+                may_route,
+                has_broken_link,
+                ..NodeCondition::default()
+            };
+        let peers = (1..).map(NodeId).zip(reports.iter().map(report)).collect();
+        of_peers(&peers, &[1, 2].map(NodeId))
+            .into_values()
+            .collect()
+    }
 
     #[test]
-    fn peer_without_a_lease_is_unfit_only_while_another_has_one() {
-        let judge = |leases: [bool; 2]| {
-            let reports = leases.map(|may_route| NodeCondition {
-                accepts_leadership: true,
-                may_route,
-                ..NodeCondition::default()
-            });
-            let peers = (1..).map(NodeId).zip(reports).collect();
-            [1, 2, 3].map(|node| Fitness::of(NodeId(node), &peers))
-        };
-        assert_eq!(judge([true, false]), [Fit, Unfit, Doubtful]);
-        assert_eq!(judge([false, false]), [Doubtful; 3]);
+    fn peer_without_a_lease_is_behind_only_while_another_has_one() {
+        let (routing, waiting) = ([true, true, false], [true, false, false]);
+        assert_eq!(judge(&[routing, waiting]), [Fit, Behind]);
+        assert_eq!(judge(&[waiting, waiting]), [AwaitingLease; 2]);
+    }
+
+    #[test]
+    fn worst_fault_decides() {
+        let reports = [[false, true, true], [true, true, true], [true, true, false]];
+        assert_eq!(judge(&reports), [Refusing, BrokenLink, Unconfirmed]);
     }
 }

@@ -13,7 +13,7 @@
 //! Nothing is sent while nothing changes.
 
 pub(crate) mod disk;
-pub(crate) mod fitness;
+mod fitness;
 mod hold_down;
 mod links;
 mod threads;
@@ -23,7 +23,6 @@ use crate::cluster::Cluster;
 use crate::cluster::broadcast::StateBroadcaster;
 use crate::cluster::wire::{NodeCondition, NodeMessage};
 use disk::{DiskMonitor, DiskReport};
-use fitness::Fitness;
 use hold_down::HoldDown;
 use links::LinkMonitor;
 use parking_lot::Mutex;
@@ -34,7 +33,7 @@ use std::time::Duration;
 use threads::ThreadMonitor;
 use timed_storage::TimedStorage;
 use tokio::time::Instant;
-use warren_consensus::{DiskState, NodeHealth, RollbackStatus};
+use warren_consensus::{DiskState, NodeHealth, RollbackStatus, TransferReason};
 use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, NodeId, ShardId, mutant};
 use warren_storage::Storage;
@@ -83,9 +82,8 @@ pub struct Health {
 struct LinkFindings {
     /// The members to which the link is broken.
     broken: BTreeSet<NodeId>,
-    /// The peers that may take over from this node because they reach all nodes. Empty unless a
-    /// link is broken.
-    successors: Vec<NodeId>,
+    /// The peers that are able to lead and reach all running nodes.
+    fully_linked: Vec<NodeId>,
     /// Whether a link is broken or was recently.
     is_held_down: bool,
     /// Why this node is not ready, if a broken link keeps it from reaching queues.
@@ -190,9 +188,9 @@ impl Health {
         self.findings.lock().unreachable_queues.clone()
     }
 
-    /// Returns the peers to which this node should hand its leaderships because of a broken link.
-    pub(crate) fn successors(&self) -> Vec<NodeId> {
-        self.findings.lock().successors.clone()
+    /// Whether this node should hand its leaderships to a peer with better links.
+    pub(crate) fn has_broken_link(&self) -> bool {
+        !self.findings.lock().broken.is_empty()
     }
 
     /// Whether the disk, the threads and the links work well enough for this node to ask for shards.
@@ -200,17 +198,6 @@ impl Health {
         !self.disk.is_held_down()
             && !self.shared.has_stalled_thread()
             && !self.findings.lock().is_held_down
-    }
-
-    /// Whether a peer reports a broken link, so that it would hand any leadership on.
-    pub(crate) fn has_broken_link(&self, peer: NodeId) -> bool {
-        let peers = self.peers.lock();
-        peers.get(&peer).is_some_and(|peer| peer.has_broken_link)
-    }
-
-    /// Returns whether a peer would keep a shard's leadership, according to the peers' reports.
-    pub(crate) fn fitness_to_lead(&self, node: NodeId) -> Fitness {
-        Fitness::of(node, &self.peers.lock())
     }
 
     /// Whether `from`, which may be this node, reports that its link to `to` is broken.
@@ -259,6 +246,14 @@ impl Health {
             Some(condition) => peers.insert(peer, condition),
             None => peers.remove(&peer),
         };
+        drop(peers);
+        self.publish_fitness();
+    }
+
+    fn publish_fitness(&self) {
+        let fully_linked = self.findings.lock().fully_linked.clone();
+        let peers = self.peers.lock();
+        (self.shared).set_peer_fitness(fitness::of_peers(&peers, &fully_linked));
     }
 
     /// Sends this node's last report to a peer that has just been linked.
@@ -330,11 +325,7 @@ impl Health {
                 )
             }),
             is_held_down: examiner.hold_down.update(is_broken, now),
-            successors: if is_broken {
-                view.fully_linked
-            } else {
-                Vec::new()
-            },
+            fully_linked: view.fully_linked,
             broken: view.broken.clone(),
         };
         let before = std::mem::replace(&mut *self.findings.lock(), findings);
@@ -349,6 +340,7 @@ impl Health {
             tracing::info!(peer, "the broken link works again");
         }
         self.shared.set_indirect_peers(view.indirect);
+        self.publish_fitness();
     }
 
     /// Whether a node that runs, but has no link to this one, may be serving queues.
@@ -392,7 +384,7 @@ impl Health {
         let condition = NodeCondition {
             disk: self.disk.state(),
             linked: self.cluster.linked_peers(),
-            has_broken_link: !self.findings.lock().broken.is_empty(),
+            has_broken_link: self.has_broken_link(),
             led_shards: self.led_shards(),
             accepts_leadership: !self.cluster.local.is_stopping()
                 && !self.shared.has_stalled_thread()
@@ -417,21 +409,14 @@ impl Health {
         if metadata.leader() != Some(self.cluster.id()) {
             return false;
         }
-        let (candidates, cause) = if metadata.should_withdraw() {
-            let mut linked = self.cluster.linked_peers();
-            let peers = self.peers.lock();
-            linked.retain(|node| {
-                let peer = peers.get(node);
-                peer.is_some_and(|peer| peer.accepts_leadership) && self.shared.may_take_over(*node)
-            });
-            (linked, "hung disk")
+        let (reason, cause) = if metadata.should_withdraw() {
+            (TransferReason::HungDisk, "hung disk")
+        } else if self.has_broken_link() {
+            (TransferReason::BrokenLink, "broken link")
         } else {
-            (self.successors(), "broken link")
-        };
-        if candidates.is_empty() {
             return false;
-        }
-        let to = metadata.begin_transfer(&candidates);
+        };
+        let to = metadata.begin_transfer(reason);
         if let Some(to) = to {
             tracing::warn!(%to, cause, "transferring the metadata leadership");
         }

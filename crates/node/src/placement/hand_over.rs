@@ -3,18 +3,37 @@
 //! The leader first logs which messages it has delivered, so that its successor marks only those as
 //! redelivered.
 
+use crate::cluster::directory::assignment::preferred_leader_among;
 use crate::placement::PlacementView;
-use crate::placement::placer::has_caught_up;
 use crate::worker::ShardMessage;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use warren_consensus::TransferReason;
 use warren_model::{NodeId, ShardId};
 
 /// How long to wait for the delivery state to be written to the log.
 const PERSIST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Total time allowed for transferring all shards during shutdown.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns the linked replica that should take over a shard, among those that `is_allowed` accepts.
+pub(super) fn successor(
+    placement: &PlacementView,
+    shard: ShardId,
+    reason: TransferReason,
+    is_allowed: impl Fn(NodeId) -> bool,
+) -> Option<NodeId> {
+    let mut allowed = placement.cluster.linked_peers();
+    allowed.retain(|node| is_allowed(*node));
+    let is_allowed = |node| allowed.contains(&node);
+    // The placement's next choice differs between shards, which spreads them over the peers.
+    let preferred = {
+        let table = placement.cluster.metadata().table().read();
+        preferred_leader_among(&table, shard, is_allowed)
+    };
+    (placement.shards).successor(shard, reason, preferred, is_allowed)
+}
 
 /// Transfers a shard's leadership to `to`, after persisting which messages were delivered.
 pub(super) async fn transfer_shard(
@@ -45,13 +64,7 @@ pub(super) async fn transfer_shard(
 pub(crate) async fn transfer_all_shards(placement: &PlacementView) {
     let until = Instant::now() + HAND_OVER_TIMEOUT;
     for (shard, _) in placement.cluster.leaders().led_by(placement.cluster.id()) {
-        let Some(status) = placement.shards.status(shard) else {
-            continue;
-        };
-        let linked = placement.cluster.linked_peers();
-        let next = status.voters.iter().copied().find(|n| {
-            *n != placement.cluster.id() && linked.contains(n) && has_caught_up(&status, *n)
-        });
+        let next = successor(placement, shard, TransferReason::Leaving, |_| true);
         let Some(next) = next else { continue };
         match tokio::time::timeout_at(until, transfer_shard(placement, shard, next)).await {
             Ok(Ok(())) => {}

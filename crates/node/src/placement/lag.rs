@@ -2,7 +2,6 @@
 
 use crate::cluster::rpc::AdminRequest;
 use crate::placement::PlacementView;
-use crate::placement::placer::has_caught_up;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,7 +42,7 @@ impl PlacementView {
                     node: replica.node.0,
                     entries,
                     is_behind: status.voters.contains(&replica.node)
-                        && !has_caught_up(&status, replica.node),
+                        && !status.has_caught_up(replica.node),
                 }));
             }
         }

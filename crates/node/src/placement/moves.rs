@@ -5,7 +5,6 @@
 //! leader knows which replicas already vote and have caught up.
 
 use crate::placement::PlacementView;
-use crate::placement::placer::has_caught_up;
 use serde::{Deserialize, Serialize};
 use warren_consensus::ShardStatus;
 use warren_model::NodeId;
@@ -58,7 +57,7 @@ fn moves<'a>(
 ) -> impl Iterator<Item = (NodeId, bool)> + 'a {
     let counts = move |node: &NodeId| {
         let votes = status.voter_sets.iter().all(|set| set.contains(node));
-        votes && (*node == leader || has_caught_up(status, *node))
+        votes && (*node == leader || status.has_caught_up(*node))
     };
     let arrive = wanted.iter().filter(move |node| !counts(node));
     let members = status.voters.iter().chain(&status.learners);

@@ -18,9 +18,8 @@
 
 use crate::cluster::directory::assignment::preferred_leader;
 use crate::cluster::wire::{LastLogIndex, NodeMessage};
-use crate::health::fitness::Fitness;
 use crate::placement::PlacementView;
-use crate::placement::hand_over;
+use crate::placement::hand_over::{self, successor};
 use crate::placement::planner::Planner;
 use crate::placement::recoveries::Recoveries;
 use crate::tasks;
@@ -31,17 +30,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
-use warren_consensus::{ChangeError, ReplicaStatus, RollbackStatus, ShardStatus};
+use warren_consensus::{ChangeError, Fitness, RollbackStatus, ShardStatus, TransferReason};
 use warren_model::{NodeId, ShardId, mutant};
 
 /// How often the placer runs when it is not woken.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A replica has caught up if it is missing at most this many entries, or only entries that were
-/// appended moments ago.
-const CAUGHT_UP_LAG_MAX: u64 = 64;
-/// A replica that has acknowledged nothing for this long does not count as caught up, whatever it
-/// stored earlier.
-const CAUGHT_UP_ACK_AGE_MAX: Duration = Duration::from_secs(2);
 /// How long a shard is skipped after a failed operation.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(2);
 /// How long a node that must not lead waits before transferring a shard again to a replica that did
@@ -293,7 +286,7 @@ impl Placer {
                 continue;
             }
             if let Some(reason) = reason_not_to_lead
-                && self.evacuate(shard, &status, reason).await
+                && self.evacuate(shard, reason).await
             {
                 continue;
             }
@@ -310,7 +303,14 @@ impl Placer {
                     me.is_some_and(|record| record.up),
                 )
             };
-            if let Some(to) = self.reachable_successor(shard, &status, &placed) {
+            let placed_successor = |reason| {
+                successor(&self.placement, shard, reason, |node| {
+                    placed.contains(&node)
+                })
+            };
+            if self.placement.health.has_broken_link()
+                && let Some(to) = placed_successor(TransferReason::BrokenLink)
+            {
                 tracing::info!(shard = shard.0, %to, "a link is broken; transferring shard leadership to a node that all can reach");
                 self.transfer_leadership(shard, to).await;
                 continue;
@@ -328,17 +328,19 @@ impl Placer {
                 }
                 // If this node is being removed, let another replica make the change. A leader that
                 // removes itself leaves the shard without a leader until the next election.
-                match self.successor(&status, &placed, preferred) {
-                    Some(to) => {
-                        self.transfer_leadership(shard, to).await;
-                    }
-                    None => self.begin_change(shard, placed),
+                if !placed.contains(&self.placement.cluster.id())
+                    && !status.changing
+                    && let Some(to) = placed_successor(TransferReason::ReplicaMove)
+                {
+                    self.transfer_leadership(shard, to).await;
+                } else {
+                    self.begin_change(shard, placed);
                 }
                 continue;
             }
             if mutant!(ShardsWander) {
                 if let Some(&to) = placed.last().filter(|_| is_up) {
-                    self.transfer_if_caught_up(shard, &status, to).await;
+                    self.transfer_if_eligible(shard, to).await;
                 }
                 continue;
             }
@@ -348,7 +350,7 @@ impl Placer {
                 && is_up
                 && self.placement.inbox.is_leadership_requested_by(shard, to)
             {
-                self.transfer_if_caught_up(shard, &status, to).await;
+                self.transfer_if_eligible(shard, to).await;
             }
         }
     }
@@ -366,14 +368,10 @@ impl Placer {
                 .is_some_and(|table| table.is_outvoted)
     }
 
-    /// Transfers leadership to the preferred leader `to`, unless that is this node or it lags. A
-    /// node behind a link that is too slow would only lose the shard again.
-    async fn transfer_if_caught_up(&mut self, shard: ShardId, status: &ShardStatus, to: NodeId) {
-        let limit = self.placement.cluster.timing().usable_round_trip;
-        if to != self.placement.cluster.id()
-            && !self.placement.health.has_broken_link(to)
-            && has_caught_up(status, to)
-            && has_acked_within(status, to, limit)
+    /// Transfers leadership to the preferred leader `to`, unless it would only lose the shard again.
+    async fn transfer_if_eligible(&mut self, shard: ShardId, to: NodeId) {
+        let reason = TransferReason::Requested;
+        if successor(&self.placement, shard, reason, |node| node == to).is_some()
             && let Err(error) = hand_over::transfer_shard(&self.placement, shard, to).await
         {
             tracing::info!(shard = shard.0, %to, %error, "failed to transfer leadership to the preferred leader; will retry");
@@ -381,63 +379,19 @@ impl Placer {
         }
     }
 
-    /// If one of this node's links is broken, returns a replica that all nodes reach and that can
-    /// take over now. Different shards choose different ones.
-    fn reachable_successor(
-        &self,
-        shard: ShardId,
-        status: &ShardStatus,
-        placed: &[NodeId],
-    ) -> Option<NodeId> {
-        let limit = self.placement.cluster.timing().usable_round_trip;
-        let mut eligible = self.placement.health.successors();
-        eligible.retain(|node| {
-            placed.contains(node)
-                && has_caught_up(status, *node)
-                && has_acked_within(status, *node, limit)
-        });
-        let chosen = usize::from(shard.0).checked_rem(eligible.len())?;
-        eligible.get(chosen).copied()
-    }
-
-    /// If this node is being removed from a shard, returns its successor: the preferred leader, or
-    /// another placed replica that is already a voter.
-    fn successor(
-        &self,
-        status: &ShardStatus,
-        placed: &[NodeId],
-        preferred: Option<NodeId>,
-    ) -> Option<NodeId> {
-        if placed.contains(&self.placement.cluster.id()) || status.changing {
-            return None;
-        }
-        let linked = self.placement.cluster.linked_peers();
-        let is_eligible = |node: &NodeId| {
-            linked.contains(node)
-                && has_caught_up(status, *node)
-                && !self.placement.health.has_broken_link(*node)
-        };
-        let mut others = preferred.into_iter().chain(placed.iter().copied());
-        others.find(is_eligible)
-    }
-
     /// Transfers a shard away from this node's corrupt data or stale routing table, which would block
     /// queues. Returns false if no replica is eligible to take over.
-    async fn evacuate(&mut self, shard: ShardId, status: &ShardStatus, reason: &str) -> bool {
-        let linked = self.placement.cluster.linked_peers();
-        let is_eligible = |node: &NodeId| {
-            let backoff = match self.placement.health.fitness_to_lead(*node) {
+    async fn evacuate(&mut self, shard: ShardId, reason: &str) -> bool {
+        let is_due = |node| {
+            let backoff = match self.placement.health.shared.fitness(node) == Fitness::Fit {
                 // Such a node did not hand the shard back, but lost an election.
-                Fitness::Fit => FAILURE_BACKOFF,
-                Fitness::Doubtful => EVACUATION_BACKOFF,
-                Fitness::Unfit => return false,
+                true => FAILURE_BACKOFF,
+                false => EVACUATION_BACKOFF,
             };
-            let left = self.evacuated_to.get(&(shard, *node));
-            linked.contains(node)
-                && has_caught_up(status, *node)
-                && left.is_none_or(|left| left.elapsed() > backoff)
+            let left = self.evacuated_to.get(&(shard, node));
+            left.is_none_or(|left| left.elapsed() > backoff)
         };
-        let Some(to) = status.voters.iter().copied().find(is_eligible) else {
+        let Some(to) = successor(&self.placement, shard, TransferReason::Evacuation, is_due) else {
             return false;
         };
         tracing::warn!(shard = shard.0, %to, "{reason}; transferring shard leadership to another replica");
@@ -555,38 +509,6 @@ fn membership_matches(status: &ShardStatus, placed: &[NodeId]) -> bool {
     voters.sort_unstable();
     placed.sort_unstable();
     !status.changing && status.learners.is_empty() && voters == placed
-}
-
-/// Returns whether a replica has recently acknowledged its leader.
-pub(crate) fn is_responding(replica: &ReplicaStatus) -> bool {
-    (replica.acked_ago).is_some_and(|ago| ago <= CAUGHT_UP_ACK_AGE_MAX)
-}
-
-/// Returns whether a voter could take over soon. One that lacks purged entries needs a snapshot, however
-/// few they are.
-pub(crate) fn has_caught_up(status: &ShardStatus, node: NodeId) -> bool {
-    let matched = status
-        .replicas
-        .iter()
-        .find(|replica| replica.node == node)
-        .filter(|replica| is_responding(replica))
-        .and_then(|replica| replica.matched);
-    let near = status
-        .last_log
-        .unwrap_or(0)
-        .saturating_sub(CAUGHT_UP_LAG_MAX);
-    let enough = status
-        .last_log_before
-        .map_or(near, |before| near.min(before));
-    let enough = enough.max(status.purged.unwrap_or(0));
-    status.voters.contains(&node) && matched.is_some_and(|at| at >= enough)
-}
-
-/// Returns whether `node` has acknowledged a request that was sent at most `limit` ago.
-fn has_acked_within(status: &ShardStatus, node: NodeId, limit: Duration) -> bool {
-    let replica = status.replicas.iter().find(|replica| replica.node == node);
-    let age = replica.and_then(|replica| replica.acked_ago);
-    age.is_some_and(|age| age <= limit)
 }
 
 /// Returns whether the local node `leader` leads the shard, and `node` is neither a member nor

@@ -13,7 +13,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::time::Instant;
 use warren_model::change::Origin;
 use warren_model::command::NodeUp;
-use warren_model::{Backoff, Command, CommandOutcome, Incarnation, NodeId};
+use warren_model::{Backoff, Command, CommandOutcome, Incarnation};
 use warren_transport::PeerAddress;
 
 use crate::metadata::{MetadataCore, PRESENCE};
@@ -242,46 +242,5 @@ impl MetadataCore {
             )
             .await;
         }
-    }
-
-    /// Transfers leadership to an eligible voter with a complete log and waits for a new leader.
-    /// Does nothing if there is no such voter.
-    pub(crate) async fn hand_over(&self, is_eligible: impl Fn(NodeId) -> bool) {
-        let Some(to) = self.successor(is_eligible) else {
-            return;
-        };
-        if self.raft.trigger().transfer_leader(to).await.is_err() {
-            return;
-        }
-        let mut leaders = self.leader.subscribe();
-        let me = self.me();
-        let another = leaders.wait_for(|leader| leader.is_some_and(|leader| leader != me));
-        if tokio::time::timeout(self.config.election_timeout.1 * 2, another)
-            .await
-            .is_err()
-        {
-            tracing::warn!(node = %self.config.name, %to, "timed out waiting for the metadata leadership transfer");
-        }
-    }
-
-    /// Returns an eligible, recently seen voter whose log is complete.
-    fn successor(&self, is_eligible: impl Fn(NodeId) -> bool) -> Option<NodeId> {
-        let metrics = self.raft.metrics();
-        let latest = metrics.borrow_watched().clone();
-        let replicated = latest.replication?;
-        let seen_recently = |node: NodeId| {
-            self.lease_table
-                .with(|ledger| ledger.last_seen(node))
-                .is_some_and(|at| at.elapsed() < self.config.lease)
-        };
-        let candidates = latest
-            .membership_config
-            .voter_ids()
-            .filter(|voter| *voter != self.me() && is_eligible(*voter) && seen_recently(*voter));
-        let with_log = candidates
-            .filter_map(|voter| Some((replicated.get(&voter).copied().flatten()?.index, voter)));
-        let (index, to) = with_log.max()?;
-        // A transfer to a lagging voter would leave the group without a leader for a while.
-        (Some(index) == latest.last_log_index).then_some(to)
     }
 }

@@ -2,7 +2,6 @@
 //! variant names are part of the wire format.
 
 use crate::placement::PlacementView;
-use crate::placement::placer::{has_caught_up, is_responding};
 use crate::placement::stop_turn::StopIntent;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -107,10 +106,10 @@ impl LeaderReport {
     ) -> Self {
         let replicas = status.replicas.iter();
         let responding = replicas
-            .filter(|replica| is_responding(replica))
+            .filter(|replica| replica.is_responding())
             .filter(|replica| replica.node == me || is_reachable(replica))
             .map(|replica| replica.node);
-        let keeps_up = |node: &NodeId| *node == me || has_caught_up(status, *node);
+        let keeps_up = |node: &NodeId| *node == me || status.has_caught_up(*node);
         Self {
             has_lease,
             caught_up: (responding.clone().filter(keeps_up).map(|node| node.0)).collect(),
