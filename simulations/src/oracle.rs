@@ -9,7 +9,7 @@
 
 use crate::coverage::Subject;
 use crate::faults::Conditions;
-use crate::invariants::{
+use crate::invariants::{Suspensions, 
     Availability, BareMessages, Breach, CommittedEntries, Declares, Digests, Exclusives,
     ForcedRecovery, HashRing, Homes, Inspections, Levels, Messages, Moves, ObservedShard, Role,
     SettingsChecker, SteadyState, UnackedTracker,
@@ -580,6 +580,10 @@ impl Oracle {
     /// Observes a node and checks its routing table. Must run on the node's host, because its lease
     /// is measured by that host's clock.
     pub(crate) fn observe_node(&self, number: usize, node: &Arc<Node>) {
+let suspended = self.state().conditions.suspended;
+if suspended == Some(number) {
+self.report_if_failed(Suspensions::NAME, Suspensions::check(node));
+}
         let routes = node.metadata().may_route();
         let table = node.metadata().table().read();
         let (now, name) = (self.now(), node_name(number));

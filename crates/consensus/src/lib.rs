@@ -33,8 +33,8 @@
 //!   confirmed that they know of no newer generation of its data.
 //!
 //! # Time and randomness
-//! Time comes from tokio and randomness from [`Config::seed`], and blocking work goes through a
-//! [`BlockingPool`]. The code therefore runs unchanged in the simulator.
+//! Time comes from tokio and a [`LeaseClock`], and randomness from [`Config::seed`]. Blocking work goes
+//! through a [`BlockingPool`]. The code therefore runs unchanged in the simulator.
 // rkyv's derive generates `Archived*` types that cannot be documented.
 #![allow(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
@@ -58,6 +58,7 @@ pub use metadata::{
 };
 pub use raft::blocking::BlockingPool;
 pub use raft::heartbeat_schedule::HeartbeatSchedule;
+pub use raft::lease_clock::LeaseClock;
 pub use raft::shared_bodies::{BatchId, BatchLocator, BodyCache, BodySpan, SharedBody};
 pub use raft::snapshot_sender::{IncrementalSnapshot, ShardSnapshot};
 pub use recovery::{

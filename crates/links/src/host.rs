@@ -7,6 +7,7 @@ use crate::settings::Settings;
 use crate::status::End;
 use futures::future::BoxFuture;
 use parking_lot::RwLockReadGuard;
+use std::time::Duration;
 use std::{fmt, io};
 use tokio::io::{AsyncRead, AsyncWrite};
 use warren_model::command::QueueLocation;
@@ -54,6 +55,9 @@ pub trait Host: Send + Sync {
 
     /// Returns whether the node holds its lease.
     fn has_lease(&self) -> bool;
+
+    /// Returns the time since the lease ran out, which includes any suspension of the machine.
+    fn lease_expired_for(&self) -> Duration;
 
     /// Returns whether publishers are blocked only because of messages in the buffers of connections.
     fn has_buffer_alarm(&self) -> bool;

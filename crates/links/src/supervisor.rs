@@ -107,7 +107,9 @@ impl Supervisor {
                     (plan, planned_version) = (new, version);
                 }
                 self.reconcile(&plan);
-            } else if last_leased.elapsed() > LEASE_GRACE && self.has_other_nodes() {
+            } else if last_leased.elapsed().max(self.host.lease_expired_for()) > LEASE_GRACE
+                && self.has_other_nodes()
+            {
                 self.abort_all();
                 // The links may have another owner by the time that the lease returns.
                 (planned_version, next_plan) = (None, Instant::now());

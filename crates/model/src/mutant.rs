@@ -62,6 +62,7 @@ mutants! {
     StoredMessagesLost "stored-messages-lost" "messages are not written when they move from the log to the store",
     ChecksumIgnored "checksum-ignored" "stored records are served without verifying their checksums",
     LeaseMarginMissing "lease-margin-missing" "a leader times leases without a margin for clock drift",
+    SuspensionIgnored "suspension-ignored" "a lease does not count the time for which its holder's machine is suspended",
     LevelRaisedEarly "level-raised-early" "the cluster's feature level is raised although some nodes do not support it",
     AnswersTooEarly "answers-too-early" "a leader responds to requests that depend on consumers before it may deliver",
     ShardsWander "shards-wander" "a leader hands its shards over to nodes that should not lead them",

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::runtime::Handle;
 use warren_auth::AuthSettings;
+use warren_consensus::LeaseClock;
 use warren_model::QueueSettings;
 use warren_model::command::PasswordHashing;
 use warren_model::ring::NodeProfile;
@@ -223,6 +224,8 @@ pub struct Settings {
     /// Returns this node's wall clock in milliseconds since the Unix epoch. Simulations replace the
     /// system clock here. Decisions use the cluster's time instead; see [`crate::Node::now_ms`].
     pub wall_clock_ms: fn() -> u64,
+    /// The clock on which this node measures its leases. Simulations replace it.
+    pub lease_clock: LeaseClock,
 }
 
 /// When an interceptor writes a field of an incoming message.
@@ -356,6 +359,7 @@ impl Default for Settings {
             restore_replicas_after: Some(Duration::from_secs(600)),
             logs: ShardLogLimits::default(),
             wall_clock_ms: system_clock_ms,
+            lease_clock: LeaseClock::SYSTEM,
         }
     }
 }

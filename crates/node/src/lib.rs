@@ -137,7 +137,9 @@ pub use stats::repairs::{DamagedReplica, QuarantinedMessages, RepairReport};
 pub use stats::sessions::{FilterInfo, IncomingLinkInfo, OutgoingLinkInfo, SessionInfo};
 pub use stats::unroutable::UnroutableMessages;
 pub use streams::super_streams;
-pub use warren_consensus::{ElectionLog, LogPosition, RollbackStatus, ShardStatus, WrongName};
+pub use warren_consensus::{
+    ElectionLog, LeaseClock, LogPosition, RollbackStatus, ShardStatus, WrongName,
+};
 pub use warren_model::command::PasswordHashing;
 pub use warren_passwords::{check_argon2id, is_unchosen, verify_password};
 pub use warren_queue::MessageCounts;

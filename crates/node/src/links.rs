@@ -17,6 +17,7 @@ use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLockReadGuard};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::oneshot;
 use warren_links::{
     Authority, ConnectionPool, End, Host, LocalRouting, PermissionCheck, Requirement, Settings,
@@ -68,6 +69,10 @@ impl Host for LinkHost {
 
     fn has_lease(&self) -> bool {
         self.connections.cluster.metadata().may_route()
+    }
+
+    fn lease_expired_for(&self) -> Duration {
+        self.connections.cluster.metadata().lease_expired_for()
     }
 
     fn has_buffer_alarm(&self) -> bool {

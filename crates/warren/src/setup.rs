@@ -132,6 +132,7 @@ pub(crate) fn node_config(
         log: crate::telemetry::logging::control(),
         settings: Settings {
             wall_clock_ms: Settings::default().wall_clock_ms,
+            lease_clock: warren_node::LeaseClock::SYSTEM,
             limits: Limits {
                 channel_max: limits.channel_max,
                 frame_max: limits.frame_max,

@@ -2,7 +2,7 @@
 //! before each step.
 
 use super::triggers::Triggers;
-use super::{Conditions, Fault, FaultKind, MIN_BACKUP_AGE, SLOW_SYNC_MIN, lag, split};
+use super::{Conditions, Fault, FaultKind, MIN_BACKUP_AGE, SLOW_SYNC_MIN, lag, split, suspend};
 use crate::cluster::{Cluster, NodeCommand};
 use crate::coverage::Subject;
 use crate::invariants::{LaggingNode, METADATA_GROUP};
@@ -232,6 +232,11 @@ impl FaultDriver {
                 cluster.slow_down(Some(sim.lookup(node_name(node))));
                 lag::propose_large_entry(&fault, cluster);
             }
+FaultKind::Suspend => {
+self.set_links(sim, cluster, oracle);
+suspend::advance_lease_clock(&fault);
+oracle.state().conditions.suspended = (self.active.len() == 1).then_some(node);
+}
             FaultKind::OlderDisk => cluster.back_up_disk(node),
             FaultKind::FailingSync => cluster.disk(node).fail_syncs(1),
             FaultKind::MissedRead => cluster.disk(node).miss_read(Some(METADATA_GROUP)),
@@ -322,7 +327,7 @@ impl FaultDriver {
             | FaultKind::Cut
             | FaultKind::OneWay
             | FaultKind::Hold
-            | FaultKind::Pause
+            | FaultKind::Pause | FaultKind::Suspend
             | FaultKind::Loss
             | FaultKind::Split => self.set_links(sim, cluster, oracle),
         }
@@ -410,7 +415,7 @@ impl FaultDriver {
             let paused = self
                 .active
                 .iter()
-                .any(|fault| fault.kind == FaultKind::Pause && fault.node == node);
+                .any(|fault| matches!(fault.kind, FaultKind::Pause | FaultKind::Suspend) && fault.node == node);
             if paused {
                 sim.hold(node_name(node), CLIENTS);
             } else {
@@ -433,7 +438,7 @@ impl FaultDriver {
                     cut |= apart(a) != apart(b);
                 }
                 FaultKind::OneWay if involves(fault) => muted.push(fault.node),
-                FaultKind::Hold | FaultKind::Pause => stalled |= involves(fault),
+                FaultKind::Hold | FaultKind::Pause | FaultKind::Suspend => stalled |= involves(fault),
                 FaultKind::Loss => lossy |= between(fault),
                 FaultKind::OneWay
                 | FaultKind::PowerLoss

@@ -16,6 +16,7 @@ mod lag;
 mod lost_binding;
 mod plans;
 mod split;
+pub(crate) mod suspend;
 mod triggers;
 
 pub(crate) use conditions::Conditions;
@@ -124,11 +125,13 @@ pub enum FaultKind {
     ThreadPort,
     /// A node receives packets slowly while a large metadata entry is committed.
     Lag,
+/// Like `Pause`, but the node's lease clock also moves on, as in a machine that was suspended.
+Suspend,
 }
 
 impl FaultKind {
     /// All kinds.
-    pub const ALL: [Self; 32] = [
+    pub const ALL: [Self; 33] = [
         Self::PowerLoss,
         Self::Kill,
         Self::PowerLossOfAll,
@@ -161,6 +164,7 @@ impl FaultKind {
         Self::LostState,
         Self::ThreadPort,
         Self::Lag,
+Self::Suspend,
     ];
 
     /// Returns the name used in output.
@@ -176,6 +180,7 @@ impl FaultKind {
             Self::OneWay => "one-way",
             Self::Hold => "hold",
             Self::Pause => "pause",
+Self::Suspend => "suspend",
             Self::Loss => "loss",
             Self::Garble => "garble",
             Self::SlowDisk => "slow-disk",
@@ -208,7 +213,7 @@ impl FaultKind {
             Self::PowerLoss
             | Self::Kill
             | Self::Stop
-            | Self::Pause
+            | Self::Pause | Self::Suspend
             | Self::SlowDisk
             | Self::FailingSync
             | Self::MissedRead
@@ -257,7 +262,7 @@ impl FaultKind {
             | Self::Cut
             | Self::OneWay
             | Self::Hold
-            | Self::Pause
+            | Self::Pause | Self::Suspend
             | Self::Loss
             | Self::Garble
             | Self::ThreadPort
@@ -316,7 +321,7 @@ impl Fault {
             | FaultKind::Partition
             | FaultKind::OneWay
             | FaultKind::Hold
-            | FaultKind::Pause
+            | FaultKind::Pause | FaultKind::Suspend
             | FaultKind::Garble
             | FaultKind::ThreadPort
             | FaultKind::SlowDisk
@@ -400,7 +405,7 @@ impl fmt::Display for Fault {
             | FaultKind::Partition
             | FaultKind::OneWay
             | FaultKind::Hold
-            | FaultKind::Pause
+            | FaultKind::Pause | FaultKind::Suspend
             | FaultKind::Garble
             | FaultKind::ThreadPort
             | FaultKind::SlowDisk

@@ -39,6 +39,7 @@ mod shovels;
 mod space;
 mod steady_state;
 mod streams;
+mod suspensions;
 mod unacked;
 
 pub use availability::Availability;
@@ -77,6 +78,7 @@ pub use shovels::Shovels;
 pub use space::Space;
 pub(crate) use steady_state::{Breach, SteadyState, Verdict};
 pub(crate) use streams::{StreamModel, StreamReading};
+pub(crate) use suspensions::Suspensions;
 pub use unacked::UnackedTracker;
 
 pub(crate) const DYNAMIC_QUEUES: &str = "dynamic-queues";
@@ -84,7 +86,7 @@ pub(crate) const LINK_CREDIT: &str = "link-credit";
 pub(crate) const LINKS_CONTINUE: &str = "links-continue";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 47] = [
+pub const ALL: [(&str, &str); 48] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -140,6 +142,10 @@ pub const ALL: [(&str, &str); 47] = [
     (
         Homes::NAME,
         "in-memory queues exist only while their node's incarnation is up",
+    ),
+    (
+        Suspensions::NAME,
+        "a node whose machine was suspended holds no lease until its peers have responded",
     ),
     (
         HashRing::NAME,

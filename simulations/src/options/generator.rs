@@ -59,7 +59,7 @@ impl Scheduling {
         match kind {
             PowerLoss | Kill | PowerLossOfAll | Stop | Partition | Cut | OneWay | Hold | Pause
             | Loss | Garble | SlowDisk | SlowDisks | FailingSync | FullDisk | MissedRead
-            | ThreadPort => Self::Always,
+            | ThreadPort | Suspend => Self::Always,
             HungDisk | ReadErrors | ZoneLoss | WrongClock => Self::WithOperator,
             Join | Move | Split => Self::WithoutOperator,
             Wipe | Leave | Corruption | OlderDisk => Self::Destructive,

@@ -11,6 +11,7 @@ use crate::health::NodeHealth;
 use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::Malformed;
 use crate::raft::heartbeat_schedule::HeartbeatSchedule;
+use crate::raft::lease_clock::LeaseClock;
 
 /// Configuration of this node's member of the metadata group.
 #[derive(Clone, Debug)]
@@ -52,6 +53,8 @@ pub struct Config {
     /// How long a node may route after the leader last renewed its lease. An unresponsive node
     /// delays declares by up to this long.
     pub lease: Duration,
+    /// The clock on which this node measures its own leases.
+    pub lease_clock: LeaseClock,
     /// Time after a node's lease expires until the node is marked down.
     pub node_down_after: Duration,
     /// How long a node that stays in contact may lag behind the log until it is marked down.
@@ -107,6 +110,7 @@ impl Config {
             lag_max: Timing::LAG_MAX,
             snapshot_every: 50_000,
             log_kept: 5_000,
+            lease_clock: LeaseClock::SYSTEM,
             blocking: BlockingPool::Threads,
             health: Arc::default(),
             schedule: Arc::default(),

@@ -36,6 +36,7 @@ use crate::metadata::shared_table::SharedTable;
 use crate::metadata::snapshots::IncomingSnapshot;
 use crate::metadata::status::Status;
 use crate::raft::election_gate::ElectionGate;
+use crate::raft::follower_acks::FollowerAcks;
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::in_order;
 use crate::raft::log::RaftLog;
@@ -75,6 +76,7 @@ pub(crate) struct MetadataCore {
     pub(crate) machine: MetadataMachine,
     pub(crate) lease: Arc<Lease>,
     pub(crate) lease_table: Arc<SharedLeaseTable>,
+    pub(crate) acks: Arc<FollowerAcks>,
     /// How the table differs from other nodes' tables, as of the last conclusive comparison.
     pub(crate) table_difference: Mutex<Option<StateDifference>>,
     /// Whether a majority has had this table since the start, and no difference is known.
@@ -283,6 +285,12 @@ impl Metadata {
     #[must_use]
     pub fn may_route(&self) -> bool {
         self.core.lease.is_valid()
+    }
+
+    /// Returns the time since the last lease ran out, which includes any suspension of the machine.
+    #[must_use]
+    pub fn lease_expired_for(&self) -> Duration {
+        self.core.lease.expired_for()
     }
 
     /// Waits until [`Self::may_route`] is true. Returns false on timeout.

@@ -23,6 +23,7 @@ use crate::metadata::membership::logged::awaited_members;
 use crate::metadata::proposer::Proposer;
 use crate::metadata::{Metadata, MetadataCore};
 use crate::raft::election_gate::ElectionGate;
+use crate::raft::follower_acks::FollowerAcks;
 use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::log::verify::verify_state;
 use crate::raft::log::{METADATA, OpenFailure, RaftLog};
@@ -57,7 +58,7 @@ impl Metadata {
         let wire: Arc<WireSlot> = Arc::default();
         let leader = watch::Sender::new(None);
         let lease_table = Arc::new(SharedLeaseTable::new(LeaseTable::new(config.lease)));
-        let lease = Arc::new(Lease::new());
+        let lease = Arc::new(Lease::new(config.lease_clock));
         let observer = observer(&config, &wire, &leader, &lease_table, &lease);
         let machine = MetadataMachine::open(
             config.node,
@@ -84,7 +85,7 @@ impl Metadata {
             blocking: config.blocking,
             // Not throttled: the table is small, and a node cannot route until it has it.
             throttle: Arc::default(),
-            acks: None,
+            acks: Arc::new(FollowerAcks::new(config.lease, config.lease_clock)),
             heartbeat_deferral: Some(HeartbeatDeferral {
                 schedule: Arc::clone(&config.schedule),
                 limit: config.heartbeat * 3 / 4,
@@ -120,6 +121,7 @@ impl Metadata {
             machine,
             lease,
             lease_table,
+            acks: Arc::clone(&network.acks),
             table_difference: Mutex::default(),
             is_table_confirmed: AtomicBool::new(false),
             batcher,

@@ -10,6 +10,7 @@ pub(crate) mod follower_acks;
 pub(crate) mod heartbeat_ack;
 pub(crate) mod heartbeat_schedule;
 pub(crate) mod in_order;
+pub(crate) mod lease_clock;
 pub(crate) mod log;
 pub(crate) mod messages;
 pub(crate) mod metadata_backlog;

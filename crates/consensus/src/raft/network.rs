@@ -28,7 +28,6 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
-use tokio::time::Instant;
 use warren_model::NodeId;
 use warren_model::ring::RecoveryEpoch;
 use warren_transport::{Frame, RequestError, Timing, TrafficClass};
@@ -116,8 +115,7 @@ pub(crate) struct GroupNetwork {
     pub(crate) bounds: Arc<dyn LowerBounds>,
     pub(crate) blocking: BlockingPool,
     pub(crate) throttle: Arc<Throttle>,
-    /// The record of acknowledgements, in a group that uses node heartbeats.
-    pub(crate) acks: Option<Arc<FollowerAcks>>,
+    pub(crate) acks: Arc<FollowerAcks>,
     pub(crate) heartbeat_deferral: Option<HeartbeatDeferral>,
     pub(crate) health: Arc<NodeHealth>,
     pub(crate) stall: Arc<ReplicationStall>,
@@ -341,11 +339,10 @@ impl GroupConnection {
         let bulk = self.encode_entries(&rpc.entries);
         let bodies =
             matches!(bulk, Ok((BulkFormat::Pieces, _))).then(|| self.network.bodies.clone());
-        let (to, term, sent_at) = (self.to, rpc.vote.leader_id.term, Instant::now());
         let acks = self.network.acks.clone();
-        let is_redundant = first
-            && rpc.entries.is_empty()
-            && (acks.as_ref()).is_some_and(|acks| acks.is_settled(to, term, rpc.prev_log_id));
+        let (to, term, sent_at) = (self.to, rpc.vote.leader_id.term, acks.clock.now());
+        let is_redundant =
+            first && rpc.entries.is_empty() && acks.is_settled(to, term, rpc.prev_log_id);
         let previous = rpc.prev_log_id;
         let last = rpc.entries.last().map(|entry| entry.log_id).or(previous);
         let send = || bulk.map(|bulk| self.send_request(class, &request, bulk, timeout));
@@ -361,7 +358,7 @@ impl GroupConnection {
                 if matches!(reply, Err(RaftRpcError::Request(RequestError::TimedOut))) {
                     backoff.record_timeout();
                 } else if reply.is_ok() && has_entries {
-                    backoff.record_reply(sent_at.elapsed(), config.append_timeout);
+                    backoff.record_reply(acks.clock.since(sent_at), config.append_timeout);
                 }
             }
             if matches!(&reply, Err(RaftRpcError::Failed(reason)) if reason == NO_SPACE)
@@ -377,7 +374,7 @@ impl GroupConnection {
                 return Err(RaftRpcError::MissingBody.into());
             }
             let reply = reply?;
-            if let Some(acks) = acks.filter(|_| reply.accepts_leader()) {
+            if reply.accepts_leader() {
                 acks.record(to, term, sent_at);
             }
             match (reply, previous) {

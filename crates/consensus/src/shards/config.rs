@@ -10,6 +10,7 @@ use warren_transport::{RoundTripMax, ShardThreads, Timing};
 use crate::health::NodeHealth;
 use crate::raft::blocking::BlockingPool;
 use crate::raft::heartbeat_schedule::HeartbeatSchedule;
+use crate::raft::lease_clock::LeaseClock;
 use crate::raft::shared_bodies::BodyCache;
 
 /// Settings shared by all shard groups on a node.
@@ -22,6 +23,8 @@ pub struct ShardsConfig {
     /// How long after a leader's last message a follower refuses to vote for another node. A
     /// replica starts an election after 1.25 to 2 times this long without a leader.
     pub lease: Duration,
+    /// The clock on which this node measures its own leases.
+    pub lease_clock: LeaseClock,
     /// The longest round-trip time at which a leader keeps its lease.
     pub usable_round_trip: Duration,
     /// Time after which an append is resent. Leader failure is detected by heartbeats, not by this
@@ -65,6 +68,7 @@ impl ShardsConfig {
             catch_up_timeout: Duration::from_secs(600),
             snapshot_bytes_per_second: 0,
             threads: None,
+            lease_clock: LeaseClock::SYSTEM,
             blocking: BlockingPool::Threads,
             health: Arc::default(),
             schedule: Arc::default(),

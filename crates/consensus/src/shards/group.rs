@@ -185,7 +185,7 @@ impl ShardGroup {
         }
         let machine = ShardMachine::new(Arc::clone(&feed), log.clone());
         let running = machine.running();
-        let acks = Arc::new(FollowerAcks::new(config.lease));
+        let acks = Arc::new(FollowerAcks::new(config.lease, config.lease_clock));
         let notified = Arc::clone(&feed);
         let network = GroupNetwork {
             wire: Arc::clone(&wire),
@@ -193,7 +193,7 @@ impl ShardGroup {
             bounds: Arc::new(generations.clone()),
             blocking: config.blocking,
             throttle,
-            acks: Some(Arc::clone(&acks)),
+            acks: Arc::clone(&acks),
             heartbeat_deferral: None,
             health: Arc::clone(&config.health),
             stall: log.replication_stall(),

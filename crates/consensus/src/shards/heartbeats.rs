@@ -35,6 +35,7 @@ use super::group::{Metrics, ShardGroup};
 use super::handle::Groups;
 use crate::raft::entry::{LogIdRecord, VoteRecord};
 use crate::raft::heartbeat_schedule::HeartbeatEvent;
+use crate::raft::lease_clock::LeaseClock;
 use crate::raft::messages::Reply;
 use crate::raft::position::LowerBounds;
 use crate::raft::wire::{ReplySender, Wire, WireSlot};
@@ -142,7 +143,8 @@ impl NodeHeartbeats {
     fn send(&self, wire: &Arc<dyn Wire>, to: NodeId, batch: Batch) {
         if !batch.is_empty() {
             (self.config.schedule).announce(HeartbeatEvent::SendTo(to), self.gap_max());
-            let exchange = exchange(Arc::clone(wire), to, batch, self.config.lease);
+            let (timeout, clock) = (self.config.lease, self.config.lease_clock);
+            let exchange = exchange(Arc::clone(wire), to, batch, timeout, clock);
             drop(self.runtime.spawn(exchange));
         }
     }
@@ -208,13 +210,19 @@ fn batch_for(groups: &Groups, wire: &dyn Wire, to: NodeId) -> Batch {
 }
 
 /// Sends a node heartbeat and records the acknowledgements.
-async fn exchange(wire: Arc<dyn Wire>, to: NodeId, batch: Batch, timeout: Duration) {
+async fn exchange(
+    wire: Arc<dyn Wire>,
+    to: NodeId,
+    batch: Batch,
+    timeout: Duration,
+    clock: LeaseClock,
+) {
     let heartbeats: Vec<Heartbeat> = batch.iter().map(|(_, heartbeat)| *heartbeat).collect();
     let bulk = match rkyv::api::high::to_bytes_in::<_, rancor::Error>(&heartbeats, Vec::new()) {
         Ok(bulk) => bulk,
         Err(error) => return tracing::error!(%error, "failed to encode a node heartbeat"),
     };
-    let (frame, sent_at) = (Frame::new(HEAD, bulk), Instant::now());
+    let (frame, sent_at) = (Frame::new(HEAD, bulk), clock.now());
     let reply = wire.request(to, TrafficClass::ShardHeartbeat, frame, timeout);
     let acked = reply.await.map(|reply| reply.bulk).unwrap_or_default();
     for (index, (group, heartbeat)) in batch.into_iter().enumerate() {

@@ -15,6 +15,7 @@ use warren_storage::memory::{Completion, Disk};
 use warren_transport::{Hello, PeerAddress};
 
 use super::net::{Net, hello};
+use crate::raft::lease_clock::testing::CLOCK;
 use crate::{Config, DataGenerations, Metadata, MetadataHooks, NodeHealth, Proposed};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
@@ -148,6 +149,7 @@ impl MetadataCluster {
         );
         config.seeds = node.seeds.clone();
         config.shards = 4;
+        config.lease_clock = CLOCK;
         config.health = Arc::clone(&node.health);
         config.blocking = crate::BlockingPool::Simulated(Duration::from_millis(1));
         config.max_level = node.max_level;

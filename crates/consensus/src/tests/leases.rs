@@ -6,6 +6,28 @@ use std::time::Duration;
 use warren_model::NodeId;
 
 use super::cluster::{MetadataCluster, TIMEOUT, declare, declare_ok, eventually, has_queue};
+use crate::raft::lease_clock::testing::suspend;
+
+/// Of five nodes, the leader keeps one follower, which must get no new lease from it either.
+#[tokio::test(start_paused = true)]
+async fn suspension_ends_leases_and_the_right_to_grant_them() {
+    let world = MetadataCluster::cluster(&["a", "b", "c", "d", "e"]).await;
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let leader = world.leader().await;
+    let followers = world.names().into_iter().filter(|name| *name != leader);
+    followers.skip(1).for_each(|name| world.isolate(&name));
+    assert!(world.at(&leader).may_route());
+    suspend(Duration::from_secs(4));
+    for _ in 0..100 {
+        for (name, metadata) in world.running() {
+            assert!(!metadata.may_route(), "{name} routes; {leader} leads");
+            assert!(metadata.lease_expired_for() > Duration::from_secs(2));
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    world.net.heal();
+    assert!(world.at(&leader).wait_routable(TIMEOUT).await);
+}
 
 #[tokio::test(start_paused = true)]
 async fn partitioned_leader_stops_routing_before_successor_acks() {

@@ -1,8 +1,8 @@
 //! [`HoldDown`], which keeps a fault that comes and goes from moving leaders back and forth.
 
 use std::time::Duration;
-use warren_model::Backoff;
 use tokio::time::Instant;
+use warren_model::Backoff;
 
 const PERIOD: Backoff = Backoff::from_millis(2_000, 16_000);
 /// A fault that returns within this time doubles the period.

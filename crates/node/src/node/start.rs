@@ -126,6 +126,7 @@ impl Node {
             schedule: schedule.clone(),
             snapshot_bytes_per_second: config.settings.snapshot_bytes_per_second,
             append_entries_max: config.settings.append_entries_max,
+            lease_clock: config.settings.lease_clock,
             blocking,
             health: health.shared.clone(),
             threads: Some(threads.clone()),
@@ -157,6 +158,7 @@ impl Node {
             raft_seed,
         )
         .with_round_trip_max(round_trip_max);
+        group.lease_clock = config.settings.lease_clock;
         group.amqp = config.amqp.clone();
         group.http = config.http.clone();
         group.seeds = config.peers.clone();

@@ -8,17 +8,20 @@
 //! [`Lease::is_valid`] is checked for every publish. It costs one atomic load and one clock read.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::Instant;
 use warren_model::mutant;
+
+use crate::raft::lease_clock::{LeaseClock, LeaseInstant};
 
 /// This node's lease.
 #[derive(Debug)]
 pub(crate) struct Lease {
+    clock: LeaseClock,
     /// The instant that [`Self::until`] counts from.
-    base: Instant,
+    base: LeaseInstant,
     /// Expiry in nanoseconds after `base`, or 0 if this node may not route.
     until: AtomicU64,
     state: Mutex<LeaseState>,
@@ -28,8 +31,8 @@ pub(crate) struct Lease {
 
 #[derive(Debug)]
 struct LeaseState {
-    requested_at: Option<Instant>,
-    until: Instant,
+    requested_at: Option<LeaseInstant>,
+    until: LeaseInstant,
     must_apply: u64,
     applied: u64,
     in_service: bool,
@@ -38,8 +41,8 @@ struct LeaseState {
 }
 
 impl Lease {
-    pub(crate) fn new() -> Self {
-        let base = Instant::now();
+    pub(crate) fn new(clock: LeaseClock) -> Self {
+        let base = clock.now();
         let state = Mutex::new(LeaseState {
             requested_at: None,
             until: base,
@@ -50,6 +53,7 @@ impl Lease {
             released: false,
         });
         Self {
+            clock,
             base,
             until: AtomicU64::new(0),
             state,
@@ -64,13 +68,18 @@ impl Lease {
             return true;
         }
         let until = self.until.load(Ordering::Acquire);
-        until != 0 && nanos(self.base, Instant::now()) < until
+        until != 0 && nanos(self.base, self.clock.now()) < until
+    }
+
+    /// Returns the time since the latest grant expired, or zero if it has not.
+    pub(crate) fn expired_for(&self) -> Duration {
+        self.clock.since(self.state.lock().until)
     }
 
     /// Records a grant that was requested at `requested_at`. It is valid until `until`, once the
     /// table has applied `must_apply`. A grant older than the latest one is ignored, because its
     /// `must_apply` may be stale.
-    pub(crate) fn grant(&self, requested_at: Instant, until: Instant, must_apply: u64) {
+    pub(crate) fn grant(&self, requested_at: LeaseInstant, until: LeaseInstant, must_apply: u64) {
         let mut state = self.state.lock();
         if state
             .requested_at
@@ -136,22 +145,22 @@ impl Lease {
     }
 }
 
-fn nanos(base: Instant, at: Instant) -> u64 {
-    u64::try_from(at.saturating_duration_since(base).as_nanos()).unwrap_or(u64::MAX)
+fn nanos(base: LeaseInstant, at: LeaseInstant) -> u64 {
+    u64::try_from((at - base).as_nanos()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::time::Duration;
+    use crate::raft::lease_clock::testing::CLOCK;
 
     #[tokio::test(start_paused = true)]
     async fn lease_expires_without_renewal() {
-        let lease = Lease::new();
+        let lease = Lease::new(CLOCK);
         lease.applied(5, true);
         assert!(!lease.is_valid());
         tokio::time::advance(Duration::from_millis(10)).await;
-        let now = Instant::now();
+        let now = CLOCK.now();
         lease.grant(now, now + Duration::from_millis(100), 5);
         assert!(lease.is_valid());
         tokio::time::advance(Duration::from_millis(99)).await;
@@ -162,9 +171,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn lease_is_valid_only_after_required_index_is_applied() {
-        let lease = Lease::new();
+        let lease = Lease::new(CLOCK);
         lease.applied(5, true);
-        let now = Instant::now();
+        let now = CLOCK.now();
         lease.grant(now, now + Duration::from_secs(1), 7);
         assert!(!lease.is_valid());
         lease.applied(6, true);
@@ -181,11 +190,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn stale_grant_is_ignored() {
-        let lease = Lease::new();
+        let lease = Lease::new(CLOCK);
         lease.applied(5, true);
-        let first = Instant::now();
+        let first = CLOCK.now();
         tokio::time::advance(Duration::from_millis(10)).await;
-        let second = Instant::now();
+        let second = CLOCK.now();
         lease.grant(second, second + Duration::from_secs(1), 9);
         lease.grant(first, first + Duration::from_secs(1), 5);
         assert!(!lease.is_valid());

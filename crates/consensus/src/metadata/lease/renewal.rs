@@ -9,9 +9,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::{Instant as _, ServerState};
-use openraft_rt_tokio::TokioInstant;
 use tokio::time::{Instant, sleep};
 use warren_model::NodeId;
 use warren_transport::{Frame, RequestError, TrafficClass};
@@ -21,6 +20,7 @@ use crate::metadata::{BOOTSTRAP, MetadataCore};
 use crate::raft::LeaderId;
 use crate::raft::entry::Proposal;
 use crate::raft::in_order;
+use crate::raft::lease_clock::LeaseInstant;
 use crate::raft::messages::{LeaderHint, Reply, Request};
 
 /// Minimum interval between reads of openraft's metrics, which change with every entry.
@@ -124,23 +124,14 @@ impl MetadataCore {
 
     /// Returns when this node sent the last heartbeat that a quorum acknowledged, or `None` if it
     /// is not the leader.
-    pub(crate) fn quorum_ack(&self) -> Option<Instant> {
+    pub(crate) fn quorum_ack(&self) -> Option<LeaseInstant> {
         let metrics = self.raft.metrics();
         let latest = metrics.borrow_watched();
         if latest.state != ServerState::Leader {
             return None;
         }
-        let alone = latest
-            .membership_config
-            .voter_ids()
-            .all(|voter| voter == self.me());
-        // Read the clock before computing the age, so that the result errs on the early side.
-        let read = Instant::now();
-        if alone {
-            return Some(read);
-        }
-        let age = TokioInstant::now() - latest.last_quorum_acked?.into_inner();
-        read.checked_sub(age)
+        let voter_sets = latest.membership_config.membership().get_joint_config();
+        (self.acks).quorum_ack(self.me(), latest.current_term, voter_sets)
     }
 
     /// Whether this leader has lost contact with its quorum. An entry appended now could commit
@@ -148,7 +139,7 @@ impl MetadataCore {
     pub(crate) fn has_lost_quorum(&self) -> bool {
         // A newly elected leader has no acknowledgement yet, which does not count as a loss.
         let ack = self.quorum_ack();
-        ack.is_some_and(|ack| ack + self.config.lease < Instant::now())
+        ack.is_some_and(|ack| self.config.lease_clock.since(ack) > self.config.lease)
     }
 
     /// Renews this node's lease periodically. Never returns.
@@ -208,7 +199,7 @@ impl MetadataCore {
             applied,
         };
         // Count the lease from before the request, so that any delay only shortens it.
-        let requested_at = Instant::now();
+        let requested_at = self.config.lease_clock.now();
         let reply = self
             .send_request(leader, &request, self.config.lease / 2)
             .await;

@@ -9,7 +9,8 @@
 //! otherwise delay every acknowledgement for as long as it lags.
 //!
 //! # Safety argument
-//! Clocks need not be synchronised, but must run at nearly equal rates.
+//! Clocks need not be synchronised, but must run at nearly equal rates. A lease and the age of a quorum
+//! ack are measured on the [`crate::LeaseClock`], which also runs while the machine is suspended.
 //! - A grant lasts at most until `quorum ack + lease`, where `quorum ack` is when the leader sent
 //!   the last heartbeat that a quorum acknowledged. Any later leader is elected after that, and
 //!   treats every member as a holder for `lease` after noticing its election. No lease from an

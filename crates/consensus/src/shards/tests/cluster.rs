@@ -12,6 +12,7 @@ use warren_storage::memory::Disk;
 use warren_storage::{LogStore, Storage};
 
 use super::list_replica::{ListReplica, ReplicaState};
+use crate::raft::lease_clock::testing::CLOCK;
 use crate::tests::cluster::{disk, init_logging};
 use crate::tests::net::{Net, hello};
 use crate::{BlockingPool, DataGenerations, ShardOpenError, Shards, ShardsConfig};
@@ -75,6 +76,7 @@ impl ShardCluster {
         entry.log = Some(storage.log());
         let replica = ListReplica::open(SHARD, storage.state());
         let mut config = ShardsConfig::new(NodeId(node), seed);
+        config.lease_clock = CLOCK;
         config.catch_up_timeout = Duration::from_secs(3);
         config.blocking = BlockingPool::Simulated(Duration::from_millis(1));
         (self.adjust)(&mut config);

@@ -9,7 +9,19 @@ use warren_transport::TrafficClass;
 
 use super::cluster::{SHARD, ShardCluster, bytes, eventually, texts};
 use crate::raft::in_order::use_up_budget;
+use crate::raft::lease_clock::testing::suspend;
 use crate::{ChangeError, Leadership};
+
+#[tokio::test(start_paused = true)]
+async fn suspension_ends_the_leader_lease_until_the_next_heartbeat() {
+    let world = ShardCluster::bootstrapped(&[1, 2, 3]).await;
+    let (leader, _) = world.leader().await;
+    let lease = || world.at(leader).is_sole_leader(SHARD).then_some(());
+    eventually("the leader has a lease", lease).await;
+    suspend(Duration::from_secs(1));
+    assert_eq!(lease(), None);
+    eventually("the lease returns", lease).await;
+}
 
 #[tokio::test(start_paused = true)]
 async fn proposals_are_applied_on_all_replicas_in_order() {
