@@ -584,7 +584,7 @@ let suspended = self.state().conditions.suspended;
 if suspended == Some(number) {
 self.report_if_failed(Suspensions::NAME, Suspensions::check(node));
 }
-        let routes = node.metadata().may_route();
+        let (routes, is_lossy) = (node.metadata().may_route(), node.health().is_lossy());
         let table = node.metadata().table().read();
         let (now, name) = (self.now(), node_name(number));
         let mut changes = None;
@@ -607,6 +607,11 @@ self.report_if_failed(Suspensions::NAME, Suspensions::check(node));
                 }
                 state.last_disturbance = now;
             }
+// Packet loss is attributed some seconds late, and possibly to both ends of a link.
+if is_lossy {
+seen.faulted_until = seen.faulted_until.max(now);
+state.last_disturbance = now;
+}
             seen.has_routed |= routes;
             let compares = match seen.is_table_damaged {
                 true => routes && (moved || !seen.routes),

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import heapq
 import itertools
+import random
 import selectors
 import socket
 import threading
@@ -32,6 +33,7 @@ class Relay:
         self.dropped_ports: set[int] = set()  # the senders whose datagrams, and the replies to them, are lost
         self.slow_port: int | None = None  # the sender whose datagrams are limited to `SLOW_BYTES_PER_S`
         self.slows_all = False  # whether each sender has that limit
+        self.loss_in, self.loss_out = 0.0, 0.0  # the share of the datagrams to and from the peer that is lost
         self._slow_until: dict[int, float] = {}
         self.carried = 0
         self.front = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
@@ -73,6 +75,8 @@ class Relay:
             while True:
                 datagram, batch_size, _, source = sock.recvmsg(65536, socket.CMSG_SPACE(4))
                 if batch_size or self.drops or (sender or source)[1] in self.dropped_ports:
+                    continue
+                if random.random() < (self.loss_out if sender else self.loss_in):
                     continue
                 # A node whose datagrams are lost redials from new ports.
                 if self.dropped_ports and sender is None and source not in self._back:

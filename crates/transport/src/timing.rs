@@ -24,6 +24,9 @@ pub struct Timing {
     /// The same for a member that was down. Its links come up one by one, and a dial that began too
     /// early has to time out first.
     pub new_link_grace: Duration,
+    /// How long packet loss must point to this node before it hands over its leaderships. The links of
+    /// one faulty node are found to be lossy at different times.
+    pub packet_loss_grace: Duration,
     /// How long queues may be out of reach before the node stops being ready.
     pub unreachable_grace: Duration,
     /// The time in which a batch of packets is normally acknowledged.
@@ -94,6 +97,7 @@ impl Timing {
             link_timeout,
             lost_link_grace: unit * 10,
             new_link_grace: unit * 50,
+            packet_loss_grace: unit * 30,
             unreachable_grace: unit * 30,
             batch_ack: round_trip * 8 / 5,
             stripe_query_min: round_trip * 2,
@@ -130,6 +134,8 @@ impl Timing {
         // The death of a node breaks no link, although its peers notice it at different times.
         assert!(self.keep_alive * 2 + round_trip < self.lost_link_grace);
         assert!(self.link_timeout + self.lost_link_grace < self.new_link_grace);
+        // A link that loses everything is closed instead.
+        assert!(self.link_timeout < self.packet_loss_grace);
         // Leaders move away from a broken link before clients are turned away.
         assert!(self.lost_link_grace + self.shard_lease < self.unreachable_grace);
     }

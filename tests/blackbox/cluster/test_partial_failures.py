@@ -1,4 +1,4 @@
-"""Faults that leave every node running: a disk that hangs or is slow, one broken link, and a node that keeps pausing."""
+"""Faults that leave every node running: a disk that hangs or is slow, a broken or lossy link, and a node that keeps pausing."""
 
 from __future__ import annotations
 
@@ -262,6 +262,21 @@ def test_leaders_avoid_a_broken_link_and_return(tmp_path: Path) -> None:
             assert elections(cluster) == before
             cluster.relay.dropped_ports = set()
             await_preferred_leaders(cluster)
+
+
+@pytest.mark.parametrize(("inbound", "outbound"), [(0.3, 0.3), (0.3, 0), (0, 0.3)])
+def test_node_with_packet_loss_is_reported_and_hands_over_until_it_ends(tmp_path: Path, inbound: float, outbound: float) -> None:
+    with Cluster(tmp_path, far=True) as cluster:
+        assert cluster.relay
+        prepare(cluster)
+        cluster.relay.loss_in, cluster.relay.loss_out = inbound, outbound
+        assert "far" in await_finding(cluster, "packet-loss")["summary"]
+        eventually(lambda: set(leaders(cluster, 1)) == {"node1", "node2"} and cluster.leader(1) != 3, FAILOVER, "the leaders have moved")
+        assert_serves(cluster, 1)
+        assert "far" not in leaders(cluster, 1)
+        cluster.relay.loss_in = cluster.relay.loss_out = 0
+        await_preferred_leaders(cluster)
+        eventually(lambda: not findings(cluster, "packet-loss"), FAILOVER, "the finding has gone")
 
 
 def prepare_far_follower(cluster: Cluster) -> int:

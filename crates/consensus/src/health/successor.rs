@@ -10,7 +10,7 @@ use warren_model::NodeId;
 pub enum TransferReason {
     /// The preferred leader has asked for the shard.
     Requested,
-    /// One of the leader's links is broken.
+    /// One of the leader's links is broken, or keeps losing packets.
     BrokenLink,
     /// The leader's replica is about to move to another node.
     ReplicaMove,

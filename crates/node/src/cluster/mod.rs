@@ -11,6 +11,7 @@ pub(crate) mod clock;
 pub(crate) mod directory;
 pub(crate) mod inbox;
 pub(crate) mod messaging;
+mod packet_loss;
 pub(crate) mod round_trips;
 pub(crate) mod rpc;
 mod standing;
@@ -25,7 +26,7 @@ use directory::leaders::ShardLeaders;
 use futures::future::BoxFuture;
 use parking_lot::RwLock;
 use standing::Standing;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 use warren_consensus::{BodyCache, Metadata};
 use warren_model::{FeatureLevel, Incarnation, NodeId};
@@ -64,6 +65,8 @@ pub(crate) struct Cluster {
     pub(crate) assignment: OnceLock<AssignmentCache>,
     /// Why the links are too slow for this node's timers, if they are.
     pub(crate) network_failure: RwLock<Option<String>>,
+    /// The peers to which this node keeps losing packets, with the loss in percent.
+    pub(crate) packet_loss: RwLock<BTreeMap<NodeId, u64>>,
     /// The recent messages that several shards receive.
     pub(crate) bodies: Arc<BodyCache>,
     pub(crate) standing: Standing,
@@ -89,6 +92,7 @@ impl Cluster {
             linked_peers: RwLock::default(),
             assignment: OnceLock::new(),
             network_failure: RwLock::default(),
+            packet_loss: RwLock::default(),
             bodies,
             standing: Standing::default(),
             leaders: ShardLeaders::default(),

@@ -1,11 +1,12 @@
 //! Compares the measured round-trip times with `cluster.round_trip_max_ms`, warns of slow links, and
-//! reports a node whose links are too slow for it to lead a shard.
+//! reports a node whose links are too slow for it to lead a shard. The same samples show packet loss.
 
 use super::Cluster;
+use super::packet_loss::LossMeter;
 use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
-use warren_transport::{RoundTripMax, Timing, Transport};
+use warren_transport::{LinkId, LinkInfo, RoundTripMax, Timing, Transport};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A link is judged by the fastest of this many samples, because QUIC's estimate also rises while
@@ -31,6 +32,7 @@ impl Samples {
 /// Samples the links until the node stops.
 pub(crate) async fn watch_round_trips(cluster: Weak<Cluster>) {
     let mut peers: BTreeMap<String, Samples> = BTreeMap::new();
+    let mut meters = BTreeMap::new();
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
         let Some(cluster) = cluster.upgrade() else {
@@ -38,6 +40,7 @@ pub(crate) async fn watch_round_trips(cluster: Weak<Cluster>) {
         };
         let limit = cluster.settings().round_trip_max;
         let links = cluster.transport().map_or_else(Vec::new, Transport::links);
+        measure_loss(&cluster, &links, &mut meters);
         peers.retain(|peer, _| links.iter().any(|link| link.hello.name == *peer));
         let mut measured = Vec::new();
         for link in links {
@@ -59,6 +62,28 @@ pub(crate) async fn watch_round_trips(cluster: Weak<Cluster>) {
         let members = cluster.metadata().table().read().nodes().count();
         *cluster.network_failure.write() = failure(limit, members, &measured);
     }
+}
+
+/// Updates [`Cluster::packet_loss`], and logs its changes.
+fn measure_loss(cluster: &Cluster, links: &[LinkInfo], meters: &mut BTreeMap<LinkId, LossMeter>) {
+    meters.retain(|id, _| links.iter().any(|link| link.link == *id));
+    let (before, mut lossy) = (cluster.packet_loss.read().clone(), BTreeMap::new());
+    for link in links {
+        let (node, peer) = (link.hello.node, &link.hello.name);
+        let meter = meters.entry(link.link).or_default();
+        let loss = meter.update(link.sent_packets, link.lost_packets);
+        match (before.contains_key(&node), loss) {
+            (false, Some(loss_percent)) => tracing::warn!(
+                peer,
+                loss_percent,
+                "packets to a peer are being lost, which limits throughput; check the network between the nodes"
+            ),
+            (true, None) => tracing::info!(peer, "the packet loss has ended"),
+            (false, None) | (true, Some(_)) => {}
+        }
+        lossy.extend(loss.map(|percent| (node, percent)));
+    }
+    *cluster.packet_loss.write() = lossy;
 }
 
 /// Describes the failure if the peers that are too slow leave this node without a majority.

@@ -61,6 +61,8 @@ pub(crate) enum NodeMessage {
     /// Like `Alarms`, if the sender's only alarm is a [buffer alarm](crate::alarms::buffers). Requires
     /// feature level 9.
     BufferAlarm,
+    /// The peers to which the sender keeps losing packets. Requires feature level 10.
+    LossyLinks(Vec<NodeId>),
 }
 
 /// A node's report to its peers, which lets them work around partial failures.
@@ -69,7 +71,8 @@ pub(crate) struct NodeCondition {
     pub(crate) disk: DiskState,
     /// The nodes to which the sender has a link.
     pub(crate) linked: Vec<NodeId>,
-    /// Whether the sender lacks a link to a member that its peers reach.
+    /// Whether the sender lacks a link to a member that its peers reach, or is at the worse end of a
+    /// lossy link.
     pub(crate) has_broken_link: bool,
     pub(crate) led_shards: Vec<ShardId>,
     /// False if the sender is stopping or has a stalled thread, or if its data is corrupt or rolled back.

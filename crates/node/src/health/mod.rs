@@ -1,5 +1,6 @@
 //! Detects partial failures, which leave a node running and in contact with a majority: a disk that
-//! hangs, a broken link between two nodes, and a shard thread that has stalled ([`threads`]).
+//! hangs, a broken or [lossy](lossy_links) link between two nodes, and a shard thread that has stalled
+//! ([`threads`]).
 //!
 //! [`Health`] samples the disk ([`disk`]) and the links ([`links`]) on a timer, and sends the result
 //! to all peers when it changes. The Raft groups act on hung disks through [`NodeHealth`]. This
@@ -16,6 +17,7 @@ pub(crate) mod disk;
 mod fitness;
 mod hold_down;
 mod links;
+mod lossy_links;
 mod threads;
 mod timed_storage;
 
@@ -25,6 +27,7 @@ use crate::cluster::wire::{NodeCondition, NodeMessage};
 use disk::{DiskMonitor, DiskReport};
 use hold_down::HoldDown;
 use links::LinkMonitor;
+use lossy_links::LossReports;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -56,6 +59,8 @@ pub struct HealthReport {
     pub hung_peers: Vec<String>,
     /// The names of the members to which the node has no link, although other nodes reach them.
     pub broken_links: Vec<String>,
+    /// The names of the members to which the node keeps losing packets, with the loss in percent.
+    pub lossy_links: Vec<(String, u64)>,
     /// The recent unplanned elections that the node has recorded, by shard. `None` stands for the
     /// metadata group.
     pub recent_elections: Vec<(Option<u16>, u64)>,
@@ -75,6 +80,8 @@ pub struct Health {
     peers: Mutex<BTreeMap<NodeId, NodeCondition>>,
     findings: Mutex<LinkFindings>,
     broadcaster: StateBroadcaster<NodeCondition>,
+    loss_reports: Mutex<LossReports>,
+    loss_broadcaster: StateBroadcaster<Vec<NodeId>>,
 }
 
 /// The result of the last examination of the links.
@@ -84,6 +91,8 @@ struct LinkFindings {
     broken: BTreeSet<NodeId>,
     /// The peers that are able to lead and reach all running nodes.
     fully_linked: Vec<NodeId>,
+    /// Whether packet loss makes this node a worse leader than a peer.
+    is_lossy: bool,
     /// Whether a link is broken or was recently.
     is_held_down: bool,
     /// Why this node is not ready, if a broken link keeps it from reaching queues.
@@ -95,6 +104,7 @@ struct Examiner {
     links: LinkMonitor,
     hold_down: HoldDown,
     next_transfer: Instant,
+    lossy_since: Option<Instant>,
     unreachable_since: Option<Instant>,
     /// When the table was last searched for in-memory queues out of reach, and whether it had any.
     queue_scan: Option<(Instant, bool)>,
@@ -134,6 +144,8 @@ impl Health {
             peers: Mutex::default(),
             findings: Mutex::default(),
             broadcaster: StateBroadcaster::default(),
+            loss_reports: Mutex::default(),
+            loss_broadcaster: StateBroadcaster::default(),
         }
     }
 
@@ -144,10 +156,13 @@ impl Health {
         hung.retain(|peer| self.has_hung_disk(*peer));
         let elections = self.shared.elections();
         let recent = elections.recent().into_iter();
+        let loss = self.cluster.packet_loss.read().clone();
+        let with_name = |(node, percent)| Some((self.names([&node]).pop()?, percent));
         HealthReport {
             disk: self.disk.report(),
             hung_peers: self.names(&hung),
             broken_links: self.names(&broken),
+            lossy_links: loss.into_iter().filter_map(with_name).collect(),
             recent_elections: recent
                 .map(|(shard, count)| (shard.map(|shard| shard.0), count as u64))
                 .collect(),
@@ -190,13 +205,20 @@ impl Health {
 
     /// Whether this node should hand its leaderships to a peer with better links.
     pub(crate) fn has_broken_link(&self) -> bool {
-        !self.findings.lock().broken.is_empty()
+        let findings = self.findings.lock();
+        !findings.broken.is_empty() || findings.is_lossy
+    }
+
+    /// Whether this node gives up its leaderships because of packet loss.
+    pub fn is_lossy(&self) -> bool {
+        self.findings.lock().is_lossy
     }
 
     /// Whether the disk, the threads and the links work well enough for this node to ask for shards.
     pub(crate) fn may_request_leadership(&self) -> bool {
         !self.disk.is_held_down()
             && !self.shared.has_stalled_thread()
+            && !self.is_lossy()
             && !self.findings.lock().is_held_down
     }
 
@@ -239,6 +261,9 @@ impl Health {
 
     /// Records a peer's report, or forgets it when the link is lost.
     pub(crate) fn set_peer_condition(&self, peer: NodeId, condition: Option<NodeCondition>) {
+        if condition.is_none() {
+            self.loss_reports.lock().remove(&peer);
+        }
         let mut peers = self.peers.lock();
         let disk = condition.as_ref().map(|condition| condition.disk);
         self.shared.set_peer_disk(peer, disk);
@@ -256,11 +281,19 @@ impl Health {
         (self.shared).set_peer_fitness(fitness::of_peers(&peers, &fully_linked));
     }
 
-    /// Sends this node's last report to a peer that has just been linked.
+    /// Records the nodes to which `from` keeps losing packets.
+    pub(crate) fn set_lossy_links(&self, from: NodeId, to: Vec<NodeId>) {
+        self.loss_reports.lock().insert(from, to);
+    }
+
+    /// Sends this node's last reports to a peer that has just been linked.
     pub(crate) fn send_condition_to(&self, peer: NodeId) {
         self.broadcaster.resend(|condition| {
             let message = NodeMessage::Condition(Box::new(condition.clone()));
             self.cluster.send_to_node(peer, message);
+        });
+        self.loss_broadcaster.resend(|lossy| {
+            (self.cluster).send_to_node(peer, NodeMessage::LossyLinks(lossy.clone()));
         });
     }
 
@@ -271,6 +304,7 @@ impl Health {
             links: LinkMonitor::default(),
             hold_down: HoldDown::default(),
             next_transfer: Instant::now(),
+            lossy_since: None,
             unreachable_since: None,
             queue_scan: None,
         };
@@ -324,6 +358,7 @@ impl Health {
                     self.names(&view.indirect).join(", ")
                 )
             }),
+            is_lossy: self.examine_loss(examiner, &Vec::from_iter(peers.into_keys()), now),
             is_held_down: examiner.hold_down.update(is_broken, now),
             fully_linked: view.fully_linked,
             broken: view.broken.clone(),
@@ -341,6 +376,26 @@ impl Health {
         }
         self.shared.set_indirect_peers(view.indirect);
         self.publish_fitness();
+    }
+
+    /// Reports this node's lossy links, and returns whether it should stop leading because of them.
+    fn examine_loss(&self, examiner: &mut Examiner, peers: &[NodeId], now: Instant) -> bool {
+        // Without the peers' reports, each node would blame itself.
+        if self.cluster.level() < FeatureLevel::LOSS_REPORTS {
+            return false;
+        }
+        let me = self.cluster.id();
+        self.loss_broadcaster.update(
+            || self.cluster.packet_loss.read().keys().copied().collect(),
+            |lossy| {
+                self.set_lossy_links(me, lossy.clone());
+                (self.cluster).send_to_linked(&NodeMessage::LossyLinks(lossy.clone()));
+            },
+        );
+        let should_yield = lossy_links::should_yield(me, peers, &self.loss_reports.lock());
+        examiner.lossy_since = should_yield.then(|| examiner.lossy_since.unwrap_or(now));
+        let grace = self.cluster.timing().packet_loss_grace;
+        (examiner.lossy_since).is_some_and(|since| now - since >= grace)
     }
 
     /// Whether a node that runs, but has no link to this one, may be serving queues.
@@ -412,7 +467,7 @@ impl Health {
         let (reason, cause) = if metadata.should_withdraw() {
             (TransferReason::HungDisk, "hung disk")
         } else if self.has_broken_link() {
-            (TransferReason::BrokenLink, "broken link")
+            (TransferReason::BrokenLink, "broken or lossy link")
         } else {
             return false;
         };

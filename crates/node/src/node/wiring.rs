@@ -461,6 +461,7 @@ impl Node {
             NodeMessage::Condition(condition) => {
                 self.health.set_peer_condition(from, Some(*condition))
             }
+            NodeMessage::LossyLinks(peers) => self.health.set_lossy_links(from, peers),
             NodeMessage::Usage(usage) => self.access.usage.set_peer_usage(from, Some(usage)),
             NodeMessage::Presence(updates) => self.events().report(Report::FromPeer(from, updates)),
         }

@@ -311,7 +311,7 @@ impl Placer {
             if self.placement.health.has_broken_link()
                 && let Some(to) = placed_successor(TransferReason::BrokenLink)
             {
-                tracing::info!(shard = shard.0, %to, "a link is broken; transferring shard leadership to a node that all can reach");
+                tracing::info!(shard = shard.0, %to, "a link is broken or lossy; transferring shard leadership to a node that all can reach");
                 self.transfer_leadership(shard, to).await;
                 continue;
             }

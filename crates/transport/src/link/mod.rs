@@ -68,6 +68,8 @@ pub struct LinkInfo {
     pub received_bytes: u64,
     /// UDP bytes sent.
     pub sent_bytes: u64,
+    /// Packets sent.
+    pub sent_packets: u64,
     /// Packets that QUIC declared lost.
     pub lost_packets: u64,
     /// The number of open thread links. The other figures include theirs.
@@ -260,6 +262,7 @@ impl Link {
                 .sum(),
             received_bytes: packets.received_bytes,
             sent_bytes: packets.sent_bytes,
+            sent_packets: packets.sent_packets,
             lost_packets: packets.lost_packets,
             thread_links: thread_links.len(),
             striped_frames: stripes().map(|counts| counts.striped).sum(),

@@ -134,6 +134,7 @@ enum Outgoing {
 pub(crate) struct PacketCounts {
     pub received_bytes: u64,
     pub sent_bytes: u64,
+    pub sent_packets: u64,
     pub lost_packets: u64,
 }
 
@@ -143,6 +144,7 @@ impl PacketCounts {
         Self {
             received_bytes: self.received_bytes + stats.udp_rx.bytes,
             sent_bytes: self.sent_bytes + stats.udp_tx.bytes,
+            sent_packets: self.sent_packets + stats.path.sent_packets,
             lost_packets: self.lost_packets + stats.path.lost_packets,
         }
     }

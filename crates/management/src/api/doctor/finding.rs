@@ -33,6 +33,7 @@ pub(super) enum Check {
     LinkMissing,
     NodeRefused,
     ClusterNameDiffers,
+    PacketLoss,
     DiskSlow,
     RestoreAbandoned,
     ShovelFailed,

@@ -1,5 +1,5 @@
-//! Checks for faults that leave all nodes running: hung and slow disks, broken links and frequent
-//! elections.
+//! Checks for faults that leave all nodes running: hung and slow disks, broken links, packet loss and
+//! frequent elections.
 
 use super::finding::{Check, Finding, Findings};
 use super::text::{count, duration};
@@ -17,6 +17,7 @@ pub(super) fn check(cluster: &Availability, findings: &mut Findings) {
         check_disk(&member.name, report.health.disk, findings);
         if findings.is_for_monitor {
             check_links(cluster, &member.name, &report.health.broken_links, findings);
+            check_packet_loss(&member.name, &report.health.lossy_links, findings);
         }
     }
     for member in cluster.down() {
@@ -74,6 +75,22 @@ fn check_links(cluster: &Availability, name: &str, broken: &[String], findings: 
         );
         findings.add(Finding::warning(Check::LinkMissing, summary, remedy).on_node(name));
     }
+}
+
+fn check_packet_loss(name: &str, lossy: &[(String, u64)], findings: &mut Findings) {
+    if lossy.is_empty() {
+        return;
+    }
+    let describe = |(peer, percent): &(String, u64)| format!("{percent} % to {peer}");
+    let losses: Vec<String> = lossy.iter().map(describe).collect();
+    let summary = format!(
+        "Packets from {name} are being lost, which limits throughput: {}.",
+        losses.join(", ")
+    );
+    let remedy = "Check the interface, the route and the UDP buffers of the node that the lossy links \
+         have in common, and connect its clients to other nodes meanwhile.";
+    let finding = Finding::warning(Check::PacketLoss, summary, remedy);
+    findings.add(finding.on_node(name).with_weight(lossy.len() as u64));
 }
 
 fn check_elections(cluster: &Availability, findings: &mut Findings) {
