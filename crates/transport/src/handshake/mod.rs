@@ -28,6 +28,7 @@ use crate::link::frame::CLASSES;
 use crate::link::{Streams, thread_links};
 use crate::network::offload;
 use crate::network::quic::{EndpointRole, PeerEndpoint};
+use crate::network::silence::Silence;
 use crate::network::socket::PeerSocket;
 use crate::tls::identity::CertificateIdentity;
 use crate::transport::TransportState;
@@ -328,10 +329,11 @@ async fn accept(
 ) -> Result<(), Disconnect> {
     let connection = paths::complete(incoming, inner.idle_timeout).await?;
     let handshake = acceptor_handshake(inner, endpoint, &connection, peer);
+    let silence = Silence::new(0);
     let result = tokio::select! {
         biased;
         result = offload::watch_during(&endpoint.socket, &connection, handshake) => result,
-        () = endpoint.socket.wait_for_silence(&connection) => return Err(Disconnect::Lost(SILENCE_REASON.into())),
+        () = endpoint.socket.wait_for_silence(&connection, &silence) => return Err(Disconnect::Lost(SILENCE_REASON.into())),
     };
     match result {
         Ok(Some(established)) if endpoint.role == EndpointRole::Main => {
