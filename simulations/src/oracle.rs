@@ -9,10 +9,10 @@
 
 use crate::coverage::Subject;
 use crate::faults::Conditions;
-use crate::invariants::{Suspensions, 
+use crate::invariants::{
     Availability, BareMessages, Breach, CommittedEntries, Declares, Digests, Exclusives,
     ForcedRecovery, HashRing, Homes, Inspections, Levels, Messages, Moves, ObservedShard, Role,
-    SettingsChecker, SteadyState, UnackedTracker,
+    SettingsChecker, SteadyState, Suspensions, UnackedTracker,
 };
 use crate::options::node_name;
 use crate::timeline::Timeline;
@@ -580,10 +580,10 @@ impl Oracle {
     /// Observes a node and checks its routing table. Must run on the node's host, because its lease
     /// is measured by that host's clock.
     pub(crate) fn observe_node(&self, number: usize, node: &Arc<Node>) {
-let suspended = self.state().conditions.suspended;
-if suspended == Some(number) {
-self.report_if_failed(Suspensions::NAME, Suspensions::check(node));
-}
+        let suspended = self.state().conditions.suspended;
+        if suspended == Some(number) {
+            self.report_if_failed(Suspensions::NAME, Suspensions::check(node));
+        }
         let (routes, is_lossy) = (node.metadata().may_route(), node.health().is_lossy());
         let table = node.metadata().table().read();
         let (now, name) = (self.now(), node_name(number));
@@ -607,11 +607,11 @@ self.report_if_failed(Suspensions::NAME, Suspensions::check(node));
                 }
                 state.last_disturbance = now;
             }
-// Packet loss is attributed some seconds late, and possibly to both ends of a link.
-if is_lossy {
-seen.faulted_until = seen.faulted_until.max(now);
-state.last_disturbance = now;
-}
+            // Packet loss is attributed some seconds late, and possibly to both ends of a link.
+            if is_lossy {
+                seen.faulted_until = seen.faulted_until.max(now);
+                state.last_disturbance = now;
+            }
             seen.has_routed |= routes;
             let compares = match seen.is_table_damaged {
                 true => routes && (moved || !seen.routes),

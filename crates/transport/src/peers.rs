@@ -14,12 +14,12 @@ use crate::transport::TransportState;
 use crate::{Hello, PeerAddress};
 use parking_lot::Mutex;
 use std::{collections::BTreeMap, sync::Arc};
-use warren_model::Backoff;
 use tokio::{
     sync::Notify,
     task::AbortHandle,
     time::{Instant, sleep},
 };
+use warren_model::Backoff;
 
 /// The maximum number of unconfigured nodes that are dialled at their own request.
 const UNLISTED_PEERS_MAX: usize = 64;
@@ -155,7 +155,10 @@ async fn maintain_link(
     } else {
         Purpose::DialBack
     };
-    let redial = Backoff { min: inner.limits.redial_min, max: inner.limits.redial_max };
+    let redial = Backoff {
+        min: inner.limits.redial_min,
+        max: inner.limits.redial_max,
+    };
     let mut backoff = redial.min;
     let mut failures = 0;
     // Counted per name, so that each of its addresses gets a turn however the names rotate.

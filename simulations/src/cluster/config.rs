@@ -45,7 +45,7 @@ impl Cluster {
                 ..warren_links::Settings::default()
             },
             wall_clock_ms: crate::wall_clock::of_node(number),
-lease_clock: crate::faults::suspend::lease_clock(number),
+            lease_clock: crate::faults::suspend::lease_clock(number),
             stripe_bytes: tuning.stripe_bytes,
             ..Settings::default()
         };

@@ -15,8 +15,8 @@ pub(crate) struct Conditions {
     pub(crate) has_faults: bool,
     /// Whether the faults may stall the whole cluster, for example by a disk alarm.
     pub(crate) may_stall: bool,
-/// The node that was suspended, if no other fault has overlapped. One could let a packet through.
-pub(crate) suspended: Option<usize>,
+    /// The node that was suspended, if no other fault has overlapped. One could let a packet through.
+    pub(crate) suspended: Option<usize>,
     /// Whether a disk hangs, a link is broken or a node lags. Only the nodes' reports reveal that.
     needs_reports: bool,
     /// The nodes that cannot take part in a quorum.
@@ -55,7 +55,8 @@ impl Conditions {
                 | FaultKind::Partition
                 | FaultKind::OneWay
                 | FaultKind::Hold
-                | FaultKind::Pause | FaultKind::Suspend
+                | FaultKind::Pause
+                | FaultKind::Suspend
                 | FaultKind::HungDisk
                 | FaultKind::FailingSync
                 | FaultKind::Lag

@@ -232,11 +232,11 @@ impl FaultDriver {
                 cluster.slow_down(Some(sim.lookup(node_name(node))));
                 lag::propose_large_entry(&fault, cluster);
             }
-FaultKind::Suspend => {
-self.set_links(sim, cluster, oracle);
-suspend::advance_lease_clock(&fault);
-oracle.state().conditions.suspended = (self.active.len() == 1).then_some(node);
-}
+            FaultKind::Suspend => {
+                self.set_links(sim, cluster, oracle);
+                suspend::advance_lease_clock(&fault);
+                oracle.state().conditions.suspended = (self.active.len() == 1).then_some(node);
+            }
             FaultKind::OlderDisk => cluster.back_up_disk(node),
             FaultKind::FailingSync => cluster.disk(node).fail_syncs(1),
             FaultKind::MissedRead => cluster.disk(node).miss_read(Some(METADATA_GROUP)),
@@ -327,7 +327,8 @@ oracle.state().conditions.suspended = (self.active.len() == 1).then_some(node);
             | FaultKind::Cut
             | FaultKind::OneWay
             | FaultKind::Hold
-            | FaultKind::Pause | FaultKind::Suspend
+            | FaultKind::Pause
+            | FaultKind::Suspend
             | FaultKind::Loss
             | FaultKind::Split => self.set_links(sim, cluster, oracle),
         }
@@ -412,10 +413,9 @@ oracle.state().conditions.suspended = (self.active.len() == 1).then_some(node);
             }
         }
         for node in 0..nodes {
-            let paused = self
-                .active
-                .iter()
-                .any(|fault| matches!(fault.kind, FaultKind::Pause | FaultKind::Suspend) && fault.node == node);
+            let paused = self.active.iter().any(|fault| {
+                matches!(fault.kind, FaultKind::Pause | FaultKind::Suspend) && fault.node == node
+            });
             if paused {
                 sim.hold(node_name(node), CLIENTS);
             } else {
@@ -438,7 +438,9 @@ oracle.state().conditions.suspended = (self.active.len() == 1).then_some(node);
                     cut |= apart(a) != apart(b);
                 }
                 FaultKind::OneWay if involves(fault) => muted.push(fault.node),
-                FaultKind::Hold | FaultKind::Pause | FaultKind::Suspend => stalled |= involves(fault),
+                FaultKind::Hold | FaultKind::Pause | FaultKind::Suspend => {
+                    stalled |= involves(fault)
+                }
                 FaultKind::Loss => lossy |= between(fault),
                 FaultKind::OneWay
                 | FaultKind::PowerLoss

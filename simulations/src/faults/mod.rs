@@ -125,8 +125,8 @@ pub enum FaultKind {
     ThreadPort,
     /// A node receives packets slowly while a large metadata entry is committed.
     Lag,
-/// Like `Pause`, but the node's lease clock also moves on, as in a machine that was suspended.
-Suspend,
+    /// Like `Pause`, but the node's lease clock also moves on, as in a machine that was suspended.
+    Suspend,
 }
 
 impl FaultKind {
@@ -164,7 +164,7 @@ impl FaultKind {
         Self::LostState,
         Self::ThreadPort,
         Self::Lag,
-Self::Suspend,
+        Self::Suspend,
     ];
 
     /// Returns the name used in output.
@@ -180,7 +180,7 @@ Self::Suspend,
             Self::OneWay => "one-way",
             Self::Hold => "hold",
             Self::Pause => "pause",
-Self::Suspend => "suspend",
+            Self::Suspend => "suspend",
             Self::Loss => "loss",
             Self::Garble => "garble",
             Self::SlowDisk => "slow-disk",
@@ -213,7 +213,8 @@ Self::Suspend => "suspend",
             Self::PowerLoss
             | Self::Kill
             | Self::Stop
-            | Self::Pause | Self::Suspend
+            | Self::Pause
+            | Self::Suspend
             | Self::SlowDisk
             | Self::FailingSync
             | Self::MissedRead
@@ -262,7 +263,8 @@ Self::Suspend => "suspend",
             | Self::Cut
             | Self::OneWay
             | Self::Hold
-            | Self::Pause | Self::Suspend
+            | Self::Pause
+            | Self::Suspend
             | Self::Loss
             | Self::Garble
             | Self::ThreadPort
@@ -321,7 +323,8 @@ impl Fault {
             | FaultKind::Partition
             | FaultKind::OneWay
             | FaultKind::Hold
-            | FaultKind::Pause | FaultKind::Suspend
+            | FaultKind::Pause
+            | FaultKind::Suspend
             | FaultKind::Garble
             | FaultKind::ThreadPort
             | FaultKind::SlowDisk
@@ -405,7 +408,8 @@ impl fmt::Display for Fault {
             | FaultKind::Partition
             | FaultKind::OneWay
             | FaultKind::Hold
-            | FaultKind::Pause | FaultKind::Suspend
+            | FaultKind::Pause
+            | FaultKind::Suspend
             | FaultKind::Garble
             | FaultKind::ThreadPort
             | FaultKind::SlowDisk

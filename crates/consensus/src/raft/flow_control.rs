@@ -141,6 +141,8 @@ mod tests {
     use crate::DataGenerations;
     use crate::raft::blocking::BlockingPool;
     use crate::raft::entry::proposed_payload;
+    use crate::raft::follower_acks::FollowerAcks;
+    use crate::raft::lease_clock::testing::CLOCK;
     use crate::raft::messages::{GroupId, Reply};
     use crate::raft::network::{GroupNetwork, NetworkConfig};
     use crate::raft::wire::{Wire, WireSlot};
@@ -207,7 +209,7 @@ mod tests {
             bounds: Arc::new(DataGenerations::unchecked(Arc::new(Disk::new().open()))),
             blocking: BlockingPool::Threads,
             throttle: Arc::default(),
-            acks: None,
+            acks: Arc::new(FollowerAcks::new(Duration::ZERO, CLOCK)),
             heartbeat_deferral: None,
             health: Arc::default(),
             stall: Arc::default(),

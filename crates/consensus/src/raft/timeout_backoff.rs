@@ -17,7 +17,7 @@ pub(super) struct TimeoutBackoff(AtomicUsize);
 impl TimeoutBackoff {
     pub(super) fn scale(&self, base: Duration) -> Duration {
         let (min, max) = (base, base * FACTOR_MAX);
-Backoff { min, max }.nth(self.0.load(Relaxed))
+        Backoff { min, max }.nth(self.0.load(Relaxed))
     }
 
     pub(super) fn record_timeout(&self) {

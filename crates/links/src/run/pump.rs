@@ -25,9 +25,9 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
-use warren_model::Backoff;
 use tokio::time::{Sleep, sleep, timeout};
 use warren_client::{CHANNEL, Delivery, Event, Message, QueueCounts};
+use warren_model::Backoff;
 use warren_protocol::{
     BasicAck, BasicCancel, BasicNack, CONNECTION_FORCED, CONTENT_TOO_LARGE, FRAME_ERROR, Method,
     PRECONDITION_FAILED,

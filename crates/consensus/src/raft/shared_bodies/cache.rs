@@ -284,9 +284,7 @@ impl BodyCache {
         let mut state = self.state.lock();
         let duration = match state.suspensions.get(&peer) {
             Some(last) if now < last.until => return,
-            Some(last) if now < last.until + RELAPSE_WINDOW => {
-                SUSPENSION.after(last.duration)
-            }
+            Some(last) if now < last.until + RELAPSE_WINDOW => SUSPENSION.after(last.duration),
             Some(_) | None => SUSPENSION.min,
         };
         let until = now + duration;
