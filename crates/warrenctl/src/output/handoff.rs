@@ -8,12 +8,15 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::FileType;
 use rustix::io::{Errno, ioctl_fionread, retry_on_intr};
+use warren_model::Backoff;
 
 use crate::failure::Failure;
 
 /// The bounds of the interval at which a pipe is checked. No event reports that it has become empty.
-const CHECK_INTERVAL_MIN: Duration = Duration::from_micros(20);
-const CHECK_INTERVAL_MAX: Duration = Duration::from_millis(20);
+const CHECK_INTERVAL: Backoff = Backoff {
+    min: Duration::from_micros(20),
+    max: Duration::from_millis(20),
+};
 
 /// If standard output is a pipe, waits until everything in it has been read. Returns false if the
 /// reader has gone without doing so.
@@ -21,7 +24,7 @@ pub fn await_reader() -> Result<bool, Failure> {
     if super::stdout_closed() || stdout_type()? != FileType::Fifo {
         return Ok(!super::stdout_closed());
     }
-    let mut interval = CHECK_INTERVAL_MIN;
+    let mut interval = CHECK_INTERVAL.min;
     loop {
         // This comes first, because a reader may take the output and exit between the two checks.
         let is_gone = is_reader_gone();
@@ -30,7 +33,7 @@ pub fn await_reader() -> Result<bool, Failure> {
             return Ok(is_read);
         }
         std::thread::sleep(interval);
-        interval = CHECK_INTERVAL_MAX.min(2 * interval);
+        interval = CHECK_INTERVAL.after(interval);
     }
 }
 
