@@ -158,6 +158,9 @@ impl Command {
             Self::NodeDown { .. } => "node.down",
             Self::NodeForgotten { .. } => "node.forget",
             Self::Ring(command) if matches!(**command, RingCommand::Retire(_)) => "shard.retire",
+            Self::Ring(command) if matches!(**command, RingCommand::EndGracePeriod { .. }) => {
+                "node.down"
+            }
             Self::PutVhost { .. } => "vhost.declare",
             Self::SetVhostDetails { .. } => "vhost.describe",
             Self::DeleteVhost { .. } => "vhost.delete",

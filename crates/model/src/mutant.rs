@@ -105,6 +105,7 @@ mutants! {
     LinkOffsetForgotten "link-offset-forgotten" "a shovel ignores its stored offset in a stream",
     LinksNotReassigned "links-not-reassigned" "no node takes over the shovels of a node that is down",
     LaggingNodeMarkedDown "lagging-node-marked-down" "a node that lags behind the metadata log is treated as failed",
+    GracePeriodSkipped "grace-period-skipped" "a silent node is marked down without a grace period",
     RollbackIgnored "rollback-ignored" "rolled-back publishes are included in the next commit",
     RepliesDoubled "replies-doubled" "a direct reply from another node is delivered twice",
     NativePartDropped "native-part-dropped" "a record that is rebuilt, such as a dead letter, loses its AMQP 1.0 sections",

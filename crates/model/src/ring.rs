@@ -76,7 +76,8 @@ pub enum RingCommand {
         epoch: RecoveryEpoch,
     },
     /// Records whether a member lags behind the metadata log. Setting the mark moves its links to other
-    /// nodes. Has no effect unless `incarnation` is up, and the mark ends with that incarnation.
+    /// nodes. A silent member is up again afterwards. Has no effect once `incarnation` has ended, and
+    /// the mark ends with it.
     SetLagging {
         /// The node.
         node: NodeId,
@@ -84,6 +85,22 @@ pub enum RingCommand {
         incarnation: Incarnation,
         /// Whether to set the mark or to remove it.
         is_lagging: bool,
+    },
+    /// Records that a member does not respond. Its work fails over, but its incarnation continues for
+    /// the grace period. Has no effect unless `incarnation` is up.
+    MarkSilent {
+        /// The node.
+        node: NodeId,
+        /// Its current incarnation.
+        incarnation: Incarnation,
+    },
+    /// Marks a member down before its grace period is over. Has no effect unless `incarnation` is
+    /// still silent.
+    EndGracePeriod {
+        /// The node.
+        node: NodeId,
+        /// Its current incarnation.
+        incarnation: Incarnation,
     },
 }
 
@@ -100,6 +117,7 @@ impl RingCommand {
             | Self::Retire(_) => FeatureLevel::BALANCED_PLACEMENT,
             Self::MarkAbsent { .. } => FeatureLevel::ABSENT_NODES,
             Self::SetLagging { .. } => FeatureLevel::LAGGING_NODES,
+            Self::MarkSilent { .. } | Self::EndGracePeriod { .. } => FeatureLevel::GRACE_PERIODS,
             Self::BeginRecovery { .. } | Self::FinishRecovery { .. } => {
                 FeatureLevel::SHARD_RECOVERY
             }

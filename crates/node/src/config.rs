@@ -141,6 +141,8 @@ pub struct Settings {
     /// How long a publish waits on a node that cannot route before it is nacked or its connection
     /// is closed.
     pub unroutable_wait: Duration,
+    /// How long a silent node keeps its in-memory queues and its connections.
+    pub grace_period: Duration,
     /// The prefetch count of a quorum queue's consumers that set no limit. 0 means unlimited.
     pub quorum_default_prefetch: u32,
     /// The consumer timeout of queues that have none of their own.
@@ -324,6 +326,7 @@ impl Default for Settings {
         Self {
             limits: Limits::default(),
             unroutable_wait: Duration::from_secs(5),
+            grace_period: warren_transport::Timing::GRACE_PERIOD,
             quorum_default_prefetch: 2000,
             consumer_timeout_ms: None,
             default_queue_type: "classic",

@@ -26,6 +26,8 @@ pub(crate) struct LocalNode {
     pub(crate) started: Instant,
     /// Whether clients must wait for definitions that are imported at startup.
     pub(crate) importing_definitions: watch::Sender<bool>,
+    /// The incarnation with which this process started.
+    pub(crate) first_incarnation: Incarnation,
     incarnation: AtomicU64,
     stopping: AtomicBool,
     /// One bit for each shard thread that is opening the queues of a new leader.
@@ -47,6 +49,7 @@ impl LocalNode {
             random: Mutex::new(random),
             started: Instant::now(),
             importing_definitions: watch::Sender::new(false),
+            first_incarnation: incarnation,
             incarnation: AtomicU64::new(incarnation.0),
             stopping: AtomicBool::new(false),
             opening_threads: AtomicU64::new(0),
@@ -91,6 +94,10 @@ impl LocalNode {
             incarnation: self.incarnation(),
             number: 0,
         }
+    }
+
+    pub(crate) fn random_number(&self) -> u64 {
+        self.random.lock().next_u64()
     }
 
     /// Generates a random, globally unique name of 22 characters.

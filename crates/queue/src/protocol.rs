@@ -37,6 +37,8 @@ pub enum ToQueueLeader {
     Request(QueueRequest),
     /// The session has ended.
     SessionGone(SessionId),
+    /// Replaces `Publish` between nodes from feature level 10.
+    Retained(Box<RetainedBatch>),
 }
 
 impl ToQueueLeader {
@@ -49,6 +51,7 @@ impl ToQueueLeader {
             | Self::Request(QueueRequest { session, .. })
             | Self::SessionGone(session) => *session,
             Self::Consumer(control) => control.consumer.session,
+            Self::Retained(retained) => retained.batch.session,
         }
     }
 
@@ -58,6 +61,7 @@ impl ToQueueLeader {
         let of_items = |items: &[PublishItem]| items.iter().map(|item| item.queue).max();
         match self {
             Self::Publish(batch) => of_items(&batch.items),
+            Self::Retained(retained) => of_items(&retained.batch.items),
             Self::Shard(batch) => {
                 of_items(&batch.items).max(batch.settled.iter().map(|s| s.queue).max())
             }
@@ -78,6 +82,20 @@ pub struct PublishBatch {
     /// The message records that the items point into.
     #[rkyv(with = Skip)]
     pub block: Bytes,
+}
+
+/// A batch that the session's node resends over each new peer connection until it has an outcome. That
+/// node numbers it, because it may outlive its session.
+#[derive(Archive, Serialize, Deserialize, Clone, Debug)]
+pub struct RetainedBatch {
+    /// A random id of the sending process, whose numbers start again after a restart.
+    pub process: u64,
+    pub slot: u8,
+    /// Sequence number among that process's batches for the worker slot.
+    pub number: u64,
+    /// No batch with a lower number will be resent.
+    pub completed_below: u64,
+    pub batch: PublishBatch,
 }
 
 /// A session's publishes and settlements for queues of one shard.

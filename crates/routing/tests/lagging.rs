@@ -4,7 +4,9 @@
 
 mod world;
 
-use warren_model::command::{ParameterKey, PasswordHashing, Permission, TopicPermission, User};
+use warren_model::command::{
+    ParameterKey, PasswordHashing, Permission, QueueLocation, TopicPermission, User,
+};
 use warren_model::link::{LinkAction, LinkChange};
 use warren_model::ring::RingCommand;
 use warren_model::{Command, FeatureLevel, Incarnation, NodeId};
@@ -47,6 +49,40 @@ fn mark_lasts_at_most_as_long_as_its_incarnation() {
         assert_eq!(world.table.is_lagging(node), is_lagging, "{command:?}");
         assert_eq!(world.table.records().any(|r| r == golden), is_lagging);
         world.assert_consistent();
+    }
+}
+
+#[test]
+fn silent_node_keeps_its_queues_until_its_incarnation_ends() {
+    let (node, incarnation) = (NodeId(2), Incarnation(1));
+    let silence = Command::Ring(Box::new(RingCommand::MarkSilent { node, incarnation }));
+    let end = Command::Ring(Box::new(RingCommand::EndGracePeriod { node, incarnation }));
+    for last in [
+        end.clone(),
+        node_down(2, 1),
+        node_up(2, 2),
+        Command::NodeForgotten { node },
+    ] {
+        let mut world = two_nodes();
+        let mut queue = world::queue("q");
+        (queue.durable, queue.location) = (false, QueueLocation::Node(node, incarnation));
+        world.run(Command::DeclareQueue(queue));
+        for (command, is_silent, has_queue) in [
+            (silence.clone(), true, true),
+            (node_up(1, 2), true, true),
+            (mark(2, 1, false), false, true),
+            (end.clone(), false, true),
+            (silence.clone(), true, true),
+            (last, false, false),
+            (silence.clone(), false, false),
+        ] {
+            world.run_ok(command.clone());
+            let table = &world.table;
+            assert_eq!(table.is_silent(node), is_silent, "{command:?}");
+            assert_eq!(table.queue("/", "q").is_some(), has_queue, "{command:?}");
+            assert_eq!(table.is_up(node, incarnation), has_queue && !is_silent);
+            world.assert_consistent();
+        }
     }
 }
 

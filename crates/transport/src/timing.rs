@@ -57,14 +57,14 @@ pub struct Timing {
     pub metadata_election: (Duration, Duration),
     /// How long a node may route after its lease was renewed.
     pub routing_lease: Duration,
-    /// The time from the end of a silent node's lease until it is marked down.
+    /// The time from the end of a silent node's lease until its work fails over.
     pub node_down_after: Duration,
     /// The same for a node that only the leader cannot reach. A node that has had no lease for this
-    /// long must assume that it is marked down, unless a peer says otherwise.
+    /// long must assume that it is marked silent, unless a peer says otherwise.
     pub left_behind_after: Duration,
-    /// How long to wait for a failed node to be marked down, even if it was the metadata leader.
+    /// How long to wait for a failed node to be marked silent, even if it was the metadata leader.
     pub mark_down_wait: Duration,
-    /// How long after that the auto-delete queues that lost their consumers may be deleted.
+    /// How long after a node is marked down the auto-delete queues that lost their consumers may be deleted.
     pub auto_delete_wait: Duration,
 }
 
@@ -79,6 +79,8 @@ impl Timing {
     pub const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
     /// Leadership is handed to a preferred leader only if it has asked within this time.
     pub const LEADERSHIP_REQUEST_TTL: Duration = Duration::from_secs(1);
+    /// The default time from a silent node's last contact until it is marked down.
+    pub const GRACE_PERIOD: Duration = Duration::from_secs(10);
     /// How long a node that stays in contact may lag behind the metadata log until it is marked down.
     pub const LAG_MAX: Duration = Duration::from_secs(300);
 
@@ -171,6 +173,7 @@ impl Timing {
         assert!(election + silence_max < self.mark_down_wait);
         assert!(self.node_down_after < self.left_behind_after);
         assert!(self.left_behind_after < Self::LAG_MAX);
+        assert!(silence_max < Self::GRACE_PERIOD);
     }
 }
 

@@ -141,6 +141,7 @@ pub(crate) fn node_config(
                 heartbeat_s: limits.heartbeat_s,
                 message_max: limits.message_bytes_max,
             },
+            grace_period: Duration::from_millis(file.cluster.grace_period_ms),
             unroutable_wait: Duration::from_millis(limits.unroutable_wait_ms),
             quorum_default_prefetch: limits.quorum_default_prefetch,
             consumer_timeout_ms: Some(limits.consumer_timeout_ms).filter(|ms| *ms > 0),

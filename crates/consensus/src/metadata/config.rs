@@ -55,10 +55,12 @@ pub struct Config {
     pub lease: Duration,
     /// The clock on which this node measures its own leases.
     pub lease_clock: LeaseClock,
-    /// Time after a node's lease expires until the node is marked down.
+    /// Time after a node's lease expires until the node is marked as silent.
     pub node_down_after: Duration,
     /// How long a node that stays in contact may lag behind the log until it is marked down.
     pub lag_max: Duration,
+    /// How long a node may be silent, from its last contact, until it is marked down.
+    pub grace_period: Duration,
     /// Number of entries after which a snapshot is taken and the log before it is purged.
     pub snapshot_every: u64,
     /// Number of entries kept before a snapshot, for nodes that lag slightly.
@@ -108,6 +110,7 @@ impl Config {
             lease: timing.routing_lease,
             node_down_after: timing.node_down_after,
             lag_max: Timing::LAG_MAX,
+            grace_period: Timing::GRACE_PERIOD,
             snapshot_every: 50_000,
             log_kept: 5_000,
             lease_clock: LeaseClock::SYSTEM,

@@ -1,4 +1,4 @@
-//! Tests of nodes that stay in contact with the leader but lag behind its log.
+//! Tests of nodes that lag behind the leader's log, or are silent.
 
 use std::time::Duration;
 
@@ -13,6 +13,7 @@ use crate::metadata::config::Config;
 enum Mark {
     Up,
     Lagging,
+    Silent,
     Down,
 }
 
@@ -52,6 +53,7 @@ impl Scenario {
         match (table.node(node).unwrap().up, table.is_lagging(node)) {
             (true, false) => Mark::Up,
             (_, true) => Mark::Lagging,
+            (false, false) if table.is_silent(node) => Mark::Silent,
             (false, false) => Mark::Down,
         }
     }
@@ -110,7 +112,8 @@ async fn lagging_node_that_dies_is_marked_down_in_the_usual_time() {
     let mut scenario = Scenario::lagging(|_| {}).await;
     assert_eq!(scenario.mark_after(3000).await, Mark::Lagging);
     scenario.world.kill(&scenario.follower).await;
-    assert_eq!(scenario.mark_after(3300).await, Mark::Down);
+    assert_eq!(scenario.mark_after(3300).await, Mark::Silent);
+    assert_eq!(scenario.mark_after(7100).await, Mark::Down);
 }
 
 #[tokio::test(start_paused = true)]
@@ -118,7 +121,8 @@ async fn busy_node_stays_up_until_its_notices_end() {
     let scenario = Scenario::new(|_| {}).await;
     scenario.stall_follower().await;
     assert_eq!(scenario.mark(), Mark::Lagging);
-    assert_eq!(scenario.mark_after(3300).await, Mark::Down);
+    assert_eq!(scenario.mark_after(3300).await, Mark::Silent);
+    assert_eq!(scenario.mark_after(7100).await, Mark::Down);
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,4 +151,44 @@ async fn cluster_of_an_older_level_marks_a_lagging_node_down() {
     let scenario = Scenario::new(|config| config.max_level = FeatureLevel(8)).await;
     scenario.stall_follower().await;
     assert_eq!(scenario.mark(), Mark::Down);
+}
+
+#[tokio::test(start_paused = true)]
+async fn silent_node_resumes_its_incarnation_and_routes_once_it_has_caught_up() {
+    let scenario = Scenario::new(|config| config.grace_period = Duration::from_secs(30)).await;
+    let world = &scenario.world;
+    world.isolate(&scenario.follower);
+    assert_eq!(scenario.mark_after(25_000).await, Mark::Silent);
+    declare_ok(world.at(&scenario.leader), "missed").await;
+    world.net.heal();
+    assert!(world.at(&scenario.follower).wait_routable(TIMEOUT).await);
+    assert!(super::cluster::has_queue(
+        world.at(&scenario.follower),
+        "missed"
+    ));
+    assert_eq!(scenario.mark(), Mark::Up);
+}
+
+#[tokio::test(start_paused = true)]
+async fn time_without_a_quorum_does_not_count_as_silence() {
+    // In the second case, the limit passes before the leader notices the outage.
+    for silent_ms in [0, 2400] {
+        let scenario = Scenario::new(|config| config.grace_period = Duration::ZERO).await;
+        let world = &scenario.world;
+        world.isolate(&scenario.follower);
+        sleep(Duration::from_millis(silent_ms)).await;
+        world.isolate(&scenario.leader);
+        sleep(Duration::from_secs(20)).await;
+        world.net.heal();
+        world.isolate(&scenario.follower);
+        assert_eq!(scenario.mark_after(2000).await, Mark::Up);
+        assert_eq!(scenario.mark_after(4000).await, Mark::Down);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_of_an_older_level_has_no_grace_period() {
+    let scenario = Scenario::new(|config| config.max_level = FeatureLevel(9)).await;
+    scenario.world.isolate(&scenario.follower);
+    assert_eq!(scenario.mark_after(3400).await, Mark::Down);
 }

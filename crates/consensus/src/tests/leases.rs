@@ -184,7 +184,14 @@ async fn unresponsive_node_is_marked_down_and_recovers() {
     let (id, metadata) = (world.id(&unresponsive), world.at(&unresponsive).clone());
     world.isolate(&unresponsive);
     eventually("the node is marked down", || {
-        (!world.at(&leader).table().read().node(id).unwrap().up).then_some(())
+        (!world
+            .at(&leader)
+            .table()
+            .read()
+            .node(id)
+            .unwrap()
+            .is_alive())
+        .then_some(())
     })
     .await;
     world.net.heal();

@@ -451,7 +451,7 @@ mod tests {
         };
         let assignment = RingAssignment::from_table(&table);
         let serving = |location| match location {
-            QueueLocation::Node(node, incarnation) => assignment.node_if_up(node, incarnation),
+            QueueLocation::Node(node, incarnation) => assignment.node_if_alive(node, incarnation),
             QueueLocation::Shard(_) => None,
         };
         let gone = QueueId(u64::MAX);

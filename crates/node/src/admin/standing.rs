@@ -37,7 +37,7 @@ pub(crate) type Login = (String, String);
 
 /// The result of [`Admin::check_standing`].
 pub(crate) struct StandingCheck {
-    /// Whether the peer's table lists this node as up.
+    /// Whether the peer's table lists this node as up or silent.
     pub(crate) is_up: bool,
     /// The first login that did not fit into the request.
     pub(crate) next: Option<Login>,
@@ -101,7 +101,7 @@ impl Admin {
         let table = metadata.may_route().then(|| metadata.table().read())?;
         let digests = (logins.iter()).map(|(user, vhost)| table.access_digest(user, vhost));
         Some(StandingReport {
-            is_up: (table.node(node)).is_some_and(|own| own.up && own.incarnation == incarnation),
+            is_up: table.is_alive(node, incarnation),
             digests: digests.collect(),
         })
     }

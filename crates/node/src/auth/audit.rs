@@ -290,6 +290,8 @@ impl AuditAction {
             | RingCommand::DescribeNode { .. }
             | RingCommand::MarkAbsent { .. }
             | RingCommand::SetLagging { .. }
+            | RingCommand::MarkSilent { .. }
+            | RingCommand::EndGracePeriod { .. }
             | RingCommand::FinishRecovery { .. } => None,
             RingCommand::BeginRecovery {
                 shard, survivor, ..

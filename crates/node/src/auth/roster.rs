@@ -111,6 +111,7 @@ mod tests {
 
     fn seen(all: &[(u64, &str, u64, bool)]) -> Nodes {
         let node = |&(id, name, incarnation, up): &(u64, &str, u64, bool)| NodeRecord {
+            is_silent: false,
             id: NodeId(id),
             name: name.into(),
             address: "a:1".into(),

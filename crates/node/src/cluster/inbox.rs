@@ -1,8 +1,9 @@
 //! The messages that the rest of the broker sends to a session.
 
+use super::Cluster;
 use super::directory::leaders::ReattachGuard;
 use super::rpc::ConnectionDetail;
-use super::wire::ToSession;
+use super::wire::{NodeMessage, ToSession};
 use crate::stats::connection::ConnectionStatus;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,6 +30,10 @@ pub(crate) enum InboxMessage {
     /// The result of verifying the client's login, or a new login on an open connection.
     LoginChecked(Result<(), LoginError>),
     NodeLost(NodeId),
+    /// A peer has a new link. The session drops the guard once it has resent its requests.
+    NodeLinked(Arc<ResubscribeGuard>),
+    /// No outcome can be expected for the retained batch with this number.
+    BatchStranded(u64),
     MembersChanged,
     /// A shard has a leader that waits for consumers to reattach. The session drops the guard once
     /// it has reattached them.
@@ -53,6 +58,22 @@ pub(crate) enum InboxMessage {
     TableReplaced,
     /// The event exchange has gained its first binding or lost its last.
     EventBindingsChanged,
+}
+
+/// Shared by all sessions that have yet to attach their consumers to a peer's non-replicated queues
+/// again. Dropping the last reference notifies the peer.
+#[derive(Debug)]
+pub(crate) struct ResubscribeGuard {
+    pub(crate) cluster: Weak<Cluster>,
+    pub(crate) peer: NodeId,
+}
+
+impl Drop for ResubscribeGuard {
+    fn drop(&mut self) {
+        if let Some(cluster) = self.cluster.upgrade() {
+            cluster.send_to_node(self.peer, NodeMessage::Resubscribed);
+        }
+    }
 }
 
 /// Allows a reader to fetch a large entry of a stream. Dropping it admits the next reader.

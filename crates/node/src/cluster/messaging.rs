@@ -5,14 +5,16 @@ use super::batch_group::{BatchGroup, GroupMember};
 use super::directory::assignment::{WorkerAddress, slot_of_shard};
 use super::directory::leaders::ReattachGuard;
 use super::inbox::InboxMessage;
-use super::wire::{ToQueueLeader, ToSession, encode_to_session, encode_to_worker};
+use super::retained::{BatchKey, Dispatch, RetainedBatches};
+use super::wire::{PublishBatch, ToQueueLeader, ToSession, encode_to_session, encode_to_worker};
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::mpsc;
 use warren_model::{NodeId, QueueId, SessionId, ShardId};
-use warren_transport::TrafficClass;
+use warren_routing::Table;
+use warren_transport::{Frame, Hello, TrafficClass};
 
 /// Close reason for connections that belong to an ended incarnation.
 pub(crate) const CUT_OFF_REASON: &str = "the node was cut off from the cluster; reconnect";
@@ -46,6 +48,7 @@ pub(crate) struct Messenger {
     pub(crate) sessions: RwLock<BTreeMap<u64, mpsc::UnboundedSender<InboxMessage>>>,
     /// The sessions to notify of the deletion of each queue.
     pub(crate) queue_watchers: RwLock<BTreeSet<(QueueId, SessionId)>>,
+    pub(crate) retained: RetainedBatches,
     last_session: AtomicU64,
     /// Set while the node starts a new incarnation after being marked down.
     pub(crate) resetting: AtomicBool,
@@ -57,7 +60,9 @@ pub(crate) struct Messenger {
 
 impl Messenger {
     pub(crate) fn new(cluster: Arc<Cluster>, workers: Box<dyn LocalWorkers>) -> Self {
+        let watermark = cluster.settings().memory_limit_bytes;
         Self {
+            retained: RetainedBatches::new(cluster.local.random_number(), watermark),
             cluster,
             workers,
             sessions: RwLock::default(),
@@ -93,6 +98,11 @@ impl Messenger {
                 .workers
                 .send_from_session(&self.cluster, address.worker, message);
         }
+        if matches!(message, ToQueueLeader::Request(_))
+            && self.retained.of(address.node).lock().awaits_resend()
+        {
+            return Err(Unreachable);
+        }
         let frame =
             encode_to_worker(address.worker, &message, self.cluster.level()).map_err(|error| {
                 tracing::error!(%error, "failed to encode a message to a queue leader");
@@ -103,6 +113,74 @@ impl Messenger {
             .ok_or(Unreachable)?
             .send_striped(address.node, TrafficClass::Publish, frame)
             .map_err(|_| Unreachable)
+    }
+
+    /// Sends a batch to a peer's worker, now or once the peer is reachable.
+    pub(crate) fn send_retained(&self, to: WorkerAddress, batch: PublishBatch) -> Dispatch {
+        let (level, send) = (self.cluster.level(), |frame| {
+            self.send_retained_frame(to.node, frame)
+        });
+        self.retained
+            .of(to.node)
+            .lock()
+            .push(to.worker, batch, level, send)
+    }
+
+    /// Resends the retained batches over a new link.
+    pub(crate) fn resend_retained(&self, peer: &Hello) {
+        let send = |frame| self.send_retained_frame(peer.node, frame);
+        self.retained
+            .of(peer.node)
+            .lock()
+            .link_up(peer.incarnation, send);
+    }
+
+    fn send_retained_frame(&self, to: NodeId, frame: Frame) {
+        if let Some(transport) = self.cluster.transport() {
+            // After a failure the link closes, and the next one carries the frame.
+            let _ = transport.send_striped(to, TrafficClass::Publish, frame);
+        }
+    }
+
+    /// Releases the retained batches whose outcomes are among a peer's events for a session.
+    pub(crate) fn release_retained(&self, from: NodeId, session: u64, events: &[ToSession]) {
+        for event in events {
+            if let ToSession::Published {
+                shard: None,
+                number,
+                ..
+            } = event
+            {
+                self.retained.of(from).lock().remove((session, *number));
+            }
+        }
+    }
+
+    /// Drops the retained batches for the incarnations that have ended.
+    pub(crate) fn follow_incarnations(&self, table: &Table) {
+        let peers = table
+            .nodes()
+            .map(|record| record.id)
+            .chain(self.retained.peers());
+        for peer in peers.filter(|peer| *peer != self.cluster.id()) {
+            let dropped = self
+                .retained
+                .of(peer)
+                .lock()
+                .set_incarnation(table.live_incarnation(peer));
+            self.report_stranded(dropped);
+        }
+        self.retained.changed.notify_one();
+    }
+
+    pub(crate) fn report_stranded(&self, batches: Vec<BatchKey>) {
+        let sessions = self.sessions.read();
+        for (session, number) in batches {
+            if let Some(inbox) = sessions.get(&session) {
+                // The receiver is dropped when the session ends.
+                let _ = inbox.send(InboxMessage::BatchStranded(number));
+            }
+        }
     }
 
     /// Sends members of a group to the peer that leads their shards. They keep their order with the

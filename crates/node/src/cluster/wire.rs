@@ -63,6 +63,9 @@ pub(crate) enum NodeMessage {
     BufferAlarm,
     /// The peers to which the sender keeps losing packets. Requires feature level 10.
     LossyLinks(Vec<NodeId>),
+    /// All of the sender's sessions have attached their consumers to the recipient's non-replicated
+    /// queues again, over a new link. Requires feature level 10.
+    Resubscribed,
 }
 
 /// A node's report to its peers, which lets them work around partial failures.
@@ -156,6 +159,7 @@ pub(crate) fn encode_to_worker(
     let bulk = match message {
         ToQueueLeader::Publish(batch) => batch.block.clone(),
         ToQueueLeader::Shard(batch) => batch.block.clone(),
+        ToQueueLeader::Retained(retained) => retained.batch.block.clone(),
         ToQueueLeader::Settle(_)
         | ToQueueLeader::Consumer(_)
         | ToQueueLeader::Request(_)
@@ -195,12 +199,17 @@ pub(crate) fn decode_from_peer(frame: Frame) -> Result<PeerMessage, MalformedFra
     let mut message = rkyv::from_bytes::<ToQueueLeader, rancor::Error>(head)?;
     let mut bulk = frame.bulk;
     // An in-memory queue keeps the block. As a slice, it would keep the link's whole buffer alive.
-    if matches!(message, ToQueueLeader::Publish(_)) && bulk.len() < COPIED_BLOCK_MAX {
+    if matches!(
+        message,
+        ToQueueLeader::Publish(_) | ToQueueLeader::Retained(_)
+    ) && bulk.len() < COPIED_BLOCK_MAX
+    {
         bulk = Bytes::copy_from_slice(&bulk);
     }
     let (items, block) = match &mut message {
         ToQueueLeader::Publish(batch) => (&batch.items, &mut batch.block),
         ToQueueLeader::Shard(batch) => (&batch.items, &mut batch.block),
+        ToQueueLeader::Retained(retained) => (&retained.batch.items, &mut retained.batch.block),
         ToQueueLeader::Settle(_)
         | ToQueueLeader::Consumer(_)
         | ToQueueLeader::Request(_)

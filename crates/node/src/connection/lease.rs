@@ -57,9 +57,14 @@ impl LeaseWatch {
         may_wait.then_some(false).ok_or(NoLease)
     }
 
-    /// Like a failure of [`Self::check`], but allows no extra time for catching up.
+    /// Like a failure of [`Self::check`], but a node that is catching up gets no extra time, and one that
+    /// is cut off gets its grace period.
     pub(super) fn is_overdue(&mut self) -> bool {
-        !self.is_held && self.has_waited(1)
+        !self.is_held
+            && self.has_waited(1)
+            && (self.cluster.standing.is_catching_up()
+                || (self.waiting_since)
+                    .is_some_and(|since| since.elapsed() >= self.cluster.grace_period()))
     }
 
     fn has_waited(&mut self, factor: u32) -> bool {

@@ -1,5 +1,5 @@
 //! The timers of a node that has no lease while a peer has one. It keeps its clients for as long as a
-//! peer keeps confirming that it is up.
+//! peer keeps confirming that it is alive, and for its grace period if none responds.
 
 use std::time::Duration;
 use warren_transport::Timing;
@@ -9,18 +9,22 @@ const ASK_AFTER: Duration = Duration::from_secs(1);
 
 /// One period during which the node is behind its peers.
 pub(super) struct LagWatch {
-    /// The time after which the node may be marked down. A confirmation is valid for as long.
+    /// The time after which the node may be marked silent. A confirmation is valid for as long.
     limit: Duration,
+    grace: Duration,
     behind_for: Duration,
+    is_marked_down: bool,
     /// The value of `behind_for` at the last confirmation.
     confirmed_at: Option<Duration>,
 }
 
 impl LagWatch {
-    pub(super) fn new(timing: &Timing) -> Self {
+    pub(super) fn new(timing: &Timing, grace: Duration) -> Self {
         Self {
             limit: timing.left_behind_after,
+            grace,
             behind_for: Duration::ZERO,
+            is_marked_down: false,
             confirmed_at: None,
         }
     }
@@ -30,6 +34,7 @@ impl LagWatch {
     }
 
     pub(super) fn record_response(&mut self, is_up: bool) {
+        self.is_marked_down = !is_up;
         self.confirmed_at = is_up.then_some(self.behind_for);
     }
 
@@ -46,7 +51,8 @@ impl LagWatch {
     }
 
     pub(super) fn must_close_clients(&self) -> bool {
-        self.is_left_behind() && !self.is_catching_up()
+        let unconfirmed_for = self.behind_for - self.confirmed_at.unwrap_or_default();
+        unconfirmed_for >= self.limit && (self.is_marked_down || unconfirmed_for >= self.grace)
     }
 }
 
@@ -56,12 +62,12 @@ mod tests {
 
     #[test]
     fn clients_stay_only_while_a_peer_confirms_that_the_node_is_up() {
-        let mut watch = LagWatch::new(&Timing::default());
+        let mut watch = LagWatch::new(&Timing::default(), Duration::from_secs(8));
         for (response, seconds, closes) in [
-            (None, 4, false),
+            (None, 7, false),
             (None, 1, true),
-            (Some(true), 4, false),
-            (Some(true), 4, false),
+            (Some(true), 7, false),
+            (Some(true), 7, false),
             (None, 1, true),
             (Some(true), 1, false),
             (Some(false), 0, true),

@@ -134,6 +134,8 @@ impl Node {
         let table = self.metadata().table().read();
         self.name_members_in_log(&table);
         let endings = self.incarnations.lock().update(table.nodes());
+        self.messenger.follow_incarnations(&table);
+        self.detach_silent_peers(&table);
         drop(table);
         for (node, ended) in endings {
             if node != self.id() {
@@ -150,6 +152,19 @@ impl Node {
             && !self.messenger.resetting.swap(true, Ordering::AcqRel)
         {
             self.cluster.local.runtime.spawn_boxed(self.clone().reset());
+        }
+    }
+
+    /// Requeues the messages of consumers on the peers that are silent and have no link. They reattach
+    /// over the next link. The consumers of a linked peer still work, like those of a lagging one.
+    pub(super) fn detach_silent_peers(&self, table: &Table) {
+        // The lock orders the message before any request on a new link.
+        let linked = self.cluster.linked_peers.read();
+        for peer in table.nodes().filter(|record| record.is_silent) {
+            if peer.id != self.id() && !linked.contains(&peer.id) {
+                self.workers
+                    .broadcast(|| WorkerMessage::PeerSilent(peer.id));
+            }
         }
     }
 

@@ -33,6 +33,7 @@ use crate::placement::quorum_log::log_quorum_changes;
 use crate::publish::PublishHandles;
 use crate::publish::events::publish_events;
 use crate::publish::replies::Recipients;
+use crate::publish::unreachable_peers::watch_unreachable_peers;
 use crate::recovery::fence::Fence;
 use crate::recovery::log_repair::repair_logs;
 use crate::recovery::quarantine_guard::resolve_deadlocks;
@@ -169,6 +170,7 @@ impl Node {
         group.blocking = blocking;
         group.health = node.health.shared.clone();
         group.schedule = schedule.clone();
+        group.grace_period = config.settings.grace_period;
         group.shards = config.shards;
         group.max_level = config.max_feature_level;
         group.first_commands = first_commands;
@@ -179,6 +181,7 @@ impl Node {
             let _ = node.cluster.assignment.set(AssignmentCache::new(&table));
             let _ = node.access.roster.set(Roster::new(&table));
             node.incarnations.lock().update(table.nodes());
+            node.messenger.follow_incarnations(&table);
             node.name_members_in_log(&table);
             warn_of_ignored_settings(config, &table);
             table.cluster()
@@ -238,6 +241,7 @@ impl Node {
         runtime.spawn_boxed(watch_round_trips(Arc::downgrade(&node.cluster)));
         runtime.spawn_boxed(compare_clocks(Arc::downgrade(&node.cluster), untracked_log));
         runtime.spawn_boxed(publish_events(node.publish.clone()));
+        runtime.spawn_boxed(watch_unreachable_peers(node.publish.clone()));
         runtime.spawn_boxed(watch_disk(node.alarms.clone()));
         let bodies = node.cluster.bodies.clone();
         runtime.spawn_boxed(maintain_body_cache(node.alarms.clone(), bodies));

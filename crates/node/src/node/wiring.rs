@@ -8,7 +8,7 @@ use crate::auth::audit;
 use crate::cluster::Loopback;
 use crate::cluster::batch_group::BatchGroup;
 use crate::cluster::directory::leaders::{self, AnnouncedLeader};
-use crate::cluster::inbox::InboxMessage;
+use crate::cluster::inbox::{InboxMessage, ResubscribeGuard};
 use crate::cluster::messaging::LocalWorkers;
 use crate::cluster::wire::{NodeMessage, PeerMessage, decode_from_peer, decode_to_session};
 use crate::events::Report;
@@ -17,11 +17,11 @@ use crate::publish::replies;
 use crate::stats::churn::ChurnEvent;
 use crate::worker::{ShardMessage, WorkerMessage};
 use futures::future::BoxFuture;
-use std::sync::Weak;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use warren_consensus::{MetadataHooks, RollbackStatus};
 use warren_model::command::QueueLocation;
-use warren_model::{NodeId, QueueId};
+use warren_model::{FeatureLevel, NodeId, QueueId};
 use warren_routing::{NodeRecord, RecordChange, TableEvent};
 use warren_transport::{
     AdmitError, Frame, Handler, Hello, LinkId, MemberClaim, PeerAddress, ReplyTo, ServiceState,
@@ -271,6 +271,15 @@ impl Handler for NodeCallbacks {
             node.cluster.metadata().on_link_up(peer);
             node.shards.on_link_up(peer.node);
             node.cluster.linked_peers.write().insert(peer.node);
+            node.messenger.resend_retained(peer);
+            // The peer may already know of a feature level that this node has yet to apply.
+            if peer.level.min(node.config().max_feature_level) >= FeatureLevel::GRACE_PERIODS {
+                let guard = Arc::new(ResubscribeGuard {
+                    cluster: Arc::downgrade(&node.cluster),
+                    peer: peer.node,
+                });
+                (node.messenger).broadcast_to_sessions(|| InboxMessage::NodeLinked(guard.clone()));
+            }
             // Resend state that may have been lost with an earlier link. Announcing the shards led
             // here also makes the peer's sessions resend their pending work.
             for (shard, term) in node.cluster.leaders().led_by(node.id()) {
@@ -297,12 +306,15 @@ impl Handler for NodeCallbacks {
         node.alarms.set_exhausted(peer.node, false);
         node.access.usage.set_peer_usage(peer.node, None);
         node.health.set_peer_condition(peer.node, None);
+        node.messenger.retained.of(peer.node).lock().link_down();
+        node.messenger.retained.changed.notify_one();
         // In-flight requests to the peer will get no response, and its sessions' unacked messages
         // must be requeued.
         node.messenger
             .broadcast_to_sessions(|| InboxMessage::NodeLost(peer.node));
         node.workers
             .broadcast(|| WorkerMessage::PeerGone(peer.node, None));
+        node.detach_silent_peers(&node.metadata().table().read());
     }
 
     fn message(&self, from: NodeId, class: TrafficClass, frame: Frame) {
@@ -329,6 +341,10 @@ impl Handler for NodeCallbacks {
                 PeerMessage::Node(message) => node.handle_node_message(from, message),
             }),
             TrafficClass::Delivery => decode_to_session(frame).map(|envelope| {
+                // Session numbers continue through this process's incarnations, but not a restart.
+                if envelope.incarnation >= node.cluster.local.first_incarnation {
+                    (node.messenger).release_retained(from, envelope.session, &envelope.events);
+                }
                 if envelope.incarnation == node.cluster.incarnation() {
                     node.messenger
                         .send_to_local_session(envelope.session, envelope.events);
@@ -424,6 +440,9 @@ impl Node {
                 self.workers
                     .send_to_shard(shard, ShardMessage::Reattached { node: from, term });
             }
+            NodeMessage::Resubscribed => self
+                .workers
+                .broadcast(|| WorkerMessage::PeerResubscribed(from)),
             NodeMessage::Alarms { memory, disk } => self.alarms.set_peer_alarms(
                 from,
                 Some(LowResources {
@@ -473,7 +492,6 @@ mod tests {
     use super::*;
     use crate::auth::proposals::COMMAND_TIMEOUT;
     use crate::testing::{TestClient, start};
-    use std::sync::Arc;
     use warren_model::Command;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -2,9 +2,9 @@
 //! because its disk hangs or it lags behind the metadata log.
 //!
 //! Such a node applies no entry in time, so its table shows neither that it is marked down nor that a
-//! user was deleted. With a hung disk, it closes its connections and hides its alarms, which would block
-//! the publishers of all nodes. A lagging node asks its peers instead, and closes its connections only if
-//! none confirms that it is up.
+//! user was deleted. With a hung disk, it hides its alarms, which would block the publishers of all nodes,
+//! and closes its connections when its grace period is over. A lagging node asks its peers instead, and
+//! closes its connections only if none confirms that it is alive.
 
 use super::Node;
 use super::lag_watch::LagWatch;
@@ -31,19 +31,23 @@ pub(super) async fn follow_withdrawal(node: Weak<Node>, schedule: Arc<HeartbeatS
         let metadata = node.metadata();
         let is_hung = metadata.should_withdraw() && !metadata.may_route();
         hung_since = is_hung.then(|| hung_since.unwrap_or_else(Instant::now));
-        // If the disk responds earlier, the node keeps its connections and their exclusive queues.
-        let delay = node.cluster.timing().node_down_after;
-        let is_withdrawn = hung_since.is_some_and(|since| since.elapsed() >= delay);
+        let has_hung_for = |time| hung_since.is_some_and(|since| since.elapsed() >= time);
+        let is_withdrawn = has_hung_for(node.cluster.timing().node_down_after);
+        // If the disk responds earlier, the node keeps its connections and its queues.
+        let is_down = is_withdrawn && has_hung_for(grace_after_lease(&node));
 
         let is_behind = !is_hung && node.health().is_behind_peers();
         lag = is_behind.then(|| lag.unwrap_or_else(|| Lag::new(&node)));
         let watch = lag.as_mut().map(|lag| lag.poll(&node));
         let is_left_behind = watch.is_some_and(LagWatch::is_left_behind);
         node.placement.inbox.set_left_behind(is_left_behind);
-        (node.cluster.standing).set(is_left_behind, watch.is_some_and(LagWatch::is_catching_up));
+        (node.cluster.standing).set(
+            is_left_behind || is_withdrawn,
+            watch.is_some_and(LagWatch::is_catching_up),
+        );
 
         let is_cut_off = watch.is_some_and(LagWatch::must_close_clients);
-        let reason = (is_withdrawn.then_some(DISK_REASON)).or(is_cut_off.then_some(LAG_REASON));
+        let reason = (is_down.then_some(DISK_REASON)).or(is_cut_off.then_some(LAG_REASON));
         if std::mem::replace(&mut last_reason, reason) != reason {
             node.messenger.set_withdrawn(reason);
         }
@@ -53,6 +57,11 @@ pub(super) async fn follow_withdrawal(node: Weak<Node>, schedule: Arc<HeartbeatS
             node.alarms.set_withdrawn(hides_alarms);
         }
     }
+}
+
+/// Returns the part of the grace period that follows the end of this node's lease.
+fn grace_after_lease(node: &Node) -> Duration {
+    (node.cluster.grace_period()).saturating_sub(node.cluster.timing().routing_lease)
 }
 
 /// Drives a [`LagWatch`] with the clock and the responses of peers.
@@ -69,7 +78,7 @@ struct Lag {
 impl Lag {
     fn new(node: &Node) -> Self {
         Self {
-            watch: LagWatch::new(node.cluster.timing()),
+            watch: LagWatch::new(node.cluster.timing(), grace_after_lease(node)),
             polled_at: Instant::now(),
             next_request_at: Instant::now(),
             request: JoinSet::new(),

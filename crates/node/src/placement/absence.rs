@@ -13,16 +13,26 @@ use warren_model::ring::RingCommand;
 use warren_model::{FeatureLevel, Incarnation, NodeId};
 use warren_routing::Table;
 
-/// When this node first saw each member that is down as down.
+/// For how long each member has been down. Time without a lease does not count, because the member
+/// could not have rejoined without a quorum.
 #[derive(Default)]
-pub(super) struct Downtimes(BTreeMap<(NodeId, Incarnation), Instant>);
+pub(super) struct Downtimes {
+    since: BTreeMap<(NodeId, Incarnation), Instant>,
+    paused_at: Option<Instant>,
+}
 
 impl Downtimes {
+    /// Stops counting until the next update.
+    pub(super) fn pause(&mut self, now: Instant) {
+        self.paused_at.get_or_insert(now);
+    }
+
     pub(super) fn update(&mut self, table: &Table, now: Instant) {
+        let paused = self.paused_at.take().map_or(Duration::ZERO, |at| now - at);
         let down = table.nodes().filter(|node| !node.up);
         let down = down.map(|node| (node.id, node.incarnation));
-        let since = down.map(|key| (key, self.0.get(&key).copied().unwrap_or(now)));
-        self.0 = since.collect();
+        let since = down.map(|key| (key, self.since.get(&key).map_or(now, |at| *at + paused)));
+        self.since = since.collect();
     }
 
     /// Returns the command that marks a node absent, if one has been down for `limit` and another
@@ -36,7 +46,7 @@ impl Downtimes {
         if table.level() < FeatureLevel::ABSENT_NODES {
             return None;
         }
-        let (&(node, incarnation), since) = self.0.iter().find(|((node, _), since)| {
+        let (&(node, incarnation), since) = self.since.iter().find(|((node, _), since)| {
             now - **since >= limit && !table.is_absent(*node) && has_spare_for(table, *node)
         })?;
         tracing::warn!(%node, down_s = (now - *since).as_secs(), "node has been down for too long; restoring its replicas on other nodes");
@@ -131,6 +141,20 @@ mod tests {
         start(&mut table, 4, 2);
         place(&mut table);
         assert_eq!(table.placed_on(NodeId(4)).count(), 15);
+    }
+
+    #[test]
+    fn time_without_a_lease_is_no_downtime() {
+        let mut table = cluster(4, 3);
+        place(&mut table);
+        let (node, incarnation) = (NodeId(4), Incarnation(1));
+        apply(&mut table, Command::NodeDown { node, incarnation });
+        let (mut downtimes, now) = (Downtimes::default(), Instant::now());
+        downtimes.update(&table, now);
+        downtimes.pause(now + LIMIT / 2);
+        downtimes.update(&table, now + LIMIT * 2);
+        let is_due = |after| downtimes.next_absence(&table, LIMIT, now + after).is_some();
+        assert_eq!([LIMIT * 2, LIMIT * 5 / 2].map(is_due), [false, true]);
     }
 
     #[test]

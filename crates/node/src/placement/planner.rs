@@ -64,6 +64,7 @@ impl Planner {
         let cluster = self.cluster.clone();
         let status = cluster.metadata().status();
         if !status.has_lease {
+            self.downtimes.pause(Instant::now());
             return None;
         }
         let table = cluster.metadata().table().read();

@@ -1,25 +1,29 @@
 //! Numbers, sends and resends a publisher's batches, and processes their outcomes.
 //!
-//! A batch for a worker's non-replicated queues is sent once and fails if its link is lost. A batch
-//! for a shard is kept until its outcome is known and is resent to each new leader, which uses the
-//! batch number to discard duplicates.
+//! A batch for a shard is kept until its outcome is known and is resent to each new leader, which uses
+//! the batch number to discard duplicates. [`super::worker_batches`] has those for non-replicated queues.
 
 use super::coalescing::{BatchLoad, STALLED_AFTER};
 use super::history::HistoryWrite;
 use super::outcomes::ItemOutcome;
 use super::routes::Hop;
+use super::worker_batches::FanoutItem;
 use super::{BATCH_BYTES, BatchTarget, PublishTag, Publisher};
-use crate::cluster::directory::assignment::WorkerAddress;
-use crate::cluster::wire::{
-    PublishBatch, PublishItem, SettlementBatch, SettlementItem, ShardBatch, ToQueueLeader,
-};
+use crate::cluster::wire::{PublishItem, SettlementItem, ShardBatch, ToQueueLeader};
+use crate::config::Settings;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_model::{NodeId, QueueId, ShardId, mutant};
+use warren_model::{QueueId, ShardId, mutant};
 
-/// How long to wait for the outcome of a batch that a leader may have received.
-pub(crate) const OUTCOME_TIMEOUT: Duration = Duration::from_secs(15);
+const OUTCOME_TIMEOUT_MIN: Duration = Duration::from_secs(15);
+/// The time that a node gets to reconnect after a silence of the whole grace period.
+const RECONNECT_TIME: Duration = Duration::from_secs(5);
+
+/// Returns how long to wait for the outcome of a batch that a leader may have received.
+pub(crate) fn outcome_timeout(settings: &Settings) -> Duration {
+    OUTCOME_TIMEOUT_MIN.max(settings.grace_period + RECONNECT_TIME)
+}
 
 /// Why the session cannot report the outcome of a batch for this shard.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -27,9 +31,9 @@ pub(crate) enum OutcomeUnknown {
     #[error(
         "shard {} has not responded for {} s; the outcome of the last publishes is unknown",
         (.0).0,
-        OUTCOME_TIMEOUT.as_secs()
+        (.1).as_secs()
     )]
-    NoResponse(ShardId),
+    NoResponse(ShardId, Duration),
     #[error("shard {} has no leader; the last settled messages may be delivered again", (.0).0)]
     SettlementsDropped(ShardId),
 }
@@ -45,8 +49,21 @@ impl TaggedItems {
         self.0.push((item, tag.series, tag.sequence));
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Removes the items that `selects` returns true for, and returns their tags.
+    pub(super) fn extract(
+        &mut self,
+        mut selects: impl FnMut(u32) -> bool,
+    ) -> impl Iterator<Item = PublishTag> {
+        let selected = self.0.extract_if(.., move |(item, ..)| selects(*item));
+        selected.map(|(_, series, sequence)| PublishTag { series, sequence })
+    }
+
     /// Returns the outcomes of a batch that its leader has processed. `refused` is sorted.
-    fn outcomes(
+    pub(super) fn outcomes(
         self,
         refused: &[u32],
         queue_of: impl Fn(usize) -> QueueId,
@@ -57,7 +74,7 @@ impl TaggedItems {
         })
     }
 
-    fn all_unreachable(
+    pub(super) fn all_unreachable(
         self,
         queue_of: impl Fn(usize) -> QueueId,
     ) -> impl Iterator<Item = (PublishTag, ItemOutcome)> {
@@ -74,7 +91,7 @@ impl TaggedItems {
     }
 
     /// Returns the queues of `items` up to the last tagged one.
-    fn queues(&self, items: &[PublishItem]) -> Vec<QueueId> {
+    pub(super) fn queues(&self, items: &[PublishItem]) -> Vec<QueueId> {
         let count = self.0.last().map_or(0, |(item, ..)| *item as usize + 1);
         items[..count].iter().map(|item| item.queue).collect()
     }
@@ -86,6 +103,7 @@ pub(super) struct OutgoingBatch {
     pub(super) block: Vec<u8>,
     pub(super) items: Vec<PublishItem>,
     pub(super) tagged: TaggedItems,
+    pub(super) fanout_items: Vec<FanoutItem>,
     pub(super) settled: Vec<SettlementItem>,
     pub(super) receipts: Vec<u64>,
     pub(super) annotation_bytes: usize,
@@ -99,6 +117,7 @@ impl OutgoingBatch {
             block: Vec::new(),
             items: Vec::new(),
             tagged: TaggedItems::default(),
+            fanout_items: Vec::new(),
             settled: Vec::new(),
             receipts: Vec::new(),
             annotation_bytes: 0,
@@ -108,7 +127,10 @@ impl OutgoingBatch {
 
     /// Takes the publishes. Unless memory is scarce, reserves capacity for the next batch, which will
     /// probably be of similar size.
-    fn take_publishes(&mut self, is_scarce: bool) -> (Vec<u8>, Vec<PublishItem>, TaggedItems) {
+    pub(super) fn take_publishes(
+        &mut self,
+        is_scarce: bool,
+    ) -> (Vec<u8>, Vec<PublishItem>, TaggedItems) {
         let block = std::mem::take(&mut self.block);
         let items = std::mem::take(&mut self.items);
         if !is_scarce {
@@ -117,16 +139,6 @@ impl OutgoingBatch {
         }
         (block, items, std::mem::take(&mut self.tagged))
     }
-}
-
-/// A batch for a worker that awaits its outcome.
-pub(super) struct WorkerInFlight {
-    node: NodeId,
-    bytes: usize,
-    items: usize,
-    /// See [`TaggedItems::queues`].
-    queues: Vec<QueueId>,
-    tagged: TaggedItems,
 }
 
 /// A batch for a shard that awaits its outcome.
@@ -158,6 +170,7 @@ impl Publisher {
         for index in 0..self.outgoing.len() {
             self.flush_one(index);
         }
+        self.prune_waived();
         self.report_memory();
     }
 
@@ -196,59 +209,6 @@ impl Publisher {
         headers
             .get(self.cache.key_header(hop.queue, look_up))
             .is_some()
-    }
-
-    fn flush_to_worker(&mut self, index: usize, address: WorkerAddress) {
-        let out = &mut self.outgoing[index];
-        if !out.items.is_empty() {
-            let (mut block, items, tagged) = out.take_publishes(self.is_memory_scarce);
-            let bytes = block.len();
-            // An in-memory queue keeps the block, and only its length counts for the memory alarm.
-            if block.capacity() > bytes + bytes / 8 {
-                block.shrink_to_fit();
-            }
-            self.last_batch += 1;
-            let number = self.last_batch;
-            self.in_flight_bytes += bytes;
-            self.in_flight.insert(
-                number,
-                WorkerInFlight {
-                    node: address.node,
-                    bytes,
-                    items: items.len(),
-                    queues: tagged.queues(&items),
-                    tagged,
-                },
-            );
-            self.contacted_workers.insert(address);
-            let batch = PublishBatch {
-                session: self.id,
-                number,
-                items,
-                block: block.into(),
-            };
-            if self
-                .handles
-                .messenger
-                .send_to_worker(address, ToQueueLeader::Publish(batch))
-                .is_err()
-            {
-                self.batch_failed(number);
-            }
-        }
-        let out = &mut self.outgoing[index];
-        if !out.settled.is_empty() {
-            let items = std::mem::take(&mut out.settled);
-            // If the leader is lost, so is its record of unacked messages, and they are
-            // redelivered.
-            let _ = self.handles.messenger.send_to_worker(
-                address,
-                ToQueueLeader::Settle(SettlementBatch {
-                    session: self.id,
-                    items,
-                }),
-            );
-        }
     }
 
     fn flush_to_shard(&mut self, index: usize, shard: ShardId) {
@@ -389,19 +349,20 @@ impl Publisher {
     /// applies to overdue settlements that the session confirms to its client.
     pub(crate) fn expire_batches(&mut self) -> Result<(), OutcomeUnknown> {
         if self.to_shards.values().all(|to| to.in_flight.is_empty()) {
-            debug_assert!(!self.in_flight.is_empty() || self.in_flight_bytes == 0);
+            debug_assert!(self.to_workers.has_in_flight() || self.in_flight_bytes == 0);
             return Ok(());
         }
         let (now, leader_wait) = (
             Instant::now(),
             self.handles.cluster.settings().unroutable_wait,
         );
+        let timeout = outcome_timeout(self.handles.cluster.settings());
         for (shard, to) in &mut self.to_shards {
             let Some(first) = to.in_flight.values().next() else {
                 continue;
             };
-            if first.sent && now >= first.since + OUTCOME_TIMEOUT {
-                return Err(OutcomeUnknown::NoResponse(*shard));
+            if first.sent && now >= first.since + timeout {
+                return Err(OutcomeUnknown::NoResponse(*shard, timeout));
             }
             let unsent = to
                 .in_flight
@@ -442,7 +403,7 @@ impl Publisher {
             .to_shards
             .values()
             .filter_map(|to| to.in_flight.values().next().filter(|b| b.sent))
-            .map(|b| b.since + OUTCOME_TIMEOUT);
+            .map(|b| b.since + outcome_timeout(self.handles.cluster.settings()));
         first.chain(oldest).chain(self.coalescing.deadline()).min()
     }
 
@@ -466,54 +427,30 @@ impl Publisher {
     /// Handles a batch's outcome. All items were accepted except those in `refused`, which is
     /// sorted.
     pub(crate) fn handle_outcome(&mut self, shard: Option<ShardId>, number: u64, refused: &[u32]) {
-        let (bytes, items) = match shard {
-            None => {
-                let Some(batch) = self.in_flight.remove(&number) else {
-                    return;
-                };
-                let queue_of = |item: usize| batch.queues[item];
-                self.outcomes
-                    .extend(batch.tagged.outcomes(refused, queue_of));
-                (batch.bytes, batch.items)
-            }
-            Some(shard) => {
-                let to = self.to_shards.get_mut(&shard);
-                let Some(batch) = to.and_then(|to| to.in_flight.remove(&number)) else {
-                    return;
-                };
-                self.annotation_bytes -= batch.annotation_bytes;
-                self.receipts
-                    .extend(batch.receipts.iter().map(|&r| (r, true)));
-                if self.confirms_settlements {
-                    self.ignored_settlements
-                        .extend(batch.batch.ignored_settlements(refused));
-                }
-                let queue_of = |item: usize| batch.batch.items[item].queue;
-                self.outcomes
-                    .extend(batch.tagged.outcomes(refused, queue_of));
-                (batch.batch.block.len(), batch.batch.items.len())
-            }
+        let Some(shard) = shard else {
+            return self.handle_worker_outcome(number, refused);
         };
+        let to = self.to_shards.get_mut(&shard);
+        let Some(batch) = to.and_then(|to| to.in_flight.remove(&number)) else {
+            return;
+        };
+        self.annotation_bytes -= batch.annotation_bytes;
+        self.receipts
+            .extend(batch.receipts.iter().map(|&r| (r, true)));
+        if self.confirms_settlements {
+            self.ignored_settlements
+                .extend(batch.batch.ignored_settlements(refused));
+        }
+        let queue_of = |item: usize| batch.batch.items[item].queue;
+        self.outcomes
+            .extend(batch.tagged.outcomes(refused, queue_of));
+        self.leave_window(batch.batch.block.len(), batch.batch.items.len());
+    }
+
+    pub(super) fn leave_window(&mut self, bytes: usize, items: usize) {
         self.in_flight_bytes -= bytes;
         self.unfinished_items -= items;
         self.coalescing.record_outcome(items, self.unfinished_items);
-    }
-
-    /// Fails the in-flight batches for the workers of a node whose link was lost.
-    pub(crate) fn node_lost(&mut self, node: NodeId) {
-        let lost = self.in_flight.iter().filter(|(_, b)| b.node == node);
-        for number in lost.map(|(n, _)| *n).collect::<Vec<_>>() {
-            self.batch_failed(number);
-        }
-    }
-
-    fn batch_failed(&mut self, number: u64) {
-        if let Some(batch) = self.in_flight.remove(&number) {
-            self.in_flight_bytes -= batch.bytes;
-            self.unfinished_items -= batch.items;
-            let queue_of = |item: usize| batch.queues[item];
-            self.outcomes.extend(batch.tagged.all_unreachable(queue_of));
-        }
     }
 
     /// Returns the number of the last in-flight batch that has a message for a replicated queue.

@@ -32,14 +32,16 @@ mod staged;
 mod standalone;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unreachable_peers;
 mod unrouted;
 mod window;
+mod worker_batches;
 
 pub(crate) use firehose::TracedDelivery;
 pub(crate) use routing::PublishingUser;
 pub(crate) use staged::StagedMessage;
 
-pub(crate) use batches::OUTCOME_TIMEOUT;
+pub(crate) use batches::outcome_timeout;
 
 use crate::alarms::Alarms;
 use crate::alarms::charge::MemoryCharge;
@@ -51,7 +53,7 @@ use crate::cluster::wire::{PublishItem, SettlementItem, ToQueueLeader};
 use crate::stats::Counters;
 use crate::stats::traffic::SessionTraffic;
 use crate::stats::unroutable::UnroutableBatch;
-use batches::{OutgoingBatch, ShardBatches, WorkerInFlight};
+use batches::{OutgoingBatch, ShardBatches};
 use outcomes::ItemOutcome;
 use replies::Recipients;
 use routes::{Hop, RouteCache};
@@ -63,6 +65,7 @@ use warren_model::metadata::{RecordFlags, RecordMetadata};
 use warren_model::{FeatureLevel, SessionId, ShardId};
 use warren_protocol::delivery_mode;
 use warren_routing::Route;
+use worker_batches::{FanoutItem, WorkerBatches};
 
 /// A batch that reaches this size is sent before the end of the iteration.
 const BATCH_BYTES: usize = 256 * 1024;
@@ -141,7 +144,7 @@ pub(crate) struct Publisher {
     outgoing: Vec<OutgoingBatch>,
     shared_runs: fanout::SharedRuns,
     coalescing: coalescing::Coalescing,
-    in_flight: BTreeMap<u64, WorkerInFlight>,
+    to_workers: WorkerBatches,
     to_shards: BTreeMap<ShardId, ShardBatches>,
     in_flight_bytes: usize,
     /// The bytes of the annotations in all batches without an outcome.
@@ -151,7 +154,8 @@ pub(crate) struct Publisher {
     memory: MemoryCharge,
     /// Whether memory was scarce at the last flush.
     is_memory_scarce: bool,
-    last_batch: u64,
+    /// See [`FanoutItem::message`].
+    last_message: u64,
     outcomes: Vec<(PublishTag, ItemOutcome)>,
     receipts: Vec<(u64, bool)>,
     /// Whether the session has used [`Self::request_receipts`].
@@ -181,13 +185,13 @@ impl Publisher {
             outgoing: Vec::new(),
             shared_runs: fanout::SharedRuns::default(),
             coalescing: coalescing::Coalescing::default(),
-            in_flight: BTreeMap::new(),
+            to_workers: WorkerBatches::default(),
             to_shards: BTreeMap::new(),
             in_flight_bytes: 0,
             annotation_bytes: 0,
             unfinished_items: 0,
             history_count: 0,
-            last_batch: 0,
+            last_message: 0,
             outcomes: Vec::new(),
             receipts: Vec::new(),
             confirms_settlements: false,
@@ -312,6 +316,7 @@ impl Publisher {
     ) -> u32 {
         // The record's offset and length in each batch that already contains it.
         let mut written: SmallVec<[(u16, (u32, u32)); 4]> = SmallVec::new();
+        self.last_message += 1;
         for hop in hops {
             let Some(index) = hop.outgoing else {
                 let outcome = ItemOutcome::Unreachable(hop.queue);
@@ -330,7 +335,18 @@ impl Publisher {
                 at
             });
             if let Some(tag) = tag {
-                out.tagged.push(out.items.len() as u32, tag);
+                let (item, queues, message) =
+                    (out.items.len() as u32, hops.len() as u32, self.last_message);
+                out.tagged.push(item, tag);
+                if queues > 1
+                    && matches!(out.target, BatchTarget::Worker(to) if to.node != self.id.node)
+                {
+                    out.fanout_items.push(FanoutItem {
+                        item,
+                        queues,
+                        message,
+                    });
+                }
             }
             let queue = hop.queue;
             out.items.push(PublishItem { queue, offset, len });

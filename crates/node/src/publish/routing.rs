@@ -389,7 +389,7 @@ impl Publisher {
             QueueLocation::Shard(shard) => Some(BatchTarget::Shard(shard)),
             QueueLocation::Node(node, incarnation) => {
                 let (leader, worker) = (
-                    assignment.node_if_up(node, incarnation),
+                    assignment.node_if_alive(node, incarnation),
                     slot_of_queue(queue),
                 );
                 leader.map(|node| BatchTarget::Worker(WorkerAddress { node, worker }))

@@ -361,3 +361,41 @@ async fn held_publishes_are_sent_at_their_deadline_or_with_a_settlement() {
     (client.publisher).settle(BatchTarget::Shard(ShardId(1)), settled);
     assert_eq!(client.publish(6), 7);
 }
+
+#[tokio::test]
+async fn only_the_last_queue_of_a_message_delays_its_confirm() {
+    let node = start().await;
+    let mut publisher = Publisher::new(node.publish.clone(), node.cluster.local.own_session());
+    let hops = [1, 2].map(warren_model::NodeId).map(|peer| {
+        let incarnation = Some(warren_model::Incarnation(1));
+        node.messenger
+            .retained
+            .of(peer)
+            .lock()
+            .set_incarnation(incarnation);
+        let target = super::BatchTarget::Worker(super::WorkerAddress {
+            node: peer,
+            worker: 0,
+        });
+        super::Hop {
+            queue: QueueId(peer.0),
+            outgoing: Some(publisher.outgoing_index(target) as u16),
+            is_delayed: false,
+            is_history: false,
+        }
+    });
+    // As in a transaction, both messages have the same tag.
+    let tag = Some(PublishTag {
+        series: 0,
+        sequence: 1,
+    });
+    for _ in 0..2 {
+        publisher.enqueue_with(&hops, tag, |block| block.push(0));
+    }
+    publisher.flush();
+    assert_eq!(publisher.unfinished_items(), 0);
+    assert!(publisher.outcomes().map(|(_, ok)| ok).eq([true, true]));
+    publisher.batch_stranded(1);
+    publisher.batch_stranded(2);
+    assert!(publisher.outcomes().map(|(_, ok)| ok).eq([false, false]));
+}

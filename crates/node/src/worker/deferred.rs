@@ -57,6 +57,8 @@ impl Worker {
         } else if let WorkerMessage::Shared(shared) = &message {
             ((shared.session.node, Some(shared.session)), shared.queue())
         } else if let WorkerMessage::PeerGone(node, _)
+        | WorkerMessage::PeerSilent(node)
+        | WorkerMessage::PeerResubscribed(node)
         | WorkerMessage::Shard(_, ShardMessage::Reattached { node, .. }) = &message
         {
             ((*node, None), None)

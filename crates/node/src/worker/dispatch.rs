@@ -84,7 +84,7 @@ impl LocalWorkers for WorkerInboxes {
         }
         let session = message.session();
         let queue = match &message {
-            ToQueueLeader::Publish(_) | ToQueueLeader::Settle(_) => {
+            ToQueueLeader::Publish(_) | ToQueueLeader::Retained(_) | ToQueueLeader::Settle(_) => {
                 return send(slot % self.count(), message);
             }
             ToQueueLeader::Shard(batch) => return send(self.index_of_shard(batch.shard), message),

@@ -6,7 +6,7 @@ use super::{QueueGroup, ShardReplica};
 use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use std::sync::{Arc, LazyLock};
-use warren_model::{NodeId, QueueId, QueueSettings};
+use warren_model::{FeatureLevel, NodeId, QueueId, QueueSettings};
 use warren_queue::leader::{LeaderEnv, QueueDefinition};
 use warren_queue::stream_read::RecentEntries;
 
@@ -44,6 +44,17 @@ impl LeaderEnv for WorkerEnvironment<'_> {
                 settings.into()
             },
         })
+    }
+
+    fn may_return(&self, node: NodeId) -> bool {
+        let cluster = &self.handles.cluster;
+        cluster.level() >= FeatureLevel::GRACE_PERIODS
+            && cluster
+                .metadata()
+                .table()
+                .read()
+                .live_incarnation(node)
+                .is_some()
     }
 
     fn streams_may_grow(&self) -> bool {

@@ -158,6 +158,8 @@ impl Worker {
             .map(|(session, _)| (session.node, session.incarnation))
             .collect();
         ended.extend(table.nodes().map(|record| (record.id, record.last_ended())));
+        let silent = table.nodes().filter(|record| record.is_silent);
+        let silent: Vec<NodeId> = silent.map(|record| record.id).collect();
         drop(table);
         let earlier = handles
             .cluster
@@ -182,6 +184,9 @@ impl Worker {
             },
         );
         self.with_leader(group, |leader, context| {
+            for node in silent {
+                leader.await_consumers(node, context);
+            }
             for (node, incarnation) in ended {
                 leader.incarnation_ended(node, incarnation, context);
             }

@@ -43,6 +43,10 @@ pub(crate) enum WorkerMessage {
     },
     /// The link to a node was lost (`None`), or its incarnations up to the given one have ended.
     PeerGone(NodeId, Option<Incarnation>),
+    /// A node without a link is marked silent.
+    PeerSilent(NodeId),
+    /// A node has attached its consumers to non-replicated queues again, over a new link.
+    PeerResubscribed(NodeId),
     /// The routing table was replaced by a snapshot or confirmed by the peers, or queue settings
     /// may have changed.
     Reconcile,

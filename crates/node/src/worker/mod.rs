@@ -246,6 +246,14 @@ impl Worker {
                     leader.incarnation_ended(node, incarnation, context)
                 });
             }
+            WorkerMessage::PeerSilent(node) => {
+                self.with_each_leader(|leader, context| leader.detach_node(node, context));
+            }
+            WorkerMessage::PeerResubscribed(node) => {
+                self.with_leader(QueueGroup::Memory, |leader, context| {
+                    leader.stop_awaiting_consumers(node, context)
+                });
+            }
             WorkerMessage::Reconcile => self
                 .groups()
                 .into_iter()
@@ -285,6 +293,11 @@ impl Worker {
                 .with_leader(QueueGroup::Memory, |leader, context| {
                     leader.publish(&batch, context)
                 }),
+            ToQueueLeader::Retained(batch) => {
+                self.with_leader(QueueGroup::Memory, |leader, context| {
+                    leader.publish_once(&batch, context)
+                });
+            }
             ToQueueLeader::Settle(settled) => {
                 self.with_leader(QueueGroup::Memory, |leader, context| {
                     leader.settle(settled.session, &settled.items, context)

@@ -89,6 +89,12 @@ fn items_to_log<'a>(items: &'a [PublishItem], omitted: &[u32]) -> Cow<'a, [Publi
 impl QueueLeader {
     /// Handles publishes to unreplicated queues.
     pub fn publish(&mut self, batch: &PublishBatch, step: &mut StepContext<'_>) {
+        let refused = self.enqueue(batch, step);
+        self.send_outcome(batch.session, batch.number, refused, step);
+    }
+
+    /// Adds a batch to its unreplicated queues, and returns the refused items.
+    pub(super) fn enqueue(&mut self, batch: &PublishBatch, step: &mut StepContext<'_>) -> Vec<u32> {
         let (mut refused, mut receivers) = (Vec::new(), Vec::new());
         preload((batch.items.iter()).map(|item| (&batch.block[..], item.offset)));
         for (id, run) in runs(&batch.items) {
@@ -112,7 +118,7 @@ impl QueueLeader {
             });
         }
         self.finish_block(receivers, &batch.block);
-        self.send_outcome(batch.session, batch.number, refused, step);
+        refused
     }
 
     /// Handles a session's settlements.
@@ -423,7 +429,7 @@ impl QueueLeader {
         self.send_outcome(batch.session, batch.number, refused, step);
     }
 
-    fn send_outcome(
+    pub(super) fn send_outcome(
         &self,
         session: SessionId,
         number: u64,

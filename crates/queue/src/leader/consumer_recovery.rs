@@ -49,7 +49,7 @@ impl ConsumerRecovery {
         self.missing.contains(&node)
     }
 
-    pub(super) fn node_reported(&mut self, node: NodeId) {
+    pub(super) fn stop_awaiting(&mut self, node: NodeId) {
         self.missing.remove(&node);
     }
 
@@ -59,16 +59,21 @@ impl ConsumerRecovery {
         (!self.is_complete()).then(|| deadlines.find(|at| *at > now))?
     }
 
-    /// Stops waiting for the nodes whose timeout has expired.
-    pub(super) fn expire(&mut self, now: Duration, env: &dyn LeaderEnv) {
+    /// Returns the awaited nodes whose timeout has expired.
+    pub(super) fn overdue(&self, now: Duration, env: &dyn LeaderEnv) -> Vec<NodeId> {
         let waited = now.saturating_sub(self.started_at);
         let [previous_leader, unlinked, linked] = self.timeouts;
         if waited < previous_leader || self.is_complete() {
-            return;
+            return Vec::new();
         }
-        self.missing.retain(|node| match env.peer_activity(*node) {
+        let may_report = |node: &NodeId| match env.peer_activity(*node) {
             None => waited < unlinked,
             Some(activity) => waited < linked && self.previous_leader != Some((*node, activity)),
-        });
+        };
+        self.missing
+            .iter()
+            .copied()
+            .filter(|node| !may_report(node))
+            .collect()
     }
 }

@@ -194,6 +194,7 @@ impl QueueLeader {
             .queues
             .get(&id)
             .is_some_and(|served| served.definition.auto_delete)
+            && !self.absent_consumers.may_use(id)
         {
             if self.can_deliver() {
                 return self.propose_deletion(

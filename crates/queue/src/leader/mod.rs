@@ -23,6 +23,7 @@
 //!   its logged horizon. A later leader therefore knows which messages may have been delivered, and
 //!   flags them as redelivered.
 
+mod absent_consumers;
 mod activity;
 mod apply;
 mod batches;
@@ -41,6 +42,7 @@ mod outbox;
 mod proposals;
 mod reads;
 mod requests;
+mod retained;
 mod served;
 mod sessions;
 mod step;
@@ -92,6 +94,8 @@ pub struct QueueLeader {
     reads: ReadScheduler,
     /// The queues in which each session has a consumer or getter.
     sessions: BTreeMap<SessionId, BTreeSet<QueueId>>,
+    absent_consumers: absent_consumers::AbsentConsumers,
+    retained_outcomes: retained::RetainedOutcomes,
     /// Queues modified in this iteration.
     dirty: Vec<QueueId>,
     /// The next wake-up of each queue, in Unix milliseconds.

@@ -76,16 +76,19 @@ impl QueueLeader {
                 self.remove_session(session, ChangeCause::NodeLost, step);
             }
         }
+        if !step.env.may_return(node) {
+            self.stop_awaiting_consumers(node, step);
+        }
         self.propose_incarnation_end(node, incarnation, step);
     }
 
     /// Handles the failure of the link to a node. Its sessions will reattach to a shard's queues
     /// and report their unacked messages. They are removed from unreplicated queues.
     pub fn link_lost(&mut self, node: NodeId, step: &mut StepContext<'_>) {
+        if self.term.is_none() {
+            return self.detach_node(node, step);
+        }
         for session in self.sessions_of(node) {
-            if self.term.is_none() {
-                self.remove_session(session, ChangeCause::NodeLost, step);
-            }
             self.for_session_queues(session, step, |served, _| {
                 served.discard_requests(consumers_of(session));
                 served.queue.session_disconnected(session);
@@ -127,7 +130,7 @@ impl QueueLeader {
         self.sessions.remove(&session);
     }
 
-    fn sessions_of(&self, node: NodeId) -> Vec<SessionId> {
+    pub(super) fn sessions_of(&self, node: NodeId) -> Vec<SessionId> {
         self.sessions
             .keys()
             .copied()

@@ -60,6 +60,10 @@ pub trait LeaderEnv: RecentEntries {
     /// linked nor this node.
     fn peer_activity(&self, node: NodeId) -> Option<u64>;
 
+    /// Whether the sessions of an unreachable node may continue, because it has a grace period and is
+    /// not marked down.
+    fn may_return(&self, node: NodeId) -> bool;
+
     /// Whether all nodes have enough free disk space for streams to grow.
     fn streams_may_grow(&self) -> bool {
         true

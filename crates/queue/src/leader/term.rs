@@ -146,25 +146,29 @@ impl QueueLeader {
     /// Records that all sessions of `node` have reattached their consumers.
     pub fn node_reattached(&mut self, node: NodeId, step: &mut StepContext<'_>) {
         self.finish_reattach(node, step);
-        self.update_term(step, |term| term.recovery.node_reported(node));
+        self.stop_awaiting_consumers(node, step);
+        self.update_term(step, |term| term.recovery.stop_awaiting(node));
     }
 
     pub(super) fn expire_recovery(&mut self, step: &mut StepContext<'_>) {
-        let (now, env) = (step.now.monotonic, step.env);
-        self.update_term(step, |term| term.recovery.expire(now, env));
+        let Some(term) = &self.term else { return };
+        for node in term.recovery.overdue(step.now.monotonic, step.env) {
+            self.await_consumers(node, step);
+            self.update_term(step, |term| term.recovery.stop_awaiting(node));
+        }
     }
 
     /// Prepares a leadership handover. Logs how far each queue has delivered, so that the next
     /// leader flags only those messages as redelivered. See [`super::LeaderOutput::may_hand_over`].
     pub fn hand_over(&mut self, step: &mut StepContext<'_>) {
         self.update_term(step, |term| term.is_handing_over = true);
-        self.log_delivered_to(|delivered_to, _| delivered_to);
+        self.log_delivered_to(step, |delivered_to, _| delivered_to);
         self.defer_until_applied(DeferredAction::HandOver, step);
     }
 
     /// Resumes service after a failed handover, and logs that the queues are in use again.
     pub fn resume(&mut self, step: &mut StepContext<'_>) {
-        self.log_delivered_to(|_, has_consumers| {
+        self.log_delivered_to(step, |_, has_consumers| {
             if has_consumers {
                 USED_BY_CONSUMERS
             } else {
@@ -176,7 +180,7 @@ impl QueueLeader {
 
     /// Logs a position for each queue that was consumed from. `choose` gets how far the queue has
     /// delivered, and whether it has consumers.
-    fn log_delivered_to(&mut self, choose: impl Fn(u64, bool) -> u64) {
+    fn log_delivered_to(&mut self, step: &StepContext<'_>, choose: impl Fn(u64, bool) -> u64) {
         let Some(term) = &mut self.term else { return };
         let open = (self
             .queues
@@ -194,7 +198,15 @@ impl QueueLeader {
             .filter(|(_, closed)| closed.was_consumed_from))
         .map(|(id, closed)| (id, choose(closed.state.delivered_to(), false)));
         for (id, position) in open.chain(closed) {
-            term.proposals.urgently().delivered_to(*id, position);
+            // The next leader must still check such a queue for auto-delete.
+            let awaits_consumer = self.absent_consumers.may_use(*id)
+                && step
+                    .env
+                    .definition(*id)
+                    .is_some_and(|queue| queue.auto_delete);
+            if !awaits_consumer {
+                term.proposals.urgently().delivered_to(*id, position);
+            }
         }
     }
 

@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use warren_model::author::POLICY_COMPONENT;
 use warren_model::change::{Attribution, Cause};
 use warren_model::command::QueueLocation;
+use warren_model::ring::RingCommand;
 use warren_model::{Command, QueueId, ShardId};
 
 /// Only the server can give a queue a name with this prefix.
@@ -82,6 +83,9 @@ fn header<'a>(command: &Command, attribution: &'a Attribution) -> Option<ChangeH
         Command::NodeDown { .. } | Command::NodeForgotten { .. } => (Some(Cause::NodeDown), None),
         Command::SessionClosed { .. } => (Some(Cause::ConnectionClosed), None),
         Command::ChangeLink(_) => (Some(Cause::ShovelFinished), None),
+        Command::Ring(ring) if matches!(**ring, RingCommand::EndGracePeriod { .. }) => {
+            (Some(Cause::NodeDown), None)
+        }
         Command::Ring(_) => (Some(Cause::ShardRetired), None),
         Command::Undo(undo) => (None, Some(undo.change)),
         _ => (None, None),

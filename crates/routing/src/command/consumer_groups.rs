@@ -1,10 +1,10 @@
 //! The single active consumer groups of streams. They are part of the table, so a group keeps its
 //! order and its active member when a stream's leader fails, and loses the members of a node in the
-//! entry that marks that node down.
+//! entry that marks that node silent or down.
 //!
 //! Invariants:
 //! - Every group has members, and exactly one of them has the turn.
-//! - A member loses the turn only by its own request, or when its node's incarnation ends. Two
+//! - A member loses the turn only by its own request, or after its node's lease has ended. Two
 //!   members therefore never consume at the same time.
 //!
 //! Cost: a change rewrites its group's record. Marking a node down visits every group.

@@ -238,11 +238,12 @@ impl Table {
     /// after that would never be cleaned up.
     fn is_location_available(&self, declare: &DeclareQueue) -> bool {
         let placed = match declare.location {
-            QueueLocation::Node(node, incarnation) => self.is_up(node, incarnation),
+            QueueLocation::Node(node, incarnation) => self.is_alive(node, incarnation),
             QueueLocation::Shard(shard) => self.cluster.is_some_and(|(_, shards)| shard.0 < shards),
         };
         placed
-            && (!declare.exclusive || self.is_up(declare.session.node, declare.session.incarnation))
+            && (!declare.exclusive
+                || self.is_alive(declare.session.node, declare.session.incarnation))
     }
 
     pub(crate) fn bind(

@@ -4,6 +4,8 @@
 //! of a later incarnation. The same command then deletes the exclusive queues of its sessions, the
 //! queues in its memory, their bindings, and any auto-delete exchanges left unused.
 //!
+//! A *silent* node is not up, so its work fails over, but its incarnation has not ended.
+//!
 //! Non-durable exchanges and non-durable replicated queues survive as long as any node is up. The
 //! first `NodeUp` that finds no other node up deletes them, because every incarnation that could
 //! have seen them has ended. If all nodes are killed at once, the consensus layer marks them all
@@ -41,17 +43,25 @@ pub struct NodeRecord {
     pub incarnation: Incarnation,
     /// Whether the latest incarnation is up.
     pub up: bool,
+    /// Whether the latest incarnation is in its grace period: it is not up, but keeps its queues and
+    /// sessions.
+    pub is_silent: bool,
 }
 
 impl NodeRecord {
+    /// Returns whether the latest incarnation is up or silent.
+    pub fn is_alive(&self) -> bool {
+        self.up || self.is_silent
+    }
+
     /// Returns whether `incarnation` has been superseded by a later one or marked down.
     pub fn has_ended(&self, incarnation: Incarnation) -> bool {
-        self.incarnation > incarnation || (self.incarnation == incarnation && !self.up)
+        self.incarnation > incarnation || (self.incarnation == incarnation && !self.is_alive())
     }
 
     /// Returns the most recent incarnation that has ended.
     pub fn last_ended(&self) -> Incarnation {
-        if self.up {
+        if self.is_alive() {
             Incarnation(self.incarnation.0.saturating_sub(1))
         } else {
             self.incarnation
@@ -196,6 +206,7 @@ impl Table {
             http: up.http.clone(),
             incarnation: up.incarnation,
             up: true,
+            is_silent: false,
         };
         let replaced = namesake.map(|node| node.id);
         if before.as_ref() == Some(&record) {
@@ -210,7 +221,7 @@ impl Table {
         {
             self.mark_down(up.node, applied);
         }
-        if !self.nodes.values().any(|node| node.up) {
+        if !self.nodes.values().any(NodeRecord::is_alive) {
             self.drop_transients(applied);
         }
         self.set_absent(up.node, false, applied);
@@ -226,11 +237,36 @@ impl Table {
         incarnation: Incarnation,
         applied: &mut ApplyOutput,
     ) -> Result<(), Refusal> {
-        if self.is_up(node, incarnation) {
+        if self.is_alive(node, incarnation) {
             self.mark_down(node, applied);
             self.members_changed(applied);
         }
         Ok(())
+    }
+
+    /// Begins the grace period of a node that is up, or brings a silent node up again.
+    pub(crate) fn set_silent(&mut self, node: NodeId, is_silent: bool, applied: &mut ApplyOutput) {
+        let changes = |member: &&NodeRecord| member.is_alive() && member.is_silent != is_silent;
+        let Some(member) = self.nodes.get(&node).filter(changes).cloned() else {
+            return;
+        };
+        let up = !is_silent;
+        self.write_node(
+            NodeRecord {
+                up,
+                is_silent,
+                ..member
+            },
+            applied,
+        );
+        if is_silent {
+            self.set_lagging(node, false, applied);
+            self.remove_group_members_on(node, applied);
+        } else {
+            self.set_absent(node, false, applied);
+        }
+        self.reassign_links(applied);
+        self.members_changed(applied);
     }
 
     pub(crate) fn node_forgotten(
@@ -386,16 +422,22 @@ impl Table {
         }
     }
 
-    /// If the node is up, marks it down, clears its shard overrides and deletes its incarnation's
+    /// If the node is alive, marks it down, clears its shard overrides and deletes its incarnation's
     /// queues. The node remains a member.
     fn mark_down(&mut self, node: NodeId, applied: &mut ApplyOutput) {
-        let Some(member) = self.nodes.get(&node).filter(|member| member.up).cloned() else {
+        let Some(member) = self
+            .nodes
+            .get(&node)
+            .filter(|member| member.is_alive())
+            .cloned()
+        else {
             return;
         };
         let incarnation = member.incarnation;
         self.write_node(
             NodeRecord {
                 up: false,
+                is_silent: false,
                 ..member
             },
             applied,

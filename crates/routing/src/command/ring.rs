@@ -72,8 +72,19 @@ impl Table {
                 incarnation,
                 is_lagging,
             } => {
-                if self.is_up(node, incarnation) {
+                if self.is_alive(node, incarnation) {
+                    self.set_silent(node, false, applied);
                     self.set_lagging(node, is_lagging, applied);
+                }
+            }
+            RingCommand::MarkSilent { node, incarnation } => {
+                if self.is_up(node, incarnation) {
+                    self.set_silent(node, true, applied);
+                }
+            }
+            RingCommand::EndGracePeriod { node, incarnation } => {
+                if self.is_silent(node) {
+                    self.node_down(node, incarnation, applied)?;
                 }
             }
             RingCommand::BeginRecovery {

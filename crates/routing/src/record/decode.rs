@@ -200,9 +200,11 @@ fn read_binding<'a>(k: &mut Reader<'a>) -> Option<BindingKey<'a>> {
 }
 
 fn read_node(id: NodeId, v: &mut Reader<'_>) -> Option<NodeRecord> {
+    let state = v.u8().filter(|state| *state <= 2)?;
     Some(NodeRecord {
         id,
-        up: v.bool()?,
+        up: state == 1,
+        is_silent: state == 2,
         incarnation: Incarnation(v.u64()?),
         name: v.sized_text()?,
         address: v.sized_text()?,

@@ -42,7 +42,14 @@ fn describe(record: Record<'_>) -> RecordDescription {
                 ("amqp", node.amqp),
                 ("http", node.http),
                 ("incarnation", node.incarnation.0.to_string()),
-                ("up", node.up.to_string()),
+                (
+                    "up",
+                    if node.is_silent {
+                        "silent".into()
+                    } else {
+                        node.up.to_string()
+                    },
+                ),
             ],
         ),
         Record::Shard(shard, node) => (

@@ -49,7 +49,8 @@ pub(crate) fn node_key(node: NodeId) -> Vec<u8> {
 }
 
 pub(crate) fn node_value(node: &NodeRecord) -> Vec<u8> {
-    let mut out = vec![VERSION, u8::from(node.up)];
+    // 0 is down, 1 is up and 2 is silent.
+    let mut out = vec![VERSION, u8::from(node.up) | u8::from(node.is_silent) << 1];
     out.extend_from_slice(&node.incarnation.0.to_be_bytes());
     for text in [&node.name, &node.address, &node.amqp, &node.http] {
         put_sized(&mut out, text.as_bytes());

@@ -39,10 +39,23 @@ impl Table {
         });
         let mut found = found.unwrap_or_default();
         if found.on_consumers {
-            let others = self.nodes().filter(|node| node.up && node.id != local);
+            let others = self
+                .nodes()
+                .filter(|node| node.is_alive() && node.id != local);
             found.nodes.extend(others.map(|node| node.id));
         }
         found
+    }
+
+    /// Returns the node from which a declare would take a queue over: that of an exclusive queue's
+    /// owner, or the one that has an auto-delete queue in its memory.
+    pub fn temporary_queue_node(&self, vhost: &str, name: &str) -> Option<NodeId> {
+        let queue = self.queue(vhost, name)?;
+        match (queue.exclusive, queue.place) {
+            (Some(owner), _) => Some(owner.node),
+            (None, QueueLocation::Node(node, _)) => queue.auto_delete.then_some(node),
+            (None, QueueLocation::Shard(_)) => None,
+        }
     }
 
     /// Returns `None` if a chain of bindings leads to an object that depends on no other node,

@@ -255,7 +255,24 @@ impl Table {
         }
     }
 
-    pub(crate) fn is_up(&self, node: NodeId, incarnation: Incarnation) -> bool {
+    /// Returns whether this incarnation of a node is up or silent.
+    pub fn is_alive(&self, node: NodeId, incarnation: Incarnation) -> bool {
+        self.live_incarnation(node) == Some(incarnation)
+    }
+
+    /// Returns the incarnation of a node that is up or silent.
+    pub fn live_incarnation(&self, node: NodeId) -> Option<Incarnation> {
+        let member = self.nodes.get(&node).filter(|member| member.is_alive());
+        member.map(|member| member.incarnation)
+    }
+
+    /// Returns whether a node is in its grace period. See [`NodeRecord::is_silent`].
+    pub fn is_silent(&self, node: NodeId) -> bool {
+        self.nodes.get(&node).is_some_and(|member| member.is_silent)
+    }
+
+    /// Returns whether this incarnation of a node is up.
+    pub fn is_up(&self, node: NodeId, incarnation: Incarnation) -> bool {
         self.nodes
             .get(&node)
             .is_some_and(|member| member.up && member.incarnation == incarnation)

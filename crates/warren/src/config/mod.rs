@@ -286,6 +286,9 @@ pub struct ClusterSection {
     pub replicas: Option<u8>,
     /// How long a node must be down until its replicas are restored on spare nodes. 0 disables that.
     pub restore_replicas_after_s: u32,
+    /// How long a silent node keeps its in-memory queues and its connections.
+    #[serde(deserialize_with = "units::milliseconds")]
+    pub grace_period_ms: u64,
 }
 
 impl Default for ClusterSection {
@@ -297,6 +300,7 @@ impl Default for ClusterSection {
             peers_dns: None,
             initial_size: None,
             round_trip_max_ms: (*RoundTripMax::MILLISECONDS.start()).into(),
+            grace_period_ms: warren_transport::Timing::GRACE_PERIOD.as_millis() as u64,
             first_thread_port: 0,
             segmentation_offload: true,
             shards: 12,

@@ -271,6 +271,7 @@ fn threads_ports_and_round_trip_are_range_checked() {
         ("runtime.threads = 0", "1 to 64"),
         ("runtime.threads = 65", "1 to 64"),
         ("cluster.round_trip_max_ms = '1s'", "50 to 300"),
+        ("cluster.grace_period_ms = '301s'", "0 to 300000"),
         ("cluster.round_trip_max_ms = 49", "50 to 300"),
         (
             "runtime.threads = 2\ncluster.first_thread_port = 7670",

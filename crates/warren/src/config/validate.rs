@@ -12,6 +12,7 @@ impl ConfigFile {
         self.validate_round_trip()?;
         self.validate_defaults()?;
         self.validate_listeners()?;
+        self.validate_grace_period()?;
         self.validate_tracing()?;
         self.validate_limits()
     }
@@ -61,6 +62,19 @@ impl ConfigFile {
         let (min, max) = RoundTripMax::MILLISECONDS.into_inner();
         let allowed = format!("must be in the range {min} to {max}");
         self.invalid("cluster.round_trip_max_ms", value.to_string(), allowed)
+    }
+
+    fn validate_grace_period(&self) -> Result<(), ConfigError> {
+        // A silent node gets no more time than one that lags.
+        let (value, max) = (
+            self.cluster.grace_period_ms,
+            warren_transport::Timing::LAG_MAX.as_millis(),
+        );
+        if u128::from(value) <= max {
+            return Ok(());
+        }
+        let allowed = format!("must be in the range 0 to {max}");
+        self.invalid("cluster.grace_period_ms", value.to_string(), allowed)
     }
 
     fn validate_defaults(&self) -> Result<(), ConfigError> {

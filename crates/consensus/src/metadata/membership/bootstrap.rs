@@ -105,7 +105,7 @@ impl MetadataCore {
         let is_new = self.opened_fresh.load(Ordering::Acquire) || !is_listed;
         is_new
             || !self.machine.table().read().nodes().any(|record| {
-                record.name == self.config.name && record.id != self.me() && record.up
+                record.name == self.config.name && record.id != self.me() && record.is_alive()
             })
     }
 
@@ -281,12 +281,16 @@ impl MetadataCore {
                 leader: self.leader_hint(),
             };
         }
+        // A new node at the address of a silent one shows that its process has ended.
+        let keeps_name = |record: &warren_routing::NodeRecord| {
+            record.up || record.is_silent && record.address != address
+        };
         let has_namesake = self
             .machine
             .table()
             .read()
             .nodes()
-            .any(|record| record.name == name && record.id != node && record.up);
+            .any(|record| record.name == name && record.id != node && keeps_name(record));
         if has_namesake {
             return Reply::Refused(format!(
                 "another node named '{name}' is still up; this node can take the name once that node is marked down"

@@ -1,6 +1,6 @@
 //! The metadata leader's background task. It runs on every node but acts only while the node leads.
 //!
-//! Each pass gives a new cluster its identity, marks nodes as down or lagging, reconciles the Raft
+//! Each pass gives a new cluster its identity, marks nodes as lagging, silent or down, reconciles the Raft
 //! membership with the routing table's nodes, and raises the cluster's feature level once all nodes
 //! support a higher one.
 
@@ -31,9 +31,10 @@ impl MetadataCore {
     pub(crate) async fn run_leader_duties(self: Arc<Self>) {
         let mut listening_since = Instant::now();
         while !self.leaving.load(Ordering::Acquire) {
-            // After a stall of this node, for example in a large entry, all peers look silent.
+            // After a stall of this node or a loss of its quorum, all peers look silent.
             let pass = self.perform_duties_and_pause(listening_since);
-            let resumed_at = last_stall_during(pass, self.config.lease).await;
+            let is_cut_off = || self.quorum_ack().is_none() || self.has_lost_quorum();
+            let resumed_at = last_outage_during(pass, self.config.lease, is_cut_off).await;
             listening_since = resumed_at.unwrap_or(listening_since);
         }
     }
@@ -41,9 +42,8 @@ impl MetadataCore {
     async fn perform_duties_and_pause(&self, listening_since: Instant) {
         if self.lease_table.with(|ledger| ledger.leading()).is_some() {
             self.propose_cluster_identity().await;
-            self.mark_down(listening_since).await;
-            self.update_lag_marks().await;
-            self.reconcile_membership().await;
+            self.update_marks(listening_since).await;
+            self.reconcile_membership(listening_since).await;
             self.raise_level().await;
         }
         self.wait_for_wakeup(DUTIES).await;
@@ -161,8 +161,8 @@ impl MetadataCore {
 
     /// Takes one step towards the voters that [`select_voters`] wants, and towards removing the
     /// members that were replaced or forgotten in the table.
-    async fn reconcile_membership(&self) {
-        let (change, keeps_learners) = match self.next_membership_change() {
+    async fn reconcile_membership(&self, listening_since: Instant) {
+        let (change, keeps_learners) = match self.next_membership_change(listening_since) {
             None => return,
             Some(MembershipChange::HandOver(to)) => {
                 return self.hand_over(|node| to.contains(&node)).await;
@@ -192,7 +192,7 @@ impl MetadataCore {
         }
     }
 
-    fn next_membership_change(&self) -> Option<MembershipChange> {
+    fn next_membership_change(&self, listening_since: Instant) -> Option<MembershipChange> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched().clone();
         if metrics.membership_config.log_id() != metrics.committed_membership_config.log_id() {
@@ -209,10 +209,7 @@ impl MetadataCore {
         let down_timeout = self.config.lease + self.config.node_down_after;
         let table = self.machine.table().read();
         let is_gone = |node: NodeId, name: &str| {
-            let unresponsive = self
-                .lease_table
-                .with(|ledger| ledger.last_seen(node))
-                .is_some_and(|at| now.saturating_duration_since(at) > down_timeout);
+            let unresponsive = self.silence_of(node, listening_since) > down_timeout;
             let replaced = table
                 .nodes()
                 .any(|record| record.name == name && record.id != node && record.up);
@@ -291,13 +288,18 @@ enum MembershipChange {
     HandOver(BTreeSet<NodeId>),
 }
 
-/// Runs `work`, and returns when this thread last resumed from a stall of about `limit` or longer.
-async fn last_stall_during(work: impl Future<Output = ()>, limit: Duration) -> Option<Instant> {
+/// Runs `work`, and returns when this node was last cut off, or last resumed from a stall of about
+/// `limit` or longer.
+async fn last_outage_during(
+    work: impl Future<Output = ()>,
+    limit: Duration,
+    is_cut_off: impl Fn() -> bool,
+) -> Option<Instant> {
     let (mut work, mut resumed_at) = (std::pin::pin!(work), None);
     loop {
         let started = Instant::now();
         let is_done = tokio::time::timeout(limit / 5, &mut work).await.is_ok();
-        if started.elapsed() > limit {
+        if started.elapsed() > limit || is_cut_off() {
             resumed_at = Some(Instant::now());
         }
         if is_done {
@@ -314,12 +316,18 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn stall_during_a_duty_is_distinguished_from_a_long_wait() {
         let limit = Duration::from_secs(1);
-        assert_eq!(last_stall_during(sleep(limit * 5), limit).await, None);
+        assert_eq!(
+            last_outage_during(sleep(limit * 5), limit, || false).await,
+            None
+        );
         let resumed_at = Instant::now() + limit * 2;
         let duty = async {
             advance(limit * 2).await;
             sleep(limit * 5).await;
         };
-        assert_eq!(last_stall_during(duty, limit).await, Some(resumed_at));
+        assert_eq!(
+            last_outage_during(duty, limit, || false).await,
+            Some(resumed_at)
+        );
     }
 }

@@ -9,7 +9,7 @@
 //! - No other node is up in the table any more.
 //!
 //! While neither holds, the leader immediately marks down the nodes that have restarted. It marks
-//! down unresponsive nodes after the usual timeout.
+//! down unresponsive nodes after their grace period.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -58,7 +58,7 @@ impl MetadataCore {
         let table = self.machine.table().read();
         let mut others = table
             .nodes()
-            .filter(|record| record.up && record.id != node)
+            .filter(|record| record.is_alive() && record.id != node)
             .peekable();
         let known = others.peek().is_none()
             || others.any(|record| {
@@ -84,7 +84,7 @@ impl MetadataCore {
             return Vec::new();
         }
         let table = self.machine.table().read();
-        let up = table.nodes().filter(|record| record.up);
+        let up = table.nodes().filter(|record| record.is_alive());
         up.filter(|record| {
             self.last_seen_incarnation(record.id)
                 .is_some_and(|(incarnation, _)| incarnation > record.incarnation)
@@ -95,7 +95,7 @@ impl MetadataCore {
 
     /// Returns the process incarnation that `node` last reported to this leader, and when. The
     /// table's incarnation is higher if it was renewed since the process started.
-    fn last_seen_incarnation(&self, node: NodeId) -> Option<(Incarnation, Instant)> {
+    pub(super) fn last_seen_incarnation(&self, node: NodeId) -> Option<(Incarnation, Instant)> {
         if node == self.me() {
             return Some((self.config.incarnation, Instant::now()));
         }

@@ -1,8 +1,13 @@
 //! The leader's decisions about nodes that have lost their lease.
 //!
-//! A silent node is marked down, which ends its incarnation. One that stays in contact but lags behind
-//! the log is only marked as lagging, which moves its links. It is marked down if it has not caught up
-//! after `Config::lag_max`.
+//! | Mark | Evidence | Effect |
+//! |---|---|---|
+//! | Lagging | The node is in contact, but behind the log | Its links move |
+//! | Silent | No contact for a lease and `Config::node_down_after` | All of its work fails over |
+//! | Down | No contact for `Config::grace_period`, lag for `Config::lag_max`, or a restart | Its incarnation ends |
+//!
+//! Only the last mark deletes anything. Time counts against a node only while this leader runs and has
+//! a quorum, and starts again after any interruption.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,6 +15,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::ring::RingCommand;
 use warren_model::{Command, FeatureLevel, Incarnation, NodeId, mutant};
+use warren_routing::NodeRecord;
 use warren_transport::Hello;
 
 use crate::metadata::lease::pace::Pace;
@@ -26,39 +32,102 @@ impl Metadata {
     }
 }
 
+/// The state of a node whose incarnation has not ended yet.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Liveness {
+    Up,
+    Lagging,
+    Silent,
+    /// Has the reason.
+    Down(&'static str),
+}
+
 impl MetadataCore {
-    /// Marks down the nodes that are silent, have lagged for too long, or are known to have restarted.
-    /// This node could not have heard from any before `listening_since`.
-    pub(super) async fn mark_down(&self, listening_since: Instant) {
+    /// Brings each node's mark in line with the evidence. This leader could not have heard from any
+    /// node before `listening_since`.
+    pub(super) async fn update_marks(&self, listening_since: Instant) {
         if self.has_lost_quorum() {
             return;
         }
-        let mut failed = self.nodes_up();
-        failed.retain(|&(node, incarnation)| {
-            node != self.me() && self.has_failed(node, incarnation, listening_since)
-        });
-        for (node, incarnation) in failed.into_iter().chain(self.restarted_nodes()) {
-            tracing::warn!(%node, "marking node down: unresponsive, lagging or restarted");
-            // Propose once and only in this term. To a partitioned leader all peers look
-            // unresponsive, and it must not mark them down after it reconnects.
-            self.propose_while_leading(Command::NodeDown { node, incarnation })
+        let started = Instant::now();
+        for (node, incarnation) in self.restarted_nodes() {
+            self.mark(node, incarnation, Liveness::Down("it has restarted"))
                 .await;
+        }
+        for (record, marked) in self.live_nodes() {
+            // A slow proposal may hide an outage that `listening_since` does not reflect yet.
+            if started.elapsed() > self.config.lease / 5 {
+                return;
+            }
+            let observed = self.observe(&record, listening_since);
+            if let Some(liveness) = observed.filter(|observed| *observed != marked) {
+                self.mark(record.id, record.incarnation, liveness).await;
+            }
         }
     }
 
-    fn has_failed(&self, node: NodeId, incarnation: Incarnation, listening_since: Instant) -> bool {
-        let (contact, pace, report) = self.lease_table.with(|leases| {
-            let contact = leases.last_sign_of_life(node);
-            (contact, leases.pace(node), leases.last_report(node))
-        });
-        let silence_max = self.silence_max(node);
-        let has_restarted = report.is_some_and(|(process, _)| process > incarnation);
+    /// Returns a node's state, or `None` without enough evidence to change its mark.
+    fn observe(&self, record: &NodeRecord, listening_since: Instant) -> Option<Liveness> {
+        let (node, report) = (record.id, self.last_seen_incarnation(record.id));
+        let has_restarted = report.is_some_and(|(process, _)| process > record.incarnation);
+        if node == self.me() {
+            return (!has_restarted).then_some(Liveness::Up);
+        }
+        let (silence, silence_max) = (
+            self.silence_of(node, listening_since),
+            self.silence_max(node),
+        );
+        if silence > silence_max.max(self.grace_period()) {
+            return Some(Liveness::Down("it has been silent for the grace period"));
+        }
+        if silence > silence_max {
+            return Some(Liveness::Silent);
+        }
+        let is_in_contact = report.is_some_and(|(_, at)| at.elapsed() < self.config.lease);
+        if record.is_silent && has_restarted {
+            return Some(Liveness::Down("it has restarted"));
+        }
         let lag_max = match self.tolerates_lag() && !has_restarted {
             true => self.config.lag_max,
             false => silence_max,
         };
-        contact.is_some_and(|at| at.max(listening_since).elapsed() > silence_max)
-            || matches!(pace, Pace::Lagging { since } if since.elapsed() > lag_max)
+        match self.lease_table.with(|leases| leases.pace(node)) {
+            _ if record.is_silent && !is_in_contact => None,
+            Pace::Lagging { since } if self.quorum_time(since.max(listening_since)) > lag_max => {
+                Some(Liveness::Down("it has lagged for too long"))
+            }
+            Pace::Lagging { .. } => self.tolerates_lag().then_some(Liveness::Lagging),
+            Pace::KeepingUp => Some(Liveness::Up),
+            Pace::Unknown => None,
+        }
+    }
+
+    /// Returns for how long this leader has had a quorum without any sign of life from `node`.
+    pub(super) fn silence_of(&self, node: NodeId, listening_since: Instant) -> Duration {
+        let contact = self
+            .lease_table
+            .with(|leases| leases.last_sign_of_life(node));
+        contact.map_or(Duration::ZERO, |at| {
+            self.quorum_time(at.max(listening_since))
+        })
+    }
+
+    /// Returns the time from `since` to the quorum's last acknowledgement. An outage that this leader
+    /// has not noticed yet therefore does not count either.
+    fn quorum_time(&self, since: Instant) -> Duration {
+        let elapsed = since.elapsed();
+        let ack_age = (self.quorum_ack()).map(|ack| self.config.lease_clock.since(ack));
+        ack_age.map_or(Duration::ZERO, |age| elapsed.saturating_sub(age))
+    }
+
+    fn grace_period(&self) -> Duration {
+        if mutant!(GracePeriodSkipped) {
+            return Duration::ZERO;
+        }
+        match self.machine.table().level() >= FeatureLevel::GRACE_PERIODS {
+            true => self.config.grace_period,
+            false => Duration::ZERO,
+        }
     }
 
     fn silence_max(&self, node: NodeId) -> Duration {
@@ -75,51 +144,62 @@ impl MetadataCore {
         self.machine.table().level() >= FeatureLevel::LAGGING_NODES
     }
 
-    /// Marks the nodes that lag, and removes the mark from those that have caught up.
-    pub(super) async fn update_lag_marks(&self) {
-        if !self.tolerates_lag() || self.has_lost_quorum() {
-            return;
-        }
-        for (node, incarnation) in self.nodes_up() {
-            let is_marked = self.machine.table().read().is_lagging(node);
-            let pace = match node == self.me() {
-                true => Pace::KeepingUp,
-                false => self.lease_table.with(|leases| leases.pace(node)),
-            };
-            match (pace, is_marked) {
-                (Pace::Lagging { .. }, false) => self.mark_lagging(node, incarnation).await,
-                (Pace::KeepingUp, true) => {
-                    tracing::info!(%node, "a lagging node has caught up with the metadata log");
-                    self.propose_while_leading(lag_mark(node, incarnation, false))
-                        .await;
-                }
-                (Pace::Lagging { .. }, true) | (Pace::KeepingUp, false) | (Pace::Unknown, _) => {}
+    /// Proposes a mark once, and only in this term, because its evidence does not outlast the term.
+    async fn mark(&self, node: NodeId, incarnation: Incarnation, liveness: Liveness) {
+        match liveness {
+            Liveness::Up => {
+                tracing::info!(%node, "a silent or lagging node has caught up with the metadata log");
+                self.propose_while_leading(lag_mark(node, incarnation, false))
+                    .await;
+            }
+            Liveness::Lagging if self.withhold_lease(node) => {
+                tracing::warn!(%node, "marking node as lagging: its links move, and it keeps its clients and queues");
+                self.propose_withheld(node, lag_mark(node, incarnation, true))
+                    .await;
+            }
+            Liveness::Silent if self.withhold_lease(node) => {
+                tracing::warn!(%node, "marking node as silent: it keeps its clients and queues for the grace period");
+                let mark = RingCommand::MarkSilent { node, incarnation };
+                self.propose_withheld(node, Command::Ring(Box::new(mark)))
+                    .await;
+            }
+            Liveness::Lagging | Liveness::Silent => {}
+            Liveness::Down(reason) => {
+                tracing::warn!(%node, "marking node down: {reason}");
+                self.propose_while_leading(Command::NodeDown { node, incarnation })
+                    .await;
             }
         }
     }
 
-    /// Marks a node once it has had time to stop its links. It gets no lease meanwhile, because it
-    /// would start them again. Later grants require it to apply the mark.
-    async fn mark_lagging(&self, node: NodeId, incarnation: Incarnation) {
-        let (grace, now) = (self.config.node_down_after, Instant::now());
-        if (self.lease_table).with(|leases| leases.withhold(node, grace, now)) {
-            tracing::warn!(%node, "marking node as lagging: its links move, and it keeps its clients and queues");
-            // A proposal that times out may still commit, so only its result ends the refusal.
-            let leases = Arc::downgrade(&self.lease_table);
-            let resume = move || {
-                if let Some(leases) = leases.upgrade() {
-                    leases.with(|leases| leases.stop_withholding(node));
-                }
-            };
-            self.propose_while_leading_then(lag_mark(node, incarnation, true), resume)
-                .await;
-        }
+    /// Returns whether a node has had time to stop its links. If so, it gets no lease until its mark has
+    /// a result, because it would start them again. Later grants require it to apply the mark.
+    fn withhold_lease(&self, node: NodeId) -> bool {
+        let (delay, now) = (self.config.node_down_after, Instant::now());
+        (self.lease_table).with(|leases| leases.withhold(node, delay, now))
     }
 
-    fn nodes_up(&self) -> Vec<(NodeId, Incarnation)> {
+    async fn propose_withheld(&self, node: NodeId, mark: Command) {
+        // A proposal that times out may still commit, so only its result ends the refusal.
+        let leases = Arc::downgrade(&self.lease_table);
+        let resume = move || {
+            if let Some(leases) = leases.upgrade() {
+                leases.with(|leases| leases.stop_withholding(node));
+            }
+        };
+        self.propose_while_leading_then(mark, resume).await;
+    }
+
+    /// Returns the nodes that are not down, with their marks.
+    fn live_nodes(&self) -> Vec<(NodeRecord, Liveness)> {
         let table = self.machine.table().read();
-        let up = table.nodes().filter(|record| record.up);
-        up.map(|record| (record.id, record.incarnation)).collect()
+        let mark = |record: &NodeRecord| match (record.is_silent, table.is_lagging(record.id)) {
+            (true, _) => Liveness::Silent,
+            (false, true) => Liveness::Lagging,
+            (false, false) => Liveness::Up,
+        };
+        let live = table.nodes().filter(|record| record.is_alive());
+        live.map(|record| (record.clone(), mark(record))).collect()
     }
 }
 

@@ -31,7 +31,11 @@ pub(crate) fn awaited_members(
         let table = machine.table().read();
         LoggedMembers {
             membership: None,
-            up: table.nodes().filter(|n| n.up).map(|n| n.id).collect(),
+            up: table
+                .nodes()
+                .filter(|n| n.is_alive())
+                .map(|n| n.id)
+                .collect(),
             names: table.nodes().map(|n| (n.id, n.name.clone())).collect(),
         }
     };

@@ -167,7 +167,8 @@ impl MetadataCore {
         let due = match table.node(self.me()) {
             None => true,
             Some(record) if record.incarnation < up.incarnation => true,
-            // The node was marked down and must call `renew_incarnation` first.
+            // The node was marked down and must call `renew_incarnation` first. If it is only
+            // silent, the leader brings it up.
             Some(record) if record.incarnation > up.incarnation || !record.up => false,
             Some(record) => {
                 (&record.name, &record.address, &record.amqp, &record.http)
@@ -220,7 +221,7 @@ impl MetadataCore {
                 .table()
                 .read()
                 .node(self.me())
-                .is_some_and(|record| record.up);
+                .is_some_and(|record| record.is_alive());
         if is_up && self.leader.borrow().is_some() {
             let down = Command::NodeDown {
                 node: self.me(),

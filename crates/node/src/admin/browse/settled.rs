@@ -7,7 +7,7 @@
 use super::{QueueOperationError, execute};
 use crate::admin::Admin;
 use crate::cluster::wire::{QueueOperation, QueueResponse};
-use crate::publish::OUTCOME_TIMEOUT;
+use crate::publish::outcome_timeout;
 use std::fmt;
 use std::time::Duration;
 use warren_model::{QueueId, QueueRef};
@@ -64,5 +64,5 @@ pub async fn unfinished_before(
 
 /// Returns how long a routed publish can take to reach its queue and still be confirmed.
 pub fn publish_time_max(admin: &Admin) -> Duration {
-    OUTCOME_TIMEOUT.max(admin.cluster.settings().unroutable_wait)
+    outcome_timeout(admin.cluster.settings()).max(admin.cluster.settings().unroutable_wait)
 }

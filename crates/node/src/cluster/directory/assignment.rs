@@ -33,7 +33,7 @@ pub(crate) fn slot_of_queue(queue: QueueId) -> u8 {
     (queue.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as u8 % SLOT_COUNT
 }
 
-/// The ring, each shard's preferred leader, and the nodes that are up, for one ring epoch.
+/// The ring, each shard's preferred leader, and the nodes that are alive, for one ring epoch.
 #[derive(Debug)]
 pub(crate) struct RingAssignment {
     pub(crate) epoch: u64,
@@ -44,16 +44,16 @@ pub(crate) struct RingAssignment {
     /// The shards of each pool that accept new queues.
     pub(super) pools: BTreeMap<Pool, Vec<ShardId>>,
     pub(super) preferred_leaders: Vec<Option<NodeId>>,
-    up: Vec<(NodeId, Incarnation)>,
+    alive: Vec<(NodeId, Incarnation)>,
 }
 
 impl RingAssignment {
     pub(crate) fn from_table(table: &Table) -> Self {
         let ring = ring_of(table, |node| table.is_draining(node));
         let shards = table.cluster().map_or(0, |(_, shards)| shards);
-        let up: Vec<_> = table
+        let alive: Vec<_> = table
             .nodes()
-            .filter(|n| n.up)
+            .filter(|n| n.is_alive())
             .map(|n| (n.id, n.incarnation))
             .collect();
         let preferred_leaders = (0..shards)
@@ -72,7 +72,7 @@ impl RingAssignment {
             plan: Mutex::default(),
             pools,
             preferred_leaders,
-            up,
+            alive,
         }
     }
 
@@ -100,11 +100,11 @@ impl RingAssignment {
     }
 
     pub(crate) fn incarnation(&self, node: NodeId) -> Option<Incarnation> {
-        self.up.iter().find(|(n, _)| *n == node).map(|(_, i)| *i)
+        self.alive.iter().find(|(n, _)| *n == node).map(|(_, i)| *i)
     }
 
-    /// Returns `node` if it is up with this incarnation.
-    pub(crate) fn node_if_up(&self, node: NodeId, incarnation: Incarnation) -> Option<NodeId> {
+    /// Returns `node` if it is up or silent with this incarnation.
+    pub(crate) fn node_if_alive(&self, node: NodeId, incarnation: Incarnation) -> Option<NodeId> {
         (self.incarnation(node) == Some(incarnation)).then_some(node)
     }
 }

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use warren_model::{Incarnation, NodeId};
 use warren_routing::NodeRecord;
 
-/// The nodes that were up at the last update, with their incarnations.
+/// The nodes that were alive at the last update, with their incarnations.
 #[derive(Debug, Default)]
 pub(crate) struct IncarnationTracker(BTreeMap<NodeId, Incarnation>);
 
 impl IncarnationTracker {
     /// Records the current nodes. Returns the last ended incarnation of each of them, and of each
-    /// node that was up at the previous update and has since been removed.
+    /// node that was alive at the previous update and has since been removed.
     pub(crate) fn update<'a>(
         &mut self,
         nodes: impl Iterator<Item = &'a NodeRecord>,
@@ -22,7 +22,7 @@ impl IncarnationTracker {
         let mut ended = std::mem::take(&mut self.0);
         for record in nodes {
             ended.insert(record.id, record.last_ended());
-            if record.up {
+            if record.is_alive() {
                 self.0.insert(record.id, record.incarnation);
             }
         }
@@ -46,6 +46,7 @@ mod tests {
                 http: String::new(),
                 incarnation: Incarnation(5),
                 up,
+                is_silent: false,
             };
             let nodes: Vec<NodeRecord> = nodes.iter().map(record).collect();
             let ended = tracker.update(nodes.iter()).into_iter();

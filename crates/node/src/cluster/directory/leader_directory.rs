@@ -41,7 +41,9 @@ impl LeaderDirectory {
             QueueLocation::Shard(shard) => {
                 self.leaders.get(usize::from(shard.0)).copied().flatten()
             }
-            QueueLocation::Node(node, incarnation) => self.assignment.node_if_up(node, incarnation),
+            QueueLocation::Node(node, incarnation) => {
+                self.assignment.node_if_alive(node, incarnation)
+            }
         }
     }
 }

@@ -28,7 +28,7 @@ impl Cluster {
         match queue.location {
             QueueLocation::Shard(shard) => self.worker_for_shard(shard),
             QueueLocation::Node(node, incarnation) => Some(WorkerAddress {
-                node: self.current_assignment().node_if_up(node, incarnation)?,
+                node: self.current_assignment().node_if_alive(node, incarnation)?,
                 worker: slot_of_queue(queue.id),
             }),
         }
@@ -119,7 +119,7 @@ impl Cluster {
     ) -> Option<NodeId> {
         match location {
             QueueLocation::Shard(shard) => self.leaders().get(shard).map(|leader| leader.node),
-            QueueLocation::Node(node, incarnation) => assignment.node_if_up(node, incarnation),
+            QueueLocation::Node(node, incarnation) => assignment.node_if_alive(node, incarnation),
         }
     }
 }

@@ -43,6 +43,7 @@ impl InboxMessage {
             // The client may keep publishing, and may need to before it reads again.
             Self::Queue(ToSession::Published { .. } | ToSession::Activity { .. })
             | Self::Stream(_)
+            | Self::BatchStranded(_)
             | Self::ConsumerGroupChanged
             | Self::Close(_)
             | Self::ShardRecovered(_)
@@ -58,6 +59,7 @@ impl InboxMessage {
             | Self::RetryRequest(_)
             | Self::LoginChecked(_)
             | Self::NodeLost(_)
+            | Self::NodeLinked(_)
             | Self::MembersChanged
             | Self::LeaderAnnounced(_) => InboxPolicy::Flush,
         }

@@ -46,6 +46,16 @@ impl QueueClient {
         self.cancel_unavailable_consumers(session);
     }
 
+    /// Sends the requests that wait for a peer's non-replicated queues, without waiting for their retry.
+    pub(super) fn node_linked(&mut self, session: &mut impl QueueSession, peer: NodeId) {
+        let waiting = self.pending.iter().filter(|(_, request)| {
+            matches!(request.queue.location, QueueLocation::Node(node, _) if node == peer)
+        });
+        for id in Vec::from_iter(waiting.map(|(id, _)| *id)) {
+            self.retry_request(session, id);
+        }
+    }
+
     /// Handles a shard leader's announcement, after an election or a reconnect. Resends all work
     /// that has no outcome, and reattaches consumers with their unacked messages.
     pub(super) fn leader_announced(
@@ -220,7 +230,7 @@ impl QueueClient {
         let is_lost = |a: &Attachment| match a.queue.location {
             QueueLocation::Shard(_) => false,
             QueueLocation::Node(node, incarnation) => {
-                a.address.is_some() && assignment.node_if_up(node, incarnation).is_none()
+                a.address.is_some() && assignment.node_if_alive(node, incarnation).is_none()
             }
         };
         self.detach(session, is_lost);

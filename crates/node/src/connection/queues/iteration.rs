@@ -50,6 +50,8 @@ impl QueueClient {
             InboxMessage::DirectReply(reply) => deliver_reply(session, &reply, socket),
             InboxMessage::Stream(event) => self.handle_stream_event(*event),
             InboxMessage::RetryRequest(id) => self.retry_request(session, id),
+            InboxMessage::NodeLinked(guard) => self.node_linked(session, guard.peer),
+            InboxMessage::BatchStranded(number) => self.publisher.batch_stranded(number),
             InboxMessage::NodeLost(node) => self.node_lost(session, node),
             InboxMessage::MembersChanged => self.members_changed(session),
             InboxMessage::LeaderAnnounced(guard) => {

@@ -479,9 +479,20 @@ impl QueueClient {
         if self.pending.get(&id).is_none_or(|a| a.to.is_some()) {
             return;
         }
-        let Some(request) = self.pending.remove(&id) else {
+        let Some(mut request) = self.pending.remove(&id) else {
             return;
         };
+        // A request outwaits the grace period of its queue's node, unless it can succeed without it.
+        if let QueueLocation::Node(node, _) = request.queue.location
+            && !matches!(
+                request.kind,
+                QueueRequestKind::Cancel { .. } | QueueRequestKind::Delete { .. }
+            )
+            && self.handles.cluster.is_in_grace_period(node)
+            && !self.handles.cluster.linked_peers.read().contains(&node)
+        {
+            request.deadline = Instant::now() + COMMAND_TIMEOUT;
+        }
         let gone = self
             .handles
             .cluster

@@ -20,6 +20,9 @@ pub(super) struct Membership {
     stream: StreamKey,
     name: String,
     member: GroupMember,
+    partition: Option<u32>,
+    /// Whether a proposal to join is in flight.
+    is_joining: bool,
 }
 
 impl Membership {
@@ -44,6 +47,8 @@ impl StreamHost {
         let membership = Membership {
             stream,
             name: name.to_owned(),
+            partition,
+            is_joining: true,
             member: GroupMember {
                 session: self.id,
                 subscription: key.id,
@@ -66,6 +71,40 @@ impl StreamHost {
                 });
             Completion::Joined(key, result)
         });
+    }
+
+    /// Handles the result of a proposal to join, and reports the member's role.
+    pub(super) fn finish_join(&mut self, session: &mut Session, key: SubscriptionKey) {
+        if let Some(membership) = self.memberships.get_mut(&key) {
+            membership.is_joining = false;
+        }
+        self.update_role(session, key);
+    }
+
+    /// Adds a member to its group again if it was removed while this node was silent.
+    fn rejoin_if_removed(&mut self, key: SubscriptionKey) {
+        let Some(membership) = self.memberships.get_mut(&key).filter(|m| !m.is_joining) else {
+            return;
+        };
+        let metadata = self.handles.cluster.metadata();
+        let (table, stream) = (metadata.table().read(), membership.stream.id);
+        let group = table.consumer_group(stream, &membership.name);
+        if group.is_some_and(|group| group.members.contains(&membership.member))
+            || table.queue_by_id(stream).is_none()
+            || !table.is_up(self.id.node, self.id.incarnation)
+        {
+            return;
+        }
+        drop(table);
+        membership.is_joining = true;
+        let partition = membership.partition;
+        let proposed = metadata.propose(
+            membership.command(GroupAction::Join { partition }),
+            COMMAND_TIMEOUT,
+        );
+        self.start(
+            proposed.map(move |result| Completion::Rejoined(key, into_refusal_result(result))),
+        );
     }
 
     pub(super) fn propose_step_down(&mut self, key: SubscriptionKey) {
@@ -122,10 +161,12 @@ impl StreamHost {
     }
 
     pub(super) fn update_role(&mut self, session: &mut Session, key: SubscriptionKey) {
+        self.rejoin_if_removed(key);
         let Some(Membership {
             stream,
             name,
             member,
+            ..
         }) = self.memberships.get(&key)
         else {
             return;

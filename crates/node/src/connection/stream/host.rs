@@ -41,6 +41,7 @@ pub(super) enum Completion {
     Defined(u64, Result<(), ResponseCode>),
     Fetched(Box<Fetched>),
     Joined(SubscriptionKey, Result<(), ResponseCode>),
+    Rejoined(SubscriptionKey, Result<(), warren_model::Refusal>),
     SteppedDown(SubscriptionKey),
     StreamDeleted(StreamKey),
     /// The operation has no result.
@@ -136,8 +137,10 @@ impl StreamHost {
             }
             Completion::Joined(key, result) => {
                 session.subscribed(key, result, self);
-                self.update_role(session, key);
+                self.finish_join(session, key);
             }
+            Completion::Rejoined(key, Ok(())) => self.finish_join(session, key),
+            Completion::Rejoined(_, Err(refusal)) => session.abort(&refusal.text, self),
             Completion::SteppedDown(key) => {
                 session.stepped_down(key);
                 self.update_role(session, key);

@@ -186,7 +186,10 @@ impl Protocol for StreamProtocol {
 
     fn handle_message<S>(&mut self, message: InboxMessage, _: &mut ClientSocket<S>) {
         // A snapshot of the routing table reports no events.
-        if let InboxMessage::ConsumerGroupChanged | InboxMessage::TableReplaced = message {
+        if let InboxMessage::ConsumerGroupChanged
+        | InboxMessage::MembersChanged
+        | InboxMessage::TableReplaced = message
+        {
             self.host.update_roles(&mut self.session);
         }
     }

@@ -6,9 +6,13 @@
 //! therefore first asks the nodes on which the object depends whether they are serving. If one is
 //! not, it waits until that node's objects have been deleted, and then creates a new object.
 //!
+//! That takes the node's grace period, unless the declare *takes over* one of the node's exclusive or
+//! auto-delete queues. Its client has evidently moved, so the grace period ends once the node is silent.
+//!
 //! Cost: one round trip to those nodes, in parallel. Other declares do not wait. A node that fails
 //! the check is asked again periodically, until it serves or is marked down.
 
+use crate::auth::permissions::Access;
 use crate::cluster::Cluster;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::AdminRequest;
@@ -74,8 +78,10 @@ impl ClientIdentity {
     pub(in crate::connection) fn await_cleanup(&self, channel: u16, id: u64, object: Destination) {
         let (handles, inbox) = (self.handles.clone(), self.inbox.clone());
         let vhost = self.vhost().to_owned();
+        // Attaching to an existing queue needs no permission to declare it.
+        let may_take_over = matches!(&object, Destination::Queue(name) if self.may(Access::Configure, "queue", name).is_ok());
         tasks::spawn(async move {
-            wait_for_cleanup(&handles, &vhost, &object).await;
+            wait_for_cleanup(&handles, &vhost, &object, may_take_over).await;
             let reply = HostReply::Done;
             let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
         });
@@ -97,9 +103,20 @@ pub(super) async fn wait_for_cleanup(
     handles: &ConnectionHandles,
     vhost: &str,
     object: &Destination,
+    may_take_over: bool,
 ) {
     let current = || dependencies(&handles.cluster, vhost, object);
-    let waits = (current().nodes.into_iter()).map(|peer| wait_for_peer(handles, peer));
+    let taken_from = match object {
+        Destination::Queue(name) if may_take_over => handles
+            .cluster
+            .metadata()
+            .table()
+            .read()
+            .temporary_queue_node(vhost, name),
+        Destination::Queue(_) | Destination::Exchange(_) => None,
+    };
+    let wait = |peer| wait_for_peer(handles, peer, taken_from == Some(peer));
+    let waits = current().nodes.into_iter().map(wait);
     if !join_all(waits).await.contains(&PeerState::Ended) {
         return;
     }
@@ -115,11 +132,11 @@ enum PeerState {
     Serving,
     /// Its incarnation has ended, which deleted its exclusive and in-memory queues.
     Ended,
-    /// It does not serve, but has not been marked down in time.
+    /// It does not serve, but has not been marked silent in time.
     Unknown,
 }
 
-async fn wait_for_peer(handles: &ConnectionHandles, peer: NodeId) -> PeerState {
+async fn wait_for_peer(handles: &ConnectionHandles, peer: NodeId, takes_over: bool) -> PeerState {
     let cluster = &handles.cluster;
     let Some(incarnation) = running_incarnation(cluster, peer) else {
         return PeerState::Ended;
@@ -135,7 +152,12 @@ async fn wait_for_peer(handles: &ConnectionHandles, peer: NodeId) -> PeerState {
         }
         let resolved = recheck(Arc::downgrade(cluster), peer, incarnation);
         let failing = suspects.record_failure((peer, incarnation), resolved);
-        if failing.max(started.elapsed()) >= mark_down_timeout(cluster) {
+        if cluster.is_in_grace_period(peer) {
+            if takes_over {
+                let reason = "a client has declared one of its queues on another node";
+                cluster.end_grace_period(peer, incarnation, reason).await;
+            }
+        } else if failing.max(started.elapsed()) >= mark_down_timeout(cluster) {
             return PeerState::Unknown;
         }
         sleep(POLL_INTERVAL).await;
@@ -157,9 +179,7 @@ async fn recheck(cluster: Weak<Cluster>, peer: NodeId, incarnation: Incarnation)
 }
 
 fn running_incarnation(cluster: &Cluster, peer: NodeId) -> Option<Incarnation> {
-    let table = cluster.metadata().table().read();
-    let record = table.node(peer).filter(|record| record.up);
-    record.map(|record| record.incarnation)
+    cluster.metadata().table().read().live_incarnation(peer)
 }
 
 /// Asks a peer whether this incarnation holds its lease and is not shutting down. A peer that is

@@ -38,13 +38,15 @@ impl ClientIdentity {
         );
         tasks::spawn(async move {
             if let Some((queue, owner)) = lock {
-                let wait = async {
-                    wait_until_deleted_or_owner_alive(&handles.cluster, queue, owner).await;
-                    // A node that is shutting down is alive, but its queues are about to go.
-                    wait_for_cleanup(&handles, &vhost, &object).await;
-                };
+                let wait = wait_for_owner(&handles.cluster, queue, owner);
                 // On timeout, the current routing table decides.
-                let _ = timeout(mark_down_timeout(&handles.cluster), wait).await;
+                if timeout(mark_down_timeout(&handles.cluster), wait)
+                    .await
+                    .is_ok()
+                {
+                    // A node that is shutting down is alive, but its queues are about to go.
+                    wait_for_cleanup(&handles, &vhost, &object, true).await;
+                }
             }
             let reply = HostReply::Done;
             let _ = inbox.send(InboxMessage::Reply { channel, id, reply });
@@ -52,7 +54,8 @@ impl ClientIdentity {
     }
 }
 
-async fn wait_until_deleted_or_owner_alive(cluster: &Cluster, queue: QueueId, owner: NodeId) {
+/// Waits until the queue is deleted, or its owner's node shows a sign of life or is marked silent.
+async fn wait_for_owner(cluster: &Cluster, queue: QueueId, owner: NodeId) {
     let received = || cluster.transport()?.datagrams_received(owner);
     // Wait first: datagrams that were already in flight do not prove that the node is alive.
     sleep(POLL_INTERVAL).await;
@@ -63,6 +66,7 @@ async fn wait_until_deleted_or_owner_alive(cluster: &Cluster, queue: QueueId, ow
         .read()
         .queue_by_id(queue)
         .is_some()
+        && !cluster.is_in_grace_period(owner)
     {
         sleep(POLL_INTERVAL).await;
         match (before, received()) {

@@ -45,6 +45,7 @@ pub(super) struct TestEnv {
     pub(super) was_leader: bool,
     pub(super) activity: u64,
     pub(super) is_unlinked: bool,
+    pub(super) may_return: bool,
     pub(super) is_short_of_space: bool,
     pub(super) is_disk_full: bool,
     /// Whether the routing table has yet to apply the queue's declaration.
@@ -116,6 +117,10 @@ impl LeaderEnv for TestEnv {
 
     fn peer_activity(&self, _: NodeId) -> Option<u64> {
         (!self.is_unlinked).then_some(self.activity)
+    }
+
+    fn may_return(&self, _: NodeId) -> bool {
+        self.may_return
     }
 
     fn streams_may_grow(&self) -> bool {

@@ -26,6 +26,7 @@ mod reading;
 mod redelivery;
 mod settings;
 mod settings_combined;
+mod silent_nodes;
 mod slow_disk;
 mod streams;
 mod ttl_changes;
