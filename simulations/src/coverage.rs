@@ -32,6 +32,8 @@ pub enum Subject {
 pub enum Case {
     /// A shard's leader stepped down.
     LeaderChange,
+    /// The metadata leader marked a node as silent.
+    Silent,
     /// The metadata leader marked a node down.
     MarkedDown,
     /// A running node learned that it was marked down.
@@ -60,12 +62,13 @@ pub enum Case {
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 13] = [
+    const ALL: [(Self, &'static str, &'static str); 14] = [
         (
             Self::LeaderChange,
             "leader-change",
             "no longer shard leader",
         ),
+        (Self::Silent, "silent", "marking node as silent"),
         (Self::MarkedDown, "marked-down", "marking node down"),
         (
             Self::NewIncarnation,

@@ -10,7 +10,7 @@
 use crate::coverage::Subject;
 use crate::faults::Conditions;
 use crate::invariants::{
-    Availability, BareMessages, Breach, CommittedEntries, Declares, Digests, Exclusives,
+    Availability, BareMessages, Breach, CommittedEntries, Declares, Deletions, Digests, Exclusives,
     ForcedRecovery, HashRing, Homes, Inspections, Levels, Messages, Moves, ObservedShard, Role,
     SettingsChecker, SteadyState, Suspensions, UnackedTracker,
 };
@@ -81,6 +81,7 @@ pub(crate) struct OracleState {
     pub(crate) declares: Declares,
     pub(crate) messages: Messages,
     pub(crate) bare_messages: BareMessages,
+    pub(crate) deletions: Deletions,
     pub(crate) homes: Homes,
     pub(crate) ring: HashRing,
     pub(crate) exclusives: Exclusives,
@@ -157,6 +158,7 @@ impl Oracle {
             declares: Declares::new(nodes),
             messages: Messages::default(),
             bare_messages: BareMessages::default(),
+            deletions: Deletions::default(),
             homes: Homes,
             ring: HashRing::default(),
             exclusives: Exclusives::default(),
@@ -439,6 +441,7 @@ impl Oracle {
             let mut state = self.state();
             state.nodes[node].changed_at = now;
             state.nodes[node].routes = false;
+            state.deletions.process_ended(node, now);
             state.nodes[node].node.take()
         };
         if let Some(last) = last {
@@ -566,6 +569,21 @@ impl Oracle {
         }
     }
 
+    /// Records that a client declares a queue, which takes it over if it belongs to a silent node.
+    pub(crate) fn record_declare(&self, queue: &str) {
+        let until = self.now() + crate::client::OPERATION_TIMEOUT;
+        for (_, node) in self.running() {
+            if let Some(from) = node
+                .metadata()
+                .table()
+                .read()
+                .temporary_queue_node("/", queue)
+            {
+                self.state().deletions.record_takeover(from, until);
+            }
+        }
+    }
+
     /// Records that an operator has moved a shard to a node.
     pub(crate) fn record_shard_move(&self, shard: ShardId, to: NodeId) {
         let now = self.now();
@@ -618,6 +636,16 @@ impl Oracle {
                 false => moved,
             };
             (seen.routes, seen.epoch, seen.index) = (routes, table.epoch(), Some(table.index()));
+            // Starting nodes can form a quorum before any of them routes.
+            let may_vote =
+                |seen: &ObservedNode| seen.routes || seen.node.is_some() && !seen.has_routed;
+            state
+                .deletions
+                .advance(now, state.nodes.iter().any(may_vote));
+            verdicts.push((
+                Deletions::NAME,
+                state.deletions.observe(number, node, routes, &table),
+            ));
             if compares {
                 verdicts.push((Digests::NAME, state.digests.observe(&name, &table)));
             }

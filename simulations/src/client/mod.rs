@@ -271,6 +271,7 @@ impl Client {
         durable: bool,
         exclusive: bool,
     ) -> ClientResult<()> {
+        self.oracle.record_declare(name);
         if !exclusive {
             return self.declare_as(name, durable, &OwnedTable::new()).await;
         }

@@ -36,6 +36,21 @@ impl Client {
         self.call(declare).await
     }
 
+    /// Declares an auto-delete queue on any node.
+    pub(crate) async fn declare_auto_delete(
+        &mut self,
+        queue: &str,
+        durable: bool,
+    ) -> ClientResult<()> {
+        let arguments = OwnedTable::from_iter([("x-queue-leader-locator", "balanced")]).to_bytes();
+        let declare = QueueDeclare {
+            arguments: Table::parse(&arguments).unwrap_or_default(),
+            auto_delete: true,
+            ..request::declare_queue(queue, durable)
+        };
+        self.call(declare).await
+    }
+
     /// Declares a durable `x-delayed-message` exchange that routes as a fanout.
     pub(crate) async fn declare_delayed_exchange(&mut self, exchange: &str) -> ClientResult<()> {
         let arguments = OwnedTable::from_iter([("x-delayed-type", "fanout")]).to_bytes();

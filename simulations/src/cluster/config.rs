@@ -47,6 +47,7 @@ impl Cluster {
             wall_clock_ms: crate::wall_clock::of_node(number),
             lease_clock: crate::faults::suspend::lease_clock(number),
             stripe_bytes: tuning.stripe_bytes,
+            grace_period: tuning.grace_period,
             ..Settings::default()
         };
         Config {

@@ -23,8 +23,9 @@ pub(crate) use conditions::Conditions;
 pub(crate) use driver::FaultDriver;
 pub(crate) use lost_binding::lose_binding;
 pub(crate) use plans::{
-    MIN_BACKUP_AGE, STOP_ALLOWANCE, add_jumps_of_peers, plan_catch_up, plan_frequent, plan_lasting,
-    plan_lost_learner, plan_one, plan_overlapping, plan_restores, plan_sequential, plan_upgrades,
+    MIN_BACKUP_AGE, STOP_ALLOWANCE, add_jumps_of_peers, plan_catch_up, plan_for, plan_frequent,
+    plan_lasting, plan_lost_learner, plan_one, plan_overlapping, plan_restores, plan_sequential,
+    plan_upgrades,
 };
 
 use crate::cluster::Cluster;

@@ -109,6 +109,17 @@ pub(crate) fn plan_lasting(
     work: Duration,
 ) -> Vec<Fault> {
     let duration = Duration::from_millis(rng.random_range(12_000..15_000));
+    plan_for(duration, rng, kinds, nodes, work)
+}
+
+/// Generates one fault of the given duration, or none if the run is too short.
+pub(crate) fn plan_for(
+    duration: Duration,
+    rng: &mut StdRng,
+    kinds: &[FaultKind],
+    nodes: usize,
+    work: Duration,
+) -> Vec<Fault> {
     let Some(latest) = work.checked_sub(WARM_UP + duration) else {
         return Vec::new();
     };

@@ -1,5 +1,5 @@
 //! The `homes` invariant: at every applied index, an in-memory queue (exclusive or non-durable)
-//! exists only while the incarnation of its node is up.
+//! exists only while the incarnation of its node is up or silent.
 
 use warren_model::command::QueueLocation;
 use warren_routing::Table;
@@ -25,10 +25,10 @@ impl Homes {
             for (home, incarnation) in homes.into_iter().chain(session) {
                 if !table
                     .node(home)
-                    .is_some_and(|known| known.up && known.incarnation == incarnation)
+                    .is_some_and(|known| known.is_alive() && known.incarnation == incarnation)
                 {
                     return Err(format!(
-                        "in the table of {node} at index {}, queue '{}' is located on incarnation {} of node {home}, which is not up",
+                        "in the table of {node} at index {}, queue '{}' is located on incarnation {} of node {home}, which has ended",
                         table.index(),
                         queue.name,
                         incarnation.0

@@ -15,6 +15,7 @@ mod consumer_groups;
 mod deadlines;
 mod declares;
 mod deduplication;
+mod deletions;
 mod digests;
 mod exclusives;
 mod forced_recovery;
@@ -52,6 +53,7 @@ pub use consumer_groups::ConsumerGroups;
 pub(crate) use deadlines::Deadline;
 pub use declares::{Declares, Fact};
 pub(crate) use deduplication::Deduplication;
+pub(crate) use deletions::Deletions;
 pub use digests::Digests;
 pub use exclusives::Exclusives;
 pub use forced_recovery::ForcedRecovery;
@@ -86,7 +88,7 @@ pub(crate) const LINK_CREDIT: &str = "link-credit";
 pub(crate) const LINKS_CONTINUE: &str = "links-continue";
 
 /// The name and description of every invariant.
-pub const ALL: [(&str, &str); 48] = [
+pub const ALL: [(&str, &str); 49] = [
     (
         crate::random_operator::DAMAGE_HEALS,
         "damaged log entries and chunks are found and repaired while one copy of each survives",
@@ -140,8 +142,12 @@ pub const ALL: [(&str, &str); 48] = [
         "a node that only lags behind the metadata log is not marked down",
     ),
     (
+        Deletions::NAME,
+        "a node is marked down only after its grace period with a quorum, a restart or a takeover; otherwise a subscriber keeps its auto-delete queue, and gets each confirmed message once and in order",
+    ),
+    (
         Homes::NAME,
-        "in-memory queues exist only while their node's incarnation is up",
+        "in-memory queues exist only while their node's incarnation is up or silent",
     ),
     (
         Suspensions::NAME,

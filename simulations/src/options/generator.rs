@@ -82,11 +82,16 @@ impl Options {
         let drawn = Duration::from_secs(draws.within("duration", 10..28));
         let mut options = Self::environment(seed, work.unwrap_or(drawn));
         options.shards = draws.pick("shards", &[1, 1, 2, 2, 3, 3, 4, 4, 8, 16]);
+        options.tuning.grace_period =
+            Duration::from_secs(draws.pick("grace period", &[0, 5, 10, 10]));
         options.draw_workloads();
         if draws.chance("operator", 0.7) {
             options.draw_operator();
         } else {
             options.draw_faults_without_operator();
+        }
+        if draws.chance("long pause", 0.2) {
+            options.add_long_pause();
         }
         if draws.chance("clock jumps", 0.2) {
             options.add_faults(FaultKind::Jump, 4);
@@ -286,6 +291,21 @@ impl Options {
         for _ in (0..count).filter(|_| kind.fits(self.nodes)) {
             faults::plan_one(rng, &mut self.faults, kind, self.nodes, self.work);
         }
+    }
+
+    /// Pauses a machine for somewhat less or more than the grace period, if the run is long enough.
+    pub(super) fn add_long_pause(&mut self) {
+        let rng = &mut self.draws().stream("time of the long pause");
+        let grace = self.tuning.grace_period.max(Duration::from_secs(3));
+        let duration = grace.mul_f64(self.draws().within("length of the long pause", 0.5..1.3));
+        (self.faults).extend(faults::plan_for(
+            duration,
+            rng,
+            &[FaultKind::Pause],
+            self.nodes,
+            self.work,
+        ));
+        self.faults.sort_by_key(|fault| fault.at);
     }
 
     /// Starts the nodes at the first feature level, and upgrades them one at a time.

@@ -88,6 +88,7 @@ pub(crate) struct Tuning {
     pub(crate) shared_body_bytes_min: usize,
     pub(crate) coalescing_items_min: usize,
     pub(crate) stripe_bytes: usize,
+    pub(crate) grace_period: Duration,
     /// Whether nodes treat every start as a possible restore from backup, and so wait for all peers.
     pub(crate) awaits_all: bool,
 }
@@ -157,6 +158,7 @@ impl Options {
                 shared_body_bytes_min: defaults.shared_body_bytes_min,
                 coalescing_items_min: defaults.coalescing_items_min,
                 stripe_bytes: defaults.stripe_bytes,
+                grace_period: defaults.grace_period,
                 awaits_all: false,
             },
             latency: (Duration::from_micros(500), Duration::from_millis(2)),

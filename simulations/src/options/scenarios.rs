@@ -42,7 +42,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "metadata",
         description: "concurrent topology changes, while leaders are isolated",
-        reaches: &[Subject::Case(Case::MarkedDown)],
+        reaches: &[Subject::Case(Case::Silent)],
         seconds: 14,
         script: metadata,
     },
@@ -73,7 +73,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "lost-consumer",
         description: "a consumer's node is killed, and its message waits for a timeout",
-        reaches: &[Subject::Case(Case::MarkedDown)],
+        reaches: &[Subject::Case(Case::Silent)],
         seconds: 15,
         script: |options| {
             queue_rules(options, &[Rule::DisconnectedTimeout]);
@@ -90,7 +90,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "lost-quorum",
         description: "two of five nodes are isolated, and some shards lose their majority",
-        reaches: &[Subject::Case(Case::MarkedDown)],
+        reaches: &[Subject::Case(Case::Silent)],
         seconds: 18,
         script: lost_quorum,
     },
@@ -161,6 +161,21 @@ pub const SCENARIOS: &[Scenario] = &[
         script: |options| lasting_fault(options, FaultKind::Lag),
     },
     Scenario {
+        name: "paused-node",
+        description: "a machine with subscribers pauses for less or more than its grace period",
+        reaches: &[Subject::Case(Case::Silent)],
+        seconds: 17,
+        script: |options| {
+            (options.nodes, options.shards) = (3, 2);
+            options.workloads = vec![Workload::Subscribe; 5];
+            (
+                options.habits.heartbeat_s,
+                options.habits.disconnect_probability,
+            ) = (0, 0.0);
+            options.add_long_pause();
+        },
+    },
+    Scenario {
         name: "damaged-node",
         description: "one node after another finds its log or state damaged, or its disk restored",
         reaches: &[Subject::Case(Case::Resync)],
@@ -207,8 +222,8 @@ pub const SCENARIOS: &[Scenario] = &[
     },
     Scenario {
         name: "shovel-takeover",
-        description: "the nodes that run shovels fail until they are marked down",
-        reaches: &[Subject::Case(Case::MarkedDown)],
+        description: "the nodes that run shovels fail until they are marked silent",
+        reaches: &[Subject::Case(Case::Silent)],
         seconds: 15,
         script: shovel_takeover,
     },
@@ -227,7 +242,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "consumer-group",
         description: "a stream's consumer group, while nodes are isolated",
-        reaches: &[Subject::Case(Case::MarkedDown)],
+        reaches: &[Subject::Case(Case::Silent)],
         seconds: 22,
         script: |options| {
             // The active member changes most often in a small group, and is checked in steady state.
@@ -240,7 +255,7 @@ pub const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "slow-network",
         description: "nodes are killed, at round-trip times of 50 or 200 ms",
-        reaches: &[Subject::Case(Case::MarkedDown)],
+        reaches: &[Subject::Case(Case::Silent)],
         seconds: 20,
         script: slow_network,
     },
@@ -288,7 +303,7 @@ fn replace_leaders(options: &mut Options) {
     options.faults = faults::plan_frequent(rng, &LEADER_REPLACEMENTS, options.nodes, options.work);
 }
 
-/// Schedules faults that do not overlap, and last long enough for a node to be marked down.
+/// Schedules faults that do not overlap, and last long enough for a node to be marked silent.
 fn fail_in_turn(options: &mut Options, kinds: &[FaultKind]) {
     let rng = &mut options.draws().stream("faults");
     options.faults = faults::plan_sequential(rng, kinds, options.nodes, options.work);
@@ -320,6 +335,7 @@ fn metadata(options: &mut Options) {
 }
 
 fn stale_leader(options: &mut Options) {
+    options.tuning.grace_period = Duration::ZERO;
     options.shards = 1;
     publish_and_consume(options, 2, 6);
     options.habits.think = Duration::from_millis(20);

@@ -23,6 +23,7 @@ mod publish;
 pub(crate) mod rules;
 pub(crate) mod shovel;
 mod stream;
+mod subscribe;
 mod topology;
 pub(crate) mod traffic;
 pub(crate) mod undo;
@@ -87,11 +88,13 @@ pub enum Workload {
     Detach,
     /// Uses the dynamic queues of AMQP 1.0 links, and checks that they end with their links.
     DynamicQueue,
+    /// Consumes from auto-delete queues, which must outlast the silence of any node.
+    Subscribe,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -114,6 +117,7 @@ impl Workload {
         Self::DeadLetter,
         Self::Detach,
         Self::DynamicQueue,
+        Self::Subscribe,
     ];
 
     /// Returns the name used in output.
@@ -141,6 +145,7 @@ impl Workload {
             Self::Undo => "undo",
             Self::DeadLetter => "dead-letter",
             Self::Detach => "detach",
+            Self::Subscribe => "subscribe",
             Self::DynamicQueue => "dynamic-queue",
         }
     }
@@ -232,6 +237,7 @@ impl WorkloadContext {
             Workload::Consume => consume::run(&mut self).await,
             Workload::ConsumerGroup => consumer_group::run(&mut self).await,
             Workload::Exclusive => exclusive::run(&mut self).await,
+            Workload::Subscribe => subscribe::run(&mut self).await,
             Workload::Hash => hash::run(&mut self).await,
             Workload::Contend => contend::run(&mut self).await,
             Workload::Inspect => inspect::run(&mut self).await,

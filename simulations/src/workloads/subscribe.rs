@@ -1,0 +1,81 @@
+//! The subscribe workload: consumes from an auto-delete queue, while a client of another node publishes
+//! to it. Unless a node restarts or is marked down, the queue stays and has each confirmed message once.
+
+use super::WorkloadContext;
+use crate::client::{Client, ClientError, Event};
+use crate::invariants::Deletions;
+use crate::message::MessageId;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use warren_model::FeatureLevel;
+
+const EXCHANGE: &str = "amq.direct";
+/// Longer than the grace period, so that a round can span a pause.
+const ROUND: Duration = Duration::from_secs(15);
+const PAUSE: Duration = Duration::from_millis(40);
+
+pub(super) async fn run(ctx: &mut WorkloadContext) {
+    while let Some(subscriber) = ctx.connect().await {
+        let since = ctx.oracle.now();
+        if ctx.oracle.level() >= FeatureLevel::GRACE_PERIODS
+            && let Ok(Some(problem)) = subscribe(ctx, subscriber).await
+        {
+            // The oracle may observe the end of an incarnation a moment after the client.
+            tokio::time::sleep(PAUSE).await;
+            if ctx.oracle.state().deletions.last_end < since {
+                ctx.oracle.report_violation(Deletions::NAME, problem);
+            }
+        }
+        ctx.think().await;
+    }
+}
+
+/// Runs one round. Returns the description of a loss, if there is one.
+async fn subscribe(
+    ctx: &mut WorkloadContext,
+    mut subscriber: Client,
+) -> Result<Option<String>, ClientError> {
+    let queue = format!("sub.{}", subscriber.publisher());
+    subscriber
+        .declare_auto_delete(&queue, ctx.chance(0.2))
+        .await?;
+    subscriber.consume(&queue, 0).await?;
+    subscriber.bind(&queue, EXCHANGE, &queue).await?;
+    let node = ctx.node_other_than(subscriber.node());
+    let mut publisher = ctx.connect_to(node).await?;
+    if ctx.chance(0.5) {
+        // With a second queue, messages are confirmed while they wait for the first.
+        let own = format!("{queue}.own");
+        publisher.declare_queue(&own, false, true).await?;
+        publisher.bind(&own, EXCHANGE, &queue).await?;
+    }
+    publisher.confirm().await?;
+    let (mut received, mut missing) = (BTreeSet::new(), BTreeSet::new());
+    let until = ctx.oracle.now() + ROUND;
+    while !ctx.oracle.is_stopping() && ctx.oracle.now() < until {
+        publisher.publish(EXCHANGE, &queue, false).await?;
+        while let Some(event) = publisher.next_event(PAUSE).await? {
+            if let Event::Confirmed(ids, true) = event {
+                missing.extend(ids.into_iter().filter(|id| !received.contains(id)));
+            }
+        }
+        while let Some(event) = subscriber.next_event(PAUSE).await? {
+            let Event::Delivered(got) = event else {
+                return Ok(Some(format!("the consumer of '{queue}' was cancelled")));
+            };
+            let Some(id) = MessageId::from_body(&got.message.body) else {
+                continue;
+            };
+            if !received.insert(id) && !got.redelivered {
+                let description = format_args!("'{queue}' had message {id} twice");
+                ctx.oracle.report_violation(Deletions::NAME, description);
+            }
+            missing.remove(&id);
+            if let Some(skipped) = missing.first().filter(|first| **first < id) {
+                return Ok(Some(format!("'{queue}' delivered {id} without {skipped}")));
+            }
+            subscriber.ack(got.tag, false).await?;
+        }
+    }
+    Ok(None)
+}
