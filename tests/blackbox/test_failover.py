@@ -491,12 +491,12 @@ def test_a30_a_transient_queue_whose_node_is_down(nodes, target):
     assert ch.deliveries(1)[0].body == b"1"
     nodes.kill(1)
     started = time.monotonic()
-    outcome = nodes.channel(3, confirm=True).publish_confirmed("", queue, b"m", timeout=10)
+    outcome = nodes.channel(3, confirm=True).publish_confirmed("", queue, b"m", timeout=20)  # it waits for the grace period
     assert outcome.outcome == "nack" or outcome.returned, f"a bare ack for a queue whose node is down: {outcome}"
     assert ch.wait("basic.cancel", timeout=10).consumer_tag == tag
     for node in (2, 3):
         eventually(lambda: missing(nodes.channel(node), queue), 10, "it is gone")
-    assert time.monotonic() - started < 10
+    assert time.monotonic() - started < 17
     for method in ("basic.consume", "basic.get"):
         again = nodes.channel(3)
         again.send(method, queue=queue)

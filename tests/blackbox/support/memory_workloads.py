@@ -181,6 +181,19 @@ def fanout_of_single_messages_and_restart(driver: Driver) -> None:
 
 
 @workload(nodes=3)
+def messages_for_a_dead_subscriber(driver: Driver) -> None:
+    driver.declare("q", durable=False, arguments={"x-max-length": 10}, bound_to="amq.fanout")
+    with Connection(driver.cluster.amqp(3)) as connection:
+        subscriber = connection.channel()
+        subscriber.queue_declare("lost", durable=False)
+        subscriber.queue_bind("lost", "amq.fanout")
+    driver.cluster.kill(3)
+    driver.flood("amq.fanout", "")
+    driver.cluster.start(3)
+    driver.cluster.settle()
+
+
+@workload(nodes=3)
 def fanout_of_shared_bodies(driver: Driver) -> None:
     driver.declare(*names(4), arguments={"x-max-length": 10}, bound_to="amq.fanout")
     channel = driver.channel()
