@@ -6,11 +6,16 @@ use crate::network::offload::Offload;
 use crate::network::restart;
 use crate::network::socket::PeerSocket;
 use crate::{Config, ConfigError, Network, StartError, Timing, Tls, TrafficClass};
+use parking_lot::Mutex;
 use quinn::{
-    ClientConfig, Endpoint, EndpointConfig, MtuDiscoveryConfig, ServerConfig, TransportConfig,
-    VarInt,
+    ClientConfig, ConnectionIdGenerator as _, Endpoint, EndpointConfig, MtuDiscoveryConfig,
+    ServerConfig, TimeSource, TransportConfig, VarInt,
 };
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
 
 /// The kind of link that an endpoint dials and accepts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,7 +85,23 @@ pub(crate) fn connection_configs(
     server.transport_config(quic.clone()).migration(false);
     let mut client = ClientConfig::new(tls.client.clone());
     client.transport_config(quic);
+    if config.rng_seed.is_some() {
+        // An abandoned dial parses a retry token as frames, so its bytes affect the later packets. The
+        // token contains the date and the first connection id, which quinn does not draw from its seed.
+        let ids = restart::ConnectionIds::new(&config.tls, &config.hello, config.rng_seed, role);
+        let ids = Mutex::new(ids);
+        client.initial_dst_cid_provider(Arc::new(move || ids.lock().generate_cid()));
+        server.time_source(Arc::new(FixedDate));
+    }
     Ok((server, client))
+}
+
+struct FixedDate;
+
+impl TimeSource for FixedDate {
+    fn now(&self) -> SystemTime {
+        SystemTime::UNIX_EPOCH
+    }
 }
 
 /// The upper bound for MTU discovery.
