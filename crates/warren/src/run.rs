@@ -173,13 +173,28 @@ pub(crate) async fn run(
         Some(RecoveryEvent::Restart) => {
             // The storage may not respond, and the node may no longer vote or acknowledge entries.
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
-            Err(restart())
+            restart_unless_stopped(stop).await
         }
         Some(RecoveryEvent::Quarantine { reason }) => {
             node.shutdown().await;
             quarantine::quarantine(&file.node.data_dir, &reason)?;
-            Err(restart())
+            restart_unless_stopped(stop).await
         }
+    }
+}
+
+/// Restarts the process, unless a stop signal has arrived during the shutdown. The new program would not
+/// see that signal.
+async fn restart_unless_stopped(
+    stop: impl Future<Output = std::io::Result<&'static str>>,
+) -> anyhow::Result<()> {
+    tokio::select! {
+        biased;
+        signal = stop => {
+            tracing::info!(signal = signal?, "stopping");
+            Ok(())
+        }
+        () = tokio::task::yield_now() => Err(restart()),
     }
 }
 
