@@ -13,7 +13,7 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{IoSlice, Write as _};
 use std::path::{Path, PathBuf};
 
-use rustix::fs::{Access, AtFlags, FallocateFlags, StatxFlags};
+use rustix::fs::FallocateFlags;
 use warren_storage::{DiskBudget, Purpose, StorageError, StorageLocation, is_out_of_space};
 
 /// The operating system's limit on the number of slices in a vectored write.
@@ -246,17 +246,9 @@ impl LogDirectory {
         })
     }
 
-    /// Fails if a segment has been deleted or moved. Writes to an open file would still succeed, but the
-    /// next start would not find them.
+    /// Fails if a segment has been deleted, moved or replaced.
     pub(crate) fn check_present(&self, id: u32, file: &File) -> Result<(), StorageError> {
-        // Unlike `stat`, these calls read no timestamp, which would make the next write update the inode.
-        let found = rustix::fs::access(self.path(FileKind::Segment, id), Access::EXISTS);
-        let links = rustix::fs::statx(file, "", AtFlags::EMPTY_PATH, StatxFlags::NLINK);
-        if found == Err(rustix::io::Errno::NOENT) || links.is_ok_and(|file| file.stx_nlink == 0) {
-            let detail = "the data directory, or a file in it, was deleted or moved".to_owned();
-            return Err(io(&self.dir, "append to the log", detail));
-        }
-        Ok(())
+        crate::check_in_place(&self.path(FileKind::Segment, id), file)
     }
 
     /// Makes creations, renames and removals of files durable.

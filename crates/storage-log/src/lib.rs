@@ -42,6 +42,7 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod disk;
+mod displacement;
 mod engine;
 mod frame;
 mod index;
@@ -58,6 +59,7 @@ mod volume;
 mod watermark;
 mod writer;
 
+pub use displacement::check_in_place;
 pub use engine::LogFiles;
 pub use settings::LogSettings;
 pub use volume::measure_volume;

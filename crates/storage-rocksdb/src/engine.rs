@@ -1,6 +1,7 @@
 //! Opens and closes the engine, and implements `Storage` by combining the RocksDB database with the
 //! file-based log.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -22,6 +23,8 @@ use crate::reserve::Reserve;
 
 /// The subdirectory of the storage directory that holds the Raft logs.
 const LOG_DIR: &str = "raft-log";
+/// A file that RocksDB writes only while it opens the database.
+const IDENTITY_FILE: &str = "IDENTITY";
 
 /// A node's storage in one directory. Dropping this value closes it, so keep it while its logs and
 /// state are in use.
@@ -37,6 +40,7 @@ pub(crate) struct SharedEngine {
     pub(crate) log: LogFiles,
     pub(crate) state_writes: AtomicU64,
     pub(crate) path: PathBuf,
+    identity: File,
     pub(crate) reserve: Arc<Reserve>,
     pub(crate) budget: DiskBudget,
     /// The space for flushing the write buffers.
@@ -75,6 +79,8 @@ impl RocksStorage {
             log,
             state_writes: AtomicU64::new(0),
             path: path.to_owned(),
+            identity: File::open(path.join(IDENTITY_FILE))
+                .map_err(|error| io_error(path, "open the database's identity", &error))?,
             reserve,
             unflushed: Mutex::new(budget.empty_reservation(Purpose::Essential)),
             budget,
@@ -86,6 +92,11 @@ impl RocksStorage {
             shared,
             reclaimer: Mutex::new(Some(reclaimer)),
         })
+    }
+
+    /// Fails if the directory has been deleted, emptied, moved or replaced since it was opened.
+    pub fn check_in_place(&self) -> Result<(), StorageError> {
+        self.shared.check_in_place()
     }
 }
 
@@ -105,6 +116,10 @@ fn create_dir(path: &Path) -> Result<(), StorageError> {
 }
 
 impl SharedEngine {
+    pub(crate) fn check_in_place(&self) -> Result<(), StorageError> {
+        warren_storage_log::check_in_place(&self.path.join(IDENTITY_FILE), &self.identity)
+    }
+
     pub(crate) fn database(&self) -> Result<Arc<Database>, StorageError> {
         self.database.read().clone().ok_or(StorageError::Closed)
     }

@@ -83,6 +83,9 @@ fn run(
         let (mut next_pass, mut next_compaction) = (started + interval, started);
         let (mut released_until, mut next_probe, mut is_first) = (started, next_pass, true);
         loop {
+            if let Err(error) = engine.check_in_place() {
+                return engine.log.stop(&error);
+            }
             let (status, now) = (engine.budget.status(), Instant::now());
             let shortfall = engine.budget.take_shortfall();
             if shortfall.is_some() {

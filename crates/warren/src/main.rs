@@ -37,7 +37,7 @@ use clap::{CommandFactory as _, Parser as _};
 use cli::{Arguments, Command};
 use config::{ConfigError, ConfigFile};
 use peer_tls::PeerTls;
-use run::run;
+use run::{DisplacedData, run};
 use setup::{client_tls, config_dir, files};
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::path::Path;
@@ -186,7 +186,9 @@ fn main() -> ExitCode {
     logging::flush();
     match result {
         Ok(()) => ExitCode::SUCCESS,
-        Err(error) if error.is::<ConfigError>() => fail(EX_CONFIG, &*error),
+        Err(error) if error.is::<ConfigError>() || error.is::<DisplacedData>() => {
+            fail(EX_CONFIG, &*error)
+        }
         Err(error) => fail(EX_UNAVAILABLE, &*error),
     }
 }

@@ -27,6 +27,12 @@ use warren_transport::TokioNetwork;
 /// How long shutdown may take when the node cannot rely on its storage.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The data directory has disappeared. Neither the node nor its service manager may restart it, because
+/// it could found an empty cluster.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(crate) struct DisplacedData(StorageError);
+
 /// Runs a node until a stop signal arrives. If its storage needs recovery, restarts the process.
 pub(crate) async fn run(
     mut file: ConfigFile,
@@ -173,6 +179,7 @@ pub(crate) async fn run(
         Some(RecoveryEvent::Restart) => {
             // The storage may not respond, and the node may no longer vote or acknowledge entries.
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
+            storage.check_in_place().map_err(DisplacedData)?;
             restart_unless_stopped(stop).await
         }
         Some(RecoveryEvent::Quarantine { reason }) => {

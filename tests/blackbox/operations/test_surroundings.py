@@ -54,4 +54,6 @@ def test_node_confirms_nothing_into_a_deleted_data_directory(tmp_path: Path) -> 
         shutil.rmtree(data.rename(tmp_path / "deleted"))
         with contextlib.suppress(Closed, OSError):
             assert channel.publish_confirmed("", "q", b"lost").outcome == "nack"
-        eventually(lambda: "was deleted or moved" in node.log, 30, "the node logs the cause")
+        assert node.process.wait(30) == 78
+        assert "was deleted or moved" in node.log.splitlines()[-1]
+        assert not data.exists()

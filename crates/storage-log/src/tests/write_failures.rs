@@ -179,7 +179,7 @@ fn append_fails_once_the_directory_is_deleted_moved_or_replaced() {
         append(&files, 1, 1..=1).unwrap();
         let (copy, moved) = (copied(&dir), parent.path().join("moved"));
         std::fs::rename(&dir, &moved).unwrap();
-        if mistake != "moved" {
+        if mistake == "deleted" {
             std::fs::remove_dir_all(&moved).unwrap();
         }
         if mistake == "replaced" {
