@@ -76,10 +76,27 @@ impl ClockSteps {
             return Self::default();
         };
         let recorded_ms = signed(record.time_ms);
-        match may_add && cluster_ms < recorded_ms - STEP_MIN_MS {
-            true => steps.with_step(recorded_ms - steps.total_ms(), cluster_ms),
-            false => steps.clone(),
+        let (downtime_ms, behind_ms) = (cluster_ms - recorded_ms, steps.last_steps_back_ms());
+        // A clock that went back may have been corrected while the nodes were stopped. In doubt,
+        // messages expire late.
+        let may_be_corrected = behind_ms > 0 && downtime_ms >= behind_ms - STEP_MIN_MS;
+        if may_add && (may_be_corrected || downtime_ms < -STEP_MIN_MS) {
+            let elapsed_ms = (downtime_ms - behind_ms).max(0);
+            return steps.with_step(recorded_ms - steps.total_ms() + elapsed_ms, cluster_ms);
         }
+        steps.clone()
+    }
+
+    /// Returns how far the time has gone back since its last step forward.
+    fn last_steps_back_ms(&self) -> i64 {
+        let mut peak_ms = self.total_ms();
+        for total_ms in self.steps.iter().rev().map(|step| step.total_ms).chain([0]) {
+            if total_ms < peak_ms {
+                break;
+            }
+            peak_ms = total_ms.min(signed(TIME_MAX_MS));
+        }
+        peak_ms - self.total_ms()
     }
 
     fn with_step(&self, queue_ms: i64, cluster_ms: i64) -> Self {
@@ -202,6 +219,13 @@ mod tests {
         ];
         assert_eq!(queue_time(&nodes, NOW + 6 * HOUR), NOW + HOUR);
         assert_eq!(queue_time(&nodes, NOW + 2 * HOUR), NOW);
+    }
+
+    #[test]
+    fn correction_of_a_step_back_is_no_downtime() {
+        let nodes = [stopped_at(&stepped(-2 * HOUR), NOW - 2 * HOUR)];
+        assert_eq!(queue_time(&nodes, NOW + 9000), NOW + 9000);
+        assert_eq!(queue_time(&nodes, NOW - 2 * HOUR + 9000), NOW + 9000);
     }
 
     #[test]
