@@ -331,9 +331,7 @@ impl Transport {
     /// Returns for how long no datagram or stall notice has arrived from a node, or `None` if there is no
     /// link. Time during which this node could not receive does not count.
     pub fn silent_for(&self, node: NodeId) -> Option<Duration> {
-        let link = self.inner.link(node)?;
-        let silence = link.silence.measure(link.datagrams_received());
-        Some(link.stalls.age().map_or(silence, |age| age.min(silence)))
+        Some(self.inner.link(node)?.silent_for())
     }
 
     /// Returns once a node has been silent for `limit` since this call, or has no link by then.

@@ -3,7 +3,7 @@
 //! Both present the same id, and the copy may have any incarnation. Only the original can settle it:
 //! a newcomer is refused if the original still responds, on its link or at its recorded address.
 //!
-//! Cost: a node that returns from another address or port waits for three keep-alive intervals.
+//! Cost: a node that returns from another address or port waits for `Timing::request_silence`.
 
 use crate::handshake::hello::LinkOptions;
 use crate::handshake::validation::LinkRefusal;
@@ -59,13 +59,11 @@ async fn linked_original(
     if is_same_process || link.remote_address == connection.remote_address() {
         return None;
     }
-    let keep_alive = inner.credentials.config().heartbeat;
-    let received = || link.connection.stats().udp_rx.datagrams + link.stalls.count();
-    // The last packets of a process that has just exited may still be in flight.
-    sleep(keep_alive).await;
-    let before = received();
-    sleep(keep_alive * 2).await;
-    (received() > before && !link.is_closing()).then(|| link.hello.clone())
+    // This sample keeps the last packets of a process that has just exited from counting as new ones.
+    link.silent_for();
+    sleep(inner.timing.request_silence).await;
+    let responds = link.silent_for() < inner.timing.keep_alive_overdue && !link.is_closing();
+    responds.then(|| link.hello.clone())
 }
 
 async fn probed_original(inner: &TransportState, peer: &Hello) -> Option<Hello> {
@@ -75,7 +73,7 @@ async fn probed_original(inner: &TransportState, peer: &Hello) -> Option<Hello> 
         let path = paths::find(inner, &paths::select(targets.ok()?, 0), false).await;
         probe::request_report(&path.ok()?.connection, &inner.hello()).await
     };
-    let limit = inner.credentials.config().heartbeat * 3;
+    let limit = inner.timing.request_silence;
     let ProbeResult::Reported(found, state) = timeout(limit, probe).await.ok()?? else {
         return None;
     };

@@ -235,6 +235,12 @@ impl Link {
         self.connection.stats().udp_rx.datagrams
     }
 
+    /// See [`crate::Transport::silent_for`].
+    pub(crate) fn silent_for(&self) -> Duration {
+        let silence = self.silence.measure(self.datagrams_received());
+        self.stalls.age().map_or(silence, |age| age.min(silence))
+    }
+
     pub(crate) fn is_closing(&self) -> bool {
         self.closing.load(Ordering::Acquire)
     }
