@@ -21,7 +21,7 @@ pub struct Preview {
 }
 
 /// The messages that one queue or stream would lose. Each counts under one cause.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct QueueLoss {
     /// The virtual host.
     pub vhost: String,
@@ -36,6 +36,11 @@ pub struct QueueLoss {
     /// Those that would be deleted with the queue, also by `expires` unless a client uses it in time,
     /// and pending dead letters that would be given up.
     pub deleted: u64,
+    /// An estimate of further messages that exceed a length limit if unacked and delayed ones become
+    /// ready, and dead letters of this change arrive, before consumers make room.
+    pub at_risk: u64,
+    /// Whether the queue itself would be deleted, with its bindings. It may be empty.
+    pub deletes_queue: bool,
     /// The exchange that would receive the expired and overflowed messages.
     pub dead_letter_exchange: Option<String>,
     /// How reliable the numbers are.
@@ -43,10 +48,11 @@ pub struct QueueLoss {
 }
 
 /// How reliable the numbers of a loss are.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum Accuracy {
     /// They were counted.
+    #[default]
     Exact,
     /// They are extrapolated, because not all messages could be examined.
     Estimated,
@@ -102,13 +108,13 @@ impl fmt::Display for QueueLoss {
         ];
         let causes = causes.iter().filter(|(count, _)| *count > 0);
         let causes = Vec::from_iter(causes.map(|(count, cause)| format!("{count} {cause}")));
-        write!(
-            f,
-            "loses {about}{} of {} messages: {}",
-            self.total(),
-            self.messages,
-            causes.join(", ")
-        )?;
+        let (total, messages, causes) = (self.total(), self.messages, causes.join(", "));
+        let effects = [
+(total > 0).then(|| format!("loses {about}{total} of {messages} messages: {causes}")),
+(self.at_risk > 0).then(|| format!("may drop {} at its length limit when requeued, delayed or dead-lettered messages arrive", self.at_risk)),
+(self.deletes_queue).then(|| "is deleted with its bindings if it stays unused".to_owned()),
+];
+        f.write_str(&Vec::from_iter(effects.into_iter().flatten()).join("; it "))?;
         match &self.dead_letter_exchange {
             Some(exchange) => write!(f, " (dead-letter exchange '{exchange}')"),
             None => Ok(()),

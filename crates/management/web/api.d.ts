@@ -478,6 +478,8 @@ export type QueueLoss = {
   expired: number;
   overflowed: number;
   deleted: number;
+  at_risk: number;
+  deletes_queue: boolean;
   dead_letter_exchange: string | null;
   accuracy: Accuracy;
 };

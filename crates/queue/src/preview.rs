@@ -19,17 +19,22 @@ const SURVEYED_MAX: u64 = 100_000;
 pub struct Restriction {
     is_stream: bool,
     is_quorum: bool,
+    has_exact_expiry: bool,
     /// The limits at which the oldest messages are dropped, if they are new or lower.
     length_max: Option<u64>,
     bytes_max: Option<u64>,
     /// A queue's TTL or a stream's maximum age, even if it stays the same.
     ttl_ms: Option<u64>,
-    /// Whether that shortens the life of the present messages.
+    /// Whether that is lower, so that messages return to the TTL that they arrived with.
+    lowers_ttl: bool,
+    /// Whether the lower value also applies to messages that arrived with a longer one.
     shortens_ttl: bool,
     begins_exact_expiry: bool,
     drops_dead_letters: bool,
     deletes_if_unused: bool,
     deletes: bool,
+    /// The dead letters that the change sends to this queue, and their body bytes.
+    arrivals: (u64, u64),
 }
 
 /// The messages that a queue would lose. Each counts under one cause.
@@ -43,6 +48,11 @@ pub struct Loss {
     pub overflowed: u64,
     /// Those that would be deleted with the queue, and dead letters that would be given up.
     pub deleted: u64,
+    /// Further messages that exceed a length limit if the unacked and delayed ones become ready, and the
+    /// dead letters arrive, before consumers make room.
+    pub at_risk: u64,
+    /// Whether the queue itself would be deleted.
+    pub deletes_queue: bool,
     /// Whether the numbers are extrapolated.
     pub is_estimate: bool,
 }
@@ -76,6 +86,7 @@ impl Restriction {
         let harmless = Self {
             is_stream: after.stream.is_some(),
             is_quorum: after.quorum,
+            has_exact_expiry: after.exact_expiry,
             ttl_ms: ttl_ms(after),
             ..Self::default()
         };
@@ -85,6 +96,7 @@ impl Restriction {
                 Some(stream) => stream.bytes_max,
                 None => of.bytes_max.filter(|_| of.overflow == Overflow::DropHead),
             }),
+            lowers_ttl: lowered(ttl_ms).is_some(),
             shortens_ttl: lowered(ttl_ms).is_some()
                 && (harmless.is_stream || level < FeatureLevel::FIXED_DEADLINES),
             begins_exact_expiry: after.exact_expiry && !before.exact_expiry,
@@ -93,6 +105,18 @@ impl Restriction {
             ..harmless
         };
         (restriction != harmless).then_some(restriction)
+    }
+
+    /// Adds dead letters that arrive in a queue with the settings `after`. Returns `None` if they cannot
+    /// displace a message.
+    pub fn with_arrivals(self, after: &QueueSettings, messages: u64, bytes: u64) -> Option<Self> {
+        let is_bounded = after.length_max.or(after.bytes_max).is_some();
+        (is_bounded && after.overflow == Overflow::DropHead).then_some(Self {
+            length_max: after.length_max,
+            bytes_max: after.bytes_max,
+            arrivals: (messages, bytes),
+            ..self
+        })
     }
 }
 
@@ -182,7 +206,9 @@ impl Forecast {
         let messages =
             counts.ready + counts.unacked + gauges.delayed + gauges.parked + gauges.dead_lettering;
         let mut deleted = u64::from(restriction.drops_dead_letters) * gauges.dead_lettering;
-        if restriction.deletes || (restriction.deletes_if_unused && counts.consumers == 0) {
+        let deletes_queue =
+            restriction.deletes || (restriction.deletes_if_unused && counts.consumers == 0);
+        if deletes_queue {
             // A deleted queue still forwards its dead letters.
             deleted += messages.saturating_sub(expired + overflowed + gauges.dead_lettering);
         }
@@ -191,30 +217,77 @@ impl Forecast {
             expired,
             overflowed,
             deleted,
+            at_risk: if deletes_queue {
+                0
+            } else {
+                self.at_risk(expired + overflowed)
+            },
+            deletes_queue,
             is_estimate: self.needs_survey(),
         };
-        let can_extrapolate = !restriction.is_stream && !restriction.begins_exact_expiry;
+        let may_revert = restriction.lowers_ttl
+            && !restriction.shortens_ttl
+            && self
+                .queue_survey()
+                .is_none_or(|survey| survey.extends_deadlines);
+        let can_extrapolate =
+            !may_revert && !restriction.is_stream && !restriction.begins_exact_expiry;
         (!loss.is_estimate || can_extrapolate || loss.total() > 0).then_some(loss)
     }
 
     fn needs_survey(&self) -> bool {
         let Restriction {
             bytes_max,
-            shortens_ttl,
+            lowers_ttl,
             begins_exact_expiry,
             ..
         } = self.restriction;
         // Dropping the head can uncover overdue messages.
-        let may_expire = shortens_ttl || begins_exact_expiry || self.excess_by_length() > 0;
+        let may_expire = begins_exact_expiry || self.excess_by_length() > 0;
         match &self.survey {
-            None => self.counts.ready > 0 && (may_expire || bytes_max.is_some()),
+            None => self.counts.ready > 0 && (may_expire || lowers_ttl || bytes_max.is_some()),
             Some(Survey::Stream { .. }) => false,
             Some(Survey::Queue(survey)) => {
                 let may_overflow = bytes_max.is_some_and(|max| survey.bytes_bound > max);
+                let may_expire = (may_expire && survey.has_deadlines)
+                    || (lowers_ttl && survey.extends_deadlines);
                 (survey.messages.len() as u64) < self.counts.ready
-                    && (may_overflow || (may_expire && survey.has_deadlines))
+                    && (may_overflow || (may_expire && !self.has_found_head(survey)))
             }
         }
+    }
+
+    /// Whether a surveyed message would become the only head, and keep all later ones from expiring.
+    fn has_found_head(&self, survey: &QueueSurvey) -> bool {
+        let mut left = survey
+            .messages
+            .iter()
+            .skip(self.excess_by_length() as usize);
+        !self.restriction.has_exact_expiry
+            && !self.restriction.is_quorum
+            && left.any(|message| !message.is_overdue)
+    }
+
+    fn at_risk(&self, lost: u64) -> u64 {
+        let Self {
+            restriction,
+            counts,
+            gauges,
+            ..
+        } = self;
+        let (arriving, arriving_bytes) = restriction.arrivals;
+        let coming = counts.unacked + gauges.delayed + arriving;
+        let bytes = gauges.ready_bytes + gauges.unacked_bytes + arriving_bytes;
+        let average = bytes.div_ceil((counts.ready + counts.unacked + arriving).max(1));
+        let fitting = restriction
+            .bytes_max
+            .and_then(|max| max.checked_div(average));
+        let capacity = fitting.into_iter().chain(restriction.length_max).min();
+        (capacity.filter(|_| coming > 0)).map_or(0, |max| {
+            (counts.ready + coming)
+                .saturating_sub(lost)
+                .saturating_sub(max)
+        })
     }
 
     fn excess_by_length(&self) -> u64 {
@@ -255,7 +328,7 @@ impl Forecast {
         // Each priority of a quorum queue has its own head. With exact expiry, every message is one.
         let left = survey.messages.get(dropped as usize..).unwrap_or_default();
         let runs = left.chunk_by(|a, b| {
-            !restriction.begins_exact_expiry && (!restriction.is_quorum || a.rank == b.rank)
+            !restriction.has_exact_expiry && (!restriction.is_quorum || a.rank == b.rank)
         });
         runs.flat_map(|run| run.iter().take_while(|message| message.is_overdue))
             .count() as u64

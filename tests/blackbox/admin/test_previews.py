@@ -68,6 +68,23 @@ def test_deletion_import_and_undo_preview_the_policy_that_takes_over(node):
     assert "loses 3 of 4" in warrenctl(node, "set_parameter", "operator_policy", "cap", cap).stderr
 
 
+def test_preview_lists_indirect_losses(node):
+    def effects(queue, definition):
+        rows = printed(node, "policy", "declare", "p", "--pattern", f"^{queue}$", *(f"--set={pair}" for pair in definition.split()), "--dry-run")["queues"]
+        return {row["name"]: (row["overflowed"], row["at_risk"], row["deletes_queue"]) for row in rows}
+
+    fill(node, "source", 300)
+    with node.connect() as connection:
+        channel = connection.channel()
+        channel.queue_declare("dead", durable=True, arguments={"x-max-length": 100})
+        channel.queue_bind("dead", "amq.direct", "source")
+        assert effects("dead", "expires=1000") == {"dead": (0, 0, True)}
+        assert effects("source", "max-length=10 dead-letter-exchange=amq.direct") == {"source": (290, 0, False), "dead": (0, 190, False)}
+        for _ in range(5):
+            channel.basic_get("source")
+        assert effects("source", "max-length=298") == {"source": (0, 2, False)}
+
+
 @pytest.mark.suite("scenarios")
 def test_every_node_previews_a_backlog_that_outlives_a_ttl_policy_and_its_leader(tmp_path):
     with Cluster(tmp_path, 3, shards=1) as cluster:

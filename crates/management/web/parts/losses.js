@@ -47,7 +47,13 @@ function describeLoss(loss) {
     .map(([cause, count]) => `${number(count)} ${cause}`);
   const lost = `${accuracy === "exact" ? "" : "about "}${number(expired + overflowed + deleted)}`;
   const target = exchange === null ? "" : ` Dead letters go to “${exchangeName(exchange)}”.`;
-  return `${queue} loses ${lost} of ${number(loss.messages)}: ${causes.join(", ")}.${target}`;
+  const effects = [
+    causes.length > 0 && `loses ${lost} of ${number(loss.messages)}: ${causes.join(", ")}`,
+    loss.at_risk > 0 &&
+      `may drop ${number(loss.at_risk)} at its length limit when requeued, delayed or dead-lettered messages arrive`,
+    loss.deletes_queue && "is deleted with its bindings if it stays unused",
+  ];
+  return `${queue} ${effects.filter(Boolean).join("; it ")}.${target}`;
 }
 
 /** @param {ChangedObject} object */

@@ -140,7 +140,7 @@ function lossGuard(verb) {
     if (!queues.length || announced === JSON.stringify(objects)) return;
     announced = JSON.stringify(objects);
     throw new Error(
-      `This removes messages from ${pluralize(queues.length, "queue")}. Press ${verb} again to confirm.`,
+      `This can remove messages from ${pluralize(queues.length, "queue")}. Press ${verb} again to confirm.`,
     );
   };
 }
@@ -185,7 +185,7 @@ function edit({ route, noun, keys }, policy) {
           `${target}/preview`,
           await toSave(target, form, edited, policy),
         );
-        return [...matched, lostMessages(queues) ?? h("p", "", "No queue loses messages.")];
+        return [lostMessages(queues) ?? h("p", "", "No queue loses messages."), ...matched];
       } catch (error) {
         return [...matched, h("p", "muted", `Losses are unknown: ${reason(error)}`)];
       }

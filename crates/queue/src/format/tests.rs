@@ -429,6 +429,7 @@ fn survey_messages() -> [(&'static str, Vec<u8>); 3] {
     let queue = Survey::Queue(QueueSurvey {
         bytes_bound: 7,
         has_deadlines: true,
+        extends_deadlines: false,
         messages: vec![SurveyedMessage {
             rank: 1,
             body_bytes: 8,

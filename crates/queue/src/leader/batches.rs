@@ -104,7 +104,9 @@ impl QueueLeader {
             }
             receivers.push(id);
             self.with_queue(id, step, |served, context| {
-                served.queue.record_ttl(None, context.level());
+                served
+                    .queue
+                    .record_publish_ttl(context.level(), context.settings_are_current());
                 for (n, item) in run {
                     let is_open = served.deletions == 0;
                     if !(is_open
@@ -370,7 +372,9 @@ impl QueueLeader {
                 stream.was_written |= admitted.omitted.len() < omitted_if_all;
                 continue;
             }
-            served.queue.record_ttl(None, step.now.level);
+            served
+                .queue
+                .record_publish_ttl(step.now.level, step.now.table_is_current);
             for (n, item) in run {
                 let record = &batch.block[item.offset as usize..][..item.len as usize];
                 let admission = if has_space {

@@ -34,6 +34,8 @@ pub struct QueueSurvey {
     pub bytes_bound: u64,
     /// Whether any ready message may have a deadline.
     pub has_deadlines: bool,
+    /// Whether the present TTL may be keeping messages beyond the TTL that they arrived with.
+    pub extends_deadlines: bool,
     /// The messages in delivery order. Empty at the end of the queue.
     pub messages: Vec<SurveyedMessage>,
     /// The cursor of the last of them.

@@ -238,6 +238,7 @@ impl Queue {
         let now_ms = context.now_ms();
         self.budget =
             TICK_BUDGET + self.next - std::mem::replace(&mut self.next_at_last_tick, self.next);
+        self.begin_ttl_history(context.level());
         self.enforce_consumer_timeouts(context);
         self.end_grace_if_due(context);
         let expiry_ms = self.catch_up(true, context);
@@ -250,7 +251,6 @@ impl Queue {
         let due_ms = self.delayed.first().map(|(due_ms, _)| *due_ms);
         let next = [
             expiry_ms,
-            self.review_ttl_history(context),
             self.is_busy().then_some(now_ms),
             due_ms.filter(|due_ms| !self.is_behind || *due_ms > now_ms),
             self.expiry.timeout_ms,

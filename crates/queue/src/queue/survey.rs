@@ -20,6 +20,7 @@ impl Queue {
         let mut survey = QueueSurvey {
             bytes_bound: self.ready.bytes.max(logged_bytes),
             has_deadlines: has_queue_ttl || self.may_have_message_ttls(),
+            extends_deadlines: self.extends_deadlines(),
             messages: Vec::new(),
             last: None,
         };

@@ -1,13 +1,13 @@
 //! Keeps a change of the queue's TTL from shortening the life of a message that has already arrived.
 //!
-//! A message's queue TTL is the longest that the queue has had since the message was admitted. The
-//! leader keeps that in a [`TtlHistory`], which it logs in the same entry as the first message under
+//! A message's queue TTL is the longer of the queue's present TTL and the one at its admission. The
+//! leader keeps the latter in a [`TtlHistory`], which it logs in the same entry as the first message under
 //! a new TTL. A queue without a history applies its present TTL to all messages, as it did before
 //! feature level 10.
 //!
-//! Cost: one comparison per run of publishes. A change of the TTL logs nothing for an empty queue.
+//! Cost: one comparison per run of publishes. A change of the TTL logs nothing until the next publish.
 
-use super::{Queue, QueueChange, QueueEnv, STALE_SETTINGS_RETRY_MS};
+use super::{Queue, QueueChange};
 use crate::types::ttl_history::{NO_TTL, TtlHistory};
 use warren_model::FeatureLevel;
 
@@ -17,6 +17,16 @@ impl Queue {
     pub(super) fn queue_ttl_ms(&self, position: u64, setting_ms: Option<u64>) -> u64 {
         let kept_ms = || self.ttls.as_ref().map_or(0, |ttls| ttls.at(position));
         setting_ms.map_or(NO_TTL, |ttl_ms| ttl_ms.max(kept_ms()))
+    }
+
+    /// Records the TTL of the publishes that are admitted next. Stale settings never lengthen it: a new
+    /// leader may lack a policy, and one message without a TTL holds back the expiry of all later ones.
+    #[inline]
+    pub(crate) fn record_publish_ttl(&mut self, level: FeatureLevel, settings_are_current: bool) {
+        let is_longer = |ttls: &TtlHistory| ttls.at(self.next_admitted()) < self.ttl_setting_ms();
+        if settings_are_current || !self.ttls.as_ref().is_some_and(is_longer) {
+            self.record_ttl(None, level);
+        }
     }
 
     /// Records the TTL of the messages that are admitted next. A restored message keeps the TTL that
@@ -52,19 +62,9 @@ impl Queue {
         self.ttls.is_none() && self.total_messages() > 0
     }
 
-    /// Makes a longer TTL permanent for the present messages. Returns when to try again.
-    pub(super) fn review_ttl_history(&mut self, context: &impl QueueEnv) -> Option<u64> {
-        self.begin_ttl_history(context.level());
-        let (ttls, ttl_ms) = (self.ttls.as_ref()?, self.ttl_setting_ms());
-        if !ttls.has_shorter_than(ttl_ms) || self.total_messages() == 0 {
-            return None;
-        }
-        // A new leader may not have seen the policy that its predecessor applied.
-        if !context.settings_are_current() {
-            return Some(context.now_ms() + STALE_SETTINGS_RETRY_MS);
-        }
-        self.set_ttl_history(ttls.extended_to(ttl_ms));
-        None
+    /// Whether the queue's TTL may be keeping messages beyond the TTL that they arrived with.
+    pub(super) fn extends_deadlines(&self) -> bool {
+        (self.ttls.as_ref()).is_some_and(|ttls| ttls.has_shorter_than(self.ttl_setting_ms()))
     }
 
     fn ttl_setting_ms(&self) -> u64 {

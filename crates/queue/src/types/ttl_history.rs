@@ -68,12 +68,6 @@ impl TtlHistory {
         Self::compact(steps)
     }
 
-    /// Returns a history in which every position has at least this TTL.
-    pub(crate) fn extended_to(&self, ttl_ms: u64) -> Self {
-        let steps = self.steps().into_iter();
-        Self::compact(steps.map(|(end, own)| (end, own.max(ttl_ms))).collect())
-    }
-
     fn compact(mut steps: Vec<(u64, u64)>) -> Self {
         steps.dedup_by(|later, earlier| {
             let is_same = later.1 == earlier.1;

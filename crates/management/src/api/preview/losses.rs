@@ -1,5 +1,6 @@
 //! Finds the queues that a set of changes restricts or deletes, and reports what they would lose.
 
+use super::dead_letters::{self, Source};
 use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
 use crate::server::listing::run_blocking;
 use std::cmp::Reverse;
@@ -7,10 +8,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use warren_api_types::preview::{Accuracy, QueueLoss};
 use warren_model::command::Policy;
-use warren_model::{Definition, FeatureLevel, QueueRef};
+use warren_model::queue_settings::DeadLetterTarget;
+use warren_model::{Definition, FeatureLevel, QueueId, QueueRef};
 use warren_node::Node;
 use warren_queue::preview::{Loss, Restriction};
 use warren_routing::{ProposedPolicies, QueueCopy};
+
+type SharedChanges = BTreeMap<String, Arc<VhostChange>>;
+/// The forecast for each candidate, or `None` if it is unknown.
+type Losses = BTreeMap<QueueId, (Candidate, Option<Loss>)>;
 
 /// The changes that concern the queues of one virtual host.
 struct VhostChange {
@@ -26,7 +32,7 @@ struct Candidate {
     name: String,
     queue: QueueRef,
     restriction: Restriction,
-    dead_letter_exchange: Option<String>,
+    dead_letters: Option<DeadLetterTarget>,
 }
 
 /// Returns the losses if these policies were set and these objects removed, the largest first.
@@ -54,22 +60,61 @@ pub(super) async fn forecast(
             .put(policy);
         tokio::task::yield_now().await;
     }
+    let changes: SharedChanges = changes
+        .into_iter()
+        .map(|(vhost, change)| (vhost, Arc::new(change)))
+        .collect();
     let mut candidates = Vec::new();
-    for change in changes.into_values() {
-        candidates.extend(find_candidates(node, change.into()).await);
+    for change in changes.values() {
+        candidates.extend(find_candidates(node, change.clone()).await);
     }
+    let mut losses = ask_leaders(node, candidates).await;
+    let receivers = find_receivers(node, &changes, &losses).await;
+    losses.extend(ask_leaders(node, receivers).await);
+    let mut rows: Vec<_> = losses.into_values().filter_map(to_row).collect();
+    rows.sort_by_key(|row| Reverse(row.total()));
+    rows
+}
+
+async fn ask_leaders(node: &Node, candidates: Vec<Candidate>) -> Losses {
     let queues = candidates
         .iter()
         .map(|found| (found.queue, found.restriction))
         .collect();
     let losses = node.admin().forecast_losses(queues, PEER_TIMEOUT).await;
-    let mut rows: Vec<_> = candidates
-        .into_iter()
-        .zip(losses)
-        .filter_map(to_row)
+    (candidates.into_iter().zip(losses))
+        .map(|(found, loss)| (found.queue.id, (found, loss)))
+        .collect()
+}
+
+/// Returns the bounded queues that would receive the lost messages as dead letters.
+async fn find_receivers(node: &Node, changes: &SharedChanges, losses: &Losses) -> Vec<Candidate> {
+    let sources: Vec<_> = losses
+        .values()
+        .filter_map(|(found, loss)| {
+            Some(Source {
+                vhost: &found.vhost,
+                queue: found.queue,
+                target: found.dead_letters.as_ref()?,
+                count: loss
+                    .map(|loss| loss.expired + loss.overflowed)
+                    .filter(|count| *count > 0)?,
+            })
+        })
         .collect();
-    rows.sort_by_key(|row| Reverse(row.total()));
-    rows
+    let mut receivers = Vec::new();
+    for (id, arrivals) in dead_letters::arrivals(node, sources).await {
+        let found = {
+            let table = node.metadata().table().read();
+            table.queue_by_id(id).and_then(|queue| {
+                Some((changes.get(queue.vhost)?.clone(), table.copy_queue(&queue)))
+            })
+        };
+        if let Some((change, queue)) = found {
+            receivers.extend(run_blocking(move || change.candidate(queue, Some(arrivals))).await);
+        }
+    }
+    receivers
 }
 
 fn change_of<'a>(
@@ -106,7 +151,7 @@ async fn find_candidates(node: &Node, change: Arc<VhostChange>) -> Vec<Candidate
             Vec::from_iter(
                 queues
                     .into_iter()
-                    .filter_map(|queue| change.candidate(queue)),
+                    .filter_map(|queue| change.candidate(queue, None)),
             )
         };
         candidates.extend(run_blocking(select).await);
@@ -114,16 +159,21 @@ async fn find_candidates(node: &Node, change: Arc<VhostChange>) -> Vec<Candidate
 }
 
 impl VhostChange {
-    fn candidate(&self, queue: QueueCopy) -> Option<Candidate> {
+    fn candidate(&self, queue: QueueCopy, arrivals: Option<(u64, u64)>) -> Option<Candidate> {
         let [before, after] = self.policies.settings(&queue);
         let stays = !self.deleted_queues.contains(&queue.name);
+        let own = Restriction::of(&before, stays.then_some(&after), self.level);
         Some(Candidate {
-            restriction: Restriction::of(&before, stays.then_some(&after), self.level)?,
+            restriction: match arrivals {
+                Some((messages, bytes)) => own
+                    .unwrap_or_default()
+                    .with_arrivals(&after, messages, bytes)?,
+                None => own?,
+            },
             vhost: self.vhost.clone(),
             name: queue.name,
             queue: queue.reference,
-            dead_letter_exchange: (after.dead_letters)
-                .map(|target| String::from_utf8_lossy(&target.exchange).into_owned()),
+            dead_letters: after.dead_letters,
         })
     }
 }
@@ -131,7 +181,7 @@ impl VhostChange {
 fn to_row((candidate, loss): (Candidate, Option<Loss>)) -> Option<QueueLoss> {
     let accuracy = match loss {
         None => Accuracy::Unknown,
-        Some(loss) if loss.total() == 0 => return None,
+        Some(loss) if loss.total() + loss.at_risk == 0 && !loss.deletes_queue => return None,
         Some(loss) if loss.is_estimate => Accuracy::Estimated,
         Some(_) => Accuracy::Exact,
     };
@@ -143,8 +193,11 @@ fn to_row((candidate, loss): (Candidate, Option<Loss>)) -> Option<QueueLoss> {
         expired: loss.expired,
         overflowed: loss.overflowed,
         deleted: loss.deleted,
-        dead_letter_exchange: (candidate.dead_letter_exchange)
-            .filter(|_| loss.total() > loss.deleted),
+        at_risk: loss.at_risk,
+        deletes_queue: loss.deletes_queue,
+        dead_letter_exchange: (candidate.dead_letters)
+            .filter(|_| loss.total() + loss.at_risk > loss.deleted)
+            .map(|target| String::from_utf8_lossy(&target.exchange).into_owned()),
         accuracy,
     })
 }

@@ -6,6 +6,7 @@
 //! Cost: one lookup per definition. If policies change, they are matched against every queue of their
 //! virtual host, and the leaders of the queues that they restrict are asked.
 
+mod dead_letters;
 mod losses;
 mod policies;
 pub(super) mod routes;

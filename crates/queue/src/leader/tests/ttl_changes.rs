@@ -56,17 +56,19 @@ fn messages_in_flight_and_requeued_ones_keep_their_ttl() {
 }
 
 #[test]
-fn longer_ttl_extends_deadlines_for_good_unless_the_table_is_stale() {
+fn longer_ttl_extends_deadlines_only_while_it_applies() {
     for is_current in [true, false] {
         let mut rig = Rig::replicated(ttl(100));
         rig.publish([plain(1)]);
         rig.now.table_is_current = is_current;
         rig.set_settings(ttl(None));
+        rig.publish([plain(2)]);
         rig.advance(500);
+        assert_eq!(rig.ready(), [1, 2]);
         rig.set_settings(ttl(100));
         rig.now.table_is_current = true;
         rig.fail_over();
-        assert_eq!(rig.ready().len(), usize::from(is_current));
+        assert_eq!(rig.ready(), Vec::from_iter(is_current.then_some(2u64)));
     }
 }
 

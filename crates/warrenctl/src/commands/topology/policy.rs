@@ -11,6 +11,7 @@ use crate::commands::links::backlog::Links;
 use crate::commands::listing::{ListOptions, VhostResource};
 use crate::commands::{Context, arguments, preview};
 use crate::failure::Failure;
+use crate::output;
 
 const COLUMNS: [&str; 6] = [
     "vhost",
@@ -236,7 +237,10 @@ fn warn_about_losses(
         Err(failure @ Failure::Login { .. }) => return Err(failure),
         // The change must not depend on its preview, which earlier releases lack. If the request is at
         // fault, the change reports that itself.
-        Err(_) => {}
+        Err(Failure::Data(_) | Failure::Protocol(_) | Failure::NoPermission(_)) => {}
+        Err(failure) => output::write_status(&format!(
+            "warning: failed to check for lost messages: {failure}"
+        )),
     }
     Ok(())
 }
