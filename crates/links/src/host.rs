@@ -39,6 +39,19 @@ pub enum LocalRouting {
     Into(String),
 }
 
+/// A federated queue, as its leader sees it.
+#[derive(Clone, Copy, Debug)]
+pub struct QueueState {
+    /// Whether a client wants a message that the queue lacks.
+    pub has_demand: bool,
+    /// Whether any message is ready.
+    pub has_ready: bool,
+    /// Its messages, including those that may yet become ready.
+    pub messages: u64,
+    /// The size of the ready and unacknowledged bodies.
+    pub bytes: u64,
+}
+
 /// The node that runs links.
 pub trait Host: Send + Sync {
     /// Returns the node's id.
@@ -84,8 +97,12 @@ pub trait Host: Send + Sync {
     /// Returns the node that serves the queues at `location`.
     fn queue_leader(&self, location: QueueLocation) -> Option<NodeId>;
 
-    /// Returns whether this node serves the queue, and a client wants a message that it lacks.
-    fn has_demand<'a>(&'a self, vhost: &'a str, queue: &'a str) -> BoxFuture<'a, bool>;
+    /// Describes a queue, if this node serves it.
+    fn queue_state<'a>(
+        &'a self,
+        vhost: &'a str,
+        queue: &'a str,
+    ) -> BoxFuture<'a, Option<QueueState>>;
 
     /// Reserves a file descriptor for a link until the result is dropped, or returns `None` if the
     /// node cannot spare one.

@@ -48,7 +48,7 @@ pub use definition::upstream::{POLICY_KEYS, Upstream};
 pub use definition::uri::{Address, Uri, Uris, hide_credentials};
 pub use definition::uri_query::{KeyPassword, TlsOptions};
 pub use definition::{DefinitionError, Parameter};
-pub use host::{Dialer, Host, LocalRouting, Stream};
+pub use host::{Dialer, Host, LocalRouting, QueueState, Stream};
 pub use plan::{
     Definition, Federated, LimitError, Link, LinkId, LinkKind, Runner, check_limits, plan,
 };

@@ -13,7 +13,7 @@
 use crate::definition::DefinitionError;
 use crate::host::Host;
 use crate::plan::{Definition, Link, LinkId, LinkKind, Plan};
-use crate::run::{Allowance, DRAIN_TIMEOUT, NODE_BYTES_MAX, PublishTurns, Stop, Task};
+use crate::run::{Allowance, Batches, DRAIN_TIMEOUT, NODE_BYTES_MAX, PublishTurns, Stop, Task};
 use crate::status::{Report, Status, Totals};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -49,6 +49,7 @@ pub struct Supervisor {
     totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
     held_bytes: Arc<AtomicUsize>,
     turns: PublishTurns,
+    batches: Batches,
     /// The allowance of each virtual host that has limited links.
     allowances: Mutex<BTreeMap<String, Allowance>>,
     wake: Notify,
@@ -64,6 +65,7 @@ impl Supervisor {
             totals: Arc::default(),
             held_bytes: Arc::default(),
             turns: PublishTurns::default(),
+            batches: Batches::default(),
             allowances: Mutex::default(),
             wake: Notify::new(),
             is_stopping: AtomicBool::new(false),
@@ -182,6 +184,7 @@ impl Supervisor {
             totals: self.totals.clone(),
             held_bytes: self.held_bytes.clone(),
             turns: self.turns.clone(),
+            batches: self.batches.clone(),
             allowance: (link.authority.is_limited).then(|| self.allowance_of(&id.vhost)),
         });
         let handle = match link.definition.clone() {

@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use warren_links::{
-    Authority, ConnectionPool, End, Host, LocalRouting, PermissionCheck, Requirement, Settings,
-    Stream,
+    Authority, ConnectionPool, End, Host, LocalRouting, PermissionCheck, QueueState, Requirement,
+    Settings, Stream,
 };
 use warren_model::command::QueueLocation;
 use warren_model::link::LinkChange;
@@ -118,7 +118,11 @@ impl Host for LinkHost {
         }
     }
 
-    fn has_demand<'a>(&'a self, vhost: &'a str, queue: &'a str) -> BoxFuture<'a, bool> {
+    fn queue_state<'a>(
+        &'a self,
+        vhost: &'a str,
+        queue: &'a str,
+    ) -> BoxFuture<'a, Option<QueueState>> {
         let (sender, report) = oneshot::channel();
         if let Some(queue) = self.table().queue(vhost, queue) {
             let request = WorkerMessage::Counts(vec![queue.id], sender);
@@ -129,7 +133,14 @@ impl Host for LinkHost {
         }
         Box::pin(async move {
             let mut queues = report.await.into_iter().flat_map(|report| report.queues);
-            queues.any(|(_, _, stats)| stats.details().has_demand)
+            let (_, counts, stats) = queues.next()?;
+            let gauges = stats.details();
+            Some(QueueState {
+                has_demand: gauges.has_demand,
+                has_ready: counts.ready > 0,
+                messages: counts.ready + counts.unacked + gauges.delayed,
+                bytes: gauges.ready_bytes + gauges.unacked_bytes,
+            })
         })
     }
 

@@ -197,6 +197,19 @@ def test_blocked_group_delays_no_other_in_a_federated_queue(source, destination,
     assert [message.body for message in destination.channel.deliveries(3)] == [b"slow", b"a", b"b"]
 
 
+@pytest.mark.parametrize("limit", [{"x-max-length": 10}, {"x-max-length-bytes": 30}], ids=["messages", "bytes"])
+def test_links_do_not_overflow_a_federated_queue(source, destination, limit):
+    source.channel.queue_declare("fed")
+    source.fill("fed", numbered(100, 160))
+    destination.channel.queue_declare("fed", arguments=limit)
+    destination.put("federation-upstream", "second", {"uri": source.local_uri, "prefetch-count": 20})
+    destination.federate(source.local_uri, "queues")
+    destination.await_links("running", "running")
+    assert destination.channel.get("fed") is None
+    until(lambda: destination.counts("fed")[0] == 10)
+    assert sorted(destination.take_bodies("fed", 60)) == numbered(100, 160)
+
+
 def await_backlog(site, on_stop, on_delete):
     until(lambda: [(row["lost_on_stop"], row["lost_on_delete"]) for row in site.api.get("link-backlogs", site.vhost)] == [(on_stop, on_delete)])
 

@@ -286,6 +286,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             }
             pump.acknowledge();
         }
+        transfer.release(pump).await;
         pump.refresh_backlog();
         self.record();
         match (&self.pump.source, &self.pump.destination) {

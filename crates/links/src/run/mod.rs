@@ -15,6 +15,7 @@ mod pump;
 #[cfg(test)]
 mod pump_tests;
 mod queue;
+mod queue_room;
 mod shovel;
 mod stream_position;
 mod subscription;
@@ -24,6 +25,7 @@ mod upstream_queues;
 pub(crate) use held_bytes::{Allowance, NODE_BYTES_MAX};
 pub(crate) use publish_turns::PublishTurns;
 pub(crate) use pump::DRAIN_TIMEOUT;
+pub(crate) use queue_room::Batches;
 
 use crate::authority::Authority;
 use crate::client::Connection;
@@ -69,6 +71,7 @@ pub(crate) struct Task {
     /// The size of the messages that all of the node's links hold.
     pub(crate) held_bytes: Arc<AtomicUsize>,
     pub(crate) turns: PublishTurns,
+    pub(crate) batches: Batches,
     /// For a limited link, the memory for large messages that it shares with its virtual host.
     pub(crate) allowance: Option<Allowance>,
 }
@@ -107,6 +110,11 @@ trait Transfer: Send + Sync {
 
     /// Returns the message to publish for a delivery, or `None` to drop it.
     fn convert(&self, delivery: Delivery) -> Result<Option<Message>, Failure>;
+
+    /// Publishes the messages of a [gated](Pump::is_gated) pump, as far as the destination has room.
+    fn release(&mut self, _pump: &mut Pump) -> impl Future<Output = ()> + Send {
+        async {}
+    }
 
     /// Runs before each batch of acknowledgements. May return a new time until the next tick.
     fn before_acknowledging(

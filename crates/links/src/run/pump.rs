@@ -15,6 +15,7 @@
 use super::backlog::QueueGauge;
 use super::held_bytes::{ALLOWANCE_BYTES, HeldBytes, LINK_BYTES_MAX, Room};
 use super::publish_turns::{PublishTurns, TURN_BYTES_MIN, Turn};
+use super::queue_room::Batch;
 use super::subscription::{Consumer, Retention, Subscription, stream_offset};
 use super::throttle::Throttle;
 use crate::client::{Connection, short};
@@ -121,6 +122,9 @@ pub(super) struct Pump {
     /// The confirms that must arrive before the window grows. The broker does not say which message
     /// it has refused, so those that were in flight are published one at a time.
     suspects: usize,
+    /// Whether only [`Self::publish_batch`] publishes.
+    pub(super) is_gated: bool,
+    batch: Option<Batch>,
     /// Whether a nacked message is being tried again.
     is_retrying: bool,
     /// Whether the destination has yet to respond to the messages on which it failed.
@@ -158,6 +162,8 @@ impl Pump {
             last_sequence: 0,
             window: usize::MAX,
             suspects: 0,
+            is_gated: false,
+            batch: None,
             is_retrying: false,
             is_recovering: false,
             has_left_message: false,
@@ -376,7 +382,12 @@ impl Pump {
                 | Event::GetOk(_) => {}
             }
         }
-        self.publish();
+        if self.published.is_empty() {
+            self.batch = None;
+        }
+        if !self.is_gated {
+            self.publish(usize::MAX);
+        }
         Ok(())
     }
 
@@ -579,7 +590,19 @@ impl Pump {
         Ok(())
     }
 
-    fn publish(&mut self) {
+    /// Returns the body sizes of the messages that are next to be published.
+    pub(super) fn waiting_sizes(&self) -> impl Iterator<Item = usize> {
+        self.waiting.iter().map(|held| held.message.body.len())
+    }
+
+    /// Publishes up to `count` messages, and keeps `batch` until they are confirmed.
+    pub(super) fn publish_batch(&mut self, batch: Batch, count: usize) {
+        self.publish(count);
+        self.batch = (!self.published.is_empty()).then_some(batch);
+    }
+
+    /// Publishes until `limit` messages are unconfirmed.
+    fn publish(&mut self, limit: usize) {
         // Unless the first waiting message could be published now, others get its turn.
         let mut turn = self.next_turn.take();
         if let Some(first) = self.refused.values().next() {
@@ -593,7 +616,7 @@ impl Pump {
         while let Some(destination) = &mut self.destination
             && destination.can_publish()
             && destination.output_len() < OUTPUT_MAX
-            && self.published.len() < self.window
+            && self.published.len() < self.window.min(limit)
             && let Some(held) = self.waiting.pop_front()
         {
             if let Some(turns) = &self.turns
@@ -706,7 +729,8 @@ impl Pump {
                 self.acknowledge();
                 let expects_deliveries = self.source.is_some() && self.cancellations > 0;
                 let is_stalled = self.is_blocked() || !self.refused.is_empty();
-                let is_publishing = !self.published.is_empty() || self.next_turn.is_some();
+                let is_publishing =
+                    !self.published.is_empty() || (self.next_turn.is_some() && !self.is_gated);
                 if !is_publishing && (is_stalled || !expects_deliveries) {
                     break;
                 }

@@ -6,6 +6,7 @@
 
 use super::destination::Target;
 use super::pump::Pump;
+use super::queue_room::Limits;
 use super::subscription::{self, Subscription};
 use super::{Endpoint, Task, Transfer, headers};
 use crate::client::{Connection, passive_queue, short, table};
@@ -42,6 +43,7 @@ pub(super) async fn run(task: &Task, link: &Federated) {
         uri: String::new(),
         interval: CHECK_INTERVAL.min,
         last_used: None,
+        limits: None,
     };
     task.retry(&mut transfer).await;
 }
@@ -57,15 +59,19 @@ struct QueueTransfer<'a> {
     interval: Duration,
     /// When the link last used the upstream queue, or `None` if it has never consumed.
     last_used: Option<Instant>,
+    limits: Option<Limits>,
 }
 
 impl QueueTransfer<'_> {
     async fn follow_demand(&mut self, pump: &mut Pump) {
         let id = &self.task.id;
+        self.limits = self.read_limits();
+        pump.is_gated = self.limits.is_some();
         if pump.source.is_none() {
             return;
         }
-        if !self.task.host.has_demand(&id.vhost, &id.name).await {
+        let state = self.task.host.queue_state(&id.vhost, &id.name).await;
+        if !state.is_some_and(|state| state.has_demand) {
             pump.cancel();
         } else if pump.may_consume() {
             let arguments =
@@ -74,6 +80,11 @@ impl QueueTransfer<'_> {
             pump.request_consume(&id.upstream_name, &tag, &arguments);
             self.last_used = Some(Instant::now());
         }
+    }
+
+    fn read_limits(&self) -> Option<Limits> {
+        let (id, table) = (&self.task.id, self.task.host.table());
+        Limits::of(&table.queue_settings(&table.queue(&id.vhost, &id.name)?))
     }
 
     /// Keeps the upstream queue from expiring with its backlog. Its consumers have moved here, so
@@ -139,7 +150,15 @@ impl Transfer for QueueTransfer<'_> {
             ..QueueDeclare::default()
         };
         source.ensure_queue(declare).await?;
-        subscription::set_prefetch(source, self.options().prefetch).await?;
+        // The link would hold any further messages, out of reach of the upstream's consumers.
+        let limit = self
+            .read_limits()
+            .and_then(|limits| u16::try_from(limits.messages.max(1)).ok());
+        let configured = self.options().prefetch;
+        let prefetch = limit
+            .filter(|limit| configured == 0 || *limit < configured)
+            .unwrap_or(configured);
+        subscription::set_prefetch(source, prefetch).await?;
         Ok(Subscription::default())
     }
 
@@ -196,6 +215,18 @@ impl Transfer for QueueTransfer<'_> {
                 Some(new.as_table()),
             )
         }))
+    }
+
+    async fn release(&mut self, pump: &mut Pump) {
+        let (task, id) = (self.task, &self.task.id);
+        if let Some(limits) = self.limits
+            && pump.pending() > 0
+            && let Some(batch) = task.batches.try_begin(id)
+            && let Some(state) = task.host.queue_state(&id.vhost, &id.name).await
+        {
+            let count = limits.admit(state, pump.waiting_sizes());
+            pump.publish_batch(batch, count);
+        }
     }
 
     async fn before_acknowledging(&mut self, pump: &mut Pump) -> Option<Duration> {
