@@ -134,6 +134,25 @@ def test_failing_source_halts_only_its_link_within_the_delivery_limit(server, so
         assert destination.take_bodies("other", 1) == [b"m"]
 
 
+def test_standby_link_survives_repeated_disconnections(source):
+    source.channel.queue_declare("q", arguments={"x-single-active-consumer": True})
+    source.fill("q", numbered(0, 5))
+    source.channel.qos(1)
+    source.channel.consume("q")
+    source.put("shovel", "s", shovel(source.uri, source.local_uri, dest_queue="moved"))
+    closed = set()
+
+    def new_connections():
+        consumers = source.api.get("consumers", source.vhost)
+        return {row["channel_details"]["connection_name"] for row in consumers if row["consumer_tag"] == "shovel-s"} - closed
+
+    for _ in range(5):
+        [name] = until(new_connections)
+        source.api.delete("connections", name)
+        closed.add(name)
+    source.await_shovel(state="running")
+
+
 @pytest.mark.parametrize("way", ["local", "amqp091", "amqp10"])
 def test_cc_reaches_no_other_queue(source, destination, way):
     source.channel.queue_declare("q")

@@ -5,9 +5,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_client::QueueCounts;
 
-/// A source that has been quiet for longer was not trying to deliver. This exceeds the time in which
-/// missed heartbeats end a connection.
-const QUIET_TIME: Duration = Duration::from_secs(60);
+/// A source that has been quiet for longer was not trying to deliver.
+const QUIET_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Usage {
@@ -38,11 +37,14 @@ impl Usage {
         self.active_at.is_some()
     }
 
-    /// Returns whether the source probably has another message for the consumer.
-    pub(crate) fn expects_delivery(&self) -> bool {
-        self.active_at.is_some_and(|at| at.elapsed() < QUIET_TIME)
-            && self
-                .counts
-                .is_none_or(|counts| self.deliveries < counts.ready.into())
+    /// Returns whether the consumer has waited for a while, as one on standby does.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.active_at.is_none_or(|at| at.elapsed() >= QUIET_TIME)
+    }
+
+    /// Returns whether the source may have had more messages than it has delivered.
+    pub(crate) fn may_have_more(&self) -> bool {
+        self.counts
+            .is_none_or(|counts| self.deliveries < counts.ready.into())
     }
 }

@@ -29,7 +29,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use warren_model::QueueSettings;
-use warren_protocol::INTERNAL_ERROR;
+use warren_protocol::{CONNECTION_FORCED, INTERNAL_ERROR};
 
 /// Why a link makes no more attempts.
 pub(super) enum Outcome {
@@ -120,9 +120,10 @@ impl<'a, T: Transfer> Attempts<'a, T> {
     /// Describes a failure of the source, if it may have counted towards a delivery limit.
     fn interruption(&self, source: &Connection, failure: &Failure) -> Option<Interruption> {
         let is_internal_error = failure.reply_code == Some(INTERNAL_ERROR) && !source.is_local();
+        let is_abrupt = failure.reply_code != Some(CONNECTION_FORCED) && !source.usage.is_quiet();
         let had_deliveries = self.pump.pending() > 0
             || source.incomplete_size() > 0
-            || source.usage.expects_delivery();
+            || (source.usage.may_have_more() && (is_abrupt || is_internal_error));
         let may_have_limit =
             local_source_settings(self.task, &*self.transfer, &source.consumed_queue)
                 .is_none_or(|settings| settings.delivery_limit.is_some());
@@ -142,9 +143,10 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         interruption: Option<Interruption>,
         failure: &mut Failure,
     ) {
-        if let Some(interruption) = interruption
-            && self.pump.throttle.record_failure(interruption)
-        {
+        let Some(interruption) = interruption else {
+            return self.pump.throttle.clear_suspect();
+        };
+        if self.pump.throttle.record_failure(interruption) {
             failure.is_permanent = true;
             failure.reason += "; the source has failed repeatedly on its first message, and further attempts could use up its delivery limit";
             let (_, [sources, _]) = self.transfer.ends();
@@ -187,7 +189,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             status.source_attempt = Some(status.attempt);
         }
         let (name, [mut uri, _]) = self.pick_uris();
-        if self.pump.throttle.is_active() {
+        if self.pump.throttle.needs_own_connection() {
             // The failure of a shared connection does not show which link's message has caused it.
             uri.options.shared_connection = None;
         }

@@ -10,7 +10,7 @@
 //! | Had no delivery outstanding | No | No |
 //! | Went unread, because the destination was slow | Yes | At the second failure on one message |
 //! | Had not got past its first prefetch count of messages | Yes | At the second failure on one message |
-//! | Ended with an internal error, as RabbitMQ's does on a message that it cannot convert | Yes | At once |
+//! | Ended with an internal error, as RabbitMQ's does on a message that it cannot convert | Yes | At the second such error |
 
 use super::held_bytes::ALLOWANCE_TIMEOUT;
 use tokio::time::Instant;
@@ -39,6 +39,8 @@ pub(super) struct Throttle {
     remaining: u16,
     /// Whether the last throttled connection has failed on the message that comes next.
     has_suspect: bool,
+    /// Whether the last failure points to a message, rather than to a restart of the source.
+    is_isolated: bool,
 }
 
 impl Throttle {
@@ -87,10 +89,15 @@ impl Throttle {
     pub(super) fn record_failure(&mut self, failure: Interruption) -> bool {
         self.record_reading(true);
         let had_suspect = std::mem::replace(&mut self.has_suspect, failure.was_throttled);
+        let was_isolated = std::mem::replace(
+            &mut self.is_isolated,
+            failure.was_throttled || failure.is_internal_error || self.has_stalled,
+        );
         if failure.was_throttled {
             self.remaining = self.remaining.max(1);
             // A second delivery shows that the source has accepted the first one's acknowledgement.
-            return failure.is_internal_error || (had_suspect && failure.deliveries <= 1);
+            return (failure.is_internal_error && was_isolated)
+                || (had_suspect && failure.deliveries <= 1);
         }
         let window = if failure.prefetch == 0 {
             u16::MAX
@@ -103,6 +110,15 @@ impl Throttle {
             self.remaining = window;
         }
         false
+    }
+
+    /// Records a failure that had nothing to do with a message.
+    pub(super) fn clear_suspect(&mut self) {
+        self.has_suspect = false;
+    }
+
+    pub(super) fn needs_own_connection(&self) -> bool {
+        self.is_isolated && self.is_active()
     }
 
     pub(super) fn record_acknowledged(&mut self, count: usize) {
@@ -132,6 +148,7 @@ mod tests {
     fn only_repeated_failures_on_one_message_halt() {
         let mut throttle = Throttle::default();
         assert!(!throttle.record_failure(failure(false, 5)) && throttle.is_active());
+        assert!(!throttle.needs_own_connection());
         for deliveries in [0, 2, 3] {
             assert!(!throttle.record_failure(failure(true, deliveries)));
         }

@@ -300,6 +300,7 @@ fn reply_code(condition: &str) -> u16 {
         condition::DECODE_ERROR | condition::INVALID_FIELD | condition::PRECONDITION_FAILED => {
             PRECONDITION_FAILED
         }
-        _ => CONNECTION_FORCED,
+        condition::CONNECTION_FORCED => CONNECTION_FORCED,
+        _ => NOT_ALLOWED,
     }
 }
