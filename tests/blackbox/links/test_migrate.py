@@ -122,6 +122,7 @@ def test_mistakes_are_refused_or_shown_and_unlink_leaves_other_vhosts(brokers):
     assert names(api, "queues") == ["in shop"]
     from_source(node, source, "migrate", "drain", "-p", "shop", "--from-amqp", f"amqp://{HOST}:{source.port}")
     from_source(node, source, "migrate", "start", "-p", "/")
+    assert "--all-vhosts" in from_source(node, source, "migrate", "start", status=64)
     await_step(node, source, "repair the link of queue 'in shop'")
     assert "cannot be drained" in from_source(node, source, "migrate", "drain", "--queue", "typo", status=65)
 
@@ -182,6 +183,8 @@ def test_later_steps_remember_the_options_and_policymakers_see_no_password(broke
         assert (delivery.bare, delivery.message.annotations["x-routing-key"]) == (rich_message(b"m").bare(), "k")
 
     check_message_crosses()
+    assert "3 queues" in warrenctl(node, "migrate", "start", "--all-vhosts", "--dry-run").stdout
+    assert "linked 2 queues" in warrenctl(node, "migrate", "start").stderr
     warrenctl(node, "migrate", "drain", "--queue", ODD)
     name = f"warren-migration:{ODD}"
     value = api.get("parameters", "shovel", "shop", name)["value"]

@@ -103,6 +103,9 @@ pub struct Start {
     /// messages of that protocol unchanged [default: as given before, or none].
     #[arg(long, value_name = "PATTERN")]
     amqp10: Option<String>,
+    /// Extend a migration that was started with --vhost to all virtual hosts.
+    #[arg(long, conflicts_with = "vhost")]
+    all_vhosts: bool,
     /// Print the report and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -164,8 +167,19 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
 }
 
 fn start(context: &Context, options: &Start) -> Result<(), Failure> {
-    let (client, source) = (&context.client, Source::connect(context, &options.source)?);
+    let client = &context.client;
+    let source = match options.all_vhosts {
+        true => Source::connect(context, &options.source)?,
+        false => Source::resume(context, &options.source)?,
+    };
+    if source.vhost().is_none() && source.stored.is_per_vhost() && !options.all_vhosts {
+        return Err(Failure::Usage(
+            "the migration was started for single virtual hosts; set --vhost or --all-vhosts"
+                .into(),
+        ));
+    }
     let given = Given {
+        all_vhosts: options.all_vhosts,
         from_amqp: options.amqp.from_amqp.as_deref(),
         amqp10: options.amqp10.as_deref(),
         ignore: options.ignore.as_deref(),

@@ -71,6 +71,15 @@ impl StoredOptions {
         values.all(|value| value == first).then(|| first.clone())
     }
 
+    /// Returns whether the migration has only been started for single virtual hosts.
+    pub(super) fn is_per_vhost(&self) -> bool {
+        !self.by_vhost.is_empty()
+            && self
+                .by_vhost
+                .values()
+                .all(|options| options.vhost.is_some())
+    }
+
     /// Returns the password that was given for this address and user. No other address may get it.
     pub(super) fn password(&self, from: &str, user: &str) -> Option<String> {
         let found = self.logins.iter().find(|[vhost, name, _]| {

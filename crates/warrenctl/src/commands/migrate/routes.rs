@@ -23,6 +23,7 @@ pub(super) struct Given<'a> {
     pub(super) from_amqp: Option<&'a str>,
     pub(super) amqp10: Option<&'a str>,
     pub(super) ignore: Option<&'a str>,
+    pub(super) all_vhosts: bool,
 }
 
 struct Route {
@@ -110,6 +111,9 @@ impl Route {
         options
             .vhost
             .take_if(|_| stored.is_some_and(|stored| stored.vhost.is_none()));
+        if source.stored.is_per_vhost() && !given.all_vhosts {
+            options.vhost = Some(vhost.to_owned());
+        }
         let amqp10 = options.amqp10.as_deref().map(Regex::new).transpose();
         Ok(Self {
             address: source.amqp_address(options.from_amqp.as_deref())?,
