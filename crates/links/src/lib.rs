@@ -50,7 +50,8 @@ pub use definition::uri_query::{KeyPassword, TlsOptions};
 pub use definition::{DefinitionError, Parameter};
 pub use host::{Dialer, Host, LocalRouting, QueueState, Stream};
 pub use plan::{
-    Definition, Federated, LimitError, Link, LinkId, LinkKind, Runner, check_limits, plan,
+    Definition, Fate, Federated, Forecast, LimitError, Link, LinkId, LinkKind, Runner,
+    check_limits, plan,
 };
 pub use settings::{HostPattern, InvalidHostPattern, NotAllowed, Settings};
 pub use status::{Backlog, End, Failure, Phase, Report, Status, Totals};

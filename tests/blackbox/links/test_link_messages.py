@@ -1,5 +1,7 @@
 """Links carry the whole message, deliver it only where they should, and discard none unannounced."""
 
+import json
+
 import pytest
 
 from amqp import Closed, Connection
@@ -233,13 +235,17 @@ def await_backlog(site, on_stop, on_delete):
     until(lambda: [(row["lost_on_stop"], row["lost_on_delete"]) for row in site.api.get("link-backlogs", site.vhost)] == [(on_stop, on_delete)])
 
 
-def test_commands_count_the_messages_that_a_shovel_would_discard(server, source):
+def test_commands_count_the_messages_that_a_shovel_would_discard(tmp_path, server, source):
     source.channel.queue_declare("q", arguments=FULL)
     source.put("shovel", "s", shovel(source.uri, source.local_uri, src_queue=None, src_exchange="amq.fanout", src_prefetch_count=5))
     source.await_shovel(state="running")
     for body in numbered(0, 21):
         assert source.channel.routed("amq.fanout", "", body)
     await_backlog(source, 20, 20)
+    changed = {"component": "shovel", "vhost": source.vhost, "name": "s", "value": shovel(source.uri, source.uri)}
+    file = tmp_path / "definitions.json"
+    file.write_text(json.dumps({"parameters": [changed]}))
+    assert "loses 20 of 20" in warrenctl(server, "definitions", "import", str(file), "--dry-run").stdout
     for command, status in [(["pause", "s", "--dry-run"], 0), (["delete", "s"], 64), (["declare", "s", "{}"], 65), (["pause", "s"], 0)]:
         assert "would discard 20 messages" in warrenctl(server, "shovel", *command, "--vhost", source.vhost, status=status).stderr
     source.await_shovel(state="paused")
@@ -253,6 +259,10 @@ def test_only_deleting_an_exchange_link_discards_its_backlog(server, source, des
     for body in numbered(0, 21):
         assert source.channel.routed("fed", "k", body)
     await_backlog(destination, 0, 20)
-    for command in [["parameter", "clear", "origin", "--component", "federation-upstream"], ["policy", "delete", "federate"]]:
-        assert "would discard 20 messages" in warrenctl(server, *command, "--vhost", destination.vhost, status=64).stderr
+    clear = ["parameter", "clear", "origin", "--component", "federation-upstream"]
+    assert "would discard 20 messages" in warrenctl(server, *clear, "--vhost", destination.vhost, status=64).stderr
+    declare = ["declare", "other", "--pattern", "^fed", "--priority", "9", "--set"]
+    for command, is_removed in [(["delete", "federate"], True), ([*declare, "alternate-exchange=x"], True), ([*declare, "federation-upstream=origin"], False)]:
+        report = warrenctl(server, "policy", *command, "--dry-run", "--vhost", destination.vhost).stdout
+        assert ("loses 20 of 20" in report) == is_removed, report
     assert "discard" not in warrenctl(server, "federation", "pause", "origin", "--vhost", destination.vhost).stderr

@@ -127,13 +127,19 @@ impl Definitions {
 
     /// Returns `None` if the parameter's component does not define links.
     fn entry(&mut self, key: &ParameterKey) -> Option<&mut StoredParameter> {
-        let of_component = match key.component.as_str() {
+        Some(self.of_component(key)?.entry(key.name.clone()).or_default())
+    }
+
+    fn of_component(
+        &mut self,
+        key: &ParameterKey,
+    ) -> Option<&mut BTreeMap<String, StoredParameter>> {
+        Some(match key.component.as_str() {
             SHOVEL => &mut self.shovels,
             UPSTREAM => &mut self.upstreams,
             UPSTREAM_SET => &mut self.sets,
             _ => return None,
-        };
-        Some(of_component.entry(key.name.clone()).or_default())
+        })
     }
 
     /// Makes a change in this copy. Returns the previous author, or `None` if there was none.
@@ -157,6 +163,19 @@ impl Definitions {
                 let new = FederatingPolicy::new(policy, Some(&author));
                 self.federating.insert(policy.name.clone(), new)?.author
             }
+        }
+    }
+
+    /// Sets a parameter in this copy as an import does, or removes it. A changed one is paused.
+    pub(super) fn import_parameter(&mut self, key: &ParameterKey, value: Option<&str>) {
+        let Some(value) = value else {
+            if let Some(parameters) = self.of_component(key) {
+                parameters.remove(&key.name);
+            }
+            return;
+        };
+        if let Some(stored) = self.entry(key).filter(|stored| stored.value != value) {
+            (stored.value, stored.state) = (value.to_owned(), None);
         }
     }
 

@@ -13,12 +13,14 @@
 
 mod admission;
 mod definitions;
+mod forecast;
 mod link;
 mod objects;
 #[cfg(test)]
 mod tests;
 
 pub use admission::{LimitError, check_limits};
+pub use forecast::{Fate, Forecast};
 pub use link::{Definition, Federated, Link, LinkId, LinkKind, Runner};
 
 use crate::definition::DefinitionError;

@@ -21,7 +21,7 @@ pub(super) struct Object {
     pub(super) name: String,
     /// For a queue, its location and type.
     pub(super) queue: Option<(QueueLocation, &'static str)>,
-    can_federate: bool,
+    pub(super) can_federate: bool,
 }
 
 impl Object {

@@ -325,11 +325,11 @@ impl Pump {
             (Retention::Lost, _) | (Retention::Requeued, None) => held,
             (Retention::Requeued, Some(_)) | (Retention::Stream, _) => 0,
         };
-        let is_counted = self.throttle.is_reading()
-            && self
+        let is_counted = held == 0
+            || self
                 .source
                 .as_ref()
-                .is_some_and(Connection::describes_queues);
+                .is_none_or(|source| self.throttle.is_reading() && source.describes_queues());
         Backlog {
             lost_on_stop,
             lost_on_delete: if has_own_queue { all } else { lost_on_stop },

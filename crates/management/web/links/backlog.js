@@ -16,6 +16,8 @@ export async function discardWarning(component, { vhost, name }, loss, id) {
   const ofParameter = all.filter((link) => link.component === component && link.name === name);
   const links = ofParameter.filter((link) => id === undefined || link.id === id);
   const count = links.reduce((sum, link) => sum + link[loss], 0);
+  if (count === 0 && links.some((link) => link.is_lower_bound && link.lost_on_delete === 0))
+    return h("p", "failure", "Its pending messages could not be counted.");
   const bound = links.some((link) => link.is_lower_bound) ? "at least " : "";
   const messages = `${bound}${pluralize(count, "message")}`;
   const text = `This discards ${messages} that the destination has not accepted yet.`;

@@ -36,6 +36,11 @@ impl PolicyMatcher {
         Ok(())
     }
 
+    /// Removes a policy from this copy.
+    pub fn remove(&mut self, name: &str) {
+        self.policies.remove(name);
+    }
+
     /// Returns the policy of an exchange. The default exchange has none.
     pub fn of_exchange(&self, name: &str) -> Option<&Policy> {
         select_policy(&self.policies, PolicyTarget::Exchange(name)).filter(|_| !name.is_empty())

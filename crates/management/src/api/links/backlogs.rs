@@ -8,8 +8,11 @@ use crate::server::listing::Listing;
 use axum::Json;
 use axum::extract::State;
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use warren_api_types::links::LinkBacklog;
-use warren_links::Definition;
+use warren_api_types::preview::{Accuracy, QueueLoss};
+use warren_links::{Backlog, Definition, Fate, Forecast, LinkKind, Source};
+use warren_node::Node;
 
 pub(crate) async fn list(
     State(node): NodeState,
@@ -23,8 +26,73 @@ pub(crate) async fn list(
         .map(Json)
 }
 
+/// Returns the messages that links would discard if these objects were set and removed. Each link
+/// appears as a queue.
+pub(in crate::api) async fn forecast(
+    node: &Node,
+    put: &[warren_model::Definition],
+    remove: &[warren_model::Definition],
+) -> Vec<QueueLoss> {
+    let (host, mut losses) = (node.admin().forwarding().host(), Vec::new());
+    if !host.table().has_link_states() {
+        return losses;
+    }
+    let mut forecasts = BTreeMap::new();
+    for link in observe(node, None).await {
+        let (id, backlog) = (&link.id, backlog_of(&link));
+        if backlog == Backlog::default() {
+            continue;
+        }
+        tokio::task::yield_now().await;
+        let forecast = forecasts
+            .entry(id.vhost.clone())
+            .or_insert_with(|| Forecast::new(host, &id.vhost, put, remove));
+        let deleted = match forecast.fate(host, id) {
+            Fate::Unchanged => continue,
+            // The upstream queue outlasts a restart.
+            Fate::Stopped if backlog.lost_on_stop == 0 && id.kind == LinkKind::Exchange => continue,
+            Fate::Stopped => backlog.lost_on_stop,
+            Fate::Removed => backlog.lost_on_delete,
+        };
+        losses.push(as_queue_loss(&link, deleted));
+    }
+    losses
+}
+
+fn as_queue_loss(Observed { id, status, .. }: &Observed, deleted: u64) -> QueueLoss {
+    QueueLoss {
+        vhost: id.vhost.clone(),
+        name: match id.kind {
+            LinkKind::Shovel => format!("shovel: {}", id.name),
+            LinkKind::Exchange | LinkKind::Queue => {
+                format!("federation: {} <- {}", id.name, id.upstream)
+            }
+        },
+        messages: status.backlog.lost_on_delete,
+        deleted,
+        accuracy: match (deleted, status.backlog.is_lower_bound) {
+            (0, _) => Accuracy::Unknown,
+            (_, true) => Accuracy::Estimated,
+            (_, false) => Accuracy::Exact,
+        },
+        ..QueueLoss::default()
+    }
+}
+
+/// A link with a queue of its own may have any number of messages if its node has not reported.
+fn backlog_of(link: &Observed) -> Backlog {
+    let has_own_queue = match &link.definition {
+        Ok(Definition::Shovel(shovel)) => matches!(shovel.source, Source::Exchange { .. }),
+        Ok(Definition::Federated(_)) => link.id.kind == LinkKind::Exchange,
+        Err(_) => false,
+    };
+    let mut backlog = link.status.backlog;
+    backlog.is_lower_bound |= has_own_queue && !link.is_paused && link.status.since == 0;
+    backlog
+}
+
 fn describe(link: &Observed) -> LinkBacklog {
-    let (parameter, backlog) = (link.id.parameter(), link.status.backlog);
+    let (parameter, backlog) = (link.id.parameter(), backlog_of(link));
     let policy = match &link.definition {
         Ok(Definition::Federated(federated)) => Some(federated.policy.clone()),
         Ok(Definition::Shovel(_)) | Err(_) => None,

@@ -2,7 +2,7 @@
 //! definitions are parameters.
 
 pub(crate) mod authorize;
-mod backlogs;
+pub(super) mod backlogs;
 pub(crate) mod control;
 pub(crate) mod failures;
 pub(crate) mod imports;

@@ -11,6 +11,7 @@ mod losses;
 mod policies;
 pub(super) mod routes;
 
+use crate::api::links::backlogs;
 use crate::api::routing::history::describe_object;
 use crate::limits::CHUNK_SIZE;
 use warren_api_types::preview::Preview;
@@ -62,5 +63,11 @@ pub(crate) async fn preview(node: &Node, changes: ChangeSet<'_>) -> Preview {
     let page = ObjectPage::new(&listed, 0).objects;
     preview.objects = page.iter().filter_map(describe_object).collect();
     preview.queues = losses::forecast(node, &policies, changes.remove).await;
+    preview
+        .queues
+        .extend(backlogs::forecast(node, changes.put, changes.remove).await);
+    preview
+        .queues
+        .sort_by_key(|loss| std::cmp::Reverse(loss.total()));
     preview
 }

@@ -12,8 +12,6 @@ use warren_model::link::is_startable;
 pub enum Links<'a> {
     /// Those of the parameter with this component and name.
     OfParameter(&'a str, &'a str),
-    /// Those of this policy.
-    OfPolicy(&'a str),
     /// The federation link with this id.
     WithId(&'a str),
 }
@@ -44,7 +42,15 @@ impl Links<'_> {
         let response = context.client.send_raw(&Request::new(Method::Get, &path))?;
         // An earlier release lacks the route. The change itself reports any other refusal.
         let mut links: Vec<LinkBacklog> = serde_json::from_str(&response.text).unwrap_or_default();
-        links.retain(|link| self.includes(link) && lost(link) > 0);
+        links.retain(|link| self.includes(link));
+        if response.status >= 500
+            || links
+                .iter()
+                .any(|link| link.is_lower_bound && link.lost_on_delete == 0)
+        {
+            output::write_status("warning: the pending messages of a link could not be counted");
+        }
+        links.retain(|link| lost(link) > 0);
         if !links.is_empty() {
             let bound = if links.iter().any(|link| link.is_lower_bound) {
                 "at least "
@@ -63,7 +69,6 @@ impl Links<'_> {
     fn includes(self, link: &LinkBacklog) -> bool {
         match self {
             Self::OfParameter(component, name) => link.component == component && link.name == name,
-            Self::OfPolicy(name) => link.policy.as_deref() == Some(name),
             Self::WithId(id) => link.id.as_deref() == Some(id),
         }
     }

@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 use warren_api_types::preview::Preview;
 
 use crate::client::{Method, Request, Typed, segment};
-use crate::commands::links::backlog::Links;
 use crate::commands::listing::{ListOptions, VhostResource};
 use crate::commands::{Context, arguments, preview};
 use crate::failure::Failure;
@@ -145,9 +144,6 @@ pub fn run(context: &Context, kind: PolicyKind, verb: &Verb) -> Result<(), Failu
         }
         Verb::Delete(options) => {
             let policy = &options.policy;
-            if !matches!(kind, PolicyKind::Operator) {
-                Links::OfPolicy(&policy.name).warn_of_deletion(context, &policy.vhost)?;
-            }
             if options.dry_run {
                 return dry_run(context, kind, policy, None);
             }
