@@ -6,7 +6,8 @@ use super::packet_loss::LossMeter;
 use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
-use warren_transport::{LinkId, LinkInfo, RoundTripMax, Timing, Transport};
+use warren_model::NodeId;
+use warren_transport::{LinkInfo, RoundTripMax, Timing, Transport};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// A link is judged by the fastest of this many samples, because QUIC's estimate also rises while
@@ -65,13 +66,13 @@ pub(crate) async fn watch_round_trips(cluster: Weak<Cluster>) {
 }
 
 /// Updates [`Cluster::packet_loss`], and logs its changes.
-fn measure_loss(cluster: &Cluster, links: &[LinkInfo], meters: &mut BTreeMap<LinkId, LossMeter>) {
-    meters.retain(|id, _| links.iter().any(|link| link.link == *id));
+fn measure_loss(cluster: &Cluster, links: &[LinkInfo], meters: &mut BTreeMap<NodeId, LossMeter>) {
+    meters.retain(|node, _| cluster.metadata().table().read().node(*node).is_some());
     let (before, mut lossy) = (cluster.packet_loss.read().clone(), BTreeMap::new());
     for link in links {
         let (node, peer) = (link.hello.node, &link.hello.name);
-        let meter = meters.entry(link.link).or_default();
-        let loss = meter.update(link.sent_packets, link.lost_packets);
+        let meter = meters.entry(node).or_default();
+        let loss = meter.update(link.link, link.sent_packets, link.lost_packets);
         match (before.contains_key(&node), loss) {
             (false, Some(loss_percent)) => tracing::warn!(
                 peer,

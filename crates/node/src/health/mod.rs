@@ -93,7 +93,7 @@ struct LinkFindings {
     fully_linked: Vec<NodeId>,
     /// Whether packet loss makes this node a worse leader than a peer.
     is_lossy: bool,
-    /// Whether a link is broken or was recently.
+    /// Whether a link is broken or lossy, or was recently.
     is_held_down: bool,
     /// Why this node is not ready, if a broken link keeps it from reaching queues.
     unreachable_queues: Option<String>,
@@ -218,7 +218,6 @@ impl Health {
     pub(crate) fn may_request_leadership(&self) -> bool {
         !self.disk.is_held_down()
             && !self.shared.has_stalled_thread()
-            && !self.is_lossy()
             && !self.findings.lock().is_held_down
     }
 
@@ -351,6 +350,7 @@ impl Health {
         examiner.unreachable_since = since;
         let has_lasted = since.is_some_and(|since| now - since >= timing.unreachable_grace);
         let is_broken = !view.broken.is_empty();
+        let is_lossy = self.examine_loss(examiner, &Vec::from_iter(peers.into_keys()), now);
         let findings = LinkFindings {
             unreachable_queues: has_lasted.then(|| {
                 format!(
@@ -358,8 +358,8 @@ impl Health {
                     self.names(&view.indirect).join(", ")
                 )
             }),
-            is_lossy: self.examine_loss(examiner, &Vec::from_iter(peers.into_keys()), now),
-            is_held_down: examiner.hold_down.update(is_broken, now),
+            is_lossy,
+            is_held_down: examiner.hold_down.update(is_broken || is_lossy, now),
             fully_linked: view.fully_linked,
             broken: view.broken.clone(),
         };
