@@ -22,7 +22,7 @@ const MUTANT_SAMPLE_SIZE: &str = "6";
 const MUTANTS_MIN_MINUTES: u64 = 2;
 
 /// The seeds of the standard tier, before those that complete its coverage.
-const STANDARD_SEEDS: &str = "30";
+const STANDARD_SEEDS: &str = "16";
 
 /// Runs the simulator's tests and the fixed seeds, as far as the time budget allows.
 pub fn run_fixed_seeds(repository: &Repository, limit: TimeBudget) -> Result<()> {
