@@ -15,6 +15,7 @@ thread_local! {
     /// Thread-local because nodes read the clock through a plain function pointer and each run has
     /// its own thread.
     static NOW: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static STEP_MS: Cell<i64> = const { Cell::new(0) };
     static ERRORS_MS: [Cell<i64>; HOSTS_MAX] = const { [const { Cell::new(0) }; HOSTS_MAX] };
 }
 
@@ -28,6 +29,11 @@ pub(crate) fn set_error(node: usize, error_ms: i64) {
     ERRORS_MS.with(|errors| errors[node].set(error_ms));
 }
 
+/// Steps all clocks for the rest of the run.
+pub(crate) fn step_all(by_ms: i64) {
+    STEP_MS.set(by_ms);
+}
+
 /// Returns the function that reads a node's clock, in milliseconds.
 pub(crate) fn of_node(node: usize) -> fn() -> u64 {
     let clocks: [fn() -> u64; HOSTS_MAX] = [
@@ -37,6 +43,6 @@ pub(crate) fn of_node(node: usize) -> fn() -> u64 {
 }
 
 fn read<const NODE: usize>() -> u64 {
-    let error_ms = ERRORS_MS.with(|errors| errors[NODE].get());
+    let error_ms = ERRORS_MS.with(|errors| errors[NODE].get()) + STEP_MS.get();
     (START_MS + NOW.get().as_millis() as u64).saturating_add_signed(error_ms)
 }

@@ -21,12 +21,15 @@ const RECOVERY_GRACE: Duration = Duration::from_secs(1);
 /// Maximum number of log entries corrupted by one fault.
 const MAX_CORRUPTED_ENTRIES: u64 = 20;
 const HOUR_MS: i64 = 3_600_000;
+/// When all clocks step. The nodes have recorded that before the first scheduled fault.
+const CLOCK_STEP_AT: Duration = Duration::from_secs(1);
 
 /// Executes a fault schedule.
 pub(crate) struct FaultDriver {
     /// Faults that have not started yet, latest first.
     pending: Vec<Fault>,
     triggers: Triggers,
+    clock_step_hours: Option<i64>,
     /// Whether the members change, so that each fault must be aimed when it starts.
     has_operator: bool,
     /// Faults that have started and not yet ended.
@@ -46,6 +49,7 @@ impl FaultDriver {
         let operator = options.operator.as_ref();
         Self {
             triggers: Triggers::new(operator.map_or(&[], |plan| &plan.triggered_faults)),
+            clock_step_hours: options.clock_step_hours,
             has_operator: operator.is_some(),
             pending: options.faults.iter().rev().copied().collect(),
             active: Vec::new(),
@@ -64,6 +68,10 @@ impl FaultDriver {
     /// data.
     pub(crate) fn step(&mut self, sim: &mut turmoil::Sim<'_>, cluster: &Cluster, oracle: &Oracle) {
         let now = sim.elapsed().saturating_sub(self.base);
+        if let Some(hours) = self.clock_step_hours.take_if(|_| now >= CLOCK_STEP_AT) {
+            oracle.record_disturbance(format_args!("step of all clocks by {hours} h"));
+            crate::wall_clock::step_all(hours * HOUR_MS);
+        }
         while let Some(fault) = self.pending.pop_if(|fault| fault.at <= now) {
             let fault = split::target_leader(fault, cluster.hosts(), oracle);
             if let Some(fault) = self.aim(fault, cluster) {

@@ -96,6 +96,7 @@ impl Options {
         if draws.chance("clock jumps", 0.2) {
             options.add_faults(FaultKind::Jump, 4);
         }
+        options.draw_clock_step();
         options
     }
 
@@ -135,6 +136,16 @@ impl Options {
         let (coalescing, stripe) = (tuning.coalescing_items_min, tuning.stripe_bytes);
         tuning.coalescing_items_min = draws.pick("coalescing", &[0, coalescing, coalescing]);
         tuning.stripe_bytes = draws.pick("stripe", &[1, 1, 1_500, stripe]);
+    }
+
+    fn draw_clock_step(&mut self) {
+        // A step counts as downtime if the operator is restarting a node that the majority needs, and it
+        // ages a backup, which has Unix times.
+        let is_harmless = self.level >= FeatureLevel::STEADY_CLOCKS
+            && (self.operator.is_none() || self.nodes > 2)
+            && !self.workloads.contains(&Workload::Backup);
+        let hours = [None, None, None, Some(-5), Some(5)];
+        self.clock_step_hours = (self.draws().pick("clock step", &hours)).filter(|_| is_harmless);
     }
 
     fn draw_habits(&mut self) {

@@ -64,6 +64,8 @@ pub struct Options {
     pub(crate) work: Duration,
     /// How long clients continue once the cluster has recovered.
     pub(crate) time_after_recovery: Duration,
+    /// The hours by which all wall clocks step under load, before the first fault.
+    pub(crate) clock_step_hours: Option<i64>,
     /// Whether to give the oracle a false fact, to test that it reports a violation.
     pub sabotage: bool,
 }
@@ -184,6 +186,7 @@ impl Options {
             is_disaster: false,
             work,
             time_after_recovery: Duration::MAX,
+            clock_step_hours: None,
             sabotage: false,
         }
     }
