@@ -30,7 +30,8 @@ pub trait Handler: Send + Sync + 'static {
     /// sent to the peer. Called on every attempt, including dial-back requests.
     fn admit(&self, peer: &Hello) -> Result<(), AdmitError>;
 
-    /// Returns what `peer` needs to [verify](Self::verify) this node, in less than 64 KiB.
+    /// Returns what `peer` needs to [verify](Self::verify) this node, in less than 64 KiB. For both
+    /// methods, a peer that does not run at its announced address has its source address instead.
     fn statement(&self, peer: &Hello) -> Vec<u8> {
         let _ = peer;
         Vec::new()
@@ -82,6 +83,17 @@ pub trait Handler: Send + Sync + 'static {
     /// forced recovery. Called on every attempt to link with it.
     fn superseded(&self, peer: &str) {
         let _ = peer;
+    }
+
+    /// Called when the successor `cluster` turns out to be forced from a copy of a running member.
+    fn found_copied_cluster(&self, cluster: u128) {
+        let _ = cluster;
+    }
+
+    /// Returns whether `cluster` was [found to be a copy](Self::found_copied_cluster).
+    fn is_copied_cluster(&self, cluster: u128) -> bool {
+        let _ = cluster;
+        false
     }
 
     /// Returns whether the main runtime is in a computation that will end by itself. Called on the

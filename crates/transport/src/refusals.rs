@@ -12,7 +12,8 @@ const ENTRIES_MAX: usize = 64;
 pub struct RefusedPeer {
     /// The node's name.
     pub name: String,
-    /// The address that was dialled, or that the node announced.
+    /// The address that was dialled, or that the node announced. If the node does not run there, its
+    /// source address.
     pub address: String,
     /// The cause and the remedy.
     pub reason: String,

@@ -100,8 +100,8 @@ pub(crate) struct TransportState {
     /// The last error reported for each peer. Repeats are logged at debug level.
     reported_errors: Mutex<BTreeMap<String, String>>,
     pub refusals: Mutex<Refusals>,
-    /// The last cluster that turned out to be forced from a copy of a running member.
-    pub copied_cluster: Mutex<Option<u128>>,
+    /// The ids of the processes that were refused as duplicates, newest first.
+    pub duplicates: Mutex<Vec<u64>>,
     loopback: Arc<Loopback>,
 }
 
@@ -167,7 +167,7 @@ impl Transport {
             last_link: AtomicU64::new(0),
             reported_errors: Mutex::default(),
             refusals: Mutex::new(Refusals::new(handshake_timeout)),
-            copied_cluster: Mutex::default(),
+            duplicates: Mutex::default(),
         });
         let accept = |endpoint| handshake::accept_loop(inner.clone(), endpoint);
         inner.runtime.spawn(accept(inner.endpoint.clone()));

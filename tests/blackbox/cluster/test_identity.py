@@ -118,6 +118,10 @@ def test_volume_that_was_fenced_in_place_of_member_serves_in_its_own(tmp_path: P
         eventually(lambda: third.log.count("has formed a second cluster") > 1, TIMEOUT_S, "the fence is stored")
         third.stop()
         with single:
+            first = cluster.nodes[0]
+            cluster.kill(1, 2)
+            cluster.configure(first, {"node2": cluster.nodes[1].quic, "single": single.quic})
+            assert "check the volumes of both" in first.run("--check").stderr, "one foreign peer of two proves nothing"
             assert contents(single) == bodies(1, 10)
 
 
@@ -196,3 +200,46 @@ def test_advice_for_rolled_back_majority_keeps_larger_history(tmp_path: Path, be
         assert "node1, node2 was rolled back" in report
         cluster.start(3)
         assert contents(witness) == bodies(1, max(before, after))
+
+
+@pytest.mark.suite("scenarios")
+def test_clone_that_announces_address_of_original_does_not_replace_it(tmp_path: Path) -> None:
+    with Cluster(tmp_path, shards=1) as cluster:
+        first, _, third = cluster.nodes
+        third.stop()
+        clone = copy_of(cluster, third)
+        clone.config |= {"cluster.peers": third.config["cluster.peers"], "cluster.listen": f"127.0.0.2:{clone.quic}"}
+        cluster.start(3)
+        clone.start()
+        try:
+            assert "node3 at 127.0.0.2 " in await_finding(first, "node-refused")["summary"]
+            third.stop()
+            # The peers have not seen the next process beside the original.
+            clone.stop()
+            clone.start()
+            logged(clone, "outdated copy")
+            cluster.start(3)
+            assert "rollback detected" not in clone.log
+        finally:
+            clone.stop()
+
+
+@pytest.mark.suite("scenarios")
+def test_cluster_forced_from_copy_fences_no_node_after_restart(tmp_path: Path) -> None:
+    with Cluster(tmp_path, shards=1) as cluster:
+        *others, third = cluster.nodes
+        for node in cluster.nodes:
+            node.stop()
+        forced = copy_of(cluster, third)
+        cluster.configure(forced)
+        forced.run("force-new-cluster", "--yes")
+        cluster.start(1, 2, 3)
+        with forced:
+            for node in others:
+                logged(node, "a duplicate")
+            for node in cluster.nodes:
+                node.stop()
+            cluster.start(1, 2)
+            for node in others:
+                logged(node, "refused link from", "belongs to cluster")
+                assert "fenced" not in node.log

@@ -4,6 +4,7 @@ use super::Node;
 use crate::cluster::DEFAULT_CLUSTER_NAME;
 use crate::recovery::identity::{self, Party, RecordedAddress, Statement};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use warren_model::NodeId;
 use warren_transport::{AdmitError, Hello};
 
@@ -14,15 +15,17 @@ const ALIASES_MAX: usize = 8;
 impl Node {
     /// Checks the statement of a peer that is about to link.
     pub(super) fn verify_peer(&self, hello: &Hello, statement: &[u8]) -> Result<(), AdmitError> {
+        let statement: Statement = serde_json::from_slice(statement)?;
+        let own_address = statement.peer_address.clone();
         let own = Party {
             name: self.name(),
-            address: &self.config().address,
+            address: &own_address,
             statement: self.statement_for(hello),
         };
         let peer = Party {
             name: &hello.name,
             address: &hello.address,
-            statement: serde_json::from_slice(statement)?,
+            statement,
         };
         identity::verify(&own, &peer)?;
         (self.metadata().generations()).record_history(hello.node, &peer.history());
@@ -59,11 +62,24 @@ impl Node {
             is_relocated_copy: self.is_relocated_copy(),
             history: evidence.history.0,
             own_record: self.recorded_address(self.id()),
+            peer_address: peer.address.clone(),
             peer_record: self.recorded_address(peer.node),
             peer_generation: evidence.known,
             is_peer_configured: self.is_configured(peer),
             is_peer_member,
             is_peer_former: evidence.is_peer_former && !is_peer_member,
+        }
+    }
+
+    /// Keeps a cluster that was forced from a copy from fencing this node, also after a restart.
+    pub(super) fn on_copied_cluster(self: Arc<Self>, cluster: u128) {
+        if self.fence.add_copied_cluster(cluster) {
+            let node = self.clone();
+            self.cluster.local.spawn_blocking(move || {
+                if let Err(error) = node.fence.store_copied_clusters(&*node.storage) {
+                    tracing::warn!(%error, "failed to record a forced copy of this cluster; stop that copy before this node restarts");
+                }
+            });
         }
     }
 

@@ -207,6 +207,16 @@ impl Handler for NodeCallbacks {
         }
     }
 
+    fn found_copied_cluster(&self, cluster: u128) {
+        if let Some(node) = self.0.upgrade() {
+            node.on_copied_cluster(cluster);
+        }
+    }
+
+    fn is_copied_cluster(&self, cluster: u128) -> bool {
+        (self.0.upgrade()).is_some_and(|node| node.fence.is_copied_cluster(cluster))
+    }
+
     fn is_busy(&self) -> bool {
         (self.0.upgrade()).is_some_and(|node| node.metadata().table().is_applying())
     }

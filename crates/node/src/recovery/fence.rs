@@ -8,6 +8,7 @@
 //! claimed, because the data may be another node's volume that was attached by mistake.
 
 use crate::config::Config;
+use parking_lot::Mutex;
 use std::sync::OnceLock;
 use warren_model::mutant;
 use warren_storage::{Space, Storage, StorageError, Write};
@@ -16,6 +17,9 @@ use warren_storage::{Space, Storage, StorageError, Write};
 const KEY: &str = "fence";
 /// The key whose value is the [`FenceCause::scope`], if the fence has one.
 const SCOPE_KEY: &str = "fence-scope";
+/// The key whose value lists the ids of copied clusters, in big-endian order.
+const COPIES_KEY: &str = "copied-clusters";
+const COPIES_MAX: usize = 16;
 
 /// Why a running node fences itself.
 #[derive(Clone, Copy)]
@@ -38,7 +42,11 @@ fn scope_of(config: &Config) -> String {
 }
 
 /// Whether a running node is fenced, and why.
-pub(crate) struct Fence(OnceLock<String>);
+pub(crate) struct Fence {
+    reason: OnceLock<String>,
+    /// The clusters that were forced from copies of running members, newest first. They fence no node.
+    copied_clusters: Mutex<Vec<u128>>,
+}
 
 impl Fence {
     pub(crate) fn load(storage: &dyn Storage, config: &Config) -> Result<Self, StorageError> {
@@ -50,16 +58,53 @@ impl Fence {
         if mutant!(FenceForgotten) {
             stored = None;
         }
-        let Some(reason) = stored else {
-            return Ok(Self(OnceLock::new()));
-        };
-        let reason = String::from_utf8_lossy(&reason).into_owned();
-        tracing::error!("{reason}");
-        Ok(Self(OnceLock::from(reason)))
+        let reason = stored.map(|reason| String::from_utf8_lossy(&reason).into_owned());
+        if let Some(reason) = &reason {
+            tracing::error!("{reason}");
+        }
+        let copies = storage
+            .state()
+            .get(Space::Node, COPIES_KEY.as_bytes())?
+            .unwrap_or_default();
+        let copies = copies
+            .chunks(size_of::<u128>())
+            .filter_map(|id| Some(u128::from_be_bytes(id.try_into().ok()?)));
+        Ok(Self {
+            reason: reason.map_or_else(OnceLock::new, OnceLock::from),
+            copied_clusters: Mutex::new(copies.collect()),
+        })
+    }
+
+    pub(crate) fn is_copied_cluster(&self, cluster: u128) -> bool {
+        self.copied_clusters.lock().contains(&cluster)
+    }
+
+    /// Returns whether the cluster was not known as a copy yet.
+    pub(crate) fn add_copied_cluster(&self, cluster: u128) -> bool {
+        let mut copies = self.copied_clusters.lock();
+        let is_new = !copies.contains(&cluster);
+        if is_new {
+            copies.insert(0, cluster);
+            copies.truncate(COPIES_MAX);
+        }
+        is_new
+    }
+
+    pub(crate) fn store_copied_clusters(&self, storage: &dyn Storage) -> Result<(), StorageError> {
+        let ids: Vec<u8> = self
+            .copied_clusters
+            .lock()
+            .iter()
+            .flat_map(|id| id.to_be_bytes())
+            .collect();
+        storage
+            .state()
+            .write(Space::Node, vec![Write::Put(COPIES_KEY.into(), ids.into())])?;
+        storage.state().sync()
     }
 
     pub(crate) fn reason(&self) -> Option<&str> {
-        self.0.get().map(String::as_str)
+        self.reason.get().map(String::as_str)
     }
 
     /// Fences this process. Returns the reason to [`store`], or `None` if the node was already
@@ -73,7 +118,7 @@ impl Fence {
                 "this node is fenced: it has formed a second cluster, but has the name and address of a member of the cluster of node '{peer}'; save any messages with `warren export`, then list that cluster's nodes in cluster.peers and empty the data directory to let the node join"
             ),
         };
-        self.0.set(reason.clone()).ok()?;
+        self.reason.set(reason.clone()).ok()?;
         tracing::error!("{reason}");
         Some(reason)
     }

@@ -29,6 +29,8 @@ pub(crate) struct Statement {
     /// The generations that the node's data contains; see [`DataHistory`].
     pub(crate) history: Vec<(u64, u64)>,
     pub(crate) own_record: Option<RecordedAddress>,
+    /// The address at which the node sees the peer, which may not be the announced one.
+    pub(crate) peer_address: String,
     pub(crate) peer_record: Option<RecordedAddress>,
     /// The latest generation of the peer that the node knows.
     pub(crate) peer_generation: u64,

@@ -19,6 +19,7 @@ pub(crate) mod succession;
 pub(crate) mod validation;
 
 use crate::handshake::claim::MemberClaim;
+use crate::handshake::duplicate::Location;
 use crate::handshake::hello::{HelloError, LinkOptions};
 use crate::handshake::paths::Path;
 use crate::handshake::slots::{HandshakeSlot, HandshakeSlots};
@@ -207,8 +208,16 @@ async fn dialler_handshake(
     verify_peer_name(inner, &identity, &hello).map_err(|problem| refuse(connection, problem))?;
     validate_peer(inner, &own, &hello, &options).map_err(|problem| refuse(connection, problem))?;
     if purpose == Purpose::Link {
-        (duplicate::check(inner, connection, &hello, &options).await)
-            .map_err(|problem| refuse(connection, problem))?;
+        let original = duplicate::find_original(inner, connection, &hello, &options).await;
+        duplicate::check(
+            inner,
+            connection,
+            &hello,
+            &options,
+            &Location::Confirmed,
+            original,
+        )
+        .map_err(|problem| refuse(connection, problem))?;
     }
     if statement::is_exchanged(purpose, &own, &hello) {
         statement::verify(inner, connection, &mut recv, &hello).await?;
@@ -391,16 +400,24 @@ async fn acceptor_handshake(
         stalls::receive_busy(inner, connection, &hello);
         return Ok(None);
     }
+    let mut observed = hello.clone();
     // This comes first, because a duplicate must not fence this node either.
     if endpoint.role == EndpointRole::Main {
-        (duplicate::check(inner, connection, &hello, &options).await)
+        let (location, original) = tokio::join!(
+            Location::of(inner, connection, &hello, &options),
+            duplicate::find_original(inner, connection, &hello, &options)
+        );
+        observed = location.observed(connection, &hello);
+        *peer = Some(observed.clone());
+        duplicate::check(inner, connection, &hello, &options, &location, original)
             .map_err(|problem| refuse(connection, problem))?;
     }
     succession::check(inner, connection, &own, &hello)?;
     if let Some(claim) = &options.claim {
         claim::check(inner, &own, &hello, claim);
     }
-    validate_peer(inner, &own, &hello, &options).map_err(|problem| refuse(connection, problem))?;
+    validate_peer(inner, &own, &observed, &options)
+        .map_err(|problem| refuse(connection, problem))?;
     if (requested == Some(Purpose::ThreadLink)) == (endpoint.role == EndpointRole::Main) {
         let problem = "the ports of shard threads accept thread links, and only those";
         return Err(refuse(connection, problem));
@@ -435,8 +452,8 @@ async fn acceptor_handshake(
         .await
         .map_err(|e| lost(&e))?;
     if requested.is_some_and(|purpose| statement::is_exchanged(purpose, &own, &hello)) {
-        statement::send(inner, &mut send, &hello).await?;
-        statement::verify(inner, connection, &mut recv, &hello).await?;
+        statement::send(inner, &mut send, &observed).await?;
+        statement::verify(inner, connection, &mut recv, &observed).await?;
     }
     // The peer may already have refused the link and closed the connection.
     let _ = send.finish();

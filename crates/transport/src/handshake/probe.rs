@@ -120,10 +120,18 @@ async fn probe(config: &Config, endpoint: &Endpoint, target: SocketAddr) -> Prob
         Ok(Err(_)) | Err(_) => return ProbeResult::Unreachable,
     };
     let report = timeout(limit, request_report(&connection, &config.hello)).await;
-    report.ok().flatten().unwrap_or(ProbeResult::Refused)
+    report
+        .ok()
+        .flatten()
+        .map_or(ProbeResult::Refused, |(hello, _, state)| {
+            ProbeResult::Reported(hello, state)
+        })
 }
 
-pub(super) async fn request_report(connection: &Connection, own: &Hello) -> Option<ProbeResult> {
+pub(super) async fn request_report(
+    connection: &Connection,
+    own: &Hello,
+) -> Option<(Hello, LinkOptions, ServiceState)> {
     // An older release compares cluster ids before it reads the purpose, and might fence itself.
     let own = Hello {
         cluster: None,
@@ -133,14 +141,11 @@ pub(super) async fn request_report(connection: &Connection, own: &Hello) -> Opti
     let mut request = vec![Purpose::Probe.byte()];
     request.extend(own.encode(&LinkOptions::default()));
     send.write_all(&request).await.ok()?;
-    let (hello, _) = Hello::read(&mut recv, own.version).await.ok()?;
+    let (hello, options) = Hello::read(&mut recv, own.version).await.ok()?;
     let mut state = [0];
     recv.read_exact(&mut state).await.ok()?;
     connection.close(CloseCode::Requested.value(), b"");
-    Some(ProbeResult::Reported(
-        hello,
-        ServiceState::from_byte(state[0])?,
-    ))
+    Some((hello, options, ServiceState::from_byte(state[0])?))
 }
 
 /// Replies to a probe, and waits for the prober to close the connection.

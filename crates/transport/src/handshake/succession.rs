@@ -25,7 +25,7 @@ pub fn shares_lineage(one: u128, other: u128) -> bool {
 }
 
 /// Whether `newer` descends from `older` by one or more forced recoveries.
-fn supersedes(newer: u128, older: u128) -> bool {
+pub(super) fn supersedes(newer: u128, older: u128) -> bool {
     let distance = generation(newer).wrapping_sub(generation(older));
     lineage(newer) == lineage(older) && distance.cast_signed() > 0
 }
@@ -57,7 +57,7 @@ pub(crate) fn check(
         )
     };
     // A cluster that was forced from a copy of a running member has replaced nothing.
-    if supersedes(theirs, ours) && *inner.copied_cluster.lock() != Some(theirs) {
+    if supersedes(theirs, ours) && !inner.handler.is_copied_cluster(theirs) {
         inner.handler.superseded(&peer.name);
         return Err(refuse(connection, problem(&own.name, &peer.name)));
     }

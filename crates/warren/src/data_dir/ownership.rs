@@ -51,8 +51,12 @@ pub(crate) fn check(file: &ConfigFile, config: Option<&Path>) -> Result<(), Conf
         eprintln!("warren: failed to compare the data directory with the peers: {error:#}");
         Vec::new()
     });
-    compare(&recorded, &running)
-        .map_err(|error| file.sources.key_error("node.data_dir", error.to_string()))
+    compare(
+        &recorded,
+        &running,
+        file.cluster.size().max(file.cluster.peers.len()),
+    )
+    .map_err(|error| file.sources.key_error("node.data_dir", error.to_string()))
 }
 
 /// Returns the configured peers that serve clients. For a copy, it also looks for the original.
@@ -93,7 +97,8 @@ fn probe(
     Ok(serving.map(|(hello, _)| hello).collect())
 }
 
-fn compare(recorded: &Membership, running: &[Hello]) -> Result<(), ForeignData> {
+/// `configured` is the number of nodes in the configuration, including this one.
+fn compare(recorded: &Membership, running: &[Hello], configured: usize) -> Result<(), ForeignData> {
     let ours = recorded.cluster;
     let member = |hello: &Hello| {
         (recorded.members.get(&hello.name)).filter(|member| member.id == hello.node.0)
@@ -106,7 +111,13 @@ fn compare(recorded: &Membership, running: &[Hello]) -> Result<(), ForeignData> 
             .iter()
             .find_map(|peer| Some((peer.name.clone(), peer.cluster?)))
     {
-        return Err(ForeignData::OtherCluster { ours, peer, theirs });
+        // The peers that are stopped may be this node's cluster, unless it has no other member.
+        if peers.len() * 2 > configured || recorded.members.len() == 1 {
+            return Err(ForeignData::OtherCluster { ours, peer, theirs });
+        }
+        eprintln!(
+            "warren: the peer '{peer}' belongs to another cluster than this node's data; check the volumes of both"
+        );
     }
     for (peer, member) in peers.iter().filter_map(|peer| Some((peer, member(peer)?))) {
         // A member moves only by restarting, which raises its incarnation.

@@ -62,12 +62,16 @@ fn link_refused(member: &str, link: &RefusedLink) -> Finding {
     }
     let summary =
         format!("{peer} is running, but the link from {member} to it is refused: {reason}.");
-    let remedy = format!(
+    // The reason may come from the peer, so only its text is known.
+    let remedy = if reason.contains("certificate") {
         "Run `warrenctl doctor` on both nodes. If a certificate has expired or comes from another \
          CA, renew it with `warrenctl cert generate NODE --folder CA_DIRECTORY`, and copy it to \
-         the node, which reloads it. Otherwise correct the [cluster] section or the data volume of \
-         {peer}. Before you empty a data directory, save its messages with `warren export`."
-    );
+         the node, which reloads it."
+    } else {
+        "Run `warrenctl doctor` on both nodes. The one that most other nodes refuse has the wrong \
+         [cluster] section or data volume. Before you empty a data directory, save its messages \
+         with `warren export`."
+    };
     Finding::error(Check::LinkRefused, summary, remedy)
 }
 
