@@ -10,7 +10,7 @@ from backups import STREAM, confirming, create, intercepted, restore
 from launcher import TIMEOUT_S, Node
 from programs import warrenctl
 from replicated import bodies, fill
-from targets import ApiError, eventually
+from targets import REPOSITORY, ApiError, eventually
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(240)]
 
@@ -101,6 +101,41 @@ def test_restored_messages_and_their_dead_letters_displace_no_live_ones(tmp_path
     result = report(node, tmp_path, "--append", "--skip-conflicts")
     assert (result["messages"], result["messages_skipped"]) == (3, 6)
     assert channel.bodies("bounded") == bodies(4, 6)
+
+
+@pytest.mark.parametrize(("kind", "key"), [("direct", "a.b"), ("topic", "#.*.b.#"), ("headers", "")])
+def test_dead_letters_are_followed_over_restored_bindings(tmp_path, node, vhost, channel, back_up, kind, key):
+    channel.exchange_declare("dlx", kind)
+    channel.queue_declare("dead", arguments={"x-max-length": 3})
+    channel.queue_bind("dead", "dlx", key)
+    channel.queue_declare("source", arguments={"x-dead-letter-exchange": "dlx", "x-dead-letter-routing-key": "a.b"})
+    fill(channel, "dead", 1, 3)
+    fill(channel, "source", 4, 6)
+    back_up("source")
+    channel.exchange_delete("dlx")
+    put_policy(node, vhost, "limit", "^source", {"max-length": 1})
+    assert "its dead letters would exceed the length limit of queue 'dead'" in restore(node, tmp_path, status=65).stderr
+    channel.queue_delete("dead")
+    assert {row["name"]: row["overflowed"] for row in report(node, tmp_path)["removed"]} == {"source": 2, "dead": 2}
+    eventually(lambda: {"messages_ready": 1, "messages_dead_lettering": 0}.items() <= node.api().get("queues", vhost, "source").items(), TIMEOUT_S, "the dead letters arrive")
+    assert channel.bodies("dead") == bodies(3, 5)
+
+
+def test_queue_whose_messages_are_skipped_gets_its_bindings(tmp_path, node, vhost, channel):
+    channel.exchange_declare("events", "fanout")
+    channel.queue_bind("q", "events")
+    create(node, tmp_path, "--vhost", vhost)
+    channel.exchange_delete("events")
+    assert report(node, tmp_path, "--skip-conflicts")["messages_skipped"] == 3
+    assert channel.routed("events", "", b"4") and channel.bodies("q") == bodies(1, 4)
+
+
+def test_messages_of_format_1_keep_their_deadlines(node):
+    node.api().put("vhosts", "shop")
+    put_policy(node, "shop", "newer", "^ranked", {"message-ttl": 1})
+    assert report(node, REPOSITORY / "tests/released/backup-format-1", "--vhost", "shop", "--queue", "ranked")["messages_expired"] == 0
+    with confirming(node, "shop") as channel:
+        assert channel.bodies("ranked") == [b"urgent", b"1"]
 
 
 def test_queues_without_messages_in_the_backup_stay_in_service(tmp_path, node, vhost, channel, back_up):

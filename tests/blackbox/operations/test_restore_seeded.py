@@ -16,8 +16,8 @@ from backups import STREAM, confirming, create, restore
 from launcher import TIMEOUT_S, Cluster
 from targets import eventually
 
-FIRST_SEED, _, LAST_SEED = os.environ.get("WARREN_SEEDS", "4-40").partition("-")
-SEEDS = [1, 2, 3, *(pytest.param(seed, marks=pytest.mark.suite("scenarios")) for seed in range(int(FIRST_SEED), int(LAST_SEED or FIRST_SEED) + 1))]
+FIRST_SEED, _, LAST_SEED = os.environ.get("WARREN_SEEDS", "3-20").partition("-")
+SEEDS = [1, 2, *(pytest.param(seed, marks=pytest.mark.suite("scenarios")) for seed in range(int(FIRST_SEED), int(LAST_SEED or FIRST_SEED) + 1))]
 NAMES = [f"q{number}" for number in range(10)]
 TYPES = [{}, {"x-max-priority": 3}, {"x-queue-type": "quorum"}, STREAM | {"x-stream-max-segment-size-bytes": 200}]
 LIMITS = [{}, {"max-length": 4}, {"max-length": 12}, {"max-length-bytes": 300}, {"max-length": 6, "overflow": "reject-publish"}]

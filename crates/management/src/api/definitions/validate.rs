@@ -45,6 +45,13 @@ pub(crate) async fn preview_import(node: &Arc<Node>, body: JsonBody) -> Table {
     build_scratch_table(&seed, &definitions.all, &mut refusals).await
 }
 
+/// Like [`preview_import`], but ignores the cluster's queues and policies.
+pub(crate) async fn isolated_import(node: &Arc<Node>, body: JsonBody) -> Table {
+    let (definitions, mut refusals) = parse_definitions(node, body, None, &[]);
+    let seed = seed_commands(node, &[]).await;
+    build_scratch_table(&seed, &definitions.all, &mut refusals).await
+}
+
 fn policy_commands(table: &Table) -> Vec<Command> {
     let of_vhost = |vhost| {
         table

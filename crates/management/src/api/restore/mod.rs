@@ -26,12 +26,16 @@ use warren_node::restore::{
 async fn check(
     State(node): NodeState,
     Options(options): Options,
+    parameters: QueryParams,
     list: QueueList,
 ) -> Result<Json<RestoreTargets>, Error> {
     let states = Restore::new(node.admin(), options)
         .check(&list.queues)
         .await?;
     let preview = match list.definitions {
+        Some(definitions) if parameters.is_true("isolated") => {
+            Some(validate::isolated_import(&node, definitions).await)
+        }
         Some(definitions) => Some(validate::preview_import(&node, definitions).await),
         None => None,
     };

@@ -9,7 +9,11 @@ use crate::route::schema::typed;
 use crate::route::{Budget, Route, post};
 use warren_api_types::restore::RestoreTargets;
 
-const OPTIONS: [Query; 2] = [
+const OPTIONS: [Query; 3] = [
+    Query::flag(
+        "isolated",
+        "In a check, derive the settings from the given definitions alone",
+    ),
     Query::flag(
         "append",
         "Add to queues that have messages, and keep them in service",

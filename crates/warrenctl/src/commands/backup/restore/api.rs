@@ -69,10 +69,15 @@ impl<'a> RestoreApi<'a> {
 
     /// Returns the requests of an appending restore with another id, to the same node.
     pub(super) fn appending(&self, id: String) -> Self {
+        self.with_flag(id, "append")
+    }
+
+    /// Returns the requests of a restore with another id and only this flag, to the same node.
+    pub(super) fn with_flag(&self, id: String, flag: &'a str) -> Self {
         Self {
             client: Mutex::new(self.client().clone()),
             has_response: AtomicBool::new(true),
-            ..Self::new(self.context, id, vec![("append", "true")])
+            ..Self::new(self.context, id, vec![(flag, "true")])
         }
     }
 

@@ -30,7 +30,8 @@ pub(super) fn differing(source: &Source, dry_run: &ImportReport) -> Result<Vec<S
             if let Some(object) = Object::of_row(list, &row)
                 && let Some(cause) = causes.get(&object.to_string())
             {
-                conflicts.push(Skip::of_object(object, cause));
+                let reason = format!("{cause}; its bindings are not restored either");
+                conflicts.push(Skip::of_object(object, &reason));
             }
             Ok(())
         })?;

@@ -11,6 +11,7 @@ mod definitions;
 mod forecast;
 mod lanes;
 mod object;
+mod original_ttls;
 mod plan;
 mod queue_row;
 mod report;

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use warren_api_types::definitions::ImportReport;
 use warren_api_types::restore::{RestoreState, RestoreTarget};
 use warren_backup::{QueueKind, StoredQueue};
+use warren_model::FeatureLevel;
 
 use super::Options;
 use super::api::RestoreApi;
@@ -13,6 +14,7 @@ use super::claims::{Claims, is_claimed};
 use super::conflicts;
 use super::definitions::{Importer, Stage};
 use super::forecast::Forecast;
+use super::original_ttls;
 use super::source::{Skip, Source};
 use crate::failure::Failure;
 use crate::output;
@@ -44,6 +46,9 @@ impl Plan {
         let cluster = api.check_all(&source.queues)?;
         check_level(source, cluster.feature_level)?;
         source.adapt_to(&cluster.queues);
+        if cluster.feature_level >= u32::from(FeatureLevel::FIXED_DEADLINES.0) {
+            original_ttls::add(source, api)?;
+        }
         let (loads, state_loads) = select_loads(source, cluster.queues);
         // A queue that was deleted since is loaded again, unless others may have lost their progress.
         let is_loaded = loads.has(RestoreState::Loaded)
@@ -68,9 +73,14 @@ impl Plan {
         }
         // The forecast must not apply a policy that is skipped.
         source.skip(found);
-        let forecast = Forecast::new(source, api, options.restart_ttl)?;
+        let mut forecast = Forecast::new(source, api, options.restart_ttl)?;
         if !is_loaded {
-            source.skip(forecast.conflicts(source, api)?);
+            let displacing = forecast.conflicts(source, api)?;
+            let is_stale = options.skip_conflicts && !displacing.is_empty();
+            source.skip(displacing);
+            if is_stale {
+                forecast = Forecast::new(source, api, options.restart_ttl)?;
+            }
         }
         let selected = BTreeSet::from_iter(source.queues.iter().map(|queue| queue.info.number));
         let is_selected =

@@ -47,9 +47,8 @@ impl QueueRow {
     pub(super) fn is_temporary(&self) -> bool {
         let text = |field| self.fields.get(field).map_or("", |text| text.get());
         text("auto_delete") == "true"
-            || text("durable") == "false"
-                && (text("name").starts_with("\"amq.gen-")
-                    || self.arguments.contains_key("x-expires"))
+            || text("name").starts_with("\"amq.gen-")
+            || (text("durable") == "false" && self.arguments.contains_key("x-expires"))
     }
 
     pub(super) fn rename(&mut self, name: &str) -> Result<()> {

@@ -10,7 +10,7 @@ use super::plan::Plan;
 use super::source::{Source, describe_queue};
 use crate::commands::definitions::{format_without_effect, import_summary};
 use crate::commands::preview;
-use crate::output::{cell_of, count};
+use crate::output::count;
 
 /// The most lines of each list in the text. JSON has all entries.
 const LINES_MAX: usize = 50;
@@ -68,6 +68,11 @@ impl<'a> Report<'a> {
 
     pub(super) fn result(&self) -> String {
         let mut text = format!("restored {}\n{}", self.summary(), self.skipped("skipped"));
+        text += &self.changed_objects();
+        if self.source.is_copy {
+            text +=
+                "the copy is inert: it has no bindings, policies, limits, TTLs or dead-lettering\n";
+        }
         if !self.departures.is_empty() {
             text += &self.removed("removed at once");
             text += &format!("remaining: {}\n", messages(self.remaining()));
@@ -92,7 +97,7 @@ impl<'a> Report<'a> {
         })
     }
 
-    /// Lists the existing objects that change. The summary counts the new ones.
+    /// Lists the existing objects that change, and the new policies, which can affect live queues.
     fn changed_objects(&self) -> String {
         let Some(effects) = &self.plan.definitions.preview else {
             return String::new();
@@ -100,9 +105,13 @@ impl<'a> Report<'a> {
         let changed = effects
             .objects
             .iter()
-            .filter(|object| !object.before.is_null());
+            .filter(|object| !object.before.is_null() || object.kind.ends_with("policy"));
         let listed = Vec::from_iter(changed.take(LINES_MAX).cloned());
-        let more = (effects.changed + effects.removed).saturating_sub(listed.len() as u64);
+        let listed_changes = listed
+            .iter()
+            .filter(|object| !object.before.is_null())
+            .count();
+        let more = (effects.changed + effects.removed).saturating_sub(listed_changes as u64);
         preview::describe_objects(&listed, more)
     }
 
@@ -152,7 +161,7 @@ fn describe(queue: &Departures) -> String {
     let causes = causes.iter().filter(|(number, _)| *number > 0);
     let causes = Vec::from_iter(causes.map(|(number, cause)| format!("{number} {cause}")));
     let target = (queue.dead_letter_exchange.as_ref())
-        .map(|exchange| format!(" (to dead-letter exchange '{}')", cell_of(exchange)));
+        .map(|exchange| format!(" (to dead-letter exchange {exchange:?})"));
     format!(
         "{} keeps {} of {}: {}{}",
         queue.object,

@@ -27,7 +27,7 @@ pub(super) struct Source {
     pub(super) skipped: Vec<Skip>,
     /// Whether the queue becomes an inert copy.
     pub(super) is_copy: bool,
-    new_name: Option<String>,
+    pub(super) new_name: Option<String>,
     omitted: BTreeSet<Object>,
     /// The objects whose bindings are left out.
     unbound: BTreeSet<Object>,
@@ -50,7 +50,7 @@ enum Part {
     /// An object with its bindings and messages.
     Whole(Object),
     Bindings(Object),
-    /// A history, without its exchange.
+    /// The contents of a queue or a history. Its definition and bindings are restored.
     Messages(Object),
 }
 
@@ -60,11 +60,11 @@ impl Skip {
     }
 
     pub(super) fn of_queue(queue: &QueueInfo, reason: &str) -> Self {
-        let part = match queue.kind {
-            QueueKind::Queue | QueueKind::Stream(_) => Part::Whole,
-            QueueKind::History => Part::Messages,
-        };
-        Self::new(describe_queue(queue), reason, part(Object::of_queue(queue)))
+        Self::new(
+            describe_queue(queue),
+            reason,
+            Part::Messages(Object::of_queue(queue)),
+        )
     }
 
     fn new(object: String, reason: &str, part: Part) -> Self {
@@ -188,6 +188,7 @@ impl Source {
             }
             // A queue that the operator has declared keeps its own behaviour.
             self.is_copy = self.new_name.is_some()
+                && self.new_name != self.scope.queue
                 && (target.state == RestoreState::Missing || target.is_copy);
         }
     }

@@ -16,8 +16,8 @@ use warren_model::stream::StreamPayload;
 
 use crate::commands::backup::restore::source::describe_queue;
 
-/// The most routing keys by which a queue's dead letters are counted. Others count under the first.
-const ROUTING_KEYS_MAX: usize = 64;
+/// The most routing keys by which a queue's dead letters are counted. Others count under `None`.
+const ROUTING_KEYS_MAX: usize = 256;
 
 /// The messages that leave one queue as soon as it is restored. Each counts under one cause.
 #[derive(Serialize, Default)]
@@ -43,7 +43,7 @@ impl Departures {
 }
 
 /// A number of messages and their body bytes.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy, Default, PartialEq)]
 pub(super) struct Size(u64, u64);
 
 impl Size {
@@ -79,13 +79,16 @@ pub(super) struct Tally {
     pub(super) target: RestoreTarget,
     pub(super) departures: Departures,
     /// The messages that go to the dead-letter exchange, by their routing key there.
-    pub(super) dead_letters: BTreeMap<String, Size>,
+    pub(super) dead_letters: BTreeMap<Option<String>, Size>,
+    pub(super) is_counted: bool,
+    /// The dead letters of other restored queues, which arrive behind its own messages.
+    arrivals: Size,
     now_ms: u64,
     restarts_ttl: bool,
     /// The ready messages of each rank. While counting, those from the next one to the queue's tail.
     ranks: BTreeMap<Rank, Size>,
     /// The ready messages that no earlier attempt has loaded.
-    unloaded: Size,
+    pub(super) unloaded: Size,
     cursor: StreamCursor,
     /// A stream drops the segments that start before this many bytes.
     kept_from: u64,
@@ -117,6 +120,8 @@ impl Tally {
             queue: queue.clone(),
             target,
             dead_letters: BTreeMap::new(),
+            is_counted: false,
+            arrivals: Size::default(),
             now_ms,
             restarts_ttl,
             ranks: BTreeMap::new(),
@@ -126,9 +131,22 @@ impl Tally {
         }
     }
 
+    /// Starts over if these dead letters may change the result.
+    pub(super) fn set_arrivals(&mut self, arrivals: Size) {
+        if std::mem::replace(&mut self.arrivals, arrivals) != arrivals && self.may_exceed_limits() {
+            *self = Self::new(
+                &self.queue,
+                self.target.clone(),
+                self.now_ms,
+                self.restarts_ttl,
+            );
+            self.arrivals = arrivals;
+        }
+    }
+
     pub(super) fn may_exceed_limits(&self) -> bool {
         let all = Size(self.queue.messages, self.queue.bytes) + Size::ready_in(&self.target);
-        all.exceeds(&self.target.rules)
+        (all + self.arrivals).exceeds(&self.target.rules)
     }
 
     pub(super) fn may_lose_messages(&self) -> bool {
@@ -162,7 +180,7 @@ impl Tally {
     }
 
     pub(super) fn end_measuring(&mut self) {
-        let mut behind = Size::default();
+        let mut behind = self.arrivals;
         for size in self.ranks.values_mut() {
             behind += *size;
             *size = behind;
@@ -292,10 +310,12 @@ impl Tally {
                 String::from_utf8_lossy(own.unwrap_or_default()).into_owned()
             });
         let size = Size(1, metadata.body_bytes.into());
-        if self.dead_letters.len() < ROUTING_KEYS_MAX || self.dead_letters.contains_key(&key) {
-            *self.dead_letters.entry(key).or_default() += size;
-        } else if let Some(first) = self.dead_letters.values_mut().next() {
-            *first += size;
-        }
+        let key = Some(key);
+        let has_room =
+            self.dead_letters.len() < ROUTING_KEYS_MAX || self.dead_letters.contains_key(&key);
+        *self
+            .dead_letters
+            .entry(key.filter(|_| has_room))
+            .or_default() += size;
     }
 }
