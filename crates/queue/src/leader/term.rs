@@ -198,13 +198,11 @@ impl QueueLeader {
             .filter(|(_, closed)| closed.was_consumed_from))
         .map(|(id, closed)| (id, choose(closed.state.delivered_to(), false)));
         for (id, position) in open.chain(closed) {
-            // The next leader must still check such a queue for auto-delete.
-            let awaits_consumer = self.absent_consumers.may_use(*id)
-                && step
-                    .env
-                    .definition(*id)
-                    .is_some_and(|queue| queue.auto_delete);
-            if !awaits_consumer {
+            // Only this mark makes the next leader delete a queue whose consumers never reattach.
+            let logged = step.state.queue(*id).map(QueueIndex::delivered_to);
+            let keeps_mark = logged == Some(USED_BY_CONSUMERS)
+                && (step.env.definition(*id)).is_some_and(|queue| queue.auto_delete);
+            if !keeps_mark {
                 term.proposals.urgently().delivered_to(*id, position);
             }
         }

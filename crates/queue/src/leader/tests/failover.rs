@@ -327,10 +327,13 @@ fn deleted_queues_are_pruned_from_session_list() {
 
 #[test]
 fn auto_delete_queue_is_deleted_if_consumer_does_not_reattach() {
-    for reattaches in [true, false] {
+    for (reattaches, hands_over) in [(true, false), (false, false), (true, true), (false, true)] {
         let mut rig = Rig::replicated(QueueSettings::default());
         rig.env.auto_delete = true;
         rig.consume(1, 0, 0);
+        if hands_over {
+            rig.act(QueueLeader::hand_over);
+        }
         rig.elect();
         if reattaches {
             rig.reattach(1, Some(0), &[]);
