@@ -456,6 +456,10 @@ async fn dry_run_validates_without_applying() {
     expected["changed_users"] = json!([]);
     expected["without_effect"] =
         json!([{"object": "queue 'q' in vhost 'v'", "what": "x-queue-version"}]);
+    let preview = |added: u8, objects: &serde_json::Value| json!({"added": added, "changed": 0, "removed": 0, "objects": objects, "queues": []});
+    let objects = &response["preview"]["objects"];
+    assert_eq!(objects[2]["name"], "amq.direct -> q [k]");
+    expected["preview"] = preview(3, objects);
     assert_eq!(response, expected);
     let bad = json!({"queues": [{"name": "amq.x", "vhost": "/"}]});
     let (status, ..) = api.post("definitions?dry_run=true", bad).await;
@@ -469,6 +473,7 @@ async fn dry_run_validates_without_applying() {
     assert_eq!((status, response), (200, expected.clone()));
     assert_eq!(api.get("queues/v/q").await["name"], "q");
     expected["creates"] = counts(0, 0, 0);
+    expected["preview"] = preview(0, &json!([]));
     let (status, _, response) = api.post("definitions?dry_run=true", definitions).await;
     assert_eq!((status, response), (200, expected));
 }
