@@ -27,7 +27,7 @@ use crate::cluster::wire::{NodeCondition, NodeMessage};
 use disk::{DiskMonitor, DiskReport};
 use hold_down::HoldDown;
 use links::LinkMonitor;
-use lossy_links::LossReports;
+use lossy_links::{LossHistory, LossReports};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -104,6 +104,7 @@ struct Examiner {
     links: LinkMonitor,
     hold_down: HoldDown,
     next_transfer: Instant,
+    loss_history: LossHistory,
     lossy_since: Option<Instant>,
     unreachable_since: Option<Instant>,
     /// When the table was last searched for in-memory queues out of reach, and whether it had any.
@@ -303,6 +304,7 @@ impl Health {
             links: LinkMonitor::default(),
             hold_down: HoldDown::default(),
             next_transfer: Instant::now(),
+            loss_history: LossHistory::default(),
             lossy_since: None,
             unreachable_since: None,
             queue_scan: None,
@@ -392,7 +394,8 @@ impl Health {
                 (self.cluster).send_to_linked(&NodeMessage::LossyLinks(lossy.clone()));
             },
         );
-        let should_yield = lossy_links::should_yield(me, peers, &self.loss_reports.lock());
+        let should_yield =
+            (examiner.loss_history).should_yield(me, peers, &self.loss_reports.lock(), now);
         examiner.lossy_since = should_yield.then(|| examiner.lossy_since.unwrap_or(now));
         let grace = self.cluster.timing().packet_loss_grace;
         (examiner.lossy_since).is_some_and(|since| now - since >= grace)
