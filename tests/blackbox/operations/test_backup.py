@@ -138,7 +138,7 @@ def test_conflicts_are_listed_and_nothing_changes(tmp_path, node, vhost, channel
 def test_publish_after_the_check_is_a_conflict(tmp_path, node, vhost, channel):
     create(node, tmp_path, "--vhost", vhost)
     channel.queue_purge("q")
-    with intercepted(node, lambda steps: fill(channel, "q", 4, 4) if steps[-1] == "check" else None) as proxy:
+    with intercepted(node, lambda steps: fill(channel, "q", 4, 4) if steps == ["check"] else None) as proxy:
         assert "queue 'q'" in restore(proxy, tmp_path, status=65).stderr
     assert channel.bodies("q") == [b"4"]
 
