@@ -260,7 +260,8 @@ def test_only_deleting_an_exchange_link_discards_its_backlog(server, source, des
         assert source.channel.routed("fed", "k", body)
     await_backlog(destination, 0, 20)
     clear = ["parameter", "clear", "origin", "--component", "federation-upstream"]
-    assert "would discard 20 messages" in warrenctl(server, *clear, "--vhost", destination.vhost, status=64).stderr
+    for command in clear, ["exchange", "delete", "fed"]:
+        assert "would discard 20 messages" in warrenctl(server, *command, "--vhost", destination.vhost, status=64).stderr
     declare = ["declare", "other", "--pattern", "^fed", "--priority", "9", "--set"]
     for command, is_removed in [(["delete", "federate"], True), ([*declare, "alternate-exchange=x"], True), ([*declare, "federation-upstream=origin"], False)]:
         report = warrenctl(server, "policy", *command, "--dry-run", "--vhost", destination.vhost).stdout

@@ -4,7 +4,8 @@ use crate::client::{Method, Request, segment};
 use crate::commands::Context;
 use crate::failure::Failure;
 use crate::output;
-use warren_api_types::links::LinkBacklog;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use warren_api_types::links::{FederationLink, LinkBacklog};
 use warren_model::link::is_startable;
 
 /// The links that a command affects.
@@ -72,4 +73,33 @@ impl Links<'_> {
             Self::WithId(id) => link.id.as_deref() == Some(id),
         }
     }
+}
+
+/// Warns if deleting an exchange would discard the upstream queues of its federation links.
+pub fn warn_of_exchange_deletion(
+    context: &Context,
+    vhost: &str,
+    exchange: &str,
+) -> Result<(), Failure> {
+    // Unlike the status of links, this list does not wait for other nodes.
+    if visible_rows::<IgnoredAny>(context, "parameters/federation-upstream", vhost)?.is_empty() {
+        return Ok(());
+    }
+    for link in visible_rows::<FederationLink>(context, "federation-links", vhost)? {
+        if link.exchange.as_deref() == Some(exchange) {
+            Links::WithId(&link.id).warn_of_deletion(context, vhost)?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns a virtual host's list, which is empty for a user who may not read it.
+fn visible_rows<T: DeserializeOwned>(
+    context: &Context,
+    list: &str,
+    vhost: &str,
+) -> Result<Vec<T>, Failure> {
+    let path = format!("/api/{list}/{}", segment(vhost));
+    let response = context.client.send_raw(&Request::new(Method::Get, &path))?;
+    Ok(serde_json::from_str(&response.text).unwrap_or_default())
 }
