@@ -28,6 +28,8 @@ PATTERNS: dict[str, list[str]] = {
     # Each of these has a shorter counterpart in the standard suite.
     "scenarios": [
         "admin/test_membership.py::test_a_node_is_drained_under_load_and_nothing_is_lost?four?",
+        "admin/test_openapi.py::test_schemathesis",
+        "admin/test_openapi.py::test_strange_queries",
         "test_bad_input.py::test_ten_thousand_connections_opened_and_dropped?one?",
         "test_connection.py::test_a22_a_large_upload*",
         "test_consistent_hash.py::test_a08_duplicate_bindings_and_restarts?spread?",
@@ -44,6 +46,7 @@ PATTERNS: dict[str, list[str]] = {
         "test_read_your_writes.py::test_a28_with_restarts*",
         "test_restart_orders.py::test_a32_all_start_orders*",
         "test_restart_orders.py::test_a32_one_stays_away*",
+        "test_restart_orders.py::test_a32_stopped_one_after_the_other*",
     ],
     "clients": ["test_clients.py::*"],
     "frameworks": ["admin/test_flower.py::*"],
