@@ -95,7 +95,7 @@ def test_queue_that_vanishes_before_its_claim_leaves_no_other_out_of_service(nod
 
 def test_overtaken_command_does_not_advise_deleting_the_queue(node, channel, backup):
     def overtake(steps):
-        if steps[-1] == "load":
+        if steps[-1] == "load" and steps.count("load") == 1:
             restore(node, backup)
 
     with intercepted(node, overtake) as proxy:
