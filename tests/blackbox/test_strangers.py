@@ -50,7 +50,7 @@ class Watch:
             channels = [connection.channel() for connection in connections]
             for ch in channels:
                 ch.confirm_select()
-            while not self.over.is_set():
+            while not self.over.is_set() or self.turns <= 20:
                 queue, at = f"watch{self.turns % 50}", self.turns % len(channels)
                 started = time.monotonic()
                 channels[at].queue_declare(queue)
