@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use warren_model::ring::RingCommand;
 use warren_model::{Command, NodeId};
 use warren_storage::LogStore;
 
@@ -31,11 +32,7 @@ pub(crate) fn awaited_members(
         let table = machine.table().read();
         LoggedMembers {
             membership: None,
-            up: table
-                .nodes()
-                .filter(|n| n.is_alive())
-                .map(|n| n.id)
-                .collect(),
+            up: table.nodes().filter(|n| n.up).map(|n| n.id).collect(),
             names: table.nodes().map(|n| (n.id, n.name.clone())).collect(),
         }
     };
@@ -106,6 +103,13 @@ impl LoggedMembers {
                         self.names.insert(up.node, up.name.clone());
                     } else if let Command::NodeDown { node, .. } = &command {
                         self.up.remove(node);
+                    } else if let Command::Ring(ring) = &command {
+                        if let RingCommand::MarkSilent { node, .. } = &**ring {
+                            self.up.remove(node);
+                        } else if let RingCommand::SetLagging { node, .. } = &**ring {
+                            // This mark also brings a silent node up again.
+                            self.up.insert(*node);
+                        }
                     }
                 }
             }
