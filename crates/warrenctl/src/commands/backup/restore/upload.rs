@@ -1,8 +1,8 @@
 //! Sends the messages that the cluster lacks, and then the keys and the streams' names.
 //!
-//! Several lanes are loaded at a time. Each prepares its next request while the last is in flight.
+//! Several partitions are loaded at a time. Each prepares its next request while the last is in flight.
 //!
-//! Invariant: a lane sends a request only after its previous one has succeeded, so a queue's progress
+//! Invariant: a partition sends a request only after its previous one has succeeded, so a queue's progress
 //! never passes a message that it has not received.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,7 @@ use warren_backup::{Frame, MessageFrame, QueueInfo, QueueNumber};
 
 use super::api::{PAGE_QUEUES, RestoreApi, Step};
 use super::claims::Claims;
-use super::lanes::{self, Lane};
+use super::partitions::{self, Partition};
 use super::source::Source;
 use crate::commands::backup::progress::Progress;
 use crate::failure::Failure;
@@ -40,7 +40,7 @@ struct Upload<'a> {
 
 /// The state of all workers.
 struct Shared {
-    waiting: Vec<Lane>,
+    waiting: Vec<Partition>,
     workers: usize,
     messages: u64,
     progress: Progress,
@@ -58,13 +58,13 @@ pub(super) fn run(
 ) -> Result<(), Failure> {
     let unfinished = claims.filter(|_, target| target.state != RestoreState::Loaded);
     let (mut waiting, in_flight_bytes) = (
-        lanes::divide(&unfinished.queues),
+        partitions::divide(&unfinished.queues),
         budget.min(IN_FLIGHT_BYTES_MAX) as usize,
     );
     let largest = (claims.queues.iter().map(|queue| queue.record_bytes_max))
         .fold(REQUEST_BYTES_MIN, usize::max);
     let workers = (in_flight_bytes / largest).max(1).min(waiting.len());
-    let first_lanes = waiting.split_off(waiting.len() - workers);
+    let first_partitions = waiting.split_off(waiting.len() - workers);
     let (messages, mut progress) = (
         claims.loaded_messages(),
         Progress::new("loading", source.messages(), quiet),
@@ -86,8 +86,8 @@ pub(super) fn run(
         }),
     };
     thread::scope(|scope| {
-        for lane in first_lanes {
-            scope.spawn(|| upload.work(lane));
+        for partition in first_partitions {
+            scope.spawn(|| upload.work(partition));
         }
     });
     upload.shared().failure.take().map_or(Ok(()), Err)?;
@@ -99,11 +99,13 @@ pub(super) fn run(
 }
 
 impl Upload<'_> {
-    fn work(&self, first: Lane) {
-        let next_lane = || self.shared().waiting.pop();
+    fn work(&self, first: Partition) {
+        let next_partition = || self.shared().waiting.pop();
         let result = self.with_requests(|requests| {
-            let lanes = [first].into_iter().chain(std::iter::from_fn(next_lane));
-            let mut sections = lanes.flat_map(|lane| lane.sections);
+            let partitions = [first]
+                .into_iter()
+                .chain(std::iter::from_fn(next_partition));
+            let mut sections = partitions.flat_map(|partition| partition.sections);
             sections.try_for_each(|section| {
                 (self.source).read_messages(section, &mut |message| requests.add_message(message))
             })
