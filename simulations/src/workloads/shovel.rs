@@ -167,8 +167,11 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
     {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+    // Dials of a node that has left can use up the time. The run's own timeout detects a destination
+    // that stays unreadable.
+    let mut has_read = false;
     while let Some(first) = missing.first().copied() {
-        if oracle.now() > deadline {
+        if has_read && oracle.now() > deadline {
             let missing = missing.len();
             let description = format_args!(
                 "{missing} confirmed messages never reached '{destination}', such as {first}"
@@ -187,7 +190,9 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
             );
             let _ = operate(&ctx.cluster, node, &source, action).await;
         }
-        if matches!(collect(ctx, &destination, &mut missing).await, Ok(true)) {
+        let collected = collect(ctx, &destination, &mut missing).await;
+        has_read = collected.is_ok();
+        if matches!(collected, Ok(true)) {
             deadline = oracle.now() + ARRIVAL_TIMEOUT;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
