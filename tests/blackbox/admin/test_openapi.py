@@ -72,6 +72,10 @@ def document(admin_cluster):
     assert node.put("permissions/fuzz/fuzzer", {"configure": ".*", "write": ".*", "read": ".*"}) in (201, 204)
     assert node.put("queues/%2F/fuzz", {"durable": True}) in (201, 204)
     yield answer.json
+    # Some of the requests are valid, and later tests share the cluster.
+    cleaned(node)
+    node.delete("global-parameters/cluster_name")
+    assert node.get("cluster-name").json == {"name": "admin"}
     node.delete("queues/%2F/fuzz")
     for vhost in ("fuzz", "%2F"):
         node.delete(f"vhosts/{vhost}/deletion/protection")
