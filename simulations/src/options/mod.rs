@@ -130,6 +130,14 @@ impl Options {
         self.faults.iter().any(|fault| fault.kind == kind)
     }
 
+    /// Returns whether the initial cluster has the nodes, replicas and feature level for a fault.
+    #[must_use]
+    pub fn suits(&self, kind: FaultKind) -> bool {
+        kind.fits(self.nodes)
+            && self.machines.iter().all(|m| m.ring.replicas != Some(1))
+            && self.level >= FeatureLevel::STATE_CHECKSUMS
+    }
+
     /// Returns the options of the speed benchmark: three nodes with default settings, 16 shards, no
     /// faults, and 200 messages per second through queues on all nodes.
     #[must_use]
