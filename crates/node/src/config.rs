@@ -156,6 +156,9 @@ pub struct Settings {
     /// An upper bound on the memory of idle stream readers, which otherwise follows the watermark.
     /// Simulations lower it, so that short streams cause evictions.
     pub evictable_bytes_max: u64,
+    /// An upper bound on the allowance of messages that wait for one silent peer, which otherwise
+    /// follows the watermark. Simulations lower it, so that light traffic exceeds it.
+    pub retained_bytes_max: u64,
     /// Minimum free bytes on the data volume. Below this, publishers are blocked.
     pub disk_free_limit_bytes: u64,
     /// Users that may log in from loopback addresses only.
@@ -333,6 +336,7 @@ impl Default for Settings {
             memory_bytes: 2 << 30,
             memory_limit_bytes: 1 << 30,
             evictable_bytes_max: u64::MAX,
+            retained_bytes_max: 64 << 20,
             disk_free_limit_bytes: 50_000_000,
             loopback_users: vec!["guest".into()],
             auth: AuthSettings::default(),

@@ -85,6 +85,9 @@ pub(crate) async fn watch_for_rollback(
     tracing::error!(
         "data rollback detected (restored backup?); not voting; will resync once peers are up to date"
     );
+    if warren_model::mutant!(QuarantineUnguarded) {
+        return set_action(RecoveryAction::Quarantine);
+    }
     let (mut needed_since, mut logged_remedy) = (None, false);
     while !placement.cluster.local.is_stopping() {
         match placement.query_dependence().await {

@@ -159,6 +159,7 @@ pub(crate) fn node_config(
             memory_bytes: memory::available(),
             memory_limit_bytes: limits.memory_watermark.of(memory::available()),
             evictable_bytes_max: Settings::default().evictable_bytes_max,
+            retained_bytes_max: Settings::default().retained_bytes_max,
             disk_free_limit_bytes: limits.disk_free_bytes_min.of(disk.unwrap_or_default()),
             loopback_users: limits.loopback_users.clone(),
             auth,

@@ -60,9 +60,8 @@ pub(crate) struct Messenger {
 
 impl Messenger {
     pub(crate) fn new(cluster: Arc<Cluster>, workers: Box<dyn LocalWorkers>) -> Self {
-        let watermark = cluster.settings().memory_limit_bytes;
         Self {
-            retained: RetainedBatches::new(cluster.local.random_number(), watermark),
+            retained: RetainedBatches::new(cluster.local.random_number(), cluster.settings()),
             cluster,
             workers,
             sessions: RwLock::default(),

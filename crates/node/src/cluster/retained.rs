@@ -7,15 +7,14 @@
 //!   beyond twice the allowance.
 
 use super::wire::{PublishBatch, RetainedBatch, ToQueueLeader, encode_to_worker};
+use crate::config::Settings;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::Notify;
-use warren_model::{FeatureLevel, Incarnation, NodeId};
+use warren_model::{FeatureLevel, Incarnation, NodeId, mutant};
 use warren_transport::Frame;
 
-/// The largest allowance for one peer.
-const ALLOWANCE_MAX: u64 = 64 << 20;
 /// The allowance is at most the memory watermark divided by this.
 const WATERMARK_DIVISOR: u64 = 16;
 /// The bookkeeping for a batch and for each of its items, here and in its session.
@@ -36,10 +35,11 @@ pub(crate) struct RetainedBatches {
 
 impl RetainedBatches {
     /// `process` is a random number.
-    pub(crate) fn new(process: u64, watermark: u64) -> Self {
+    pub(crate) fn new(process: u64, settings: &Settings) -> Self {
+        let share = settings.memory_limit_bytes / WATERMARK_DIVISOR;
         Self {
             process,
-            allowance: ALLOWANCE_MAX.min(watermark / WATERMARK_DIVISOR),
+            allowance: share.min(settings.retained_bytes_max),
             peers: RwLock::default(),
             changed: Notify::new(),
         }
@@ -200,7 +200,7 @@ impl PeerBatches {
     }
 
     pub(crate) fn exceeds_allowance(&self) -> bool {
-        self.bytes > self.allowance
+        self.bytes > self.allowance || (mutant!(AllowanceIgnored) && self.bytes > 0)
     }
 
     /// A restarted process does not count, because it lacks the queues that the table still lists.

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::ring::RingCommand;
-use warren_model::{FeatureLevel, Incarnation, NodeId};
+use warren_model::{FeatureLevel, Incarnation, NodeId, mutant};
 use warren_routing::Table;
 
 /// For how long each member has been down. Time without a lease does not count, because the member
@@ -47,7 +47,9 @@ impl Downtimes {
             return None;
         }
         let (&(node, incarnation), since) = self.since.iter().find(|((node, _), since)| {
-            now - **since >= limit && !table.is_absent(*node) && has_spare_for(table, *node)
+            (now - **since >= limit || mutant!(AbsentAtOnce))
+                && !table.is_absent(*node)
+                && has_spare_for(table, *node)
         })?;
         tracing::warn!(%node, down_s = (now - *since).as_secs(), "node has been down for too long; restoring its replicas on other nodes");
         Some(RingCommand::MarkAbsent { node, incarnation })

@@ -217,7 +217,7 @@ impl Placer {
             .table()
             .read()
             .is_retired(shard);
-        if is_removed || is_retired {
+        if is_removed || is_retired || (mutant!(ReplicaDeletedEarly) && status.leading.is_none()) {
             let cause = if is_retired {
                 "shard was retired"
             } else {

@@ -19,7 +19,7 @@ use crate::record;
 use crate::table::Table;
 use warren_model::command::{NodeUp, Placement};
 use warren_model::{
-    CommandOutcome, FeatureLevel, Incarnation, NodeId, QueueId, Refusal, SessionId, ShardId,
+    CommandOutcome, FeatureLevel, Incarnation, NodeId, QueueId, Refusal, SessionId, ShardId, mutant,
 };
 
 /// The most former members that the table records. The oldest are kept, because a cluster's first
@@ -221,7 +221,7 @@ impl Table {
         {
             self.mark_down(up.node, applied);
         }
-        if !self.nodes.values().any(NodeRecord::is_alive) {
+        if !self.nodes.values().any(NodeRecord::is_alive) || mutant!(TransientsDroppedEarly) {
             self.drop_transients(applied);
         }
         self.set_absent(up.node, false, applied);
