@@ -1,0 +1,118 @@
+//! Observes each node's lease and routing table, and passes them to the invariants.
+
+use super::{ObservedNode, Oracle};
+use crate::invariants::{
+    Declares, Deletions, Digests, ForcedRecovery, HashRing, Homes, Levels, Suspensions,
+};
+use crate::options::node_name;
+use std::sync::Arc;
+use warren_node::Node;
+
+impl Oracle {
+    /// Records that a client declares a queue, which takes it over if it belongs to a silent node.
+    pub(crate) fn record_declare(&self, queue: &str) {
+        let until = self.now() + crate::client::OPERATION_TIMEOUT;
+        for (_, node) in self.running() {
+            if let Some(from) = node
+                .metadata()
+                .table()
+                .read()
+                .temporary_queue_node("/", queue)
+            {
+                self.state().deletions.record_takeover(from, until);
+            }
+        }
+    }
+
+    /// Records whether a node's routing table may be wrong because of a fault.
+    pub(crate) fn set_table_damaged(&self, node: usize, is_damaged: bool) {
+        self.state().nodes[node].is_table_damaged = is_damaged;
+    }
+
+    /// Observes a node and checks its routing table. Must run on the node's host, because its lease
+    /// is measured by that host's clock.
+    pub(crate) fn observe_node(&self, number: usize, node: &Arc<Node>) {
+        let suspended = self.state().conditions.suspended;
+        if suspended == Some(number) {
+            self.report_if_failed(Suspensions::NAME, Suspensions::check(node));
+        }
+        let (routes, is_lossy) = (node.metadata().may_route(), node.health().is_lossy());
+        let table = node.metadata().table().read();
+        let (now, name) = (self.now(), node_name(number));
+        let mut changes = None;
+        let mut verdicts: Vec<(&'static str, Result<(), String>)> = Vec::new();
+        {
+            let mut state = self.state();
+            let state = &mut *state;
+            let seen = &mut state.nodes[number];
+            seen.observations += 1;
+            let moved = seen.index != Some(table.index());
+            let full_check = seen.observations.is_multiple_of(128);
+            if seen.routes != routes || seen.epoch != table.epoch() {
+                changes = Some(format!(
+                    "{name} {} at epoch {}",
+                    if routes { "routes" } else { "does not route" },
+                    table.epoch()
+                ));
+                if seen.routes != routes {
+                    seen.faulted_until = seen.faulted_until.max(now);
+                }
+                state.last_disturbance = now;
+            }
+            // Packet loss is attributed some seconds late, and possibly to both ends of a link.
+            if is_lossy {
+                seen.faulted_until = seen.faulted_until.max(now);
+                state.last_disturbance = now;
+            }
+            seen.has_routed |= routes;
+            let compares = match seen.is_table_damaged {
+                true => routes && (moved || !seen.routes),
+                false => moved,
+            };
+            (seen.routes, seen.epoch, seen.index) = (routes, table.epoch(), Some(table.index()));
+            // Starting nodes can form a quorum before any of them routes.
+            let may_vote =
+                |seen: &ObservedNode| seen.routes || seen.node.is_some() && !seen.has_routed;
+            state
+                .deletions
+                .advance(now, state.nodes.iter().any(may_vote));
+            verdicts.push((
+                Deletions::NAME,
+                state.deletions.observe(number, node, routes, &table),
+            ));
+            if compares {
+                verdicts.push((Digests::NAME, state.digests.observe(&name, &table)));
+            }
+            if moved || full_check {
+                verdicts.push((Homes::NAME, state.homes.check(&name, &table)));
+            }
+            if moved {
+                let running = state.nodes.iter().enumerate();
+                let known = running.filter_map(|(other, seen)| {
+                    Some((other, seen.node.as_ref()?.config().max_feature_level))
+                });
+                verdicts.push((Levels::NAME, Levels::check(table.level(), known)));
+            }
+            if full_check {
+                verdicts.push((HashRing::NAME, state.ring.check(&name, &table)));
+            }
+            if routes {
+                let cluster = table.cluster().map(|(cluster, _)| cluster);
+                verdicts.push((
+                    ForcedRecovery::NAME,
+                    state.forced_recovery.check_routing(&name, cluster),
+                ));
+                verdicts.push((
+                    Declares::NAME,
+                    state.declares.check_routing(number, &table, full_check),
+                ));
+            }
+        }
+        if let Some(changes) = changes {
+            self.record("fault", changes);
+        }
+        for (invariant, verdict) in verdicts {
+            self.report_if_failed(invariant, verdict);
+        }
+    }
+}
