@@ -120,6 +120,24 @@ enum ExchangeState {
     Internal,
 }
 
+/// Decides when the missing messages count as lost.
+struct ArrivalDeadline(Duration);
+
+impl ArrivalDeadline {
+    fn starting_at(now: Duration) -> Self {
+        Self(now + ARRIVAL_TIMEOUT)
+    }
+
+    /// Takes the result of [`collect`]. Only a complete read proves a loss, because dials of a node that
+    /// has left can use up the time. The run's own timeout detects a destination that stays unreadable.
+    fn is_missed(&mut self, collected: &Result<bool, ClientError>, now: Duration) -> bool {
+        if matches!(collected, Ok(true)) {
+            *self = Self::starting_at(now);
+        }
+        collected.is_ok() && now > self.0
+    }
+}
+
 pub(super) async fn run(ctx: &mut WorkloadContext) {
     let source = format!("shovel.{}", ctx.host);
     let destination = destination_of(&source);
@@ -153,7 +171,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
     };
     futures::future::join(watch, work).await;
     let (count, mut missing) = (confirmed.len(), confirmed);
-    let mut deadline = oracle.now() + ARRIVAL_TIMEOUT;
+    let mut deadline = ArrivalDeadline::starting_at(oracle.now());
     let is_failing = [
         ShovelScenario::FailingDestination,
         ShovelScenario::Policymaker,
@@ -163,21 +181,11 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
     // A policymaker's other shovels would keep those of all clients stopped.
     while ctx.shovel_scenario == ShovelScenario::Policymaker
         && repair(ctx, &source).await.is_err()
-        && oracle.now() < deadline
+        && oracle.now() < deadline.0
     {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    // Dials of a node that has left can use up the time. The run's own timeout detects a destination
-    // that stays unreadable.
-    let mut has_read = false;
     while let Some(first) = missing.first().copied() {
-        if has_read && oracle.now() > deadline {
-            let missing = missing.len();
-            let description = format_args!(
-                "{missing} confirmed messages never reached '{destination}', such as {first}"
-            );
-            return oracle.report_violation(Shovels::NAME, description);
-        }
         // This is repeated, because a deletion that timed out may still take effect.
         if is_failing && oracle.now() >= next_repair && repair(ctx, &source).await.is_ok() {
             next_repair = oracle.now() + ARRIVAL_TIMEOUT / 4;
@@ -191,9 +199,12 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
             let _ = operate(&ctx.cluster, node, &source, action).await;
         }
         let collected = collect(ctx, &destination, &mut missing).await;
-        has_read = collected.is_ok();
-        if matches!(collected, Ok(true)) {
-            deadline = oracle.now() + ARRIVAL_TIMEOUT;
+        if deadline.is_missed(&collected, oracle.now()) {
+            let missing = missing.len();
+            let description = format_args!(
+                "{missing} confirmed messages never reached '{destination}', such as {first}"
+            );
+            return oracle.report_violation(Shovels::NAME, description);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -362,4 +373,24 @@ async fn collect(
         }
     }
     client.close().await.map(|()| missing.len() < before)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn loss_needs_a_read_without_progress_after_the_deadline() {
+        let mut deadline = ArrivalDeadline::starting_at(Duration::ZERO);
+        for (seconds, collected, is_lost) in [
+            (0, Ok(false), false),
+            (24, Err(ClientError::TimedOut), false),
+            (25, Ok(true), false),
+            (44, Ok(false), false),
+            (46, Ok(false), true),
+        ] {
+            let now = Duration::from_secs(seconds);
+            assert_eq!(deadline.is_missed(&collected, now), is_lost, "at {now:?}");
+        }
+    }
 }
