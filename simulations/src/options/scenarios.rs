@@ -14,6 +14,7 @@ use crate::workloads::rules::Rule;
 use crate::workloads::shovel::ShovelScenario;
 use crate::workloads::{ConsumeMode, Workload};
 use std::iter::repeat_n;
+use std::ops::Range;
 use std::time::Duration;
 
 /// A script for a run.
@@ -43,7 +44,7 @@ pub const SCENARIOS: &[Scenario] = &[
         name: "metadata",
         description: "concurrent topology changes, while leaders are isolated",
         reaches: &[Subject::Case(Case::Silent)],
-        seconds: 14,
+        seconds: 19,
         script: metadata,
     },
     Scenario {
@@ -309,6 +310,27 @@ fn fail_in_turn(options: &mut Options, kinds: &[FaultKind]) {
     options.faults = faults::plan_sequential(rng, kinds, options.nodes, options.work);
 }
 
+/// Schedules a fault for the given seconds, if the run is long enough. `node` counts from a random one.
+fn add_fault(options: &mut Options, kind: FaultKind, node: usize, seconds: Range<u64>) {
+    let node = (node
+        + options
+            .draws()
+            .within("first faulty node", 0..options.nodes))
+        % options.nodes;
+    let fault = Fault {
+        at: Duration::from_secs(seconds.start),
+        duration: Duration::from_secs(seconds.end - seconds.start),
+        kind,
+        node,
+        other: node,
+        parameter: 0,
+    };
+    if seconds.end <= options.work.as_secs() {
+        options.faults.push(fault);
+        options.faults.sort_by_key(|fault| fault.at);
+    }
+}
+
 fn publish_and_consume(options: &mut Options, publishers: usize, consumers: usize) {
     let publishers = repeat_n(Workload::Publish, publishers);
     options.workloads = (publishers.chain(repeat_n(Workload::Consume, consumers))).collect();
@@ -331,7 +353,15 @@ fn metadata(options: &mut Options) {
     options.workloads = draws.pick_many("workloads", &[Contend, Contend, Topology, Exclusive], 6);
     options.habits.think = Duration::from_millis(20);
     let rng = &mut draws.stream("faults");
-    options.faults = faults::plan_overlapping(rng, &ISOLATIONS, options.nodes, options.work);
+    // Overlapping faults keep interrupting the quorum, without which no node is marked silent.
+    let overlap_end = options.work.saturating_sub(Duration::from_secs(5));
+    options.faults = faults::plan_overlapping(rng, &ISOLATIONS, options.nodes, overlap_end);
+    add_fault(
+        options,
+        FaultKind::Partition,
+        0,
+        overlap_end.as_secs()..options.work.as_secs(),
+    );
 }
 
 fn stale_leader(options: &mut Options) {
