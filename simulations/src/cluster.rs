@@ -10,6 +10,7 @@ pub(crate) mod strays;
 
 use crate::certificates::Certificates;
 use crate::faults::Fault;
+use crate::invariants::Deletions;
 use crate::network::HostNetwork;
 use crate::node_task::NodeTask;
 use crate::operator::OperatorRequest;
@@ -404,16 +405,18 @@ impl Cluster {
         oracle.report_violation("nodes-start", description);
     }
 
+    /// Returns whether a fault has corrupted a node's disk, or rolled it back.
+    pub(crate) fn is_damaged(&self, node: usize) -> bool {
+        let damage = &self.inner.damage.borrow()[node];
+        !damage.corrupted.is_empty() || damage.rolled_back || damage.lost_state
+    }
+
     /// Discards a node's data and schedules a restart with an empty disk.
     fn quarantine(&self, node: usize, reason: &str, oracle: &Oracle) {
-        let is_expected = {
-            let damage = &self.inner.damage.borrow()[node];
-            !damage.corrupted.is_empty() || damage.rolled_back || damage.lost_state
-        };
-        if !is_expected {
+        if !self.is_damaged(node) {
             let name = node_name(node);
             let description = format_args!("{name} quarantines intact data: {reason}");
-            oracle.report_violation("nodes-start", description);
+            oracle.report_violation(Deletions::NAME, description);
         }
         oracle.record_disturbance(format_args!("{} quarantines its data", node_name(node)));
         oracle.node_faulted(node, oracle.now() + QUARANTINE_FAULT_DURATION);
@@ -573,6 +576,9 @@ impl Cluster {
                 }
             }
         };
+        if matches!(end, Some(RecoveryEvent::Quarantine { .. })) {
+            oracle.check_quarantine(number, self);
+        }
         oracle.node_down(number);
         drop((listener, stream_listener));
         if end == Some(RecoveryEvent::Restart) {

@@ -40,6 +40,8 @@ pub enum Case {
     NewIncarnation,
     /// The metadata leader marked a node as lagging.
     Lagging,
+    /// The metadata leader marked a node as absent.
+    Absent,
     /// A replica installed a snapshot.
     Snapshot,
     /// A shard's leader gave up a membership change.
@@ -62,7 +64,7 @@ pub enum Case {
 
 impl Case {
     /// Each case, with its name and with text from the event that shows it.
-    const ALL: [(Self, &'static str, &'static str); 14] = [
+    const ALL: [(Self, &'static str, &'static str); 15] = [
         (
             Self::LeaderChange,
             "leader-change",
@@ -76,6 +78,7 @@ impl Case {
             "as a new incarnation",
         ),
         (Self::Lagging, "lagging", "marking node as lagging"),
+        (Self::Absent, "absent", "restoring its replicas"),
         (Self::Snapshot, "snapshot", "peer installed the snapshot"),
         (
             Self::AbortedChange,

@@ -467,6 +467,7 @@ impl<'a> Run<'a> {
         self.oracle.check_suspicions();
         if self.oracle.phase() >= Phase::Working && self.is_periodic_check_due() {
             self.oracle.observe_shards();
+            self.oracle.check_deletions(&self.cluster);
             self.check_replicas();
         }
         self.progress.store(

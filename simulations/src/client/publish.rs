@@ -66,8 +66,10 @@ impl Client {
             .messages
             .published(id, exchange, key, self.oracle.now());
         self.oracle.count_operation();
+        let body_bytes = id.body().len() as u64;
+        (self.oracle.state().deletions.incarnations).record_publish(body_bytes);
         if !crate::workloads::traffic::is_drained(exchange, key) {
-            self.oracle.state().kept_bytes += id.body().len() as u64 + 200;
+            self.oracle.state().kept_bytes += body_bytes + 200;
         }
         if let Some(links) = &mut self.links {
             links.publish(id, exchange, key, &properties);

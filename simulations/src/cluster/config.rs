@@ -48,6 +48,8 @@ impl Cluster {
             lease_clock: crate::faults::suspend::lease_clock(number),
             stripe_bytes: tuning.stripe_bytes,
             grace_period: tuning.grace_period,
+            retained_bytes_max: tuning.retained_bytes_max,
+            restore_replicas_after: tuning.restore_replicas_after,
             ..Settings::default()
         };
         Config {

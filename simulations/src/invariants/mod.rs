@@ -143,7 +143,7 @@ pub const ALL: [(&str, &str); 49] = [
     ),
     (
         Deletions::NAME,
-        "a node is marked down only after its grace period with a quorum, a restart or a takeover; otherwise a subscriber keeps its auto-delete queue, and gets each confirmed message once and in order",
+        "a node is marked down, absent or replaced, and a non-durable exchange, a replica or a data directory is discarded, only under the conditions in the manual; unless a node is marked down, a subscriber keeps its auto-delete queue, and gets each confirmed message once and in order",
     ),
     (
         Homes::NAME,

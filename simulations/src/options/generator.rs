@@ -16,6 +16,10 @@ use crate::workloads::{ConsumeMode, Workload};
 use std::time::Duration;
 use warren_model::FeatureLevel;
 
+/// An allowance for a silent peer that a few messages exceed.
+pub(super) const SMALL_ALLOWANCE_BYTES: u64 = 4 << 10;
+/// A time after which replicas move off a node, and which a lasting fault exceeds.
+pub(super) const SHORT_ABSENCE: Duration = Duration::from_secs(5);
 /// The feature levels from which the random operator upgrades.
 const OLDER_LEVELS: [FeatureLevel; 2] = [FeatureLevel(8), FeatureLevel(9)];
 /// The faults that a cluster must ride out without any node being restarted.
@@ -84,6 +88,9 @@ impl Options {
         options.shards = draws.pick("shards", &[1, 1, 2, 2, 3, 3, 4, 4, 8, 16]);
         options.tuning.grace_period =
             Duration::from_secs(draws.pick("grace period", &[0, 5, 10, 10]));
+        if draws.chance("small allowance", 0.2) {
+            options.tuning.retained_bytes_max = SMALL_ALLOWANCE_BYTES;
+        }
         options.draw_workloads();
         if draws.chance("operator", 0.7) {
             options.draw_operator();
@@ -223,6 +230,9 @@ impl Options {
             tuning.logs = log_limits(16 << 20, 64 << 20);
         }
         tuning.append_entries_max = draws.pick("append", &[4, 32, tuning.append_entries_max]);
+        if draws.chance("short absence", 0.3) {
+            tuning.restore_replicas_after = Some(SHORT_ABSENCE);
+        }
 
         let mut operations = draws.subset("operation", &Operation::ALL, 0.5);
         if !self.workloads.iter().all(|w| w.models_losses()) {

@@ -91,6 +91,8 @@ pub(crate) struct Tuning {
     pub(crate) coalescing_items_min: usize,
     pub(crate) stripe_bytes: usize,
     pub(crate) grace_period: Duration,
+    pub(crate) retained_bytes_max: u64,
+    pub(crate) restore_replicas_after: Option<Duration>,
     /// Whether nodes treat every start as a possible restore from backup, and so wait for all peers.
     pub(crate) awaits_all: bool,
 }
@@ -169,6 +171,8 @@ impl Options {
                 coalescing_items_min: defaults.coalescing_items_min,
                 stripe_bytes: defaults.stripe_bytes,
                 grace_period: defaults.grace_period,
+                retained_bytes_max: defaults.retained_bytes_max,
+                restore_replicas_after: defaults.restore_replicas_after,
                 awaits_all: false,
             },
             latency: (Duration::from_micros(500), Duration::from_millis(2)),

@@ -4,6 +4,7 @@
 //! settings and the timing. Each scenario states what it must reach, so it fails when a change to
 //! Warren or to the simulator makes it miss its case.
 
+use super::generator::{SHORT_ABSENCE, SMALL_ALLOWANCE_BYTES};
 use super::{Options, log_limits};
 use crate::coverage::{Case, Subject};
 use crate::faults::{self, Fault, FaultKind};
@@ -167,14 +168,34 @@ pub const SCENARIOS: &[Scenario] = &[
         reaches: &[Subject::Case(Case::Silent)],
         seconds: 17,
         script: |options| {
-            (options.nodes, options.shards) = (3, 2);
-            options.workloads = vec![Workload::Subscribe; 5];
-            (
-                options.habits.heartbeat_s,
-                options.habits.disconnect_probability,
-            ) = (0, 0.0);
+            subscribe(options);
             options.add_long_pause();
         },
+    },
+    Scenario {
+        name: "full-allowance",
+        description: "too many messages wait for a paused node, which ends its grace period",
+        reaches: &[Subject::Case(Case::NewIncarnation)],
+        seconds: 8,
+        script: |options| {
+            subscribe(options);
+            options.tuning.retained_bytes_max = SMALL_ALLOWANCE_BYTES;
+            add_fault(options, FaultKind::Pause, 0, 2..8);
+        },
+    },
+    Scenario {
+        name: "absent-node",
+        description: "the replicas of a killed node move to a spare node, and back when it returns",
+        reaches: &[Subject::Case(Case::Absent)],
+        seconds: 14,
+        script: absent_node,
+    },
+    Scenario {
+        name: "needed-copy",
+        description: "a node's disk is restored while a peer is down, so its quarantine must wait",
+        reaches: &[Subject::Case(Case::Resync)],
+        seconds: 11,
+        script: needed_copy,
     },
     Scenario {
         name: "damaged-node",
@@ -522,6 +543,31 @@ fn lasting_fault(options: &mut Options, kind: FaultKind) {
     let rng = &mut options.draws().stream("faults");
     options.faults = faults::plan_lasting(rng, &[kind], options.nodes, options.work);
     operate(options, 3, &[], Vec::new());
+}
+
+fn subscribe(options: &mut Options) {
+    (options.nodes, options.shards) = (3, 2);
+    options.workloads = vec![Workload::Subscribe; 5];
+    let habits = &mut options.habits;
+    (habits.heartbeat_s, habits.disconnect_probability) = (0, 0.0);
+}
+
+fn absent_node(options: &mut Options) {
+    (options.nodes, options.shards) = (4, 4);
+    options.workloads = vec![Workload::Publish, Workload::Topology, Workload::Topology];
+    options.habits.think = Duration::from_millis(300);
+    options.tuning.restore_replicas_after = Some(SHORT_ABSENCE);
+    add_fault(options, FaultKind::Kill, 0, 2..13);
+    operate(options, 4, &[], Vec::new());
+}
+
+fn needed_copy(options: &mut Options) {
+    (options.nodes, options.shards) = (3, 1);
+    publish_and_consume(options, 2, 0);
+    options.habits.think = Duration::from_millis(300);
+    options.tuning.awaits_all = true;
+    add_fault(options, FaultKind::Kill, 0, 2..11);
+    add_fault(options, FaultKind::OlderDisk, 1, 1..8);
 }
 
 fn forced_recovery(options: &mut Options) {

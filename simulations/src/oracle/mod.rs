@@ -7,6 +7,7 @@
 //! fault, a membership change, or a lost lease. Invariants that hold only in steady state check how
 //! long ago the last disturbance was.
 
+mod deletions;
 mod nodes;
 mod shards;
 mod tables;

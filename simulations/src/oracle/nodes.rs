@@ -84,7 +84,8 @@ impl Oracle {
             let mut state = self.state();
             state.nodes[node].changed_at = now;
             state.nodes[node].routes = false;
-            state.deletions.process_ended(node, now);
+            state.deletions.incarnations.process_ended(node, now);
+            state.deletions.replicas.process_ended(node);
             state.nodes[node].node.take()
         };
         if let Some(last) = last {

@@ -9,21 +9,6 @@ use std::sync::Arc;
 use warren_node::Node;
 
 impl Oracle {
-    /// Records that a client declares a queue, which takes it over if it belongs to a silent node.
-    pub(crate) fn record_declare(&self, queue: &str) {
-        let until = self.now() + crate::client::OPERATION_TIMEOUT;
-        for (_, node) in self.running() {
-            if let Some(from) = node
-                .metadata()
-                .table()
-                .read()
-                .temporary_queue_node("/", queue)
-            {
-                self.state().deletions.record_takeover(from, until);
-            }
-        }
-    }
-
     /// Records whether a node's routing table may be wrong because of a fault.
     pub(crate) fn set_table_damaged(&self, node: usize, is_damaged: bool) {
         self.state().nodes[node].is_table_damaged = is_damaged;
@@ -73,12 +58,11 @@ impl Oracle {
             // Starting nodes can form a quorum before any of them routes.
             let may_vote =
                 |seen: &ObservedNode| seen.routes || seen.node.is_some() && !seen.has_routed;
-            state
-                .deletions
-                .advance(now, state.nodes.iter().any(may_vote));
+            let incarnations = &mut state.deletions.incarnations;
+            incarnations.advance(now, state.nodes.iter().any(may_vote));
             verdicts.push((
                 Deletions::NAME,
-                state.deletions.observe(number, node, routes, &table),
+                incarnations.observe(number, node, routes, &table),
             ));
             if compares {
                 verdicts.push((Digests::NAME, state.digests.observe(&name, &table)));

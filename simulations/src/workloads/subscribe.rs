@@ -22,7 +22,7 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         {
             // The oracle may observe the end of an incarnation a moment after the client.
             tokio::time::sleep(PAUSE).await;
-            if ctx.oracle.state().deletions.last_end < since {
+            if ctx.oracle.state().deletions.incarnations.last_end < since {
                 ctx.oracle.report_violation(Deletions::NAME, problem);
             }
         }

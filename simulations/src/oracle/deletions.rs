@@ -1,0 +1,52 @@
+//! Passes the roster, the disks and the clients' declares to the `deletions` invariant.
+
+use super::{Oracle, OracleState};
+use crate::client::OPERATION_TIMEOUT;
+use crate::cluster::Cluster;
+use crate::invariants::Deletions;
+use crate::options::node_name;
+
+impl Oracle {
+    /// Records that a client declares a queue, which takes it over if it belongs to a silent node.
+    pub(crate) fn record_declare(&self, queue: &str) {
+        let until = self.now() + OPERATION_TIMEOUT;
+        for (_, node) in self.running() {
+            let table = node.metadata().table().read();
+            if let Some(from) = table.temporary_queue_node("/", queue) {
+                (self.state().deletions.incarnations).record_takeover(from, until);
+            }
+        }
+    }
+
+    /// Checks the deletions from the routing table and from the disks since the last call.
+    pub(crate) fn check_deletions(&self, cluster: &Cluster) {
+        let (now, running) = (self.now(), self.running());
+        let routing = Vec::from_iter((0..cluster.hosts()).filter(|node| self.routes(*node)));
+        let roster = Vec::from_iter(cluster.members().into_iter().map(node_name));
+        let mut state = self.state();
+        let OracleState {
+            deletions,
+            has_scattered_damage,
+            ..
+        } = &mut *state;
+        deletions.table.record_roster(&roster);
+        deletions.replicas.observe_quorums(&running, &routing, now);
+        let verdict = running.iter().try_for_each(|(number, node)| {
+            if routing.contains(number) {
+                let table = node.metadata().table().read();
+                (deletions.table).observe(&table, node.settings(), &deletions.incarnations)?;
+            }
+            let is_damaged = *has_scattered_damage || cluster.is_damaged(*number);
+            (deletions.replicas).check_disk(*number, node.id(), &cluster.disk(*number), is_damaged)
+        });
+        drop(state);
+        self.report_if_failed(Deletions::NAME, verdict);
+    }
+
+    /// Checks the decision of a running node to quarantine its data.
+    pub(crate) fn check_quarantine(&self, number: usize, cluster: &Cluster) {
+        self.check_deletions(cluster);
+        let verdict = (self.state().deletions.replicas).check_quarantine(number, self.now());
+        self.report_if_failed(Deletions::NAME, verdict);
+    }
+}
