@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// What a policy, an import, a restore or an undo would do to the cluster as it is now.
+/// The effects of a policy, an import, a restore or an undo on the cluster as it is now.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Preview {
     /// The number of new objects.
@@ -16,7 +16,7 @@ pub struct Preview {
     pub removed: u64,
     /// Up to 1,000 of these objects. New ones are the first to be left out.
     pub objects: Vec<ChangedObject>,
-    /// All queues and streams that would or might lose messages, the largest loss first.
+    /// All queues and streams that would or might lose or refuse messages, the largest loss first.
     pub queues: Vec<QueueLoss>,
 }
 
@@ -41,6 +41,8 @@ pub struct QueueLoss {
     pub at_risk: u64,
     /// Whether the queue itself would be deleted, with its bindings. It may be empty.
     pub deletes_queue: bool,
+    /// Whether the queue accepts publishes now, but would be full and refuse them.
+    pub refuses_publishes: bool,
     /// The exchange that would receive the expired and overflowed messages.
     pub dead_letter_exchange: Option<String>,
     /// How reliable the numbers are.
@@ -109,12 +111,26 @@ impl fmt::Display for QueueLoss {
         let causes = causes.iter().filter(|(count, _)| *count > 0);
         let causes = Vec::from_iter(causes.map(|(count, cause)| format!("{count} {cause}")));
         let (total, messages, causes) = (self.total(), self.messages, causes.join(", "));
-        let effects = [
-(total > 0).then(|| format!("loses {about}{total} of {messages} messages: {causes}")),
-(self.at_risk > 0).then(|| format!("may drop {} at its length limit when requeued, delayed or dead-lettered messages arrive", self.at_risk)),
-(self.deletes_queue).then(|| "is deleted with its bindings if it stays unused".to_owned()),
-];
-        f.write_str(&Vec::from_iter(effects.into_iter().flatten()).join("; it "))?;
+        let mut effects = Vec::new();
+        if total > 0 {
+            effects.push(format!(
+                "loses {about}{total} of {messages} messages: {causes}"
+            ));
+        }
+        if self.at_risk > 0 {
+            let when = "when requeued, delayed or dead-lettered messages arrive";
+            effects.push(format!(
+                "may drop {} at its length limit {when}",
+                self.at_risk
+            ));
+        }
+        if self.refuses_publishes {
+            effects.push("is at its length limit, and refuses publishes".to_owned());
+        }
+        if self.deletes_queue {
+            effects.push("is deleted with its bindings if it stays unused".to_owned());
+        }
+        f.write_str(&effects.join("; it "))?;
         match &self.dead_letter_exchange {
             Some(exchange) => write!(f, " (dead-letter exchange '{exchange}')"),
             None => Ok(()),

@@ -480,6 +480,7 @@ export type QueueLoss = {
   deleted: number;
   at_risk: number;
   deletes_queue: boolean;
+  refuses_publishes: boolean;
   dead_letter_exchange: string | null;
   accuracy: Accuracy;
 };

@@ -14,7 +14,7 @@ use warren_model::{FeatureLevel, QueueSettings};
 /// Maximum messages that one forecast examines. The others are assumed to have the average size.
 const SURVEYED_MAX: u64 = 100_000;
 
-/// The parts of a change of settings that can remove messages.
+/// The parts of a change of settings that can remove or refuse messages.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Restriction {
     is_stream: bool,
@@ -33,8 +33,18 @@ pub struct Restriction {
     drops_dead_letters: bool,
     deletes_if_unused: bool,
     deletes: bool,
-    /// The dead letters that the change sends to this queue, and their body bytes.
+    /// The limits at which publishes are refused before and after the change, if it tightens them.
+    reject_limits: Option<[RejectLimits; 2]>,
+    /// The messages that the change adds to this queue, and their body bytes.
     arrivals: (u64, u64),
+}
+
+/// The limits at which a queue refuses publishes. `u64::MAX` stands for none.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct RejectLimits {
+    length: u64,
+    bytes: u64,
+    counts_dead_letters: bool,
 }
 
 /// The messages that a queue would lose. Each counts under one cause.
@@ -53,6 +63,8 @@ pub struct Loss {
     pub at_risk: u64,
     /// Whether the queue itself would be deleted.
     pub deletes_queue: bool,
+    /// Whether the queue accepts publishes now, but would be full and refuse them.
+    pub refuses_publishes: bool,
     /// Whether the numbers are extrapolated.
     pub is_estimate: bool,
 }
@@ -68,7 +80,7 @@ pub struct Forecast {
 }
 
 impl Restriction {
-    /// Returns `None` if the change cannot remove any message. `after` is `None` for a deletion.
+    /// Returns `None` if the change cannot remove or refuse a message. `after` is `None` for a deletion.
     pub fn of(
         before: &QueueSettings,
         after: Option<&QueueSettings>,
@@ -102,12 +114,14 @@ impl Restriction {
             begins_exact_expiry: after.exact_expiry && !before.exact_expiry,
             drops_dead_letters: keeps_dead_letters(before) && !keeps_dead_letters(after),
             deletes_if_unused: lowered(|of| of.expires_ms).is_some(),
+            reject_limits: Some([before, after].map(RejectLimits::of))
+                .filter(|[old, new]| new.is_tighter_than(old)),
             ..harmless
         };
         (restriction != harmless).then_some(restriction)
     }
 
-    /// Adds dead letters that arrive in a queue with the settings `after`. Returns `None` if they cannot
+    /// Adds messages that arrive in a queue with the settings `after`. Returns `None` if they cannot
     /// displace a message.
     pub fn with_arrivals(self, after: &QueueSettings, messages: u64, bytes: u64) -> Option<Self> {
         let is_bounded = after.length_max.or(after.bytes_max).is_some();
@@ -120,6 +134,34 @@ impl Restriction {
     }
 }
 
+impl RejectLimits {
+    fn of(settings: &QueueSettings) -> Self {
+        let rejects = settings.rejects_publishes();
+        let limit = |max: Option<u64>| max.filter(|_| rejects).unwrap_or(u64::MAX);
+        Self {
+            length: limit(settings.length_max),
+            bytes: limit(settings.bytes_max),
+            counts_dead_letters: rejects
+                && settings.strategy() == Some(DeadLetterStrategy::AtLeastOnce),
+        }
+    }
+
+    fn is_tighter_than(&self, old: &Self) -> bool {
+        self.length < old.length
+            || self.bytes < old.bytes
+            || (self.counts_dead_letters && !old.counts_dead_letters)
+    }
+
+    /// Whether a queue has room for another message of its average size.
+    fn has_room(&self, counts: &MessageCounts, gauges: &QueueGauges) -> bool {
+        let queued = counts.ready
+            + gauges.delayed
+            + u64::from(self.counts_dead_letters) * gauges.dead_lettering;
+        let average = gauges.ready_bytes.checked_div(counts.ready).unwrap_or(1);
+        queued < self.length && gauges.ready_bytes + average <= self.bytes
+    }
+}
+
 fn ttl_ms(settings: &QueueSettings) -> Option<u64> {
     (settings.stream).map_or(settings.message_ttl_ms, |stream| stream.age_max_ms)
 }
@@ -129,6 +171,11 @@ fn keeps_dead_letters(settings: &QueueSettings) -> bool {
 }
 
 impl Loss {
+    /// Whether the queue keeps its messages and stays in service.
+    pub fn is_harmless(&self) -> bool {
+        self.total() + self.at_risk == 0 && !self.deletes_queue && !self.refuses_publishes
+    }
+
     /// Returns the number of lost messages.
     pub fn total(&self) -> u64 {
         self.expired
@@ -184,7 +231,7 @@ impl Forecast {
         }
     }
 
-    /// Returns the result, or `None` if too little is known to tell whether any message would be lost.
+    /// Returns the result, or `None` if it is unknown whether any message would be lost.
     pub fn loss(&self) -> Option<Loss> {
         let Self {
             restriction,
@@ -223,6 +270,9 @@ impl Forecast {
                 self.at_risk(expired + overflowed)
             },
             deletes_queue,
+            refuses_publishes: restriction.reject_limits.is_some_and(|[old, new]| {
+                old.has_room(counts, gauges) && !new.has_room(counts, gauges)
+            }),
             is_estimate: self.needs_survey(),
         };
         let may_revert = restriction.lowers_ttl

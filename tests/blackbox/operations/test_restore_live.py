@@ -62,8 +62,14 @@ def report(node, backup, *options):
     return json.loads(restore(node, backup, "-o", "json", *options).stdout)
 
 
-@pytest.mark.parametrize(("kind", "definition"), [("policies", {"max-length": 2}), ("operator-policies", {"max-length-bytes": 2}), ("policies", {"expires": 1})])
-def test_policy_that_would_drop_live_messages_is_a_conflict(tmp_path, node, vhost, channel, back_up, kind, definition):
+@pytest.mark.parametrize(("kind", "definition"), [
+    ("policies", {"max-length": 2}),
+    ("operator-policies", {"max-length-bytes": 2}),
+    ("policies", {"expires": 1}),
+    ("policies", {"max-length": 5, "overflow": "reject-publish"}),
+    ("policies", {"max-length-bytes": 2, "overflow": "reject-publish-dlx"}),
+])
+def test_policy_that_would_harm_a_live_queue_is_a_conflict(tmp_path, node, vhost, channel, back_up, kind, definition):
     put_policy(node, vhost, "harmful", "^live", definition, kind)
     put_policy(node, vhost, "harmless", "^q", {"max-length": 9}, kind)
     back_up()

@@ -76,7 +76,7 @@ impl DirectoryClaim {
         };
         match marker.try_lock() {
             Err(TryLockError::WouldBlock) => Err(in_use),
-            // Without locks, a running command cannot be told from a killed one.
+            // Without locks, a running command looks the same as a killed one.
             Err(TryLockError::Error(error)) if was_marked => Err(WriteError::Io(path, error)),
             // The previous holder has completed its backup since the marker was opened.
             Ok(()) if marker.metadata().is_ok_and(|file| file.nlink() == 0) => Err(in_use),

@@ -74,7 +74,7 @@ impl<'a> BackupWriter<'a> {
         }
     }
 
-    /// Returns the description of what has been written so far.
+    /// Returns the manifest of the frames written so far.
     pub fn manifest(&self) -> &Manifest {
         &self.manifest
     }

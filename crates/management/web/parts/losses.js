@@ -1,4 +1,4 @@
-// Shows what a change would take away, from the node's preview of it.
+// Shows the lost messages and overwritten fields in the node's preview of a change.
 
 /** @import { ChangedObject, QueueLoss } from "../api.js" */
 import { h } from "../lib/dom.js";
@@ -11,7 +11,7 @@ const LISTED_MAX = 10;
 export const lostMessages = (queues = []) =>
   listNotice(
     "bad",
-    `${pluralize(queues.length, "queue")} would lose messages`,
+    `${pluralize(queues.length, "queue")} would ${queues.some((loss) => loss.refuses_publishes) ? "lose or refuse" : "lose"} messages`,
     queues.map(describeLoss),
   );
 
@@ -51,6 +51,7 @@ function describeLoss(loss) {
     causes.length > 0 && `loses ${lost} of ${number(loss.messages)}: ${causes.join(", ")}`,
     loss.at_risk > 0 &&
       `may drop ${number(loss.at_risk)} at its length limit when requeued, delayed or dead-lettered messages arrive`,
+    loss.refuses_publishes && "is at its length limit, and refuses publishes",
     loss.deletes_queue && "is deleted with its bindings if it stays unused",
   ];
   return `${queue} ${effects.filter(Boolean).join("; it ")}.${target}`;

@@ -1,4 +1,4 @@
-//! Finds the queues that a set of changes restricts or deletes, and reports what they would lose.
+//! Finds the queues that a set of changes restricts or deletes, and reports their losses.
 
 use super::dead_letters::{self, Source};
 use crate::limits::{CHUNK_SIZE, PEER_TIMEOUT};
@@ -181,7 +181,7 @@ impl VhostChange {
 fn to_row((candidate, loss): (Candidate, Option<Loss>)) -> Option<QueueLoss> {
     let accuracy = match loss {
         None => Accuracy::Unknown,
-        Some(loss) if loss.total() + loss.at_risk == 0 && !loss.deletes_queue => return None,
+        Some(loss) if loss.is_harmless() => return None,
         Some(loss) if loss.is_estimate => Accuracy::Estimated,
         Some(_) => Accuracy::Exact,
     };
@@ -195,6 +195,7 @@ fn to_row((candidate, loss): (Candidate, Option<Loss>)) -> Option<QueueLoss> {
         deleted: loss.deleted,
         at_risk: loss.at_risk,
         deletes_queue: loss.deletes_queue,
+        refuses_publishes: loss.refuses_publishes,
         dead_letter_exchange: (candidate.dead_letters)
             .filter(|_| loss.total() + loss.at_risk > loss.deleted)
             .map(|target| String::from_utf8_lossy(&target.exchange).into_owned()),

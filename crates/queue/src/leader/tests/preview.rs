@@ -149,3 +149,26 @@ fn forecast_counts_dead_letters_that_would_lose_their_exchange() {
         3
     );
 }
+
+#[test]
+fn forecast_reports_a_queue_that_would_begin_to_refuse_publishes() {
+    let rejecting = |length_max, bytes_max| QueueSettings {
+        length_max,
+        bytes_max,
+        overflow: Overflow::RejectPublish,
+        ..QueueSettings::default()
+    };
+    let mut rig = Rig::replicated(QueueSettings::default());
+    rig.publish((10..15).map(plain));
+    for (length, bytes, refuses) in [
+        (Some(5), None, true),
+        (Some(6), None, false),
+        (None, Some(11), true),
+        (None, Some(12), false),
+    ] {
+        let loss = forecast(&mut rig, Some(&rejecting(length, bytes)));
+        assert_eq!((loss.refuses_publishes, loss.total()), (refuses, 0));
+    }
+    rig.set_settings(rejecting(Some(5), None));
+    assert!(!forecast(&mut rig, Some(&rejecting(Some(2), None))).refuses_publishes);
+}
