@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import signal
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -143,3 +144,22 @@ def test_group_member_on_a_paused_node_loses_its_turn_and_joins_again(tmp_path: 
         assert not becomes_active(first)
         second.drop()
         assert becomes_active(first)
+
+
+@pytest.mark.suite("scenarios")
+def test_restarted_majority_serves_and_keeps_the_exchange_of_a_paused_node(tmp_path: Path) -> None:
+    with Cluster(tmp_path, 3, LONG_GRACE, shards=1) as cluster:
+        cluster.settle()
+        owner = channel(cluster, 3)
+        owner.exchange_declare("news", "fanout", durable=False)
+        for queue in ("inbox", "archive"):
+            owner.queue_declare(queue, durable=queue == "archive")
+            owner.queue_bind(queue, "news")
+        with paused(cluster, 3):
+            for node in (1, 2):
+                cluster.kill(node)
+            with ThreadPoolExecutor() as pool:
+                list(pool.map(cluster.start, (1, 2)))
+            assert channel(cluster, 1).routed("news", "", b"first")
+        owner.consume("inbox")
+        assert owner.deliveries(1)[0].body == b"first"

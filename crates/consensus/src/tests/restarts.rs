@@ -111,7 +111,7 @@ async fn node_without_quorum_has_the_users_and_permissions_that_it_had_applied()
 }
 
 /// A non-durable exchange survives a rolling restart and a restart of two nodes at once. It does
-/// not survive a stop of all nodes, regardless of how many return and in which order.
+/// not survive once every node has restarted or is marked down.
 #[tokio::test(start_paused = true)]
 async fn transient_exchange_is_deleted_only_by_full_restart() {
     let names = ["a", "b", "c"];
@@ -140,7 +140,8 @@ async fn transient_exchange_is_deleted_only_by_full_restart() {
             has_exchange(world.at(rest[0]), "fleeting"),
             "one node stayed up throughout"
         );
-        for name in names {
+        world.shutdown(away).await;
+        for name in rest {
             world.power_off(name).await;
         }
         for name in rest {
@@ -168,6 +169,44 @@ async fn transient_exchange_is_deleted_only_by_full_restart() {
         assert!(!has_exchange(world.at(away), "fleeting"));
     }
     world.assert_equal().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn restarted_majority_routes_during_the_grace_period_of_the_third_node() {
+    for is_paused in [true, false] {
+        let mut world = MetadataCluster::adjusted_cluster(&["a", "b", "c"], |config| {
+            config.grace_period = Duration::from_secs(300);
+        })
+        .await;
+        world
+            .at("a")
+            .propose(transient_exchange("x"), TIMEOUT)
+            .await
+            .unwrap();
+        let third = world.id("c");
+        let incarnation =
+            |world: &MetadataCluster| world.at("a").table().read().live_incarnation(third);
+        let before = incarnation(&world);
+        world.isolate("c");
+        for name in ["a", "b"] {
+            world.power_off(name).await;
+        }
+        for name in ["a", "b"] {
+            world.start(name).await;
+        }
+        for name in ["a", "b"] {
+            assert!(world.at(name).wait_routable(Duration::from_secs(9)).await);
+        }
+        if !is_paused {
+            world.power_off("c").await;
+            world.start("c").await;
+        }
+        world.net.heal();
+        world.all_routable().await;
+        world.all_up().await;
+        assert_eq!(incarnation(&world) == before, is_paused);
+        assert!(has_exchange(world.at("c"), "x"));
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,10 +6,10 @@
 //!
 //! A *silent* node is not up, so its work fails over, but its incarnation has not ended.
 //!
-//! Non-durable exchanges and non-durable replicated queues survive as long as any node is up. The
-//! first `NodeUp` that finds no other node up deletes them, because every incarnation that could
-//! have seen them has ended. If all nodes are killed at once, the consensus layer marks them all
-//! down before the first may come up.
+//! Non-durable exchanges and non-durable replicated queues survive as long as any node is up or
+//! silent. The first `NodeUp` that finds all other nodes down deletes them, because every incarnation
+//! that could have seen them has ended. If all nodes are killed at once, the consensus layer marks
+//! each as down or silent before the first may come up.
 //!
 //! A node that was marked down during a partition may come up again with the same incarnation. Its
 //! sessions then find that their queues have been deleted.

@@ -9,13 +9,17 @@
 //! - No other node is up in the table any more.
 //!
 //! While neither holds, the leader immediately marks down the nodes that have restarted. It marks
-//! down unresponsive nodes after their grace period.
+//! unresponsive nodes as silent after the usual timeout.
+//!
+//! A silent node delays no start, but the table keeps the objects, because the node may only be paused.
+//! They also stay if it never returns, because by then the clients of the other nodes rely on them.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
 use warren_model::{FeatureLevel, Incarnation, NodeId};
+use warren_routing::NodeRecord;
 
 use crate::metadata::{DUTIES, MetadataCore};
 use crate::raft::messages::{Reply, Request};
@@ -49,7 +53,7 @@ impl MetadataCore {
     }
 
     /// Whether this node is the leader and knows if any node other than the starting `node` has
-    /// stayed up throughout.
+    /// stayed up throughout. A silent node is assumed to have, unless it reports a restart.
     pub(crate) fn is_continuity_known(&self, node: NodeId) -> bool {
         if self.lease_table.with(|ledger| ledger.leading()).is_none() {
             return false;
@@ -58,7 +62,7 @@ impl MetadataCore {
         let table = self.machine.table().read();
         let mut others = table
             .nodes()
-            .filter(|record| record.is_alive() && record.id != node)
+            .filter(|record| record.id != node && (record.up || self.has_restarted(record)))
             .peekable();
         let known = others.peek().is_none()
             || others.any(|record| {
@@ -84,13 +88,16 @@ impl MetadataCore {
             return Vec::new();
         }
         let table = self.machine.table().read();
-        let up = table.nodes().filter(|record| record.is_alive());
-        up.filter(|record| {
-            self.last_seen_incarnation(record.id)
-                .is_some_and(|(incarnation, _)| incarnation > record.incarnation)
-        })
-        .map(|record| (record.id, record.incarnation))
-        .collect()
+        let restarted = table.nodes().filter(|record| self.has_restarted(record));
+        restarted
+            .map(|record| (record.id, record.incarnation))
+            .collect()
+    }
+
+    /// Whether a node that is not marked down has reported a later process than the table's.
+    pub(super) fn has_restarted(&self, record: &NodeRecord) -> bool {
+        let report = self.last_seen_incarnation(record.id);
+        record.is_alive() && report.is_some_and(|(process, _)| process > record.incarnation)
     }
 
     /// Returns the process incarnation that `node` last reported to this leader, and when. The

@@ -69,7 +69,7 @@ impl MetadataCore {
     /// Returns a node's state, or `None` without enough evidence to change its mark.
     fn observe(&self, record: &NodeRecord, listening_since: Instant) -> Option<Liveness> {
         let (node, report) = (record.id, self.last_seen_incarnation(record.id));
-        let has_restarted = report.is_some_and(|(process, _)| process > record.incarnation);
+        let has_restarted = self.has_restarted(record);
         if node == self.me() {
             return (!has_restarted).then_some(Liveness::Up);
         }
