@@ -91,7 +91,8 @@ impl Unconfirmed {
     ) -> Option<PendingPublish> {
         let publish = self.publishes.get_mut(&sequence)?;
         match (outcome, &publish.outcome) {
-            (PublishOutcome::QueueDeleted, _) | (_, Outcome::Rejected(_)) => {}
+            (PublishOutcome::QueueDeleted | PublishOutcome::Neutral, _)
+            | (_, Outcome::Rejected(_)) => {}
             (PublishOutcome::Accepted, _) if !publish.has_queue => {}
             (PublishOutcome::Accepted, _) => publish.outcome = Outcome::Accepted,
             (PublishOutcome::Rejected { reason, queue }, _) => {

@@ -51,7 +51,9 @@ pub use operation::{
     QueueStatus, Step, is_provisional,
 };
 pub use progress::ConsumerProgress;
-pub use publishing::{Publish, PublishOutcome, PublishStatus, Publishing, RejectReason};
+pub use publishing::{
+    CombinedOutcome, Publish, PublishOutcome, PublishStatus, Publishing, RejectReason,
+};
 pub use reply_to::{REPLY_TO, is_reply_address};
 pub use request::{CONNECTION_CHANNEL, HostReply, HostRequest};
 pub use session::{ProtocolSession, QueueSession, SessionView, Stage};

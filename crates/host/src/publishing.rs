@@ -69,6 +69,9 @@ pub enum PublishStatus {
 pub enum PublishOutcome<'a> {
     /// The queue has taken responsibility for the message.
     Accepted,
+    /// The destination leaves the result to the message's other queues. It is the history of an
+    /// exchange and has stored the message, or the message waits for its unresponsive node.
+    Neutral,
     /// The queue was deleted after the message had been routed to it.
     QueueDeleted,
     /// The queue did not accept the message.
@@ -78,6 +81,39 @@ pub enum PublishOutcome<'a> {
         /// The queue's name.
         queue: &'a str,
     },
+}
+
+/// The combined outcomes of one message. Each variant overrides those before it.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum CombinedOutcome {
+    /// All outcomes were [neutral](PublishOutcome::Neutral).
+    #[default]
+    Neutral,
+    /// A queue was deleted, and no other has the message.
+    QueueDeleted,
+    /// A queue has the message.
+    Accepted,
+    /// A queue that still exists did not accept the message.
+    Rejected,
+}
+
+impl CombinedOutcome {
+    /// Adds the outcome at one destination.
+    #[inline]
+    pub fn record(&mut self, outcome: PublishOutcome<'_>) {
+        *self = (*self).max(match outcome {
+            PublishOutcome::Neutral => Self::Neutral,
+            PublishOutcome::QueueDeleted => Self::QueueDeleted,
+            PublishOutcome::Accepted => Self::Accepted,
+            PublishOutcome::Rejected { .. } => Self::Rejected,
+        });
+    }
+
+    /// Returns whether the publish has succeeded, once all outcomes are recorded.
+    #[inline]
+    pub fn is_success(self) -> bool {
+        matches!(self, Self::Neutral | Self::Accepted)
+    }
 }
 
 /// The reason why a queue did not accept a message.

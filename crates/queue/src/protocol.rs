@@ -368,12 +368,16 @@ impl QueueRequestKind {
     }
 }
 
+/// Marks an index in [`ToSession::Published`] as that of an item whose queue no longer exists.
+pub const DELETED_QUEUE_FLAG: u32 = 1 << 31;
+
 /// An event from a queue worker to a session.
 #[derive(Archive, Serialize, Deserialize, Clone, Debug)]
 pub enum ToSession {
     Deliveries(Deliveries),
     /// A batch has been processed. `refused` lists the indexes of the items that were refused.
     /// From feature level 9, the [ignored settlements](ShardBatch::ignored_settlements) follow.
+    /// From level 10, the items of deleted queues then appear again, with [`DELETED_QUEUE_FLAG`].
     Published {
         /// The shard whose batch sequence `number` belongs to, or `None` for unreplicated queues.
         shard: Option<ShardId>,

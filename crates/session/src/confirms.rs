@@ -16,13 +16,13 @@
 //!   delivery tags that start at 1.
 
 use std::collections::VecDeque;
-use warren_host::shrink_if_sparse;
+use warren_host::{CombinedOutcome, PublishOutcome, shrink_if_sparse};
 use warren_protocol::{BasicAck, BasicNack, Method};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum ConfirmState {
-    /// Undecided: the number of outstanding outcomes, and whether any outcome so far was a failure.
-    Open(u32, bool),
+    /// Undecided: the number of outstanding outcomes, and the result so far.
+    Open(u32, CombinedOutcome),
     /// Decided (`true` for an ack) but not yet reported to the client.
     Decided(bool),
     /// Reported out of order, while an earlier publish was undecided.
@@ -70,7 +70,8 @@ impl Confirms {
             self.newly_decided.push(self.next());
             self.open.push_back(ConfirmState::Decided(true));
         } else {
-            self.open.push_back(ConfirmState::Open(outcomes, false));
+            self.open
+                .push_back(ConfirmState::Open(outcomes, CombinedOutcome::default()));
         }
     }
 
@@ -82,19 +83,19 @@ impl Confirms {
 
     /// Records one outcome of publish `sequence`. Ignores unknown and already decided publishes.
     #[inline]
-    pub(crate) fn record_outcome(&mut self, sequence: u64, ok: bool) {
+    pub(crate) fn record_outcome(&mut self, sequence: u64, outcome: PublishOutcome<'_>) {
         let Some(state) = sequence
             .checked_sub(self.base)
             .and_then(|i| self.open.get_mut(i as usize))
         else {
             return;
         };
-        if let ConfirmState::Open(left, failed) = *state {
-            let failed = failed || !ok;
+        if let ConfirmState::Open(left, mut combined) = *state {
+            combined.record(outcome);
             if left > 1 {
-                *state = ConfirmState::Open(left - 1, failed);
+                *state = ConfirmState::Open(left - 1, combined);
             } else {
-                *state = ConfirmState::Decided(!failed);
+                *state = ConfirmState::Decided(combined.is_success());
                 self.newly_decided.push(sequence);
             }
         }
@@ -185,7 +186,13 @@ fn write_confirm(ok: bool, delivery_tag: u64, multiple: bool, channel: u16, out:
 #[cfg(test)]
 mod tests {
     use super::*;
+    use warren_host::PublishOutcome::{Accepted, Neutral, QueueDeleted};
     use warren_protocol::{FrameKind, parse_frame};
+
+    const FULL: PublishOutcome<'_> = PublishOutcome::Rejected {
+        reason: warren_host::RejectReason::MaxLength,
+        queue: "q",
+    };
 
     #[expect(clippy::wildcard_enum_match_arm, reason = "a test")]
     fn flushed(confirms: &mut Confirms) -> Vec<(bool, u64, bool)> {
@@ -219,18 +226,38 @@ mod tests {
         for outcomes in [1, 2, 1, 1, 0] {
             c.push(outcomes);
         }
-        c.record_outcome(1, true);
-        c.record_outcome(2, true);
-        c.record_outcome(4, true);
+        c.record_outcome(1, Accepted);
+        c.record_outcome(2, Accepted);
+        c.record_outcome(4, Accepted);
         assert_eq!(
             flushed(&mut c),
             [(true, 1, false), (true, 5, false), (true, 4, false)]
         );
-        c.record_outcome(2, true);
-        c.record_outcome(3, true);
+        c.record_outcome(2, Accepted);
+        c.record_outcome(3, Accepted);
         assert_eq!(flushed(&mut c), [(true, 3, true)]);
         assert_eq!(flushed(&mut c), []);
         assert_eq!(c.next(), 6);
+    }
+
+    #[test]
+    fn deleted_queue_fails_a_publish_only_if_no_other_accepts_it() {
+        for (first, second, is_ack) in [
+            (QueueDeleted, Accepted, true),
+            (QueueDeleted, QueueDeleted, false),
+            (QueueDeleted, Neutral, false),
+            (Accepted, FULL, false),
+            (Neutral, Neutral, true),
+        ] {
+            for outcomes in [[first, second], [second, first]] {
+                let mut c = Confirms::new(0);
+                c.push(2);
+                for outcome in outcomes {
+                    c.record_outcome(1, outcome);
+                }
+                assert_eq!(flushed(&mut c), [(is_ack, 1, false)], "{outcomes:?}");
+            }
+        }
     }
 
     #[test]
@@ -241,10 +268,10 @@ mod tests {
         }
         c.push_failed();
         for ok in [1, 2, 4, 5] {
-            c.record_outcome(ok, true);
+            c.record_outcome(ok, Accepted);
         }
-        c.record_outcome(3, false);
-        c.record_outcome(7, false);
+        c.record_outcome(3, FULL);
+        c.record_outcome(7, FULL);
         assert_eq!(
             flushed(&mut c),
             [
@@ -255,10 +282,10 @@ mod tests {
                 (false, 7, false)
             ]
         );
-        c.record_outcome(7, true);
+        c.record_outcome(7, Accepted);
         assert_eq!(flushed(&mut c), [], "a surplus outcome is ignored");
-        c.record_outcome(8, true);
-        c.record_outcome(6, true);
+        c.record_outcome(8, Accepted);
+        c.record_outcome(6, Accepted);
         assert_eq!(
             flushed(&mut c),
             [(true, 6, false), (true, 8, false)],
@@ -271,10 +298,10 @@ mod tests {
         let mut c = Confirms::new(40);
         assert_eq!(c.next(), 41);
         c.push(1);
-        c.record_outcome(1, true);
-        c.record_outcome(40, false);
+        c.record_outcome(1, Accepted);
+        c.record_outcome(40, FULL);
         assert_eq!(flushed(&mut c), []);
-        c.record_outcome(41, true);
+        c.record_outcome(41, Accepted);
         assert_eq!(flushed(&mut c), [(true, 1, false)]);
     }
 }

@@ -31,7 +31,7 @@ impl QueueSession for Session {
         if let Some(channel) = self.channels.get_mut(number)
             && let Some(confirms) = &mut channel.confirms
         {
-            confirms.record_outcome(sequence, outcome == PublishOutcome::Accepted);
+            confirms.record_outcome(sequence, outcome);
             channel.schedule_confirm_flush(&mut self.core);
         }
     }

@@ -9,7 +9,9 @@ use super::outcomes::ItemOutcome;
 use super::routes::Hop;
 use super::worker_batches::FanoutItem;
 use super::{BATCH_BYTES, BatchTarget, PublishTag, Publisher};
-use crate::cluster::wire::{PublishItem, SettlementItem, ShardBatch, ToQueueLeader};
+use crate::cluster::wire::{
+    DELETED_QUEUE_FLAG, PublishItem, SettlementItem, ShardBatch, ToQueueLeader,
+};
 use crate::config::Settings;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,15 +40,15 @@ pub(crate) enum OutcomeUnknown {
     SettlementsDropped(ShardId),
 }
 
-/// The items of a batch that await an outcome, in order. Each item index is stored with its tag's
-/// fields inline, which takes a third less memory than a nested [`PublishTag`].
+/// The items of a batch that await an outcome, in order: each item's index, its tag's fields, and
+/// whether its queue is a history. A nested [`PublishTag`] would take half as much memory again.
 #[derive(Default)]
-pub(super) struct TaggedItems(Vec<(u32, u16, u64)>);
+pub(super) struct TaggedItems(Vec<(u32, u16, u64, bool)>);
 
 impl TaggedItems {
     #[inline]
-    pub(super) fn push(&mut self, item: u32, tag: PublishTag) {
-        self.0.push((item, tag.series, tag.sequence));
+    pub(super) fn push(&mut self, item: u32, tag: PublishTag, is_history: bool) {
+        self.0.push((item, tag.series, tag.sequence, is_history));
     }
 
     pub(super) fn len(&self) -> usize {
@@ -59,7 +61,7 @@ impl TaggedItems {
         mut selects: impl FnMut(u32) -> bool,
     ) -> impl Iterator<Item = PublishTag> {
         let selected = self.0.extract_if(.., move |(item, ..)| selects(*item));
-        selected.map(|(_, series, sequence)| PublishTag { series, sequence })
+        selected.map(|(_, series, sequence, _)| PublishTag { series, sequence })
     }
 
     /// Returns the outcomes of a batch that its leader has processed. `refused` is sorted.
@@ -68,8 +70,12 @@ impl TaggedItems {
         refused: &[u32],
         queue_of: impl Fn(usize) -> QueueId,
     ) -> impl Iterator<Item = (PublishTag, ItemOutcome)> {
-        self.map(move |item| match refused.binary_search(&item) {
+        self.map(move |item, is_history| match refused.binary_search(&item) {
+            Ok(_) if refused.binary_search(&(item | DELETED_QUEUE_FLAG)).is_ok() => {
+                ItemOutcome::QueueDeleted
+            }
             Ok(_) => ItemOutcome::Refused(queue_of(item as usize)),
+            Err(_) if is_history => ItemOutcome::Neutral,
             Err(_) => ItemOutcome::Accepted,
         })
     }
@@ -78,15 +84,16 @@ impl TaggedItems {
         self,
         queue_of: impl Fn(usize) -> QueueId,
     ) -> impl Iterator<Item = (PublishTag, ItemOutcome)> {
-        self.map(move |item| ItemOutcome::Unreachable(queue_of(item as usize)))
+        self.map(move |item, _| ItemOutcome::Unreachable(queue_of(item as usize)))
     }
 
     fn map(
         self,
-        outcome: impl Fn(u32) -> ItemOutcome,
+        outcome: impl Fn(u32, bool) -> ItemOutcome,
     ) -> impl Iterator<Item = (PublishTag, ItemOutcome)> {
-        let tagged =
-            move |(item, series, sequence)| (PublishTag { series, sequence }, outcome(item));
+        let tagged = move |(item, series, sequence, is_history)| {
+            (PublishTag { series, sequence }, outcome(item, is_history))
+        };
         self.0.into_iter().map(tagged)
     }
 

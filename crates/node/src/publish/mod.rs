@@ -337,7 +337,7 @@ impl Publisher {
             if let Some(tag) = tag {
                 let (item, queues, message) =
                     (out.items.len() as u32, hops.len() as u32, self.last_message);
-                out.tagged.push(item, tag);
+                out.tagged.push(item, tag, hop.is_history);
                 if queues > 1
                     && matches!(out.target, BatchTarget::Worker(to) if to.node != self.id.node)
                 {

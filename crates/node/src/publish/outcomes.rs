@@ -1,7 +1,8 @@
 //! The outcome of a publish at one queue, and the reason for a refusal.
 //!
-//! A leader reports only which items it refused. The publisher's node derives the reason from the
-//! routing table, once per queue and call, so accepted publishes cost nothing extra.
+//! A leader reports which items it refused, and whether their queue was deleted. The publisher's node
+//! derives other reasons from the routing table, once per queue and call, so accepted publishes cost
+//! nothing extra.
 
 use super::{PublishTag, Publisher};
 use std::collections::BTreeMap;
@@ -13,6 +14,10 @@ use warren_routing::Table;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum ItemOutcome {
     Accepted,
+    /// See [`PublishOutcome::Neutral`].
+    Neutral,
+    /// The queue's leader knows that the queue no longer exists.
+    QueueDeleted,
     /// The queue's leader refused the message.
     Refused(QueueId),
     /// The queue had no reachable leader.
@@ -22,13 +27,13 @@ pub(super) enum ItemOutcome {
 }
 
 impl Publisher {
-    /// Drains the outcomes since the last call, one per publish and queue. True means accepted.
+    /// Drains the outcomes since the last call, for messages with one queue each. True means accepted.
     pub(crate) fn outcomes(&mut self) -> impl Iterator<Item = (PublishTag, bool)> {
         let outcomes = self.outcomes.drain(..);
         outcomes.map(|(tag, outcome)| (tag, outcome == ItemOutcome::Accepted))
     }
 
-    /// Like [`Self::outcomes`], with the reason for each refusal.
+    /// Drains the outcomes since the last call, one per publish and queue.
     #[inline]
     pub(crate) fn report_outcomes(
         &mut self,
@@ -36,17 +41,22 @@ impl Publisher {
     ) {
         let mut explained = BTreeMap::new();
         for (tag, outcome) in self.outcomes.drain(..) {
-            if outcome == ItemOutcome::Accepted {
-                report(tag, PublishOutcome::Accepted);
-                continue;
-            }
             let look_up = || explain(&self.handles.cluster.metadata().table().read(), outcome);
-            let outcome = match explained.entry(outcome).or_insert_with(look_up) {
-                Some((reason, queue)) => PublishOutcome::Rejected {
-                    reason: *reason,
-                    queue,
-                },
-                None => PublishOutcome::QueueDeleted,
+            let outcome = match outcome {
+                ItemOutcome::Accepted => PublishOutcome::Accepted,
+                ItemOutcome::Neutral => PublishOutcome::Neutral,
+                ItemOutcome::QueueDeleted => PublishOutcome::QueueDeleted,
+                ItemOutcome::Refused(_)
+                | ItemOutcome::Unreachable(_)
+                | ItemOutcome::ReplyDropped => {
+                    match explained.entry(outcome).or_insert_with(look_up) {
+                        Some((reason, queue)) => PublishOutcome::Rejected {
+                            reason: *reason,
+                            queue,
+                        },
+                        None => PublishOutcome::QueueDeleted,
+                    }
+                }
             };
             report(tag, outcome);
         }

@@ -12,7 +12,7 @@ use crate::stats::protocol::ClientProtocol;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
-use warren_host::MessageCounts;
+use warren_host::{CombinedOutcome, MessageCounts};
 use warren_model::Refusal;
 use warren_routing::RouteError;
 use warren_session::{Limits, check_properties, check_size, with_reply_address};
@@ -168,13 +168,13 @@ async fn wait_for_outcomes(
     session: &mut StandalonePublisher,
     mut outstanding: u32,
 ) -> Result<bool, SessionInterrupted> {
-    let mut all_accepted = true;
+    let mut combined = CombinedOutcome::default();
     while outstanding > 0 {
         session.drive().await?;
-        for (_, is_accepted) in session.publisher.outcomes() {
+        session.publisher.report_outcomes(|_, outcome| {
             outstanding -= 1;
-            all_accepted &= is_accepted;
-        }
+            combined.record(outcome);
+        });
     }
-    Ok(all_accepted)
+    Ok(combined.is_success())
 }

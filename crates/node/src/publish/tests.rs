@@ -173,11 +173,18 @@ async fn refusal_names_its_queue_unless_that_was_deleted() {
     // The shard has no leader, so the test supplies the outcome.
     let shard = ShardId(9);
     let location = QueueLocation::Shard(shard);
-    for id in [fixture.queue("a").id, QueueId(1), fixture.queue("b").id] {
+    for id in [
+        fixture.queue("a").id,
+        QueueId(1),
+        fixture.queue("b").id,
+        fixture.queue("a").id,
+    ] {
         enqueue(&mut session.publisher, QueueRef { id, location }, b"m", 0);
     }
     session.publisher.flush();
-    session.publisher.handle_outcome(Some(shard), 1, &[1, 2]);
+    // The leader knows of a deletion that this node has yet to apply.
+    let refused = [1, 2, 3, 3 | crate::cluster::wire::DELETED_QUEUE_FLAG];
+    session.publisher.handle_outcome(Some(shard), 1, &refused);
     let rejected = PublishOutcome::Rejected {
         reason: RejectReason::Unavailable,
         queue: "b",
@@ -186,6 +193,7 @@ async fn refusal_names_its_queue_unless_that_was_deleted() {
         PublishOutcome::Accepted,
         PublishOutcome::QueueDeleted,
         rejected,
+        PublishOutcome::QueueDeleted,
     ]
     .into_iter();
     (session.publisher).report_outcomes(|_, outcome| assert_eq!(Some(outcome), expected.next()));
@@ -384,7 +392,6 @@ async fn only_the_last_queue_of_a_message_delays_its_confirm() {
             is_history: false,
         }
     });
-    // As in a transaction, both messages have the same tag.
     let tag = Some(PublishTag {
         series: 0,
         sequence: 1,
@@ -394,7 +401,8 @@ async fn only_the_last_queue_of_a_message_delays_its_confirm() {
     }
     publisher.flush();
     assert_eq!(publisher.unfinished_items(), 0);
-    assert!(publisher.outcomes().map(|(_, ok)| ok).eq([true, true]));
+    let waived = publisher.outcomes.drain(..).map(|(_, outcome)| outcome);
+    assert!(waived.eq([ItemOutcome::Neutral; 2]));
     publisher.batch_stranded(1);
     publisher.batch_stranded(2);
     assert!(publisher.outcomes().map(|(_, ok)| ok).eq([false, false]));

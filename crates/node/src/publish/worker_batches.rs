@@ -2,7 +2,7 @@
 //!
 //! The node [retains](crate::cluster::retained) a batch for a peer. While that peer is unreachable, the
 //! batch *waits*: it leaves the publisher's window, and its items are *waived*, which reports them as
-//! accepted. Below feature level 10, a batch is sent once and fails with its link.
+//! neutral. Below feature level 10, a batch is sent once and fails with its link.
 //!
 //! Invariant: the last item of a message is never waived, so a confirmed message is in at least one queue.
 
@@ -21,7 +21,7 @@ pub(super) struct FanoutItem {
     pub(super) item: u32,
     /// The number of the message's queues.
     pub(super) queues: u32,
-    /// Numbers the publisher's messages. A tag would not do, because a transaction has only one.
+    /// Numbers the publisher's messages. Unlike tags, these numbers ascend.
     pub(super) message: u64,
 }
 
@@ -155,7 +155,7 @@ impl Publisher {
                 })
         });
         self.outcomes
-            .extend(waived.map(|tag| (tag, ItemOutcome::Accepted)));
+            .extend(waived.map(|tag| (tag, ItemOutcome::Neutral)));
         if batch.tagged.len() > 0 {
             self.to_workers.waiting.insert(number, batch);
         }

@@ -5,6 +5,7 @@
 //! accepted after the session's incarnation has ended. Applying the log must accept exactly the
 //! same batches, or a queue would wait for admitted messages that never arrive.
 
+use super::refusals::BatchRefusals;
 use super::{QueueLeader, StepContext};
 use crate::protocol::{PublishBatch, PublishItem, SettlementItem, ShardBatch, ToSession};
 use crate::queue::{Admission, QueueChange, QueueEnv};
@@ -90,7 +91,7 @@ impl QueueLeader {
     /// Handles publishes to unreplicated queues.
     pub fn publish(&mut self, batch: &PublishBatch, step: &mut StepContext<'_>) {
         let refused = self.enqueue(batch, step);
-        self.send_outcome(batch.session, batch.number, refused, step);
+        self.complete_batch(batch, refused, step);
     }
 
     /// Adds a batch to its unreplicated queues, and returns the refused items.
@@ -332,9 +333,10 @@ impl QueueLeader {
         term.proposals.complete_if_large();
         term.intake.accepted.insert(session, number);
         if !admitted.refused.is_empty() {
+            let refusals = BatchRefusals::new(&batch.items, admitted.refused, step.now.level);
             term.intake
                 .refused
-                .insert((session, number), admitted.refused);
+                .insert((session, number), refusals.finish(step));
         }
         if mutant!(ConfirmBeforeCommit) {
             self.confirm(session, number, step);
@@ -430,6 +432,7 @@ impl QueueLeader {
         let settlements = (0..batch.settled.len()).map(|n| batch.settlement_index(n));
         refused
             .extend(settlements.filter(|n| refusals.is_refused(batch.session, batch.number, *n)));
+        let refused = BatchRefusals::new(&batch.items, refused, step.now.level).finish(step);
         self.send_outcome(batch.session, batch.number, refused, step);
     }
 

@@ -51,6 +51,7 @@ impl QueueLeader {
         if self.deleted_queues.contains_key(&id) {
             return;
         }
+        self.resume_outcomes(id, step);
         self.open_deleted(id, step);
         self.with_queue(id, step, |served, context| served.queue.delete(context));
         if let Some(term) = &mut self.term {
@@ -111,6 +112,7 @@ impl QueueLeader {
         self.with_queue(id, step, |served, _| {
             served.deletions = served.deletions.saturating_sub(1)
         });
+        self.resume_outcomes(id, step);
         if let Some(term) = &mut self.term {
             term.intake.may_resume = true;
         }

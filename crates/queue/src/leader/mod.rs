@@ -41,6 +41,7 @@ mod load;
 mod outbox;
 mod proposals;
 mod reads;
+mod refusals;
 mod requests;
 mod retained;
 mod served;
@@ -96,6 +97,8 @@ pub struct QueueLeader {
     sessions: BTreeMap<SessionId, BTreeSet<QueueId>>,
     absent_consumers: absent_consumers::AbsentConsumers,
     retained_outcomes: retained::RetainedOutcomes,
+    /// The outcomes that wait for the result of each queue's deletion.
+    pending_outcomes: BTreeMap<QueueId, Vec<refusals::PendingOutcome>>,
     /// Queues modified in this iteration.
     dirty: Vec<QueueId>,
     /// The next wake-up of each queue, in Unix milliseconds.

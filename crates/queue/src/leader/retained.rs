@@ -47,6 +47,6 @@ impl QueueLeader {
         self.retained_outcomes
             .of_sender(retained)
             .insert(*number, refused.clone());
-        self.send_outcome(batch.session, batch.number, refused, step);
+        self.complete_batch(batch, refused, step);
     }
 }

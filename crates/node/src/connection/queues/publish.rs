@@ -7,9 +7,7 @@ use crate::connection::driver::BLOCKED_RETRY_DELAY;
 use crate::publish::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use std::time::Duration;
 use tokio::time::Instant;
-use warren_host::{
-    NoLease, Publish, PublishOutcome, PublishStatus, Publishing, QueueSession, Stage,
-};
+use warren_host::{NoLease, Publish, PublishStatus, Publishing, QueueSession, Stage};
 use warren_links::LocalRouting;
 use warren_routing::RouteError;
 
@@ -279,10 +277,7 @@ impl QueueClient {
         self.flush_or_hold();
         self.publisher
             .report_outcomes(|tag, outcome| match tag.series {
-                COMMITS => {
-                    let is_accepted = outcome == PublishOutcome::Accepted;
-                    self.transactions.record_outcome(tag.sequence, is_accepted);
-                }
+                COMMITS => self.transactions.record_outcome(tag.sequence, outcome),
                 channel => session.confirm(channel, tag.sequence, outcome),
             });
         for reply in self.transactions.take_replies() {

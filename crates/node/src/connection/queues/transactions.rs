@@ -5,10 +5,10 @@
 use crate::cluster::inbox::InboxMessage;
 use crate::publish::{PublishTag, Publisher, StagedMessage};
 use std::collections::BTreeMap;
-use warren_host::{CONNECTION_CHANNEL, HostReply};
+use warren_host::{CONNECTION_CHANNEL, CombinedOutcome, HostReply, PublishOutcome};
 use warren_model::{Refusal, mutant};
 
-/// The tag series for commits, whose sequence is the request id. No channel has this number.
+/// The tag series for the messages of commits. No channel has this number.
 pub(super) const COMMITS: u16 = CONNECTION_CHANNEL;
 
 #[derive(Default)]
@@ -17,12 +17,21 @@ pub(super) struct Transactions {
     uncommitted: BTreeMap<u16, Vec<StagedMessage>>,
     /// Commits in progress, keyed by request id.
     commits: BTreeMap<u64, Commit>,
+    /// The messages that await outcomes, keyed by the sequence of their tag.
+    in_flight: BTreeMap<u64, SentMessage>,
+    last_sequence: u64,
+}
+
+struct SentMessage {
+    commit: u64,
+    outcomes_left: u32,
+    combined: CombinedOutcome,
 }
 
 struct Commit {
     channel: u16,
     unsent: std::vec::IntoIter<StagedMessage>,
-    /// Number of outcomes still expected.
+    /// Number of messages in flight.
     outstanding: u64,
     all_accepted: bool,
 }
@@ -63,23 +72,40 @@ impl Transactions {
         vhost: &str,
         may_send: fn(&Publisher) -> bool,
     ) {
-        for (&sequence, commit) in &mut self.commits {
-            let tag = PublishTag {
-                series: COMMITS,
-                sequence,
-            };
+        for (&id, commit) in &mut self.commits {
             while may_send(publisher)
                 && let Some(message) = commit.unsent.next()
             {
-                commit.outstanding += u64::from(publisher.publish_staged(vhost, message, tag));
+                self.last_sequence += 1;
+                let tag = PublishTag {
+                    series: COMMITS,
+                    sequence: self.last_sequence,
+                };
+                let sent = SentMessage {
+                    commit: id,
+                    outcomes_left: publisher.publish_staged(vhost, message, tag),
+                    combined: CombinedOutcome::default(),
+                };
+                if sent.outcomes_left > 0 {
+                    commit.outstanding += 1;
+                    self.in_flight.insert(tag.sequence, sent);
+                }
             }
         }
     }
 
-    pub(super) fn record_outcome(&mut self, id: u64, is_accepted: bool) {
-        if let Some(commit) = self.commits.get_mut(&id) {
+    pub(super) fn record_outcome(&mut self, sequence: u64, outcome: PublishOutcome<'_>) {
+        let Some(sent) = self.in_flight.get_mut(&sequence) else {
+            return;
+        };
+        sent.combined.record(outcome);
+        sent.outcomes_left -= 1;
+        if sent.outcomes_left == 0
+            && let Some(sent) = self.in_flight.remove(&sequence)
+            && let Some(commit) = self.commits.get_mut(&sent.commit)
+        {
             commit.outstanding -= 1;
-            commit.all_accepted &= is_accepted;
+            commit.all_accepted &= sent.combined.is_success();
         }
     }
 

@@ -161,6 +161,8 @@ pub(super) struct Rig {
     pub(super) batches: Vec<ShardBatch>,
     /// Refused items, by batch.
     pub(super) outcomes: BTreeMap<u64, Vec<u32>>,
+    /// The items that the last outcome has flagged, because their queue was deleted.
+    pub(super) deleted_items: Vec<u32>,
     pub(super) responses: Vec<QueueResponse>,
     pub(super) last_request_id: u64,
     pub(super) received: Vec<Received>,
@@ -317,7 +319,13 @@ impl Rig {
             ToSession::Response { response, .. } => self.responses.push(response),
             ToSession::Published {
                 number, refused, ..
-            } => drop(self.outcomes.insert(number, refused)),
+            } => {
+                let (refused, flagged) = refused
+                    .iter()
+                    .partition(|n| **n < crate::protocol::DELETED_QUEUE_FLAG);
+                self.outcomes.insert(number, refused);
+                self.deleted_items = flagged;
+            }
             ToSession::RequestPermits { .. }
             | ToSession::ReturnPermits { .. }
             | ToSession::Cancelled { .. }

@@ -24,6 +24,7 @@ mod preview;
 mod progress;
 mod reading;
 mod redelivery;
+mod refusals;
 mod settings;
 mod settings_combined;
 mod silent_nodes;
