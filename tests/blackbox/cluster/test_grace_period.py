@@ -163,3 +163,19 @@ def test_restarted_majority_serves_and_keeps_the_exchange_of_a_paused_node(tmp_p
             assert channel(cluster, 1).routed("news", "", b"first")
         owner.consume("inbox")
         assert owner.deliveries(1)[0].body == b"first"
+
+
+@pytest.mark.suite("scenarios")
+def test_confirm_does_not_wait_for_the_link_to_a_paused_subscriber(tmp_path: Path) -> None:
+    # With this round-trip time, a link times out after 4.5 s.
+    with Cluster(tmp_path, 3, {**LONG_GRACE, "cluster.round_trip_max_ms": "300"}, shards=1) as cluster:
+        owner, publisher = channel(cluster, 3), channel(cluster, 1)
+        subscribe(owner, "inbox", durable=False, arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+        subscribe(publisher, "archive", durable=False)
+        lost_links = cluster.nodes[0].log.count('" is down')
+        with paused(cluster, 3):
+            assert publisher.routed("amq.fanout", "")
+            assert cluster.nodes[0].log.count('" is down') == lost_links
+        assert publisher.exists("inbox").message_count == 1
+        excess = publisher.publish("amq.fanout", "")
+        assert publisher.confirms([excess]) == {excess: "nack"}

@@ -32,6 +32,8 @@ pub(crate) enum InboxMessage {
     NodeLost(NodeId),
     /// A peer has a new link. The session drops the guard once it has resent its requests.
     NodeLinked(Arc<ResubscribeGuard>),
+    /// The retained batch with this number waits for a peer that has stopped responding.
+    BatchWaiting(u64),
     /// No outcome can be expected for the retained batch with this number.
     BatchStranded(u64),
     MembersChanged,

@@ -119,10 +119,13 @@ impl Messenger {
         let (level, send) = (self.cluster.level(), |frame| {
             self.send_retained_frame(to.node, frame)
         });
-        self.retained
+        let dispatch = self
+            .retained
             .of(to.node)
             .lock()
-            .push(to.worker, batch, level, send)
+            .push(to.worker, batch, level, send);
+        self.retained.changed.notify_one();
+        dispatch
     }
 
     /// Resends the retained batches over a new link.
@@ -167,17 +170,18 @@ impl Messenger {
                 .of(peer)
                 .lock()
                 .set_incarnation(table.live_incarnation(peer));
-            self.report_stranded(dropped);
+            self.report_batches(dropped, InboxMessage::BatchStranded);
         }
         self.retained.changed.notify_one();
     }
 
-    pub(crate) fn report_stranded(&self, batches: Vec<BatchKey>) {
+    /// Sends each batch's session the `message` for its number.
+    pub(crate) fn report_batches(&self, batches: Vec<BatchKey>, message: fn(u64) -> InboxMessage) {
         let sessions = self.sessions.read();
         for (session, number) in batches {
             if let Some(inbox) = sessions.get(&session) {
                 // The receiver is dropped when the session ends.
-                let _ = inbox.send(InboxMessage::BatchStranded(number));
+                let _ = inbox.send(message(number));
             }
         }
     }

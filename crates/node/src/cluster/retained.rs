@@ -3,14 +3,15 @@
 //!
 //! Invariants:
 //! - Batches are numbered, sent and resent under their peer's lock, so they keep their order.
-//! - While a peer is linked, the publishers' windows bound its batches. Otherwise no batch is added
-//!   beyond twice the allowance.
+//! - Beyond the allowance, batches occupy their publishers' windows. While a peer has no link, no batch
+//!   is added beyond twice the allowance.
 
 use super::wire::{PublishBatch, RetainedBatch, ToQueueLeader, encode_to_worker};
 use crate::config::Settings;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::Notify;
 use warren_model::{FeatureLevel, Incarnation, NodeId, mutant};
 use warren_transport::Frame;
@@ -29,7 +30,7 @@ pub(crate) struct RetainedBatches {
     process: u64,
     allowance: u64,
     peers: RwLock<BTreeMap<NodeId, Arc<Mutex<PeerBatches>>>>,
-    /// Signalled when a peer may have become unreachable.
+    /// Signalled when a peer gets a batch, or may have become unreachable.
     pub(crate) changed: Notify,
 }
 
@@ -62,7 +63,7 @@ impl RetainedBatches {
     }
 }
 
-/// What has become of a new batch.
+/// The state of a new batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Dispatch {
     /// It was sent, or it waits beyond the allowance. Either way it occupies its publisher's window.
@@ -86,6 +87,11 @@ pub(crate) struct PeerBatches {
     link: Option<Incarnation>,
     /// Whether the peer has stayed unreachable without being marked silent.
     is_overdue: bool,
+    /// For how long batches have been in flight without any outcome.
+    unanswered_for: Duration,
+    /// Whether the peer has stopped responding, although its link has not timed out yet. Batches are
+    /// still sent, so that they keep their order with requests, but publishers do not wait for them.
+    is_unresponsive: bool,
     last_number: u64,
     /// Each batch and its size, by worker slot and number.
     frames: BTreeMap<(u8, u64), (Frame, u64)>,
@@ -136,7 +142,7 @@ impl PeerBatches {
         self.bytes += bytes;
         self.frames.insert((slot, number), (frame, bytes));
         self.numbers.insert(key, (slot, number));
-        match is_reachable || self.exceeds_allowance() {
+        match (is_reachable && !self.is_unresponsive) || self.exceeds_allowance() {
             _ if self.is_overdue => Dispatch::Stranded,
             true => Dispatch::InFlight,
             false => Dispatch::Waiting,
@@ -150,11 +156,33 @@ impl PeerBatches {
             .remove(&key)
             .and_then(|at| self.frames.remove(&at));
         self.bytes -= removed.map_or(0, |(_, bytes)| bytes);
+        (self.unanswered_for, self.is_unresponsive) = (Duration::ZERO, false);
+    }
+
+    /// Counts `elapsed` against a peer that owes outcomes. It is unresponsive if both that time and its
+    /// `silence` reach `limit`. When that begins, returns the batches that now wait.
+    pub(crate) fn check_response(
+        &mut self,
+        elapsed: Duration,
+        silence: Duration,
+        limit: Duration,
+    ) -> Vec<BatchKey> {
+        let was_unresponsive = self.is_unresponsive;
+        self.is_unresponsive = self.unanswered_for.min(silence) >= limit;
+        self.unanswered_for = match self.frames.is_empty() {
+            true => Duration::ZERO,
+            false => self.unanswered_for + elapsed,
+        };
+        match self.is_unresponsive && !was_unresponsive && !self.exceeds_allowance() {
+            true => self.numbers.keys().copied().collect(),
+            false => Vec::new(),
+        }
     }
 
     /// Handles a new link to the process that started with `incarnation`.
     pub(crate) fn link_up(&mut self, incarnation: Incarnation, send: impl FnMut(Frame)) {
         (self.link, self.is_overdue) = (Some(incarnation), false);
+        self.is_unresponsive = false;
         if self.is_reachable() {
             self.frames
                 .values()
@@ -187,7 +215,8 @@ impl PeerBatches {
 
     /// Returns the peer's incarnation, if batches for it have to wait.
     pub(crate) fn awaited(&self) -> Option<Incarnation> {
-        self.incarnation.filter(|_| !self.is_reachable())
+        self.incarnation
+            .filter(|_| !self.is_reachable() || self.is_unresponsive)
     }
 
     /// Returns whether a message on a new link could overtake batches that have yet to be resent.
@@ -269,6 +298,21 @@ mod tests {
             results,
             [Waiting, Waiting, InFlight, InFlight, InFlight, Refused]
         );
+    }
+
+    #[test]
+    fn batches_wait_only_while_a_linked_peer_is_silent_and_owes_an_outcome() {
+        let (mut peer, limit) = (unlinked_peer(), Duration::from_millis(300));
+        relink(&mut peer, 1);
+        let check = |peer: &mut PeerBatches, silence| peer.check_response(limit, silence, limit);
+        assert_eq!(check(&mut peer, limit), []);
+        assert_eq!(push(&mut peer, 1), Dispatch::InFlight);
+        assert_eq!(check(&mut peer, limit), [], "the batch is new");
+        assert_eq!(check(&mut peer, limit / 2), [], "the peer is only slow");
+        assert_eq!(check(&mut peer, limit), [(0, 1)]);
+        assert_eq!(push(&mut peer, 2), Dispatch::Waiting);
+        peer.remove((0, 1));
+        assert_eq!(push(&mut peer, 3), Dispatch::InFlight);
     }
 
     #[test]

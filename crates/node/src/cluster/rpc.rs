@@ -308,9 +308,14 @@ impl Cluster {
             .ok()
     }
 
+    /// See [`warren_transport::Transport::silent_for`].
+    pub(crate) fn silent_for(&self, node: NodeId) -> Option<Duration> {
+        self.transport()?.silent_for(node)
+    }
+
     /// Returns whether a peer is linked and has missed no keep-alive.
     pub(crate) fn hears_from(&self, node: NodeId) -> bool {
-        let silence = (self.transport()).and_then(|transport| transport.silent_for(node));
+        let silence = self.silent_for(node);
         silence.is_some_and(|silence| silence < self.timing().keep_alive_overdue)
     }
 

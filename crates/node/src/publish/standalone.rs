@@ -75,6 +75,7 @@ impl StandalonePublisher {
             }) => {
                 self.publisher.handle_outcome(shard, number, &refused);
             }
+            InboxMessage::BatchWaiting(number) => self.publisher.let_batch_wait(number),
             InboxMessage::BatchStranded(number) => self.publisher.batch_stranded(number),
             InboxMessage::NodeLost(node) => self.publisher.node_lost(node),
             InboxMessage::LeaderAnnounced(token) => {

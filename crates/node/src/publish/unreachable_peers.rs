@@ -1,14 +1,16 @@
-//! Bounds the memory and the time of the batches that wait for unreachable peers.
+//! Decides when batches wait for a peer, and bounds their memory and their time.
 //!
-//! The task polls only while a peer that is not down lacks a link. It counts polls instead of reading a
-//! clock, so a pause of this node does not count against a peer.
+//! The task polls only while batches are retained, or a peer that is not down lacks a link. It counts polls
+//! instead of reading a clock, so a pause of this node does not count against a peer.
 
 use super::{PublishHandles, outcome_timeout};
 use crate::alarms::charge::MemoryCharge;
 use crate::cluster::Cluster;
+use crate::cluster::inbox::InboxMessage;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_model::NodeId;
 use warren_queue::MemoryUse;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -50,7 +52,9 @@ pub(crate) async fn watch_unreachable_peers(handles: Arc<PublishHandles>) {
     let (mut memory, mut waits) = (MemoryCharge::new(handles.alarms.clone()), BTreeMap::new());
     loop {
         let (before, mut used) = (std::mem::take(&mut waits), MemoryUse::default());
+        let mut has_batches = false;
         for peer in retained.peers() {
+            has_batches |= check_response(&handles, peer);
             let is_silent = cluster.is_in_grace_period(peer);
             let wait: Option<&Wait> = before.get(&peer).filter(|_| !is_silent);
             let wait = wait
@@ -68,15 +72,29 @@ pub(crate) async fn watch_unreachable_peers(handles: Arc<PublishHandles>) {
                 (incarnation, batches.exceeds_allowance(), stranded)
             };
             waits.insert(peer, wait);
-            handles.messenger.report_stranded(stranded);
+            handles
+                .messenger
+                .report_batches(stranded, InboxMessage::BatchStranded);
             if is_silent && overflows {
                 cluster.end_grace_period(peer, incarnation, OVERFLOW).await;
             }
         }
         memory.set(used);
-        match waits.is_empty() {
-            true => retained.changed.notified().await,
-            false => tokio::time::sleep(POLL_INTERVAL).await,
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if waits.is_empty() && !has_batches {
+            retained.changed.notified().await;
         }
     }
+}
+
+/// Lets the batches for a peer wait once it has missed a keep-alive. Returns whether it has any batches.
+fn check_response(handles: &PublishHandles, peer: NodeId) -> bool {
+    let silence = handles.cluster.silent_for(peer).unwrap_or_default();
+    let limit = handles.cluster.timing().keep_alive_overdue;
+    let batches = handles.messenger.retained.of(peer);
+    let waiting = batches.lock().check_response(POLL_INTERVAL, silence, limit);
+    handles
+        .messenger
+        .report_batches(waiting, InboxMessage::BatchWaiting);
+    batches.lock().bytes() > 0
 }

@@ -1,6 +1,6 @@
 //! Sends a publisher's batches for non-replicated queues, and processes their outcomes.
 //!
-//! The node [retains](crate::cluster::retained) a batch for a peer. While that peer is unreachable, the
+//! The node [retains](crate::cluster::retained) a batch for a peer. While that peer is unresponsive, the
 //! batch *waits*: it leaves the publisher's window, and its items are *waived*, which reports them as
 //! neutral. Below feature level 10, a batch is sent once and fails with its link.
 //!
@@ -138,7 +138,8 @@ impl Publisher {
         self.fail_batch(number);
     }
 
-    fn let_batch_wait(&mut self, number: u64) {
+    /// Takes a retained batch out of the window, and waives the items whose messages have other queues.
+    pub(crate) fn let_batch_wait(&mut self, number: u64) {
         let Some(mut batch) = self.take_batch(number) else {
             return;
         };

@@ -43,6 +43,7 @@ impl InboxMessage {
             // The client may keep publishing, and may need to before it reads again.
             Self::Queue(ToSession::Published { .. } | ToSession::Activity { .. })
             | Self::Stream(_)
+            | Self::BatchWaiting(_)
             | Self::BatchStranded(_)
             | Self::ConsumerGroupChanged
             | Self::Close(_)

@@ -51,6 +51,7 @@ impl QueueClient {
             InboxMessage::Stream(event) => self.handle_stream_event(*event),
             InboxMessage::RetryRequest(id) => self.retry_request(session, id),
             InboxMessage::NodeLinked(guard) => self.node_linked(session, guard.peer),
+            InboxMessage::BatchWaiting(number) => self.publisher.let_batch_wait(number),
             InboxMessage::BatchStranded(number) => self.publisher.batch_stranded(number),
             InboxMessage::NodeLost(node) => self.node_lost(session, node),
             InboxMessage::MembersChanged => self.members_changed(session),
