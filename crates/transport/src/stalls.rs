@@ -38,19 +38,13 @@ const BUSY_INTERVALS: u32 = 5;
 /// The stall notices of one node.
 #[derive(Default)]
 pub(crate) struct StallNotices {
-    count: AtomicU64,
     /// When the last notice was recorded, and for how long it is valid.
     last: Mutex<Option<(Instant, Duration)>>,
 }
 
 impl StallNotices {
     fn record(&self, inner: &TransportState) {
-        self.count.fetch_add(1, Ordering::Relaxed);
         *self.last.lock() = Some((Instant::now(), inner.timing.stall_notice * VALID_INTERVALS));
-    }
-
-    pub(crate) fn count(&self) -> u64 {
-        self.count.load(Ordering::Relaxed)
     }
 
     pub(crate) fn is_stalled(&self) -> bool {

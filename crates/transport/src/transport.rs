@@ -321,13 +321,6 @@ impl Transport {
             .collect()
     }
 
-    /// Returns the number of datagrams received on the link to a node, or `None` if there is no
-    /// link. Keep-alives and stall notices increase the count while the node is running.
-    pub fn datagrams_received(&self, from: NodeId) -> Option<u64> {
-        let link = self.inner.link(from)?;
-        Some(link.datagrams_received() + link.stalls.count())
-    }
-
     /// Returns for how long no datagram or stall notice has arrived from a node, or `None` if there is no
     /// link. Time during which this node could not receive does not count.
     pub fn silent_for(&self, node: NodeId) -> Option<Duration> {

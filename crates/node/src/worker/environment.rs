@@ -6,6 +6,7 @@ use super::{QueueGroup, ShardReplica};
 use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 use warren_model::{FeatureLevel, NodeId, QueueId, QueueSettings};
 use warren_queue::leader::{LeaderEnv, QueueDefinition};
 use warren_queue::stream_read::RecentEntries;
@@ -65,10 +66,10 @@ impl LeaderEnv for WorkerEnvironment<'_> {
         self.log_space.try_accept(self.handles, bytes)
     }
 
-    fn peer_activity(&self, node: NodeId) -> Option<u64> {
+    fn silent_for(&self, node: NodeId) -> Option<Duration> {
         if node == self.handles.cluster.id() {
-            return Some(0);
+            return Some(Duration::ZERO);
         }
-        self.handles.cluster.transport()?.datagrams_received(node)
+        self.handles.cluster.silent_for(node)
     }
 }

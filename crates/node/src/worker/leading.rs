@@ -166,8 +166,7 @@ impl Worker {
             .leaders()
             .get(shard)
             .map(|leader| leader.node);
-        let earlier =
-            earlier.and_then(|id| Some((id, handles.cluster.transport()?.datagrams_received(id)?)));
+        let earlier = earlier.filter(|id| handles.cluster.silent_for(*id).is_some());
         let timing = handles.cluster.timing();
         let timeouts = [
             timing.reattach_previous_leader,

@@ -13,20 +13,19 @@ use warren_model::{NodeId, mutant};
 #[derive(Debug)]
 pub struct ConsumerRecovery {
     missing: BTreeSet<NodeId>,
-    previous_leader: Option<(NodeId, u64)>,
+    previous_leader: Option<NodeId>,
     started_at: Duration,
     timeouts: [Duration; 3],
 }
 
 impl ConsumerRecovery {
-    /// Starts waiting for the `missing` nodes. `previous_leader` holds that node and its current
-    /// [`LeaderEnv::peer_activity`]. Pass `None` if it is not linked, since this node may be the
-    /// one that was partitioned.
+    /// Starts waiting for the `missing` nodes. Pass no `previous_leader` if it is not linked, since
+    /// this node may be the one that was partitioned.
     ///
     /// `timeouts` ascend: for a silent previous leader, for unlinked nodes and for linked nodes.
     pub fn new(
         mut missing: BTreeSet<NodeId>,
-        previous_leader: Option<(NodeId, u64)>,
+        previous_leader: Option<NodeId>,
         started_at: Duration,
         timeouts: [Duration; 3],
     ) -> Self {
@@ -66,9 +65,12 @@ impl ConsumerRecovery {
         if waited < previous_leader || self.is_complete() {
             return Vec::new();
         }
-        let may_report = |node: &NodeId| match env.peer_activity(*node) {
+        // The measure of silence omits this node's own delays, so it may fall short of `waited`.
+        let is_gone =
+            |node, silence| self.previous_leader == Some(node) && silence >= waited * 3 / 4;
+        let may_report = |node: &NodeId| match env.silent_for(*node) {
             None => waited < unlinked,
-            Some(activity) => waited < linked && self.previous_leader != Some((*node, activity)),
+            Some(silence) => waited < linked && !is_gone(*node, silence),
         };
         self.missing
             .iter()

@@ -56,9 +56,9 @@ impl StepTime {
 pub trait LeaderEnv: RecentEntries {
     /// Returns the definition of one of this leader's queues from the routing table.
     fn definition(&self, queue: QueueId) -> Option<QueueDefinition>;
-    /// Returns a counter that grows while a linked node is alive, or `None` if `node` is neither
+    /// Returns for how long nothing has arrived from `node`, or `None` if it is neither
     /// linked nor this node.
-    fn peer_activity(&self, node: NodeId) -> Option<u64>;
+    fn silent_for(&self, node: NodeId) -> Option<Duration>;
 
     /// Whether the sessions of an unreachable node may continue, because it has a grace period and is
     /// not marked down.

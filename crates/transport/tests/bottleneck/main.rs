@@ -238,17 +238,13 @@ async fn transfer(sender: &Node, receiver: &Node) -> usize {
         send(sender, receiver, TrafficClass::Delivery, message);
     }
     let started = Instant::now();
-    let (mut datagrams, mut heard_at) = (None, started);
     while started.elapsed() < DURATION {
         send(sender, receiver, TrafficClass::Raft, text("heartbeat"));
         send(receiver, sender, TrafficClass::Raft, text("heartbeat"));
         sleep(HEARTBEAT).await;
-        let received = receiver.transport.datagrams_received(sender.id);
-        if received != datagrams {
-            (datagrams, heard_at) = (received, Instant::now());
-        }
+        let silence = receiver.transport.silent_for(sender.id);
         assert!(
-            heard_at.elapsed() < Duration::from_secs(1),
+            silence.is_some_and(|silence| silence < Duration::from_secs(1)),
             "{} is silent",
             sender.name
         );

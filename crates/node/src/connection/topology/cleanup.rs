@@ -4,7 +4,8 @@
 //! auto-delete exchanges and queues still exist then, so redeclaring them would change nothing, and
 //! they would be deleted between its next methods, when the node is marked down. Such a redeclare
 //! therefore first asks the nodes on which the object depends whether they are serving. If one is
-//! not, it waits until that node's objects have been deleted, and then creates a new object.
+//! not, it waits until that node's objects have been deleted, and then creates a new object. The 405 for
+//! an exclusive queue of another node waits likewise, because many clients treat it as fatal.
 //!
 //! That takes the node's grace period, unless the declare *takes over* one of the node's exclusive or
 //! auto-delete queues. Its client has evidently moved, so the grace period ends once the node is silent.
@@ -88,18 +89,13 @@ impl ClientIdentity {
     }
 }
 
-/// Returns a time that exceeds an election plus the time to mark an unresponsive node down.
-pub(super) fn mark_down_timeout(cluster: &Cluster) -> Duration {
-    cluster.timing().mark_down_wait
-}
-
 fn dependencies(cluster: &Cluster, vhost: &str, object: &Destination) -> Dependencies {
     let table = cluster.metadata().table().read();
     table.dependencies(vhost, object, cluster.id())
 }
 
 /// Waits until each node on which the object depends is serving or has been cleaned up after.
-pub(super) async fn wait_for_cleanup(
+async fn wait_for_cleanup(
     handles: &ConnectionHandles,
     vhost: &str,
     object: &Destination,
@@ -157,7 +153,7 @@ async fn wait_for_peer(handles: &ConnectionHandles, peer: NodeId, takes_over: bo
                 let reason = "a client has declared one of its queues on another node";
                 cluster.end_grace_period(peer, incarnation, reason).await;
             }
-        } else if failing.max(started.elapsed()) >= mark_down_timeout(cluster) {
+        } else if failing.max(started.elapsed()) >= cluster.timing().mark_down_wait {
             return PeerState::Unknown;
         }
         sleep(POLL_INTERVAL).await;

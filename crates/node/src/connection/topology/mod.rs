@@ -1,12 +1,11 @@
 //! The exchanges, queues and bindings of a connection's virtual host, as its user may see and
 //! change them: permission checks, and predictions from the local routing table.
 //!
-//! [`cleanup`] and [`locks`] delay a declare whose result depends on a node that may have failed.
+//! [`cleanup`] delays a declare whose result depends on a node that may have failed.
 //! [`exclusives`] deletes a session's exclusive queues.
 
 pub(super) mod cleanup;
 pub(super) mod exclusives;
-mod locks;
 
 use super::identity::ClientIdentity;
 use crate::auth::permissions::Access;
@@ -177,7 +176,11 @@ impl Topology for ClientIdentity {
     }
 
     fn is_locked_elsewhere(&self, queue: &str) -> bool {
-        self.remote_lock(queue).is_some()
+        let table = self.handles.cluster.metadata().table().read();
+        let owner = table
+            .queue(self.vhost(), queue)
+            .and_then(|queue| queue.exclusive);
+        owner.is_some_and(|owner| owner.node != self.handles.cluster.id())
     }
 
     fn depends_on_other_nodes(&self, object: &Destination) -> bool {

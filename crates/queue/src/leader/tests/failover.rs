@@ -221,12 +221,13 @@ fn recovery_times_out_for_node_that_never_reports() {
 
 #[test]
 fn previous_leader_times_out_early_only_if_link_is_idle() {
-    for (activity, is_unlinked, waits_ms) in [(0, false, 400), (0, true, 2_000), (1, false, 6_000)]
+    for (silence_ms, is_unlinked, waits_ms) in
+        [(400, false, 400), (0, true, 2_000), (200, false, 6_000)]
     {
         let mut rig = with_messages(1);
         rig.env.was_leader = true;
         rig.elect();
-        (rig.env.activity, rig.env.is_unlinked) = (activity, is_unlinked);
+        (rig.env.silence_ms, rig.env.is_unlinked) = (silence_ms, is_unlinked);
         rig.consume(1, 0, 0);
         rig.advance(waits_ms - 1);
         assert_eq!(flags(&mut rig), [], "{waits_ms}");

@@ -43,7 +43,7 @@ pub(super) struct TestEnv {
     pub(super) auto_delete: bool,
     pub(super) log: Vec<Bytes>,
     pub(super) was_leader: bool,
-    pub(super) activity: u64,
+    pub(super) silence_ms: u64,
     pub(super) is_unlinked: bool,
     pub(super) may_return: bool,
     pub(super) is_short_of_space: bool,
@@ -115,8 +115,8 @@ impl LeaderEnv for TestEnv {
         })
     }
 
-    fn peer_activity(&self, _: NodeId) -> Option<u64> {
-        (!self.is_unlinked).then_some(self.activity)
+    fn silent_for(&self, _: NodeId) -> Option<Duration> {
+        (!self.is_unlinked).then_some(Duration::from_millis(self.silence_ms))
     }
 
     fn may_return(&self, _: NodeId) -> bool {
@@ -407,7 +407,7 @@ impl Rig {
         );
         (self.proposed, self.pending_read, self.out, self.is_stalled) = Default::default();
         let term = (ShardId(0), self.leader.term() + 1);
-        let previous_leader = self.env.was_leader.then_some((NODE, self.env.activity));
+        let previous_leader = self.env.was_leader.then_some(NODE);
         let timeouts = [400, 2_000, 6_000].map(Duration::from_millis);
         let recovery =
             ConsumerRecovery::new([NODE].into(), previous_leader, self.now.monotonic, timeouts);
