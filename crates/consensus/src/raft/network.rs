@@ -28,8 +28,8 @@ use openraft::raft::{
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
-use warren_model::NodeId;
 use warren_model::ring::RecoveryEpoch;
+use warren_model::{Backoff, NodeId};
 use warren_transport::{Frame, RequestError, Timing, TrafficClass};
 
 use crate::health::NodeHealth;
@@ -51,10 +51,9 @@ use crate::raft::{Entry, EntryPayload, LogId, Member, Snapshot, TypeConfig, Vote
 
 /// Interval at which a sender checks whether a link is back.
 const LINK_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// Delay before the next snapshot, per consecutive failure. Each attempt copies the shard's indexes.
-const SNAPSHOT_BACKOFF_STEP: Duration = Duration::from_millis(50);
-/// Below the 5 s after which a shard forgets that it has tried to send a snapshot.
-const SNAPSHOT_BACKOFF_MAX: Duration = Duration::from_secs(4);
+/// Delay before the next snapshot, because each attempt copies the shard's indexes. It stays below the
+/// 5 s after which a shard forgets that it has tried to send one.
+const SNAPSHOT_BACKOFF: Backoff = Backoff::from_millis(50, 2_000);
 /// An append of at least this size is too expensive to read again after each of openraft's backoffs.
 const LARGE_APPEND_BYTES: usize = 1 << 20;
 /// The reason with which a follower refuses entries that do not fit on its disk. It is an ordinary
@@ -581,8 +580,7 @@ impl RaftNetworkV2<TypeConfig> for GroupConnection {
                     tracing::debug!(%to, last, %error, "failed to send a snapshot");
                     // openraft creates a new snapshot for each attempt, even for a node that is
                     // down. This one has been dropped, so waiting here holds nothing back.
-                    self.snapshot_backoff =
-                        SNAPSHOT_BACKOFF_MAX.min(self.snapshot_backoff + SNAPSHOT_BACKOFF_STEP);
+                    self.snapshot_backoff = SNAPSHOT_BACKOFF.after(self.snapshot_backoff);
                     tokio::time::sleep(self.snapshot_backoff).await;
                     self.wait_for_link().await;
                 }

@@ -5,7 +5,7 @@
 //!
 //! A sender also loses packets when it saturates a slow path. That loss would follow the leadership, and
 //! each move would restart the transfer. One lossy direction of one link therefore moves nothing, and
-//! loss that only this node reports is also compared with what its predecessors lost.
+//! loss that only this node reports is also compared with the loss of its predecessors.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -18,8 +18,6 @@ use warren_model::{Command, FeatureLevel, NodeId, Refusal, ShardId};
 /// How long a shard must stay lost. The reports of one survey are not simultaneous, and an election
 /// takes less than this.
 const LOST_FOR: Duration = Duration::from_secs(2);
-/// How long to wait for an election, or until a node that has just failed is marked down.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(6);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -168,7 +166,9 @@ impl Node {
         accepts: impl Fn(&Result<Remains, NotLost>) -> bool,
     ) -> Result<ShardHealth, LostShardError> {
         self.metadata().barrier(BARRIER_TIMEOUT).await?;
-        let (until, mut lost_since) = (Instant::now() + SETTLE_TIMEOUT, None);
+        // This covers an election, and the time until a node that has just failed is marked silent.
+        let until = Instant::now() + self.cluster.timing().mark_down_wait;
+        let mut lost_since = None;
         loop {
             let health = self.placement.survey_shard(shard).await;
             let health = health.ok_or(LostShardError::NoSuchShard(shard))?;
