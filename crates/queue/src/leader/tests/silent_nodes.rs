@@ -3,7 +3,7 @@
 use super::harness::{NODE, Rig, SESSION};
 use crate::protocol::{PublishBatch, RetainedBatch};
 use crate::testing::plain;
-use warren_model::QueueSettings;
+use warren_model::{QueueSettings, Settlement};
 
 fn mark_down(rig: &mut Rig) {
     rig.env.may_return = false;
@@ -70,5 +70,24 @@ fn retained_batch_is_enqueued_once_per_process_and_number() {
         assert_eq!(rig.outcomes.remove(&2), Some(Vec::new()));
         assert_eq!(rig.ready().len(), count);
         mark_down(&mut rig);
+    }
+}
+
+#[test]
+fn late_ack_removes_only_a_replicated_message_that_no_other_consumer_holds() {
+    for is_redelivered in [true, false] {
+        for mut rig in Rig::both(&QueueSettings::default()) {
+            rig.consume(1, 1, 0);
+            rig.publish([plain(1), plain(2)]);
+            let late = rig.received.remove(0);
+            rig.act(|leader, step| leader.detach_node(NODE, step));
+            if is_redelivered {
+                rig.consume(2, 1, 0);
+            }
+            rig.settle(&late, Settlement::Accept);
+            rig.release(2);
+            let is_ignored = is_redelivered || rig.leader.term() == 0;
+            assert_eq!(rig.ready(), if is_ignored { vec![1, 2] } else { vec![2] });
+        }
     }
 }
