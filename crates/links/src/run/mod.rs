@@ -2,7 +2,6 @@
 //! moves its messages. Each kind of link implements [`Transfer`].
 
 mod attempts;
-mod backlog;
 mod destination;
 mod downstream_name;
 mod exchange;
@@ -12,8 +11,6 @@ mod held_bytes;
 mod permissions;
 mod publish_turns;
 mod pump;
-#[cfg(test)]
-mod pump_tests;
 mod queue;
 mod queue_room;
 mod shovel;

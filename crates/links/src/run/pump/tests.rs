@@ -1,12 +1,12 @@
-use super::headers;
-use super::held_bytes::{
-    ALLOWANCE_BYTES, ALLOWANCE_TIMEOUT, Allowance, HeldBytes, NODE_BYTES_MAX, Room,
-};
-use super::publish_turns::{PublishTurns, TURN_BYTES_MIN, TURN_MAX, TURNS_BYTES_MAX};
-use super::pump::{Pump, Unroutable};
-use super::subscription::{self, Retention, Subscription, TEST_CONSUMER};
+use super::{Pump, Unroutable};
 use crate::client::Connection;
 use crate::definition::AckMode;
+use crate::run::headers;
+use crate::run::held_bytes::{
+    ALLOWANCE_BYTES, ALLOWANCE_TIMEOUT, Allowance, HeldBytes, NODE_BYTES_MAX, Room,
+};
+use crate::run::publish_turns::{PublishTurns, TURN_BYTES_MIN, TURN_MAX, TURNS_BYTES_MAX};
+use crate::run::subscription::{self, Retention, Subscription, TEST_CONSUMER};
 use crate::status::{End, Failure};
 use futures::FutureExt;
 use std::future::poll_fn;
