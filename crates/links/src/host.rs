@@ -33,7 +33,7 @@ pub enum LocalRouting {
     /// Like those of any client.
     #[default]
     AllKeys,
-    /// By the routing key, whatever the headers `CC` and `BCC` say.
+    /// By the routing key, ignoring the headers `CC` and `BCC`.
     KeyOnly,
     /// Not at all: they enter this queue unchanged.
     Into(String),

@@ -19,7 +19,8 @@
 //! - In `on-confirm` mode, a delivery is acknowledged only after the destination has confirmed it.
 //! - Within this cluster, a link has only the rights of its authors.
 //! - A link requeues no delivery because its destination fails, unless it halts.
-//! - A link halts if its source keeps failing on the same message.
+//! - A link halts if its source keeps failing on the same message, or before a repeated failure
+//!   would exceed a known delivery limit.
 //! - A message keeps its AMQP 1.0 sections unless it crosses a network in AMQP 0-9-1.
 //! - No error, log line or status contains a password.
 //! - A link's memory is bounded, whatever its peers send.

@@ -16,7 +16,7 @@ pub const MIGRATION: &str = "warren-migration";
 /// The name of the parameter with a migration's options. No queue can have this name.
 pub const MIGRATION_OPTIONS: &str = "amq.warren-migration";
 /// The handle of a link's AMQP 1.0 receiver. RabbitMQ lists such a consumer with nothing but its
-/// handle, so an unusual one tells it from those of applications.
+/// handle, so an unusual one distinguishes it from those of applications.
 pub const RECEIVER_HANDLE: u32 = 213;
 /// The priority with which a federated queue's link consumes upstream.
 pub const FEDERATION_PRIORITY: i32 = -1;
@@ -107,6 +107,9 @@ impl LinkAction {
             | Self::Pause
             | Self::Progress { .. }
             | Self::Finish { .. } => FeatureLevel::LINKS,
+            Self::Store { change, .. } if matches!(**change, ProgressChange::Failures { .. }) => {
+                FeatureLevel::AMQP_1_0_LINKS
+            }
             Self::Store { .. } => FeatureLevel::LINK_PROGRESS,
             Self::Restore(_) => FeatureLevel::COMPLETE_RESTORES,
         }
@@ -132,6 +135,37 @@ pub enum ProgressChange {
         /// The link's short id.
         link: u32,
     },
+    /// Sets a link's failed deliveries. The default removes them.
+    Failures {
+        /// The link's short id.
+        link: u32,
+        /// The new counts.
+        failures: SourceFailures,
+    },
+}
+
+/// The failed deliveries of the messages that a link takes next from its source.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct SourceFailures {
+    /// How many the source may have counted towards its delivery limit.
+    pub count: u32,
+    /// How many of the link's connections in a row may have failed on one of these messages.
+    pub streak: u8,
+    /// The cause of the last one, until the link has decided whether to continue.
+    pub cause: Option<RequeueCause>,
+}
+
+/// Why a source has requeued a link's deliveries.
+#[derive(Archive, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RequeueCause {
+    /// The source has shut down, or the link had read every delivery.
+    Closed = 1,
+    /// The connection was lost, perhaps with deliveries in transit.
+    Lost = 2,
+    /// The source has reported an internal error.
+    InternalError = 3,
+    /// The link has ended while its destination accepted no messages.
+    Stalled = 4,
 }
 
 /// Where a shovel continues in its source.

@@ -9,7 +9,8 @@ use warren_model::author::{
 };
 use warren_model::command::{ApplyTo, ParameterKey, Policy};
 use warren_model::link::{
-    Halt, LinkAction, LinkChange, ProgressChange, RestoredLink, StreamPosition,
+    Halt, LinkAction, LinkChange, ProgressChange, RequeueCause, RestoredLink, SourceFailures,
+    StreamPosition,
 };
 use warren_model::{Command, Definition, FeatureLevel, NodeId};
 use warren_protocol::{OwnedTable, OwnedValue};
@@ -301,6 +302,34 @@ fn halts_are_bounded_and_end_with_a_resume() {
     assert_eq!(halts(&world), 99);
     world.run_ok(change("s", LinkAction::Resume { value: "1".into() }));
     assert_eq!(halts(&world), 0);
+}
+
+#[test]
+fn failures_are_bounded_and_survive_an_edit() {
+    let mut world = TableFixture::new();
+    let level = FeatureLevel::AMQP_1_0_LINKS.0;
+    world.run_ok(Command::RaiseLevel { level });
+    let revision = start(&mut world, "s").revision;
+    let failures = SourceFailures {
+        count: 3,
+        streak: 2,
+        cause: Some(RequeueCause::Lost),
+    };
+    for link in 0..1001 {
+        store(
+            &mut world,
+            revision,
+            ProgressChange::Failures { link, failures },
+        );
+    }
+    start(&mut world, "s");
+    let clear = ProgressChange::Failures {
+        link: 0,
+        failures: SourceFailures::default(),
+    };
+    store(&mut world, revision, clear);
+    let stored = &world.table.link_progress(&key("s")).unwrap().failures;
+    assert_eq!((stored.len(), stored[&1]), (999, failures));
 }
 
 #[test]

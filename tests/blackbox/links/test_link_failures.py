@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 from launcher import Node
 from links import EVERYTHING, Site, check_halt_keeps_messages, check_shovel_from_stream, check_upstream_edit, numbered, shovel, until
+from poison_relay import POISON, poison_relay
 from programs import warrenctl
 from targets import HOST
 
@@ -132,6 +133,60 @@ def test_held_messages_are_forwarded_although_the_source_has_dropped_them(new_si
 def test_oversized_message_halts_the_shovel(new_site, small, failed_end):
     source, destination = new_site(), new_site(small)
     check_halt_keeps_messages(source, destination, destination if failed_end == "source" else source, SIZE_MAX)
+
+
+@pytest.mark.parametrize(("limit", "rejections"), [(1, 0), (3, 2)])
+def test_link_halts_at_the_delivery_limit_of_another_cluster(new_site, server, small, limit, rejections):
+    source, destination = new_site(), new_site(small)
+    source.channel.queue_declare("q", arguments=FRAGILE | {"x-delivery-limit": limit})
+    source.fill("q", [b"first", POISON, b"last"])
+    for _ in range(rejections):
+        for message in [source.channel.get("q", no_ack=False) for _ in range(3)]:
+            source.channel.reject(message.delivery_tag, requeue=True)
+        until(lambda: source.counts("q") == (3, 0))
+    with poison_relay(server.amqp, b"") as port:
+        destination.put("shovel", "s", shovel(f"amqp://{HOST}:{port}/{source.vhost}", destination.local_uri))
+        assert f"delivery limit of {limit}" in destination.await_shovel(halted=True)["reason"]
+    until(lambda: source.counts("q") in [(2, 0), (3, 0)])
+    assert source.channel.bodies("q")[-2:] == [POISON, b"last"]
+
+
+def test_failed_deliveries_are_counted_across_edits_and_restarts(tmp_path, server, site):
+    site.channel.queue_declare("q", arguments=FRAGILE | {"x-delivery-limit": 2})
+    site.fill("q", [POISON, b"last"])
+    runner = Node(tmp_path)
+    with poison_relay(server.amqp, b"") as port:
+        with runner:
+            destination = Site(runner.api(), runner.amqp)
+            for delay in 1000, 2000:
+                destination.put("shovel", "s", shovel(f"amqp://{HOST}:{port}/{site.vhost}", destination.local_uri, reconnect_delay=delay))
+                destination.await_shovel(state="terminated", halted=False)
+                until(lambda: site.counts("q") == (2, 0))
+        with runner:
+            assert "delivery limit of 2" in destination.await_shovel(halted=True)["reason"]
+            assert site.take_bodies("q", 2) == [POISON, b"last"]
+            site.channel.queue_delete("q")
+            destination.api.put("shovels", destination.vhost, "s", "resume")
+            destination.await_shovel(state="running")
+
+
+@pytest.mark.suite("scenarios")
+def test_restarts_of_either_broker_halt_no_busy_link(tmp_path_factory):
+    brokers = [Node(tmp_path_factory.mktemp(name)) for name in ("source", "runner")]
+    with brokers[0], brokers[1]:
+        source, destination = (Site(broker.api(), broker.amqp) for broker in brokers)
+        source.channel.queue_declare("q", arguments=FRAGILE | {"x-delivery-limit": 1})
+        source.fill("q", numbered(0, 3000))
+        destination.put("shovel", "s", shovel(source.uri, destination.local_uri, src_prefetch_count=2))
+        for broker in brokers * 2:
+            destination.await_shovel(state="running")
+            broker.stop()
+            broker.start()
+            broker.wait_ready()
+        channel, moved = destination.open_channel(), set()
+        channel.consume("q")
+        while len(moved) < 3000:
+            moved.add(channel.deliveries(1)[0].body)
 
 
 def test_halt_and_stream_offset_survive_a_restart(tmp_path):

@@ -120,7 +120,7 @@ def test_oversized_message_halts_an_amqp10_shovel(tmp_path, source, end):
         until(lambda: source.counts("q") == (2, 0))
 
 
-@pytest.mark.parametrize(("farewell", "limit"), [(INTERNAL_ERROR, 2), (b"", 3)], ids=["internal error", "lost connection"])
+@pytest.mark.parametrize(("farewell", "limit"), [(INTERNAL_ERROR, 2), (b"", 3), (b"", 2)], ids=["internal error", "lost connection", "low limit"])
 def test_failing_source_halts_only_its_link_within_the_delivery_limit(server, source, destination, farewell, limit):
     source.channel.queue_declare("q", arguments={"x-queue-type": "quorum", "x-delivery-limit": limit})
     source.fill("q", [*numbered(0, 5), POISON, *numbered(5, 10)])

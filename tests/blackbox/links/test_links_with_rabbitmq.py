@@ -15,6 +15,7 @@ from links import (
     check_shovel_from_stream,
     check_upstream_edit,
     numbered,
+    shovel,
     until,
 )
 from rabbitmq import own_rabbitmq
@@ -77,6 +78,23 @@ def test_oversized_message_halts_a_shovel_without_loss(sites, tmp_path):
     with Node(tmp_path, {"limits.message_bytes_max": 100_000}) as small:
         site = Site(small.api(), small.amqp)
         check_halt_keeps_messages(sites["rabbitmq"], site, site, 100_000)
+
+
+@pytest.mark.parametrize("keys", [{}, amqp10_end("src", "/queues/q")], ids=["amqp091", "amqp10"])
+def test_repeated_stops_of_a_stalled_shovel_halt_it_at_the_delivery_limit(sites, keys):
+    source, warren = sites["rabbitmq"], sites["warren"]
+    source.channel.queue_declare("q", arguments={"x-queue-type": "quorum", "x-delivery-limit": 3})
+    warren.channel.queue_declare("q", arguments={"x-max-length": 1, "x-overflow": "reject-publish"})
+    source.fill("q", numbered(0, 5))
+    value = shovel(source.uri, warren.local_uri, **keys)
+    warren.put("shovel", "s", value)
+    for _ in range(3):
+        warren.await_shovel(blocked_status="flow", pending=4)
+        warren.put("shovel", "s", value)
+    assert "delivery limit of 3" in warren.await_shovel(halted=True)["reason"]
+    warren.put("shovel", "s", value)
+    until(lambda: warren.api.get("link-backlogs", warren.vhost)[0]["lost_on_stop"] == 4)
+    assert sorted(warren.take_bodies("q", 5)) == numbered(0, 5)
 
 
 def test_shovel_continues_in_a_stream(sites):

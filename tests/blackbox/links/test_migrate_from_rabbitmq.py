@@ -160,8 +160,9 @@ def test_random_topology_behaves_like_its_twin_that_stayed(brokers, migration, s
         assert ours == theirs, queue
 
 
-def test_uuid_property_halts_its_link_until_amqp10_is_selected(migration):
-    migration.old.channel.queue_declare("q", arguments={"x-queue-type": "quorum", "x-delivery-limit": 2})
+@pytest.mark.parametrize("limit", [1, 2])
+def test_uuid_property_halts_its_link_until_amqp10_is_selected(migration, limit):
+    migration.old.channel.queue_declare("q", arguments={"x-queue-type": "quorum", "x-delivery-limit": limit})
     migration.old.send("/queues/q", [rich_message(body) if body == b"5" else Message(body) for body in numbered(0, 20)])
     migration.disconnect_old_clients()
     migration.run("start", "--yes")

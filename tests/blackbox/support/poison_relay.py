@@ -38,13 +38,16 @@ def poison_relay(port: int, farewell: bytes) -> Iterator[int]:
 
 
 def forward_until_poison(client: socket.socket, broker: socket.socket) -> None:
-    frames = bytearray()
+    frames, is_amqp10 = bytearray(), False
     while True:
         for end in select.select([client, broker], [], [])[0]:
             if not (data := end.recv(65536)):
                 raise ConnectionError
             if end is client:
+                is_amqp10 |= data.startswith(b"AMQP\x03")
                 broker.sendall(data)
+            elif is_amqp10:
+                client.sendall(data)
             else:
                 frames += data
         while (length := int.from_bytes(frames[3:7]) + 8) <= len(frames):

@@ -24,7 +24,7 @@ pub enum Mechanism {
     Anonymous,
 }
 
-/// What the broker has announced in its `open` and `begin`.
+/// The limits and properties that the broker has announced in its `open` and `begin`.
 #[derive(Debug, Default)]
 pub struct Broker {
     /// Its connection properties.

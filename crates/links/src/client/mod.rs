@@ -159,6 +159,15 @@ impl Connection {
             .is_none_or(|adapter| adapter.is_stream.is_some())
     }
 
+    /// Returns the delivery limit of the queue that the broker has described over AMQP 1.0.
+    pub(crate) fn described_delivery_limit(&self) -> Option<u32> {
+        self.amqp10.as_ref()?.delivery_limit
+    }
+
+    pub(crate) fn is_warren(&self) -> bool {
+        self.is_local || !self.peer.cluster_id.is_empty()
+    }
+
     /// Returns whether the broker's flow control allows a publish.
     pub(crate) fn can_publish(&self) -> bool {
         self.amqp10
@@ -328,7 +337,6 @@ impl Connection {
 
     /// Separates a delivery's native part, and applies the size limit to the body alone.
     fn complete_delivery(&mut self, mut delivery: Delivery) -> Event {
-        self.usage.record_delivery();
         let message = &mut delivery.message;
         if self.is_local
             && let (properties, native_len @ 1..) = native_framing::unframe(&message.properties)
@@ -339,6 +347,10 @@ impl Connection {
                 .split_off(message.body.len().saturating_sub(native_len));
         }
         let (tag, size, limit) = (delivery.tag, message.body.len() as u64, self.message_max);
+        self.usage.record_delivery(match &self.amqp10 {
+            Some(adapter) => adapter.delivery_count,
+            None => usage::delivery_count(&delivery).unwrap_or(0),
+        });
         match size > limit {
             true => Event::Oversized { tag, size, limit },
             false => Event::Delivered(delivery),

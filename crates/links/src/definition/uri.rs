@@ -174,6 +174,15 @@ impl Uri {
         }
     }
 
+    /// Returns the AMQP 1.0 equivalent of an AMQP 0-9-1 URI, with the same login.
+    pub(crate) fn to_amqp10(&self) -> Self {
+        let mut uri = self.clone();
+        (uri.protocol, uri.has_login) = (Protocol::Amqp10(None), true);
+        uri.vhost = Some(self.vhost_or("/").to_owned());
+        uri.options.shared_connection = None;
+        uri
+    }
+
     /// Returns the SASL mechanism for AMQP 1.0.
     pub(crate) fn amqp10_mechanism(&self) -> Amqp10Mechanism {
         self.options

@@ -7,7 +7,7 @@ use crate::host::Host;
 use std::collections::BTreeSet;
 use warren_model::Definition;
 
-/// What happens to a link.
+/// The effect of the changes on a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fate {
     /// It keeps running.

@@ -12,14 +12,15 @@
 //! Invariant: a link consumes only after it has checked the destination, and after the destination
 //! has accepted every message of the previous source connection.
 
+use super::delivery_limit::SourceQueue;
+use super::failure_store::FailureStore;
 use super::held_bytes::{HeldBytes, NODE_BYTES_MAX};
 use super::pump::Pump;
 use super::subscription::Retention;
-use super::throttle::Interruption;
+use super::throttle::Throttle;
 use super::{Flow, Task, Transfer, subscription};
-use crate::client::Connection;
+use crate::client::{Connection, short};
 use crate::definition::AckMode;
-use crate::definition::amqp10::Protocol;
 use crate::definition::uri::Uri;
 use crate::status::{Backlog, End, Failure, Phase};
 use std::convert::Infallible;
@@ -29,7 +30,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use warren_model::QueueSettings;
-use warren_protocol::{CONNECTION_FORCED, INTERNAL_ERROR};
+use warren_model::link::RequeueCause;
 
 /// Why a link makes no more attempts.
 pub(super) enum Outcome {
@@ -57,6 +58,7 @@ pub(super) struct Attempts<'a, T> {
     task: &'a Task,
     transfer: &'a mut T,
     pump: Pump,
+    store: FailureStore<'a>,
     tick: Pin<Box<Sleep>>,
     /// The earliest time for a new connection, if the last attempt has failed.
     retry_at: Option<Instant>,
@@ -66,9 +68,13 @@ pub(super) struct Attempts<'a, T> {
 
 impl<'a, T: Transfer> Attempts<'a, T> {
     pub(super) fn new(task: &'a Task, transfer: &'a mut T) -> Self {
+        let (store, failures) = FailureStore::open(task);
+        let mut pump = new_pump(task, &*transfer);
+        pump.throttle = Throttle::new(transfer.options().prefetch, failures);
         Self {
             task,
-            pump: new_pump(task, &*transfer),
+            pump,
+            store,
             transfer,
             tick: Box::pin(sleep(Duration::ZERO)),
             retry_at: None,
@@ -94,8 +100,12 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             } else if let Some(source) = &self.pump.source
                 && self.pump.retention() == Retention::Requeued
                 && self.pump.is_subscribed()
+                && self.may_have_limit(source)
             {
-                self.protect_delivery_limit(self.interruption(source, &failure), &mut failure);
+                self.pump.count_failure(None, &failure);
+            }
+            if failure.end == End::Source {
+                self.store.write(self.pump.throttle.failures).await;
             }
             self.task.fail(failure.clone());
             self.detach(&failure).await;
@@ -108,7 +118,11 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         };
         self.drain().await;
         self.warn_of_discarded_messages();
+        let failures = self
+            .pump
+            .failures_after_stop(matches!(outcome, Outcome::Halted(_)));
         self.close_source(true).await;
+        self.store.write(failures).await;
         self.close_destination().await;
         self.record();
         let mut status = self.task.status.lock();
@@ -117,43 +131,9 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         outcome
     }
 
-    /// Describes a failure of the source, if it may have counted towards a delivery limit.
-    fn interruption(&self, source: &Connection, failure: &Failure) -> Option<Interruption> {
-        let is_internal_error = failure.reply_code == Some(INTERNAL_ERROR) && !source.is_local();
-        let is_abrupt = failure.reply_code != Some(CONNECTION_FORCED) && !source.usage.is_quiet();
-        let had_deliveries = self.pump.pending() > 0
-            || source.incomplete_size() > 0
-            || (source.usage.may_have_more() && (is_abrupt || is_internal_error));
-        let may_have_limit =
-            local_source_settings(self.task, &*self.transfer, &source.consumed_queue)
-                .is_none_or(|settings| settings.delivery_limit.is_some());
-        // An internal error can be the only sign of a message that has just been published.
-        let is_suspicious = had_deliveries || (is_internal_error && !source.is_throttled);
-        (may_have_limit && is_suspicious && !failure.is_permanent).then(|| Interruption {
-            prefetch: self.transfer.options().prefetch,
-            was_throttled: source.is_throttled,
-            deliveries: source.usage.deliveries,
-            is_internal_error,
-        })
-    }
-
-    /// Throttles the link, or makes the failure permanent.
-    fn protect_delivery_limit(
-        &mut self,
-        interruption: Option<Interruption>,
-        failure: &mut Failure,
-    ) {
-        let Some(interruption) = interruption else {
-            return self.pump.throttle.clear_suspect();
-        };
-        if self.pump.throttle.record_failure(interruption) {
-            failure.is_permanent = true;
-            failure.reason += "; the source has failed repeatedly on its first message, and further attempts could use up its delivery limit";
-            let (_, [sources, _]) = self.transfer.ends();
-            if interruption.is_internal_error && *sources.protocol() == Protocol::Amqp091 {
-                failure.reason += "; if that message was published over AMQP 1.0, use the protocol amqp10 or `warrenctl migrate start --amqp10`";
-            }
-        }
+    fn may_have_limit(&self, source: &Connection) -> bool {
+        local_source_settings(self.task, &*self.transfer, &source.consumed_queue)
+            .is_none_or(|settings| settings.delivery_limit.is_some())
     }
 
     /// Connects whichever end is needed next, and forwards messages.
@@ -194,11 +174,14 @@ impl<'a, T: Transfer> Attempts<'a, T> {
             uri.options.shared_connection = None;
         }
         let source = task.unless_stopped(task.connect(End::Source, &uri, &name));
-        let mut source = source.await.ok_or(Interrupt::Stopped)??;
+        let source = source.await.ok_or(Interrupt::Stopped)?;
+        let mut source = source.inspect_err(|_| self.pump.throttle.record_outage())?;
         source.is_throttled = self.pump.throttle.is_active();
         let prepared = async {
             let destination = self.connect_destination().await?;
             self.attach_destination(destination);
+            self.find_delivery_limit(&mut source, &uri, &name).await?;
+            self.check_failures(&source)?;
             (self.transfer.prepare(&mut source, task.endpoint(&uri))).await
         };
         match task.unless_stopped(prepared).await.transpose() {
@@ -207,10 +190,11 @@ impl<'a, T: Transfer> Attempts<'a, T> {
                 subscription::abandon(source).await;
                 return Err(Interrupt::Stopped);
             }
-            Err(mut failure) => {
+            Err(failure) => {
                 // The source may have begun to deliver without confirming the consumer.
-                if !source.is_open() && source.usage.has_consumed() {
-                    self.protect_delivery_limit(self.interruption(&source, &failure), &mut failure);
+                if !source.is_open() && source.usage.has_consumed() && self.may_have_limit(&source)
+                {
+                    self.pump.count_failure(Some(&source), &failure);
                 }
                 source.close().await;
                 return Err(failure.into());
@@ -218,6 +202,64 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         }
         self.tick.as_mut().reset(Instant::now());
         Ok(())
+    }
+
+    /// Gives the throttle the source's limit. Only a link that has had failures asks the source.
+    async fn find_delivery_limit(
+        &mut self,
+        source: &mut Connection,
+        uri: &Uri,
+        connection_name: &str,
+    ) -> Result<(), Failure> {
+        let Some((name, arguments)) = self.transfer.source_queue() else {
+            return Ok(());
+        };
+        let (task, throttle) = (self.task, &mut self.pump.throttle);
+        let queue = SourceQueue {
+            task,
+            uri,
+            name,
+            arguments,
+        };
+        let mut described = None;
+        if throttle.failures.count > 0
+            && source.queue_counts(short(name)).await?.is_some()
+            && queue.is_foreign(source)
+        {
+            described = match source.is_amqp10() {
+                true => source.described_delivery_limit(),
+                // Boxed, because every link's task would otherwise have room for another connection.
+                false => Box::pin(queue.request_limit(connection_name)).await,
+            };
+        }
+        throttle.limit = described
+            .into_iter()
+            .chain(queue.defined_limit(source))
+            .min();
+        Ok(())
+    }
+
+    /// Fails permanently if consuming again could use up the source's delivery limit.
+    fn check_failures(&mut self, source: &Connection) -> Result<(), Failure> {
+        let cause = self.pump.throttle.failures.cause;
+        let Some(reason) = self.pump.throttle.take_halt_reason(source.usage.counts) else {
+            return Ok(());
+        };
+        let advice = match cause == Some(RequeueCause::InternalError) && !source.is_amqp10() {
+            true => {
+                "; if a message was published over AMQP 1.0, use the protocol amqp10 or `warrenctl migrate start --amqp10`"
+            }
+            false => "",
+        };
+        let status = self.task.status.lock();
+        let event = match (cause, &status.phase) {
+            (Some(RequeueCause::Stalled), _) => {
+                "the link stopped with messages that its destination had not accepted"
+            }
+            (_, Phase::Failed(last)) if last.end == End::Source => &last.reason,
+            _ => "the source's connection failed",
+        };
+        Err(End::Source.permanent_failure(format_args!("{event}; {reason}{advice}")))
     }
 
     /// Returns a future that connects to the destination and checks it. It does not borrow `self`,
@@ -245,13 +287,11 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         (name, uris.map(Uri::clone))
     }
 
-    fn is_own_cluster(&self, end: &Connection) -> bool {
-        end.peer.cluster_id == self.task.host.announced_identity().1.as_bytes()
-    }
-
     fn attach_destination(&mut self, destination: Connection) {
         let (task, (_, uris)) = (self.task, self.pick_uris());
-        self.pump.turns = (self.is_own_cluster(&destination)).then(|| task.turns.clone());
+        self.pump.turns = task
+            .is_own_cluster(&destination)
+            .then(|| task.turns.clone());
         self.pump.destination = Some(destination);
         (self.transfer).connected(uris.each_ref().map(|uri| task.endpoint(uri)));
     }
@@ -290,6 +330,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         }
         transfer.release(pump).await;
         pump.refresh_backlog();
+        self.store.refresh(pump.failures_after_crash()).await;
         self.record();
         match (&self.pump.source, &self.pump.destination) {
             // A consumer keeps its prefetch count, so the throttle ends with a new connection.
@@ -327,7 +368,8 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         let (host, source) = (&self.task.host, self.pump.source.as_ref()?);
         let may_contribute = host.has_buffer_alarm()
             && self.pump.throttle.is_stalled()
-            && (self.is_own_cluster(source) || self.task.held_bytes.load(Relaxed) > NODE_BYTES_MAX);
+            && (self.task.is_own_cluster(source)
+                || self.task.held_bytes.load(Relaxed) > NODE_BYTES_MAX);
         may_contribute.then(|| stall_failure(self.pump.retention()))
     }
 

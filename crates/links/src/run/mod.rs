@@ -2,9 +2,11 @@
 //! moves its messages. Each kind of link implements [`Transfer`].
 
 mod attempts;
+mod delivery_limit;
 mod destination;
 mod downstream_name;
 mod exchange;
+mod failure_store;
 mod halt;
 mod headers;
 mod held_bytes;
@@ -91,6 +93,11 @@ trait Transfer: Send + Sync {
 
     /// Returns the connection name, and the URIs of the source and the destination.
     fn ends(&self) -> (String, [&Uris; 2]);
+
+    /// Returns the queue that the definition names as the source, and the arguments that it gives.
+    fn source_queue(&self) -> Option<(&str, &[u8])> {
+        None
+    }
 
     /// Returns the object that the link publishes to.
     fn target(&self) -> Target;
@@ -179,16 +186,19 @@ impl Task {
 
     /// Makes attempts until the task must stop or the link has finished, and returns which.
     async fn retry(&self, transfer: &mut impl Transfer) -> Flow {
-        loop {
-            if !halt::wait_while_stored(self).await {
-                return Flow::Continue;
-            }
+        while halt::wait_while_stored(self).await {
             match Attempts::new(self, transfer).run().await {
-                Outcome::Stopped => return Flow::Continue,
+                Outcome::Stopped => break,
                 Outcome::Finished => return Flow::Finished,
                 Outcome::Halted(failure) => halt::store(self, &failure).await,
             }
         }
+        failure_store::clear_if_removed(self).await;
+        Flow::Continue
+    }
+
+    fn is_own_cluster(&self, end: &Connection) -> bool {
+        end.peer.cluster_id == self.host.announced_identity().1.as_bytes()
     }
 
     /// Connects to one end.

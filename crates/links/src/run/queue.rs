@@ -122,6 +122,10 @@ impl Transfer for QueueTransfer<'_> {
         )
     }
 
+    fn source_queue(&self) -> Option<(&str, &[u8])> {
+        Some((&self.task.id.upstream_name, &[]))
+    }
+
     fn target(&self) -> Target {
         Target::FederatedQueue
     }

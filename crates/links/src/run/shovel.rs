@@ -243,6 +243,13 @@ impl Transfer for ShovelTransfer<'_> {
         (format!("Shovel {}", self.task.id.name), uris)
     }
 
+    fn source_queue(&self) -> Option<(&str, &[u8])> {
+        match &self.shovel.source {
+            Source::Queue { name, declare } => Some((name, declare.as_deref().unwrap_or_default())),
+            Source::Exchange { .. } => None,
+        }
+    }
+
     fn target(&self) -> Target {
         Target::Shovel(self.shovel.destination.clone())
     }
@@ -322,7 +329,7 @@ impl Transfer for ShovelTransfer<'_> {
             message = amqp10::message::amend(&message, &overrides.amendment())
                 .map_err(|error| End::Source.failure(error))?;
         }
-        // Only this cluster can be told to ignore the headers.
+        // Another broker would also route by `CC` and `BCC`.
         if matches!(shovel.destination, Destination::Queue { .. })
             && !shovel.destination_uris.are_local()
         {

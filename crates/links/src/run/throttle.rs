@@ -2,29 +2,32 @@
 //!
 //! Each lost connection is a failed delivery for up to a prefetch count of messages, including those
 //! that the link has never read. If the next connection could fail in the same way, the link takes
-//! the requeued messages one at a time, so that a further failure concerns only one of them. If the
-//! source then keeps failing, the link halts.
+//! the requeued messages one at a time, so that a further failure concerns only one of them.
 //!
-//! | The lost connection | Throttles | While throttled, halts |
-//! |---|---|---|
-//! | Had no delivery outstanding | No | No |
-//! | Went unread, because the destination was slow | Yes | At the second failure on one message |
-//! | Had not got past its first prefetch count of messages | Yes | At the second failure on one message |
-//! | Ended with an internal error, as RabbitMQ's does on a message that it cannot convert | Yes | At the second such error |
+//! Before the link consumes again, it halts if:
+//!
+//! - A message may have no failed delivery left, unless the source has merely restarted.
+//! - [`STREAK_MAX`] connections in a row have failed on one message, or two with an internal error,
+//!   as RabbitMQ's do on a message that it cannot convert. That also protects unknown limits.
 
 use super::held_bytes::ALLOWANCE_TIMEOUT;
 use tokio::time::Instant;
 use warren_client::QueueCounts;
+use warren_model::link::{RequeueCause, SourceFailures};
+
+const STREAK_MAX: u8 = 3;
+/// The default of quorum queues, which stands in for an unknown limit.
+const LIMIT_DEFAULT: u32 = 20;
 
 /// A failure of a source that may have had deliveries outstanding.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug)]
 pub(super) struct Interruption {
-    /// The configured prefetch count, where 0 is no limit.
-    pub(super) prefetch: u16,
+    pub(super) cause: RequeueCause,
     pub(super) was_throttled: bool,
     /// The deliveries that have arrived on the connection.
     pub(super) deliveries: u64,
-    pub(super) is_internal_error: bool,
+    /// The failed deliveries that the source has reported with the last of them.
+    pub(super) delivery_count: u32,
 }
 
 #[derive(Debug, Default)]
@@ -37,13 +40,30 @@ pub(super) struct Throttle {
     has_stalled: bool,
     /// How many more messages to receive one at a time.
     remaining: u16,
-    /// Whether the last throttled connection has failed on the message that comes next.
-    has_suspect: bool,
+    /// How many messages a lost connection can requeue.
+    window: u16,
+    /// The source's delivery limit, if it is known.
+    pub(super) limit: Option<u32>,
+    pub(super) failures: SourceFailures,
+    /// Whether the last connection was lost while it seemed idle. A message may have just arrived.
+    was_lost_idle: bool,
     /// Whether the last failure points to a message, rather than to a restart of the source.
     is_isolated: bool,
 }
 
 impl Throttle {
+    /// Continues after the `failures` of the link's predecessor.
+    pub(super) fn new(prefetch: u16, failures: SourceFailures) -> Self {
+        let window = if prefetch == 0 { u16::MAX } else { prefetch };
+        Self {
+            window,
+            failures,
+            remaining: if failures.streak > 0 { window } else { 0 },
+            is_isolated: failures.streak > 1 || failures.cause == Some(RequeueCause::InternalError),
+            ..Self::default()
+        }
+    }
+
     /// Records a new connection, and the counts of the source queue before the link consumed.
     pub(super) fn start_connection(&mut self, counts: Option<QueueCounts>) {
         // Another consumer may be the lost connection, whose messages are yet to be requeued.
@@ -52,7 +72,7 @@ impl Throttle {
             consumers: 0,
         }) = counts
         {
-            self.remaining = self.remaining.min(ready.try_into().unwrap_or(u16::MAX));
+            self.set_remaining(self.remaining.min(ready.try_into().unwrap_or(u16::MAX)));
         }
         (self.unread_since, self.idle_since, self.has_stalled) = (None, None, false);
     }
@@ -85,45 +105,102 @@ impl Throttle {
         (self.idle_since).is_some_and(|since| since.elapsed() >= ALLOWANCE_TIMEOUT)
     }
 
-    /// Records a failure, and returns whether the link must halt.
-    pub(super) fn record_failure(&mut self, failure: Interruption) -> bool {
-        self.record_reading(true);
-        let had_suspect = std::mem::replace(&mut self.has_suspect, failure.was_throttled);
-        let was_isolated = std::mem::replace(
-            &mut self.is_isolated,
-            failure.was_throttled || failure.is_internal_error || self.has_stalled,
-        );
-        if failure.was_throttled {
-            self.remaining = self.remaining.max(1);
-            // A second delivery shows that the source has accepted the first one's acknowledgement.
-            return (failure.is_internal_error && was_isolated)
-                || (had_suspect && failure.deliveries <= 1);
-        }
-        let window = if failure.prefetch == 0 {
-            u16::MAX
-        } else {
-            failure.prefetch
-        };
-        // Up to one window of the deliveries was unacknowledged.
-        let is_early = failure.deliveries < 2 * u64::from(window);
-        if self.has_stalled || is_early || failure.is_internal_error {
-            self.remaining = window;
-        }
-        false
+    /// Returns whether the source may have sent deliveries that the link has left unread.
+    pub(super) fn has_left_unread(&self) -> bool {
+        self.has_stalled || !self.is_reading()
     }
 
-    /// Records a failure that had nothing to do with a message.
-    pub(super) fn clear_suspect(&mut self) {
-        self.has_suspect = false;
+    pub(super) fn record_failure(&mut self, failure: Interruption) {
+        self.record_reading(true);
+        let Interruption {
+            mut cause,
+            was_throttled,
+            deliveries,
+            delivery_count,
+        } = failure;
+        let is_internal_error = cause == RequeueCause::InternalError;
+        if is_internal_error && was_throttled && !self.is_isolated {
+            // The earlier failure was of another kind, and this one may be another link's.
+            cause = RequeueCause::Lost;
+        }
+        self.is_isolated = was_throttled || is_internal_error || self.has_stalled;
+        let was_lost_idle = std::mem::take(&mut self.was_lost_idle);
+        let (streak, count) = match (was_throttled, deliveries) {
+            (true, 0 | 1) => (self.failures.streak, self.failures.count),
+            // A second delivery shows that the source has accepted the first one's acknowledgement.
+            (true, _) => (1, 1),
+            (false, _) => (0, u32::from(was_lost_idle && deliveries == 0)),
+        };
+        self.failures = SourceFailures {
+            count: count.max(delivery_count).saturating_add(1),
+            streak: streak.saturating_add(1),
+            cause: Some(cause),
+        };
+        // Up to one window of the deliveries was unacknowledged.
+        let is_early = deliveries < 2 * u64::from(self.window);
+        let may_repeat = self.has_stalled || is_early || cause != RequeueCause::Closed;
+        self.set_remaining(match (was_throttled, may_repeat) {
+            (true, _) => self.remaining.max(1),
+            (false, true) => self.window,
+            (false, false) => 0,
+        });
+    }
+
+    /// Records a failure that shows no sign of a lost delivery.
+    pub(super) fn record_harmless_failure(&mut self, is_abrupt: bool) {
+        self.failures.streak = self.failures.streak.min(1);
+        self.was_lost_idle = is_abrupt;
+    }
+
+    /// Records that the source is unreachable. A single failure before that was its shutdown.
+    pub(super) fn record_outage(&mut self) {
+        self.was_lost_idle = false;
+        if self.failures.streak == 1 && self.failures.cause != Some(RequeueCause::Stalled) {
+            self.failures.cause = None;
+        }
+    }
+
+    /// Returns why the link must halt instead of consuming from a queue with these counts. Each
+    /// failure halts it only once, so that an operator can allow another attempt.
+    pub(super) fn take_halt_reason(&mut self, counts: Option<QueueCounts>) -> Option<String> {
+        let cause = self.failures.cause.take()?;
+        let SourceFailures { count, streak, .. } = self.failures;
+        let limit = self.limit.unwrap_or(LIMIT_DEFAULT);
+        let is_empty = counts.is_some_and(|counts| counts.ready == 0 && counts.consumers == 0);
+        let is_repeated =
+            streak >= STREAK_MAX || (streak > 1 && cause == RequeueCause::InternalError);
+        if cause != RequeueCause::Closed && count > limit {
+            Some(format!(
+                "messages may have exceeded the source's delivery limit of {limit}; look for dead letters, and raise the limit before you restart the link"
+            ))
+        } else if is_empty {
+            None
+        } else if cause != RequeueCause::Closed && count == limit {
+            Some(format!(
+                "one more failure could exceed the source's delivery limit of {limit}; remove the cause or raise the limit before you restart the link"
+            ))
+        } else {
+            is_repeated.then(|| "the source has failed repeatedly on its first message, and further attempts could use up its delivery limit".to_owned())
+        }
     }
 
     pub(super) fn needs_own_connection(&self) -> bool {
-        self.is_isolated && self.is_active()
+        let is_limit_low = self
+            .limit
+            .is_some_and(|limit| limit < u32::from(STREAK_MAX));
+        (self.is_isolated || is_limit_low) && self.is_active()
     }
 
     pub(super) fn record_acknowledged(&mut self, count: usize) {
         let count = u16::try_from(count).unwrap_or(u16::MAX);
-        self.remaining = self.remaining.saturating_sub(count);
+        self.set_remaining(self.remaining.saturating_sub(count));
+    }
+
+    fn set_remaining(&mut self, remaining: u16) {
+        self.remaining = remaining;
+        if remaining == 0 {
+            self.failures = SourceFailures::default();
+        }
     }
 
     pub(super) fn is_active(&self) -> bool {
@@ -134,44 +211,87 @@ impl Throttle {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use RequeueCause::{Closed, InternalError, Lost};
 
-    fn failure(was_throttled: bool, deliveries: u64) -> Interruption {
-        Interruption {
-            prefetch: 10,
+    fn with_limit(limit: Option<u32>) -> Throttle {
+        Throttle {
+            limit,
+            ..Throttle::new(10, SourceFailures::default())
+        }
+    }
+
+    fn fail(throttle: &mut Throttle, cause: RequeueCause, deliveries: u64, delivery_count: u32) {
+        let was_throttled = throttle.is_active();
+        throttle.record_failure(Interruption {
+            cause,
             was_throttled,
             deliveries,
-            is_internal_error: false,
-        }
+            delivery_count,
+        });
+    }
+
+    fn halts(throttle: &mut Throttle, cause: RequeueCause, deliveries: u64) -> bool {
+        fail(throttle, cause, deliveries, 0);
+        throttle.take_halt_reason(None).is_some()
     }
 
     #[test]
     fn only_repeated_failures_on_one_message_halt() {
-        let mut throttle = Throttle::default();
-        assert!(!throttle.record_failure(failure(false, 5)) && throttle.is_active());
+        let mut throttle = with_limit(None);
+        assert!(!halts(&mut throttle, Lost, 5) && throttle.is_active());
         assert!(!throttle.needs_own_connection());
         for deliveries in [0, 2, 3] {
-            assert!(!throttle.record_failure(failure(true, deliveries)));
+            assert!(!halts(&mut throttle, Lost, deliveries));
         }
-        assert!(throttle.record_failure(failure(true, 1)));
+        assert!(halts(&mut throttle, Lost, 1));
     }
 
     #[test]
     fn second_internal_error_halts() {
-        let mut throttle = Throttle::default();
-        for was_throttled in [false, true] {
-            let failure = Interruption {
-                is_internal_error: true,
-                ..failure(was_throttled, 500)
-            };
-            assert_eq!(throttle.record_failure(failure), was_throttled);
-            assert!(throttle.is_active());
+        let mut throttle = with_limit(None);
+        assert!(!halts(&mut throttle, InternalError, 500));
+        assert!(halts(&mut throttle, InternalError, 500));
+    }
+
+    #[test]
+    fn successors_halt_at_the_limit_including_reported_failures() {
+        for (limit, reported) in [(1, 0), (2, 0), (3, 0), (20, 18), (20, 19)] {
+            let mut throttle = with_limit(None);
+            fail(&mut throttle, Lost, 500, reported);
+            for count in reported + 1..=limit {
+                throttle = Throttle::new(10, throttle.failures);
+                throttle.limit = Some(limit);
+                assert_eq!(throttle.take_halt_reason(None).is_some(), count == limit);
+                assert_eq!(throttle.take_halt_reason(None), None);
+                fail(&mut throttle, Lost, 0, 0);
+            }
+        }
+    }
+
+    #[test]
+    fn restarts_of_the_source_do_not_halt() {
+        let mut throttle = with_limit(Some(1));
+        fail(&mut throttle, Lost, 5, 0);
+        throttle.record_outage();
+        assert_eq!(throttle.take_halt_reason(None), None);
+        for _ in 0..5 {
+            assert!(!halts(&mut throttle, Closed, 5));
+        }
+    }
+
+    #[test]
+    fn loss_of_an_idle_connection_counts_if_the_next_delivers_nothing() {
+        for deliveries in [0, 1] {
+            let mut throttle = with_limit(Some(2));
+            throttle.record_harmless_failure(true);
+            assert_eq!(halts(&mut throttle, Lost, deliveries), deliveries == 0);
         }
     }
 
     #[test]
     fn empty_source_without_consumers_ends_the_throttle() {
-        let mut throttle = Throttle::default();
-        throttle.record_failure(failure(false, 5));
+        let mut throttle = with_limit(None);
+        fail(&mut throttle, Lost, 5, 0);
         for consumers in [1, 0] {
             throttle.start_connection(Some(QueueCounts {
                 ready: 0,
@@ -183,7 +303,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn failure_after_a_stall_throttles_the_requeued_messages() {
-        let mut throttle = Throttle::default();
+        let mut throttle = with_limit(None);
         for (unread, is_active) in [(ALLOWANCE_TIMEOUT / 2, false), (ALLOWANCE_TIMEOUT, true)] {
             throttle.start_connection(None);
             throttle.record_reading(false);
@@ -193,12 +313,12 @@ mod tests {
             throttle.record_reading(true);
             throttle.record_backlog(false);
             assert!(!throttle.is_stalled());
-            assert!(!throttle.record_failure(failure(false, 20)));
+            assert!(!halts(&mut throttle, Closed, 20));
             assert_eq!(throttle.is_active(), is_active);
         }
         throttle.start_connection(None);
         throttle.record_acknowledged(9);
-        assert!(!throttle.record_failure(failure(true, 9)));
+        assert!(!halts(&mut throttle, Closed, 9));
         assert!(throttle.is_active());
         throttle.record_acknowledged(1);
         assert!(!throttle.is_active());

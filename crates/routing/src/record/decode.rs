@@ -6,7 +6,7 @@ use warren_model::command::{
     ApplyTo, ParameterKey, PasswordHashing, Permission, Policy, QueueLocation, TopicPermission,
     User, UserLimit, VhostDetails, VhostLimit,
 };
-use warren_model::link::{Halt, StreamPosition};
+use warren_model::link::{Halt, RequeueCause, SourceFailures, StreamPosition};
 use warren_model::{FeatureLevel, Incarnation, NodeId, QueueId, SessionId, ShardId};
 
 use super::ring::RingRecord;
@@ -318,16 +318,39 @@ fn read_link_progress(v: &mut Reader<'_>) -> Option<crate::LinkProgress> {
     }
     while !v.0.is_empty() {
         let link = u32::from_be_bytes(v.array()?);
-        if progress.halts.keys().next_back() >= Some(&link) {
-            return None;
+        match v.u8()? {
+            end @ (0 | 1)
+                if progress.failures.is_empty()
+                    && progress.halts.keys().next_back() < Some(&link) =>
+            {
+                let halt = Halt {
+                    is_at_source: end == 1,
+                    reason: v.sized_text()?,
+                };
+                progress.halts.insert(link, halt);
+            }
+            2 if progress.failures.keys().next_back() < Some(&link) => {
+                progress.failures.insert(link, read_source_failures(v)?);
+            }
+            _ => return None,
         }
-        let halt = Halt {
-            is_at_source: v.bool()?,
-            reason: v.sized_text()?,
-        };
-        progress.halts.insert(link, halt);
     }
     (progress != crate::LinkProgress::default()).then_some(progress)
+}
+
+fn read_source_failures(v: &mut Reader<'_>) -> Option<SourceFailures> {
+    Some(SourceFailures {
+        streak: v.u8()?,
+        cause: match v.u8()? {
+            0 => None,
+            1 => Some(RequeueCause::Closed),
+            2 => Some(RequeueCause::Lost),
+            3 => Some(RequeueCause::InternalError),
+            4 => Some(RequeueCause::Stalled),
+            _ => return None,
+        },
+        count: u32::from_be_bytes(v.array()?),
+    })
 }
 
 fn read_vhost_details(v: &mut Reader<'_>) -> Option<VhostDetails> {

@@ -384,6 +384,16 @@ pub(crate) fn link_progress_value(progress: &crate::LinkProgress) -> Vec<u8> {
         out.push(halt.is_at_source.into());
         put_sized(&mut out, halt.reason.as_bytes());
     }
+    for (link, failures) in &progress.failures {
+        out.extend(link.to_be_bytes());
+        // A halt has 0 or 1 in place of the 2.
+        out.extend([
+            2,
+            failures.streak,
+            failures.cause.map_or(0, |cause| cause as u8),
+        ]);
+        out.extend(failures.count.to_be_bytes());
+    }
     out
 }
 

@@ -1,9 +1,9 @@
 //! The state that links store for their successors: a shovel's position in a stream, the name under
-//! which an upstream knows this cluster, and the links that have halted.
+//! which an upstream knows this cluster, failed deliveries, and the links that have halted.
 //!
 //! # Invariants
 //!
-//! - Progress lasts as long as its parameter. An edit keeps the position and the name.
+//! - Progress lasts as long as its parameter. An edit keeps all of it but the halts.
 //! - A task of a deleted parameter cannot change the progress of a new one with the same name.
 //! - Starting or resuming a parameter clears its halts, of which it has at most [`HALTS_MAX`].
 
@@ -13,11 +13,14 @@ use crate::table::Table;
 use std::collections::BTreeMap;
 use warren_model::FeatureLevel;
 use warren_model::command::ParameterKey;
-use warren_model::link::{Halt, ProgressChange, RestoredLink, StreamPosition};
+use warren_model::link::{Halt, ProgressChange, RestoredLink, SourceFailures, StreamPosition};
 
 /// Maximum number of stored halts for one parameter. Further links stay halted only until they
 /// move to another node.
 const HALTS_MAX: usize = 100;
+/// Maximum number of links of one parameter whose failed deliveries are stored. Further links count
+/// them in memory.
+const FAILURES_MAX: usize = 1000;
 
 /// The stored progress of one shovel or upstream.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
@@ -31,6 +34,8 @@ pub struct LinkProgress {
     pub downstream_name: Option<String>,
     /// The links that have halted, by their short id.
     pub halts: BTreeMap<u32, Halt>,
+    /// The failed deliveries of links, by their short id.
+    pub failures: BTreeMap<u32, SourceFailures>,
 }
 
 impl Table {
@@ -71,6 +76,7 @@ impl Table {
             position: live.position.filter(has_same_source).or(restored.position),
             downstream_name: (live.downstream_name).or_else(|| restored.downstream_name.clone()),
             halts: BTreeMap::new(),
+            failures: live.failures,
         };
         self.set_link_progress(parameter, progress, applied);
     }
@@ -100,6 +106,13 @@ impl Table {
                 }
             }
             ProgressChange::ClearHalt { link } => drop(progress.halts.remove(link)),
+            ProgressChange::Failures { link, failures } => {
+                progress.failures.remove(link);
+                if *failures != SourceFailures::default() && progress.failures.len() < FAILURES_MAX
+                {
+                    progress.failures.insert(*link, *failures);
+                }
+            }
         }
         self.set_link_progress(parameter, progress, applied);
     }

@@ -9,6 +9,8 @@ use warren_protocol::{NOT_FOUND, PRECONDITION_FAILED, QueueDeclare};
 pub(super) struct QueueInfo {
     pub(super) counts: QueueCounts,
     pub(super) is_stream: bool,
+    /// The limit that follows from its type and arguments, where `u32::MAX` is none.
+    pub(super) delivery_limit: Option<u32>,
 }
 
 /// Encodes the equivalent of `declare`. Only one request is in flight, so all have the same id.
@@ -53,12 +55,21 @@ pub(super) fn parse_response(payload: &[u8]) -> Result<QueueInfo, (u16, String)>
                 let count = queue.get(key).and_then(|count| count.as_integer());
                 count.map_or(0, |count| count.try_into().unwrap_or(u32::MAX))
             };
+            let kind = queue.get(b"type").and_then(|kind| kind.as_str());
+            let limit = match (kind, queue.get(b"arguments")) {
+                (Some("classic" | "stream"), _) => Some(-1),
+                (_, Some(Value::Map(arguments))) => arguments
+                    .get(b"x-delivery-limit")
+                    .and_then(|limit| limit.as_integer()),
+                _ => None,
+            };
             Ok(QueueInfo {
                 counts: QueueCounts {
                     ready: count(b"message_count"),
                     consumers: count(b"consumer_count"),
                 },
-                is_stream: queue.get(b"type").and_then(|kind| kind.as_str()) == Some("stream"),
+                is_stream: kind == Some("stream"),
+                delivery_limit: limit.map(|limit| limit.try_into().unwrap_or(u32::MAX)),
             })
         }
         (status, _) => {

@@ -40,6 +40,21 @@ pub(super) fn decode(payload: &[u8]) -> Result<Delivery, MessageError> {
     })
 }
 
+/// Returns the failed deliveries that a message reports in its header or in an annotation.
+pub(super) fn delivery_count(payload: &[u8]) -> u32 {
+    let head = Sections::head_of(payload);
+    let [_, _, _, _, of_header] = head.header.unwrap_or_default().fields();
+    let counts = head
+        .annotations
+        .get(b"x-delivery-count".as_slice())
+        .into_iter()
+        .chain([of_header]);
+    counts
+        .filter_map(|count| u32::try_from(count.as_integer()?).ok())
+        .max()
+        .unwrap_or(0)
+}
+
 /// The conversion omits a `user-id` that is not short text, which would exempt it from the
 /// destination's check.
 fn properties_with_user_id(incoming: &IncomingMessage<'_>) -> Vec<u8> {

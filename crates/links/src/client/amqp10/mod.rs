@@ -56,6 +56,9 @@ pub(super) struct Adapter {
     last_tag: u64,
     /// `None` unless the broker has described the queue.
     pub(super) is_stream: Option<bool>,
+    pub(super) delivery_limit: Option<u32>,
+    /// The failed deliveries of the last delivered message.
+    pub(super) delivery_count: u32,
     /// Why the last delivery was skipped, unless its size was the reason.
     pub(super) decode_error: Option<MessageError>,
     /// Whether the connection is unusable.
@@ -105,6 +108,8 @@ impl Adapter {
             prefetch: 0,
             last_tag: 0,
             is_stream: None,
+            delivery_limit: None,
+            delivery_count: 0,
             decode_error: None,
             has_ended: false,
         }
@@ -218,6 +223,10 @@ impl Adapter {
         let (tag, size, limit) = (self.last_tag, delivery.skipped_bytes, self.message_max);
         receiver.record_delivery(&mut self.client, tag, delivery.id);
         let decoded = message::decode(&delivery.payload);
+        self.delivery_count = match &decoded {
+            Ok(decoded) if decoded.redelivered => message::delivery_count(&delivery.payload),
+            Ok(_) | Err(_) => 0,
+        };
         self.decode_error = decoded.as_ref().err().copied().filter(|_| size == 0);
         self.events.push_back(Ok(match decoded {
             Ok(delivery) => Event::Delivered(Delivery { tag, ..delivery }),

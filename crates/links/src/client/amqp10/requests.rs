@@ -239,6 +239,7 @@ impl Adapter {
         match management::parse_response(payload) {
             Ok(info) => {
                 self.is_stream = Some(info.is_stream);
+                self.delivery_limit = info.delivery_limit;
                 self.reply_with_counts(&queue, info.counts);
             }
             Err((NOT_FOUND, _)) if matches!(self.terminus(), Some(Terminus::LegacyQueue(_))) => {

@@ -35,6 +35,7 @@ impl Pump {
             (Retention::Lost, Some(_)) if self.subscription.is_exclusive => all,
             // A source that has failed may have dropped them.
             (Retention::Lost, _) | (Retention::Requeued, None) => held,
+            (Retention::Requeued, Some(source)) if !source.is_warren() => self.stalled_at_limit(),
             (Retention::Requeued, Some(_)) | (Retention::Stream, _) => 0,
         };
         let is_counted = held == 0

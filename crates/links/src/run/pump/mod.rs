@@ -14,6 +14,7 @@
 
 mod backlog;
 mod destination;
+mod requeues;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -81,6 +82,13 @@ impl Held {
     }
 }
 
+/// The state of a held message at its source.
+struct Origin {
+    offset: Option<u64>,
+    /// Its earlier failed deliveries.
+    delivery_count: u32,
+}
+
 pub(super) struct Pump {
     pub(super) source: Option<Connection>,
     pub(super) destination: Option<Connection>,
@@ -104,8 +112,8 @@ pub(super) struct Pump {
     next_turn: Option<Turn>,
     /// Nacked messages, by delivery tag.
     refused: BTreeMap<u64, Held>,
-    /// The delivery tags of the messages in the three collections above, with their offsets.
-    held_tags: BTreeMap<u64, Option<u64>>,
+    /// The delivery tags of the messages in the three collections above.
+    held_tags: BTreeMap<u64, Origin>,
     held_bytes: HeldBytes,
     pub(super) throttle: Throttle,
     /// The delivery tags that are ready to be acknowledged.

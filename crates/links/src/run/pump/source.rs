@@ -1,7 +1,7 @@
 //! The pump's source: its consumer, deliveries and acknowledgements.
 
 use super::backlog::QueueGauge;
-use super::{Held, Pump};
+use super::{Held, Origin, Pump};
 use crate::client::{Connection, short};
 use crate::definition::AckMode;
 use crate::run::held_bytes::ALLOWANCE_BYTES;
@@ -77,7 +77,7 @@ impl Pump {
     /// to deliver any.
     pub(in crate::run) fn next_offset(&self) -> Option<u64> {
         match self.held_tags.first_key_value() {
-            Some((_, offset)) => *offset,
+            Some((_, origin)) => origin.offset,
             // The link may wait long for the memory to read its first message.
             None if self.last_tag == 0 && self.subscription.may_be_stream => {
                 stream_offset(self.source.as_ref()?.incomplete_properties()?)
@@ -200,7 +200,17 @@ impl Pump {
         match converted {
             Ok(Some(message)) => {
                 let held = Held { tag, message };
-                self.held_tags.insert(tag, offset);
+                let delivery_count = self
+                    .source
+                    .as_ref()
+                    .map_or(0, |source| source.usage.delivery_count);
+                self.held_tags.insert(
+                    tag,
+                    Origin {
+                        offset,
+                        delivery_count,
+                    },
+                );
                 self.held_bytes.add(held.size());
                 self.waiting.push_back(held);
             }

@@ -339,6 +339,9 @@ impl QueueProgress {
             Some("has consumers on RabbitMQ")
         } else if self.status.holds_stalled_messages() {
             Some("its link holds messages that it cannot forward yet")
+        } else if self.status.is_halted {
+            // A new shovel would know nothing of the failed deliveries, and add to them.
+            Some("its link has halted")
         } else {
             // A retry queue has no consumers anywhere.
             let is_waiting = self.feeds_old_consumers && self.consumers.unwrap_or(0) == 0;
