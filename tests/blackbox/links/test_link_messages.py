@@ -190,6 +190,22 @@ def test_new_queue_cannot_name_a_forbidden_dead_letter_queue(server, source):
         server.api("app", "p").put("queues", source.vhost, "own.new", body={"durable": True, "arguments": arguments})
 
 
+@pytest.mark.parametrize("key", [{"x-dead-letter-routing-key": "pay"}, {}], ids=["direct", "fanout"])
+def test_new_queue_cannot_reach_a_forbidden_queue_through_its_dead_letter_exchange(server, source, key):
+    source.api.put("users", "app", body={"password": "p", "tags": "management"})
+    source.api.put("permissions", source.vhost, "app", body=EVERYTHING | {"write": "^own"})
+    source.channel.exchange_declare("own.dlx", "direct" if key else "fanout")
+    arguments = {"x-dead-letter-exchange": "own.dlx"} | key
+    with Connection((HOST, server.amqp), vhost=source.vhost, user="app", password="p") as connection:
+        channel = connection.channel()
+        for queue in "own.dead", "payroll":
+            source.channel.queue_declare(queue)
+            source.channel.queue_bind(queue, "own.dlx", "pay")
+            channel.queue_declare("own.old", arguments=arguments)
+        with pytest.raises(Closed, match="queue 'payroll'"):
+            channel.queue_declare("own.new", arguments=arguments)
+
+
 @pytest.mark.parametrize("demand", ["get", "drain", "low priority"])
 def test_federated_queue_fetches_for_any_demand(source, destination, demand):
     for site in source, destination:

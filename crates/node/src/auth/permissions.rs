@@ -20,8 +20,8 @@ use warren_model::command::{Binding, DeclareExchange, DeclareQueue, Destination}
 use warren_model::{Command, Refusal};
 use warren_protocol::{Table as FieldTable, Value};
 use warren_routing::{
-    EVENT_EXCHANGE, Pattern, Table, check_exchange_declared, check_exchange_deletion,
-    check_not_default, check_queue_declared,
+    EVENT_EXCHANGE, Pattern, Publish, Route, Table, check_exchange_declared,
+    check_exchange_deletion, check_not_default, check_queue_declared,
 };
 
 /// Maximum number of compiled topic permission patterns per session.
@@ -181,8 +181,8 @@ impl Principal {
 
     /// Validates and authorizes (403) a queue declaration. It requires configure on the queue. A
     /// new queue with a dead-letter exchange also requires read on itself and write on that
-    /// exchange. With `queue_write_checks`, it requires write on a queue that it names as the
-    /// destination of its dead letters.
+    /// exchange. With `queue_write_checks`, it requires write on the queues to which these
+    /// arguments route dead letters.
     pub(crate) fn check_queue(
         &self,
         table: &Table,
@@ -204,14 +204,49 @@ impl Principal {
                 "exchange",
                 &String::from_utf8_lossy(exchange),
             )?;
-            if queue_write_checks
-                && exchange.is_empty()
-                && let Some(Value::LongStr(queue)) = arguments.get("x-dead-letter-routing-key")
-            {
-                may(Access::Write, "queue", &String::from_utf8_lossy(queue))?;
+            if queue_write_checks {
+                let key = match arguments.get("x-dead-letter-routing-key") {
+                    Some(Value::LongStr(key)) => key,
+                    _ => &[],
+                };
+                self.check_dead_letter_queues(table, vhost, exchange, key)?;
             }
         }
         Ok(())
+    }
+
+    fn check_dead_letter_queues(
+        &self,
+        table: &Table,
+        vhost: &str,
+        exchange: &[u8],
+        key: &[u8],
+    ) -> Result<(), Refusal> {
+        let may = |queue: &str| self.check(table, vhost, Access::Write, "queue", queue);
+        // The named queue need not exist yet.
+        if exchange.is_empty() && !key.is_empty() {
+            return may(&String::from_utf8_lossy(key));
+        }
+        let letter = Publish {
+            vhost,
+            exchange,
+            routing_keys: &[key],
+            properties: &[],
+        };
+        let mut route = Route::default();
+        if table.route_internally(&letter, &mut route).is_err() {
+            return Ok(());
+        }
+        // Check every queue, so that an authorization backend gets all questions at once.
+        let mut result = Ok(());
+        for target in &route.queues {
+            if !route.histories().contains(&target.id)
+                && let Some(queue) = table.queue_by_id(target.id)
+            {
+                result = result.and(may(queue.name));
+            }
+        }
+        result
     }
 
     /// Authorizes (403) a publish. It requires write on the exchange and topic write permission for
