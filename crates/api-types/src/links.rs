@@ -158,9 +158,12 @@ pub struct LinkBacklog {
     /// The id of a federation link.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
-    /// The policy of a federation link.
+    /// The federated exchange.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub policy: Option<String>,
+    pub exchange: Option<String>,
+    /// The federated queue.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queue: Option<String>,
     /// The messages lost if the link is paused, edited or restarted.
     pub lost_on_stop: u64,
     /// The messages lost if the link is deleted.

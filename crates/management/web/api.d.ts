@@ -385,7 +385,8 @@ export type LinkBacklog = {
   component: string;
   name: string;
   id?: string;
-  policy?: string;
+  exchange?: string;
+  queue?: string;
   lost_on_stop: number;
   lost_on_delete: number;
   is_lower_bound: boolean;

@@ -278,8 +278,35 @@ def test_only_deleting_an_exchange_link_discards_its_backlog(server, source, des
     clear = ["parameter", "clear", "origin", "--component", "federation-upstream"]
     for command in clear, ["exchange", "delete", "fed"]:
         assert "would discard 20 messages" in warrenctl(server, *command, "--vhost", destination.vhost, status=64).stderr
+    assert "would discard 20 messages" in warrenctl(server, "vhost", "delete", destination.vhost, status=64).stderr
     declare = ["declare", "other", "--pattern", "^fed", "--priority", "9", "--set"]
     for command, is_removed in [(["delete", "federate"], True), ([*declare, "alternate-exchange=x"], True), ([*declare, "federation-upstream=origin"], False)]:
         report = warrenctl(server, "policy", *command, "--dry-run", "--vhost", destination.vhost).stdout
         assert ("loses 20 of 20" in report) == is_removed, report
     assert "discard" not in warrenctl(server, "federation", "pause", "origin", "--vhost", destination.vhost).stderr
+
+
+@pytest.mark.parametrize("change", ["clear the set", "empty the set", "name another exchange"])
+def test_parameter_that_removes_a_link_reports_its_backlog(server, source, destination, change):
+    destination.subscribe()
+    destination.api.put("policies", destination.vhost, "full", body={"pattern": "^inbox$", "definition": {"max-length": 1, "overflow": "reject-publish"}})
+    destination.put("federation-upstream", "origin", {"uri": source.uri})
+    destination.put("federation-upstream-set", "some", [{"upstream": "origin"}])
+    destination.api.put("policies", destination.vhost, "p", body={"pattern": "^fed$", "definition": {"federation-upstream-set": "some"}})
+    destination.await_links("running")
+    for body in numbered(0, 4):
+        assert source.channel.routed("fed", "k", body)
+    await_backlog(destination, 0, 3)
+    command = {
+        "clear the set": ["clear_parameter", "federation-upstream-set", "some"],
+        "empty the set": ["set_parameter", "federation-upstream-set", "some", "[]"],
+        "name another exchange": ["set_parameter", "federation-upstream", "origin", json.dumps({"uri": source.uri, "exchange": "other"})],
+    }[change]
+    assert "loses 3 of 3" in warrenctl(server, *command, "-p", destination.vhost).stderr
+
+
+def test_backlog_of_a_disconnected_exchange_link_is_not_reported_as_empty(server, source, destination):
+    destination.subscribe()
+    destination.federate(source.uri + "-missing", "exchanges")
+    destination.await_links("error")
+    assert "could not be counted" in warrenctl(server, "exchange", "delete", "fed", "--vhost", destination.vhost, status=64).stderr

@@ -152,3 +152,20 @@ def test_dialogs_count_the_messages_that_would_be_discarded(site: Site, tab: Tab
         tab.press("Cancel")
         expect(tab.dialog).to_have_count(0)
     site.await_shovel(state="running", pending=3)
+
+
+def test_deleting_a_federated_exchange_or_its_vhost_counts_the_backlog(site: Site, tab: Tab) -> None:
+    site.subscribe()
+    site.api.put("policies", site.vhost, "full", body={"pattern": "^inbox$", "definition": {"max-length": 1, "overflow": "reject-publish"}})
+    site.federate(site.uri, "exchanges", exchange="amq.topic")
+    site.await_links("running")
+    for _ in range(4):
+        assert site.channel.routed("amq.topic", "k")
+    until(lambda: site.api.get("link-backlogs", site.vhost)[0]["lost_on_delete"] == 3)
+    tab.go("exchanges", site.vhost, "fed")
+    tab.press("Delete")
+    expect(tab.dialog).to_contain_text("This discards 3 messages")
+    tab.press("Cancel")
+    tab.go("vhosts")
+    tab.page.get_by_role("row").filter(has_text=site.vhost).get_by_role("button", name="Delete").click()
+    expect(tab.dialog).to_contain_text("This discards 3 messages")

@@ -57,6 +57,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         get shovels/vhost/{vhost}/{name}, put shovels/vhost/{vhost}/{name}, delete shovels/vhost/{vhost}/{name}, delete shovels/vhost/{vhost}/{name}/restart,
         put shovels/vhost/{vhost}/{name}/pause, put shovels/vhost/{vhost}/{name}/resume, put shovels/{vhost}/{name}/pause, put shovels/{vhost}/{name}/resume,
         get link-backlogs/{vhost},
+        post parameters/{component}/{vhost}/{name}/preview, get parameters/{component}/{vhost}/{name}/deletion-preview,
         put federation-upstreams/{vhost}/{name}/pause, put federation-upstreams/{vhost}/{name}/resume, delete federation-links/vhost/{vhost}/{id}/{node}/restart,
         get parameters/{component}/{vhost}/{name}, put parameters/{component}/{vhost}/{name}, delete parameters/{component}/{vhost}/{name}",
     ),

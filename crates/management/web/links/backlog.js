@@ -4,22 +4,48 @@
 import { get, path } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { pluralize } from "../lib/format.js";
+import { has } from "../lib/session.js";
+
+const uncounted = () => h("p", "failure", "The pending messages of a link could not be counted.");
 
 /**
  * Returns the warning, or false if every message is kept.
  * @param {string} component @param {{vhost: string, name: string}} row
  * @param {"lost_on_stop" | "lost_on_delete"} loss @param {string} [id] Selects one federation link.
  */
-export async function discardWarning(component, { vhost, name }, loss, id) {
-  /** @type {LinkBacklog[]} */
-  const all = await get(path`link-backlogs/${vhost}`);
-  const ofParameter = all.filter((link) => link.component === component && link.name === name);
-  const links = ofParameter.filter((link) => id === undefined || link.id === id);
+export function discardWarning(component, { vhost, name }, loss, id) {
+  return warning(
+    vhost,
+    loss,
+    (link) =>
+      link.component === component && link.name === name && (id === undefined || link.id === id),
+  );
+}
+
+/**
+ * Returns the warning for deleting an object together with the links that `isAffected` selects.
+ * @param {string} vhost @param {(link: LinkBacklog) => boolean} isAffected
+ */
+export async function deletionWarning(vhost, isAffected) {
+  return has("policymaker") && warning(vhost, "lost_on_delete", isAffected);
+}
+
+/**
+ * @param {string} vhost @param {"lost_on_stop" | "lost_on_delete"} loss
+ * @param {(link: LinkBacklog) => boolean} isAffected
+ */
+async function warning(vhost, loss, isAffected) {
+  /** @type {LinkBacklog[] | undefined} */
+  const all = await get(path`link-backlogs/${vhost}`).catch(() => undefined);
+  if (!all) return uncounted();
+  const links = all.filter(isAffected);
   const count = links.reduce((sum, link) => sum + link[loss], 0);
-  if (count === 0 && links.some((link) => link.is_lower_bound && link.lost_on_delete === 0))
-    return h("p", "failure", "Its pending messages could not be counted.");
+  // The upstream queue of an exchange outlasts a stop.
+  const atRisk = links.filter((link) => loss === "lost_on_delete" || link.exchange === undefined);
+  if (count === 0 && atRisk.some((link) => link.is_lower_bound && link.lost_on_delete === 0))
+    return uncounted();
   const bound = links.some((link) => link.is_lower_bound) ? "at least " : "";
   const messages = `${bound}${pluralize(count, "message")}`;
-  const text = `This discards ${messages} that the destination has not accepted yet.`;
+  const text = `This discards ${messages} that a link's destination has not accepted yet.`;
   return count > 0 && h("p", "failure", text);
 }

@@ -86,19 +86,22 @@ function updatePreviewOnInput(form, into, preview) {
  * Returns a button that sends a DELETE request after confirmation.
  * @param {string} verb @param {string} object @param {string} consequence
  * @param {() => string} target @param {string} [next] URL to open afterwards.
+ * @param {() => Promise<Node | false>} [warning] Returns further consequences, before the dialog opens.
  */
-export function destroyButton(verb, object, consequence, target, next) {
+export function destroyButton(verb, object, consequence, target, next, warning) {
   const act = async () => {
     await send("DELETE", target());
     if (next) location.hash = next;
     return `Done: ${verb.toLowerCase()} ${object}.`;
   };
   const title = `${verb} ${object}?`;
-  return button(
-    verb,
-    () => openDialog({ title, body: h("p", "", consequence), verb, destroys: true, act }),
-    "danger",
-  );
+  const open = async () => {
+    const body = [h("p", "", consequence), await warning?.()];
+    // The button may have been pressed again during the wait.
+    if (!document.querySelector("dialog[open]"))
+      openDialog({ title, body, verb, destroys: true, act });
+  };
+  return button(verb, open, "danger");
 }
 
 /**

@@ -5,6 +5,7 @@ import { path, post, send } from "../lib/api.js";
 import { h } from "../lib/dom.js";
 import { number, pluralize } from "../lib/format.js";
 import { address } from "../lib/view.js";
+import { deletionWarning } from "../links/backlog.js";
 import { actionButton, destroyButton, openDialog } from "./dialog.js";
 import { input, select } from "./fields.js";
 import { publishButton } from "./publish.js";
@@ -35,6 +36,7 @@ export function queueActions(queue, allowed) {
         consequence,
         () => target(queue),
         address("queues"),
+        () => deletionWarning(queue.vhost, (link) => link.queue === queue.name),
       ),
   ];
 }

@@ -6,6 +6,7 @@ import { h } from "../lib/dom.js";
 import { number, pluralize, rate } from "../lib/format.js";
 import { permitted, scope, vhostsToDeclareIn } from "../lib/session.js";
 import { address, View } from "../lib/view.js";
+import { deletionWarning } from "../links/backlog.js";
 import { Bindings, namesIn } from "../parts/bindings.js";
 import { destroyButton, openDialog } from "../parts/dialog.js";
 import { checkbox, nameField, pairsField, readPairs, select, vhostField } from "../parts/fields.js";
@@ -124,6 +125,7 @@ export class ExchangeView extends View {
             consequence,
             () => path`exchanges/${vhost}/${name}`,
             address("exchanges"),
+            () => deletionWarning(vhost, (link) => link.exchange === name),
           ),
       ),
       noPermissionNotice(exchange, "exchange", allowed),

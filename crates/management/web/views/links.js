@@ -142,9 +142,7 @@ async function confirmDeletion(component, row, object) {
     component === "shovel"
       ? "Messages that it has not moved stay in the source queue, unless that is its own."
       : "Its exchange links delete their upstream queues, with any messages that wait there.";
-  const warning = await discardWarning(component, row, "lost_on_delete").catch(() =>
-    h("p", "failure", "Its pending messages could not be counted."),
-  );
+  const warning = await discardWarning(component, row, "lost_on_delete");
   await confirmDiscard("Delete", object, [h("p", "", consequence), warning], async () => {
     await send("DELETE", path`parameters/${component}/${row.vhost}/${row.name}`);
     return `Done: delete ${object}.`;

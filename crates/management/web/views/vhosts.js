@@ -6,6 +6,7 @@ import { h } from "../lib/dom.js";
 import { number, pluralize, rate } from "../lib/format.js";
 import { has } from "../lib/session.js";
 import { View } from "../lib/view.js";
+import { deletionWarning } from "../links/backlog.js";
 import { destroyButton, openDialog } from "../parts/dialog.js";
 import { checkbox, input, nameField, select } from "../parts/fields.js";
 import { Listing } from "../parts/listing.js";
@@ -50,7 +51,14 @@ export class VhostsView extends View {
 function deleteButton({ name, messages, protected_from_deletion }) {
   if (protected_from_deletion) return badge("protected");
   const consequence = `All its queues, messages (${number(messages)}), exchanges, policies and permissions will be permanently deleted.`;
-  return destroyButton("Delete", `virtual host “${name}”`, consequence, () => path`vhosts/${name}`);
+  return destroyButton(
+    "Delete",
+    `virtual host “${name}”`,
+    consequence,
+    () => path`vhosts/${name}`,
+    undefined,
+    () => deletionWarning(name, () => true),
+  );
 }
 
 /** @param {Vhost} [vhost] */

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use warren_api_types::links::LinkBacklog;
 use warren_api_types::preview::{Accuracy, QueueLoss};
-use warren_links::{Backlog, Definition, Fate, Forecast, LinkKind, Source};
+use warren_links::{Backlog, Definition, Fate, Forecast, LinkKind, Phase, Source};
 use warren_node::Node;
 
 pub(crate) async fn list(
@@ -20,7 +20,12 @@ pub(crate) async fn list(
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
     let listing = Listing::new(&parameters)?;
-    let links = observe(&node, Some(&vhost)).await;
+    // Deletions ask first, and should not wait for other nodes if no link has ever run.
+    let has_links = node.metadata().table().read().has_link_states();
+    let links = match has_links {
+        true => observe(&node, Some(&vhost)).await,
+        false => Vec::new(),
+    };
     listing
         .apply(links.iter().map(|link| json!(describe(link))).collect())
         .map(Json)
@@ -88,20 +93,23 @@ fn backlog_of(link: &Observed) -> Backlog {
     };
     let mut backlog = link.status.backlog;
     backlog.is_lower_bound |= has_own_queue && !link.is_paused && link.status.since == 0;
+    // An upstream queue also fills while its link is halted or disconnected.
+    backlog.is_lower_bound |= link.id.kind == LinkKind::Exchange
+        && has_own_queue
+        && !link.is_paused
+        && link.status.phase != Phase::Running;
     backlog
 }
 
 fn describe(link: &Observed) -> LinkBacklog {
     let (parameter, backlog) = (link.id.parameter(), backlog_of(link));
-    let policy = match &link.definition {
-        Ok(Definition::Federated(federated)) => Some(federated.policy.clone()),
-        Ok(Definition::Shovel(_)) | Err(_) => None,
-    };
+    let name_if = |kind| (link.id.kind == kind).then(|| link.id.name.clone());
     LinkBacklog {
         component: parameter.component,
         name: parameter.name,
-        id: policy.is_some().then(|| format!("{:08x}", link.id.short())),
-        policy,
+        id: (link.id.kind != LinkKind::Shovel).then(|| format!("{:08x}", link.id.short())),
+        exchange: name_if(LinkKind::Exchange),
+        queue: name_if(LinkKind::Queue),
         lost_on_stop: backlog.lost_on_stop,
         lost_on_delete: backlog.lost_on_delete,
         is_lower_bound: backlog.is_lower_bound,

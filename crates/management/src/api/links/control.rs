@@ -99,7 +99,7 @@ async fn check_start(
     Ok(Some(parameter))
 }
 
-fn stored_value(node: &Node, key: &ParameterKey) -> Result<String, Error> {
+pub(crate) fn stored_value(node: &Node, key: &ParameterKey) -> Result<String, Error> {
     let table = node.metadata().table().read();
     table.parameter(key).map(str::to_owned).ok_or_else(|| {
         Error::not_found(format!(

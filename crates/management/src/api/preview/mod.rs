@@ -8,6 +8,7 @@
 
 mod dead_letters;
 mod losses;
+mod parameters;
 mod policies;
 pub(super) mod routes;
 

@@ -1,6 +1,6 @@
-//! The routes that preview a change of a policy.
+//! The routes that preview a change of a policy or a link.
 
-use super::policies;
+use super::{parameters, policies};
 use crate::api::topology::policies::PolicyKind;
 use crate::api::topology::schemas;
 use crate::auth::rights::AccessRule::{Administrator, PolicymakerInVhost};
@@ -27,5 +27,10 @@ pub(crate) fn routes() -> Vec<Route> {
         get("/api/operator-policies/{vhost}/{name}/deletion-preview", policies::delete, Administrator, Linearizable)
             .describe("Preview deleting an operator policy", One(typed::<Preview>))
             .with(PolicyKind::Operator),
+        post("/api/parameters/{component}/{vhost}/{name}/preview", parameters::put, PolicymakerInVhost, Linearizable)
+            .describe("Preview setting a shovel, an upstream or a set of upstreams", One(typed::<Preview>))
+            .body(schemas::new_parameter),
+        get("/api/parameters/{component}/{vhost}/{name}/deletion-preview", parameters::delete, PolicymakerInVhost, Linearizable)
+            .describe("Preview deleting a shovel, an upstream or a set of upstreams", One(typed::<Preview>)),
     ]
 }

@@ -4,8 +4,7 @@ use crate::client::{Method, Request, segment};
 use crate::commands::Context;
 use crate::failure::Failure;
 use crate::output;
-use serde::de::{DeserializeOwned, IgnoredAny};
-use warren_api_types::links::{FederationLink, LinkBacklog};
+use warren_api_types::links::LinkBacklog;
 use warren_model::link::is_startable;
 
 /// The links that a command affects.
@@ -15,27 +14,31 @@ pub enum Links<'a> {
     OfParameter(&'a str, &'a str),
     /// The federation link with this id.
     WithId(&'a str),
+    /// Those of this federated exchange.
+    OfExchange(&'a str),
+    /// Those of this federated queue.
+    OfQueue(&'a str),
+    /// All links of the virtual host.
+    All,
 }
 
 impl Links<'_> {
     /// Warns if stopping the links would discard messages. There is no prompt, because scripts do
     /// not expect one.
     pub fn warn_of_stop(self, context: &Context, vhost: &str) -> Result<(), Failure> {
-        self.warn(context, vhost, "stopping", |link| link.lost_on_stop)
+        self.warn(context, vhost, false)
     }
 
     /// Warns if deleting the links would discard messages.
     pub fn warn_of_deletion(self, context: &Context, vhost: &str) -> Result<(), Failure> {
-        self.warn(context, vhost, "deleting", |link| link.lost_on_delete)
+        self.warn(context, vhost, true)
     }
 
-    fn warn(
-        self,
-        context: &Context,
-        vhost: &str,
-        action: &str,
-        lost: fn(&LinkBacklog) -> u64,
-    ) -> Result<(), Failure> {
+    fn warn(self, context: &Context, vhost: &str, is_deletion: bool) -> Result<(), Failure> {
+        let (action, lost): (_, fn(&LinkBacklog) -> u64) = match is_deletion {
+            true => ("deleting", |link| link.lost_on_delete),
+            false => ("stopping", |link| link.lost_on_stop),
+        };
         if matches!(self, Self::OfParameter(component, _) if !is_startable(component)) {
             return Ok(());
         }
@@ -44,6 +47,8 @@ impl Links<'_> {
         // An earlier release lacks the route. The change itself reports any other refusal.
         let mut links: Vec<LinkBacklog> = serde_json::from_str(&response.text).unwrap_or_default();
         links.retain(|link| self.includes(link));
+        // The upstream queue of an exchange outlasts a stop.
+        links.retain(|link| is_deletion || link.exchange.is_none() || lost(link) > 0);
         if response.status >= 500
             || links
                 .iter()
@@ -71,35 +76,9 @@ impl Links<'_> {
         match self {
             Self::OfParameter(component, name) => link.component == component && link.name == name,
             Self::WithId(id) => link.id.as_deref() == Some(id),
+            Self::OfExchange(name) => link.exchange.as_deref() == Some(name),
+            Self::OfQueue(name) => link.queue.as_deref() == Some(name),
+            Self::All => true,
         }
     }
-}
-
-/// Warns if deleting an exchange would discard the upstream queues of its federation links.
-pub fn warn_of_exchange_deletion(
-    context: &Context,
-    vhost: &str,
-    exchange: &str,
-) -> Result<(), Failure> {
-    // Unlike the status of links, this list does not wait for other nodes.
-    if visible_rows::<IgnoredAny>(context, "parameters/federation-upstream", vhost)?.is_empty() {
-        return Ok(());
-    }
-    for link in visible_rows::<FederationLink>(context, "federation-links", vhost)? {
-        if link.exchange.as_deref() == Some(exchange) {
-            Links::WithId(&link.id).warn_of_deletion(context, vhost)?;
-        }
-    }
-    Ok(())
-}
-
-/// Returns a virtual host's list, which is empty for a user who may not read it.
-fn visible_rows<T: DeserializeOwned>(
-    context: &Context,
-    list: &str,
-    vhost: &str,
-) -> Result<Vec<T>, Failure> {
-    let path = format!("/api/{list}/{}", segment(vhost));
-    let response = context.client.send_raw(&Request::new(Method::Get, &path))?;
-    Ok(serde_json::from_str(&response.text).unwrap_or_default())
 }

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use serde_json::{Value, json};
 
 use crate::client::{Method, Request, exchange_segment, segment};
-use crate::commands::links::backlog::warn_of_exchange_deletion;
+use crate::commands::links::backlog::Links;
 use crate::commands::listing;
 use crate::commands::listing::{ListOptions, VhostResource};
 use crate::commands::{Context, arguments};
@@ -101,7 +101,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Delete(options) => {
             let VhostResource { name, vhost } = &options.exchange;
-            warn_of_exchange_deletion(context, vhost, name)?;
+            Links::OfExchange(name).warn_of_deletion(context, vhost)?;
             context.confirm(&format!(
                 "Delete exchange '{name}' in vhost '{vhost}' and its bindings"
             ))?;

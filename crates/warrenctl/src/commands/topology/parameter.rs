@@ -3,6 +3,7 @@
 
 use clap::Subcommand;
 use serde_json::{Value, json};
+use warren_model::link::{UPSTREAM, UPSTREAM_SET};
 
 use super::policy;
 use crate::client::{Method, segment};
@@ -132,6 +133,9 @@ impl ParameterScope<'_> {
     fn warn_of_deletion(self, context: &Context, name: &str) -> Result<(), Failure> {
         match self {
             Self::Cluster => Ok(()),
+            Self::Component(UPSTREAM_SET, _) => {
+                policy::warn_about_losses(context, &self.path(name), None)
+            }
             Self::Component(component, vhost) => {
                 policy::warn_about_parameter(context, [component, vhost, name], None)?;
                 Links::OfParameter(component, name).warn_of_deletion(context, vhost)
@@ -173,6 +177,10 @@ pub fn set(
     }
     let done = format!("{} set", scope.describe(name));
     let body = json!({"value": value});
+    // An edit can also remove links, for example by naming another upstream exchange.
+    if matches!(scope, ParameterScope::Component(UPSTREAM | UPSTREAM_SET, _)) {
+        policy::warn_about_losses(context, &scope.path(name), Some(&body))?;
+    }
     context.send_change(Method::Put, &scope.path(name), Some(&body), &done)
 }
 

@@ -147,7 +147,7 @@ pub fn run(context: &Context, kind: PolicyKind, verb: &Verb) -> Result<(), Failu
             if options.dry_run {
                 return dry_run(context, kind, policy, None);
             }
-            warn_about_losses(context, kind, policy, None)?;
+            warn_about_losses(context, &policy.path(kind.path()), None)?;
             context.confirm(&format!(
                 "Delete {} '{}' in vhost '{}'",
                 kind.noun(),
@@ -176,14 +176,14 @@ pub fn put(
     policy: &VhostResource,
     body: &Value,
 ) -> Result<(), Failure> {
-    warn_about_losses(context, kind, policy, Some(body))?;
+    warn_about_losses(context, &policy.path(kind.path()), Some(body))?;
     let done = format!("{} '{}' set", kind.noun(), policy.name);
     context.send_change(Method::Put, &policy.path(kind.path()), Some(body), &done)
 }
 
 /// Deletes a policy without prompting.
 pub fn delete(context: &Context, kind: PolicyKind, policy: &VhostResource) -> Result<(), Failure> {
-    warn_about_losses(context, kind, policy, None)?;
+    warn_about_losses(context, &policy.path(kind.path()), None)?;
     send_deletion(context, kind, policy)
 }
 
@@ -202,7 +202,7 @@ fn dry_run(
     policy: &VhostResource,
     body: Option<&Value>,
 ) -> Result<(), Failure> {
-    let effects = request_preview(context, kind, policy, body)?;
+    let effects = request_preview(context, &policy.path(kind.path()), body)?;
     context.print_text(&effects.json, || preview::describe(&effects))
 }
 
@@ -219,16 +219,16 @@ pub(super) fn warn_about_parameter(
         name: name.to_owned(),
         vhost: vhost.to_owned(),
     };
-    warn_about_losses(context, PolicyKind::Operator, &policy, value)
+    warn_about_losses(context, &policy.path(PolicyKind::Operator.path()), value)
 }
 
-fn warn_about_losses(
+/// Reports the losses of setting the object at `path` to `body`, or else of deleting it.
+pub(super) fn warn_about_losses(
     context: &Context,
-    kind: PolicyKind,
-    policy: &VhostResource,
+    path: &str,
     body: Option<&Value>,
 ) -> Result<(), Failure> {
-    match request_preview(context, kind, policy, body) {
+    match request_preview(context, path, body) {
         Ok(effects) => preview::warn(&[], &effects.queues),
         Err(failure @ Failure::Login { .. }) => return Err(failure),
         // The change must not depend on its preview, which earlier releases lack. If the request is at
@@ -241,18 +241,16 @@ fn warn_about_losses(
     Ok(())
 }
 
-/// Previews setting the policy to `body`, or else deleting it.
 fn request_preview(
     context: &Context,
-    kind: PolicyKind,
-    policy: &VhostResource,
+    path: &str,
     body: Option<&Value>,
 ) -> Result<Typed<Preview>, Failure> {
     let (method, route) = match body {
         Some(_) => (Method::Post, "preview"),
         None => (Method::Get, "deletion-preview"),
     };
-    let path = format!("{}/{route}", policy.path(kind.path()));
+    let path = format!("{path}/{route}");
     context.client.send_typed(&Request {
         body,
         ..Request::new(method, &path)

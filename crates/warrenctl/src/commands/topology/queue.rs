@@ -11,6 +11,7 @@ use warren_api_types::ring::QuorumStatus;
 
 use super::await_settled::{self, AwaitSettled};
 use crate::client::{Method, Request};
+use crate::commands::links::backlog::Links;
 use crate::commands::listing;
 use crate::commands::listing::{ListOptions, VhostResource};
 use crate::commands::message::{browse, delayed};
@@ -253,6 +254,7 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Delete(options) => {
             let VhostResource { name, vhost } = &options.queue;
+            Links::OfQueue(name).warn_of_deletion(context, vhost)?;
             context.confirm(&format!(
                 "Delete queue '{name}' in vhost '{vhost}' and its messages"
             ))?;
@@ -309,6 +311,7 @@ pub fn delete_now(
     if_empty: bool,
     if_unused: bool,
 ) -> Result<(), Failure> {
+    Links::OfQueue(&queue.name).warn_of_deletion(context, &queue.vhost)?;
     let options = Delete {
         queue,
         if_empty,

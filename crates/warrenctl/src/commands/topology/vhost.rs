@@ -5,6 +5,7 @@ use serde_json::json;
 
 use crate::client::{Method, segment};
 use crate::commands::Context;
+use crate::commands::links::backlog::Links;
 use crate::failure::Failure;
 
 const COLUMNS: [&str; 4] = ["name", "description", "tags", "default_queue_type"];
@@ -67,8 +68,9 @@ pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
         }
         Verb::Declare(options) => declare(context, options),
         Verb::Delete(VhostArg { name }) => {
+            Links::All.warn_of_deletion(context, name)?;
             context.confirm(&format!("Delete vhost '{name}' and everything in it"))?;
-            delete(context, name)
+            send_deletion(context, name)
         }
     }
 }
@@ -129,6 +131,11 @@ pub fn set_tracing(context: &Context, name: &str, is_on: bool) -> Result<(), Fai
 
 /// Deletes a virtual host without prompting.
 pub fn delete(context: &Context, name: &str) -> Result<(), Failure> {
+    Links::All.warn_of_deletion(context, name)?;
+    send_deletion(context, name)
+}
+
+fn send_deletion(context: &Context, name: &str) -> Result<(), Failure> {
     let done = format!("vhost '{name}' deleted");
     context.send_change(Method::Delete, &path(name), None, &done)
 }
