@@ -150,6 +150,13 @@ pub struct ApiResponse {
 
 /// Prefix of the error reason for a missing object.
 const NOT_FOUND: &str = "Object Not Found: ";
+/// Ends the message about a route that the node lacks.
+const MISSING_ROUTE: &str = "if it runs an earlier release than warrenctl, upgrade it first";
+
+/// Whether a request has failed because the node lacks its route.
+pub fn is_missing_route(failure: &Failure) -> bool {
+    matches!(failure, Failure::Data(reason) if reason.ends_with(MISSING_ROUTE))
+}
 /// Command that restores an administrator. An error reason that mentions it already includes its
 /// remedy.
 const RECOVER_ADMIN_COMMAND: &str = "warren recover-admin";
@@ -376,6 +383,10 @@ impl Client {
             )),
             404 if cause.is_empty() => Failure::Data(format!(
                 "{address} does not exist; check the name, and the virtual host with --vhost"
+            )),
+            // A node reports an unknown route without the name of any object.
+            404 if reason.strip_prefix(NOT_FOUND) == Some("Not Found") => Failure::Data(format!(
+                "the node does not support {address}; {MISSING_ROUTE}"
             )),
             404 if reason.starts_with(NOT_FOUND) => {
                 let detail = &reason[NOT_FOUND.len()..];

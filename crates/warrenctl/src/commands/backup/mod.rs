@@ -72,23 +72,12 @@ impl Selection {
 
 /// Runs a `backup` subcommand.
 pub fn run(context: &Context, verb: &Verb) -> Result<(), Failure> {
-    let result = match verb {
+    match verb {
         Verb::Create(selection) => create::run(context, selection),
         Verb::Verify { dir } => verify::run(dir, context.format, context.quiet),
         Verb::Restore(options) => restore::run(context, options),
         Verb::Abort(options) => restore::abort::run(context, options),
-    };
-    result.map_err(explain_missing_route)
-}
-
-/// A node reports an unknown route without the name of any object.
-fn explain_missing_route(failure: Failure) -> Failure {
-    if matches!(&failure, Failure::Data(reason) if reason == "Not Found") {
-        return Failure::Data(
-            "the node does not support online backups; upgrade all nodes first".to_owned(),
-        );
     }
-    failure
 }
 
 impl From<ReadError> for Failure {

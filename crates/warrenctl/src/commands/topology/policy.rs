@@ -82,7 +82,7 @@ pub struct Declare {
     /// Policy key and value; may be repeated.
     #[arg(long = "set", value_name = "NAME=VALUE", value_parser = arguments::pair, required = true)]
     definition: Vec<(String, Value)>,
-    /// Only show what would change, and the messages that queues would lose.
+    /// Only show the changes, and the messages that queues would lose.
     #[arg(long)]
     dry_run: bool,
 }
@@ -92,7 +92,7 @@ pub struct Declare {
 pub struct Delete {
     #[command(flatten)]
     policy: VhostResource,
-    /// Only show what would change, and the messages that queues would lose.
+    /// Only show the changes, and the messages that queues would lose.
     #[arg(long)]
     dry_run: bool,
 }

@@ -16,7 +16,7 @@ pub fn existing(context: &Context, path: &str) -> Result<Value, Failure> {
     }
 }
 
-/// Reports what an object of a preview takes away.
+/// Reports the rights that a changed object removes.
 pub fn warn_about_object(object: &ChangedObject) {
     let ChangedObject {
         name,
