@@ -6,6 +6,7 @@
 
 mod create;
 mod grouped_queue;
+mod inert_copy;
 mod restore;
 mod stream;
 
@@ -43,17 +44,10 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
             model: RefCell::default(),
             is_over: Cell::new(false),
         };
-        let targets = ring.queues.clone().map(|name| format!("{name}.restored"));
-        if let Some(backup) = circulate_and_back_up(ctx, &ring).await
-            && declare(ctx, &targets, &OwnedTable::new()).await.is_some()
-            && restore::run(ctx, &backup, &ring.queues, &targets)
-                .await
-                .is_some()
-        {
-            restore::check_ready(ctx, &backup, &ring.queues, &targets).await;
-            read_back(ctx, &targets).await;
+        if let Some(backup) = circulate_and_back_up(ctx, &ring).await {
+            restore_ring(ctx, &ring, &backup).await;
         }
-        delete(ctx, &[ring.queues, targets].concat()).await;
+        delete(ctx, &ring.queues).await;
         let names = ["", ".restored"].map(|suffix| format!("b.{}.{round}{suffix}", ctx.host));
         match ctx.chance(0.5) {
             true => stream::run(ctx, &names).await,
@@ -63,6 +57,30 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
         ctx.think().await;
     }
     check_final_backup(ctx).await;
+}
+
+/// Restores the ring as inert copies or into declared queues, checks them, and deletes them.
+async fn restore_ring(ctx: &mut WorkloadContext, ring: &Ring, backup: &SavedBackup) {
+    let is_inert = ctx.chance(0.4);
+    let suffix = if is_inert {
+        inert_copy::SUFFIX
+    } else {
+        "restored"
+    };
+    let targets = ring.queues.clone().map(|name| format!("{name}.{suffix}"));
+    let is_declared = match is_inert {
+        true => inert_copy::declare(ctx, &targets).await.is_some(),
+        false => declare(ctx, &targets, &OwnedTable::new()).await.is_some(),
+    };
+    if is_declared
+        && restore::run(ctx, backup, &ring.queues, &targets)
+            .await
+            .is_some()
+    {
+        restore::check_ready(ctx, backup, &ring.queues, &targets).await;
+        read_back(ctx, &targets).await;
+    }
+    delete(ctx, &targets).await;
 }
 
 async fn declare(
