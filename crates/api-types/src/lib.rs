@@ -27,6 +27,7 @@ pub mod migration;
 pub mod preview;
 pub mod queues;
 pub mod restore;
+pub mod restore_preview;
 pub mod ring;
 pub mod routing;
 pub mod topology;

@@ -30,9 +30,13 @@ pub struct RestoreTarget {
     pub conflict: Option<String>,
     /// The message TTL of a queue, or the maximum age of a stream, in milliseconds.
     pub ttl_ms: Option<u64>,
-    /// The other settings that remove messages.
+    /// The number of ready messages beyond which the queue drops its head.
+    pub length_max: Option<u64>,
+    /// The same limit in body bytes, or the size of the closed segments that a stream keeps.
+    pub bytes_max: Option<u64>,
+    /// Whether the queue has a dead-letter exchange.
     #[serde(default)]
-    pub rules: TargetRules,
+    pub has_dead_letter_exchange: bool,
     /// Whether a declaration without a type may create something other than a classic queue.
     #[serde(default)]
     pub needs_explicit_type: bool,
@@ -42,33 +46,6 @@ pub struct RestoreTarget {
     /// Whether a restore has created it under another name.
     #[serde(default)]
     pub is_copy: bool,
-    /// The ready messages of a bounded queue. Only a check with `append` and definitions counts them.
-    #[serde(default)]
-    pub ready: u64,
-    /// The body bytes of those messages.
-    #[serde(default)]
-    pub ready_bytes: u64,
-}
-
-/// The settings that determine which of a backup's messages a queue keeps.
-#[derive(Serialize, Deserialize, JsonSchema, Clone, PartialEq, Eq, Debug, Default)]
-pub struct TargetRules {
-    /// The number of ready messages beyond which the queue drops its head.
-    pub length_max: Option<u64>,
-    /// The same limit in body bytes, or the size of the closed segments that a stream keeps.
-    pub bytes_max: Option<u64>,
-    /// The size at which a stream's segment is closed.
-    pub segment_bytes: Option<u64>,
-    /// Whether it orders messages as a quorum queue.
-    pub is_quorum: bool,
-    /// The highest priority of a classic queue.
-    pub priority_max: Option<u8>,
-    /// The exchange that receives the removed messages.
-    pub dead_letter_exchange: Option<String>,
-    /// The routing key that they get there, instead of their own.
-    pub dead_letter_routing_key: Option<String>,
-    /// Whether not even a message's own TTL applies.
-    pub is_inert: bool,
 }
 
 /// The progress of one restore with one queue.

@@ -187,14 +187,15 @@ def test_deleted_vhost_returns_with_its_limits_and_the_permissions_of_existing_u
     assert api.get("definitions") == before
 
 
-def test_ttls_and_retention_count_from_the_arrival_unless_restarted(empty_node):
+def test_retention_counts_from_the_arrival_unless_restarted(empty_node):
     """The stored backup is old enough for a TTL that no test run outlasts."""
     stored, api = REPOSITORY / "tests/released/backup-format-1", empty_node.api()
     api.put("vhosts", "shop")
     api.put("policies", "shop", "ttl", body={"pattern": "^ranked", "definition": {"message-ttl": 600_000}})
     api.put("policies", "shop", "age", body={"pattern": "^log", "definition": {"max-age": "10m"}})
-    for queue, visible in (("ranked", 2), ("log", 4)):
-        for name, options, expired, left in ((f"{queue}.new", ["--restart-ttl"], 0, visible), (f"{queue}.old", [], visible, 0)):
+    # The queue's messages arrived without a TTL, and keep that. Retention applies to all messages.
+    for queue, visible, overdue in (("ranked", 2, 0), ("log", 4, 4)):
+        for name, options, expired, left in ((f"{queue}.new", ["--restart-ttl"], 0, visible), (f"{queue}.old", [], overdue, visible - overdue)):
             # Policies apply to a queue that the operator has declared, but not to a copy.
             api.put("queues", "shop", name, body={"durable": True, "arguments": STREAM if queue == "log" else {"x-max-priority": 5}})
             options = ["--vhost", "shop", "--queue", queue, "--as", name, *options]

@@ -127,6 +127,53 @@ def test_dead_letters_are_followed_over_restored_bindings(tmp_path, node, vhost,
     assert channel.bodies("dead") == bodies(3, 5)
 
 
+@pytest.mark.parametrize(("exchange", "headers", "is_conflict"), [
+    ("amq.headers", {"kind": "other"}, False),
+    ("amq.headers", {"kind": "order"}, True),
+    ("amq.direct", {"CC": ["copied"]}, True),
+    ("amq.fanout", {}, True),
+])
+def test_dead_letters_are_routed_by_headers_and_through_full_queues(tmp_path, node, vhost, channel, back_up, exchange, headers, is_conflict):
+    channel.queue_declare("source", arguments={"x-dead-letter-exchange": exchange})
+    assert channel.routed("", "source", b"saved", headers=headers)
+    back_up("source")
+    put_policy(node, vhost, "limit", "^source", {"max-length": 0})
+    channel.queue_declare("relay", arguments=dead_letters_to("live") | {"x-max-length": 0})
+    channel.queue_bind("relay", "amq.fanout")
+    channel.queue_declare("live", exclusive=True, arguments={"x-max-length": 1})
+    channel.queue_bind("live", "amq.headers", arguments={"kind": "order"})
+    channel.queue_bind("live", "amq.direct", "copied")
+    fill(channel, "live", 1, 1)
+    assert ("length limit of queue 'live'" in restore(node, tmp_path, status=65 * is_conflict).stderr) == is_conflict
+    assert channel.bodies("live") == [b"1"]
+
+
+@pytest.mark.suite("scenarios")
+def test_summary_of_many_different_messages_misses_no_conflict(tmp_path, node, vhost, channel, back_up):
+    channel.queue_declare("source", arguments={"x-dead-letter-exchange": "amq.direct"})
+    channel.queue_bind("source", "amq.fanout")
+    channel.confirms([channel.publish("amq.fanout", str(number), bytes(number % 50)) for number in range(40_000)], TIMEOUT_S)
+    back_up("source")
+    put_policy(node, vhost, "limit", "^source", {"max-length-bytes": 100_000})
+    channel.queue_declare("live", arguments={"x-max-length": 1})
+    channel.queue_bind("live", "amq.direct", "30000")
+    fill(channel, "live", 1, 1)
+    assert "length limit of queue 'live'" in restore(node, tmp_path, status=65).stderr
+    channel.queue_delete("live")
+    (row,) = report(node, tmp_path)["removed"]
+    assert row["is_estimate"]
+    eventually(lambda: abs(40_000 - row["overflowed"] - channel.exists("source").message_count) <= 2, TIMEOUT_S, "the queue overflows")
+
+
+def test_node_without_previews_is_explained(tmp_path, node, vhost, channel, back_up):
+    assert channel.routed("", "q", b"4", properties={"expiration": "1"})
+    back_up()
+    with intercepted(node, lambda _: None, rewrite=lambda path: path.replace("/preview", "/unknown")) as earlier_release:
+        command = ("policy", "declare", "p", "--pattern", "q", "--set", "max-length=1", "--dry-run")
+        assert "earlier release" in warrenctl(earlier_release, *command, status=65).stderr
+        assert report(earlier_release, tmp_path)["messages_expired"] == 1
+
+
 def test_queue_whose_messages_are_skipped_gets_its_bindings(tmp_path, node, vhost, channel):
     channel.exchange_declare("events", "fanout")
     channel.queue_bind("q", "events")
@@ -142,6 +189,31 @@ def test_messages_of_format_1_keep_their_deadlines(node):
     assert report(node, REPOSITORY / "tests/released/backup-format-1", "--vhost", "shop", "--queue", "ranked")["messages_expired"] == 0
     with confirming(node, "shop") as channel:
         assert channel.bodies("ranked") == [b"urgent", b"1"]
+
+
+@pytest.mark.parametrize("selection", [[], ["--queue", "q"]])
+def test_messages_of_format_1_keep_their_deadlines_under_any_name(tmp_path, node, vhost, channel, selection):
+    with intercepted(node, lambda _: None, rewrite=lambda path: path.replace("ttls=true", "ttls=false")) as earlier_release:
+        assert create(earlier_release, tmp_path, "--vhost", vhost, *selection)["format"] == 1
+    channel.queue_delete("q")
+    channel.queue_declare("declared")
+    put_policy(node, vhost, "newer", ".*", {"message-ttl": 1})
+    for name in ("q", "declared"):
+        result = restore(node, tmp_path, "--vhost", vhost, "--queue", "q", "--as", name)
+        assert channel.bodies(name) == bodies(1, 3)
+        assert ("--restart-ttl" in result.stderr) == bool(selection)
+
+
+def test_policy_of_format_1_counts_from_the_arrival_unless_restarted(tmp_path, node, vhost, channel):
+    put_policy(node, vhost, "original", "^q$", {"message-ttl": 1})
+    with intercepted(node, lambda _: None, rewrite=lambda path: path.replace("ttls=true", "ttls=false")) as earlier_release:
+        create(earlier_release, tmp_path, "--vhost", vhost)
+    channel.queue_declare("declared")
+    put_policy(node, vhost, "present", "^declared", {"message-ttl": 1})
+    options = ["--vhost", vhost, "--queue", "q", "--as", "declared"]
+    assert report(node, tmp_path, *options, "--restart-ttl", "--dry-run")["messages_expired"] == 0
+    assert report(node, tmp_path, *options)["messages_expired"] == 3
+    assert channel.bodies("declared") == []
 
 
 def test_queues_without_messages_in_the_backup_stay_in_service(tmp_path, node, vhost, channel, back_up):

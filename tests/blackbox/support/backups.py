@@ -72,16 +72,16 @@ def await_exit(process: subprocess.Popen[str], status: int = 0) -> str:
 
 
 @contextlib.contextmanager
-def intercepted(node: HttpNode, after: Callable[[list[str]], int | None], concurrent: bool = False) -> Iterator[HttpNode]:
+def intercepted(node: HttpNode, after: Callable[[list[str]], int | None], concurrent: bool = False, rewrite: Callable[[str], str] = str) -> Iterator[HttpNode]:
     """Yields a proxy for a node's API. After each of the node's responses, it calls `after` with the last
     path segments of all requests so far. If that returns a status, the client gets it instead.
-    Requests wait for each other unless `concurrent` is set."""
+    Requests wait for each other unless `concurrent` is set. `rewrite` changes their paths and queries."""
     steps: list[str] = []
 
     class Handler(BaseHTTPRequestHandler):
         def do_POST(self) -> None:
             with contextlib.closing(http.client.HTTPConnection(HOST, node.http, timeout=TIMEOUT_S)) as upstream:
-                upstream.request(self.command, self.path, self.rfile.read(int(self.headers.get("Content-Length", 0))), dict(self.headers))
+                upstream.request(self.command, rewrite(self.path), self.rfile.read(int(self.headers.get("Content-Length", 0))), dict(self.headers))
                 response = upstream.getresponse()
                 body = response.read()
             steps.append(self.path.split("?")[0].rsplit("/", 1)[1])

@@ -113,7 +113,7 @@ const RIGHTS: [([&str; 4], &str); 10] = [
         delete connections/{name}, delete connections/username/{user}, delete users/{user}/connections,
         put queues/quorum/{vhost}/{queue}/leader, post queues/quorum/replicas/on/{node}/grow, delete queues/quorum/replicas/on/{node}/shrink,
         post queues/{vhost}/{queue}/import, post backup,
-        post restores/{id}/check, post restores/{id}/begin, post restores/{id}/load, post restores/{id}/finish, post restores/{id}/links, post restores/{id}/end, post restores/abort,
+        post restores/{id}/check, post restores/{id}/begin, post restores/{id}/load, post restores/{id}/finish, post restores/{id}/links, post restores/{id}/end, post restores/abort, post restores/preview,
         post queues/{vhost}/{queue}/actions, post rebalance/queues, put vhosts/{vhost}, delete vhosts/{vhost}, post vhosts/{vhost}/start/{node},
         delete vhosts/{vhost}/deletion/protection, post vhosts/{vhost}/deletion/protection,
         post users/bulk-delete, put users/{user}, delete users/{user}, put permissions/{vhost}/{user}, delete permissions/{vhost}/{user},

@@ -11,6 +11,7 @@ pub(crate) mod export;
 pub(crate) mod import;
 mod pairs;
 pub(crate) mod parse;
+pub(crate) mod proposed;
 mod refusals;
 mod report;
 pub(super) mod routes;

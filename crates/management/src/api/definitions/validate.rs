@@ -23,6 +23,12 @@ use warren_routing::{ApplyOutput, Table, group_by_argument};
 
 /// The node that represents the whole cluster in the scratch table.
 const PLACEHOLDER_NODE: (NodeId, Incarnation) = (NodeId(1), Incarnation(1));
+/// The session that owns all exclusive queues in the scratch table.
+pub(super) const PLACEHOLDER_SESSION: SessionId = SessionId {
+    node: PLACEHOLDER_NODE.0,
+    incarnation: PLACEHOLDER_NODE.1,
+    number: 1,
+};
 const SHARD: QueueLocation = QueueLocation::Shard(ShardId(0));
 
 /// Applies `definitions` to a scratch table and records the refusals.
@@ -40,9 +46,7 @@ pub(super) async fn validate_import(
 /// cluster. Invalid definitions are left out.
 pub(crate) async fn preview_import(node: &Arc<Node>, body: JsonBody) -> Table {
     let (definitions, mut refusals) = parse_definitions(node, body, None, &[]);
-    let mut seed = seed_commands(node, &definitions.all).await;
-    seed.extend(policy_commands(&node.metadata().table().read()));
-    build_scratch_table(&seed, &definitions.all, &mut refusals).await
+    with_policies(node, &definitions.all, &mut refusals).await
 }
 
 /// Like [`preview_import`], but ignores the cluster's queues and policies.
@@ -52,18 +56,26 @@ pub(crate) async fn isolated_import(node: &Arc<Node>, body: JsonBody) -> Table {
     build_scratch_table(&seed, &definitions.all, &mut refusals).await
 }
 
-fn policy_commands(table: &Table) -> Vec<Command> {
-    let of_vhost = |vhost| {
-        table
-            .policies(vhost, false)
-            .chain(table.policies(vhost, true))
-    };
-    table
-        .vhosts()
-        .flat_map(of_vhost)
-        .cloned()
-        .map(Command::PutPolicy)
-        .collect()
+/// Builds a scratch table that also has the cluster's policies for the imported queues.
+pub(super) async fn with_policies(
+    node: &Node,
+    definitions: &[Definition],
+    refusals: &mut Refusals,
+) -> Table {
+    let (mut seed, mut vhosts) = (seed_commands(node, definitions).await, BTreeSet::new());
+    for definition in definitions {
+        if let Definition::Queue(DeclareQueue { vhost, .. }) | Definition::Vhost { name: vhost } =
+            definition
+            && vhosts.insert(vhost)
+        {
+            let table = node.metadata().table().read();
+            let policies = table
+                .policies(vhost, false)
+                .chain(table.policies(vhost, true));
+            seed.extend(policies.cloned().map(Command::PutPolicy));
+        }
+    }
+    build_scratch_table(&seed, definitions, refusals).await
 }
 
 async fn build_scratch_table(
@@ -72,10 +84,7 @@ async fn build_scratch_table(
     refusals: &mut Refusals,
 ) -> Table {
     let mut table = Table::new();
-    for chunk in seed.chunks(CHUNK_SIZE) {
-        apply(&mut table, chunk);
-        tokio::task::yield_now().await;
-    }
+    apply_in_chunks(&mut table, seed).await;
     for chunk in definitions.chunks(CHUNK_SIZE) {
         if refusals.is_full() {
             break;
@@ -171,7 +180,14 @@ fn check_queue_limits(table: &Table, definitions: &[Definition], refusals: &mut 
     }
 }
 
-fn apply(table: &mut Table, commands: &[Command]) -> Vec<CommandOutcome> {
+pub(super) async fn apply_in_chunks(table: &mut Table, commands: &[Command]) {
+    for chunk in commands.chunks(CHUNK_SIZE) {
+        apply(table, chunk);
+        tokio::task::yield_now().await;
+    }
+}
+
+pub(super) fn apply(table: &mut Table, commands: &[Command]) -> Vec<CommandOutcome> {
     table.apply(table.index() + 1, commands, &mut ApplyOutput::default())
 }
 
@@ -244,13 +260,21 @@ fn required_user(definition: &Definition) -> Option<&str> {
 }
 
 /// Collects commands that recreate the cluster's existing objects in the scratch table.
-struct SeedBuilder<'a> {
+pub(super) struct SeedBuilder<'a> {
     node: &'a Node,
     looked_up: usize,
-    commands: Vec<Command>,
+    pub(super) commands: Vec<Command>,
 }
 
-impl SeedBuilder<'_> {
+impl<'a> SeedBuilder<'a> {
+    pub(super) fn new(node: &'a Node) -> Self {
+        Self {
+            node,
+            looked_up: 0,
+            commands: Vec::new(),
+        }
+    }
+
     /// Adds the exchanges and queues that `definition` refers to.
     async fn add_referenced(&mut self, definition: &Definition) {
         if let Definition::Exchange(exchange) = definition {
@@ -261,10 +285,15 @@ impl SeedBuilder<'_> {
         }
         if let Definition::Binding(binding) = definition {
             self.add_exchange(&binding.vhost, &binding.source).await;
-            match &binding.destination {
-                Destination::Queue(name) => self.add_queue(&binding.vhost, name).await,
-                Destination::Exchange(name) => self.add_exchange(&binding.vhost, name).await,
-            }
+            self.add_destination(&binding.vhost, &binding.destination)
+                .await;
+        }
+    }
+
+    pub(super) async fn add_destination(&mut self, vhost: &str, destination: &Destination) {
+        match destination {
+            Destination::Queue(name) => self.add_queue(vhost, name).await,
+            Destination::Exchange(name) => self.add_exchange(vhost, name).await,
         }
     }
 
@@ -301,11 +330,7 @@ impl SeedBuilder<'_> {
                         auto_delete: existing.auto_delete,
                         server_named: true,
                         arguments: existing.arguments.to_vec(),
-                        session: SessionId {
-                            node: PLACEHOLDER_NODE.0,
-                            incarnation: PLACEHOLDER_NODE.1,
-                            number: 1,
-                        },
+                        session: PLACEHOLDER_SESSION,
                         location: match existing.exclusive {
                             Some(_) => QueueLocation::Node(PLACEHOLDER_NODE.0, PLACEHOLDER_NODE.1),
                             None => SHARD,

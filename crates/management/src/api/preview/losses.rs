@@ -27,12 +27,12 @@ struct VhostChange {
 }
 
 /// A queue that may lose messages.
-struct Candidate {
-    vhost: String,
-    name: String,
-    queue: QueueRef,
-    restriction: Restriction,
-    dead_letters: Option<DeadLetterTarget>,
+pub(super) struct Candidate {
+    pub(super) vhost: String,
+    pub(super) name: String,
+    pub(super) queue: QueueRef,
+    pub(super) restriction: Restriction,
+    pub(super) dead_letters: Option<DeadLetterTarget>,
 }
 
 /// Returns the losses if these policies were set and these objects removed, the largest first.
@@ -76,7 +76,7 @@ pub(super) async fn forecast(
     rows
 }
 
-async fn ask_leaders(node: &Node, candidates: Vec<Candidate>) -> Losses {
+pub(super) async fn ask_leaders(node: &Node, candidates: Vec<Candidate>) -> Losses {
     let queues = candidates
         .iter()
         .map(|found| (found.queue, found.restriction))
@@ -94,6 +94,7 @@ async fn find_receivers(node: &Node, changes: &SharedChanges, losses: &Losses) -
         .filter_map(|(found, loss)| {
             Some(Source {
                 vhost: &found.vhost,
+                name: &found.name,
                 queue: found.queue,
                 target: found.dead_letters.as_ref()?,
                 count: loss
@@ -178,7 +179,7 @@ impl VhostChange {
     }
 }
 
-fn to_row((candidate, loss): (Candidate, Option<Loss>)) -> Option<QueueLoss> {
+pub(super) fn to_row((candidate, loss): (Candidate, Option<Loss>)) -> Option<QueueLoss> {
     let accuracy = match loss {
         None => Accuracy::Unknown,
         Some(loss) if loss.is_harmless() => return None,

@@ -1,5 +1,6 @@
-//! Computes what a set of changes would do: the objects that it adds, changes and removes, and the
+//! Computes the effects of a set of changes: the objects that it adds, changes and removes, and the
 //! messages that each queue would lose. Policies, imports, restores and undo all use [`preview`].
+//! [`restore`] adds the messages that a backup brings.
 //!
 //! A preview changes nothing and reserves nothing, so clients can make the outcome differ.
 //!
@@ -10,6 +11,7 @@ mod dead_letters;
 mod losses;
 mod parameters;
 mod policies;
+mod restore;
 pub(super) mod routes;
 
 use crate::api::links::backlogs;

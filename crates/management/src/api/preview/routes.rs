@@ -1,14 +1,15 @@
-//! The routes that preview a change of a policy or a link.
+//! The routes that preview a change of a policy or a link, and the messages of a restore.
 
-use super::{parameters, policies};
+use super::{parameters, policies, restore};
 use crate::api::topology::policies::PolicyKind;
 use crate::api::topology::schemas;
 use crate::auth::rights::AccessRule::{Administrator, PolicymakerInVhost};
 use crate::route::Consistency::Linearizable;
 use crate::route::ResponseKind::One;
 use crate::route::schema::typed;
-use crate::route::{Route, get, post};
+use crate::route::{Budget, Route, get, post};
 use warren_api_types::preview::Preview;
+use warren_api_types::restore_preview::{RestorePreview, RestorePreviewRequest};
 
 #[rustfmt::skip]
 pub(crate) fn routes() -> Vec<Route> {
@@ -32,5 +33,9 @@ pub(crate) fn routes() -> Vec<Route> {
             .body(schemas::new_parameter),
         get("/api/parameters/{component}/{vhost}/{name}/deletion-preview", parameters::delete, PolicymakerInVhost, Linearizable)
             .describe("Preview deleting a shovel, an upstream or a set of upstreams", One(typed::<Preview>)),
+        post("/api/restores/preview", restore::post, Administrator, Linearizable)
+            .describe("Preview restoring the messages of a backup", One(typed::<RestorePreview>))
+            .body(typed::<RestorePreviewRequest>)
+            .budget(Budget::Definitions),
     ]
 }

@@ -22,7 +22,7 @@ use warren_node::restore::{
     LoadConflict, Restore, RestoreError, RestoreOptions, TargetState, paced,
 };
 
-/// Reports the state of each queue. Definitions, if there are any, only determine the reported rules.
+/// Reports the state of each queue. Definitions, if there are any, only determine the reported settings.
 async fn check(
     State(node): NodeState,
     Options(options): Options,
@@ -39,10 +39,7 @@ async fn check(
         Some(definitions) => Some(validate::preview_import(&node, definitions).await),
         None => None,
     };
-    let mut targets = report::build(&node, &list.queues, &states, preview.as_ref());
-    if options.appends && preview.is_some() {
-        report::add_backlogs(&node, &list.queues, &mut targets.queues).await?;
-    }
+    let targets = report::build(&node, &list.queues, &states, preview.as_ref());
     Ok(Json(targets))
 }
 

@@ -61,7 +61,7 @@ impl Stage {
 #[derive(Default)]
 pub(super) struct Document {
     lists: BTreeMap<List, Vec<String>>,
-    bytes: usize,
+    pub(super) bytes: usize,
     /// The virtual hosts and users that the rows refer to.
     required: BTreeSet<(List, String)>,
 }
@@ -76,6 +76,13 @@ impl Document {
         for (list, name) in [(List::Vhosts, &row.vhost), (List::Users, &row.user)] {
             self.required
                 .extend((!name.is_empty()).then(|| (list, name.clone())));
+        }
+    }
+
+    /// Adds a virtual host's rows of `settings`.
+    pub(super) fn push_settings(&mut self, vhost: &str, settings: &RowsByVhost) {
+        for (list, row) in settings.get(vhost).into_iter().flatten() {
+            self.push(*list, row);
         }
     }
 

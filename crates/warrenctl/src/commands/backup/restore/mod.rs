@@ -15,6 +15,7 @@ mod partitions;
 mod plan;
 mod queue_row;
 mod report;
+mod settings;
 mod source;
 mod upload;
 
@@ -52,7 +53,7 @@ pub struct Options {
     /// Leave out the queues, streams, exchanges and policies that conflict, and restore the rest.
     #[arg(long)]
     skip_conflicts: bool,
-    /// Show the conflicts, the changes and what would become of each message, without restoring.
+    /// Show the conflicts, the changes and the messages that would expire or overflow, without restoring.
     #[arg(long)]
     dry_run: bool,
 }
@@ -80,7 +81,7 @@ pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
     let mut plan = make_plan(&mut source)?;
     if plan.definitions.preview.is_none() {
         output::write_status(
-            "warning: the node's release cannot tell whether the restore drops live messages; upgrade it first if the cluster is in use",
+            "warning: the node's release cannot check whether the restore drops live messages; upgrade it first if the cluster is in use",
         );
     }
     let report = Report::new(&source, &plan);
@@ -119,7 +120,7 @@ impl Restore<'_> {
     fn run(mut self, mut plan: Plan, options: &Options) -> Result<(), Failure> {
         self.load_queues(&plan).map_err(advise_repeat)?;
         if plan.forecast.depends_on_time() && !plan.is_loaded {
-            let forecast = || Forecast::new(self.source, self.api, options.restart_ttl);
+            let forecast = || Forecast::new(self.source, self.api, options);
             plan.forecast = (self
                 .context
                 .with_progress("counting expired messages", forecast))

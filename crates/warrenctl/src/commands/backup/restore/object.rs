@@ -51,7 +51,7 @@ impl Object {
         ]
     }
 
-    fn new(vhost: &str, kind: &str, name: &str) -> Self {
+    pub(super) fn new(vhost: &str, kind: &str, name: &str) -> Self {
         let [vhost, kind, name] = [vhost, kind, name].map(str::to_owned);
         Self { vhost, kind, name }
     }

@@ -1,39 +1,80 @@
-//! Gives the messages of a backup in format 1 their deadlines. It stores no TTLs, because its cluster
-//! applied a queue's present TTL to all messages. That TTL follows from the backup's definitions.
+//! Gives deadlines to the messages of a backup from before feature level 10. It stores no TTLs, because
+//! its cluster applied a queue's present TTL to all messages. That TTL follows from its definitions.
 
 use std::collections::BTreeMap;
 
-use warren_backup::{QueueKind, QueueNumber, Scope};
+use warren_api_types::restore::RestoreTarget;
+use warren_backup::{List, QueueKind, Scope};
 
-use super::api::{RestoreApi, Step};
+use super::api::RestoreApi;
 use super::definitions::{RowsByVhost, Stage, rows_by_vhost};
-use super::forecast::{for_each_page, with_settings};
-use super::source::Source;
+use super::queue_row::QueueRow;
+use super::settings;
+use super::source::{Source, invalid_row};
 use crate::failure::Failure;
+use crate::output;
 
-pub(super) fn add(source: &mut Source, api: &RestoreApi<'_>) -> Result<(), Failure> {
-    let manifest = source.backup.manifest();
-    // A backup of one queue has no policies, and those of others apply to the original name.
-    if manifest.format > 1 || manifest.scope.queue.is_some() || source.new_name.is_some() {
+pub(super) fn add(
+    source: &mut Source,
+    api: &RestoreApi<'_>,
+    restarts_ttl: bool,
+) -> Result<(), Failure> {
+    // A backup of one queue has no policies. They can only have shortened the TTL of its arguments, so
+    // that TTL expires no message early.
+    let lacks_policies = source.backup.manifest().scope.queue.is_some();
+    let mut queues = source.queues.clone();
+    queues.retain(|queue| {
+        queue.info.kind == QueueKind::Queue && queue.info.ttls.is_empty() && queue.messages > 0
+    });
+    if queues.is_empty() || source.is_copy || (lacks_policies && restarts_ttl) {
         return Ok(());
     }
-    let settings = original_settings(source)?;
-    let api = api.with_flag(source.restore_id(&[]), "isolated");
-    let mut ttls: BTreeMap<QueueNumber, u64> = BTreeMap::new();
-    for_each_page(source, &mut |page, document| {
-        let text = with_settings(document, page, &settings).to_json();
-        let targets = api.targets(Step::Check, page, Some(&text))?.queues;
-        for (queue, target) in page.iter().zip(targets) {
-            ttls.insert(queue.info.number, target.ttl_ms.unwrap_or(u64::MAX));
-        }
-        Ok(())
+    if let (Some(original), [queue]) = (&source.scope.queue, &mut queues[..]) {
+        queue.info.name.clone_from(original);
+    }
+    let policies = original_settings(source)?;
+    let isolated = api.with_flag(source.restore_id(&[]), "isolated");
+    let checked = settings::check(&isolated, &queues, &policies, |visit| {
+        source
+            .backup
+            .read_definitions(&source.scope, &mut |list, mut row| {
+                if list == List::Queues {
+                    let mut queue = QueueRow::parse(&row.json).map_err(invalid_row)?;
+                    queue.make_type_explicit().map_err(invalid_row)?;
+                    row.json = queue.into_json().map_err(invalid_row)?;
+                }
+                visit(list, row)
+            })
     })?;
+    if lacks_policies {
+        let present = settings::check(api, &source.queues, &policies, |visit| {
+            source.read_definitions(visit)
+        })?;
+        if present
+            .iter()
+            .zip(&checked)
+            .any(|(now, then)| ttl_of(&now.target) < ttl_of(&then.target))
+        {
+            output::write_status(
+                "warning: the backup does not record its queue's policies, so the present TTL does not apply to its messages; to apply it from now on, use --restart-ttl",
+            );
+        }
+    }
+    let ttls = BTreeMap::from_iter(
+        checked
+            .iter()
+            .map(|found| (found.queue.info.number, ttl_of(&found.target))),
+    );
     for queue in &mut source.queues {
-        if let (QueueKind::Queue, Some(ttl_ms)) = (queue.info.kind, ttls.get(&queue.info.number)) {
+        if let Some(ttl_ms) = ttls.get(&queue.info.number) {
             queue.info.ttls = vec![(u64::MAX, *ttl_ms)];
         }
     }
     Ok(())
+}
+
+fn ttl_of(target: &RestoreTarget) -> u64 {
+    target.ttl_ms.unwrap_or(u64::MAX)
 }
 
 /// Includes the policies that the restore leaves out.

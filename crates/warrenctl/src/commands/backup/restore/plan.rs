@@ -47,7 +47,7 @@ impl Plan {
         check_level(source, cluster.feature_level)?;
         source.adapt_to(&cluster.queues);
         if cluster.feature_level >= u32::from(FeatureLevel::FIXED_DEADLINES.0) {
-            original_ttls::add(source, api)?;
+            original_ttls::add(source, api, options.restart_ttl)?;
         }
         let (loads, state_loads) = select_loads(source, cluster.queues);
         // A queue that was deleted since is loaded again, unless others may have lost their progress.
@@ -73,13 +73,13 @@ impl Plan {
         }
         // The forecast must not apply a policy that is skipped.
         source.skip(found);
-        let mut forecast = Forecast::new(source, api, options.restart_ttl)?;
+        let mut forecast = Forecast::new(source, api, options)?;
         if !is_loaded {
-            let displacing = forecast.conflicts(source, api)?;
+            let displacing = forecast.conflicts();
             let is_stale = options.skip_conflicts && !displacing.is_empty();
             source.skip(displacing);
             if is_stale {
-                forecast = Forecast::new(source, api, options.restart_ttl)?;
+                forecast = Forecast::new(source, api, options)?;
             }
         }
         let selected = BTreeSet::from_iter(source.queues.iter().map(|queue| queue.info.number));

@@ -3,6 +3,7 @@
 
 use serde_json::{Value, json};
 use warren_api_types::restore::RestoreState;
+use warren_api_types::restore_preview::RestoredQueue;
 use warren_backup::QueueKind;
 
 use super::forecast::Departures;
@@ -18,7 +19,7 @@ const LINES_MAX: usize = 50;
 pub(super) struct Report<'a> {
     source: &'a Source,
     plan: &'a Plan,
-    departures: Vec<&'a Departures>,
+    departures: Vec<Departures<'a>>,
 }
 
 impl<'a> Report<'a> {
@@ -135,23 +136,24 @@ impl<'a> Report<'a> {
     }
 
     fn removed(&self, heading: &str) -> String {
-        let heading = format!("{} {heading}", messages(self.sum(Departures::total)));
-        list(
-            &heading,
-            self.departures.iter().map(|queue| describe(queue)),
-        )
+        let heading = format!("{} {heading}", messages(self.sum(RestoredQueue::total)));
+        list(&heading, self.departures.iter().map(describe))
     }
 
     fn remaining(&self) -> u64 {
-        self.source.messages() - self.sum(Departures::total)
+        self.source.messages() - self.sum(RestoredQueue::total)
     }
 
-    fn sum(&self, cause: fn(&Departures) -> u64) -> u64 {
-        self.departures.iter().map(|queue| cause(queue)).sum()
+    fn sum(&self, cause: fn(&RestoredQueue) -> u64) -> u64 {
+        self.departures
+            .iter()
+            .map(|queue| cause(queue.losses))
+            .sum()
     }
 }
 
-fn describe(queue: &Departures) -> String {
+fn describe(departures: &Departures<'_>) -> String {
+    let queue = departures.losses;
     let causes = [
         (queue.expired, "expired"),
         (queue.overflowed, "over the length limit"),
@@ -163,10 +165,11 @@ fn describe(queue: &Departures) -> String {
     let target = (queue.dead_letter_exchange.as_ref())
         .map(|exchange| format!(" (to dead-letter exchange {exchange:?})"));
     format!(
-        "{} keeps {} of {}: {}{}",
-        queue.object,
-        queue.messages - queue.total(),
-        queue.messages,
+        "{} keeps {}{} of {}: {}{}",
+        departures.object,
+        if queue.is_estimate { "about " } else { "" },
+        departures.messages - queue.total(),
+        departures.messages,
         causes.join(", "),
         target.unwrap_or_default()
     )

@@ -27,7 +27,7 @@ pub(super) struct Source {
     pub(super) skipped: Vec<Skip>,
     /// Whether the queue becomes an inert copy.
     pub(super) is_copy: bool,
-    pub(super) new_name: Option<String>,
+    new_name: Option<String>,
     omitted: BTreeSet<Object>,
     /// The objects whose bindings are left out.
     unbound: BTreeSet<Object>,
@@ -278,7 +278,7 @@ impl Source {
     }
 }
 
-fn invalid_row(error: serde_json::Error) -> Failure {
+pub(super) fn invalid_row(error: serde_json::Error) -> Failure {
     Failure::Data(format!("definitions.json has an invalid row: {error}"))
 }
 

@@ -24,7 +24,7 @@ use crate::output;
 const REQUEST_BYTES_MIN: usize = 4 << 20;
 const REQUEST_BYTES_MAX: usize = 8 << 20;
 const IN_FLIGHT_BYTES_MAX: u64 = 48 << 20;
-/// What a message adds to the size of a request once a node has decoded it.
+/// The bytes that a message adds to a request once a node has decoded it.
 const DECODED_MESSAGE_BYTES: usize = 128;
 /// A node accepts requests of this size plus that of its largest message.
 const ALWAYS_ACCEPTED_BYTES: usize = 32 << 20;

@@ -1,186 +1,325 @@
-//! Determines what becomes of a backup's messages once their queues are in service.
+//! Gets the node's preview of a backup's messages: first for each queue alone, and then for the queues
+//! that dead letters connect.
 //!
-//! The node computes each queue's settings, which may come from a policy of the backup or of the
-//! cluster. The messages are here, so `tally` applies those settings to them.
-//!
-//! Cost: one pass over the sections of the queues that may lose a message, and another for those that
-//! may exceed a limit. Other sections are not read.
+//! Cost: one pass over the sections of the queues that may lose a message. Other sections are not read.
 
-mod dead_letters;
-mod tally;
-mod topology;
+mod batch;
+mod survey;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use warren_backup::{List, MessageFrame, Placement, QueueNumber, StoredQueue};
+use serde::Serialize;
+use warren_api_types::restore::RestoreState;
+use warren_api_types::restore_preview::{RestorePreview, RestoredQueue, SavedQueue, SavedState};
+use warren_backup::QueueKind;
 
-use super::api::{PAGE_QUEUES, RestoreApi, Step};
-use super::definitions::{Document, RowsByVhost, Stage, rows_by_vhost};
+use super::Options;
+use super::api::RestoreApi;
+use super::definitions::{RowsByVhost, Stage, rows_by_vhost};
 use super::object::Object;
-use super::source::{Skip, Source};
+use super::settings::{self, CheckedQueue};
+use super::source::{Skip, Source, describe_queue};
+use crate::client::{Method, Request, is_missing_route, segment};
 use crate::failure::Failure;
-pub(super) use tally::Departures;
-use tally::Tally;
-use topology::Topology;
+use crate::output;
+use batch::Batch;
+use survey::Survey;
 
-/// How many bounded queues in a row dead letters are followed through.
-const DEAD_LETTER_HOPS_MAX: usize = 4;
+/// The runs of messages that all queues share, and the least that each gets.
+const RUNS_MAX: usize = 1 << 15;
+const QUEUE_RUNS_MIN: usize = 16;
 
-/// The fate of the messages of each queue that has any.
+/// The preview of each queue that has messages.
 pub(super) struct Forecast {
-    tallies: BTreeMap<QueueNumber, Tally>,
-    /// The backup's virtual hosts and policies.
-    settings: RowsByVhost,
-    /// The virtual hosts that get dead letters.
-    topologies: BTreeMap<String, Topology>,
+    queues: BTreeMap<Object, QueueForecast>,
+}
+
+struct QueueForecast {
+    checked: CheckedQueue,
+    /// The summary of its messages, unless it cannot lose any.
+    saved: Option<SavedQueue>,
+    losses: RestoredQueue,
+    conflict: Option<String>,
+}
+
+/// The messages that leave one queue as soon as it is restored.
+#[derive(Serialize)]
+pub(super) struct Departures<'a> {
+    pub(super) object: String,
+    vhost: &'a str,
+    name: &'a str,
+    /// All of its messages in the backup.
+    pub(super) messages: u64,
+    #[serde(flatten)]
+    pub(super) losses: &'a RestoredQueue,
 }
 
 impl Forecast {
     pub(super) fn new(
         source: &Source,
         api: &RestoreApi<'_>,
-        restarts_ttl: bool,
+        options: &Options,
     ) -> Result<Self, Failure> {
-        let mut tallies: BTreeMap<QueueNumber, Tally> = BTreeMap::new();
-        let settings = rows_by_vhost(source, &[Stage::Vhosts, Stage::Policies])?;
-        for_each_page(source, &mut |page, document| {
-            let text = with_settings(document, page, &settings).to_json();
-            let targets = api.targets(Step::Check, page, Some(&text))?;
-            for (queue, target) in page.iter().zip(targets.queues) {
-                let tally = Tally::new(queue, target, targets.now_ms, restarts_ttl);
-                tallies.insert(queue.info.number, tally);
-            }
-            Ok(())
+        let policies = rows_by_vhost(source, &[Stage::Vhosts, Stage::Policies])?;
+        let checked = settings::check(api, &source.queues, &policies, |visit| {
+            source.read_definitions(visit)
         })?;
+        let summaries = summarize(source, &checked, options)?;
         let mut forecast = Self {
-            tallies,
-            settings,
-            topologies: BTreeMap::new(),
+            queues: BTreeMap::new(),
         };
-        forecast.count(source)?;
-        let senders = (forecast.tallies.values()).filter(|tally| !tally.dead_letters.is_empty());
-        let vhosts: BTreeSet<String> = senders
-            .map(|tally| tally.queue.info.vhost.clone())
-            .collect();
-        forecast.topologies = topology::load(source, api, vhosts)?;
-        for _ in 0..DEAD_LETTER_HOPS_MAX {
-            forecast.distribute_dead_letters();
-            forecast.count(source)?;
+        for (checked, saved) in checked.into_iter().zip(summaries) {
+            let conflict = (source.is_copy && checked.target.has_dead_letter_exchange).then(|| {
+                "a policy would give the copy a dead-letter exchange; choose a name that it does not match, or upgrade all nodes".to_owned()
+            });
+            let (object, losses) = (
+                Object::of_queue(&checked.queue.info),
+                RestoredQueue::default(),
+            );
+            forecast.queues.insert(
+                object,
+                QueueForecast {
+                    checked,
+                    saved,
+                    losses,
+                    conflict,
+                },
+            );
+        }
+        for follows_dead_letters in [false, true] {
+            let mut batches = forecast.batches(follows_dead_letters);
+            while !batches.is_empty() {
+                batches = forecast.request(source, api, &policies, batches)?;
+            }
         }
         Ok(forecast)
     }
 
-    /// Completes the tallies that are not counted yet.
-    fn count(&mut self, source: &Source) -> Result<(), Failure> {
-        self.scan(source, Tally::may_exceed_limits, Tally::measure)?;
-        let uncounted = self.tallies.values_mut().filter(|tally| !tally.is_counted);
-        uncounted.for_each(Tally::end_measuring);
-        self.scan(source, Tally::may_lose_messages, Tally::count)?;
-        (self.tallies.values_mut()).for_each(|tally| tally.is_counted = true);
-        Ok(())
-    }
-
-    fn scan(
-        &mut self,
-        source: &Source,
-        is_selected: fn(&Tally) -> bool,
-        visit: fn(&mut Tally, &MessageFrame, &Placement),
-    ) -> Result<(), Failure> {
-        let mut tallies = BTreeMap::from_iter(
-            self.tallies
-                .iter_mut()
-                .filter(|(_, tally)| !tally.is_counted && is_selected(tally)),
-        );
-        let sections = tallies.values().flat_map(|tally| &tally.queue.sections);
-        for section in BTreeSet::from_iter(sections.copied()) {
-            source.read_messages(section, &mut |message| {
-                for placement in &message.placements {
-                    if let Some(tally) = tallies.get_mut(&placement.queue) {
-                        visit(tally, &message, placement);
-                    }
-                }
-                Ok(())
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Returns the queues whose messages would push live ones out, or leave a copy.
-    pub(super) fn conflicts(
-        &self,
-        source: &Source,
-        api: &RestoreApi<'_>,
-    ) -> Result<Vec<Skip>, Failure> {
-        let mut conflicts = self.dead_letter_conflicts(&api.appending(source.restore_id(&[])))?;
-        for tally in self.tallies.values() {
-            let reason = if tally.displaces_live_messages() {
-                format!(
-                    "the backup's messages would exceed its length limit, and displace some of the {} that it has",
-                    tally.target.ready
-                )
-            } else if source.is_copy && tally.target.rules.dead_letter_exchange.is_some() {
-                "a policy would give the copy a dead-letter exchange; choose a name that it does not match, or upgrade all nodes".to_owned()
-            } else {
+    /// Divides either all summarized queues into pages, or those that send dead letters by virtual host.
+    fn batches(&self, follows_dead_letters: bool) -> Vec<Batch> {
+        let (mut batches, mut runs) = (BTreeMap::<_, Batch>::new(), 0);
+        for (object, queue) in &self.queues {
+            let Some(saved) = queue.summary() else {
                 continue;
             };
-            conflicts.push(Skip::of_queue(&tally.queue.info, &reason));
+            runs += saved.runs.len();
+            let page = (!follows_dead_letters).then_some((queue.checked.page, runs / RUNS_MAX));
+            if !follows_dead_letters || queue.sends_dead_letters() {
+                let vhost = &queue.checked.queue.info.vhost;
+                let batch = batches.entry((vhost, page)).or_default();
+                (batch.vhost, batch.follows_dead_letters) = (vhost.clone(), follows_dead_letters);
+                batch.objects.insert(object.clone());
+            }
         }
-        Ok(conflicts)
+        batches.into_values().collect()
+    }
+
+    /// Sends the batches, and returns those that must be repeated with more objects.
+    fn request(
+        &mut self,
+        source: &Source,
+        api: &RestoreApi<'_>,
+        policies: &RowsByVhost,
+        batches: Vec<Batch>,
+    ) -> Result<Vec<Batch>, Failure> {
+        let documents = batch::read_definitions(source, &batches, policies)?;
+        let mut incomplete = Vec::new();
+        for (mut batch, document) in batches.into_iter().zip(documents) {
+            let (objects, saved): (Vec<Object>, Vec<SavedQueue>) = (batch.objects.iter())
+                .filter_map(|object| {
+                    Some((object.clone(), self.queues.get(object)?.summary()?.clone()))
+                })
+                .unzip();
+            let fallback = overdue_only(&saved);
+            let preview = match batch.send(api, &document, saved) {
+                Err(Failure::Data(cause)) if batch.follows_dead_letters => {
+                    self.give_up_following(api, &batch.vhost, &cause)?;
+                    continue;
+                }
+                Err(failure) if is_missing_route(&failure) => fallback,
+                response => response?,
+            };
+            if batch.extend(&preview) {
+                incomplete.push(batch);
+                continue;
+            }
+            for (object, losses) in objects.into_iter().zip(preview.queues) {
+                self.queues
+                    .entry(object)
+                    .and_modify(|queue| queue.set_losses(losses));
+            }
+        }
+        Ok(incomplete)
+    }
+
+    /// Dead letters that exceed the limits of a preview are a conflict if there is any live message.
+    fn give_up_following(
+        &mut self,
+        api: &RestoreApi<'_>,
+        vhost: &str,
+        cause: &str,
+    ) -> Result<(), Failure> {
+        let path = format!("/api/vhosts/{}", segment(vhost));
+        let present = match api.send(Request::new(Method::Get, &path), None) {
+            // The virtual host does not exist yet.
+            Err(Failure::Data(_)) => 0,
+            response => response?["messages"].as_u64().unwrap_or(u64::MAX),
+        };
+        let queues = Vec::from_iter(
+            self.queues
+                .values_mut()
+                .filter(|queue| queue.checked.queue.info.vhost == vhost),
+        );
+        if present
+            <= queues
+                .iter()
+                .map(|queue| queue.checked.target.messages)
+                .sum::<u64>()
+        {
+            output::write_status(&format!(
+                "warning: dead letters in vhost {vhost:?} may displace restored messages: {cause}"
+            ));
+            return Ok(());
+        }
+        for queue in queues
+            .into_iter()
+            .filter(|queue| queue.sends_dead_letters())
+        {
+            queue.conflict = Some(format!(
+                "its dead letters may displace live messages: {cause}"
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns the queues whose messages would displace live ones, or leave a copy.
+    pub(super) fn conflicts(&self) -> Vec<Skip> {
+        let queues = self
+            .queues
+            .values()
+            .filter(|queue| queue.checked.target.state != RestoreState::Loaded);
+        queues
+            .filter_map(|queue| {
+                Some(Skip::of_queue(
+                    &queue.checked.queue.info,
+                    queue.conflict.as_ref()?,
+                ))
+            })
+            .collect()
     }
 
     /// Returns the departures from those queues of `source` that have any.
-    pub(super) fn departures(&self, source: &Source) -> Vec<&Departures> {
-        let tallies =
-            (source.queues.iter()).filter_map(|queue| self.tallies.get(&queue.info.number));
-        (tallies
-            .map(|tally| &tally.departures)
-            .filter(|departures| departures.total() > 0))
-        .collect()
+    pub(super) fn departures<'a>(&'a self, source: &'a Source) -> Vec<Departures<'a>> {
+        let all = source.queues.iter().filter_map(|queue| {
+            let losses = &self.queues.get(&Object::of_queue(&queue.info))?.losses;
+            (losses.total() > 0).then(|| Departures {
+                object: describe_queue(&queue.info),
+                vhost: &queue.info.vhost,
+                name: &queue.info.name,
+                messages: queue.messages,
+                losses,
+            })
+        });
+        all.collect()
     }
 
     /// Whether a later forecast may differ.
     pub(super) fn depends_on_time(&self) -> bool {
-        (self.tallies.values())
-            .any(|tally| tally.target.ttl_ms.is_some() || tally.may_lose_messages())
+        (self.queues.values())
+            .any(|queue| queue.checked.target.ttl_ms.is_some() || may_lose_messages(&queue.checked))
     }
 }
 
-type PageVisitor<'a> = &'a mut dyn FnMut(&[StoredQueue], Document) -> Result<(), Failure>;
+impl QueueForecast {
+    /// The messages of a conflicting queue are not restored, so they affect no other.
+    fn summary(&self) -> Option<&SavedQueue> {
+        self.saved.as_ref().filter(|_| self.conflict.is_none())
+    }
 
-/// Passes the queues that have messages to `visit` in pages, each with their definitions.
-pub(super) fn for_each_page(source: &Source, visit: PageVisitor<'_>) -> Result<(), Failure> {
-    let queues = source.queues.iter().filter(|queue| queue.messages > 0);
-    let mut queues =
-        BTreeMap::from_iter(queues.map(|queue| (Object::of_queue(&queue.info), queue)));
-    let (mut page, mut document) = (Vec::new(), Document::default());
-    source.read_definitions(&mut |list, row| {
-        if matches!(list, List::Queues | List::Exchanges)
-            && let Some(queue) =
-                Object::of_row(list, &row).and_then(|object| queues.remove(&object))
-        {
-            page.push(queue.clone());
-            document.push(list, &row);
-            if page.len() == PAGE_QUEUES || document.is_full() || queues.is_empty() {
-                visit(&std::mem::take(&mut page), std::mem::take(&mut document))?;
+    fn sends_dead_letters(&self) -> bool {
+        self.losses.dead_letter_exchange.is_some() && self.losses.total() > 0
+    }
+
+    fn set_losses(&mut self, losses: RestoredQueue) {
+        self.losses = losses;
+        self.conflict = self.losses.displaces.take().map(|live| {
+            let cause = match live.name == self.checked.queue.info.name {
+                true => "the backup's messages would exceed its length limit".to_owned(),
+                false => format!(
+                    "its dead letters would exceed the length limit of queue '{}'",
+                    live.name
+                ),
+            };
+            format!("{cause}, and displace some of the {} there", live.messages)
+        });
+    }
+}
+
+/// Reads the queues that may lose messages, or displace live ones.
+fn summarize(
+    source: &Source,
+    checked: &[CheckedQueue],
+    options: &Options,
+) -> Result<Vec<Option<SavedQueue>>, Failure> {
+    let senders = checked
+        .iter()
+        .filter(|found| found.target.has_dead_letter_exchange && may_lose_messages(found));
+    let vhosts = BTreeSet::from_iter(senders.map(|found| &found.queue.info.vhost));
+    let selected = Vec::from_iter(checked.iter().filter(|found| {
+        let is_bounded = found.target.length_max.or(found.target.bytes_max).is_some();
+        may_lose_messages(found)
+            || (is_bounded && (options.append || vhosts.contains(&found.queue.info.vhost)))
+    }));
+    let runs_max = QUEUE_RUNS_MIN.max(RUNS_MAX / selected.len().max(1));
+    let (mut surveys, mut sections) = (BTreeMap::new(), BTreeSet::<u32>::new());
+    for found in selected {
+        sections.extend(&found.queue.sections);
+        surveys.insert(
+            found.queue.info.number,
+            Survey::new(&found.queue, &found.target, options, found.now_ms, runs_max),
+        );
+    }
+    for section in sections {
+        source.read_messages(section, &mut |message| {
+            for placement in &message.placements {
+                if let Some(survey) = surveys.get_mut(&placement.queue) {
+                    survey.add(&message, placement);
+                }
             }
-        }
-        Ok(())
-    })
+            Ok(())
+        })?;
+    }
+    let summary = |found: &CheckedQueue| Some(surveys.remove(&found.queue.info.number)?.saved);
+    Ok(checked.iter().map(summary).collect())
 }
 
-/// Adds the virtual hosts of a page, and their policies.
-pub(super) fn with_settings(
-    mut document: Document,
-    page: &[StoredQueue],
-    settings: &RowsByVhost,
-) -> Document {
-    let vhosts = BTreeSet::from_iter(page.iter().map(|queue| &queue.info.vhost));
-    for (list, row) in vhosts
-        .into_iter()
-        .filter_map(|vhost| settings.get(vhost))
-        .flatten()
-    {
-        document.push(*list, row);
+fn may_lose_messages(
+    CheckedQueue {
+        queue,
+        target,
+        now_ms,
+        ..
+    }: &CheckedQueue,
+) -> bool {
+    queue.has_departing_messages
+        || target.length_max.is_some_and(|max| queue.messages > max)
+        || target.bytes_max.is_some_and(|max| queue.bytes > max)
+        || (target.ttl_ms).is_some_and(|ttl_ms| queue.oldest_ms.saturating_add(ttl_ms) <= *now_ms)
+        || matches!(queue.info.kind, QueueKind::Stream(offsets) if offsets.start < offsets.first)
+}
+
+/// Returns the counts that are known without a preview, which a node of an earlier release lacks.
+fn overdue_only(queues: &[SavedQueue]) -> RestorePreview {
+    let mut preview = RestorePreview::default();
+    for saved in queues {
+        let overdue = saved
+            .runs
+            .iter()
+            .filter(|run| run.class.state == SavedState::Overdue);
+        preview.queues.push(RestoredQueue {
+            expired: overdue.map(|run| run.messages).sum(),
+            ..RestoredQueue::default()
+        });
     }
-    document
+    preview
 }
