@@ -275,7 +275,7 @@ def test_copy_is_inert(tmp_path, node, vhost, channel, back_up):
         api.put("queues", vhost, "copy.forged", body={"durable": True, "arguments": copy["arguments"]})
 
 
-def test_temporary_queues_do_not_subscribe_again(tmp_path, node, vhost, channel, back_up):
+def test_temporary_queues_return_only_on_request(tmp_path, node, vhost, channel, back_up):
     queues = [
         channel.queue_declare(name, **options).queue
         for name, options in {
@@ -291,9 +291,12 @@ def test_temporary_queues_do_not_subscribe_again(tmp_path, node, vhost, channel,
         channel.queue_bind(queue, "amq.fanout")
     fill(channel, "backlog", 1, 1)
     back_up(*queues)
-    assert restore(node, tmp_path).stdout.count("the queue is temporary") == 5
+    result = restore(node, tmp_path)
+    assert result.stdout.count("the queue is temporary") == 5 and "skipping 1 message in temporary queues" in result.stderr
     assert channel.routed("amq.fanout", "", b"event")
-    assert {row["name"]: channel.bodies(row["name"]) for row in node.api().get("queues", vhost)} == {"q": bodies(1, 3), "backlog": [b"1"], "permanent": [b"event"]}
+    assert {row["name"]: channel.bodies(row["name"]) for row in node.api().get("queues", vhost)} == {"q": bodies(1, 3), "permanent": [b"event"]}
+    assert report(node, tmp_path, "--include-temporary", "--append")["skipped"] == []
+    assert channel.routed("amq.fanout", "", b"2") and channel.bodies("backlog") == bodies(1, 2)
 
 
 def test_classic_queues_ignore_the_default_type(tmp_path, tmp_path_factory, node, vhost, channel, back_up):

@@ -53,6 +53,9 @@ pub struct Options {
     /// Leave out the queues, streams, exchanges and policies that conflict, and restore the rest.
     #[arg(long)]
     skip_conflicts: bool,
+    /// Also restore temporary queues, such as auto-delete ones, with their bindings and messages.
+    #[arg(long)]
+    include_temporary: bool,
     /// Show the conflicts, the changes and the messages that would expire or overflow, without restoring.
     #[arg(long)]
     dry_run: bool,

@@ -16,7 +16,7 @@ use super::object::Object;
 use super::queue_row::QueueRow;
 use crate::commands::backup::verify::open_verified;
 use crate::failure::Failure;
-use crate::output::cell_of;
+use crate::output::{cell_of, count, write_status};
 
 pub(super) struct Source {
     pub(super) backup: Backup,
@@ -29,8 +29,6 @@ pub(super) struct Source {
     pub(super) is_copy: bool,
     new_name: Option<String>,
     omitted: BTreeSet<Object>,
-    /// The objects whose bindings are left out.
-    unbound: BTreeSet<Object>,
     /// The queues to which the cluster could give another type than classic.
     explicitly_typed: BTreeSet<Object>,
 }
@@ -49,7 +47,6 @@ pub(super) struct Skip {
 enum Part {
     /// An object with its bindings and messages.
     Whole(Object),
-    Bindings(Object),
     /// The contents of a queue or a history. Its definition and bindings are restored.
     Messages(Object),
 }
@@ -98,11 +95,10 @@ impl Source {
             is_copy: false,
             new_name,
             omitted: BTreeSet::new(),
-            unbound: BTreeSet::new(),
             explicitly_typed: BTreeSet::new(),
         };
         source.check_selection()?;
-        if source.scope.queue.is_none() {
+        if source.scope.queue.is_none() && !options.include_temporary {
             source.skip_temporary_queues()?;
         }
         Ok(source)
@@ -129,11 +125,10 @@ impl Source {
         )))
     }
 
-    /// A temporary queue whose subscriber has gone would collect messages forever. One with confirmed
-    /// messages returns them, but gets no others until a client binds it.
+    /// A temporary queue whose subscriber has gone would collect messages forever.
     fn skip_temporary_queues(&mut self) -> Result<(), Failure> {
         const REASON: &str = "the queue is temporary";
-        let (backlogs, mut skips) = (self.backlogs(), Vec::new());
+        let mut skips = Vec::new();
         self.read_definitions(&mut |list, row| {
             if list == List::Queues
                 && QueueRow::parse(&row.json)
@@ -141,17 +136,18 @@ impl Source {
                     .is_temporary()
                 && let Some(queue) = Object::of_row(list, &row)
             {
-                skips.push(match backlogs.get(&queue) {
-                    Some(1..) => {
-                        let bindings = cell_of(&format!("the bindings of {queue}"));
-                        Skip::new(bindings, REASON, Part::Bindings(queue))
-                    }
-                    Some(0) | None => Skip::of_object(queue, REASON),
-                });
+                skips.push(Skip::of_object(queue, REASON));
             }
             Ok(())
         })?;
         self.skip(skips);
+        let messages: u64 = self.skipped.iter().map(|skip| skip.messages).sum();
+        if messages > 0 {
+            write_status(&format!(
+                "warning: skipping {} in temporary queues; to restore them, use --include-temporary or --queue",
+                count(messages as usize, "message")
+            ));
+        }
         Ok(())
     }
 
@@ -169,12 +165,8 @@ impl Source {
             if let Part::Whole(object) = &skip.part {
                 self.omitted.insert(object.clone());
             }
-            if let Part::Whole(object) | Part::Bindings(object) = &skip.part {
-                self.unbound.insert(object.clone());
-            }
-            if let Part::Whole(object) | Part::Messages(object) = &skip.part {
-                skip.messages = backlogs.remove(object).unwrap_or(0);
-            }
+            let (Part::Whole(object) | Part::Messages(object)) = &skip.part;
+            skip.messages = backlogs.remove(object).unwrap_or(0);
             self.skipped.push(skip);
         }
         (self.queues).retain(|queue| backlogs.contains_key(&Object::of_queue(&queue.info)));
@@ -252,7 +244,7 @@ impl Source {
                 list == List::Bindings
                     && Object::ends_of(&row)
                         .iter()
-                        .any(|end| self.unbound.contains(end))
+                        .any(|end| self.omitted.contains(end))
             }
         };
         Ok((!is_skipped).then_some(row))
