@@ -62,8 +62,8 @@ pub use raft::lease_clock::LeaseClock;
 pub use raft::shared_bodies::{BatchId, BatchLocator, BodyCache, BodySpan, SharedBody};
 pub use raft::snapshot_sender::{IncrementalSnapshot, ShardSnapshot};
 pub use recovery::{
-    DataGenerations, DataHistory, GenerationEvidence, RollbackStatus, StateComparison,
-    StateDifference, StateSample, Verdict,
+    DataGenerations, DataHistory, GenerationEvidence, PeerHistories, RollbackStatus,
+    StateComparison, StateDifference, StateSample, StoredGenerations, Verdict,
 };
 pub use repair::RepairOutcome;
 pub use shards::{

@@ -46,6 +46,13 @@ def copy_of(cluster: Cluster, node: Node) -> Node:
     return copy
 
 
+def snapshot_of(cluster: Cluster, node: Node) -> Path:
+    """Returns a copy of a stopped node's data that, like a volume snapshot, is not recognizable as one."""
+    snapshot = data(copy_of(cluster, node))
+    (snapshot / "seal").unlink()
+    return snapshot
+
+
 def test_renamed_member_and_duplicate_are_refused(tmp_path: Path) -> None:
     with Cluster(tmp_path, shards=1) as cluster:
         first, _, third = cluster.nodes
@@ -169,7 +176,7 @@ def test_advice_for_rolled_back_majority_keeps_larger_history(tmp_path: Path, be
         publish(first, 1, 10)
         for node in cluster.nodes:
             node.stop()
-        snapshots = [data(copy_of(cluster, node)) for node in (first, second)]
+        snapshots = [snapshot_of(cluster, node) for node in (first, second)]
         # With two nodes, the witness has every confirmed message.
         cluster.start(1, 3)
         publish(first, 11, before)
@@ -180,8 +187,6 @@ def test_advice_for_rolled_back_majority_keeps_larger_history(tmp_path: Path, be
         await_finding(witness, "quorum-lost")
         cluster.kill(3)
         for node, snapshot in zip((first, second), snapshots, strict=True):
-            # A volume snapshot is not recognizable as a copy.
-            (snapshot / "seal").unlink()
             node.config["node.data_dir"] = snapshot
         # Each start raises the terms and the generations of the restored nodes.
         for _ in range(2):
@@ -197,6 +202,39 @@ def test_advice_for_rolled_back_majority_keeps_larger_history(tmp_path: Path, be
         assert not re.search("ring (recover|retire)", str(witness.api().get("doctor")))
         cluster.kill(1, 2, 3)
         report = witness.run("force-new-cluster", "--survivor", snapshots[0], "--survivor", snapshots[1], "--yes").stdout
+        assert "node1, node2 was rolled back" in report
+        cluster.start(3)
+        assert contents(witness) == bodies(1, max(before, after))
+
+
+@pytest.mark.suite("scenarios")
+@pytest.mark.parametrize(("before", "after"), [(500, 20), (20, 500)])
+def test_lagging_node_that_served_with_snapshot_does_not_overwrite_witness(tmp_path: Path, before: int, after: int) -> None:
+    with Cluster(tmp_path, shards=1) as cluster:
+        restored, lagging, witness = cluster.nodes
+        cluster.settle()
+        publish(restored, 1, 10)
+        lagging.stop()
+        restored.stop()
+        snapshot = snapshot_of(cluster, restored)
+        cluster.start(1)
+        publish(restored, 11, before)
+        cluster.kill(1, 3)
+        restored.config["node.data_dir"] = snapshot
+        cluster.start(1, 2)
+        publish(restored, 11, after)
+        # The lagging node must remember which copy it has followed.
+        cluster.kill(2)
+        lagging.start()
+
+        witness.start()
+        logged(witness, "different copies of a rolled-back member")
+        logged(restored, "data rollback detected (restored backup?)")
+        for check in ("link-refused", "data-rolled-back"):
+            assert "--survivor" in await_finding(witness, check)["remedy"]
+        assert not witness.healthy()
+        cluster.kill(1, 2, 3)
+        report = witness.run("force-new-cluster", "--survivor", snapshot, "--survivor", data(lagging), "--yes").stdout
         assert "node1, node2 was rolled back" in report
         cluster.start(3)
         assert contents(witness) == bodies(1, max(before, after))

@@ -1,4 +1,4 @@
-//! What the metadata group knows about the identity of this node and its peers.
+//! The identity of this node and its peers, according to the metadata group.
 
 use openraft::async_runtime::watch::WatchReceiver;
 use warren_model::NodeId;

@@ -21,7 +21,7 @@ use warren_storage::{Storage, StorageError};
 use warren_transport::Hello;
 
 use super::gate::RequestGate;
-use super::history::{DataHistory, HistoryRecord};
+use super::history::{DataHistory, PeerHistories};
 use super::peer_reports::DataGeneration;
 use super::state::{GenerationEvidence, RecoveryConfig, RecoveryState, RollbackStatus, decode};
 use super::storage::{TrackedStorage, WriteSignal};
@@ -34,9 +34,9 @@ use crate::raft::position::{LowerBounds, RaftPosition};
 use crate::raft::{LogId, MetricsReceiver};
 
 /// Name of the record in the metadata group's log that holds the known generations of all nodes.
-const RECORD: &str = "editions";
+pub(super) const RECORD: &str = "editions";
 /// Name of the record that holds the `HistoryRecord`.
-const HISTORY: &str = "history";
+pub(super) const HISTORY: &str = "history";
 /// Name of the record that lists, one per line, the peers that exposed a rollback.
 const WITNESSES: &str = "witnesses";
 /// Name of the record that is not empty if this node participated with rolled-back data.
@@ -195,23 +195,16 @@ impl DataGenerations {
             || self.inner.state.lock().has_diverged()
     }
 
-    /// Returns what this node knows about its own data and that of `peer`.
+    /// Returns this node's knowledge of its own data and that of `peer`.
     #[must_use]
     pub fn evidence_for(&self, peer: NodeId) -> GenerationEvidence {
         self.inner.state.lock().evidence_for(peer)
     }
 
-    /// Like [`Self::evidence_for`], for a stopped node. Returns `None` if its records are unreadable.
+    /// Returns the histories of the peers, as far as this node knows them.
     #[must_use]
-    pub fn stored_evidence_for(&self, peer: NodeId) -> Option<GenerationEvidence> {
-        let record = |name| self.inner.raw.log().get_record(METADATA, name).ok();
-        let (own, known) = decode(&record(RECORD)??).ok()?;
-        let history = HistoryRecord::decode(record(HISTORY)?.as_deref(), own).ok()?;
-        Some(GenerationEvidence {
-            known: known.get(&peer).map_or(0, |known| known.0),
-            is_peer_former: history.former_peers.contains(&peer),
-            history: history.own,
-        })
+    pub fn peer_histories(&self) -> PeerHistories {
+        self.inner.state.lock().peer_histories()
     }
 
     /// Records the history that a peer has presented. Call it before the link comes up.

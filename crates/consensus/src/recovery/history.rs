@@ -3,6 +3,11 @@
 //! Each incarnation counts from a random number, so two processes that start on copies of the same
 //! data write different generations. A generation that a peer knows and the history lacks was
 //! therefore written by another copy, even if it is lower than the current one.
+//!
+//! A node also keeps its peers' histories. They reveal a *fork*: two nodes whose own data is intact
+//! have each replicated with a different copy of a third.
+
+use std::collections::BTreeMap;
 
 use bytes::{Buf, BufMut, Bytes};
 use warren_model::NodeId;
@@ -10,7 +15,7 @@ use warren_model::NodeId;
 use super::peer_reports::DataGeneration;
 use crate::raft::entry::{Malformed, VERSION, strip_version};
 
-/// The number of incarnations that are told apart. All earlier generations count as the node's own.
+/// The number of incarnations with a range of their own. All earlier generations count as the node's own.
 const RUNS_MAX: usize = 32;
 /// The number of former peers that are remembered.
 const FORMER_PEERS_MAX: usize = 64;
@@ -31,7 +36,13 @@ impl DataHistory {
     /// Whether the data lacks `generation`, although it has higher ones: the node has continued from
     /// an older copy.
     pub(super) fn skips(&self, generation: u64) -> bool {
-        !self.contains(generation) && self.0.last().is_some_and(|(_, last)| generation < *last)
+        !self.contains(generation) && generation < self.latest()
+    }
+
+    /// Returns the latest generation, or 0.
+    #[must_use]
+    pub fn latest(&self) -> u64 {
+        self.0.last().map_or(0, |(_, last)| *last)
     }
 
     /// Makes `own` the last generation. The stored history is not rewritten for each generation, and
@@ -51,16 +62,46 @@ impl DataHistory {
     }
 }
 
+/// The history of each of a node's peers, up to the latest generation that the node knows.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct PeerHistories(pub BTreeMap<NodeId, DataHistory>);
+
+impl PeerHistories {
+    /// Returns the latest known generation of each peer.
+    pub fn latest(&self) -> impl Iterator<Item = (NodeId, u64)> {
+        (self.0.iter()).map(|(node, history)| (*node, history.latest()))
+    }
+
+    /// Returns a peer of which another node knows a different copy, given that node's
+    /// [`Self::latest`]. Of the two nodes, only the one that knows the higher generation finds it.
+    pub fn find_fork(&self, mut theirs: impl Iterator<Item = (NodeId, u64)>) -> Option<NodeId> {
+        theirs.find_map(|(node, generation)| self.0.get(&node)?.skips(generation).then_some(node))
+    }
+}
+
 /// The stored record of a node's history.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct HistoryRecord {
     pub(super) own: DataHistory,
     /// The peers that have left the cluster, oldest first.
     pub(super) former_peers: Vec<NodeId>,
+    /// The history that each peer presented when it last linked.
+    pub(super) peers: BTreeMap<NodeId, DataHistory>,
 }
 
 impl HistoryRecord {
+    /// Returns the peers' histories up to their `known` generations.
+    pub(super) fn peers_at(&self, known: &BTreeMap<NodeId, DataGeneration>) -> PeerHistories {
+        let histories = known.iter().map(|(node, known)| {
+            let mut history = self.peers.get(node).cloned().unwrap_or_default();
+            history.end_at(*known);
+            (*node, history)
+        });
+        PeerHistories(histories.collect())
+    }
+
     pub(super) fn add_former_peer(&mut self, node: NodeId) {
+        self.peers.remove(&node);
         self.former_peers.retain(|former| *former != node);
         self.former_peers.push(node);
         if self.former_peers.len() > FORMER_PEERS_MAX {
@@ -68,14 +109,26 @@ impl HistoryRecord {
         }
     }
 
-    /// Encodes a version byte, `u64 runs`, `u64 first, u64 last` for each run, and a `u64` for each
-    /// former peer. Integers are little-endian.
+    /// Encodes a version byte, the own history, `u64 peers`, the id and history of each peer, and the
+    /// id of each former peer. A history is `u64 runs`, and `u64 first, u64 last` for each run.
+    /// Integers are little-endian.
     pub(super) fn encode(&self) -> Bytes {
+        let put_history = |bytes: &mut Vec<u8>, history: &DataHistory| {
+            bytes.put_u64_le(history.0.len() as u64);
+            for &(first, last) in &history.0 {
+                bytes.put_u64_le(first);
+                bytes.put_u64_le(last);
+            }
+        };
         let mut bytes = vec![VERSION];
-        bytes.put_u64_le(self.own.0.len() as u64);
-        let runs = self.own.0.iter().flat_map(|&(first, last)| [first, last]);
-        for number in runs.chain(self.former_peers.iter().map(|node| node.0)) {
-            bytes.put_u64_le(number);
+        put_history(&mut bytes, &self.own);
+        bytes.put_u64_le(self.peers.len() as u64);
+        for (node, history) in &self.peers {
+            bytes.put_u64_le(node.0);
+            put_history(&mut bytes, history);
+        }
+        for node in &self.former_peers {
+            bytes.put_u64_le(node.0);
         }
         bytes.into()
     }
@@ -85,11 +138,19 @@ impl HistoryRecord {
         let number = |rest: &mut &[u8]| {
             (rest.try_get_u64_le()).map_err(|_| Malformed::new(DESCRIPTION, "truncated"))
         };
+        let history = |rest: &mut &[u8]| -> Result<DataHistory, Malformed> {
+            let mut runs = Vec::new();
+            for _ in 0..number(rest)? {
+                runs.push((number(rest)?, number(rest)?));
+            }
+            Ok(DataHistory(runs))
+        };
         let mut decoded = Self::default();
         if let Some(record) = record {
             let rest = &mut strip_version(record, DESCRIPTION)?;
+            decoded.own = history(rest)?;
             for _ in 0..number(rest)? {
-                decoded.own.0.push((number(rest)?, number(rest)?));
+                decoded.peers.insert(NodeId(number(rest)?), history(rest)?);
             }
             while !rest.is_empty() {
                 decoded.former_peers.push(NodeId(number(rest)?));
@@ -109,6 +170,9 @@ mod tests {
         let mut record = HistoryRecord::decode(None, DataGeneration(10)).unwrap();
         record.own.begin_run(DataGeneration(50));
         record.add_former_peer(NodeId(7));
+        record
+            .peers
+            .insert(NodeId(8), DataHistory(vec![(0, 3), (9, 9)]));
         let at = |own| HistoryRecord::decode(Some(&record.encode()), DataGeneration(own)).unwrap();
         assert_eq!(at(50), record);
         assert_eq!(at(10).own.0, [(0, 10)]);

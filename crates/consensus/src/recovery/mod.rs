@@ -38,10 +38,12 @@ mod history;
 mod peer_reports;
 mod state;
 mod storage;
+mod stored;
 pub(crate) mod vote_bound;
 
 pub use comparison::{StateComparison, StateDifference, StateSample, Verdict};
 pub use generations::DataGenerations;
-pub use history::DataHistory;
+pub use history::{DataHistory, PeerHistories};
 pub(crate) use state::RecoveryConfig;
 pub use state::{GenerationEvidence, RollbackStatus};
+pub use stored::StoredGenerations;

@@ -20,7 +20,7 @@ use bytes::{Buf, BufMut, Bytes};
 use tokio::time::Instant;
 use warren_model::{Incarnation, NodeId, mutant};
 
-use super::history::{DataHistory, HistoryRecord};
+use super::history::{DataHistory, HistoryRecord, PeerHistories};
 use super::peer_reports::{DataGeneration, PeerReports, RollbackVerdict};
 use super::vote_bound::VoteLowerBounds;
 use crate::raft::LogId;
@@ -56,10 +56,11 @@ pub enum RollbackStatus {
     },
 }
 
-/// What a node knows about its own data and that of one peer, before they link.
+/// A node's knowledge of its own data and that of one peer, before they link.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct GenerationEvidence {
-    /// The generations that the node's data contains.
+    /// The generations that the node's data contains, and the first that its process will write. The
+    /// peer thus learns which generations the node skips.
     pub history: DataHistory,
     /// The latest generation of the peer that the node knows, or 0.
     pub known: u64,
@@ -85,8 +86,10 @@ pub(super) struct RecoveryState {
     /// Whether `history` has a change that the stored generation does not imply.
     is_history_unsaved: bool,
     random: Option<u32>,
-    /// The peers whose last handshake showed that they have continued from an older copy.
-    diverged_peers: BTreeSet<NodeId>,
+    /// The lowest generation that this process can write, if it begins a new range.
+    first_generation: Option<DataGeneration>,
+    /// The history in each peer's last handshake.
+    presented: BTreeMap<NodeId, DataHistory>,
     /// The peers that have reported since startup. A name would not identify them.
     reporters: BTreeSet<NodeId>,
     reports: PeerReports,
@@ -130,6 +133,9 @@ impl RecoveryState {
             known,
             history: HistoryRecord::decode(history, own)?,
             random: config.random,
+            first_generation: (config.random)
+                .filter(|_| own.incarnation() < config.incarnation)
+                .map(|random| DataGeneration::first(config.incarnation, random)),
             reports: PeerReports::new(own, config.name, members),
             report_timeout: config.report_timeout,
             ..Self::default()
@@ -220,8 +226,15 @@ impl RecoveryState {
     }
 
     pub(super) fn evidence_for(&self, peer: NodeId) -> GenerationEvidence {
+        let mut history = self.history.own.clone();
+        if let Some(first) = self
+            .first_generation
+            .filter(|first| first.0 > history.latest())
+        {
+            history.begin_run(first);
+        }
         GenerationEvidence {
-            history: self.history.own.clone(),
+            history,
             known: self.known.get(&peer).map_or(0, |known| known.0),
             is_peer_former: self.history.former_peers.contains(&peer),
         }
@@ -229,10 +242,11 @@ impl RecoveryState {
 
     /// Handles the history that a peer has presented in an accepted handshake.
     pub(super) fn handle_history(&mut self, peer: NodeId, history: &DataHistory) {
-        match (self.known.get(&peer)).is_some_and(|known| history.skips(known.0)) {
-            true => self.diverged_peers.insert(peer),
-            false => self.diverged_peers.remove(&peer),
-        };
+        self.presented.insert(peer, history.clone());
+    }
+
+    pub(super) fn peer_histories(&self) -> PeerHistories {
+        self.history.peers_at(&self.known)
     }
 
     /// Whether this node had already continued from rolled-back data before it started.
@@ -267,7 +281,9 @@ impl RecoveryState {
         ours: DataGeneration,
     ) -> ReportEffects {
         let known = self.known.entry(from).or_default();
-        let is_rolled_back = theirs < *known || self.diverged_peers.contains(&from);
+        let presented = self.presented.get(&from);
+        let is_rolled_back =
+            theirs < *known || presented.is_some_and(|history| history.skips(known.0));
         let must_persist = theirs > *known && !is_rolled_back;
         if must_persist {
             *known = theirs;
@@ -276,6 +292,10 @@ impl RecoveryState {
         if let Some(peer) = self.linked.get_mut(&from) {
             if !peer.has_reported {
                 (peer.has_reported, peer.is_rolled_back) = (true, is_rolled_back);
+                if let Some(history) = presented.filter(|_| !is_rolled_back) {
+                    self.history.peers.insert(from, history.clone());
+                    self.is_history_unsaved = true;
+                }
             }
             let (is_first, at_startup) = (self.reporters.insert(from), self.reports.at_startup());
             must_reply = is_first && self.own != at_startup;
@@ -325,6 +345,7 @@ impl RecoveryState {
             let is_retained = should_retain(*node);
             if !is_retained {
                 self.history.add_former_peer(*node);
+                self.presented.remove(node);
             }
             is_retained
         });
@@ -361,8 +382,8 @@ impl RecoveryState {
         Some((later.incarnation(), self.encode(self.own)))
     }
 
-    /// Encodes the stored record as it was found at startup. What the node has since learned about its
-    /// peers belongs to the rolled-back history, and must not count against them.
+    /// Encodes the stored record as it was found at startup. The peers' later generations
+    /// belong to the rolled-back history, and must not count against them.
     pub(super) fn encode_reverted(&self) -> Bytes {
         encode(self.reports.at_startup(), &self.known_at_startup)
     }
@@ -495,6 +516,40 @@ mod tests {
         state.handle_report(C, DataGeneration(60), DataGeneration(5));
         assert_eq!(Vec::from_iter(state.admitted_peers()), [B]);
         assert_eq!(state.evidence_for(C).known, 20);
+    }
+
+    /// Returns the peer histories of a node that was linked with a process of `B`, which started at
+    /// generation 5 and wrote `count` more.
+    fn follower_of(random: u32, count: usize) -> PeerHistories {
+        let config = RecoveryConfig {
+            name: "b",
+            incarnation: Incarnation(1),
+            random: Some(random),
+            may_be_restored: false,
+            report_timeout: Duration::ZERO,
+        };
+        let record = encode(DataGeneration(5), &BTreeMap::new());
+        let mut writer =
+            RecoveryState::new(&config, Some(&record[..]), None, BTreeMap::new(), None).unwrap();
+        writer.advance(Instant::now());
+        let mut follower = started();
+        follower.handle_history(B, &writer.evidence_for(C).history);
+        for _ in 0..=count {
+            follower.handle_report(B, writer.own, DataGeneration(5));
+            let next = writer.next_generation(true, |_| true).unwrap();
+            writer.handle_persisted(next);
+        }
+        follower.peer_histories()
+    }
+
+    #[test]
+    fn only_followers_of_different_copies_find_a_fork() {
+        let fork = |one: PeerHistories, other: PeerHistories| {
+            (one.find_fork(other.latest())).or(other.find_fork(one.latest()))
+        };
+        assert_eq!(fork(follower_of(80, 3), follower_of(900, 1)), Some(B));
+        assert_eq!(fork(follower_of(80, 3), follower_of(80, 1)), None);
+        assert_eq!(fork(follower_of(80, 3), follower_of(900, 0)), None);
     }
 
     #[test]

@@ -28,6 +28,7 @@ impl Node {
             statement,
         };
         identity::verify(&own, &peer)?;
+        identity::check_fork(&own, &self.metadata().generations().peer_histories(), &peer)?;
         (self.metadata().generations()).record_history(hello.node, &peer.history());
         let (ours, theirs) = (
             own.statement.cluster_name,
@@ -53,6 +54,11 @@ impl Node {
     pub(super) fn statement_for(&self, peer: &Hello) -> Statement {
         let metadata = self.metadata();
         let evidence = metadata.generations().evidence_for(peer.node);
+        let histories = metadata.generations().peer_histories();
+        let known_generations = histories
+            .latest()
+            .map(|(node, known)| (node.0, known))
+            .collect();
         let is_peer_member = metadata.first_address(peer.node).is_some();
         Statement {
             cluster_name: shorten(&self.config().cluster_name),
@@ -65,6 +71,7 @@ impl Node {
             peer_address: peer.address.clone(),
             peer_record: self.recorded_address(peer.node),
             peer_generation: evidence.known,
+            known_generations,
             is_peer_configured: self.is_configured(peer),
             is_peer_member,
             is_peer_former: evidence.is_peer_former && !is_peer_member,

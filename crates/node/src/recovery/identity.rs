@@ -1,5 +1,5 @@
 //! Decides whether two nodes may link, from the statements that they exchange in the handshake. The
-//! module does no I/O, and both nodes reach the same result.
+//! module does no I/O.
 //!
 //! A linked peer can prove that this node's data was rolled back, which stops the node. Copies of a
 //! cluster have its ids and certificates, so those do not make a witness credible. A link between
@@ -8,9 +8,10 @@
 
 use crate::cluster::DEFAULT_CLUSTER_NAME;
 use serde::{Deserialize, Serialize};
-use warren_consensus::DataHistory;
+use warren_consensus::{DataHistory, PeerHistories};
+use warren_model::NodeId;
 
-/// What a node knows about itself and one peer. It travels as JSON, so field names are part of the
+/// A node's knowledge of itself and one peer. It travels as JSON, so field names are part of the
 /// wire format.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -34,6 +35,8 @@ pub(crate) struct Statement {
     pub(crate) peer_record: Option<RecordedAddress>,
     /// The latest generation of the peer that the node knows.
     pub(crate) peer_generation: u64,
+    /// The id and the latest known generation of each of the node's peers.
+    pub(crate) known_generations: Vec<(u64, u64)>,
     /// Whether `cluster.peers` lists the peer with the address that it has announced.
     pub(crate) is_peer_configured: bool,
     pub(crate) is_peer_member: bool,
@@ -83,6 +86,10 @@ pub(crate) enum IdentityConflict {
         "{0} was removed from the cluster, and has data that {1} lacks; save its messages with `warren export`, then empty its data directory"
     )]
     FormerMember(String, String),
+    #[error(
+        "{0} and {1} have replicated with different copies of a rolled-back member, and each may have confirmed messages that the other lacks; stop all nodes, and run `warren force-new-cluster` on one, with --survivor for the data of every other"
+    )]
+    Fork(String, String),
 }
 
 /// Checks that two nodes may link.
@@ -95,6 +102,24 @@ pub(crate) fn verify(one: &Party<'_>, other: &Party<'_>) -> Result<(), IdentityC
         }
     }
     Ok(())
+}
+
+/// Checks that two nodes have not replicated with different copies of a third. Neither was rolled back
+/// then, but the leader among them would overwrite the other's committed entries. Only one of the two
+/// finds this conflict.
+pub(crate) fn check_fork(
+    own: &Party<'_>,
+    histories: &PeerHistories,
+    peer: &Party<'_>,
+) -> Result<(), IdentityConflict> {
+    // A rolled-back node needs the link to learn of its rollback, and none of its requests is served.
+    let has_witness = own.knows_newer_data_of(peer) || peer.knows_newer_data_of(own);
+    let theirs = peer.statement.known_generations.iter();
+    let theirs = theirs.map(|&(node, generation)| (NodeId(node), generation));
+    if has_witness || histories.find_fork(theirs).is_none() {
+        return Ok(());
+    }
+    Err(IdentityConflict::Fork(own.describe(), peer.describe()))
 }
 
 fn check_cluster_name(node: &Party<'_>, peer: &Party<'_>) -> Result<(), IdentityConflict> {

@@ -8,24 +8,49 @@
 
 use super::stored_cluster::Survivor;
 use super::stored_shard::StoredShard;
-use warren_consensus::DataGenerations;
+use std::collections::BTreeMap;
+use warren_consensus::{DataGenerations, StoredGenerations};
 use warren_model::{NodeId, ShardId};
 
-/// Returns for each survivor whether its data was rolled back, by its own record or another's.
+/// Returns for each survivor whether its data was rolled back, by its own record or another's. That
+/// includes a node which has replicated with a rolled-back one.
 pub(super) fn find_rolled_back(survivors: &[(NodeId, Survivor)]) -> Vec<bool> {
-    let open = |(node, survivor): &(NodeId, Survivor)| {
-        (*node, DataGenerations::new(survivor.storage.clone()))
+    let read = |(node, survivor): &(NodeId, Survivor)| {
+        let log = survivor.storage.log();
+        Some((
+            *node,
+            StoredGenerations::read(|group, name| log.get_record(group, name).ok()?)?,
+        ))
     };
-    let all: Vec<_> = survivors.iter().map(open).collect();
-    let is_rolled_back = |(node, own): &(NodeId, DataGenerations)| {
-        let mut known = all
-            .iter()
-            .filter_map(|(_, other)| Some(other.stored_evidence_for(*node)?.known));
-        let history = own.stored_evidence_for(*node).map(|own| own.history);
-        own.has_diverged()
-            || history.is_some_and(|history| known.any(|known| !history.contains(known)))
+    let all: BTreeMap<_, _> = survivors.iter().filter_map(read).collect();
+    let is_rolled_back = |survivor: &(NodeId, Survivor)| {
+        DataGenerations::new(survivor.1.storage.clone()).has_diverged()
+            || read(survivor).is_some_and(|(node, stored)| {
+                all.values().any(|other| {
+                    !stored.own.contains(other.known(node))
+                        || has_followed_rollback(&stored, other, &all)
+                })
+            })
     };
-    all.iter().map(is_rolled_back).collect()
+    survivors.iter().map(is_rolled_back).collect()
+}
+
+/// Returns whether two nodes know different copies of a member, and `one` knows the restored copy.
+fn has_followed_rollback(
+    one: &StoredGenerations,
+    other: &StoredGenerations,
+    all: &BTreeMap<NodeId, StoredGenerations>,
+) -> bool {
+    let fork = one.peers.find_fork(other.peers.latest());
+    let Some(member) = fork.or_else(|| other.peers.find_fork(one.peers.latest())) else {
+        return false;
+    };
+    // Without that member's data, either side may be taken, because the messages decide the ranking.
+    let rank = |node: &StoredGenerations| {
+        let has_followed = all.get(&member).map(|copy| node.has_followed(member, copy));
+        (has_followed, node.known(member))
+    };
+    rank(one) > rank(other)
 }
 
 /// Returns whether the rolled-back survivors have received more messages than the others, in the

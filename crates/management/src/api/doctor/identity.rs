@@ -11,6 +11,11 @@ pub(super) const COMBINE_ALL_DATA: &str = "Delete no data directory. If the curr
      them. Otherwise stop all nodes, and run `warren force-new-cluster` on one, with `--survivor` for \
      the data of every other: it takes the copy of each shard that has the most messages.";
 
+/// The recovery after a fork. Attaching the current volume would not undo it.
+const COMBINE_FORKED_DATA: &str = "Delete no data directory. Stop all nodes, and run `warren force-new-cluster` on one, with \
+     `--survivor` for the data of every other: it takes the copy of each shard that has the most \
+     messages. Before that, save the messages of each node with `warren export`.";
+
 pub(super) fn check(me: &str, cluster: &Availability, findings: &mut Findings) {
     check_rollbacks(cluster, findings);
     if findings.is_for_monitor {
@@ -39,6 +44,12 @@ fn refusals(cluster: &Availability) -> impl Iterator<Item = (&str, &RefusedLink)
     })
 }
 
+/// Whether the two nodes have replicated with different copies of a rolled-back member.
+fn is_fork(link: &RefusedLink) -> bool {
+    link.reason
+        .contains("different copies of a rolled-back member")
+}
+
 fn check_refusals(me: &str, cluster: &Availability, findings: &mut Findings) {
     let mut all: Vec<_> = refusals(cluster).collect();
     all.sort_by_key(|(member, link)| (!link.is_wanted, *member != me));
@@ -63,7 +74,9 @@ fn link_refused(member: &str, link: &RefusedLink) -> Finding {
     let summary =
         format!("{peer} is running, but the link from {member} to it is refused: {reason}.");
     // The reason may come from the peer, so only its text is known.
-    let remedy = if reason.contains("certificate") {
+    let remedy = if is_fork(link) {
+        COMBINE_FORKED_DATA
+    } else if reason.contains("certificate") {
         "Run `warrenctl doctor` on both nodes. If a certificate has expired or comes from another \
          CA, renew it with `warrenctl cert generate NODE --folder CA_DIRECTORY`, and copy it to \
          the node, which reloads it."
@@ -102,7 +115,9 @@ fn check_rollbacks(cluster: &Availability, findings: &mut Findings) {
     }
     let is_needed = is_majority_rolled_back(cluster)
         || cluster.shards_in(ShardState::NoQuorum).next().is_some();
-    let remedy = if cluster.down().next().is_some() {
+    let remedy = if refusals(cluster).any(|(_, link)| is_fork(link)) {
+        COMBINE_FORKED_DATA.to_owned()
+    } else if cluster.down().next().is_some() {
         "Start the nodes that are down with their data, and delete no data directory.".to_owned()
     } else if is_needed {
         format!("Check again in a minute, because a node may resync by itself. {COMBINE_ALL_DATA}")
