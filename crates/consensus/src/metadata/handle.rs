@@ -45,7 +45,7 @@ use crate::raft::metadata_backlog::bulk_head;
 use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::{ReplySender, Wire, WireSlot};
 use crate::raft::{CallbackResponder, LeaderId, Payload, Spawner, WriteResult};
-use crate::recovery::{DataGenerations, RollbackStatus, StateDifference};
+use crate::recovery::{CommitGuard, DataGenerations, RollbackStatus, StateDifference};
 
 /// Handle to this node's member of the metadata group. Clones refer to one member.
 #[derive(Clone)]
@@ -69,6 +69,7 @@ pub(crate) struct MetadataCore {
     pub(crate) config: Config,
     pub(crate) generations: DataGenerations,
     pub(crate) vote_policy: Mutex<VotePolicy>,
+    pub(crate) commit_guard: CommitGuard,
     pub(crate) raft: Raft,
     pub(super) log: RaftLog,
     pub(crate) elections: ElectionGate,

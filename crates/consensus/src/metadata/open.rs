@@ -32,7 +32,7 @@ use crate::raft::network::{GroupNetwork, HeartbeatDeferral, NetworkConfig};
 use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::WireSlot;
 use crate::raft::{LogId, Spawner};
-use crate::recovery::{DataGenerations, RecoveryConfig};
+use crate::recovery::{CommitGuard, DataGenerations, RecoveryConfig};
 
 impl Metadata {
     /// Restores the table from storage and prepares this node's member of the group. The node
@@ -112,6 +112,7 @@ impl Metadata {
             proposer: Proposer::new(config.node, config.incarnation),
             incarnation: AtomicU64::new(config.incarnation.0),
             config,
+            commit_guard: CommitGuard::new(METADATA, raft.metrics(), generations.clone()),
             generations,
             vote_policy: Mutex::new(VotePolicy::Metadata { last_cleared }),
             raft,

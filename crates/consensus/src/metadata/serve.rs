@@ -146,6 +146,9 @@ impl MetadataCore {
         if let Some(refusal) = bound.and_then(|bound| bound.refuse_deposed_leader(&request)) {
             return reply_to.send(&refusal);
         }
+        if let Some(refusal) = self.commit_guard.refuse_snapshot(&request) {
+            return reply_to.send(&refusal);
+        }
         let health = &self.config.health;
         if let Some(reply) =
             serve::reply_if_log_hangs(health, &self.heartbeat_acker, &request, &bulk)
@@ -161,6 +164,9 @@ impl MetadataCore {
             } => match unpack_entries(bulk) {
                 Ok(entries) => {
                     let rpc = serve::append_request(vote, previous, committed, entries);
+                    if let Some(refusal) = self.commit_guard.refuse_append(&rpc) {
+                        return reply_to.send(&refusal);
+                    }
                     self.elections.observe_commit(rpc.leader_commit);
                     self.reply_in_order(serve::append(raft, acker, rpc), reply_to);
                 }

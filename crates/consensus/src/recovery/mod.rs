@@ -31,6 +31,7 @@
 //! otherwise nothing. A start waits for one message from each peer, or for 0.1 s if some are
 //! absent.
 
+mod commit_guard;
 mod comparison;
 mod gate;
 pub(crate) mod generations;
@@ -41,6 +42,7 @@ mod storage;
 mod stored;
 pub(crate) mod vote_bound;
 
+pub(crate) use commit_guard::CommitGuard;
 pub use comparison::{StateComparison, StateDifference, StateSample, Verdict};
 pub use generations::DataGenerations;
 pub use history::{DataHistory, PeerHistories};

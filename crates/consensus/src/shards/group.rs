@@ -46,7 +46,7 @@ use crate::raft::position::LowerBounds;
 use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::WireSlot;
 use crate::raft::{LogId, Member, Membership, MetricsReceiver, Spawner, TypeConfig};
-use crate::recovery::DataGenerations;
+use crate::recovery::{CommitGuard, DataGenerations};
 
 pub(crate) type ShardRaft = openraft::Raft<TypeConfig, ShardMachine>;
 pub(crate) type Metrics = RaftMetrics<TypeConfig>;
@@ -97,6 +97,7 @@ pub(crate) struct ShardGroup {
     /// may have acknowledged a leader, which relies on that for one lease period.
     votes_from: Instant,
     pub(super) vote_policy: Mutex<VotePolicy>,
+    pub(super) commit_guard: CommitGuard,
     /// Counts heartbeat intervals without a message from the leader.
     pub(super) leader_monitor: LeaderMonitor,
     pub(super) elections: ElectionGate,
@@ -236,6 +237,11 @@ impl ShardGroup {
             leader_monitor: LeaderMonitor::new(&config, seed),
             wire,
             config,
+            commit_guard: CommitGuard::new(
+                log::group_of(shard),
+                raft.metrics(),
+                generations.clone(),
+            ),
             generations,
             metrics: raft.metrics(),
             raft,

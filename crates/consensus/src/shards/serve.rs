@@ -82,6 +82,9 @@ impl ShardGroup {
         if let Some(refusal) = bound.and_then(|bound| bound.refuse_deposed_leader(&request)) {
             return reply_to.send(&refusal);
         }
+        if let Some(refusal) = self.commit_guard.refuse_snapshot(&request) {
+            return reply_to.send(&refusal);
+        }
         let health = &self.config.health;
         if let Some(reply) =
             serve::reply_if_log_hangs(health, &self.heartbeat_acker, &request, &bulk)
@@ -175,6 +178,9 @@ impl ShardGroup {
         rpc: AppendEntriesRequest<TypeConfig>,
         reply_to: ReplySender,
     ) {
+        if let Some(refusal) = self.commit_guard.refuse_append(&rpc) {
+            return reply_to.send(&refusal);
+        }
         self.elections.observe_commit(rpc.leader_commit);
         let leader_falls_back = || {
             let level = self.wire.get().and_then(|wire| wire.peer_level(from));

@@ -394,6 +394,35 @@ async fn flagged_recent_backup_does_not_elect_stale_candidate() {
     }
 }
 
+/// The backup is too recent for generations to detect, and the informed node is cut off.
+#[tokio::test(start_paused = true)]
+async fn applied_entries_are_kept_from_leader_that_lacks_them() {
+    let (mut world, [victim, informed, other]) = MetadataCluster::with_one_follower_down().await;
+    tokio::time::sleep(GENERATION_REPORTED).await;
+    declare_ok(world.at(&victim), "before").await;
+    tokio::time::sleep(SOON / 2).await;
+    let copy = world.copy(&victim);
+    declare_ok(world.at(&victim), "after").await;
+    world.power_off(&victim).await;
+    tokio::time::sleep(LINK_LOSS_NOTICED).await;
+    for name in [&victim, &other] {
+        world.net.cut(world.id(&informed), world.id(name));
+    }
+    world.restore(&victim, copy).await;
+    world.start(&other).await;
+    assert!(world.at(&other).wait_routable(TIMEOUT * 2).await);
+    declare_ok(world.at(&other), "instead").await;
+
+    world.net.heal();
+    let informed = world.at(&informed);
+    eventually("the conflict is reported", || {
+        informed.generations().storage().corruption()
+    })
+    .await;
+    assert!(!informed.wait_routable(TIMEOUT).await);
+    assert!(has_queue(informed, "after") && !has_queue(informed, "instead"));
+}
+
 /// This is the recovery procedure when the awaited node is permanently lost.
 #[tokio::test(start_paused = true)]
 async fn flagged_backups_resume_when_empty_node_replaces_lost_peer() {
