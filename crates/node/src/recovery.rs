@@ -49,8 +49,8 @@ const NEEDED_FOR: Duration = Duration::from_secs(5);
 /// The action that the program running a node must take after a data rollback.
 #[derive(Copy, Clone, PartialEq, Eq, Debug)]
 pub enum RecoveryAction {
-    /// The peers have all data: quarantine the local data and restart empty.
-    Quarantine,
+    /// The peers do not need the local data: quarantine it for this reason, and restart empty.
+    Quarantine(&'static str),
     /// Restart with the same data.
     Restart,
 }
@@ -86,7 +86,9 @@ pub(crate) async fn watch_for_rollback(
         "data rollback detected (restored backup?); not voting; will resync once peers are up to date"
     );
     if warren_model::mutant!(QuarantineUnguarded) {
-        return set_action(RecoveryAction::Quarantine);
+        return set_action(RecoveryAction::Quarantine(
+            "data rollback detected (restored backup?)",
+        ));
     }
     let (mut needed_since, mut logged_remedy) = (None, false);
     while !placement.cluster.local.is_stopping() {

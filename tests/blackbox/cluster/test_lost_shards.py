@@ -129,6 +129,8 @@ def test_recovery_survives_a_crash_and_the_return_of_newer_replicas(tmp_path: Pa
         cluster.start(leader, follower)
         for node in (leader, follower):
             publish(cluster, node, b"returned")
+            segments = (cluster.nodes[node - 1].folder / "data/damaged/raft-log").glob("*.segment")
+            assert any(b"missed" in segment.read_bytes() for segment in segments)
         survives_loss_of(cluster, survivor, other, [b"shared", b"recovered", b"returned", b"returned"])
 
 

@@ -2,15 +2,18 @@
 
 use super::Node;
 use crate::cluster::DEFAULT_CLUSTER_NAME;
-use crate::recovery::identity::{self, Party, RecordedAddress, Statement};
+use crate::recovery::RecoveryAction;
+use crate::recovery::identity::{self, IdentityConflict, Party, RecordedAddress, Statement};
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use warren_model::NodeId;
+use warren_model::{NodeId, ShardId};
 use warren_transport::{AdmitError, Hello};
 
 /// Limits that keep a statement below the transport's maximum size.
 const NAME_CHARS_MAX: usize = 255;
 const ALIASES_MAX: usize = 8;
+const SUPERSEDED: &str =
+    "a shard was recovered without this former member, whose replica may have newer messages";
 
 impl Node {
     /// Checks the statement of a peer that is about to link.
@@ -29,6 +32,9 @@ impl Node {
         };
         identity::verify(&own, &peer)?;
         identity::check_fork(&own, &self.metadata().generations().peer_histories(), &peer)?;
+        if !own.knows_newer_data_of(&peer) {
+            self.check_superseded(&peer.statement)?;
+        }
         (self.metadata().generations()).record_history(hello.node, &peer.history());
         let (ours, theirs) = (
             own.statement.cluster_name,
@@ -49,6 +55,36 @@ impl Node {
         }
         names.insert(hello.node, theirs);
         Ok(())
+    }
+
+    /// Quarantines the data of a former member instead of letting it join, if it would then discard a
+    /// replica. The shard's recovery has not seen that replica, which may be newer than the survivor.
+    fn check_superseded(&self, theirs: &Statement) -> Result<(), IdentityConflict> {
+        for &(number, epoch) in &theirs.recovered_shards {
+            let shard = ShardId(number);
+            if self
+                .shards
+                .stored_epoch(shard)
+                .is_ok_and(|own| own.0 < epoch)
+                && !matches!(self.shards.stored_log_end(shard), Ok(None))
+            {
+                self.recovery_action
+                    .get_or_init(|| RecoveryAction::Quarantine(SUPERSEDED));
+                return Err(IdentityConflict::SupersededReplica(
+                    self.name().to_owned(),
+                    number,
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn shards_recovered_without(&self, peer: NodeId) -> Vec<(u16, u16)> {
+        let table = self.metadata().table().read();
+        let missed = table.recoveries().filter(|_| table.node(peer).is_none());
+        missed
+            .map(|(shard, recovery)| (shard.0, recovery.epoch.0))
+            .collect()
     }
 
     pub(super) fn statement_for(&self, peer: &Hello) -> Statement {
@@ -75,6 +111,7 @@ impl Node {
             is_peer_configured: self.is_configured(peer),
             is_peer_member,
             is_peer_former: evidence.is_peer_former && !is_peer_member,
+            recovered_shards: self.shards_recovered_without(peer.node),
         }
     }
 

@@ -42,6 +42,8 @@ pub(crate) struct Statement {
     pub(crate) is_peer_member: bool,
     /// Whether the node has seen the peer be removed or replaced.
     pub(crate) is_peer_former: bool,
+    /// If the peer is no member, the number and the epoch of each shard that has been recovered.
+    pub(crate) recovered_shards: Vec<(u16, u16)>,
 }
 
 /// Where an incarnation of a member ran, according to a routing table.
@@ -90,6 +92,10 @@ pub(crate) enum IdentityConflict {
         "{0} and {1} have replicated with different copies of a rolled-back member, and each may have confirmed messages that the other lacks; stop all nodes, and run `warren force-new-cluster` on one, with --survivor for the data of every other"
     )]
     Fork(String, String),
+    #[error(
+        "node {0:?} was removed from the cluster, and shard {1} was recovered without its replica; it joins once it has quarantined its data"
+    )]
+    SupersededReplica(String, u16),
 }
 
 /// Checks that two nodes may link.
@@ -203,7 +209,7 @@ impl Party<'_> {
         DataHistory(self.statement.history.clone())
     }
 
-    fn knows_newer_data_of(&self, peer: &Party<'_>) -> bool {
+    pub(crate) fn knows_newer_data_of(&self, peer: &Party<'_>) -> bool {
         !peer.history().contains(self.statement.peer_generation)
     }
 

@@ -82,17 +82,17 @@ pub(crate) async fn supervise(
         }
         match rollback {
             Some(RecoveryAction::Restart) => return RecoveryEvent::Restart,
-            Some(RecoveryAction::Quarantine) if !host.has_quarantined_data() => {
-                let reason = "data rollback detected (restored backup?)".to_owned();
+            Some(RecoveryAction::Quarantine(reason)) if !host.has_quarantined_data() => {
+                let reason = reason.to_owned();
                 return RecoveryEvent::Quarantine { reason };
             }
-            Some(RecoveryAction::Quarantine) if !logged_rollback => {
+            Some(RecoveryAction::Quarantine(reason)) if !logged_rollback => {
                 logged_rollback = true;
                 tracing::error!(
-                    "data rollback detected (restored backup?), but quarantined data already exists; not participating in Raft; check the disk, then move the `damaged` directory out of the data directory"
+                    "{reason}, but quarantined data already exists; not participating in Raft; check the disk, then move the `damaged` directory out of the data directory"
                 );
             }
-            Some(RecoveryAction::Quarantine) | None => {}
+            Some(RecoveryAction::Quarantine(_)) | None => {}
         }
         if let Some(corruption) = corruption {
             let resync_blocker = if !has_peers() {

@@ -76,7 +76,7 @@ fn describe(plan: &ShardRecovery) -> String {
             "Messages that were confirmed without that replica are lost, and messages that were acknowledged without it are delivered again."
         }
     };
-    let effects = "All other replicas are discarded, also on nodes that return later. Connections that have used the shard's queues are closed.";
+    let effects = "All other replicas are discarded; a former node that returns quarantines its data. Connections that have used the shard's queues are closed.";
     let paragraphs = [summary.as_str(), loss, effects].map(|text| output::wrap("", text) + "\n");
     paragraphs.concat()
 }
