@@ -116,7 +116,8 @@ pub use placement::stop_turn::StopRefusal;
 pub use publish::OutgoingMessage;
 pub use publish::single::PublishError;
 pub use recovery::RecoveryAction;
-pub use recovery::force_guard::{ForceRefusal, PeerAccess};
+pub use recovery::force_guard::ForceRefusal;
+pub use recovery::peer_access::{PeerAccess, RunningPeer};
 pub use recovery::stored_cluster::{
     OfflineError, QueueReport, ShardReport, StoredCluster, Survivor,
 };
@@ -138,7 +139,7 @@ pub use stats::sessions::{FilterInfo, IncomingLinkInfo, OutgoingLinkInfo, Sessio
 pub use stats::unroutable::UnroutableMessages;
 pub use streams::super_streams;
 pub use warren_consensus::{
-    ElectionLog, LeaseClock, LogPosition, RollbackStatus, ShardStatus, WrongName,
+    ElectionLog, LeaseClock, LogPosition, RollbackStatus, ShardStatus, StoredGenerations, WrongName,
 };
 pub use warren_model::command::PasswordHashing;
 pub use warren_passwords::{check_argon2id, is_unchosen, verify_password};

@@ -18,6 +18,7 @@ mod force;
 pub(crate) mod force_guard;
 pub(crate) mod identity;
 pub(crate) mod log_repair;
+pub(crate) mod peer_access;
 pub(crate) mod quarantine_guard;
 pub(crate) mod shard_comparison;
 mod stored_backup;

@@ -85,7 +85,16 @@ impl LogDirectory {
                 return Err(failed(dir, "lock the log directory", &error));
             }
         }
-        Ok(LogDirectory {
+        Ok(Self::new(dir, lock, budget))
+    }
+
+    /// Opens the directory without locking it. The caller must not write through the result.
+    pub(crate) fn open_read_only(dir: &Path) -> std::io::Result<LogDirectory> {
+        Ok(Self::new(dir, File::open(dir)?, DiskBudget::new(|| None)))
+    }
+
+    fn new(dir: &Path, lock: File, budget: DiskBudget) -> LogDirectory {
+        LogDirectory {
             dir: dir.to_owned(),
             lock,
             budget,
@@ -93,7 +102,7 @@ impl LogDirectory {
             faults: parking_lot::Mutex::default(),
             #[cfg(test)]
             written: parking_lot::Mutex::default(),
-        })
+        }
     }
 
     /// Releases the lock, so that another process can open the directory.

@@ -61,5 +61,6 @@ mod writer;
 
 pub use displacement::check_in_place;
 pub use engine::LogFiles;
+pub use recover::peek_record;
 pub use settings::LogSettings;
 pub use volume::measure_volume;

@@ -14,6 +14,7 @@
 use std::fs::File;
 use std::io::IoSlice;
 use std::os::unix::fs::FileExt;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -138,6 +139,24 @@ pub(crate) fn recover(disk: &LogDirectory, synced: u64) -> Result<RecoveredLog, 
     })
 }
 
+/// Reads a named record from the last segment, without locking or changing the log directory. Returns
+/// `None` if the record is missing, or if only a recovery could find it.
+#[must_use]
+pub fn peek_record(dir: &Path, group: u64, name: &str) -> Option<Bytes> {
+    let disk = LogDirectory::open_read_only(dir).ok()?;
+    let (id, _) = (disk.list().ok()?.into_iter()).rfind(|(_, kind)| *kind == FileKind::Segment)?;
+    let file = disk.open_for_reading(id).ok()?;
+    let reader = SegmentReader::from_file(&disk, id, file, false).ok()??;
+    let mut index = LogIndex::default();
+    index.add_segment(id);
+    for (table, body) in reader.index_frames(None, 0).ok()?.frames() {
+        index.apply(table, id, body).ok()?;
+    }
+    let location = index.record(group, name)?;
+    let stored = reader.read(location.offset, location.bytes.into()).ok()?;
+    record::decode(Address::Record { group, name }, stored.into()).ok()
+}
+
 /// Checks that `next` continues the frame numbers of the segment before it. A gap is allowed only
 /// if intermediate segments were removed.
 fn check_continuity(
@@ -166,7 +185,15 @@ impl<'a> SegmentReader<'a> {
         id: u32,
         is_last: bool,
     ) -> Result<Option<SegmentReader<'a>>, StorageError> {
-        let file = disk.open_for_writing(id)?;
+        Self::from_file(disk, id, disk.open_for_writing(id)?, is_last)
+    }
+
+    fn from_file(
+        disk: &'a LogDirectory,
+        id: u32,
+        file: File,
+        is_last: bool,
+    ) -> Result<Option<SegmentReader<'a>>, StorageError> {
         let bytes = disk.size(&file)?;
         let mut header = [0; SEGMENT_HEADER_BYTES];
         let header = match file.read_exact_at(&mut header, 0) {

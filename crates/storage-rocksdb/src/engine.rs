@@ -94,6 +94,12 @@ impl RocksStorage {
         })
     }
 
+    /// Reads a named record of a log without opening the storage, which a node may be using.
+    #[must_use]
+    pub fn peek_record(path: &Path, group: u64, name: &str) -> Option<bytes::Bytes> {
+        warren_storage_log::peek_record(&path.join(LOG_DIR), group, name)
+    }
+
     /// Fails if the directory has been deleted, emptied, moved or replaced since it was opened.
     pub fn check_in_place(&self) -> Result<(), StorageError> {
         self.shared.check_in_place()

@@ -30,7 +30,7 @@ pub trait Handler: Send + Sync + 'static {
     /// sent to the peer. Called on every attempt, including dial-back requests.
     fn admit(&self, peer: &Hello) -> Result<(), AdmitError>;
 
-    /// Returns what `peer` needs to [verify](Self::verify) this node, in less than 64 KiB. For both
+    /// Returns the data by which `peer` [verifies](Self::verify) this node, in less than 64 KiB. For both
     /// methods, a peer that does not run at its announced address has its source address instead.
     fn statement(&self, peer: &Hello) -> Vec<u8> {
         let _ = peer;

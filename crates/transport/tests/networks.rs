@@ -205,7 +205,7 @@ async fn probe_tries_each_address() {
     let (a, _b) = network.start(&ca, |_| ()).await;
     let prober = config(ca.tls("c"), "c", 3, by_name());
     let results = probe_peers(prober, &network).await.unwrap();
-    assert!(matches!(&results[..], [ProbeResult::Reported(hello, _)] if hello.node == a.id));
+    assert!(matches!(&results[..], [ProbeResult::Reported(hello, ..)] if hello.node == a.id));
 }
 
 #[tokio::test]

@@ -48,9 +48,7 @@ def copy_of(cluster: Cluster, node: Node) -> Node:
 
 def snapshot_of(cluster: Cluster, node: Node) -> Path:
     """Returns a copy of a stopped node's data that, like a volume snapshot, is not recognizable as one."""
-    snapshot = data(copy_of(cluster, node))
-    (snapshot / "seal").unlink()
-    return snapshot
+    return shutil.copytree(data(node), cluster.folder / f"{node.name}-snapshot", ignore=shutil.ignore_patterns("seal"))
 
 
 def test_renamed_member_and_duplicate_are_refused(tmp_path: Path) -> None:
@@ -64,7 +62,7 @@ def test_renamed_member_and_duplicate_are_refused(tmp_path: Path) -> None:
             assert "belongs to the cluster member 'node3'" in renamed.run(*arguments, status=78).stderr
         assert (data(third) / "node-name").read_text() == "node3\n"
 
-        copy = copy_of(cluster, third)
+        snapshot, copy = snapshot_of(cluster, third), copy_of(cluster, third)
         cluster.configure(copy)
         cluster.start(3)
         third.run("--check")
@@ -75,6 +73,10 @@ def test_renamed_member_and_duplicate_are_refused(tmp_path: Path) -> None:
             publish(third, 1, 10)
             third.stop()
             logged(copy, "outdated copy")
+            third.run("--check")
+            third.config["node.data_dir"] = snapshot
+            assert "knows newer data of this node" in third.run("--check", status=78).stderr
+            third.config["node.data_dir"] = data(third)
             cluster.start(3)
             assert not copy.healthy()
         finally:

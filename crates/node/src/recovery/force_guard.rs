@@ -1,30 +1,13 @@
 //! The guard of a forced recovery. A forced cluster fences every node of the old one, so it must not
 //! be created while that cluster is running. The guard probes all known addresses first.
 
+use super::peer_access::PeerAccess;
 use super::stored_cluster::StoredCluster;
-use crate::cluster::LINK_VERSION;
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use warren_model::{FeatureLevel, Incarnation, NodeId};
+use warren_model::NodeId;
 use warren_transport::{
-    Hello, Network, PeerAddress, ProbeResult, RoundTripMax, ServiceState, StartError, Tls,
-    probe_peers, shares_lineage,
+    Network, PeerAddress, ProbeResult, ServiceState, StartError, shares_lineage,
 };
-
-/// How a stopped node reaches its peers, according to its configuration.
-#[derive(Clone, Debug)]
-pub struct PeerAccess {
-    /// The address of the node's peer socket.
-    pub bind: SocketAddr,
-    /// The node's certificate and the cluster's CA.
-    pub tls: Tls,
-    /// The configured nodes. They are probed in addition to the members in the routing table.
-    pub peers: Vec<PeerAddress>,
-    /// The round-trip time that the timeouts allow for.
-    pub round_trip_max: RoundTripMax,
-    /// The seed for QUIC's randomness, for simulation.
-    pub rng_seed: Option<[u8; 32]>,
-}
 
 /// The reason why a new cluster must not be forced.
 #[derive(Debug, thiserror::Error)]
@@ -44,55 +27,6 @@ pub enum ForceRefusal {
     /// The other nodes could not be probed.
     #[error("failed to check whether the other nodes are running: {0}; nothing was changed")]
     Probe(#[from] StartError),
-}
-
-impl PeerAccess {
-    /// Asks the peers on behalf of the node `name`, and returns the hello and the state of those that
-    /// respond under their configured names.
-    ///
-    /// # Errors
-    /// Fails if no socket can be bound.
-    pub async fn running_peers(
-        &self,
-        name: &str,
-        network: &dyn Network,
-    ) -> Result<Vec<(Hello, ServiceState)>, StartError> {
-        // The node's id may be unreadable, and no node has this one.
-        let results = self.probe(NodeId(0), name, network).await?;
-        let running = self
-            .peers
-            .iter()
-            .zip(results)
-            .filter_map(|(peer, result)| match result {
-                ProbeResult::Reported(hello, state) => {
-                    (hello.name == peer.name).then_some((hello, state))
-                }
-                ProbeResult::Refused | ProbeResult::Unreachable => None,
-            });
-        Ok(running.collect())
-    }
-
-    async fn probe(
-        &self,
-        node: NodeId,
-        name: &str,
-        network: &dyn Network,
-    ) -> Result<Vec<ProbeResult>, StartError> {
-        let hello = Hello {
-            cluster: None,
-            node,
-            name: name.to_owned(),
-            incarnation: Incarnation(0),
-            address: String::new(),
-            version: LINK_VERSION,
-            level: FeatureLevel::NEWEST,
-        };
-        let mut config =
-            warren_transport::Config::new(self.bind, hello, self.tls.clone(), self.peers.clone())
-                .with_round_trip_max(self.round_trip_max);
-        config.rng_seed = self.rng_seed;
-        probe_peers(config, network).await
-    }
 }
 
 impl StoredCluster {
@@ -151,14 +85,14 @@ fn evaluate(
     let (mut serving, mut running_voters) = (BTreeSet::new(), BTreeSet::new());
     for (expected, name, result) in probed {
         let running = match result {
-            ProbeResult::Reported(hello, ServiceState::Serving) => {
+            ProbeResult::Reported(hello, ServiceState::Serving, _) => {
                 let is_related = hello.cluster.is_some_and(|id| shares_lineage(id, cluster));
                 serving.extend(is_related.then_some(hello.name));
                 None
             }
-            ProbeResult::Reported(hello, ServiceState::Waiting) => Some(hello.node),
+            ProbeResult::Reported(hello, ServiceState::Waiting, _) => Some(hello.node),
             ProbeResult::Refused => expected,
-            ProbeResult::Reported(_, ServiceState::Fenced) | ProbeResult::Unreachable => None,
+            ProbeResult::Reported(_, ServiceState::Fenced, _) | ProbeResult::Unreachable => None,
         };
         if running.is_some_and(|node| voters.contains(&node)) {
             running_voters.insert(name);
@@ -182,7 +116,9 @@ mod tests {
     use super::ProbeResult::{Refused, Unreachable};
     use super::ServiceState::{Fenced, Serving, Waiting};
     use super::*;
-    use warren_transport::successor_cluster;
+    use crate::cluster::LINK_VERSION;
+    use warren_model::{FeatureLevel, Incarnation};
+    use warren_transport::{Hello, successor_cluster};
 
     const CLUSTER: u128 = 7 << 64;
 
@@ -196,7 +132,7 @@ mod tests {
             version: LINK_VERSION,
             level: FeatureLevel::NEWEST,
         };
-        ProbeResult::Reported(hello, state)
+        ProbeResult::Reported(hello, state, Vec::new())
     }
 
     /// Evaluates the results for nodes 1 and 2 of three voters, on node 3.

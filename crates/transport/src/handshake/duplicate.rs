@@ -1,4 +1,4 @@
-//! Tells a node that has restarted or moved from a second process on a copy of its data.
+//! Distinguishes a node that has restarted or moved from a second process on a copy of its data.
 //!
 //! Both present the same id, and the copy may have any incarnation. Only the original can settle it:
 //! a newcomer is refused if the original still responds, on its link, at its recorded address, or at the
@@ -20,7 +20,7 @@ use warren_model::FeatureLevel;
 /// The number of refused processes that are remembered.
 const REMEMBERED_MAX: usize = 64;
 
-/// Returns a random number that tells this process from others with the same data.
+/// Returns a random number that distinguishes this process from others with the same data.
 pub(crate) fn new_process_id(config: &Config) -> Option<u64> {
     let seeded = (config.rng_seed).and_then(|seed| seed.first_chunk().copied());
     let id = seeded.map_or_else(|| RandomState::new().hash_one(()), u64::from_le_bytes);
@@ -174,5 +174,7 @@ async fn probe_any(
     let path = paths::find(inner, &paths::select(targets, 0), false)
         .await
         .ok()?;
-    probe::request_report(&path.connection, &inner.hello()).await
+    let (hello, options, state, _) =
+        probe::request_report(&path.connection, &inner.hello()).await?;
+    Some((hello, options, state))
 }

@@ -44,7 +44,7 @@ pub(crate) struct LinkOptions {
     pub thread_ports: Vec<u16>,
     /// The members that the sender is missing, if it is dialling one of them.
     pub claim: Option<MemberClaim>,
-    /// A random number that tells the sender's process from others with the same data.
+    /// A random number that distinguishes the sender's process from others with the same data.
     pub process: Option<u64>,
 }
 

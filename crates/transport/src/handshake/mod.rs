@@ -390,7 +390,9 @@ async fn acceptor_handshake(
     *peer = Some(hello.clone());
     let requested = Purpose::from_byte(purpose[0]);
     if requested == Some(Purpose::Probe) {
-        return probe::reply(inner, connection, send).await.map(|()| None);
+        return probe::reply(inner, connection, send, &hello)
+            .await
+            .map(|()| None);
     }
     if requested == Some(Purpose::StallNotice) {
         stalls::receive(inner, connection, &hello);

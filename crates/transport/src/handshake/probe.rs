@@ -6,7 +6,7 @@
 //! change. A release before feature level 9 refuses the connection, which shows that it is running.
 
 use crate::handshake::hello::LinkOptions;
-use crate::handshake::{self, Purpose, paths};
+use crate::handshake::{self, Purpose, paths, statement};
 use crate::link::close::{CloseCode, Disconnect};
 use crate::network::offload::Offload;
 use crate::network::quic::{self, EndpointRole};
@@ -47,8 +47,9 @@ impl ServiceState {
 /// The result of probing one address.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ProbeResult {
-    /// A node reported its identity and state.
-    Reported(Hello, ServiceState),
+    /// A node reported its identity, its state, and its [statement](crate::Handler::statement) for the
+    /// prober, which is empty below feature level 10.
+    Reported(Hello, ServiceState, Vec<u8>),
     /// A node is running there, but one side refused the other.
     Refused,
     /// No node responded in time.
@@ -92,7 +93,7 @@ pub fn probe_peers(
                 }
                 let results = join_all(attempts).await.into_iter();
                 let most_specific = results.min_by_key(|result| match result {
-                    ProbeResult::Reported(hello, _) if hello.name == peer.name => 0,
+                    ProbeResult::Reported(hello, ..) if hello.name == peer.name => 0,
                     ProbeResult::Reported(..) => 1,
                     ProbeResult::Refused => 2,
                     ProbeResult::Unreachable => 3,
@@ -123,15 +124,15 @@ async fn probe(config: &Config, endpoint: &Endpoint, target: SocketAddr) -> Prob
     report
         .ok()
         .flatten()
-        .map_or(ProbeResult::Refused, |(hello, _, state)| {
-            ProbeResult::Reported(hello, state)
+        .map_or(ProbeResult::Refused, |(hello, _, state, statement)| {
+            ProbeResult::Reported(hello, state, statement)
         })
 }
 
 pub(super) async fn request_report(
     connection: &Connection,
     own: &Hello,
-) -> Option<(Hello, LinkOptions, ServiceState)> {
+) -> Option<(Hello, LinkOptions, ServiceState, Vec<u8>)> {
     // An older release compares cluster ids before it reads the purpose, and might fence itself.
     let own = Hello {
         cluster: None,
@@ -144,8 +145,17 @@ pub(super) async fn request_report(
     let (hello, options) = Hello::read(&mut recv, own.version).await.ok()?;
     let mut state = [0];
     recv.read_exact(&mut state).await.ok()?;
+    let statement = match statement::is_exchanged(Purpose::Probe, &own, &hello) {
+        true => statement::read(&mut recv).await.ok()?,
+        false => Vec::new(),
+    };
     connection.close(CloseCode::Requested.value(), b"");
-    Some((hello, options, ServiceState::from_byte(state[0])?))
+    Some((
+        hello,
+        options,
+        ServiceState::from_byte(state[0])?,
+        statement,
+    ))
 }
 
 /// Replies to a probe, and waits for the prober to close the connection.
@@ -153,10 +163,14 @@ pub(crate) async fn reply(
     inner: &TransportState,
     connection: &Connection,
     mut send: SendStream,
+    prober: &Hello,
 ) -> Result<(), Disconnect> {
     let mut report = inner.hello().encode(&inner.options);
     report.push(inner.handler.service_state().byte());
     (send.write_all(&report).await).map_err(|error| Disconnect::Lost(error.to_string()))?;
+    if statement::is_exchanged(Purpose::Probe, &inner.hello(), prober) {
+        statement::send(inner, &mut send, prober).await?;
+    }
     // Dropping the connection now would discard the report.
     connection.closed().await;
     Ok(())

@@ -3,7 +3,8 @@
 //!
 //! From feature level 10, each side of a main link sends one on the handshake stream, as a
 //! little-endian `u16` length and the bytes. The acceptor's follows its hello. The dialler sends its
-//! own only after it has accepted that one, so the exchange adds no round trip.
+//! own only after it has accepted that one, so the exchange adds no round trip. The reply to a
+//! probe ends with one too.
 
 use crate::Hello;
 use crate::handshake::{Purpose, refuse};
@@ -13,7 +14,8 @@ use quinn::{Connection, ReadExactError, RecvStream, SendStream};
 use warren_model::FeatureLevel;
 
 pub(super) fn is_exchanged(purpose: Purpose, own: &Hello, peer: &Hello) -> bool {
-    purpose == Purpose::Link && own.level.min(peer.level) >= FeatureLevel::VERIFIED_IDENTITY
+    matches!(purpose, Purpose::Link | Purpose::Probe)
+        && own.level.min(peer.level) >= FeatureLevel::VERIFIED_IDENTITY
 }
 
 pub(super) async fn send(
@@ -35,10 +37,15 @@ pub(super) async fn verify(
     stream: &mut RecvStream,
     peer: &Hello,
 ) -> Result<(), Disconnect> {
+    let statement = read(stream).await?;
+    (inner.handler.verify(peer, &statement)).map_err(|problem| refuse(connection, problem))
+}
+
+pub(super) async fn read(stream: &mut RecvStream) -> Result<Vec<u8>, Disconnect> {
     let lost = |error: ReadExactError| Disconnect::Lost(error.to_string());
     let mut len = [0; 2];
     stream.read_exact(&mut len).await.map_err(lost)?;
     let mut statement = vec![0; u16::from_le_bytes(len).into()];
     stream.read_exact(&mut statement).await.map_err(lost)?;
-    (inner.handler.verify(peer, &statement)).map_err(|problem| refuse(connection, problem))
+    Ok(statement)
 }

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use warren_node::NodeError;
 use warren_storage::{Storage, StorageError};
-use warren_transport::{ServiceState, Tls, TokioNetwork};
+use warren_transport::{Tls, TokioNetwork};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long some peers must serve before they count as a quorum. Their leases may date from this
@@ -91,11 +91,12 @@ async fn do_peers_serve(file: &ConfigFile, tls: &Tls) -> anyhow::Result<bool> {
     loop {
         let is_lasting = started.elapsed() >= SERVING_TIME;
         let network = TokioNetwork::default();
-        let mut running = access.running_peers(&file.node.name, &network).await?;
+        let mut running = access
+            .running_peers(None, &file.node.name, &network)
+            .await?;
         // Another cluster has no copy of this data.
-        running.retain(|(hello, state)| {
-            *state == ServiceState::Serving && (cluster.is_none() || hello.cluster == cluster)
-        });
+        running
+            .retain(|peer| peer.is_serving && (cluster.is_none() || peer.hello.cluster == cluster));
         let serving = running.len();
         // Two or more nodes that all serve are a majority of those and this one.
         if serving == 0 || is_lasting || serving >= access.peers.len().max(2) {

@@ -1,7 +1,7 @@
 //! The part of `warren --check` that finds a data directory which the node or its peers would refuse.
 //!
-//! It compares the [member file](super::member_file) with the configuration, and with what the
-//! configured peers say about themselves. A peer that does not respond proves nothing.
+//! It compares the [member file](super::member_file) with the configuration, and that file and the
+//! data generations with the peers' reports. A peer that does not respond proves nothing.
 
 use super::member_file::{self, Membership};
 use super::{copy_marker, name_file};
@@ -10,8 +10,10 @@ use crate::discovery;
 use crate::peer_tls::PeerTls;
 use crate::setup::peer_access;
 use std::path::Path;
-use warren_node::WrongName;
-use warren_transport::{Hello, ServiceState, TokioNetwork};
+use warren_model::NodeId;
+use warren_node::{RunningPeer, StoredGenerations, WrongName};
+use warren_storage_rocksdb::RocksStorage;
+use warren_transport::{Hello, TokioNetwork};
 
 /// Why the peers would refuse a node with this data.
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +34,10 @@ enum ForeignData {
         "the data is a copy of that of the node running at {0}; stop that node first, or list only other copies in cluster.peers"
     )]
     Duplicate(String),
+    #[error(
+        "the data is an outdated copy (restored backup or snapshot?): the peer '{0}' knows newer data of this node; attach the current volume; if that is lost, start the node anyway: it does not vote with this data, and resyncs if its peers have everything"
+    )]
+    RolledBack(String),
 }
 
 /// Checks that the data directory belongs to the configured node. `config` is the path of `file`.
@@ -56,15 +62,16 @@ pub(crate) fn check(file: &ConfigFile, config: Option<&Path>) -> Result<(), Conf
         &running,
         file.cluster.size().max(file.cluster.peers.len()),
     )
+    .and_then(|()| check_generations(data_dir, &recorded, &running))
     .map_err(|error| file.sources.key_error("node.data_dir", error.to_string()))
 }
 
-/// Returns the configured peers that serve clients. For a copy, it also looks for the original.
+/// Returns the configured peers that run. For a copy, it also looks for the original.
 fn probe(
     file: &ConfigFile,
     config: Option<&Path>,
     recorded: &Membership,
-) -> anyhow::Result<Vec<Hello>> {
+) -> anyhow::Result<Vec<RunningPeer>> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -88,23 +95,49 @@ fn probe(
         peers.iter().chain(&original),
         PeerTls::load(file, config)?.tls,
     );
-    let running = runtime.block_on(access.running_peers(name, &TokioNetwork::default()));
+    let id = recorded.members.get(name).map(|own| NodeId(own.id));
+    let running = runtime.block_on(access.running_peers(id, name, &TokioNetwork::default()));
     // A name lookup that hangs must not delay the exit.
     runtime.shutdown_background();
-    let serving = running?
-        .into_iter()
-        .filter(|(_, state)| *state == ServiceState::Serving);
-    Ok(serving.map(|(hello, _)| hello).collect())
+    Ok(running?)
+}
+
+/// Looks for a witness of a rollback. As at a start, it need not have a quorum.
+fn check_generations(
+    data_dir: &Path,
+    recorded: &Membership,
+    running: &[RunningPeer],
+) -> Result<(), ForeignData> {
+    let record = |group, name: &'static str| RocksStorage::peek_record(data_dir, group, name);
+    let Some(stored) = running
+        .first()
+        .and_then(|_| StoredGenerations::read(record))
+    else {
+        return Ok(());
+    };
+    let mut members = (running.iter()).filter(|peer| peer.hello.cluster == Some(recorded.cluster));
+    match members.find(|peer| peer.is_witness_against(&stored)) {
+        Some(witness) => Err(ForeignData::RolledBack(witness.hello.name.clone())),
+        None => Ok(()),
+    }
 }
 
 /// `configured` is the number of nodes in the configuration, including this one.
-fn compare(recorded: &Membership, running: &[Hello], configured: usize) -> Result<(), ForeignData> {
+fn compare(
+    recorded: &Membership,
+    running: &[RunningPeer],
+    configured: usize,
+) -> Result<(), ForeignData> {
     let ours = recorded.cluster;
     let member = |hello: &Hello| {
         (recorded.members.get(&hello.name)).filter(|member| member.id == hello.node.0)
     };
+    let serving = running
+        .iter()
+        .filter(|peer| peer.is_serving)
+        .map(|peer| &peer.hello);
     let (original, peers): (Vec<_>, Vec<_>) =
-        (running.iter()).partition(|hello| hello.name == recorded.name && member(hello).is_some());
+        serving.partition(|hello| hello.name == recorded.name && member(hello).is_some());
     // While some peer is of this cluster, a foreign one is that peer's problem.
     if peers.iter().all(|peer| peer.cluster != Some(ours))
         && let Some((peer, theirs)) = peers
