@@ -21,6 +21,6 @@ pub fn check_in_place(path: &Path, file: &File) -> Result<(), StorageError> {
         path: path.to_owned(),
         operation: "write to the data directory",
         detail: "the file was deleted or moved while the node ran".to_owned(),
-        remedy: "put the data directory back, or empty it to start without its data",
+        remedy: "put the data directory back, then start the node",
     })
 }

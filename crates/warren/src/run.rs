@@ -2,7 +2,7 @@
 
 use crate::config::ConfigFile;
 use crate::data_dir::{
-    copy_marker, failed_start, member_file, name_file, permissions, quarantine, space,
+    copy_marker, failed_start, loss_marker, member_file, name_file, permissions, quarantine, space,
 };
 use crate::definitions::StartupDefinitions;
 use crate::discovery;
@@ -27,8 +27,7 @@ use warren_transport::TokioNetwork;
 /// How long shutdown may take when the node cannot rely on its storage.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The data directory has disappeared. Neither the node nor its service manager may restart it, because
-/// it could found an empty cluster.
+/// The data directory has disappeared. The node exits, so that the operator can put it back.
 #[derive(Debug, thiserror::Error)]
 #[error(transparent)]
 pub(crate) struct DisplacedData(StorageError);
@@ -48,6 +47,10 @@ pub(crate) async fn run(
     let definitions = StartupDefinitions::read(&file)?;
     let auth = file.auth_settings()?;
     let listeners = Listeners::bind(&file)?;
+    loss_marker::check(&file)?;
+    if let Some(marker) = loss_marker::find(&file.node.data_dir) {
+        tracing::warn!(marker = %marker.display(), "the data directory disappeared while the node last ran; not founding a new cluster unless the marker is removed");
+    }
     permissions::restrict(&file.node.data_dir);
     quarantine::finish_interrupted(&file.node.data_dir)?;
     let mut storage_settings = RocksSettings {
@@ -179,8 +182,14 @@ pub(crate) async fn run(
         Some(RecoveryEvent::Restart) => {
             // The storage may not respond, and the node may no longer vote or acknowledge entries.
             let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, node.shutdown()).await;
-            storage.check_in_place().map_err(DisplacedData)?;
-            restart_unless_stopped(stop).await
+            let Err(cause) = storage.check_in_place() else {
+                return restart_unless_stopped(stop).await;
+            };
+            if let Err(error) = loss_marker::write(&file.node.data_dir) {
+                tracing::error!(%error, "failed to mark the data directory as lost; waiting for a stop signal, because a restart could found an empty cluster");
+                stop.await?;
+            }
+            Err(DisplacedData(cause).into())
         }
         Some(RecoveryEvent::Quarantine { reason }) => {
             node.shutdown().await;

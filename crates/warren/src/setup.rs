@@ -1,7 +1,7 @@
 //! Turns the configuration file into the settings and certificates that a node starts with.
 
 use crate::config::{self, ConfigFile, ListenAddresses};
-use crate::data_dir::{copy_marker, quarantine};
+use crate::data_dir::{copy_marker, loss_marker, quarantine};
 use crate::definitions::StartupDefinitions;
 use crate::listen::tls::ClientTls;
 use crate::memory;
@@ -124,7 +124,8 @@ pub(crate) fn node_config(
         listeners: other_listeners(file),
         files,
         peers,
-        rejoins: quarantine::has_quarantined_data(&file.node.data_dir),
+        rejoins: quarantine::has_quarantined_data(&file.node.data_dir)
+            || loss_marker::find(&file.node.data_dir).is_some(),
         may_be_restored: file.node.await_all_at_start || copy_marker::is_copy(&file.node.data_dir),
         shards: file.cluster.shards,
         tls,

@@ -56,4 +56,12 @@ def test_node_confirms_nothing_into_a_deleted_data_directory(tmp_path: Path) -> 
             assert channel.publish_confirmed("", "q", b"lost").outcome == "nack"
         assert node.process.wait(30) == 78
         assert "was deleted or moved" in node.log.splitlines()[-1]
+        assert "disk space" not in node.log.split("storage failed")[-1]
+        # A container runtime starts the node again.
+        marker = tmp_path / "data.data-lost"
+        for arguments in (["--check"], []):
+            assert f"remove {marker}" in node.run(*arguments, status=78).stderr
         assert not data.exists()
+    marker.unlink()
+    with node:
+        assert confirms(node)

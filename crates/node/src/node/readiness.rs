@@ -2,6 +2,7 @@
 //! ask here.
 
 use super::Node;
+use crate::recovery::supervisor::restart_outlook;
 use warren_consensus::RollbackStatus;
 
 impl Node {
@@ -25,9 +26,7 @@ impl Node {
     /// Returns why this node is unhealthy, or `None` if it serves clients and runs all its replicas.
     pub fn unhealthy_reason(&self) -> Option<String> {
         if let Some(failure) = self.storage_failure() {
-            Some(format!(
-                "{failure}; the node restarts once enough disk space is free"
-            ))
+            Some(format!("{failure}{}", restart_outlook(&failure)))
         } else if let Some(failure) = self
             .health
             .disk_failure()

@@ -73,7 +73,8 @@ pub(crate) async fn supervise(
         } = faults();
         if let Some(failure) = failure {
             let since = *failed_at.get_or_insert_with(|| {
-                tracing::error!(%failure, "storage failed; not participating in Raft; will restart once enough disk space is free");
+                let outlook = restart_outlook(&failure);
+                tracing::error!(%failure, "storage failed; not participating in Raft{outlook}");
                 Instant::now()
             });
             if since.elapsed() >= RESTART_DELAY && host.has_space_to_restart() {
@@ -108,5 +109,13 @@ pub(crate) async fn supervise(
                 tracing::error!(%corruption, resync_blocker, "stored data is corrupt; serving only the intact data until this node can resync");
             }
         }
+    }
+}
+
+/// Returns the end of a message about a failed write. Other failures state their own remedy.
+pub(crate) fn restart_outlook(failure: &StorageError) -> &'static str {
+    match matches!(failure.root(), StorageError::Full { .. }) {
+        true => "; will restart once enough disk space is free",
+        false => "",
     }
 }

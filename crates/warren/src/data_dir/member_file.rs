@@ -52,6 +52,12 @@ pub(crate) async fn keep_current(node: Arc<Node>, data_dir: PathBuf) {
         let current = membership_of(&node);
         if current != recorded {
             record(&node, data_dir.clone()).await;
+            if recorded.is_none() {
+                let data_dir = data_dir.clone();
+                drop(tokio::task::spawn_blocking(move || {
+                    super::loss_marker::remove(&data_dir)
+                }));
+            }
             recorded = current;
         }
         tokio::time::sleep(UPDATE_INTERVAL).await;

@@ -4,7 +4,7 @@
 //! data generations with the peers' reports. A peer that does not respond proves nothing.
 
 use super::member_file::{self, Membership};
-use super::{copy_marker, name_file};
+use super::{copy_marker, loss_marker, name_file};
 use crate::config::{ConfigError, ConfigFile, Peer};
 use crate::discovery;
 use crate::peer_tls::PeerTls;
@@ -42,6 +42,7 @@ enum ForeignData {
 
 /// Checks that the data directory belongs to the configured node. `config` is the path of `file`.
 pub(crate) fn check(file: &ConfigFile, config: Option<&Path>) -> Result<(), ConfigError> {
+    loss_marker::check(file)?;
     let (name, data_dir) = (&file.node.name, &file.node.data_dir);
     let Some(recorded) = member_file::read(data_dir) else {
         if let Some(last) = name_file::read(data_dir).filter(|last| last != name) {

@@ -119,7 +119,7 @@ impl Restrictor {
 
 /// Whether the storage engine or the quarantine creates files or directories with this name.
 pub(super) fn is_storage_file(name: &str) -> bool {
-    const NAMES: [&str; 16] = [
+    const NAMES: [&str; 17] = [
         "CURRENT",
         "IDENTITY",
         "LOCK",
@@ -136,6 +136,7 @@ pub(super) fn is_storage_file(name: &str) -> bool {
         "damaged.part",
         super::name_file::NAME_FILE,
         super::member_file::MEMBER_FILE,
+        super::loss_marker::MARKER_FILE,
     ];
     const PREFIXES: [&str; 3] = ["LOG.old.", "MANIFEST-", "OPTIONS-"];
     let is_numbered = name.split_once('.').is_some_and(|(number, kind)| {
