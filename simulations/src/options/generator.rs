@@ -252,6 +252,7 @@ impl Options {
         self.operator = Some(OperatorPlan {
             hosts,
             operations,
+            first: None,
             wait_probability: draws.pick("wait probability", &[0.3, 0.8, 1.0]),
             triggered_faults,
         });

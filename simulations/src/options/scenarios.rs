@@ -496,6 +496,7 @@ fn operate(options: &mut Options, hosts: usize, operations: &[Operation], trigge
     options.operator = Some(OperatorPlan {
         hosts,
         operations: operations.to_vec(),
+        first: None,
         wait_probability: 1.0,
         triggered_faults: triggered,
     });
@@ -525,7 +526,6 @@ fn mistakes(options: &mut Options) {
     options.habits.think = Duration::from_millis(150);
     let operations = [
         Clone,
-        Clone,
         Rename,
         SwapVolumes,
         WrongPeers,
@@ -534,6 +534,9 @@ fn mistakes(options: &mut Options) {
         LoseVolumes,
     ];
     operate(options, 3, &operations, Vec::new());
+    if let Some(plan) = &mut options.operator {
+        plan.first = Some(Clone);
+    }
 }
 
 fn lasting_fault(options: &mut Options, kind: FaultKind) {

@@ -211,7 +211,7 @@ impl Operator {
         });
     }
 
-    /// Tells the oracle from when on the messages of a queue may be lost, given its shard.
+    /// Records from when on the messages of a queue may be lost, given its shard.
     pub(super) fn tolerate_losses_by(&self, since: impl Fn(Option<ShardId>) -> Duration) {
         let observer = self.best_informed();
         for queue in traffic::QUEUES {

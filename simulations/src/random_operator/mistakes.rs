@@ -10,10 +10,11 @@ use futures::future::join_all;
 use rand::Rng as _;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::sleep;
 use warren_model::FeatureLevel;
-use warren_node::Config;
+use warren_node::{Config, Node};
 use warren_storage::memory::Disk;
 
 /// The invariant that a node with a wrong identity is refused and reported.
@@ -206,14 +207,11 @@ impl Operator {
     }
 
     /// Waits until a member reports that it has refused the stray `name`.
-    async fn await_report_of(&self, name: usize) {
+    async fn await_report_of(&mut self, name: usize) {
         let (began, address) = (self.oracle.now(), Stray::address(name).address);
-        let is_reported = || {
-            let running = self.oracle.running().into_iter();
-            let mut refused = running.flat_map(|(_, node)| node.admin().refused_links());
-            refused.any(|link| link.address == address)
-        };
-        while !is_reported() {
+        // A refusal expires by the clock of its node, which differs from the operator's.
+        let refusals = |via: Arc<Node>| async move { Ok(via.admin().refused_links()) };
+        while !(self.command(refusals).await.iter().flatten()).any(|link| link.address == address) {
             self.keep_waiting("a stray to be reported", began).await;
         }
     }

@@ -190,6 +190,8 @@ pub(crate) struct OperatorPlan {
     pub(crate) hosts: usize,
     /// The operations from which the operator picks.
     pub(crate) operations: Vec<Operation>,
+    /// The operation with which the operator begins, so that every seed reaches it.
+    pub(crate) first: Option<Operation>,
     /// The probability that the operator lets a change complete before it starts the next.
     pub(crate) wait_probability: f64,
     /// Faults that wait, from their start time, for a replica's membership to change.
@@ -245,6 +247,9 @@ pub(crate) async fn run(options: Options, cluster: Cluster, oracle: Oracle) {
 impl Operator {
     /// Picks the next operation. A small cluster tends to grow, because most operations need peers.
     fn next_operation(&mut self) -> Operation {
+        if let Some(first) = self.plan.first.take() {
+            return first;
+        }
         let is_small = self.cluster.members().len() < 3;
         if self.plan.operations.is_empty() || (is_small && self.rng.random_bool(0.3)) {
             return Operation::Join;
