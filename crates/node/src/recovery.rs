@@ -29,10 +29,10 @@ mod survivor_ranking;
 #[cfg(test)]
 mod tests;
 
-use crate::cluster::rpc::{AdminRequest, NodeResponses};
+use crate::cluster::rpc::AdminRequest;
 use crate::local::store_incarnation;
 use crate::placement::PlacementView;
-use crate::placement::quorum_critical::QuorumReport;
+use crate::placement::quorum_critical::{QuorumReport, peers_have_quorums};
 use futures::future::join_all;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -86,16 +86,15 @@ pub(crate) async fn watch_for_rollback(
     tracing::error!(
         "data rollback detected (restored backup?); not voting; will resync once peers are up to date"
     );
+    let quarantine = RecoveryAction::Quarantine("data rollback detected (restored backup?)");
     if warren_model::mutant!(QuarantineUnguarded) {
-        return set_action(RecoveryAction::Quarantine(
-            "data rollback detected (restored backup?)",
-        ));
+        return set_action(quarantine);
     }
     let (mut needed_since, mut logged_remedy) = (None, false);
     while !placement.cluster.local.is_stopping() {
         match placement.query_dependence().await {
             Dependence::None if placement.intact_copies().await.cover_node() => {
-                return set_action(RecoveryAction::Quarantine);
+                return set_action(quarantine);
             }
             Dependence::Permanent if !placement.cluster.metadata().has_diverged() => {
                 let since = *needed_since.get_or_insert_with(Instant::now);
@@ -144,21 +143,14 @@ impl PlacementView {
                     self.cluster.admin_request(node, request, until).await;
                 Some((node, report?))
             });
-        let reports = NodeResponses {
-            responses: join_all(pending).await.into_iter().flatten().collect(),
-            unresponsive: Vec::new(),
-        };
-        self.dependence_from(&reports)
-    }
-
-    fn dependence_from(&self, reports: &NodeResponses<QuorumReport>) -> Dependence {
-        let all_reports = || reports.responses.iter().map(|(_, report)| report);
+        let reports = Vec::from_iter(join_all(pending).await.into_iter().flatten());
+        let all_reports = || reports.iter().map(|(_, report)| report);
         let peer_routes = all_reports().any(|report| report.may_route);
         // A sole voter that does not route is this node. It would be elected with its older log, and
         // overwrite committed entries on the learners.
         let has_voting_peer =
             |report: &QuorumReport| report.voters == 2 || report.voters == 1 && peer_routes;
-        if peer_routes && self.are_all_shards_safe(reports) {
+        if peers_have_quorums(&reports, &self.placed_shards()) {
             Dependence::None
         } else if all_reports().next().is_some() && all_reports().all(has_voting_peer) {
             Dependence::Permanent

@@ -12,7 +12,6 @@
 //! [status model](super::status). [`QuorumReport`] is the part of it that older releases exchange,
 //! and that a node with rolled-back data asks for, because its own routing table is stale.
 
-use crate::cluster::rpc::NodeResponses;
 use crate::placement::PlacementView;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -34,6 +33,10 @@ pub(crate) struct QuorumReport {
     /// Number of metadata group voters known to the reporting node. Older releases omit it, which
     /// reads as 0.
     pub(crate) voters: usize,
+    /// The ids of those voters. Older releases omit them.
+    voter_ids: Option<BTreeSet<u64>>,
+    /// The shards that the reporting node's table has placed. Older releases omit them.
+    placed_shards: Option<Vec<u16>>,
 }
 
 impl QuorumReport {
@@ -44,6 +47,29 @@ impl QuorumReport {
     pub(crate) fn is_safe(&self, shard: ShardId) -> bool {
         self.safe_shards.contains(&shard.0)
     }
+}
+
+/// Returns whether the reporting peers have a quorum in every Raft group. The local table may be
+/// outdated, so its `own_shards` only stand in for those that an older release omits.
+pub(crate) fn peers_have_quorums(reports: &[(NodeId, QuorumReport)], own_shards: &[u16]) -> bool {
+    let routing = || reports.iter().filter(|(_, report)| report.may_route);
+    let is_safe = |shard: &u16| {
+        reports
+            .iter()
+            .any(|(_, report)| report.is_safe(ShardId(*shard)))
+    };
+    // One lease proves no quorum, because this node may have helped to grant it before its restart.
+    let has_quorums = |view: &QuorumReport| {
+        let is_voter = |node: NodeId| {
+            view.voter_ids
+                .as_ref()
+                .is_none_or(|ids| ids.contains(&node.0))
+        };
+        let shards = view.placed_shards.as_deref().unwrap_or(own_shards);
+        routing().filter(|(node, _)| is_voter(*node)).count() * 2 > view.voters
+            && shards.iter().all(is_safe)
+    };
+    routing().next().is_some() && routing().all(|(_, view)| has_quorums(view))
 }
 
 impl PlacementView {
@@ -67,12 +93,10 @@ impl PlacementView {
         placed.all(|shard| shard.has_quorum_without(me)) && routing.count() > voters.count() / 2
     }
 
-    /// Returns whether some report vouches for each placed shard.
-    pub(crate) fn are_all_shards_safe(&self, reports: &NodeResponses<QuorumReport>) -> bool {
+    pub(crate) fn placed_shards(&self) -> Vec<u16> {
         let table = self.cluster.metadata().table().read();
-        let is_safe = |shard| (reports.responses.iter()).any(|(_, report)| report.is_safe(shard));
-        let mut placed = (table.active_shards()).filter(|shard| table.placement(*shard).is_some());
-        placed.all(is_safe)
+        let placed = (table.active_shards()).filter(|shard| table.placement(*shard).is_some());
+        placed.map(|shard| shard.0).collect()
     }
 
     /// Returns this node's report on whether the cluster can do without `gone`.
@@ -89,11 +113,15 @@ impl PlacementView {
             .clone()
             .filter(|(_, replica)| replica.has_quorum_without(gone));
         let members = self.cluster.metadata().status().members.into_iter();
+        let voters = members.filter(|member| member.voter);
+        let voter_ids: BTreeSet<u64> = voters.map(|voter| voter.node.0).collect();
         QuorumReport {
             safe_shards: safe.map(|(shard, _)| *shard).collect(),
             led_shards: led.map(|(shard, _)| *shard).collect(),
             may_route: report.may_route,
-            voters: members.filter(|member| member.voter).count(),
+            voters: voter_ids.len(),
+            voter_ids: Some(voter_ids),
+            placed_shards: Some(self.placed_shards()),
         }
     }
 }
@@ -151,6 +179,22 @@ pub(crate) mod tests {
             replicas: replicas.collect(),
             failure: None,
         }
+    }
+
+    #[test]
+    fn quorums_are_judged_by_the_voters_and_shards_that_the_peers_know() {
+        let have_quorums = |peers: &[u64], known: &str, own_shards: &[u16]| {
+            let json = format!(r#"{{"routes": true, "voters": 3, "shards": [0]{known}}}"#);
+            let report = |peer: &u64| (NodeId(*peer), serde_json::from_str(&json).unwrap());
+            peers_have_quorums(&Vec::from_iter(peers.iter().map(report)), own_shards)
+        };
+        let current = r#", "voter_ids": [1, 2, 3], "placed_shards": [0]"#;
+        assert!(have_quorums(&[2, 3], current, &[0, 1]), "a retired shard");
+        assert!(!have_quorums(&[2, 4], current, &[0]), "a learner");
+        assert!(!have_quorums(&[2, 3], r#", "placed_shards": [0, 1]"#, &[]));
+        assert!(have_quorums(&[2, 3], "", &[0]), "an older release");
+        assert!(!have_quorums(&[2, 3], "", &[0, 1]));
+        assert!(!have_quorums(&[2], "", &[]) && !have_quorums(&[], "", &[]));
     }
 
     #[test]
