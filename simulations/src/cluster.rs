@@ -10,7 +10,6 @@ pub(crate) mod strays;
 
 use crate::certificates::Certificates;
 use crate::faults::Fault;
-use crate::invariants::Deletions;
 use crate::network::HostNetwork;
 use crate::node_task::NodeTask;
 use crate::operator::OperatorRequest;
@@ -412,12 +411,7 @@ impl Cluster {
     }
 
     /// Discards a node's data and schedules a restart with an empty disk.
-    fn quarantine(&self, node: usize, reason: &str, oracle: &Oracle) {
-        if !self.is_damaged(node) {
-            let name = node_name(node);
-            let description = format_args!("{name} quarantines intact data: {reason}");
-            oracle.report_violation(Deletions::NAME, description);
-        }
+    fn quarantine(&self, node: usize, oracle: &Oracle) {
         oracle.record_disturbance(format_args!("{} quarantines its data", node_name(node)));
         oracle.node_faulted(node, oracle.now() + QUARANTINE_FAULT_DURATION);
         oracle.set_table_damaged(node, false);
@@ -451,8 +445,8 @@ impl Cluster {
                     match cluster.run(node, &oracle).await {
                         Ok(None) => {}
                         Ok(Some(RecoveryEvent::Restart)) => cluster.request_start(node),
-                        Ok(Some(RecoveryEvent::Quarantine { reason })) => {
-                            cluster.quarantine(node, &reason, &oracle);
+                        Ok(Some(RecoveryEvent::Quarantine { .. })) => {
+                            cluster.quarantine(node, &oracle);
                         }
                         Err(error) if oracle.is_faulted(node) => {
                             // A process exits if it cannot use its disk. The fault driver restarts
@@ -510,6 +504,7 @@ impl Cluster {
                     &node_name(number),
                     format_args!("failed to start: {reason}"),
                 );
+                oracle.check_quarantine(number, &reason, self);
                 return Ok(Some(RecoveryEvent::Quarantine { reason }));
             }
         };
@@ -576,8 +571,8 @@ impl Cluster {
                 }
             }
         };
-        if matches!(end, Some(RecoveryEvent::Quarantine { .. })) {
-            oracle.check_quarantine(number, self);
+        if let Some(RecoveryEvent::Quarantine { reason }) = &end {
+            oracle.check_quarantine(number, reason, self);
         }
         oracle.node_down(number);
         drop((listener, stream_listener));

@@ -43,10 +43,21 @@ impl Oracle {
         self.report_if_failed(Deletions::NAME, verdict);
     }
 
-    /// Checks the decision of a running node to quarantine its data.
-    pub(crate) fn check_quarantine(&self, number: usize, cluster: &Cluster) {
+    /// Checks a node's decision to quarantine its data. Must precede [`Self::node_down`].
+    pub(crate) fn check_quarantine(&self, number: usize, reason: &str, cluster: &Cluster) {
         self.check_deletions(cluster);
-        let verdict = (self.state().deletions.replicas).check_quarantine(number, self.now());
+        let (name, state) = (node_name(number), self.state());
+        let verdict = if state.deletions.table.may_have_missed_recovery(&name) {
+            Ok(())
+        } else if !cluster.is_damaged(number) {
+            Err(format!("{name} quarantines intact data: {reason}"))
+        } else if state.nodes[number].node.is_some() {
+            (state.deletions.replicas).check_quarantine(number, self.now())
+        } else {
+            // After a failed start, the server probes the peers, which is not simulated.
+            Ok(())
+        };
+        drop(state);
         self.report_if_failed(Deletions::NAME, verdict);
     }
 }

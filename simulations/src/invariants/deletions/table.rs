@@ -23,6 +23,7 @@ pub(crate) struct TableChanges {
 struct Summary {
     cluster: Option<u128>,
     index: u64,
+    has_recovered_shard: bool,
     members: Vec<NodeRecord>,
     absent: BTreeSet<NodeId>,
     non_durable: BTreeSet<String>,
@@ -36,6 +37,7 @@ impl Summary {
         Self {
             cluster: table.cluster().map(|(id, _)| id),
             index: table.index(),
+            has_recovered_shard: table.recoveries().next().is_some(),
             members: table.nodes().cloned().collect(),
             absent: ids.filter(|id| table.is_absent(*id)).collect(),
             non_durable: non_durable
@@ -54,6 +56,11 @@ impl TableChanges {
     pub(crate) fn record_roster(&mut self, names: &[String]) {
         let others = (self.last.members.iter()).filter(|member| !names.contains(&member.name));
         self.dismissed.extend(others.map(|member| member.id));
+    }
+
+    /// Returns whether a shard may have been recovered without this node, which is no member.
+    pub(crate) fn may_have_missed_recovery(&self, name: &str) -> bool {
+        self.last.has_recovered_shard && self.last.members.iter().all(|member| member.name != name)
     }
 
     /// Checks the table of a node that routes.
