@@ -1,6 +1,6 @@
 //! The `suspend` fault, and the lease clocks that it advances.
 //!
-//! turmoil cannot stop one host's clock. The fault therefore shows a node what a resumed machine sees:
+//! turmoil cannot stop one host's clock. The fault therefore gives a node the state of a resumed machine:
 //! its lease clock has moved on while its monotonic clock has not, and no peer has reached it yet.
 
 use crate::options::HOSTS_MAX;
