@@ -179,3 +179,29 @@ def test_confirm_does_not_wait_for_the_link_to_a_paused_subscriber(tmp_path: Pat
         assert publisher.exists("inbox").message_count == 1
         excess = publisher.publish("amq.fanout", "")
         assert publisher.confirms([excess]) == {excess: "nack"}
+
+
+@pytest.mark.suite("scenarios")
+@pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGKILL])
+def test_queues_that_end_with_a_node_cause_no_nack(tmp_path: Path, stop: signal.Signals) -> None:
+    with Cluster(tmp_path, 3, {"cluster.grace_period_ms": "4s"}, shards=3) as cluster:
+        cluster.settle()
+        publisher, other, owner = (channel(cluster, node) for node in (1, 2, 3))
+        subscribe(publisher, "archive")
+        subscribe(owner, "inbox", exclusive=True)
+        for number, (on, durable) in enumerate([(publisher, False), (other, False), (owner, False), (owner, True)]):
+            subscribe(on, f"temporary-{number}", durable=durable, auto_delete=True)
+            owner.consume(f"temporary-{number}")
+
+        def only_archive_is_left() -> bool:
+            return [queue["name"] for queue in cluster.api(1).get("queues")] == ["archive"]
+
+        published = 0
+        with ThreadPoolExecutor() as pool:
+            deleted = pool.submit(eventually, only_archive_is_left, TIMEOUT, "the queues are deleted")
+            cluster.signal(3, stop)
+            while not deleted.done():
+                assert publisher.routed("amq.fanout", "")
+                published += 1
+            deleted.result()
+        assert publisher.exists("archive").message_count == published
