@@ -152,7 +152,8 @@ def test_dead_letters_are_routed_by_headers_and_through_full_queues(tmp_path, no
 def test_summary_of_many_different_messages_misses_no_conflict(tmp_path, node, vhost, channel, back_up):
     channel.queue_declare("source", arguments={"x-dead-letter-exchange": "amq.direct"})
     channel.queue_bind("source", "amq.fanout")
-    channel.confirms([channel.publish("amq.fanout", str(number), bytes(number % 50)) for number in range(40_000)], TIMEOUT_S)
+    for first in range(0, 40_000, 200):
+        channel.confirms([channel.publish("amq.fanout", str(number), bytes(number % 50)) for number in range(first, first + 200)], TIMEOUT_S)
     back_up("source")
     put_policy(node, vhost, "limit", "^source", {"max-length-bytes": 100_000})
     channel.queue_declare("live", arguments={"x-max-length": 1})
