@@ -7,12 +7,15 @@ Run it on an idle machine, after a release build of `warren`, `warrenctl` and `w
 It backs up three nodes and restores into three new ones, and needs five times that size on disk.
 Targets: at most 200 MiB more memory in any process, no election, and 70% of the clients' throughput.
 It exits with 1 if one is missed.
+
+With `--idle`, it compares a restore into an idle cluster with publishing the same messages. Target: half the rate.
 """
 
 from __future__ import annotations
 
 import argparse
 import contextlib
+import multiprocessing
 import os
 import re
 import subprocess
@@ -24,21 +27,21 @@ from pathlib import Path
 
 sys.path[:0] = [str(Path(__file__).parents[1] / "support"), str(Path(__file__).parents[1])]
 
-from backups import confirming  # noqa: E402
+from backups import confirming, create, restore  # noqa: E402
 from launcher import Cluster  # noqa: E402
 from programs import WARREN, WARRENCTL  # noqa: E402
 from targets import HOST  # noqa: E402
 
-MEMORY_MIB_MAX, THROUGHPUT_MIN = 200, 0.7
+MEMORY_MIB_MAX, THROUGHPUT_MIN, IDLE_RATE_MIN = 200, 0.7, 0.5
 LOAD = "load --queues 6 --producers 3 --consumers 3 --size 1024 --confirm 2000 --prefetch 2000 --multi-ack --seconds 3600".split()
 WARMUP_S, BASELINE_S = 5, 15
 VHOST, QUEUES = "backlog", [f"q{number}" for number in range(24)]
 
 
-def fill(cluster: Cluster, total_bytes: int, size: int) -> int:
+def fill(cluster: Cluster, total_bytes: int, size: int, node: int = 0) -> int:
     """Publishes the backlog, and returns the number of messages."""
     cluster.api(1).put("vhosts", VHOST)
-    with confirming(cluster.nodes[0], VHOST) as channel:
+    with confirming(cluster.nodes[node], VHOST) as channel:
         for queue in QUEUES:
             channel.queue_declare(queue)
         block = [channel.publish_bytes("", queue, os.urandom(size)) for queue in QUEUES for _ in range(max(1, (256 << 10) // size))]
@@ -103,13 +106,36 @@ def new_cluster() -> Iterator[Cluster]:
         yield cluster
 
 
+def compare_with_publishing(total_bytes: int, size: int, backup: Path) -> bool:
+    """Both times include declaring the queues. Each node has one publishing process."""
+    with new_cluster() as cluster:
+        publishers = [multiprocessing.get_context("fork").Process(target=fill, args=(cluster, total_bytes // 3, size, node)) for node in range(3)]
+        began = time.monotonic()
+        for publisher in publishers:
+            publisher.start()
+        for publisher in publishers:
+            publisher.join()
+        publish_s = time.monotonic() - began
+        assert not any(publisher.exitcode for publisher in publishers)
+        messages = create(cluster.nodes[0], backup, "--vhost", VHOST)["messages"]
+    with new_cluster() as cluster:
+        began = time.monotonic()
+        restore(cluster.nodes[0], backup)
+        restore_s = time.monotonic() - began
+    print(f"{messages:,} messages of {size} bytes: published in {publish_s:.1f} s, restored in {restore_s:.1f} s ({publish_s / restore_s:.0%} of the rate)")
+    return publish_s >= IDLE_RATE_MIN * restore_s
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--gigabytes", type=float, default=10, help="the size of the backlog")
     parser.add_argument("--size", type=int, default=4096, help="the size of its messages in bytes")
     parser.add_argument("--bench", type=Path, default=WARREN.with_name("warren-bench"), help="the load generator")
+    parser.add_argument("--idle", action="store_true", help="compare the rates of restoring and publishing")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as backup:
+        if options.idle:
+            return 0 if compare_with_publishing(int(options.gigabytes * 1e9), options.size, Path(backup)) else 1
         with new_cluster() as cluster:
             messages = fill(cluster, int(options.gigabytes * 1e9), options.size)
             created = measure(cluster, options.bench, "create", Path(backup))
