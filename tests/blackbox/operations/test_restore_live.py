@@ -148,6 +148,14 @@ def test_dead_letters_are_routed_by_headers_and_through_full_queues(tmp_path, no
     assert channel.bodies("live") == [b"1"]
 
 
+def test_dead_letters_that_would_fill_a_rejecting_queue_are_a_conflict(tmp_path, node, vhost, channel, back_up):
+    back_up()
+    put_policy(node, vhost, "limit", "^q", {"max-length": 0, "dead-letter-exchange": "", "dead-letter-routing-key": "live"})
+    channel.queue_declare("live", arguments={"x-max-length": 3, "x-overflow": "reject-publish"})
+    fill(channel, "live", 1, 1)
+    assert "queue 'live', which would then refuse publishes" in restore(node, tmp_path, status=65).stderr
+
+
 @pytest.mark.suite("scenarios")
 def test_summary_of_many_different_messages_misses_no_conflict(tmp_path, node, vhost, channel, back_up):
     channel.queue_declare("source", arguments={"x-dead-letter-exchange": "amq.direct"})

@@ -16,6 +16,7 @@ use warren_api_types::preview::Accuracy;
 use warren_api_types::restore_preview::{RestorePreview, RestorePreviewRequest, SavedQueue};
 use warren_model::QueueRef;
 use warren_model::command::Destination;
+use warren_model::queue_settings::Overflow;
 use warren_node::Node;
 use warren_queue::preview::Restriction;
 
@@ -87,9 +88,14 @@ async fn add_displaced(
     let (mut candidates, mut models) = (Vec::new(), BTreeMap::new());
     for (key, model) in &cascade.queues {
         let ((messages, bytes), table) = (model.arrivals, node.metadata().table().read());
+        // Dead letters must also fit into a queue that refuses publishes, or they lock its clients out.
+        let mut limits = model.settings.clone();
+        if !model.senders.is_empty() {
+            limits.overflow = Overflow::DropHead;
+        }
         if messages > 0
             && let Some(restriction) =
-                Restriction::default().with_arrivals(&model.settings, messages, bytes)
+                Restriction::default().with_arrivals(&limits, messages, bytes)
             && let Some(live) = cascade::find(&table, vhost, key)
         {
             models.insert(live.id, model);
@@ -106,11 +112,14 @@ async fn add_displaced(
         }
     }
     for (id, forecast) in losses::ask_leaders(node, candidates).await {
-        let (Some(loss), Some(model)) = (losses::to_row(forecast), models.get(&id)) else {
+        let (Some(mut loss), Some(model)) = (losses::to_row(forecast), models.get(&id)) else {
             continue;
         };
         if loss.accuracy == Accuracy::Unknown {
             return Err(Error::unavailable(loss.to_string()));
+        }
+        if model.settings.rejects_publishes() {
+            (loss.overflowed, loss.at_risk, loss.refuses_publishes) = (0, 0, true);
         }
         // The messages that an earlier attempt has loaded are not live.
         if loss.messages > model.row.map_or(0, |row| saved[row].loaded) {

@@ -250,7 +250,10 @@ impl QueueForecast {
                     live.name
                 ),
             };
-            format!("{cause}, and displace some of the {} there", live.messages)
+            match live.refuses_publishes {
+                true => format!("{cause}, which would then refuse publishes"),
+                false => format!("{cause}, and displace some of the {} there", live.messages),
+            }
         });
     }
 }
