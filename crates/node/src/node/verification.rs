@@ -12,6 +12,8 @@ use warren_transport::{AdmitError, Hello};
 /// Limits that keep a statement below the transport's maximum size.
 const NAME_CHARS_MAX: usize = 255;
 const ALIASES_MAX: usize = 8;
+const PEER_RUNS_MAX: usize = 512;
+
 const SUPERSEDED: &str =
     "a shard was recovered without this former member, whose replica may have newer messages";
 
@@ -31,7 +33,6 @@ impl Node {
             statement,
         };
         identity::verify(&own, &peer)?;
-        identity::check_fork(&own, &self.metadata().generations().peer_histories(), &peer)?;
         if !own.knows_newer_data_of(&peer) {
             self.check_superseded(&peer.statement)?;
         }
@@ -79,6 +80,20 @@ impl Node {
         Ok(())
     }
 
+    /// Returns the newest ranges of each peer's history. The first also covers all omitted ones.
+    fn recent_peer_histories(&self) -> Vec<(u64, Vec<(u64, u64)>)> {
+        let histories = self.metadata().generations().peer_histories().0;
+        let kept = PEER_RUNS_MAX.div_ceil(histories.len().max(1));
+        let recent = histories.into_iter().map(|(node, history)| {
+            let mut runs = history.0[history.0.len().saturating_sub(kept)..].to_vec();
+            if let Some((first, _)) = runs.first_mut() {
+                *first = 0;
+            }
+            (node.0, runs)
+        });
+        recent.collect()
+    }
+
     fn shards_recovered_without(&self, peer: NodeId) -> Vec<(u16, u16)> {
         let table = self.metadata().table().read();
         let missed = table.recoveries().filter(|_| table.node(peer).is_none());
@@ -90,11 +105,6 @@ impl Node {
     pub(super) fn statement_for(&self, peer: &Hello) -> Statement {
         let metadata = self.metadata();
         let evidence = metadata.generations().evidence_for(peer.node);
-        let histories = metadata.generations().peer_histories();
-        let known_generations = histories
-            .latest()
-            .map(|(node, known)| (node.0, known))
-            .collect();
         let is_peer_member = metadata.first_address(peer.node).is_some();
         Statement {
             cluster_name: shorten(&self.config().cluster_name),
@@ -107,7 +117,7 @@ impl Node {
             peer_address: peer.address.clone(),
             peer_record: self.recorded_address(peer.node),
             peer_generation: evidence.known,
-            known_generations,
+            peer_histories: self.recent_peer_histories(),
             is_peer_configured: self.is_configured(peer),
             is_peer_member,
             is_peer_former: evidence.is_peer_former && !is_peer_member,

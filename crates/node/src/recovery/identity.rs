@@ -1,5 +1,5 @@
 //! Decides whether two nodes may link, from the statements that they exchange in the handshake. The
-//! module does no I/O.
+//! module does no I/O, and both nodes reach the same result.
 //!
 //! A linked peer can prove that this node's data was rolled back, which stops the node. Copies of a
 //! cluster have its ids and certificates, so those do not make a witness credible. A link between
@@ -35,8 +35,8 @@ pub(crate) struct Statement {
     pub(crate) peer_record: Option<RecordedAddress>,
     /// The latest generation of the peer that the node knows.
     pub(crate) peer_generation: u64,
-    /// The id and the latest known generation of each of the node's peers.
-    pub(crate) known_generations: Vec<(u64, u64)>,
+    /// The id and the known history of each of the node's peers.
+    pub(crate) peer_histories: Vec<(u64, Vec<(u64, u64)>)>,
     /// Whether `cluster.peers` lists the peer with the address that it has announced.
     pub(crate) is_peer_configured: bool,
     pub(crate) is_peer_member: bool,
@@ -103,6 +103,7 @@ pub(crate) fn verify(one: &Party<'_>, other: &Party<'_>) -> Result<(), IdentityC
     for (node, peer) in [(one, other), (other, one)] {
         check_cluster_name(node, peer)?;
         check_addresses(node, peer)?;
+        check_fork(node, peer)?;
         if node.knows_newer_data_of(peer) {
             check_witness(node, peer)?;
         }
@@ -111,21 +112,16 @@ pub(crate) fn verify(one: &Party<'_>, other: &Party<'_>) -> Result<(), IdentityC
 }
 
 /// Checks that two nodes have not replicated with different copies of a third. Neither was rolled back
-/// then, but the leader among them would overwrite the other's committed entries. Only one of the two
-/// finds this conflict.
-pub(crate) fn check_fork(
-    own: &Party<'_>,
-    histories: &PeerHistories,
-    peer: &Party<'_>,
-) -> Result<(), IdentityConflict> {
+/// then, but the leader among them would overwrite the other's committed entries.
+fn check_fork(node: &Party<'_>, peer: &Party<'_>) -> Result<(), IdentityConflict> {
+    let fork = node
+        .peer_histories()
+        .find_fork(peer.peer_histories().latest());
     // A rolled-back node needs the link to learn of its rollback, and none of its requests is served.
-    let has_witness = own.knows_newer_data_of(peer) || peer.knows_newer_data_of(own);
-    let theirs = peer.statement.known_generations.iter();
-    let theirs = theirs.map(|&(node, generation)| (NodeId(node), generation));
-    if has_witness || histories.find_fork(theirs).is_none() {
+    if fork.is_none() || node.knows_newer_data_of(peer) || peer.knows_newer_data_of(node) {
         return Ok(());
     }
-    Err(IdentityConflict::Fork(own.describe(), peer.describe()))
+    Err(IdentityConflict::Fork(node.describe(), peer.describe()))
 }
 
 fn check_cluster_name(node: &Party<'_>, peer: &Party<'_>) -> Result<(), IdentityConflict> {
@@ -209,6 +205,14 @@ impl Party<'_> {
         DataHistory(self.statement.history.clone())
     }
 
+    fn peer_histories(&self) -> PeerHistories {
+        let all = self.statement.peer_histories.iter().cloned();
+        PeerHistories(
+            all.map(|(node, runs)| (NodeId(node), DataHistory(runs)))
+                .collect(),
+        )
+    }
+
     pub(crate) fn knows_newer_data_of(&self, peer: &Party<'_>) -> bool {
         !peer.history().contains(self.statement.peer_generation)
     }
@@ -282,6 +286,19 @@ mod tests {
         assert!(matches!(outdated, Some(OutdatedCopy(..))));
         let current = conflict(|_, b| (b.address, b.statement.is_relocated_copy) = ("copy", true));
         assert!(matches!(current, Some(RelocatedCopy(..))));
+    }
+
+    #[test]
+    fn followers_of_different_copies_are_refused_unless_one_is_rolled_back() {
+        let with = |known_of_third, known_of_peer| {
+            conflict(|a, b| {
+                a.statement.peer_histories = vec![(3, vec![(0, 5), (50, 60)])];
+                b.statement.peer_histories = vec![(3, vec![(0, known_of_third)])];
+                b.statement.peer_generation = known_of_peer;
+            })
+        };
+        assert!(matches!(with(6, 10), Some(Fork(..))));
+        assert_eq!([with(5, 10), with(70, 10), with(6, 11)], [None, None, None]);
     }
 
     #[test]
