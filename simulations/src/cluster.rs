@@ -165,11 +165,13 @@ impl Cluster {
         self.inner.roster.borrow().members()
     }
 
-    /// Returns the nodes that clients connect to. Only the random operator tells them of changes.
+    /// Returns the nodes that clients connect to. They keep dialling a lost node until it is removed.
     pub(crate) fn client_nodes(&self) -> Vec<usize> {
         match self.inner.options.operator {
             Some(_) => self.members(),
-            None => (0..self.inner.options.nodes).collect(),
+            None => (0..self.inner.options.nodes)
+                .filter(|node| Some(*node) != self.to_forget())
+                .collect(),
         }
     }
 

@@ -191,6 +191,17 @@ pub const SCENARIOS: &[Scenario] = &[
         script: absent_node,
     },
     Scenario {
+        name: "removed-node",
+        description: "a node is lost and removed, and a stream and a shovel continue without it",
+        reaches: &[Subject::Fault(FaultKind::Leave)],
+        seconds: 4,
+        script: |options| {
+            (options.nodes, options.habits.think) = (3, Duration::from_millis(150));
+            options.workloads = vec![Workload::Stream, Workload::Shovel];
+            add_fault(options, FaultKind::Leave, 0, 2..4);
+        },
+    },
+    Scenario {
         name: "needed-copy",
         description: "a node's disk is restored while a peer is down, so its quarantine must wait",
         reaches: &[Subject::Case(Case::Resync)],
