@@ -43,7 +43,7 @@ const WITNESSES: &str = "witnesses";
 const DIVERGED: &str = "diverged";
 /// The records of a detected rollback. They are emptied once the node has caught up.
 pub(crate) const ROLLBACK_RECORDS: [&str; 2] = [DIVERGED, WITNESSES];
-/// Minimum interval between two generations.
+/// Minimum interval between two generations, unless a peer has just started.
 const GENERATION_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A node's storage, wrapped to track its data generation and detect rollbacks. Clones share their
@@ -62,6 +62,9 @@ struct Inner {
     unchecked: AtomicBool,
     /// Notified after an input, which may have moved the state machine's deadline.
     input_received: Notify,
+    /// Ends the interval between two writes. If a crash lost the first generation of a peer's
+    /// incarnation, a snapshot from before that peer's start would count as current.
+    peer_began_run: Notify,
     state: Mutex<RecoveryState>,
     /// Held from computing a generation until its write is submitted, so that no such write can
     /// follow that of `revert`.
@@ -99,6 +102,7 @@ impl DataGenerations {
                 unchecked: AtomicBool::new(false),
                 status: watch::Sender::new(RollbackStatus::Pending),
                 input_received: Notify::new(),
+                peer_began_run: Notify::new(),
                 state: Mutex::default(),
                 submitting: Arc::default(),
                 lower_bounds: watch::Sender::new(None),
@@ -347,6 +351,9 @@ impl DataGenerations {
         if effects.must_persist {
             self.inner.write_signal.note_peer_generation();
         }
+        if effects.is_new_run {
+            self.inner.peer_began_run.notify_one();
+        }
         if effects.must_reply {
             self.inner.state.lock().report_for(from)
         } else {
@@ -449,7 +456,8 @@ impl DataGenerations {
             if has_raft_writes {
                 self.inner.state.lock().handle_persisted(next);
                 broadcast();
-                tokio::time::sleep(GENERATION_INTERVAL).await;
+                let urgent = self.inner.peer_began_run.notified();
+                let _ = tokio::time::timeout(GENERATION_INTERVAL, urgent).await;
             }
         }
     }

@@ -285,6 +285,7 @@ impl RecoveryState {
         let is_rolled_back =
             theirs < *known || presented.is_some_and(|history| history.skips(known.0));
         let must_persist = theirs > *known && !is_rolled_back;
+        let is_new_run = must_persist && theirs.incarnation() > known.incarnation();
         if must_persist {
             *known = theirs;
         }
@@ -308,6 +309,7 @@ impl RecoveryState {
         }
         ReportEffects {
             must_persist,
+            is_new_run,
             must_reply,
         }
     }
@@ -410,6 +412,8 @@ fn encode(own: DataGeneration, known: &BTreeMap<NodeId, DataGeneration>) -> Byte
 pub(super) struct ReportEffects {
     /// The peer's generation has advanced, so the stored record is outdated.
     pub(super) must_persist: bool,
+    /// That generation is the first of an incarnation.
+    pub(super) is_new_run: bool,
     /// The peer has so far been sent only the generation found at startup, and there is a later one.
     pub(super) must_reply: bool,
 }
