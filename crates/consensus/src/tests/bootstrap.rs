@@ -247,6 +247,13 @@ async fn replacement_with_start_of_log_joins_although_its_table_lists_predecesso
     declare_ok(world.at(&leader), "q").await;
 
     let start_of_log = world.nodes[name].disk.clone();
+    // A new node cannot know its peers' generations, and would count as a witness if it did.
+    let storage = start_of_log.open();
+    let no_generations = vec![crate::raft::entry::VERSION, 0, 0, 0, 0, 0, 0, 0, 0];
+    let (done, written) = tokio::sync::oneshot::channel();
+    let done = Box::new(move |result| drop(done.send(result)));
+    warren_storage::Storage::log(&storage).put_record(0, "editions", no_generations.into(), done);
+    written.await.unwrap().unwrap();
     world.create(name, 13, &seeds(&names));
     world.nodes.get_mut(name).unwrap().disk = start_of_log;
     world.start(name).await;
