@@ -47,9 +47,8 @@ pub(crate) async fn run(
     let definitions = StartupDefinitions::read(&file)?;
     let auth = file.auth_settings()?;
     let listeners = Listeners::bind(&file)?;
-    loss_marker::check(&file)?;
-    if let Some(marker) = loss_marker::find(&file.node.data_dir) {
-        tracing::warn!(marker = %marker.display(), "the data directory disappeared while the node last ran; not founding a new cluster unless the marker is removed");
+    if let Some(marker) = loss_marker::check(&file)? {
+        tracing::warn!(marker = %marker.display(), "{}", loss_marker::WARNING);
     }
     permissions::restrict(&file.node.data_dir);
     quarantine::finish_interrupted(&file.node.data_dir)?;

@@ -9,6 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 pub(super) const MARKER_FILE: &str = "data-lost";
+pub(crate) const WARNING: &str = "the data directory disappeared while the node last ran; the node waits for peers that have data, and founds no cluster unless it is restarted without the marker";
 
 /// Returns the marker's path inside the directory, and the one beside it. A missing directory is not
 /// created again, because the operator may want to move the original back.
@@ -36,13 +37,17 @@ pub(super) fn remove(data_dir: &Path) {
     }
 }
 
-/// Fails if the data is still missing, and the node has no peer to resync from.
-pub(crate) fn check(file: &ConfigFile) -> Result<(), ConfigError> {
+/// Fails if the data is still missing, and the node has no peer to resync from. If it has peers,
+/// returns the marker for a warning.
+pub(crate) fn check(file: &ConfigFile) -> Result<Option<PathBuf>, ConfigError> {
     let data_dir = &file.node.data_dir;
-    let may_start = file.cluster.peers.len().max(file.cluster.size()) > 1 || has_storage(data_dir);
-    let Some(marker) = find(data_dir).filter(|_| !may_start) else {
-        return Ok(());
+    let Some(marker) = find(data_dir).filter(|_| !has_storage(data_dir)) else {
+        // A node that has waited for its peers has a storage, but no cluster.
+        return Ok(find(data_dir).filter(|_| super::member_file::read(data_dir).is_none()));
     };
+    if file.cluster.peers.len().max(file.cluster.size()) > 1 {
+        return Ok(Some(marker));
+    }
     let problem = format!(
         "the data directory was deleted or moved while the node ran; put it back, or remove {} to start without its data",
         marker.display()

@@ -42,7 +42,9 @@ enum ForeignData {
 
 /// Checks that the data directory belongs to the configured node. `config` is the path of `file`.
 pub(crate) fn check(file: &ConfigFile, config: Option<&Path>) -> Result<(), ConfigError> {
-    loss_marker::check(file)?;
+    if let Some(marker) = loss_marker::check(file)? {
+        eprintln!("warren: {} {}", loss_marker::WARNING, marker.display());
+    }
     let (name, data_dir) = (&file.node.name, &file.node.data_dir);
     let Some(recorded) = member_file::read(data_dir) else {
         if let Some(last) = name_file::read(data_dir).filter(|last| last != name) {

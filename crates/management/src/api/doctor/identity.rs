@@ -8,13 +8,14 @@ use warren_node::{RefusedLink, ShardState};
 
 /// The recovery that loses the least when rolled-back nodes are needed for a quorum.
 pub(super) const COMBINE_ALL_DATA: &str = "Delete no data directory. If the current volumes of the rolled-back nodes still exist, attach \
-     them. Otherwise stop all nodes, and run `warren force-new-cluster` on one, with `--survivor` for \
+     them. Otherwise stop all nodes, save the messages of each with `warren export`, \
+     and run `warren force-new-cluster` on one, with `--survivor` for \
      the data of every other: it takes the copy of each shard that has the most messages.";
 
 /// The recovery after a fork. Attaching the current volume would not undo it.
-const COMBINE_FORKED_DATA: &str = "Delete no data directory. Stop all nodes, and run `warren force-new-cluster` on one, with \
-     `--survivor` for the data of every other: it takes the copy of each shard that has the most \
-     messages. Before that, save the messages of each node with `warren export`.";
+pub(super) const COMBINE_FORKED_DATA: &str = "Delete no data directory. Stop all nodes, and save the messages of each with `warren export`. \
+     Then run `warren force-new-cluster` on one, with `--survivor` for the data of every other: it \
+     keeps only the copy of each shard that has the most messages.";
 
 pub(super) fn check(me: &str, cluster: &Availability, findings: &mut Findings) {
     check_rollbacks(cluster, findings);
@@ -42,6 +43,10 @@ fn refusals(cluster: &Availability) -> impl Iterator<Item = (&str, &RefusedLink)
         let links = report.identity.refused_links.iter();
         links.map(|link| (member.name.as_str(), link))
     })
+}
+
+pub(super) fn has_fork(cluster: &Availability) -> bool {
+    refusals(cluster).any(|(_, link)| is_fork(link))
 }
 
 /// Whether the two nodes have replicated with different copies of a rolled-back member.
@@ -115,7 +120,7 @@ fn check_rollbacks(cluster: &Availability, findings: &mut Findings) {
     }
     let is_needed = is_majority_rolled_back(cluster)
         || cluster.shards_in(ShardState::NoQuorum).next().is_some();
-    let remedy = if refusals(cluster).any(|(_, link)| is_fork(link)) {
+    let remedy = if has_fork(cluster) {
         COMBINE_FORKED_DATA.to_owned()
     } else if cluster.down().next().is_some() {
         "Start the nodes that are down with their data, and delete no data directory.".to_owned()

@@ -4,7 +4,7 @@
 //! lost.
 
 use super::finding::{Check, Finding, Findings};
-use super::identity::{COMBINE_ALL_DATA, is_majority_rolled_back};
+use super::identity::{COMBINE_ALL_DATA, COMBINE_FORKED_DATA, has_fork, is_majority_rolled_back};
 use super::text::{count, list};
 use crate::api::cluster::availability::Availability;
 use std::collections::BTreeSet;
@@ -142,6 +142,11 @@ fn check_leaders(me: &str, cluster: &Availability, findings: &mut Findings) {
 fn unavailable(cluster: &Availability, shards: usize, cause: &str, remedy: String) -> Finding {
     let all = count(cluster.shards.len() as u64, "shard");
     let summary = format!("The durable queues in {shards} of {all} are unavailable: {cause}.");
+    let remedy = if has_fork(cluster) {
+        COMBINE_FORKED_DATA.to_owned()
+    } else {
+        remedy
+    };
     Finding::error(Check::ShardsUnavailable, summary, remedy)
 }
 
