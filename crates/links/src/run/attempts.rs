@@ -12,7 +12,7 @@
 //! Invariant: a link consumes only after it has checked the destination, and after the destination
 //! has accepted every message of the previous source connection.
 
-use super::delivery_limit::SourceQueue;
+use super::delivery_limit::{SourceQueue, effective_limit};
 use super::failure_store::FailureStore;
 use super::held_bytes::{HeldBytes, NODE_BYTES_MAX};
 use super::pump::Pump;
@@ -232,10 +232,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
                 false => Box::pin(queue.request_limit(connection_name)).await,
             };
         }
-        throttle.limit = described
-            .into_iter()
-            .chain(queue.defined_limit(source))
-            .min();
+        throttle.limit = effective_limit(described, queue.defined_limit(source));
         Ok(())
     }
 

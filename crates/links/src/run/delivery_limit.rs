@@ -72,3 +72,23 @@ impl SourceQueue<'_> {
         Some(settings.delivery_limit.unwrap_or(UNLIMITED))
     }
 }
+
+/// Combines the limit that the broker has described with the defined one, which may stand for a policy.
+pub(super) fn effective_limit(described: Option<u32>, defined: Option<u32>) -> Option<u32> {
+    match described {
+        Some(UNLIMITED) => described,
+        Some(_) | None => described.into_iter().chain(defined).min(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn definition_lowers_a_limit_but_gives_none_to_an_unlimited_queue() {
+        assert_eq!(effective_limit(Some(5), Some(1)), Some(1));
+        assert_eq!(effective_limit(None, Some(1)), Some(1));
+        assert_eq!(effective_limit(Some(UNLIMITED), Some(1)), Some(UNLIMITED));
+    }
+}

@@ -128,7 +128,7 @@ impl Throttle {
         let (streak, count) = match (was_throttled, deliveries) {
             (true, 0 | 1) => (self.failures.streak, self.failures.count),
             // A second delivery shows that the source has accepted the first one's acknowledgement.
-            (true, _) => (1, 1),
+            (true, _) => (1, 0),
             (false, _) => (0, u32::from(was_lost_idle && deliveries == 0)),
         };
         self.failures = SourceFailures {
@@ -265,6 +265,16 @@ mod tests {
                 assert_eq!(throttle.take_halt_reason(None), None);
                 fail(&mut throttle, Lost, 0, 0);
             }
+        }
+    }
+
+    #[test]
+    fn earlier_failure_does_not_count_for_newer_messages() {
+        for reported in [0, 1] {
+            let mut throttle = with_limit(Some(2));
+            assert!(!halts(&mut throttle, Lost, 5));
+            fail(&mut throttle, Lost, 5, reported);
+            assert_eq!(throttle.take_halt_reason(None).is_some(), reported == 1);
         }
     }
 

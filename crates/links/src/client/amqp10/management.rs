@@ -57,10 +57,12 @@ pub(super) fn parse_response(payload: &[u8]) -> Result<QueueInfo, (u16, String)>
             };
             let kind = queue.get(b"type").and_then(|kind| kind.as_str());
             let limit = match (kind, queue.get(b"arguments")) {
-                (Some("classic" | "stream"), _) => Some(-1),
+                (Some("classic" | "stream"), _) => Some(u32::MAX),
+                // A policy can still lower an unlimited argument, so that is only a very high limit.
                 (_, Some(Value::Map(arguments))) => arguments
                     .get(b"x-delivery-limit")
-                    .and_then(|limit| limit.as_integer()),
+                    .and_then(|limit| limit.as_integer())
+                    .map(|limit| u32::try_from(limit).unwrap_or(u32::MAX - 1)),
                 _ => None,
             };
             Ok(QueueInfo {
@@ -69,7 +71,7 @@ pub(super) fn parse_response(payload: &[u8]) -> Result<QueueInfo, (u16, String)>
                     consumers: count(b"consumer_count"),
                 },
                 is_stream: kind == Some("stream"),
-                delivery_limit: limit.map(|limit| limit.try_into().unwrap_or(u32::MAX)),
+                delivery_limit: limit,
             })
         }
         (status, _) => {
