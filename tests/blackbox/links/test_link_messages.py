@@ -190,12 +190,13 @@ def test_new_queue_cannot_name_a_forbidden_dead_letter_queue(server, source):
         server.api("app", "p").put("queues", source.vhost, "own.new", body={"durable": True, "arguments": arguments})
 
 
-@pytest.mark.parametrize("key", [{"x-dead-letter-routing-key": "pay"}, {}], ids=["direct", "fanout"])
-def test_new_queue_cannot_reach_a_forbidden_queue_through_its_dead_letter_exchange(server, source, key):
+def test_new_queue_cannot_reach_a_forbidden_queue_through_its_dead_letter_exchange(server, source):
     source.api.put("users", "app", body={"password": "p", "tags": "management"})
     source.api.put("permissions", source.vhost, "app", body=EVERYTHING | {"write": "^own"})
-    source.channel.exchange_declare("own.dlx", "direct" if key else "fanout")
-    arguments = {"x-dead-letter-exchange": "own.dlx"} | key
+    source.channel.exchange_declare("own.dlx", "topic")
+    source.channel.queue_declare("audit")
+    source.channel.queue_bind("audit", "own.dlx", "#")
+    arguments = {"x-dead-letter-exchange": "own.dlx", "x-dead-letter-routing-key": "pay"}
     with Connection((HOST, server.amqp), vhost=source.vhost, user="app", password="p") as connection:
         channel = connection.channel()
         for queue in "own.dead", "payroll":

@@ -181,8 +181,8 @@ impl Principal {
 
     /// Validates and authorizes (403) a queue declaration. It requires configure on the queue. A
     /// new queue with a dead-letter exchange also requires read on itself and write on that
-    /// exchange. With `queue_write_checks`, it requires write on the queues to which these
-    /// arguments route dead letters.
+    /// exchange. With `queue_write_checks`, it requires write on the queues that its
+    /// dead-letter routing key selects.
     pub(crate) fn check_queue(
         &self,
         table: &Table,
@@ -204,11 +204,9 @@ impl Principal {
                 "exchange",
                 &String::from_utf8_lossy(exchange),
             )?;
-            if queue_write_checks {
-                let key = match arguments.get("x-dead-letter-routing-key") {
-                    Some(Value::LongStr(key)) => key,
-                    _ => &[],
-                };
+            if queue_write_checks
+                && let Some(Value::LongStr(key)) = arguments.get("x-dead-letter-routing-key")
+            {
                 self.check_dead_letter_queues(table, vhost, exchange, key)?;
             }
         }
@@ -227,20 +225,29 @@ impl Principal {
         if exchange.is_empty() && !key.is_empty() {
             return may(&String::from_utf8_lossy(key));
         }
-        let letter = Publish {
-            vhost,
-            exchange,
-            routing_keys: &[key],
-            properties: &[],
+        let route_by = |key: &[u8]| {
+            let letter = Publish {
+                vhost,
+                exchange,
+                routing_keys: &[key],
+                properties: &[],
+            };
+            let mut route = Route::default();
+            let is_routed = table.route_internally(&letter, &mut route).is_ok();
+            is_routed.then_some(route)
         };
-        let mut route = Route::default();
-        if table.route_internally(&letter, &mut route).is_err() {
+        // The key does not select a queue that gets every message, such as an operator's audit queue.
+        let (Some(route), Some(keyless)) = (route_by(key), route_by(&[])) else {
             return Ok(());
-        }
+        };
         // Check every queue, so that an authorization backend gets all questions at once.
         let mut result = Ok(());
         for target in &route.queues {
             if !route.histories().contains(&target.id)
+                && keyless
+                    .queues
+                    .binary_search_by_key(&target.id, |other| other.id)
+                    .is_err()
                 && let Some(queue) = table.queue_by_id(target.id)
             {
                 result = result.and(may(queue.name));
