@@ -30,7 +30,7 @@ pub struct RestoreTarget {
     pub conflict: Option<String>,
     /// The message TTL of a queue, or the maximum age of a stream, in milliseconds.
     pub ttl_ms: Option<u64>,
-    /// The number of ready messages beyond which the queue drops its head.
+    /// The number of ready messages beyond which the queue drops its head or refuses publishes.
     pub length_max: Option<u64>,
     /// The same limit in body bytes, or the size of the closed segments that a stream keeps.
     pub bytes_max: Option<u64>,

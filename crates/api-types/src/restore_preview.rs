@@ -127,11 +127,14 @@ pub struct RestoredQueue {
     pub dead_lettering: u64,
     /// Those that a stream still stored after their truncation.
     pub truncated: u64,
+    /// Further messages that overflow only if dead letters with an uncertain route arrive.
+    pub at_risk: u64,
     /// The exchange that receives them.
     pub dead_letter_exchange: Option<String>,
-    /// Whether the overflow depends on sizes or routes that the request does not have exactly.
+    /// Whether the overflow depends on sizes that the request does not have exactly.
     pub is_estimate: bool,
-    /// A queue from which this one's messages or dead letters would displace live messages.
+    /// A queue from which this one's messages or dead letters would displace live messages, or which
+    /// they would make refuse publishes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub displaces: Option<QueueLoss>,
 }

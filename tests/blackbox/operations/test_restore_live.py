@@ -151,9 +151,28 @@ def test_dead_letters_are_routed_by_headers_and_through_full_queues(tmp_path, no
 def test_dead_letters_that_would_fill_a_rejecting_queue_are_a_conflict(tmp_path, node, vhost, channel, back_up):
     back_up()
     put_policy(node, vhost, "limit", "^q", {"max-length": 0, "dead-letter-exchange": "", "dead-letter-routing-key": "live"})
-    channel.queue_declare("live", arguments={"x-max-length": 3, "x-overflow": "reject-publish"})
-    fill(channel, "live", 1, 1)
-    assert "queue 'live', which would then refuse publishes" in restore(node, tmp_path, status=65).stderr
+    channel.queue_declare("live", arguments={"x-max-length": 2, "x-overflow": "reject-publish"})
+    for _ in range(2):
+        assert "queue 'live', and make that queue refuse publishes" in restore(node, tmp_path, status=65).stderr
+        fill(channel, "live", 1, 1)
+
+
+def test_append_warns_if_it_overfills_a_rejecting_queue(tmp_path, node, vhost, channel):
+    put_policy(node, vhost, "limit", "^q", {"max-length": 4, "overflow": "reject-publish"})
+    create(node, tmp_path, "--vhost", vhost)
+    assert "refuse publishes" in restore(node, tmp_path, "--append").stderr
+    assert channel.bodies("q") == bodies(1, 3) * 2
+
+
+def test_dead_letters_with_many_keys_spare_an_unrelated_queue(tmp_path, node, vhost, channel, back_up):
+    channel.queue_bind("q", "amq.fanout")
+    channel.confirms([channel.publish("amq.fanout", f"order.{number}", b"") for number in range(600)], TIMEOUT_S)
+    back_up()
+    put_policy(node, vhost, "limit", "^q", {"max-length": 0, "dead-letter-exchange": "amq.topic"})
+    channel.queue_declare("mail", arguments={"x-max-length": 1})
+    channel.queue_bind("mail", "amq.topic", "mail.*")
+    fill(channel, "mail", 1, 1)
+    assert report(node, tmp_path, "--dry-run")["messages_overflowed"] == 603
 
 
 @pytest.mark.suite("scenarios")

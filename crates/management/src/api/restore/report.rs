@@ -24,14 +24,10 @@ pub(super) fn build(
         let mut defaults = of_vhost
             .into_iter()
             .chain([node.settings().default_queue_type]);
-        let drops_head = !settings.rejects_publishes();
         RestoreTarget {
             ttl_ms: (settings.stream).map_or(settings.message_ttl_ms, |stream| stream.age_max_ms),
-            length_max: settings.length_max.filter(|_| drops_head),
-            bytes_max: (settings.stream)
-                .map_or(settings.bytes_max.filter(|_| drops_head), |stream| {
-                    stream.bytes_max
-                }),
+            length_max: settings.length_max,
+            bytes_max: (settings.stream).map_or(settings.bytes_max, |stream| stream.bytes_max),
             has_dead_letter_exchange: settings.dead_letters.is_some(),
             needs_explicit_type: defaults.any(|kind| kind != "classic"),
             is_claimed_by_other: *state == TargetState::Conflict(LoadConflict::OtherRestore),

@@ -47,6 +47,8 @@ pub(super) struct QueueModel {
     /// The row of its own saved messages, and those from which it gets dead letters.
     pub(super) row: Option<usize>,
     pub(super) senders: BTreeSet<usize>,
+    /// Whether some of those dead letters may take another route.
+    pub(super) is_uncertain: bool,
     is_estimate: bool,
     backlog: Backlog<Tag>,
 }
@@ -138,6 +140,7 @@ impl<'a> Cascade<'a> {
     pub(super) async fn follow_dead_letters(&mut self) -> Result<(), Error> {
         while let Some((source, reason, run, mut tag)) = self.pending.pop_front() {
             let (targets, is_certain) = self.route(&source, reason, &mut tag).await?;
+            let is_uncertain = !is_certain || self.model(&source).is_uncertain;
             for name in targets {
                 tokio::task::consume_budget().await;
                 let key = (name, false);
@@ -149,7 +152,7 @@ impl<'a> Cascade<'a> {
                     .is_some()
                 {
                     queue.senders.insert(tag.row);
-                    queue.is_estimate |= !is_certain;
+                    queue.is_uncertain |= is_uncertain;
                     queue.push(run, tag);
                     let overflowed = queue.backlog.drop_heads(&queue.settings);
                     self.remove(&key, DeathReason::Maxlen, overflowed);
@@ -212,11 +215,13 @@ impl<'a> Cascade<'a> {
     /// Counts messages that leave a queue, and joins those that take the same route.
     fn remove(&mut self, source: &QueueKey, reason: DeathReason, runs: Vec<(MessageRun, Tag)>) {
         let (is_estimate, mut letters) = (self.model(source).is_estimate, BTreeMap::new());
+        let is_uncertain = self.model(source).is_uncertain;
         for (run, tag) in runs {
             if !tag.is_dead_letter {
                 let row = &mut self.rows[tag.row];
                 match reason {
                     DeathReason::Expired => row.expired += run.messages,
+                    DeathReason::Maxlen if is_uncertain => row.at_risk += run.messages,
                     DeathReason::Maxlen => row.overflowed += run.messages,
                     DeathReason::Rejected | DeathReason::DeliveryLimit => {
                         row.dead_lettering += run.messages
@@ -257,6 +262,7 @@ impl<'a> Cascade<'a> {
                 arrivals: (0, 0),
                 row: None,
                 senders: BTreeSet::new(),
+                is_uncertain: false,
                 is_estimate: false,
                 backlog: Backlog::new(),
             })

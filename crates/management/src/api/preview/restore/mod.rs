@@ -88,11 +88,9 @@ async fn add_displaced(
     let (mut candidates, mut models) = (Vec::new(), BTreeMap::new());
     for (key, model) in &cascade.queues {
         let ((messages, bytes), table) = (model.arrivals, node.metadata().table().read());
-        // Dead letters must also fit into a queue that refuses publishes, or they lock its clients out.
+        // Arrivals must also fit into a queue that refuses publishes, or they lock its clients out.
         let mut limits = model.settings.clone();
-        if !model.senders.is_empty() {
-            limits.overflow = Overflow::DropHead;
-        }
+        limits.overflow = Overflow::DropHead;
         if messages > 0
             && let Some(restriction) =
                 Restriction::default().with_arrivals(&limits, messages, bytes)
@@ -121,8 +119,12 @@ async fn add_displaced(
         if model.settings.rejects_publishes() {
             (loss.overflowed, loss.at_risk, loss.refuses_publishes) = (0, 0, true);
         }
+        if model.is_uncertain {
+            loss.accuracy = Accuracy::Estimated;
+        }
         // The messages that an earlier attempt has loaded are not live.
-        if loss.messages > model.row.map_or(0, |row| saved[row].loaded) {
+        let loaded = model.row.map_or(0, |row| saved[row].loaded);
+        if loss.messages > loaded || loss.refuses_publishes {
             let own = model.row.filter(|_| model.senders.is_empty());
             for row in model.senders.iter().copied().chain(own) {
                 cascade.rows[row].displaces = Some(loss.clone());

@@ -87,6 +87,7 @@ pub(super) fn run(context: &Context, options: &Options) -> Result<(), Failure> {
             "warning: the node's release cannot check whether the restore drops live messages; upgrade it first if the cluster is in use",
         );
     }
+    plan.forecast.warn();
     let report = Report::new(&source, &plan);
     let (summary, preview) = (report.summary(), report.preview(options.append));
     if options.dry_run {

@@ -9,6 +9,7 @@ mod survey;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
+use warren_api_types::preview::Accuracy;
 use warren_api_types::restore::RestoreState;
 use warren_api_types::restore_preview::{RestorePreview, RestoredQueue, SavedQueue, SavedState};
 use warren_backup::QueueKind;
@@ -40,6 +41,7 @@ struct QueueForecast {
     saved: Option<SavedQueue>,
     losses: RestoredQueue,
     conflict: Option<String>,
+    warning: Option<String>,
 }
 
 /// The messages that leave one queue as soon as it is restored.
@@ -83,6 +85,7 @@ impl Forecast {
                     saved,
                     losses,
                     conflict,
+                    warning: None,
                 },
             );
         }
@@ -208,6 +211,20 @@ impl Forecast {
             .collect()
     }
 
+    /// Reports the effects that are neither conflicts nor certain losses.
+    pub(super) fn warn(&self) {
+        for queue in self.queues.values() {
+            let at_risk = queue.losses.at_risk;
+            let uncertain = (at_risk > 0).then(|| {
+                format!("dead letters with unknown routes may displace {at_risk} restored messages")
+            });
+            for warning in queue.warning.iter().chain(&uncertain) {
+                let object = describe_queue(&queue.checked.queue.info);
+                output::write_status(&format!("warning: {object}: {}", output::cell_of(warning)));
+            }
+        }
+    }
+
     /// Returns the departures from those queues of `source` that have any.
     pub(super) fn departures<'a>(&'a self, source: &'a Source) -> Vec<Departures<'a>> {
         let all = source.queues.iter().filter_map(|queue| {
@@ -242,19 +259,36 @@ impl QueueForecast {
 
     fn set_losses(&mut self, losses: RestoredQueue) {
         self.losses = losses;
-        self.conflict = self.losses.displaces.take().map(|live| {
-            let cause = match live.name == self.checked.queue.info.name {
-                true => "the backup's messages would exceed its length limit".to_owned(),
-                false => format!(
-                    "its dead letters would exceed the length limit of queue '{}'",
-                    live.name
-                ),
-            };
-            match live.refuses_publishes {
-                true => format!("{cause}, which would then refuse publishes"),
-                false => format!("{cause}, and displace some of the {} there", live.messages),
-            }
-        });
+        let Some(live) = self.losses.displaces.take() else {
+            return;
+        };
+        let is_own = live.name == self.checked.queue.info.name;
+        let verb = if live.accuracy == Accuracy::Exact {
+            "would"
+        } else {
+            "may"
+        };
+        let mut reason = match is_own {
+            true => format!("the backup's messages {verb} exceed its length limit"),
+            false => format!(
+                "its dead letters {verb} exceed the length limit of queue '{}'",
+                live.name
+            ),
+        };
+        match live.refuses_publishes {
+            true => reason.push_str(", and make that queue refuse publishes"),
+            false => reason += &format!(", and displace some of the {} there", live.messages),
+        }
+        // Appending was requested and drops nothing. An earlier attempt may have declared the target.
+        let is_resumed = self.checked.target.state == RestoreState::Loading;
+        if live.refuses_publishes && (is_own || is_resumed) {
+            self.warning = Some(reason);
+            return;
+        }
+        if !is_own && self.losses.expired > 0 {
+            reason.push_str("; --restart-ttl keeps them from expiring at once");
+        }
+        self.conflict = Some(reason);
     }
 }
 
@@ -268,14 +302,18 @@ fn summarize(
         .iter()
         .filter(|found| found.target.has_dead_letter_exchange && may_lose_messages(found));
     let vhosts = BTreeSet::from_iter(senders.map(|found| &found.queue.info.vhost));
-    let selected = Vec::from_iter(checked.iter().filter(|found| {
+    let mut selected = Vec::from_iter(checked.iter().filter(|found| {
         let is_bounded = found.target.length_max.or(found.target.bytes_max).is_some();
         may_lose_messages(found)
             || (is_bounded && (options.append || vhosts.contains(&found.queue.info.vhost)))
     }));
-    let runs_max = QUEUE_RUNS_MIN.max(RUNS_MAX / selected.len().max(1));
+    // Short queues come first, and leave the rest of their share to the others.
+    selected.sort_by_key(|found| found.queue.messages);
+    let mut runs_left = RUNS_MAX;
     let (mut surveys, mut sections) = (BTreeMap::new(), BTreeSet::<u32>::new());
-    for found in selected {
+    for (index, &found) in selected.iter().enumerate() {
+        let runs_max = QUEUE_RUNS_MIN.max(runs_left / (selected.len() - index));
+        runs_left = runs_left.saturating_sub(runs_max.min(found.queue.messages as usize));
         sections.extend(&found.queue.sections);
         surveys.insert(
             found.queue.info.number,

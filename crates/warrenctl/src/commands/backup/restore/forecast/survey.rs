@@ -18,10 +18,8 @@ use warren_model::stream::StreamPayload;
 
 use crate::commands::backup::restore::Options;
 
-/// Maximum envelopes of one queue at each level of detail.
-const ENVELOPES_MAX: usize = 256;
-/// Maximum size of the properties in an envelope.
-const PROPERTIES_BYTES_MAX: usize = 1024;
+/// The bytes of properties that a queue's envelopes may have for each of its runs.
+const PROPERTIES_BYTES_PER_RUN: usize = 128;
 const NO_PROPERTIES: &[u8] = &[0, 0];
 
 pub(super) struct Survey<'a> {
@@ -38,6 +36,7 @@ pub(super) struct Survey<'a> {
     open_runs: (u64, BTreeMap<MessageClass, usize>),
     /// The index of each envelope's record, for each level of detail.
     envelopes: [BTreeMap<Vec<u8>, u16>; 3],
+    properties_bytes_left: usize,
     stream_offsets: u64,
 }
 
@@ -65,6 +64,7 @@ impl<'a> Survey<'a> {
             messages: 0,
             open_runs: Default::default(),
             envelopes: Default::default(),
+            properties_bytes_left: runs_max * PROPERTIES_BYTES_PER_RUN,
             stream_offsets: 0,
         }
     }
@@ -178,7 +178,7 @@ impl<'a> Survey<'a> {
                 EnvelopeDetail::Full,
                 routing_key,
                 properties,
-                properties.len() <= PROPERTIES_BYTES_MAX,
+                properties.len() <= self.properties_bytes_left,
             ),
             (EnvelopeDetail::Key, routing_key, NO_PROPERTIES, has_one_key),
             (EnvelopeDetail::Empty, &[][..], NO_PROPERTIES, true),
@@ -192,7 +192,9 @@ impl<'a> Survey<'a> {
             if let Some(index) = known.get(&head) {
                 return Some(*index);
             }
-            if known.len() < ENVELOPES_MAX.min(self.runs_max / 8) {
+            if known.len() < self.runs_max / 3 {
+                self.properties_bytes_left =
+                    self.properties_bytes_left.saturating_sub(properties.len());
                 let index = self.saved.envelopes.len() as u16;
                 self.saved.envelopes.push(Envelope {
                     record: STANDARD.encode(&head),
