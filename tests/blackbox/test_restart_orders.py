@@ -92,6 +92,8 @@ class World:
                 ch.nack(0, multiple=True)
                 ch.barrier()
             for queue in ("fleeting", "exclusive"):
+                # The queues of a node that stays away last for its grace period.
+                eventually(lambda: all(b["destination"] != queue for b in self.nodes.bindings(self.nodes.target.api(node))), 20, f"{queue} is unbound")
                 assert missing(self.nodes.channel(node), queue), f"{queue} is there on node {node}"
                 assert not ch.routed("x-direct", queue)
             assert self.hash_homes(node) == self.homes, f"node {node} hashes differently"

@@ -248,10 +248,10 @@ def test_leader_without_quorum_marks_no_node_down(tmp_path: Path) -> None:
         leader = cluster.nodes[number - 1]
         cluster.kill(*(other for other in cluster.all() if other != number))
         logged(leader, "cluster lost quorum")
-        earlier = len(lines_with(leader, "marking node down"))
+        earlier = len(lines_with(leader, "marking node"))
         # Longer than a proposal takes to time out.
         time.sleep(11)
-        assert len(lines_with(leader, "marking node down")) == earlier
+        assert len(lines_with(leader, "marking node")) == earlier
 
 
 def test_shards_without_quorum_are_logged_with_their_queues(tmp_path: Path) -> None:
