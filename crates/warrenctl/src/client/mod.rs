@@ -16,6 +16,8 @@ mod typed;
 mod url;
 
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -46,6 +48,9 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone)]
 pub struct Client {
     agent: ureq::Agent,
+    /// Whether the last request had a body and was refused. A node that has not read the body closes
+    /// the connection without announcing it, so the next request needs a new one.
+    is_connection_stale: Arc<AtomicBool>,
     timeouts: ClientTimeouts,
     addresses: Addresses,
     authorization: String,
@@ -176,6 +181,7 @@ impl Client {
             .build();
         Ok(Self {
             agent: config.into(),
+            is_connection_stale: Arc::default(),
             timeouts: ClientTimeouts {
                 explicit: timeout,
                 grace: PEER_WAIT_GRACE,
@@ -287,6 +293,7 @@ impl Client {
     pub fn as_user(&self, user: &str, password: &str) -> Self {
         Self {
             agent: self.agent.clone(),
+            is_connection_stale: Arc::clone(&self.is_connection_stale),
             timeouts: self.timeouts,
             addresses: self.addresses.clone(),
             authorization: authorization(user, password),

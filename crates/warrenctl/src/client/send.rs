@@ -1,6 +1,8 @@
 //! Sends a request with its credentials and timeouts, and reads or streams the response.
 
 use std::io::Read;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use super::url::with_query;
 use super::{ApiResponse, Client, Request, warn_of_effect};
@@ -69,7 +71,10 @@ impl Client {
             .body(body.unwrap_or_default().1)
             .map_err(ureq::Error::Http);
         let sent = sent.and_then(|sent| {
-            let config = agent.configure_request(sent);
+            let mut config = agent.configure_request(sent);
+            if self.is_connection_stale.swap(false, Ordering::Relaxed) {
+                config = config.max_idle_age(Duration::ZERO);
+            }
             // There is no timeout for the whole response, because the body may be large.
             let config = config
                 .timeout_resolve(Some(self.timeouts.connect()))
@@ -79,7 +84,11 @@ impl Client {
                 .timeout_per_write(Some(timeout));
             agent.run(config.allow_non_standard_methods(true).build())
         });
-        sent.map_err(|error| self.request_failure(request, &error))
+        let response = sent.map_err(|error| self.request_failure(request, &error))?;
+        if body.is_some() && !response.status().is_success() {
+            self.is_connection_stale.store(true, Ordering::Relaxed);
+        }
+        Ok(response)
     }
 
     fn read_response(
