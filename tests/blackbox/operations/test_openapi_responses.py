@@ -67,6 +67,7 @@ QUERIES = ["", f"vhost=v&{OPTIONS}&{SAMPLES}", "page=1&diff=true"]
 CHANGES = {
     ("post", "/api/policies/{vhost}/{name}/preview"): {"pattern": "", "definition": {"max-length": 0}},
     ("post", "/api/operator-policies/{vhost}/{name}/preview"): {"pattern": "", "definition": {"max-length": 0}},
+    ("post", "/api/parameters/{component}/{vhost}/{name}/preview"): {"value": {"src-uri": "amqp://", "src-queue": "q", "dest-uri": "amqp://", "dest-queue": "other"}},
     ("post", "/api/exchanges/{vhost}/{exchange}/publish"): MESSAGE,
     ("post", "/api/queues/{vhost}/{queue}/get"): GET,
     ("post", "/api/queues/{vhost}/{queue}/return"): {"dry_run": True},
@@ -80,6 +81,7 @@ CHANGES = {
     ("post", "/api/auth/explain"): {"user": "guest", "password": "guest"},
     ("post", "/api/restores/{id}/check"): None,
     ("post", "/api/restores/{id}/begin"): None,
+    ("post", "/api/restores/preview"): {"vhost": "v", "definitions": {}, "queues": [], "follows_dead_letters": True},
     ("post", "/api/session"): None,
     ("post", "/api/routing/history/{id}/undo"): None,
     ("post", "/api/definitions"): {"users": [{"name": "idle", "password": "q", "tags": ""}]},
