@@ -90,6 +90,7 @@ CHANGES = [
     ("DELETE", "queues/%2F/w/delayed/1-1-1", None), ("POST", "queues/%2F/w/delayed/purge", None), ("POST", "queues/%2F/w/consume", {"close": True}),
     ("DELETE", "queues/%2F/w/parked", None), ("POST", "queues/%2F/w/parked/return", None), ("POST", "queues/%2F/w/parked/move", {"queue": "w"}),
     *(("POST", f"restores/{'0' * 32}/{step}", None) for step in ("check", "begin", "load", "finish", "links", "end")), ("POST", "restores/abort", None), ("POST", "restores/preview", {}),
+    ("POST", "parameters/c/%2F/w/preview", {"value": 1}),
     ("POST", "queues/%2F/w/import", {"messages": []}), ("POST", "backup", None),
     ("DELETE", "connections/username/guest", None), ("PUT", "policies/%2F/w", {"pattern": "", "definition": {"max-length": 1}}), ("DELETE", "policies/%2F/w", None),
     ("POST", "policies/%2F/w/preview", {"pattern": "", "definition": {"max-length": 0}}), ("POST", "operator-policies/%2F/w/preview", {"pattern": "", "definition": {"max-length": 0}}),
