@@ -226,11 +226,15 @@ fn progress_survives_a_pause_and_is_bound_to_its_revision() {
 }
 
 fn store(world: &mut TableFixture, revision: u64, progress: ProgressChange) {
+    let level = match progress {
+        ProgressChange::Failures { .. } => FeatureLevel::AMQP_1_0_LINKS,
+        _ => FeatureLevel::LINK_PROGRESS,
+    };
     let action = LinkAction::Store {
         revision,
         change: progress.into(),
     };
-    assert_eq!(action.level(), FeatureLevel::LINK_PROGRESS);
+    assert_eq!(action.level(), level);
     world.run_ok(change("s", action));
     world.assert_consistent();
 }
