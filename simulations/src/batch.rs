@@ -188,7 +188,6 @@ pub(crate) fn may_cover(spec: RunSpec, subject: Subject) -> bool {
 fn promise(spec: RunSpec, subject: Subject, missing: &[Subject]) -> impl Ord + use<> {
     let options = spec.options();
     let is_scheduled = matches!(subject, Subject::Fault(kind) if options.schedules(kind));
-    let is_suited = matches!(subject, Subject::Fault(kind) if options.suits(kind));
     let planned = Coverage::planned(&options);
     let is_rival = |other: &Subject| {
         matches!(
@@ -199,7 +198,7 @@ fn promise(spec: RunSpec, subject: Subject, missing: &[Subject]) -> impl Ord + u
     let rivals = planned.subjects().filter(is_rival).count();
     (
         is_scheduled,
-        is_suited,
+        options.suits(subject),
         Reverse(planned.missing(missing).len()),
         Reverse(rivals),
     )

@@ -12,6 +12,7 @@ pub use draws::hash;
 pub(crate) use draws::{Draws, pick};
 pub use scenarios::{SCENARIOS, Scenario};
 
+use crate::coverage::Subject;
 use crate::faults::{Fault, FaultKind};
 use crate::placement::PlacementChecks;
 use crate::random_operator::{Operation, OperatorPlan, SCRUB_INTERVAL};
@@ -132,12 +133,22 @@ impl Options {
         self.faults.iter().any(|fault| fault.kind == kind)
     }
 
-    /// Returns whether the initial cluster has the nodes, replicas and feature level for a fault.
+    /// Returns whether the initial cluster has the nodes, replicas and feature level for `subject`.
     #[must_use]
-    pub fn suits(&self, kind: FaultKind) -> bool {
-        kind.fits(self.nodes)
-            && self.machines.iter().all(|m| m.ring.replicas != Some(1))
-            && self.level >= FeatureLevel::STATE_CHECKSUMS
+    pub fn suits(&self, subject: Subject) -> bool {
+        let has_one_replica = self.machines.iter().any(|m| m.ring.replicas == Some(1));
+        match subject {
+            Subject::Fault(kind) => {
+                kind.fits(self.nodes)
+                    && !has_one_replica
+                    && self.level >= FeatureLevel::STATE_CHECKSUMS
+            }
+            // The shard must lose its majority while the metadata group keeps its own.
+            Subject::Operation(Operation::LoseShard) => {
+                self.nodes > 2 && has_one_replica && self.level >= FeatureLevel::SHARD_RECOVERY
+            }
+            _ => true,
+        }
     }
 
     /// Returns the options of the speed benchmark: three nodes with default settings, 16 shards, no
