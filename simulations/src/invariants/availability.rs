@@ -121,11 +121,13 @@ impl Availability {
                 shard.0, progress.committed_at
             ));
         }
+        // A shard whose quorum needs the slow node does run, but may take any time to confirm.
+        let has_slow_replica = replicas.iter().any(|r| conditions.is_slow(r.host));
         for host in hosts {
             let reported = self.reported_running.get(host);
             let is_reported = reported.is_some_and(|running| running.contains(&shard));
             let served_at = self.served_at.entry((*host, shard)).or_insert(now);
-            if conditions.may_stall || !(can_work || is_reported) {
+            if conditions.may_stall || !(can_work || (is_reported && !has_slow_replica)) {
                 *served_at = now;
             }
             let since = (*served_at).max(self.unready_at.get(host).copied().unwrap_or_default());
