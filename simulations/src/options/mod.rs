@@ -147,7 +147,9 @@ impl Options {
             Subject::Operation(Operation::LoseShard) => {
                 self.nodes > 2 && has_one_replica && self.level >= FeatureLevel::SHARD_RECOVERY
             }
-            _ => true,
+            Subject::Workload(_) | Subject::Operation(_) | Subject::Rule(_) | Subject::Case(_) => {
+                true
+            }
         }
     }
 
