@@ -226,9 +226,10 @@ fn progress_survives_a_pause_and_is_bound_to_its_revision() {
 }
 
 fn store(world: &mut TableFixture, revision: u64, progress: ProgressChange) {
-    let level = match progress {
-        ProgressChange::Failures { .. } => FeatureLevel::AMQP_1_0_LINKS,
-        _ => FeatureLevel::LINK_PROGRESS,
+    let level = if matches!(progress, ProgressChange::Failures { .. }) {
+        FeatureLevel::AMQP_1_0_LINKS
+    } else {
+        FeatureLevel::LINK_PROGRESS
     };
     let action = LinkAction::Store {
         revision,
