@@ -3,6 +3,22 @@
 //! All are derived here from [`RoundTripMax`], and their order is asserted for every allowed value.
 //! Peers of earlier releases rely on the leases, heartbeats and election timeouts, so a change of those
 //! needs a feature level. The deadline of a single operation belongs to that operation's module.
+//!
+//! # When a node is considered dead
+//!
+//! | Silence, by default | Timer | Effect |
+//! |---|---|---|
+//! | 0.2 s | `shard_lease` | Its shards may elect other leaders |
+//! | 0.6 s | `request_silence` | Requests to it are abandoned |
+//! | 1.5 s | `link_timeout`, `routing_lease` | Its links close, and it stops routing |
+//! | 3 s | `routing_lease + node_down_after` | It is marked *silent*, and all of its work fails over |
+//! | 10 s | [`Timing::GRACE_PERIOD`] | It is marked *down*, which ends its clients and in-memory queues |
+//!
+//! `cluster.grace_period_ms` sets the last time, and `cluster.round_trip_max_ms` scales the others.
+//!
+//! The metadata leader sets both marks, and counts only the time in which it has a quorum. The grace period
+//! ends early if the node restarts, a declare takes over one of its temporary queues, or too many messages
+//! wait for it. A node that responds but lags behind the log is marked down after [`Timing::LAG_MAX`].
 
 use crate::RoundTripMax;
 use std::time::Duration;

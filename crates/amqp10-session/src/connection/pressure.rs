@@ -9,6 +9,9 @@
 //! 3. When they are full, input stops at the next transfer.
 //! 4. If an alarm lasts, a connection with receivers rejects unsettled messages instead of stopping,
 //!    because only its settlements may be able to end the alarm.
+//!
+//! A link with little unconfirmed may exceed the connection's publish window, so a slow queue stops only
+//! its own link. Deliveries that wait for the client's window stay unacked in their queue, settled ones too.
 
 use super::{Connection, ConnectionCore};
 use crate::limits::{

@@ -13,6 +13,9 @@
 //!
 //! Such a replica still acknowledges heartbeats, so a leader keeps its lease when all disks stall.
 //! Nothing here affects safety. While the local disk works, each check costs one atomic load.
+//!
+//! A disk does not count as working while it is *suspect* after a stall, or if its node has not reported.
+//! If all disks stall together, no leader therefore moves, until a long hang lets suspect disks count too.
 
 pub(crate) mod election_log;
 pub(crate) mod successor;

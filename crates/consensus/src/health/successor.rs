@@ -2,6 +2,11 @@
 //!
 //! A leader describes the other voters as [`Candidate`]s. The [`TransferReason`] decides which of them
 //! are good enough, and one ranking picks the best. The module does no I/O and reads no clock.
+//!
+//! The ranking prefers, in this order, a voter that responds, has caught up, reports the mildest fault, has
+//! a working disk, is the placement's next choice, and has the longest log. A voter whose disk hangs is
+//! never chosen. A leader that fails chooses nobody. The first voter to stand for election then wins, if its
+//! log is as new as a majority's. A shard's preferred leader asks for the leadership once it has caught up.
 
 use warren_model::NodeId;
 

@@ -1,4 +1,12 @@
 //! Carries messages between sessions and queue workers, either directly or over a peer link.
+//!
+//! Publishes, settlements, credit, requests, direct replies and node-level messages form one sequence
+//! from each node to each peer. Deliveries and results form a second. The node relies on two properties:
+//! - Messages arrive once and in order. Batch numbers therefore have no gaps, a request or a fence follows
+//!   its session's publishes, a node reports its reattachment after its sessions' requests, and the last
+//!   alarm or count wins.
+//! - Messages are lost only with the main connection, and none arrives after that. Only then does the
+//!   node resend batches and requests, reset credit, reattach consumers and discard the peer's alarms.
 
 use super::Cluster;
 use super::batch_group::{BatchGroup, GroupMember};

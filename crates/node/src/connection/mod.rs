@@ -11,6 +11,10 @@
 //! - [`queues`] has publishes, requests to queues, consumers and their failover.
 //! - [`lease`] and [`events`] follow the node's lease and the event exchange's bindings.
 //! - [`registry`] lists the open connections for the admin API, and [`sockets`] limits their number.
+//!
+//! A connection starts in the 0-9-1 adapter. After a header of 1.0, the driver passes the socket, the inbox
+//! and the running handshake timeout on. The stream protocol uses only the driver and the identity.
+//! A new protocol also needs a variant of `ClientProtocol`, and rows in the server's listener table.
 
 pub(crate) mod amqp091;
 pub(crate) mod amqp10;

@@ -9,6 +9,10 @@
 //!   leadership to the preferred leader once that has caught up. A leader with a broken link
 //!   transfers it to a replica that all nodes reach.
 //!
+//! A move waits until the target replicas have a connected majority on disks that do not hang. It also
+//! waits until the shard's leader holds a lease, without which its table may show an earlier placement.
+//! A leader with an outvoted table cannot get one, and does not wait.
+//!
 //! Invariants:
 //! - A shard is bootstrapped once, by the nodes of its first placement.
 //! - A replica is deleted only after the shard leader confirms its removal, or the shard is retired

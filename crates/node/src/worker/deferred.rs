@@ -3,6 +3,9 @@
 //! This happens when another node applies a declare first. The message waits until the table has
 //! caught up, together with everything that must stay ordered behind it: later messages from its
 //! session, and node-wide messages from its node. Other senders are not delayed.
+//!
+//! If the wait lasts, a publish to an in-memory queue is refused, and the node hands its shards over until
+//! its table has caught up. A batch for a shard is refused only if its session ends first.
 
 use super::{ShardMessage, Worker, WorkerMessage};
 use crate::tasks;

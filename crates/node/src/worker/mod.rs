@@ -6,6 +6,9 @@
 //! iteration the worker takes the pending messages, passes each to its leader, and executes the
 //! leaders' output. It then sleeps until the next message or the earliest leader deadline.
 //!
+//! Some work is not sliced. A checkpoint visits the queues that have changed, an election or the start of a
+//! snapshot all indexes of the shard, and a handover or a change of the lease the leader's open queues.
+//!
 //! Invariants:
 //! - An iteration never waits for another task, another node or the disk. [`reads`] and
 //!   [`persistence`] run all disk I/O on blocking threads.

@@ -5,6 +5,7 @@
 //!
 //! Invariants:
 //! - From feature level 9, a source is logged no later than a queue's first dead letter.
+//! - Dead letters are routed only if their virtual host was created no later than the queue.
 //! - A deleted queue never grows, and ends after [`TARGET_WAIT`] without progress.
 //! - Dead letters that it gives up are reported as [`LostDeadLetters`].
 //!

@@ -7,6 +7,8 @@
 //!
 //! Messages may be removed or moved to the state store during a read, so each is looked up again
 //! when the result arrives.
+//!
+//! Gets wait for the read. Counts, purges and new consumers wait briefly if it might reveal expired messages.
 
 mod window;
 

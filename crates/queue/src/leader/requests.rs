@@ -1,6 +1,10 @@
 //! Handles requests from sessions: gets, consumer changes, counts, purges, deletions and
 //! administrative operations.
 //!
+//! Sessions retry the requests that were in flight on a broken link. A retried get returns one message and
+//! requeues any other, and a retried purge reports its last run. A new leader refuses gets, purges and
+//! conditional deletes until their node has reported, because they may date from an earlier term.
+//!
 //! Invariants:
 //!
 //! - A request that changes a queue gets its response only after the change is applied, because the

@@ -4,6 +4,7 @@
 //! An earlier leader may have timed out a node and redelivered its consumers' messages. If that
 //! node is back at the next election, both consumers claim them, in either order. The most recent
 //! delivery, identified by the smallest unacked age, wins, and the other consumer is notified.
+//! A node that was paused may under-report that age, which causes one more flagged redelivery.
 //!
 //! Invariant: claims are kept only while the queue is suspended. A node that reports later has been
 //! timed out by this leader as well.

@@ -1,5 +1,20 @@
 //! Serves link consumers: applies their grants, decides when a drain is complete, and keeps the
 //! annotations of the messages that they return.
+//!
+//! Credit is not logged. An echo or a drain is answered in the queue's tick, after the deliveries.
+//!
+//! | A drain waits for | It does not wait for |
+//! |---|---|
+//! | A leader and its consumer recovery | A paused or restoring queue |
+//! | Disk reads and the delivery horizon | The repair of a damaged message |
+//! | Byte credit | Its turn as single active consumer, or the end of a suspension |
+//! | The commit that frees a message group | A group whose message is unacked or delayed |
+//!
+//! A consumer timeout *suspends* a link until its client has settled the overdue deliveries. Meanwhile it
+//! is last in line to be the single active consumer.
+//!
+//! *Annotations* are logged beside the unchanged record, kept in every replica's memory, and merged into
+//! the headers for each reader. Delivery counts travel in the header extension, which no publisher can set.
 
 use super::consumers::Supply;
 use super::{EventSink, Queue, QueueChange, QueueEnv, ServiceMode};

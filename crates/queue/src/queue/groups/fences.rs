@@ -1,5 +1,8 @@
 //! Tracks the finished messages that another leader could still deliver, because their log entry
 //! has not been applied. A *fence* lists what must wait for one entry.
+//!
+//! A message with a known key blocks its group. One that has not been scanned blocks the scan at its
+//! position, and one that was unacked before its key could be read blocks all groups.
 
 use crate::types::keys::MessageKey;
 use std::collections::VecDeque;

@@ -4,6 +4,11 @@
 //! ready, delayed and unacked sets, and this module observes their moves. [`search`] reads their keys
 //! in position order, as far as it must to find a deliverable one.
 //!
+//! Groups are not assigned to consumers, so a change of consumers moves nothing. An election, a purge, a
+//! change of the setting, a much lower skip limit and a reopening discard the state. The leader then waits
+//! for its pending entries, and scans from the start. A leader whose routing table lags applies a new
+//! `group-by` policy only once it has caught up.
+//!
 //! Invariants:
 //!
 //! - The keys of all unacked messages, and of the others before the cursor, have been read or are

@@ -5,6 +5,12 @@
 //! is retained until the peer has handled it, and is resent on the main link if that thread link
 //! fails or either of its threads stalls. The receiver drops duplicates and restores the order.
 //!
+//! A blocked port or a stalled thread therefore only delays messages. The thread that fills a gap handles
+//! the messages behind it, so while it is suspended, the peer's later messages and `link_down` wait.
+//!
+//! Two nodes stripe if both support feature level 9 and have at least two shard threads. They decide that
+//! when they connect, so a change of the cluster's level has no effect on it.
+//!
 //! # Invariants
 //! - The handler sees each message once and in order. Only the loss of the main link loses any, and
 //!   none is handled after `link_down`.
