@@ -57,8 +57,8 @@ pub use metadata::{
     SharedTable, Status, WrongName,
 };
 pub use raft::blocking::BlockingPool;
-pub use raft::heartbeat_schedule::HeartbeatSchedule;
-pub use raft::lease_clock::LeaseClock;
+pub use raft::leadership::heartbeat_schedule::HeartbeatSchedule;
+pub use raft::leadership::lease_clock::LeaseClock;
 pub use raft::shared_bodies::{BatchId, BatchLocator, BodyCache, BodySpan, SharedBody};
 pub use raft::snapshot_sender::{IncrementalSnapshot, ShardSnapshot};
 pub use recovery::{

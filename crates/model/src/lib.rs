@@ -16,27 +16,20 @@
 #![allow(missing_docs)]
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
-pub mod author;
 mod backoff;
-pub mod change;
-pub mod command;
 pub mod consumer;
-pub mod consumer_group;
-pub mod definition;
 pub mod feature_level;
 pub mod group_by;
 pub mod ids;
-pub mod link;
 pub mod long_id;
 pub mod message;
 pub mod metadata;
 pub mod mutant;
 pub mod native_framing;
-pub mod outcome;
 pub mod queue_settings;
 pub mod redact;
-pub mod ring;
 pub mod stream;
+mod table;
 pub mod units;
 
 pub use backoff::Backoff;
@@ -47,3 +40,4 @@ pub use feature_level::FeatureLevel;
 pub use ids::{Incarnation, NodeId, QueueId, SessionId, ShardId};
 pub use outcome::{CommandOutcome, Refusal};
 pub use queue_settings::QueueSettings;
+pub use table::{author, change, command, consumer_group, definition, link, outcome, ring};

@@ -6,8 +6,8 @@
 //! for any other request, so its frames stay in order while other channels continue.
 
 use crate::channel::Channel;
+use crate::channel::requests::{Continuation, PipelineClass};
 use crate::connection::{Phase, Session, SessionCore};
-use crate::requests::{Continuation, PipelineClass};
 use crate::{FrameOutcome, ProtocolError};
 use warren_host::{Host, HostReply, HostRequest, Identity};
 use warren_protocol::ACCESS_REFUSED;

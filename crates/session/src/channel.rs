@@ -16,16 +16,24 @@
 //! Until then, a close-ok from the client is ignored, since the client cannot have seen the
 //! server's close, and a close from the client gets its close-ok after the server's close.
 
-use crate::confirms::Confirms;
+pub(crate) mod basic;
+pub(crate) mod confirms;
+pub(crate) mod publish;
+pub(crate) mod reply_to;
+pub(crate) mod requests;
+pub(crate) mod topology;
+pub(crate) mod transaction;
+
 use crate::connection::SessionCore;
 use crate::consumers::GlobalPrefetch;
-use crate::publish::PartialPublish;
-use crate::reply_to::ReplyConsumer;
-use crate::requests::PendingRequest;
-use crate::transaction::Transaction;
 use crate::{FrameOutcome, ProtocolError};
 use bytes::BytesMut;
+use confirms::Confirms;
+use publish::PartialPublish;
+use reply_to::ReplyConsumer;
+use requests::PendingRequest;
 use std::collections::{BTreeMap, VecDeque};
+use transaction::Transaction;
 use warren_host::{Host, HostRequest, MessageCounts, SampledCounts, UnackedTags};
 use warren_model::{Refusal, Settlement};
 use warren_protocol::{

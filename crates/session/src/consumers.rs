@@ -11,12 +11,12 @@
 //! session for every delivery.
 
 use crate::ProtocolError;
-use crate::basic::short;
+use crate::channel::basic::short;
+use crate::channel::requests::Continuation;
 use crate::channel::{Channel, ChannelState};
 use crate::connection::{Session, SessionCore};
 use crate::header_fit::fit_properties;
 use crate::native::write_native_delivery;
-use crate::requests::Continuation;
 use std::collections::{BTreeMap, VecDeque};
 use warren_host::{
     ConsumerDelivery, ConsumerProgress, ConsumerSession, ConsumerStatus, GetDelivery, Host,
@@ -334,7 +334,7 @@ impl ConsumerSession for Session {
             redelivered: delivery.redelivered,
             exchange: short(m.exchange),
             routing_key: short(m.routing_key),
-            message_count: crate::requests::clamp(delivery.remaining),
+            message_count: crate::channel::requests::clamp(delivery.remaining),
         };
         let record = core.gets_records.then(|| m.to_record());
         Method::BasicGetOk(ok).write(channel, &mut core.out);

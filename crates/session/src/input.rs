@@ -3,9 +3,9 @@
 //! The frames of a channel that waits for the host stay in its backlog, so that other channels
 //! continue.
 
+use crate::channel::publish::parse_complete_publish;
 use crate::channel::{Channel, ChannelState};
 use crate::connection::{Phase, Session};
-use crate::publish::parse_complete_publish;
 use crate::{FrameOutcome, ProtocolError};
 use bytes::Buf;
 use warren_host::{Host, Identity as _};

@@ -29,31 +29,24 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 mod authorization;
-mod basic;
 mod channel;
 mod channels;
 mod close;
 mod config;
-mod confirms;
 mod connection;
 mod consumers;
 mod handshake;
 mod header_fit;
 mod input;
 mod native;
-mod publish;
 mod replies;
-mod reply_to;
-mod requests;
 mod secret;
 mod stats;
-mod topology;
-mod transaction;
 
+pub use channel::publish::{check_properties, check_size};
+pub use channel::reply_to::with_reply_address;
 pub use config::{Limits, ServerIdentity};
 pub use connection::{Phase, Session};
-pub use publish::{check_properties, check_size};
-pub use reply_to::with_reply_address;
 pub use stats::ChannelStatus;
 pub use warren_host::REPLY_TO;
 

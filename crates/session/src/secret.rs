@@ -8,8 +8,8 @@
 
 use crate::ProtocolError;
 use crate::authorization::WaitingMethod;
+use crate::channel::requests::{Continuation, PipelineClass};
 use crate::connection::Session;
-use crate::requests::{Continuation, PipelineClass};
 use warren_host::{CONNECTION_CHANNEL, Host, HostReply, HostRequest, Identity as _};
 use warren_protocol::Method;
 

@@ -10,8 +10,8 @@ use warren_transport::{PeerAddress, RoundTripMax, Timing};
 use crate::health::NodeHealth;
 use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::Malformed;
-use crate::raft::heartbeat_schedule::HeartbeatSchedule;
-use crate::raft::lease_clock::LeaseClock;
+use crate::raft::leadership::heartbeat_schedule::HeartbeatSchedule;
+use crate::raft::leadership::lease_clock::LeaseClock;
 
 /// Configuration of this node's member of the metadata group.
 #[derive(Clone, Debug)]

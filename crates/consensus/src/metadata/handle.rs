@@ -25,8 +25,6 @@ use warren_storage::StorageError;
 use warren_transport::{Frame, Hello, ReplyTo, TrafficClass, Transport};
 
 use crate::health::successor::TransferReason;
-use crate::metadata::PeerRefusal;
-use crate::metadata::Raft;
 use crate::metadata::batcher::{ProposalBatcher, SharedLeaseTable};
 use crate::metadata::config::{Config, ProposeError};
 use crate::metadata::lease::holder::Lease;
@@ -35,16 +33,16 @@ use crate::metadata::proposer::{Proposed, Proposer};
 use crate::metadata::shared_table::SharedTable;
 use crate::metadata::snapshots::IncomingSnapshot;
 use crate::metadata::status::Status;
-use crate::raft::election_gate::ElectionGate;
-use crate::raft::follower_acks::FollowerAcks;
-use crate::raft::heartbeat_ack::HeartbeatAcker;
-use crate::raft::in_order;
+use crate::metadata::{PeerRefusal, Raft};
+use crate::raft::leadership::election_gate::ElectionGate;
+use crate::raft::leadership::follower_acks::FollowerAcks;
+use crate::raft::leadership::heartbeat_ack::HeartbeatAcker;
+use crate::raft::leadership::vote_policy::VotePolicy;
 use crate::raft::log::RaftLog;
 use crate::raft::messages::{LeaderHint, Reply, Request};
 use crate::raft::metadata_backlog::bulk_head;
-use crate::raft::vote_policy::VotePolicy;
 use crate::raft::wire::{ReplySender, Wire, WireSlot};
-use crate::raft::{CallbackResponder, LeaderId, Payload, Spawner, WriteResult};
+use crate::raft::{CallbackResponder, LeaderId, Payload, Spawner, WriteResult, in_order};
 use crate::recovery::{CommitGuard, DataGenerations, RollbackStatus, StateDifference};
 
 /// Handle to this node's member of the metadata group. Clones refer to one member.

@@ -18,11 +18,11 @@ use crate::metadata::lease::table::{AppliedReport, LeaseRefusal};
 use crate::metadata::{BOOTSTRAP, MetadataCore, PeerRefusal, WrongName};
 use crate::raft::bulk::unpack_entries;
 use crate::raft::entry::{Malformed, Proposal};
+use crate::raft::leadership::vote_policy::VoteKind;
 use crate::raft::log::METADATA;
 use crate::raft::messages::{Notification, Reply, Request};
 use crate::raft::position::LowerBounds;
 use crate::raft::serve;
-use crate::raft::vote_policy::VoteKind;
 use crate::raft::wire::ReplySender;
 
 impl MetadataCore {

@@ -141,8 +141,8 @@ mod tests {
     use crate::DataGenerations;
     use crate::raft::blocking::BlockingPool;
     use crate::raft::entry::proposed_payload;
-    use crate::raft::follower_acks::FollowerAcks;
-    use crate::raft::lease_clock::testing::CLOCK;
+    use crate::raft::leadership::follower_acks::FollowerAcks;
+    use crate::raft::leadership::lease_clock::testing::CLOCK;
     use crate::raft::messages::{GroupId, Reply};
     use crate::raft::network::{GroupNetwork, NetworkConfig};
     use crate::raft::wire::{Wire, WireSlot};

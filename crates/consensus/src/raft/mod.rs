@@ -3,14 +3,10 @@
 
 pub(crate) mod blocking;
 pub(crate) mod bulk;
-pub(crate) mod election_gate;
 pub(crate) mod entry;
 pub(crate) mod flow_control;
-pub(crate) mod follower_acks;
-pub(crate) mod heartbeat_ack;
-pub(crate) mod heartbeat_schedule;
 pub(crate) mod in_order;
-pub(crate) mod lease_clock;
+pub(crate) mod leadership;
 pub(crate) mod log;
 pub(crate) mod messages;
 pub(crate) mod metadata_backlog;
@@ -23,7 +19,6 @@ pub(crate) mod snapshot_data;
 pub(crate) mod snapshot_sender;
 mod timeout_backoff;
 mod types;
-pub(crate) mod vote_policy;
 pub(crate) mod wire;
 
 pub(crate) use types::*;

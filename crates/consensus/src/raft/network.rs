@@ -32,20 +32,20 @@ use warren_model::ring::RecoveryEpoch;
 use warren_model::{Backoff, NodeId};
 use warren_transport::{Frame, RequestError, Timing, TrafficClass};
 
+use super::leadership::follower_acks::FollowerAcks;
+use super::leadership::heartbeat_schedule::HeartbeatSchedule;
+use super::leadership::vote_policy::{VoteKind, VotePolicy};
 use crate::health::NodeHealth;
 use crate::raft::blocking::BlockingPool;
 use crate::raft::bulk::{pack_entries, single_entry};
 use crate::raft::entry::Malformed;
 use crate::raft::flow_control::{PeerWindow, Reservation, Throttle, transmission_time};
-use crate::raft::follower_acks::FollowerAcks;
-use crate::raft::heartbeat_schedule::HeartbeatSchedule;
 use crate::raft::log::ReplicationStall;
 use crate::raft::messages::{BulkFormat, Candidacy, GroupId, Reply, Request};
 use crate::raft::position::LowerBounds;
 use crate::raft::shared_bodies::{BodyCache, MISSING_BODY, pieces};
 use crate::raft::snapshot_data::SnapshotData;
 use crate::raft::timeout_backoff::TimeoutBackoff;
-use crate::raft::vote_policy::{VoteKind, VotePolicy};
 use crate::raft::wire::WireSlot;
 use crate::raft::{Entry, EntryPayload, LogId, Member, Snapshot, TypeConfig, Vote};
 

@@ -20,15 +20,14 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use warren_model::NodeId;
 
+use super::leadership::heartbeat_ack::HeartbeatAcker;
+use super::leadership::vote_policy::{VoteKind, VotePolicy, Voter};
 use crate::health::NodeHealth;
 use crate::raft::entry::{LogIdRecord, VoteRecord};
-use crate::raft::heartbeat_ack::HeartbeatAcker;
-use crate::raft::in_order;
 use crate::raft::messages::{Candidacy, Reply, Request};
 use crate::raft::position::RaftPosition;
-use crate::raft::vote_policy::{VoteKind, VotePolicy, Voter};
 use crate::raft::wire::ReplySender;
-use crate::raft::{Entry, LogId, TypeConfig, Vote};
+use crate::raft::{Entry, LogId, TypeConfig, Vote, in_order};
 
 type Raft<M> = openraft::Raft<TypeConfig, M>;
 

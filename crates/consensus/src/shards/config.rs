@@ -9,8 +9,8 @@ use warren_transport::{RoundTripMax, ShardThreads, Timing};
 
 use crate::health::NodeHealth;
 use crate::raft::blocking::BlockingPool;
-use crate::raft::heartbeat_schedule::HeartbeatSchedule;
-use crate::raft::lease_clock::LeaseClock;
+use crate::raft::leadership::heartbeat_schedule::HeartbeatSchedule;
+use crate::raft::leadership::lease_clock::LeaseClock;
 use crate::raft::shared_bodies::BodyCache;
 
 /// Settings shared by all shard groups on a node.

@@ -16,14 +16,12 @@ use super::group::ShardGroup;
 use super::snapshots::SnapshotPart;
 use crate::raft::bulk::{unpack_entries, unpack_single_entry};
 use crate::raft::entry::{LogIdRecord, Malformed};
-use crate::raft::log;
+use crate::raft::leadership::vote_policy::VoteKind;
 use crate::raft::messages::{BulkFormat, GroupId, Reply, Request};
 use crate::raft::network::{NO_SPACE, payload_bytes};
 use crate::raft::position::LowerBounds;
-use crate::raft::serve;
-use crate::raft::vote_policy::VoteKind;
 use crate::raft::wire::ReplySender;
-use crate::raft::{Entry, TypeConfig};
+use crate::raft::{Entry, TypeConfig, log, serve};
 
 /// Decodes a request and dispatches it to its shard's group.
 pub(crate) fn handle_request(

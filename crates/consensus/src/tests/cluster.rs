@@ -15,7 +15,7 @@ use warren_storage::memory::{Completion, Disk};
 use warren_transport::{Hello, PeerAddress};
 
 use super::net::{Net, hello};
-use crate::raft::lease_clock::testing::CLOCK;
+use crate::raft::leadership::lease_clock::testing::CLOCK;
 use crate::{Config, DataGenerations, Metadata, MetadataHooks, NodeHealth, Proposed};
 
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use warren_model::NodeId;
 
 use super::cluster::{MetadataCluster, TIMEOUT, declare, declare_ok, eventually, has_queue};
-use crate::raft::lease_clock::testing::suspend;
+use crate::raft::leadership::lease_clock::testing::suspend;
 
 /// Of five nodes, the leader keeps one follower, which must get no new lease from it either.
 #[tokio::test(start_paused = true)]

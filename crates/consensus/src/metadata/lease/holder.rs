@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use warren_model::mutant;
 
-use crate::raft::lease_clock::{LeaseClock, LeaseInstant};
+use crate::raft::leadership::lease_clock::{LeaseClock, LeaseInstant};
 
 /// This node's lease.
 #[derive(Debug)]
@@ -152,7 +152,7 @@ fn nanos(base: LeaseInstant, at: LeaseInstant) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::raft::lease_clock::testing::CLOCK;
+    use crate::raft::leadership::lease_clock::testing::CLOCK;
 
     #[tokio::test(start_paused = true)]
     async fn lease_expires_without_renewal() {

@@ -17,11 +17,10 @@ use warren_transport::{Frame, RequestError, TrafficClass};
 
 use crate::metadata::proposer::{BatchError, BatchResult};
 use crate::metadata::{BOOTSTRAP, MetadataCore};
-use crate::raft::LeaderId;
 use crate::raft::entry::Proposal;
-use crate::raft::in_order;
-use crate::raft::lease_clock::LeaseInstant;
+use crate::raft::leadership::lease_clock::LeaseInstant;
 use crate::raft::messages::{LeaderHint, Reply, Request};
+use crate::raft::{LeaderId, in_order};
 
 /// Minimum interval between reads of openraft's metrics, which change with every entry.
 const METRICS_POLL_INTERVAL: Duration = Duration::from_millis(2);

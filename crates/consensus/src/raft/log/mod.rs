@@ -31,10 +31,10 @@ use tokio::sync::oneshot;
 use warren_model::{NodeId, ShardId};
 use warren_storage::{LogEntry, LogStore, StorageError, StorageLocation};
 
+use super::leadership::election_gate::LastLogId;
+use super::leadership::heartbeat_ack::HeartbeatAcker;
 use crate::raft::blocking::BlockingPool;
-use crate::raft::election_gate::LastLogId;
 use crate::raft::entry::{LogIdRecord, Malformed, decode_entry, decode_log_id, encode_entry};
-use crate::raft::heartbeat_ack::HeartbeatAcker;
 use crate::raft::position::RaftPosition;
 use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Membership};
 use damage::Workarounds;

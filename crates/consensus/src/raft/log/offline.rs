@@ -14,7 +14,7 @@ use super::RaftLog;
 use super::records::{CLEARED, LAST_CLEARED, PURGED, VOTE};
 use crate::raft::blocking::BlockingPool;
 use crate::raft::entry::{LogIdRecord, Malformed, VoteRecord, decode_entry, encode_entry};
-use crate::raft::heartbeat_ack::HeartbeatAcker;
+use crate::raft::leadership::heartbeat_ack::HeartbeatAcker;
 use crate::raft::{Entry, EntryPayload, LeaderId, LogId, Membership, Vote};
 
 impl RaftLog {

@@ -12,7 +12,7 @@ use warren_storage::memory::Disk;
 use warren_storage::{LogStore, Storage};
 
 use super::list_replica::{ListReplica, ReplicaState};
-use crate::raft::lease_clock::testing::CLOCK;
+use crate::raft::leadership::lease_clock::testing::CLOCK;
 use crate::tests::cluster::{disk, init_logging};
 use crate::tests::net::{Net, hello};
 use crate::{BlockingPool, DataGenerations, ShardOpenError, Shards, ShardsConfig};

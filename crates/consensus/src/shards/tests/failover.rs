@@ -9,7 +9,7 @@ use warren_transport::TrafficClass;
 
 use super::cluster::{SHARD, ShardCluster, bytes, eventually, texts};
 use crate::raft::in_order::use_up_budget;
-use crate::raft::lease_clock::testing::suspend;
+use crate::raft::leadership::lease_clock::testing::suspend;
 use crate::{ChangeError, Leadership};
 
 #[tokio::test(start_paused = true)]

@@ -5,11 +5,11 @@
 //! the address. The host passes messages for the address to the session's `deliver_reply`. The
 //! address exists as long as the consumer does.
 
-use crate::basic::short;
-use crate::channel::Channel;
+use super::Channel;
+use super::basic::short;
+use super::topology::OkMethod;
 use crate::connection::SessionCore;
 use crate::consumers::ConsumerEntry;
-use crate::topology::OkMethod;
 use crate::{FrameOutcome, ProtocolError};
 use warren_host::{Action, Host, REPLY_TO};
 use warren_model::Refusal;

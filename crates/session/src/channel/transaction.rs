@@ -10,11 +10,11 @@
 //! Unlike in RabbitMQ, frames that follow a commit wait for its reply instead of being refused, and
 //! the size of a connection's transactions is limited.
 
-use crate::basic::unknown_tag;
-use crate::channel::Channel;
+use super::Channel;
+use super::basic::unknown_tag;
+use super::publish::{CompletePublish, unavailable};
+use super::requests::{Continuation, PipelineClass};
 use crate::connection::SessionCore;
-use crate::publish::{CompletePublish, unavailable};
-use crate::requests::{Continuation, PipelineClass};
 use crate::{FrameOutcome, ProtocolError};
 use warren_host::{BufferedBytes, Host, HostRequest, Publish, PublishStatus};
 use warren_model::{Refusal, Settlement};

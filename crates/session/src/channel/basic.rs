@@ -4,10 +4,10 @@
 //! `Channel::handle_method` dispatches to them. A handler either replies at once or sends a request
 //! to the host and replies when that completes.
 
-use crate::channel::{Channel, MIN_GETTER_LIMIT};
+use super::requests::{Continuation, PipelineClass};
+use super::{Channel, MIN_GETTER_LIMIT};
 use crate::connection::SessionCore;
 use crate::consumers::ConsumerEntry;
-use crate::requests::{Continuation, PipelineClass};
 use crate::{FrameOutcome, ProtocolError};
 use warren_host::{Host, HostRequest, REPLY_TO, Topology as _, is_reply_address};
 use warren_model::{ConsumerOptions, Refusal, Settlement, Subscription};

@@ -6,10 +6,10 @@
 //! position. Bindings, and declarations of different queues, can be pipelined; all other methods
 //! wait until no request is pending.
 
-use crate::basic::short;
-use crate::channel::{Channel, ChannelState};
+use super::basic::short;
+use super::topology::OkMethod;
+use super::{Channel, ChannelState};
 use crate::connection::SessionCore;
-use crate::topology::OkMethod;
 use crate::{FrameOutcome, ProtocolError};
 use warren_host::{
     BufferedBytes, Host, HostReply, HostRequest, PendingAction, Progress, shrink_if_sparse,

@@ -11,8 +11,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use warren_model::NodeId;
 
+use super::lease_clock::{LeaseClock, LeaseInstant};
 use crate::raft::LogId;
-use crate::raft::lease_clock::{LeaseClock, LeaseInstant};
 
 /// The newest acknowledgement of each follower.
 #[derive(Debug)]
@@ -131,7 +131,7 @@ impl FollowerAcks {
 mod tests {
     use super::*;
     use crate::raft::LeaderId;
-    use crate::raft::lease_clock::testing::CLOCK;
+    use crate::raft::leadership::lease_clock::testing::CLOCK;
 
     const LEASE: Duration = Duration::from_millis(200);
     const NODE: NodeId = NodeId(2);

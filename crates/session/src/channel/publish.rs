@@ -5,9 +5,9 @@
 //! publish next to each other in the read buffer and copies nothing. Otherwise [`PartialPublish`]
 //! collects them one by one. Both paths end in `Channel::accept_publish`.
 
-use crate::channel::{Channel, ChannelState, unexpected};
+use super::reply_to::with_reply_address;
+use super::{Channel, ChannelState, unexpected};
 use crate::connection::SessionCore;
-use crate::reply_to::with_reply_address;
 use crate::{FrameOutcome, ProtocolError};
 use warren_host::{BufferedBytes, Host, Publish, PublishStatus, check_user_id};
 use warren_model::Refusal;

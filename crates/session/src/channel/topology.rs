@@ -3,9 +3,9 @@
 //! Each method becomes an [`Action`], whose steps all protocols share. Its completion becomes the
 //! method's reply.
 
-use crate::channel::Channel;
+use super::Channel;
+use super::requests::{Continuation, PipelineClass, clamp};
 use crate::connection::SessionCore;
-use crate::requests::{Continuation, PipelineClass, clamp};
 use crate::{FrameOutcome, ProtocolError};
 use warren_host::{
     Action, Completion, DeclareMode, Host, Progress, QueueDeclaration, QueueStatus, REPLY_TO,

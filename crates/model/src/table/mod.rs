@@ -1,0 +1,10 @@
+//! The commands that change the replicated routing table, and their outcomes.
+
+pub mod author;
+pub mod change;
+pub mod command;
+pub mod consumer_group;
+pub mod definition;
+pub mod link;
+pub mod outcome;
+pub mod ring;
