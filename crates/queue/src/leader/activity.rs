@@ -3,8 +3,8 @@
 //! | State | Form | Statistics |
 //! |---|---|---|
 //! | Active | Open | Read from the queue |
-//! | Idle | Open, because it has consumers, for example | In [the totals](super::totals) |
-//! | Closed | [Compact](super::closed) | In the totals |
+//! | Idle | Open, because it has consumers, for example | In [the totals](totals) |
+//! | Closed | [Compact](closed) | In the totals |
 //!
 //! A queue whose counters have been still for some seconds closes at the end of a tick if it can.
 //! Otherwise it becomes idle at its next *review*, which each active queue has every five seconds.
@@ -14,6 +14,10 @@
 //! - A queue stops being active only at the end of its tick.
 //! - An active queue is dirty or has a review scheduled.
 //! - A closed queue keeps its timer.
+
+pub(super) mod closed;
+pub(super) mod served;
+pub(super) mod totals;
 
 use super::context::QueueContext;
 use super::{QueueLeader, SLICE_MAX, StepContext};

@@ -5,7 +5,7 @@
 //! accepted after the session's incarnation has ended. Applying the log must accept exactly the
 //! same batches, or a queue would wait for admitted messages that never arrive.
 
-use super::refusals::BatchRefusals;
+use super::deletion::refusals::BatchRefusals;
 use super::{QueueLeader, StepContext};
 use crate::protocol::{PublishBatch, PublishItem, SettlementItem, ShardBatch, ToSession};
 use crate::queue::{Admission, QueueChange, QueueEnv};

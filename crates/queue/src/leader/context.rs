@@ -3,8 +3,8 @@
 //! `QueueContext` sends the queue's events to the outbox. It supplies records from recent log
 //! entries in memory and from a completed disk read, and never accesses the disk itself.
 
+use super::activity::served::ServedQueue;
 use super::reads::{DiskReadResult, RecordSource};
-use super::served::ServedQueue;
 use super::{DeadLetterBatch, LeaderEnv, LeaderOutput, Outbox, StepContext, StepTime};
 use crate::format::entry::record_at;
 use crate::format::stored;

@@ -9,6 +9,11 @@
 //! Invariant: a blocked queue always has a deletion in flight that will reopen or remove it, even if
 //! the requesting session has ended.
 
+pub(super) mod absent_consumers;
+pub(super) mod deleted;
+pub(super) mod idle;
+pub(super) mod refusals;
+
 use super::{QueueDefinition, QueueLeader, ServedQueue, StepContext};
 use crate::protocol::{QueueRequest, QueueRequestKind, QueueResponse};
 use warren_model::{QueueId, SessionId};

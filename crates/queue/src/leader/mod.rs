@@ -23,58 +23,46 @@
 //!   its logged horizon. A later leader therefore knows which messages may have been delivered, and
 //!   flags them as redelivered.
 
-mod absent_consumers;
 mod activity;
 mod apply;
 mod batches;
-mod closed;
-mod consumer_recovery;
 mod context;
 mod damage;
-mod deleted;
 mod deletion;
 mod groups;
-mod idle;
 mod keys;
-mod links;
 mod load;
-mod outbox;
 mod proposals;
 mod reads;
-mod refusals;
-mod requests;
 mod retained;
-mod served;
 mod sessions;
 mod step;
 mod streams;
 mod term;
 #[cfg(test)]
 mod tests;
-mod totals;
-mod waiting;
 
-pub use consumer_recovery::ConsumerRecovery;
-pub use deleted::{LossCause, LostDeadLetters};
+pub use deletion::deleted::{LossCause, LostDeadLetters};
 pub use deletion::{DeletionReason, QueueDeletion};
-pub use outbox::Outbox;
 pub use reads::{DiskRead, DiskReadResult, RecordSource, RecordStorage};
-pub use requests::REQUEST_TIMEOUT;
+pub use sessions::consumer_recovery::ConsumerRecovery;
+pub use sessions::outbox::Outbox;
+pub use sessions::requests::REQUEST_TIMEOUT;
 pub use step::{DeadLetterBatch, LeaderEnv, LeaderOutput, QueueDefinition, StepContext, StepTime};
 
 use crate::queue::{CacheLimit, DeadLetterOutcome, MemoryUse, SharedBlocks};
 use crate::replica::index::QueueIndex;
 use crate::stats::{FlowStats, MessageCounts};
 use activity::ActivitySchedule;
-use closed::ClosedQueue;
+use activity::closed::ClosedQueue;
+use activity::served::ServedQueue;
+use activity::totals::IdleTotals;
 use context::QueueContext;
-use deleted::{DELETED_QUEUE_BYTES, DeletedQueue};
+use deletion::deleted::{DELETED_QUEUE_BYTES, DeletedQueue};
 use reads::ReadScheduler;
-use served::ServedQueue;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use term::ShardTerm;
-use totals::IdleTotals;
 use warren_model::{FeatureLevel, QueueId, SessionId};
 
 /// Maximum queues for which one iteration does each kind of background work, such as timers.
@@ -95,10 +83,10 @@ pub struct QueueLeader {
     reads: ReadScheduler,
     /// The queues in which each session has a consumer or getter.
     sessions: BTreeMap<SessionId, BTreeSet<QueueId>>,
-    absent_consumers: absent_consumers::AbsentConsumers,
+    absent_consumers: deletion::absent_consumers::AbsentConsumers,
     retained_outcomes: retained::RetainedOutcomes,
     /// The outcomes that wait for the result of each queue's deletion.
-    pending_outcomes: BTreeMap<QueueId, Vec<refusals::PendingOutcome>>,
+    pending_outcomes: BTreeMap<QueueId, Vec<deletion::refusals::PendingOutcome>>,
     /// Queues modified in this iteration.
     dirty: Vec<QueueId>,
     /// The next wake-up of each queue, in Unix milliseconds.

@@ -1,8 +1,14 @@
 //! Handles consumer flow control and the life cycle of sessions: a session ends, loses its peer
 //! link, or reattaches over a new link.
 
+pub(super) mod consumer_recovery;
+pub(super) mod links;
+pub(super) mod outbox;
+pub(super) mod requests;
+pub(super) mod waiting;
+
+use super::activity::served::ServedQueue;
 use super::context::QueueContext;
-use super::served::ServedQueue;
 use super::{QueueLeader, StepContext};
 use crate::protocol::{ConsumerControl, ControlAction};
 use crate::queue::consumers_of;

@@ -3,7 +3,7 @@
 //! A replicated queue admits a message before it is written to the log, and receives it once the
 //! entry has been applied. In between the message is *in flight* and counts towards the limits.
 
-use super::lookup::LookupMiss;
+use super::records::lookup::LookupMiss;
 use super::{MessageInfo, Queue, QueueEnv, Record, ServiceMode, SharedBlock};
 use crate::message::death::has_died_in;
 use crate::types::delivery_state::{DeathReason, DeliveryState};

@@ -5,9 +5,9 @@
 //! index, so it works alike for unreplicated queues and while changes are still in flight in the log.
 //! [`Queue::close`] names every field, so that a new one cannot be overlooked.
 
+use super::admin::load::QueueLoad;
+use super::delivery::horizon::HorizonState;
 use super::groups::GroupDeliveries;
-use super::horizon::HorizonState;
-use super::load::QueueLoad;
 use super::ready::ReadyMessages;
 use super::replicated::ReplicatedState;
 use super::{Queue, RecordBuffer};

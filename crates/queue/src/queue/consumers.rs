@@ -18,7 +18,7 @@ mod links;
 
 pub(super) use links::Supply;
 
-use super::unacked::UnackedSet;
+use super::delivery::unacked::UnackedSet;
 use super::{ConsumeError, EventSink};
 use crate::protocol::link::LinkGrant;
 use election::Seniority;

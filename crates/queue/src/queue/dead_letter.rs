@@ -7,7 +7,7 @@
 //! have confirmed it ([`Queue::complete_dead_letter`]). A new leader resends all messages that are
 //! still dead-lettering, so each arrives at least once.
 
-use super::lookup::LookupMiss;
+use super::records::lookup::LookupMiss;
 use super::{MemoryUse, Queue, QueueEnv, RecordBuffer};
 use crate::message::amend::add_failures;
 use crate::types::cause::ChangeCause;

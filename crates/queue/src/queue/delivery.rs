@@ -1,8 +1,13 @@
 //! Attaches and cancels consumers, dispatches ready messages to them, and serves `basic.get`.
 
+pub(super) mod claims;
+pub(super) mod horizon;
+pub(super) mod links;
+pub(super) mod settlement;
+pub(super) mod unacked;
+
 use super::groups::MemberState;
-use super::lookup::{LookupMiss, SizeAccuracy};
-use super::unacked::UnackedMessage;
+use super::records::lookup::{LookupMiss, SizeAccuracy};
 use super::{
     ConsumeError, Delivery, EventSink, MessageInfo, Queue, QueueChange, QueueEnv, Record,
     ServiceMode,
@@ -12,6 +17,7 @@ use crate::message::headers::rewrite_for_delivery;
 use crate::types::cause::ChangeCause;
 use crate::types::delivery_state::{DeathReason, DeliveryState};
 use bytes::Bytes;
+use unacked::UnackedMessage;
 use warren_model::message::extension;
 use warren_model::{ConsumerId, ConsumerOptions, Credit, Subscription};
 

@@ -6,7 +6,7 @@
 //! bytes per ready message, which a new leader rebuilds by reading the messages incrementally.
 
 use super::groups::MemberState;
-use super::lookup::{LOOKAHEAD_MS, LookupMiss, UNREADABLE_RETRY_MS};
+use super::records::lookup::{LOOKAHEAD_MS, LookupMiss, UNREADABLE_RETRY_MS};
 use super::{MessageInfo, Queue, QueueEnv, TICK_BUDGET};
 use crate::protocol::UnackedAge;
 use crate::types::cause::ChangeCause;

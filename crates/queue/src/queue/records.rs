@@ -5,18 +5,27 @@
 //! are copied out only if the queue would otherwise pin much more memory than it uses, either on
 //! arrival or later, when most of their neighbours have been released.
 //!
-//! Records that were read out of position order are in [windows](super::window) instead.
+//! Records that were read out of position order are in [windows](window) instead.
 //!
 //! Invariant: chunks are sorted and do not overlap.
 
-use super::shared_block::SharedBlock;
-use super::window::RecordWindow;
+pub(super) mod lookup;
+pub(super) mod memory;
+pub(super) mod order;
+pub(super) mod quarantine;
+pub(super) mod read_ahead;
+pub(super) mod recount;
+pub(super) mod shared_block;
+pub(super) mod window;
+
 use bytes::Bytes;
+use shared_block::SharedBlock;
 use smallvec::SmallVec;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use warren_model::message::preload;
+use window::RecordWindow;
 
 /// Records are copied out of a block if it is more than this many times larger than they are.
 const WASTE_FACTOR: usize = 4;

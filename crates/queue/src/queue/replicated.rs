@@ -1,10 +1,10 @@
 //! The parts of a queue that are specific to replication: restoring it from its index when a leader
 //! opens it, and collecting the changes to write to the shard's log.
 
-use super::horizon::HorizonState;
+use super::admin::load::QueueLoad;
+use super::delivery::horizon::HorizonState;
 use super::keyed::KeyedState;
-use super::load::QueueLoad;
-use super::lookup::ReadState;
+use super::records::lookup::ReadState;
 use super::{Queue, QueueChange, QueueEnv, ServiceMode};
 use crate::replica::index::{Extent, QueueIndex};
 use crate::types::cause::ChangeCause;

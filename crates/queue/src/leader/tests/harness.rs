@@ -2,9 +2,9 @@
 //! consumers belong to one session and are identified by number.
 
 use crate::format::entry::record_at;
+use crate::leader::activity::served::ServedQueue;
+use crate::leader::activity::totals::IdleTotals;
 use crate::leader::context::QueueContext;
-use crate::leader::served::ServedQueue;
-use crate::leader::totals::IdleTotals;
 use crate::leader::{
     ConsumerRecovery, DiskRead, LeaderEnv, LeaderOutput, QueueDefinition, QueueLeader,
     RecordSource, RecordStorage, StepContext, StepTime,

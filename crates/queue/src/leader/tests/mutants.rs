@@ -11,11 +11,11 @@ const MUTANT_ENV_VAR: &str = "WARREN_MUTANT";
 const MODULES: &[&str] = &[
     "deleted",
     "causes",
-    "links",
+    "consumers::links",
     "settings",
     "failover",
     "settings_combined",
-    "groups_model",
+    "consumers::groups_model",
 ];
 
 pub(super) fn enable_mutant_from_env() {

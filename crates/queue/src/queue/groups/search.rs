@@ -5,7 +5,7 @@
 
 use super::key::group_key;
 use super::{GroupState, MemberState};
-use crate::queue::lookup::LookupMiss;
+use crate::queue::records::lookup::LookupMiss;
 use crate::queue::{MessageInfo, Queue, QueueEnv, Record};
 use crate::types::delivery_state::DeathReason;
 

@@ -1,0 +1,9 @@
+//! Tests of deliveries and settlements.
+
+pub(super) mod groups;
+mod groups_model;
+pub(super) mod links;
+mod links_model;
+mod modifications;
+mod redelivery;
+mod silent_nodes;

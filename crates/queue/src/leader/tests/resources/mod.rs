@@ -1,0 +1,8 @@
+//! Tests of a leader's use of memory and of the disk.
+
+mod damage;
+mod growth;
+mod idle_queues;
+mod memory;
+mod reading;
+mod slow_disk;
