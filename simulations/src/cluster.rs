@@ -6,18 +6,22 @@
 //! oracle observe the node.
 
 mod config;
+pub(crate) mod dialer;
+pub(crate) mod network;
+pub(crate) mod node_task;
+pub(crate) mod roster;
 pub(crate) mod strays;
+pub(crate) mod wall_clock;
 
 use crate::certificates::Certificates;
 use crate::faults::Fault;
-use crate::network::HostNetwork;
-use crate::node_task::NodeTask;
 use crate::operator::OperatorRequest;
 use crate::options::{Options, node_name};
 use crate::oracle::Oracle;
-use crate::roster::Roster;
-use crate::run::TICK;
-use crate::shard_probe;
+use crate::run::{TICK, shard_probe};
+use network::HostNetwork;
+use node_task::NodeTask;
+use roster::Roster;
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::VecDeque;
 use std::net::Ipv4Addr;

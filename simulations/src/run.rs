@@ -8,8 +8,12 @@
 //!    have converged.
 
 mod disaster;
+pub(crate) mod drain;
 #[cfg(test)]
 mod idle;
+pub(crate) mod panics;
+pub(crate) mod probe;
+pub(crate) mod shard_probe;
 
 use crate::certificates::Certificates;
 use crate::cluster::{Cluster, NodeCommand};
@@ -20,9 +24,9 @@ use crate::invariants::{
 };
 use crate::options::{Options, node_name};
 use crate::oracle::{Oracle, Phase, Violation};
+use crate::random_operator;
 use crate::timeline::{Detail, Timeline};
 use crate::workloads::{Workload, WorkloadContext};
-use crate::{drain, panics, probe, random_operator};
 use futures::future::{FutureExt as _, LocalBoxFuture};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};

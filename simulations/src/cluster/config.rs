@@ -41,10 +41,10 @@ impl Cluster {
             },
             links: warren_links::Settings {
                 max_per_vhost: crate::workloads::shovel::LIMITED_LINKS_MAX,
-                dialer: Some(Arc::new(crate::dialer::SimulatedDialer)),
+                dialer: Some(Arc::new(super::dialer::SimulatedDialer)),
                 ..warren_links::Settings::default()
             },
-            wall_clock_ms: crate::wall_clock::of_node(number),
+            wall_clock_ms: super::wall_clock::of_node(number),
             lease_clock: crate::faults::suspend::lease_clock(number),
             stripe_bytes: tuning.stripe_bytes,
             grace_period: tuning.grace_period,

@@ -2,8 +2,8 @@
 //!
 //! A stray runs on the operator's own host. It has no clients, and the oracle does not observe it.
 
+use super::network::HostNetwork;
 use super::{Cluster, new_disk};
-use crate::network::HostNetwork;
 use crate::options::node_name;
 use crate::run::CLIENTS;
 use std::sync::Arc;

@@ -70,7 +70,7 @@ impl FaultDriver {
         let now = sim.elapsed().saturating_sub(self.base);
         if let Some(hours) = self.clock_step_hours.take_if(|_| now >= CLOCK_STEP_AT) {
             oracle.record_disturbance(format_args!("step of all clocks by {hours} h"));
-            crate::wall_clock::step_all(hours * HOUR_MS);
+            crate::cluster::wall_clock::step_all(hours * HOUR_MS);
         }
         while let Some(fault) = self.pending.pop_if(|fault| fault.at <= now) {
             let fault = split::target_leader(fault, cluster.hosts(), oracle);
@@ -188,7 +188,7 @@ impl FaultDriver {
                 .filter(|node| fault.affects(*node))
                 .for_each(|node| self.crash(node, true, sim, cluster, oracle)),
             FaultKind::WrongClock => {
-                crate::wall_clock::set_error(node, fault.clock_error_hours() * HOUR_MS);
+                crate::cluster::wall_clock::set_error(node, fault.clock_error_hours() * HOUR_MS);
             }
             FaultKind::Stop => cluster.send_command(node, NodeCommand::Stop),
             FaultKind::Upgrade => {
@@ -279,7 +279,7 @@ impl FaultDriver {
             FaultKind::PowerLossOfAll | FaultKind::ZoneLoss => (0..cluster.hosts())
                 .filter(|node| fault.affects(*node))
                 .for_each(|node| self.start(node, sim, cluster)),
-            FaultKind::WrongClock => crate::wall_clock::set_error(node, 0),
+            FaultKind::WrongClock => crate::cluster::wall_clock::set_error(node, 0),
             FaultKind::Lag => {
                 cluster.slow_down(None);
                 if let Some(lagging) = self.lagging.take() {

@@ -1,9 +1,9 @@
 //! The `lag` fault: a node receives a large metadata entry over a slow network.
 
 use super::Fault;
+use crate::cluster::network::SLOW_BYTES_PER_MS;
+use crate::cluster::node_task::NodeTask;
 use crate::cluster::{Cluster, NodeCommand};
-use crate::network::SLOW_BYTES_PER_MS;
-use crate::node_task::NodeTask;
 use futures::FutureExt as _;
 use warren_model::Command;
 

@@ -8,9 +8,9 @@
 //! shards always have three replicas, so the oracle can also demand a reason for each change of leader.
 
 use super::{Draws, HOSTS_MAX, Options, log_limits};
+use crate::cluster::roster::zone_name;
 use crate::faults::{self, Fault, FaultKind};
 use crate::random_operator::{Operation, OperatorPlan};
-use crate::roster::zone_name;
 use crate::workloads::shovel::ShovelScenario;
 use crate::workloads::{ConsumeMode, Workload};
 use std::time::Duration;

@@ -6,11 +6,11 @@
 
 use super::generator::{SHORT_ABSENCE, SMALL_ALLOWANCE_BYTES};
 use super::{Options, log_limits};
+use crate::cluster::roster::zone_name;
 use crate::coverage::{Case, Subject};
 use crate::faults::{self, Fault, FaultKind};
 use crate::placement::PlacementChecks;
 use crate::random_operator::{Operation, OperatorPlan};
-use crate::roster::zone_name;
 use crate::workloads::rules::Rule;
 use crate::workloads::shovel::ShovelScenario;
 use crate::workloads::{ConsumeMode, Workload};

@@ -195,7 +195,7 @@ impl Oracle {
     /// Records the simulated time after a step.
     pub(crate) fn set_time(&self, to: Duration) {
         self.inner.clock.set(to);
-        crate::wall_clock::set_time(to);
+        crate::cluster::wall_clock::set_time(to);
         self.inner.timeline.set_time(to);
     }
 

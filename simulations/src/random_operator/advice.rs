@@ -4,8 +4,8 @@
 //! invariants tolerate only the loss that every choice would have had.
 
 use super::{COMMAND_TIMEOUT, Operator, POLL_INTERVAL};
+use crate::cluster::node_task::run_on_within;
 use crate::faults::{FaultKind, MIN_BACKUP_AGE};
-use crate::node_task::run_on_within;
 use crate::options::node_name;
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,11 +1,11 @@
 //! The operations that add, restart, replace and remove nodes.
 
 use super::{COMMAND_TIMEOUT, HOST, Operation, Operator};
+use crate::cluster::node_task::run_on_within;
+use crate::cluster::roster::zone_name;
 use crate::coverage::Subject;
 use crate::faults::{FaultKind, MIN_BACKUP_AGE, STOP_ALLOWANCE};
-use crate::node_task::run_on_within;
 use crate::options::{node_name, pick};
-use crate::roster::zone_name;
 use rand::Rng as _;
 use std::sync::Arc;
 use std::time::Duration;

@@ -22,9 +22,9 @@ pub(crate) use mistakes::STRAYS_REFUSED;
 pub(crate) use scattered_damage::{DAMAGE_HEALS, SCRUB_INTERVAL};
 
 use crate::cluster::Cluster;
+use crate::cluster::node_task::run_on_within;
 use crate::coverage::Subject;
 use crate::faults::{Fault, FaultKind};
-use crate::node_task::run_on_within;
 use crate::options::{Options, node_name, pick};
 use crate::oracle::{Oracle, Phase};
 use rand::Rng;

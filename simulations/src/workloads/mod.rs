@@ -4,26 +4,17 @@
 //! shared, so that clients conflict. State that a failure leaves unknown is never asserted on: a
 //! client stops using a private name if a change to it got no response.
 
-mod await_settled;
 mod backup;
-mod cancel;
 mod consume;
 mod consumer_group;
 mod contend;
-mod dead_letter;
-mod deduplicate;
-mod detach;
-mod dynamic_queue;
-mod exclusive;
 mod hash;
 mod history;
-mod inspect;
-mod message_groups;
 mod publish;
+mod queues;
 pub(crate) mod rules;
 pub(crate) mod shovel;
 mod stream;
-mod subscribe;
 mod topology;
 pub(crate) mod traffic;
 pub(crate) mod undo;
@@ -236,24 +227,24 @@ impl WorkloadContext {
             Workload::Publish => publish::run(&mut self).await,
             Workload::Consume => consume::run(&mut self).await,
             Workload::ConsumerGroup => consumer_group::run(&mut self).await,
-            Workload::Exclusive => exclusive::run(&mut self).await,
-            Workload::Subscribe => subscribe::run(&mut self).await,
+            Workload::Exclusive => queues::exclusive::run(&mut self).await,
+            Workload::Subscribe => queues::subscribe::run(&mut self).await,
             Workload::Hash => hash::run(&mut self).await,
             Workload::Contend => contend::run(&mut self).await,
-            Workload::Inspect => inspect::run(&mut self).await,
+            Workload::Inspect => queues::inspect::run(&mut self).await,
             Workload::Rules => rules::run(&mut self).await,
-            Workload::Deduplicate => deduplicate::run(&mut self).await,
+            Workload::Deduplicate => queues::deduplicate::run(&mut self).await,
             Workload::History => history::run(&mut self).await,
             Workload::Shovel => shovel::run(&mut self).await,
             Workload::Stream => stream::run(&mut self).await,
             Workload::Vhost => vhost::run(&mut self).await,
-            Workload::MessageGroups => message_groups::run(&mut self).await,
-            Workload::AwaitSettled => await_settled::run(&mut self).await,
-            Workload::Cancel => cancel::run(&mut self).await,
+            Workload::MessageGroups => queues::message_groups::run(&mut self).await,
+            Workload::AwaitSettled => queues::await_settled::run(&mut self).await,
+            Workload::Cancel => queues::cancel::run(&mut self).await,
             Workload::Undo => undo::run(&mut self).await,
-            Workload::DeadLetter => dead_letter::run(&mut self).await,
-            Workload::Detach => detach::run(&mut self).await,
-            Workload::DynamicQueue => dynamic_queue::run(&mut self).await,
+            Workload::DeadLetter => queues::dead_letter::run(&mut self).await,
+            Workload::Detach => queues::detach::run(&mut self).await,
+            Workload::DynamicQueue => queues::dynamic_queue::run(&mut self).await,
             Workload::Backup => backup::run(&mut self).await,
         }
         self.oracle.client_done();

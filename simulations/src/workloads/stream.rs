@@ -4,8 +4,8 @@
 //! In a run with AMQP 1.0 clients, it also drains the stream over a link.
 
 use super::WorkloadContext;
+use crate::cluster::node_task::run_on;
 use crate::invariants::{StreamModel, StreamReading};
-use crate::node_task::run_on;
 use std::ops::Range;
 use std::sync::Arc;
 use warren_model::QueueRef;

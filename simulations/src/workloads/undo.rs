@@ -2,8 +2,8 @@
 //! once. After each round it compares the routing histories of all nodes.
 
 use super::WorkloadContext;
+use crate::cluster::node_task::run_on;
 use crate::invariants::{HistorySample, RoutingHistories};
-use crate::node_task::run_on;
 use crate::options::node_name;
 use std::sync::Arc;
 use std::time::Duration;

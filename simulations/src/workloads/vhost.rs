@@ -3,7 +3,7 @@
 //! The event exchange moves to each new virtual host.
 
 use super::WorkloadContext;
-use crate::node_task::run_on;
+use crate::cluster::node_task::run_on;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_model::command::{DeclareQueue, QueueLocation};

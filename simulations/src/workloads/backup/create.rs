@@ -1,8 +1,8 @@
 //! Creates a backup through a random node, and checks the structure of all its queues.
 
+use crate::cluster::node_task::run_on_within;
 use crate::invariants::Backups;
 use crate::message::MessageId;
-use crate::node_task::run_on_within;
 use crate::workloads::WorkloadContext;
 use crate::workloads::stream::running_node;
 use std::collections::BTreeMap;

@@ -1,6 +1,6 @@
 //! Creates the targets of a restore as inert copies, under a policy that would empty any other queue.
 
-use crate::node_task::run_on;
+use crate::cluster::node_task::run_on;
 use crate::workloads::WorkloadContext;
 use crate::workloads::stream::running_node;
 use std::sync::Arc;

@@ -3,9 +3,9 @@
 
 use super::create::{SavedBackup, id_of};
 use super::{RECOVERY_TIMEOUT, RETRY_DELAY};
+use crate::cluster::node_task::{run_on, run_on_within};
 use crate::invariants::Backups;
 use crate::message::MessageId;
-use crate::node_task::{run_on, run_on_within};
 use crate::workloads::WorkloadContext;
 use crate::workloads::stream::running_node;
 use rand::Rng as _;

@@ -2,8 +2,8 @@
 //! the same entries at the same offsets, the stored offset, and the publisher's sequence.
 
 use super::{create, declare, restore};
+use crate::cluster::node_task::run_on;
 use crate::invariants::{Backups, StreamModel};
-use crate::node_task::run_on;
 use crate::workloads::WorkloadContext;
 use crate::workloads::stream::{
     append, append_and_read, open, running_node, store_offset, truncate,

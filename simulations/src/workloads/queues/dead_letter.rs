@@ -3,10 +3,10 @@
 //!
 //! Every confirmed message must reach the target. The client checks the bytes of each AMQP 1.0 message.
 
-use super::WorkloadContext;
 use crate::client::{Client, ClientError, Event};
 use crate::invariants::Messages;
 use crate::message::MessageId;
+use crate::workloads::WorkloadContext;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_protocol::OwnedTable;
@@ -26,7 +26,7 @@ struct Route {
     stopping_since: Option<Duration>,
 }
 
-pub(super) async fn run(ctx: &mut WorkloadContext) {
+pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     let mut route = Route::new(ctx);
     while !route.is_finished(ctx) {
         if route.is_overdue(ctx) {

@@ -2,13 +2,13 @@
 //! polls through changing nodes whether those before the mark are finished. It calls the same
 //! function as the HTTP API.
 
-use super::WorkloadContext;
 use super::cancel::find;
-use super::stream::running_node;
 use crate::client::{Client, ClientError, Event};
+use crate::cluster::node_task::run_on;
 use crate::invariants::SettledMark;
 use crate::message::MessageId;
-use crate::node_task::run_on;
+use crate::workloads::WorkloadContext;
+use crate::workloads::stream::running_node;
 use std::sync::Arc;
 use std::time::Duration;
 use warren_node::Node;
@@ -18,7 +18,7 @@ use warren_protocol::{OwnedTable, Properties, Table};
 /// How long a queue is used. It is long enough to include changes of leader.
 const ROUND: Duration = Duration::from_secs(8);
 
-pub(super) async fn run(ctx: &mut WorkloadContext) {
+pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     for number in 0.. {
         let Some(mut client) = ctx.connect().await else {
             return;

@@ -1,7 +1,7 @@
 //! Runs a workload's future on a node's host, where it can call the node's API with that host's
 //! clock and sockets.
 
-use crate::cluster::{Cluster, NodeCommand};
+use super::{Cluster, NodeCommand};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use std::sync::Arc;

@@ -1,10 +1,10 @@
 //! The subscribe workload: consumes from an auto-delete queue, while a client of another node publishes
 //! to it. Unless a node restarts or is marked down, the queue stays and has each confirmed message once.
 
-use super::WorkloadContext;
 use crate::client::{Client, ClientError, Event};
 use crate::invariants::Deletions;
 use crate::message::MessageId;
+use crate::workloads::WorkloadContext;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_model::FeatureLevel;
@@ -14,7 +14,7 @@ const EXCHANGE: &str = "amq.direct";
 const ROUND: Duration = Duration::from_secs(15);
 const PAUSE: Duration = Duration::from_millis(40);
 
-pub(super) async fn run(ctx: &mut WorkloadContext) {
+pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     while let Some(subscriber) = ctx.connect().await {
         let since = ctx.oracle.now();
         if ctx.oracle.level() >= FeatureLevel::GRACE_PERIODS

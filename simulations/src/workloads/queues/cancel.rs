@@ -1,12 +1,12 @@
 //! The cancellation workload: publishes delayed messages to a private queue, and lists and cancels
 //! them through changing nodes. It calls the same functions as the HTTP API.
 
-use super::WorkloadContext;
-use super::stream::running_node;
 use crate::client::{Client, ClientError, Event};
+use crate::cluster::node_task::run_on;
 use crate::invariants::Cancellations;
 use crate::message::MessageId;
-use crate::node_task::run_on;
+use crate::workloads::WorkloadContext;
+use crate::workloads::stream::running_node;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ const DELAY_MS: i32 = 2_000_000_000;
 /// The client stops publishing while it has this many messages.
 const KEPT_MAX: usize = 20;
 
-pub(super) async fn run(ctx: &mut WorkloadContext) {
+pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     let queue: Arc<str> = format!("l.{}", ctx.host).into();
     let mut model = Cancellations::default();
     while !ctx.oracle.is_stopping() {
@@ -113,7 +113,7 @@ async fn cancel(node: Arc<Node>, name: Arc<str>, id: DelayedId) -> Option<bool> 
     browse::cancel_delayed(node.admin(), queue, id).await.ok()
 }
 
-pub(super) async fn find(node: &Node, name: &str) -> Option<QueueRef> {
+pub(in crate::workloads) async fn find(node: &Node, name: &str) -> Option<QueueRef> {
     let user = Principal::internal("guest");
     browse::find(node.admin(), &user, "/", name, false)
         .await

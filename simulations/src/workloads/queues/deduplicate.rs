@@ -1,17 +1,17 @@
 //! The deduplication workload: publishes to a private queue with keys that repeat, through changing
 //! nodes, and then checks what the queue holds.
 
-use super::WorkloadContext;
 use crate::client::{Client, ClientError, Event};
 use crate::invariants::Deduplication;
 use crate::message::MessageId;
+use crate::workloads::WorkloadContext;
 use std::time::Duration;
 use warren_protocol::{OwnedTable, Properties, Table};
 
 /// How long a queue is published to. It is long enough to include changes of leader.
 const ROUND: Duration = Duration::from_secs(5);
 
-pub(super) async fn run(ctx: &mut WorkloadContext) {
+pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     for round in 0.. {
         let queue = format!("d.{}.{round}", ctx.host);
         let mut arguments = OwnedTable::new();

@@ -1,12 +1,12 @@
 //! The exclusive workload: declares and uses an exclusive queue, closes or drops the connection,
 //! and checks that the name can be reclaimed through any node.
 
-use super::WorkloadContext;
 use crate::client::{Client, ClientError};
 use crate::invariants::Exclusives;
+use crate::workloads::WorkloadContext;
 use std::time::Duration;
 
-pub(super) async fn run(ctx: &mut WorkloadContext) {
+pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     let mut round = 0;
     while let Some(client) = ctx.connect().await {
         round += 1;

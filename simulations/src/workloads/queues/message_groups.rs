@@ -1,10 +1,10 @@
 //! The message group workload: publishes to a private grouped queue and consumes from it, through one
 //! node after another. It holds, requeues, rejects and acknowledges messages at random.
 
-use super::WorkloadContext;
 use crate::client::{Client, ClientError, Event};
 use crate::invariants::{Breach, MessageGroups};
 use crate::message::MessageId;
+use crate::workloads::WorkloadContext;
 use std::time::Duration;
 use warren_protocol::{OwnedTable, Properties, ShortStr, Table};
 
@@ -35,7 +35,7 @@ struct HeldMessage {
     until: Duration,
 }
 
-pub(super) async fn run(ctx: &mut WorkloadContext) {
+pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     let (queue, may_drop) = (format!("g.{}", ctx.host), ctx.chance(0.25));
     let (arguments, mut model) = (draw_arguments(ctx, may_drop), MessageGroups::new(may_drop));
     while let Some(mut client) = ctx.connect().await {

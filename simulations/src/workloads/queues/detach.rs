@@ -5,10 +5,10 @@
 //! neither renews its credit nor reconnects, because either would revive a link that lost its credit
 //! in a failover.
 
-use super::WorkloadContext;
 use crate::client::{Client, ClientError, Event};
 use crate::invariants::{Breach, Messages};
 use crate::message::MessageId;
+use crate::workloads::WorkloadContext;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_protocol::OwnedTable;
@@ -34,7 +34,7 @@ struct TrackedQueue {
     stopping_since: Option<Duration>,
 }
 
-pub(super) async fn run(ctx: &mut WorkloadContext) {
+pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     let mut queue = TrackedQueue {
         name: format!("detach.{}", ctx.host),
         arguments: OwnedTable::from_iter([("x-queue-type", *ctx.pick(&["classic", "quorum"]))]),

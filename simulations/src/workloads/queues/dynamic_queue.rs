@@ -4,18 +4,18 @@
 //! Other connections may publish to such a queue, but not read it. A detach must delete it. The final
 //! check for exclusive queues covers the links that end with their connection.
 
-use super::WorkloadContext;
 use crate::client::{Client, ClientError};
 use crate::invariants::{Breach, DYNAMIC_QUEUES};
 use crate::message::MessageId;
 use crate::oracle::STEADY_AFTER;
+use crate::workloads::WorkloadContext;
 use std::time::Duration;
 use warren_amqp10::Role;
 use warren_protocol::RESOURCE_LOCKED;
 
 const PAUSE: Duration = Duration::from_millis(200);
 
-pub(super) async fn run(ctx: &mut WorkloadContext) {
+pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     while !ctx.oracle.is_stopping() {
         // The client has already checked any failure. Here it only causes a reconnect.
         let _ = visit(ctx).await;

@@ -8,12 +8,11 @@
 //! A round ends when the consumer's connection ends, when the consumer's node is faulted, or when
 //! the result of a purge or delete is unknown. Its queue is never reused.
 
-use super::WorkloadContext;
 use crate::client::{Client, ClientError, Event};
 use crate::invariants::{Inspection, InspectionResponse, Inspections, QueueModel};
 use crate::message::MessageId;
-use crate::oracle::Oracle;
-use crate::oracle::STEADY_AFTER;
+use crate::oracle::{Oracle, STEADY_AFTER};
+use crate::workloads::WorkloadContext;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +27,7 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of messages in a burst.
 const BURST: usize = 12;
 
-pub(super) async fn run(ctx: &mut WorkloadContext) {
+pub(in crate::workloads) async fn run(ctx: &mut WorkloadContext) {
     let mut rounds = 0;
     while let Some(consumer) = ctx.connect().await {
         if ctx.oracle.is_faulted(consumer.node()) {

@@ -1,0 +1,12 @@
+//! The workloads that each exercise one feature of queues.
+
+pub(super) mod await_settled;
+pub(super) mod cancel;
+pub(super) mod dead_letter;
+pub(super) mod deduplicate;
+pub(super) mod detach;
+pub(super) mod dynamic_queue;
+pub(super) mod exclusive;
+pub(super) mod inspect;
+pub(super) mod message_groups;
+pub(super) mod subscribe;
