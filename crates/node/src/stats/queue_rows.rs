@@ -14,6 +14,7 @@ use std::time::Duration;
 use warren_model::{FeatureLevel, QueueId, ShardId};
 use warren_queue::MessageCounts;
 use warren_queue::load::LoadProgress;
+use warren_queue::shard::ShardState;
 use warren_queue::stats::{
     DeduplicationStats, Flow, FlowStats, GroupStats, IdleSummary, QueueGauges, QueueSelection,
 };
@@ -56,6 +57,16 @@ pub(crate) struct ReplicaCounts {
     pub(crate) applied: u64,
     /// The number of messages in each queue that has any.
     pub(crate) queues: Vec<(QueueId, u64)>,
+}
+
+impl ReplicaCounts {
+    pub(crate) fn of(state: &ShardState) -> Self {
+        let queues = state.queues().map(|(id, index)| (id, index.live()));
+        Self {
+            applied: state.applied(),
+            queues: queues.filter(|(_, messages)| *messages > 0).collect(),
+        }
+    }
 }
 
 /// A queue's message totals and rates on its current leader, and its current state.

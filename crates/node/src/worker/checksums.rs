@@ -7,12 +7,9 @@
 //!
 //! Cost: amortised O(1) per entry, because a larger state is sampled less often.
 
-use super::{ShardMessage, WorkerInboxes};
 use std::cell::Cell;
 use std::collections::VecDeque;
-use tokio::sync::oneshot;
 use warren_consensus::StateSample;
-use warren_model::ShardId;
 use warren_queue::shard::ShardState;
 
 /// The fewest entries between two recorded checksums. Intervals are powers of two, so replicas
@@ -79,19 +76,6 @@ impl ChecksumHistory {
         let is_large = state.queues_and_sessions() > RECOMPUTED_ITEMS_MAX;
         self.cached.set(is_large.then_some(checksum));
         checksum
-    }
-}
-
-impl WorkerInboxes {
-    /// Requests the checksums of the local replica of a shard. The result is empty if there is
-    /// none.
-    pub(crate) fn checksums(
-        &self,
-        shard: ShardId,
-    ) -> impl Future<Output = Vec<StateSample>> + use<> {
-        let (sender, receiver) = oneshot::channel();
-        self.send_to_shard(shard, ShardMessage::Checksums(sender));
-        async { receiver.await.unwrap_or_default() }
     }
 }
 

@@ -11,8 +11,9 @@ use crate::stats::Counters;
 use crate::streams::chunks::SharedChunks;
 use crate::tasks::SpawnBoxed as _;
 use std::sync::Arc;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use warren_consensus::Shards;
+use warren_consensus::StateSample;
 use warren_model::ShardId;
 use warren_storage::Storage;
 
@@ -97,5 +98,16 @@ impl WorkerInboxes {
         for worker in self.0.iter() {
             let _ = worker.send(message());
         }
+    }
+
+    /// Requests the checksums of the local replica of a shard. The result is empty if there is
+    /// none.
+    pub(crate) fn checksums(
+        &self,
+        shard: ShardId,
+    ) -> impl Future<Output = Vec<StateSample>> + use<> {
+        let (sender, receiver) = oneshot::channel();
+        self.send_to_shard(shard, ShardMessage::Checksums(sender));
+        async { receiver.await.unwrap_or_default() }
     }
 }

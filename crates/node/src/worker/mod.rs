@@ -56,6 +56,7 @@ pub(crate) use replica::ShardReplica;
 pub(crate) use scrub::run_scrub;
 
 use crate::cluster::wire::{QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader};
+use crate::stats::queue_rows::ReplicaCounts;
 use dead_letters::DeadLetterForwarder;
 use deferred::DeferredMessages;
 use environment::WorkerEnvironment;
@@ -282,7 +283,7 @@ impl Worker {
             WorkerMessage::Report(request) => self.begin_report(request),
             WorkerMessage::StoredCounts(shard, reply) => {
                 if let Some(replica) = self.replicas.get(&shard) {
-                    drop(reply.send(replica.counts()));
+                    drop(reply.send(ReplicaCounts::of(&replica.state)));
                 }
             }
         }

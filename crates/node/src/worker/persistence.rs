@@ -5,6 +5,7 @@
 //! also across a replacement of the replica, so they need no further synchronisation.
 
 use super::log_retention::entry_needed_by_peers;
+use super::snapshots::BaseReply;
 use super::store::checkpoint::{self, Checkpoint};
 use super::store::repair::DamagedSource;
 use super::store::{ChunkLayout, Generation, JobResult, LogReader, StoreId, log_group};
@@ -14,6 +15,7 @@ use crate::streams::chunks::ReplicaVersion;
 use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use parking_lot::Mutex;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,6 +39,8 @@ pub(super) struct Persistence {
     queues: BTreeMap<ShardId, SerialQueue>,
     stream_reads: BTreeMap<(ShardId, u64), SerialQueue>,
     pub(super) replica_version: ReplicaVersion,
+    /// The leaders' requests for a snapshot base, which wait while messages move out of the log.
+    pub(super) base_replies: BTreeMap<ShardId, BaseReply>,
     /// The shards that the next tick checks.
     unchecked: BTreeSet<ShardId>,
     /// The time of the next tick, measured from the node's start.
@@ -101,6 +105,7 @@ impl Worker {
     pub(super) fn set_replica(&mut self, shard: ShardId, replica: Option<ShardReplica>) {
         self.step_down(shard);
         self.persistence.replica_version.advance();
+        self.persistence.base_replies.remove(&shard);
         match replica {
             Some(mut replica) => {
                 replica.store.layout = chunk_layout(&self.handles);
@@ -222,7 +227,11 @@ impl Worker {
         let job = replica.next_job(handles.cluster.settings().logs, level, |request| {
             (handles.storage.budget()).try_reserve(request.space, request.purpose)
         });
-        replica.respond_with_base();
+        if let Entry::Occupied(reply) = self.persistence.base_replies.entry(shard)
+            && let Some(base) = replica.report_base()
+        {
+            let _ = reply.remove().send(Ok(base));
+        }
         let leads = self.leaders.contains_key(&QueueGroup::Shard(shard));
         let slowest = |replica: &mut ShardReplica| {
             leads.then(|| entry_needed_by_peers(&handles, shard, replica, level))?

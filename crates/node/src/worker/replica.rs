@@ -2,11 +2,9 @@
 //! are in the log and which are in the state store.
 
 use super::checksums::ChecksumHistory;
-use super::snapshots::BaseReply;
 use super::store::incoming::IncomingSnapshot;
 use super::store::pins::SnapshotPins;
 use super::store::{IndexMemory, ShardStore};
-use crate::stats::queue_rows::ReplicaCounts;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -39,8 +37,6 @@ pub(crate) struct ShardReplica {
     /// The data that snapshots in transfer have yet to read.
     pub(crate) pins: SnapshotPins,
     pub(crate) incoming: IncomingSnapshot,
-    /// A leader's request for the snapshot base, which waits while messages move out of the log.
-    pub(super) base_reply: Option<BaseReply>,
     /// How often the disk has had no room for a snapshot.
     pub(super) refused_snapshots: u64,
     /// Since when, measured from the node's start, this leader's quorum has depended on a snapshot.
@@ -50,14 +46,6 @@ pub(crate) struct ShardReplica {
 }
 
 impl ShardReplica {
-    pub(super) fn counts(&self) -> ReplicaCounts {
-        let queues = self.state.queues().map(|(id, index)| (id, index.live()));
-        ReplicaCounts {
-            applied: self.state.applied(),
-            queues: queues.filter(|(_, messages)| *messages > 0).collect(),
-        }
-    }
-
     /// Updates the cache and the size accounting for an applied entry.
     pub(crate) fn record_applied(&mut self, index: u64, payload: &Bytes, log_bytes_max: u64) {
         debug_assert!(

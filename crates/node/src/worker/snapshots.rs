@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use warren_consensus::{IncrementalSnapshot, ShardSnapshot};
 use warren_model::ShardId;
 use warren_queue::removed::RemovedSet;
-use warren_storage::{Scan, Space, StorageError, StorageLocation};
+use warren_storage::{Scan, StorageError};
 
 /// A leader repeats a refused snapshot at growing intervals. The first refusals are normal, because
 /// freeing the space of pruned messages takes a moment.
@@ -113,7 +113,7 @@ impl Worker {
             (self.handles.cluster.settings().logs, self.now.level),
             storage.budget(),
         );
-        replica.base_reply = Some(done);
+        self.persistence.base_replies.insert(shard, done);
         self.run_staging_task(shard, task, None);
         self.schedule_tick(shard);
         self.execute_plan(shard);
@@ -234,31 +234,7 @@ impl Worker {
     }
 }
 
-impl ShardReplica {
-    /// Responds to a waiting request for the base, if the replica is ready for the snapshot.
-    pub(super) fn respond_with_base(&mut self) {
-        if self.base_reply.is_some()
-            && let Some(base) = self.report_base()
-            && let Some(done) = self.base_reply.take()
-        {
-            let _ = done.send(Ok(base));
-        }
-    }
-}
-
 /// During an installation, the next generation is about to become the current one.
 fn can_receive(replica: &&mut ShardReplica) -> bool {
     !replica.store.is_being_replaced && !replica.failed
-}
-
-/// Only the sender sees this error, and restarts the transfer.
-impl From<SnapshotRefusal> for StorageError {
-    fn from(refusal: SnapshotRefusal) -> Self {
-        Self::Corrupt {
-            detail: refusal.to_string(),
-            location: StorageLocation::State {
-                space: Space::Queue,
-            },
-        }
-    }
 }

@@ -26,7 +26,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use warren_model::FeatureLevel;
 use warren_queue::removed::RemovedSet;
-use warren_storage::{DiskBudget, DiskSpace, Purpose, Reservation};
+use warren_storage::{
+    DiskBudget, DiskSpace, Purpose, Reservation, Space, StorageError, StorageLocation,
+};
 
 /// A replica is not pruned while the disk has room for this many like it. Several may be catching up.
 const AMPLE_ROOM_FACTOR: u64 = 16;
@@ -82,6 +84,18 @@ pub(crate) enum SnapshotRefusal {
     OutdatedBase,
     #[error("no disk space for {bytes} bytes of a shard snapshot")]
     NoSpace { bytes: u64 },
+}
+
+/// Only the sender sees this error, and restarts the transfer.
+impl From<SnapshotRefusal> for StorageError {
+    fn from(refusal: SnapshotRefusal) -> Self {
+        Self::Corrupt {
+            detail: refusal.to_string(),
+            location: StorageLocation::State {
+                space: Space::Queue,
+            },
+        }
+    }
 }
 
 impl ShardReplica {
