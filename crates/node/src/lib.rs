@@ -95,8 +95,7 @@ pub use cluster::directory::leader_directory::LeaderDirectory;
 pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkAmount, WatermarkUpdate};
 pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION, DEFAULT_CLUSTER_NAME};
 pub use config::{
-    Config, FirstUser, LogControl, ProcessFiles, RingConfig, Runtimes, Settings, ShardLogLimits,
-    Stamping,
+    Config, FirstUser, LogControl, ProcessFiles, RingConfig, Runtimes, Settings, Stamping,
 };
 pub use connection::registry::{ConnectionInfo, ConnectionOrigin, TlsPeer};
 pub use connection::sockets::{SocketBudget, SocketKind, SocketPermit};
@@ -134,7 +133,7 @@ pub use stats::protocol::ClientProtocol;
 pub use stats::publish_totals::PublishTotals;
 pub use stats::queue_rows::QueueStats;
 pub use stats::queue_totals::{MessageTotals, NodeQueueTotals};
-pub use stats::repairs::{DamagedReplica, QuarantinedMessages, RepairReport};
+pub use stats::repairs::{QuarantinedMessages, RepairReport};
 pub use stats::sessions::{FilterInfo, IncomingLinkInfo, OutgoingLinkInfo, SessionInfo};
 pub use stats::unroutable::UnroutableMessages;
 pub use streams::super_streams;
@@ -145,5 +144,6 @@ pub use warren_model::command::PasswordHashing;
 pub use warren_passwords::{check_argon2id, is_unchosen, verify_password};
 pub use warren_queue::MessageCounts;
 pub use warren_session::Limits;
+pub use warren_shard_store::{DamagedReplica, ShardLogLimits};
 pub use warren_storage::StorageStats;
 pub use warren_transport::{ClassTraffic, TrafficVolume};

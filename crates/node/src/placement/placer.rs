@@ -27,7 +27,6 @@ use crate::placement::hand_over::{self, successor};
 use crate::placement::planner::Planner;
 use crate::placement::recoveries::Recoveries;
 use crate::tasks;
-use crate::worker::store::state_keys;
 use crate::worker::{ShardMessage, open_replica};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,6 +35,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use warren_consensus::{ChangeError, Fitness, RollbackStatus, ShardStatus, TransferReason};
 use warren_model::{NodeId, ShardId, mutant};
+use warren_shard_store::state_keys;
 
 /// How often the placer runs when it is not woken.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

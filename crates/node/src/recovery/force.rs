@@ -9,12 +9,12 @@ use super::stored_cluster::{OfflineError, StoredCluster};
 use super::stored_shard::StoredShard;
 use crate::cluster::clock::{record_steps, recorded_steps};
 use crate::local::{load_number, store_incarnation};
-use crate::worker::store::checkpoint;
 use bytes::Bytes;
 use std::io;
 use warren_consensus::offline::{discard_shard, make_sole_voter};
 use warren_model::command::NodeUp;
 use warren_model::{FeatureLevel, Incarnation, ShardId};
+use warren_shard_store::checkpoint;
 use warren_storage::Storage;
 
 const INTERRUPTED: &str = "this node is fenced: `warren force-new-cluster` did not finish; stop the node and repeat that command";

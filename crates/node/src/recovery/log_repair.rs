@@ -23,7 +23,6 @@ use crate::admin::Admin;
 use crate::cluster::rpc::AdminRequest;
 use crate::placement::refills::Refill;
 use crate::worker::MissingEntries;
-use crate::worker::store::repair::{DamagedSource, is_entry_lost};
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::io;
@@ -34,6 +33,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use warren_consensus::{RepairOutcome, RollbackStatus};
 use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_shard_store::repair::{DamagedSource, is_entry_lost};
 use warren_storage::StorageError;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

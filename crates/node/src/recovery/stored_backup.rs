@@ -3,9 +3,9 @@
 use super::stored_cluster::StoredCluster;
 use crate::admin::backup::{BackupPlan, BackupScope};
 use crate::cluster::clock::backups::shift_times;
-use crate::worker::store::backup::{BackupReader, Pass, queue_frame};
 use std::io;
 use warren_backup::{BackupHeader, Frame};
+use warren_shard_store::backup::{BackupReader, Pass, queue_frame};
 
 impl StoredCluster {
     /// Returns the header of a backup that is created at `created_ms`.

@@ -1,11 +1,6 @@
 //! A shard's replica in the storage of a stopped node, as of the end of its log.
 
-use crate::config::ShardLogLimits;
 use crate::streams::convert::to_amqp091;
-use crate::worker::ShardReplica;
-use crate::worker::store::backup::ShardCopy;
-use crate::worker::store::snapshot::SnapshotReader;
-use crate::worker::store::{Generation, MessageReader, checkpoint, staging};
 use bytes::Bytes;
 use std::io;
 use warren_consensus::offline::StoredShardLog;
@@ -16,6 +11,11 @@ use warren_queue::delivery_state::DeliveryPhase;
 use warren_queue::entry::record_at;
 use warren_queue::index::{Extent, ExtentLocation, QueueIndex};
 use warren_queue::stored;
+use warren_shard_store::backup::ShardCopy;
+use warren_shard_store::snapshot::SnapshotReader;
+use warren_shard_store::{
+    Generation, MessageReader, ShardLogLimits, ShardReplica, checkpoint, staging,
+};
 use warren_storage::{Storage, StorageError};
 
 /// A message in the storage of a stopped node.

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use tokio::sync::Notify;
 use warren_model::ShardId;
+use warren_shard_store::DamagedReplica;
 
 /// Maximum queues that a report names. Its total covers all.
 const LISTED_QUEUES_MAX: usize = 100;
@@ -39,20 +40,6 @@ pub struct RepairReport {
     pub scrubbed_bytes: u64,
     /// The passes that the scrub has completed since the node started.
     pub scrub_passes: u64,
-}
-
-/// A shard replica with damaged messages.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct DamagedReplica {
-    /// The shard.
-    pub shard: u16,
-    /// The number of damaged chunks and log entries.
-    pub sources: u64,
-    /// The messages of which no intact copy has been found yet.
-    pub lacking_messages: u64,
-    /// The error of the source that lacks the most messages.
-    pub cause: String,
 }
 
 /// The messages that one queue has lost. Notes on disk have these fields, so their names are fixed.

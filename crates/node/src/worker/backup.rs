@@ -1,11 +1,11 @@
 //! Answers a backup's questions to the leader of a shard. The reading happens elsewhere.
 
 use super::persistence::{generation_of, log_reader};
-use super::store::backup::ShardCopy;
 use super::{QueueGroup, ShardMessage, Worker, WorkerInboxes};
 use std::sync::Arc;
 use tokio::sync::oneshot;
 use warren_model::{QueueId, ShardId};
+use warren_shard_store::backup::ShardCopy;
 
 /// The sender is dropped unless this node leads the shard and holds its lease.
 pub(crate) enum BackupQuery {

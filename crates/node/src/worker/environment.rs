@@ -1,8 +1,8 @@
 //! Gives a leader, which performs no I/O, read access to the routing table, the newest log entries
 //! and peer liveness.
 
+use super::QueueGroup;
 use super::log_space::LogSpace;
-use super::{QueueGroup, ShardReplica};
 use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use std::sync::{Arc, LazyLock};
@@ -10,6 +10,7 @@ use std::time::Duration;
 use warren_model::{FeatureLevel, NodeId, QueueId, QueueSettings};
 use warren_queue::leader::{LeaderEnv, QueueDefinition};
 use warren_queue::stream_read::RecentEntries;
+use warren_shard_store::ShardReplica;
 
 /// The default settings, shared because most queues use them.
 static DEFAULT_SETTINGS: LazyLock<Arc<QueueSettings>> = LazyLock::new(Arc::default);

@@ -1,7 +1,7 @@
 //! The shard side of a queue worker: applies committed entries, and creates or drops a shard's
 //! leader when Raft leadership changes.
 
-use super::{ActiveLeader, QueueGroup, ShardMessage, ShardReplica, Worker};
+use super::{ActiveLeader, QueueGroup, ShardMessage, Worker};
 use crate::cluster::directory::leaders;
 use crate::worker::WorkerHandles;
 use std::collections::BTreeMap;
@@ -11,6 +11,7 @@ use warren_queue::cause::ChangeCause;
 use warren_queue::entry::MessageSpan;
 use warren_queue::leader::{ConsumerRecovery, QueueLeader};
 use warren_queue::shard::ApplyEffect;
+use warren_shard_store::ShardReplica;
 
 /// A former leader with more queues than this is freed on a blocking thread.
 const INLINE_DROP_QUEUES_MAX: usize = 4096;

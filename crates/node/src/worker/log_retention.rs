@@ -4,10 +4,11 @@
 //! after another. Those entries are kept only while that is cheaper than another snapshot, and never
 //! at the price of a disk alarm.
 
-use super::{ShardReplica, WorkerHandles};
+use super::WorkerHandles;
 use std::time::Duration;
 use warren_consensus::{ReplicaStatus, ShardStatus};
 use warren_model::{FeatureLevel, NodeId, ShardId};
+use warren_shard_store::ShardReplica;
 use warren_storage::Purpose;
 use warren_transport::Timing;
 

@@ -1,10 +1,9 @@
 //! The messages that a queue worker receives from sessions, Raft groups and the rest of the node.
 
+use super::QueueGroup;
 use super::dispatch::SharedMessage;
 use super::repair::{RepairMessage, ReplayRequest};
 use super::statistics::ReportRequest;
-use super::store::{JobResult, StoreId};
-use super::{QueueGroup, ShardReplica};
 use crate::cluster::wire::ToQueueLeader;
 use crate::stats::queue_rows::{QueueStatsReport, ReplicaCounts};
 use bytes::Bytes;
@@ -14,6 +13,7 @@ use warren_consensus::{Committed, Leadership, ShardSnapshot, StateSample};
 use warren_model::{Incarnation, NodeId, QueueId, ShardId};
 use warren_queue::DeadLetterOutcome;
 use warren_queue::leader::DiskReadResult;
+use warren_shard_store::{JobResult, ShardReplica, StoreId};
 use warren_storage::StorageError;
 
 pub(crate) enum WorkerMessage {

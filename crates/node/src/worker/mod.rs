@@ -19,7 +19,6 @@
 //!   Such a queue is never treated as deleted. Any other that is missing from the table is.
 
 mod backup;
-mod checksums;
 mod dead_letters;
 mod deferred;
 mod deleted_queues;
@@ -39,11 +38,9 @@ mod raft_adapter;
 mod reads;
 mod reconcile;
 mod repair;
-mod replica;
 mod scrub;
 mod snapshots;
 mod statistics;
-pub(crate) mod store;
 
 pub(crate) use backup::BackupQuery;
 pub(crate) use handles::{LeadershipObserver, WorkerHandles, WorkerInboxes};
@@ -52,7 +49,6 @@ pub(crate) use memory::reclaim_when_scarce;
 pub(crate) use message::{ShardMessage, WorkerMessage};
 pub(crate) use raft_adapter::{load_replica, open_replica};
 pub(crate) use repair::{MissingEntries, ReplayMode, watch_evidence};
-pub(crate) use replica::ShardReplica;
 pub(crate) use scrub::run_scrub;
 
 use crate::cluster::wire::{QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader};
@@ -77,6 +73,7 @@ use warren_model::command::QueueLocation;
 use warren_model::{QueueId, SessionId, ShardId};
 use warren_queue::MemoryUse;
 use warren_queue::leader::{LeaderOutput, QueueLeader, StepContext, StepTime};
+use warren_shard_store::ShardReplica;
 
 /// Maximum messages per iteration: enough for batching, but few enough that a session waits less
 /// than a millisecond for the results.

@@ -1,4 +1,4 @@
-//! Executes the disk work that a worker's replicas plan ([`super::store`]): loading, checkpoints,
+//! Executes the disk work that a worker's replicas plan ([`warren_shard_store`]): loading, checkpoints,
 //! background jobs and log purges.
 //!
 //! Each shard has a serial queue on the blocking threads. Its tasks run one at a time and in order,
@@ -6,10 +6,7 @@
 
 use super::log_retention::entry_needed_by_peers;
 use super::snapshots::BaseReply;
-use super::store::checkpoint::{self, Checkpoint};
-use super::store::repair::DamagedSource;
-use super::store::{ChunkLayout, Generation, JobResult, LogReader, StoreId, log_group};
-use super::{QueueGroup, ShardMessage, ShardReplica, Worker};
+use super::{QueueGroup, ShardMessage, Worker};
 use crate::alarms::disk;
 use crate::streams::chunks::ReplicaVersion;
 use crate::worker::WorkerHandles;
@@ -21,6 +18,11 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::oneshot;
 use warren_model::{FeatureLevel, ShardId};
+use warren_shard_store::checkpoint::{self, Checkpoint};
+use warren_shard_store::repair::DamagedSource;
+use warren_shard_store::{
+    ChunkLayout, Generation, JobResult, LogReader, ShardReplica, StoreId, log_group,
+};
 use warren_storage::StorageError;
 
 /// How often a shard that has changed is checked for garbage.

@@ -2,7 +2,6 @@
 
 use super::environment::WorkerEnvironment;
 use super::persistence::{generation_of, log_reader};
-use super::store::{LogReader, MessageReader};
 use super::{QueueGroup, ShardMessage, Worker};
 use crate::cluster::wire::{QueueRequest, ToSession};
 use crate::worker::WorkerHandles;
@@ -12,6 +11,7 @@ use std::sync::Arc;
 use warren_model::{QueueId, ShardId};
 use warren_queue::leader::{DiskRead, RecordSource, RecordStorage};
 use warren_queue::stream_read::{StoredValues, StreamRead, StreamStorage};
+use warren_shard_store::{LogReader, MessageReader};
 use warren_storage::StorageError;
 
 /// A shard reads the backlogs of its streams on up to 2 to the power of this many threads.

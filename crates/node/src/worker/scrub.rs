@@ -9,12 +9,12 @@
 
 use super::WorkerHandles;
 use super::repair::RepairMessage;
-use super::store::repair::StoredChunk;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_model::ShardId;
+use warren_shard_store::repair::StoredChunk;
 use warren_storage::{ScrubPosition, Space};
 
 /// The first pass waits at most this long, so that it does not compete with the node's start.

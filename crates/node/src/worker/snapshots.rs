@@ -2,17 +2,17 @@
 
 use super::log_retention::is_snapshot_urgent;
 use super::persistence::{StorageReply, generation_of, log_reader};
-use super::store::base::SnapshotBase;
-use super::store::incoming::SnapshotRefusal;
-use super::store::snapshot::SnapshotReader;
-use super::store::staging::{self, StagingTask};
-use super::store::{StoreId, log_group};
-use super::{QueueGroup, ShardMessage, ShardReplica, Worker, WorkerInboxes};
+use super::{QueueGroup, ShardMessage, Worker, WorkerInboxes};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 use warren_consensus::{IncrementalSnapshot, ShardSnapshot};
 use warren_model::ShardId;
 use warren_queue::removed::RemovedSet;
+use warren_shard_store::base::SnapshotBase;
+use warren_shard_store::incoming::SnapshotRefusal;
+use warren_shard_store::snapshot::SnapshotReader;
+use warren_shard_store::staging::{self, StagingTask};
+use warren_shard_store::{ShardReplica, StoreId, log_group};
 use warren_storage::{Scan, StorageError};
 
 /// A leader repeats a refused snapshot at growing intervals. The first refusals are normal, because

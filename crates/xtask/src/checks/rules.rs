@@ -52,14 +52,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "warren-transport",
         ],
     ),
+    ("warren-shard-store", &["warren-consensus", "warren-backup"]),
     (
         "warren-node",
         &[
             "warren-session",
             "warren-amqp10-session",
             "warren-stream-protocol",
-            "warren-consensus",
-            "warren-backup",
+            "warren-shard-store",
             "warren-links",
             "warren-passwords",
             "warren-auth",

@@ -3,8 +3,8 @@
 
 use super::protocol::SourceError;
 use crate::cluster::clock::backups::shift_times;
-use crate::worker::store::backup::{BackupReader, Pass, SelectedQueue, ShardCopy};
 use bytes::Bytes;
+use warren_shard_store::backup::{BackupReader, Pass, SelectedQueue, ShardCopy};
 use warren_storage::StorageError;
 
 /// A part ends with the frame that takes it to this size.

@@ -1,11 +1,11 @@
 //! Selects a backup's queues from a routing table.
 
 use super::BackupError;
-use crate::worker::store::backup::{SelectedKind, SelectedQueue};
 use std::collections::{BTreeMap, BTreeSet};
 use warren_model::ShardId;
 use warren_model::command::QueueLocation;
 use warren_routing::{QueueView, STREAM, Table};
+use warren_shard_store::backup::{SelectedKind, SelectedQueue};
 
 /// The most queues that an error names.
 const NAMED_QUEUES_MAX: usize = 20;

@@ -3,9 +3,9 @@
 //!
 //! A request is JSON within an admin request. A response is one line of JSON, followed by frames.
 
-use crate::worker::store::backup::{Pass, SelectedQueue};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use warren_shard_store::backup::{Pass, SelectedQueue};
 
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

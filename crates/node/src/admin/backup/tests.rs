@@ -4,8 +4,8 @@ use super::protocol::{Outcome, Request, ShardRequest, SourceError};
 use super::*;
 use crate::Node;
 use crate::testing::{self, TestClient};
-use crate::worker::store::backup::Pass;
 use std::time::Duration;
+use warren_shard_store::backup::Pass;
 
 async fn node_with_messages() -> Arc<Node> {
     let node = testing::start().await;

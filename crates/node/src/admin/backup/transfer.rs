@@ -5,13 +5,13 @@ use super::protocol::ShardRequest;
 use super::sources::Sources;
 use super::{BackupError, check_disks};
 use crate::alarms::charge::MemoryCharge;
-use crate::worker::store::backup::Pass;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use warren_backup::{BackupHeader, Frame};
 use warren_model::{NodeId, ShardId};
+use warren_shard_store::backup::Pass;
 
 /// A backup is aborted if its client takes no part for this long.
 const STALL_MAX: Duration = Duration::from_secs(60);

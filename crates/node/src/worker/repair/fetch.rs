@@ -4,14 +4,14 @@
 use super::wire::{self, KEYS_MAX};
 use crate::cluster::rpc::AdminRequest;
 use crate::worker::WorkerHandles;
-use crate::worker::store::repair::lookup::{Answer, Answers};
-use crate::worker::store::repair::salvage::Salvage;
-use crate::worker::store::repair::{DamagedSource, MessageKey, Patch};
 use bytes::Bytes;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use warren_consensus::ShardStatus;
 use warren_model::{FeatureLevel, NodeId, ShardId, mutant};
+use warren_shard_store::repair::lookup::{Answer, Answers};
+use warren_shard_store::repair::salvage::Salvage;
+use warren_shard_store::repair::{DamagedSource, MessageKey, Patch};
 use warren_transport::Frame;
 
 /// How long a peer that shows signs of life may take to read and send a few chunks.

@@ -9,8 +9,6 @@
 use super::quarantine::runs_of;
 use crate::stats::repairs::QuarantinedEntries;
 use crate::worker::persistence::generation_of;
-use crate::worker::store::checkpoint::{self, Checkpoint};
-use crate::worker::store::repair::is_entry_lost;
 use crate::worker::{ShardMessage, Worker, WorkerHandles, WorkerInboxes};
 use serde::Serialize;
 use std::collections::BTreeSet;
@@ -21,6 +19,8 @@ use tokio::sync::oneshot;
 use warren_model::ShardId;
 use warren_model::command::QueueLocation;
 use warren_queue::lossy_replay::LossyReplay;
+use warren_shard_store::checkpoint::{self, Checkpoint};
+use warren_shard_store::repair::is_entry_lost;
 use warren_storage::StorageError;
 
 /// The entries of a log that no peer has.

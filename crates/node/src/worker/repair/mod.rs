@@ -2,7 +2,7 @@
 //! do so alike, and keep voting and serving meanwhile.
 //!
 //! Any failed read reports its source to the shard's worker. The worker then runs one round at a
-//! time for each shard, as [`super::store::repair`] describes. [`fetch`] asks the peers, and
+//! time for each shard, as [`warren_shard_store::repair`] describes. [`fetch`] asks the peers, and
 //! [`serve`] answers them. If every replica has lost a message, the leader
 //! [quarantines it](quarantine). A sole replica does the same with [entries](lost_entries) that it has
 //! yet to apply.
@@ -19,11 +19,7 @@ pub(crate) use lost_entries::{MissingEntries, ReplayMode, ReplayRequest};
 pub(crate) use quarantine::watch_evidence;
 
 use super::persistence::{generation_of, stored_entries};
-use super::store::repair::replacement::WrittenReplacement;
-use super::store::repair::salvage::{Inspection, Salvage};
-use super::store::repair::{DamagedSource, Failure, Fault, StoredChunk};
-use super::store::{Generation, StoreId};
-use super::{QueueGroup, ShardMessage, ShardReplica, Worker, WorkerHandles, WorkerInboxes};
+use super::{QueueGroup, ShardMessage, Worker, WorkerHandles, WorkerInboxes};
 use crate::tasks::SpawnBoxed as _;
 use bytes::Bytes;
 use fetch::PeerResults;
@@ -35,6 +31,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use warren_model::{FeatureLevel, ShardId};
 use warren_queue::leader::QueueLeader;
+use warren_shard_store::repair::replacement::WrittenReplacement;
+use warren_shard_store::repair::salvage::{Inspection, Salvage};
+use warren_shard_store::repair::{DamagedSource, Failure, Fault, StoredChunk};
+use warren_shard_store::{Generation, ShardReplica, StoreId};
 use warren_storage::{Purpose, Scan, Space, StorageError, StorageLocation};
 
 /// How often a damaged replica checks whether its Raft group has started.

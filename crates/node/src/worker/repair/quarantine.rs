@@ -6,9 +6,6 @@
 
 use super::Step;
 use crate::stats::repairs::QuarantinedMessages;
-use crate::worker::store::log_group;
-use crate::worker::store::repair::salvage::Salvage;
-use crate::worker::store::repair::{DamagedSource, MessageKey};
 use crate::worker::{QueueGroup, Worker, WorkerHandles};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +13,9 @@ use std::sync::Arc;
 use std::time::Duration;
 use warren_model::{QueueId, ShardId};
 use warren_queue::{HeldMessages, stored};
+use warren_shard_store::log_group;
+use warren_shard_store::repair::salvage::Salvage;
+use warren_shard_store::repair::{DamagedSource, MessageKey};
 
 /// How often existing evidence is listed, to notice that an operator has deleted it.
 const EVIDENCE_POLL_INTERVAL: Duration = Duration::from_secs(5);

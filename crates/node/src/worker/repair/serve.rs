@@ -4,12 +4,12 @@
 use super::RepairMessage;
 use super::wire::{self, KeyRun};
 use crate::worker::persistence::{generation_of, stored_entries};
-use crate::worker::store::repair::MessageKey;
 use crate::worker::{Worker, WorkerInboxes};
 use tokio::sync::oneshot;
 use warren_consensus::RollbackStatus;
 use warren_model::ShardId;
 use warren_model::ring::RecoveryEpoch;
+use warren_shard_store::repair::MessageKey;
 
 /// A peer's request, and the channel for the encoded response.
 pub(crate) struct MessageRequest {

@@ -7,10 +7,10 @@
 //! answer    (4)    the index of a value, or one of the four highest numbers
 //! ```
 
-use crate::worker::store::repair::MessageKey;
-use crate::worker::store::repair::lookup::{Answer, Answers};
 use bytes::{Buf, BufMut, Bytes};
 use warren_model::QueueId;
+use warren_shard_store::repair::MessageKey;
+use warren_shard_store::repair::lookup::{Answer, Answers};
 
 /// Maximum messages in one request.
 pub(super) const KEYS_MAX: usize = 1 << 16;

@@ -1,0 +1,344 @@
+//! [`BackupReader`], which turns a [`ShardCopy`] into frames and releases its pin piece by piece.
+//!
+//! Invariant: after the last pass, every message of the copy has been returned or counted as
+//! unreadable. Otherwise that pass fails.
+
+use super::frames::{keys_frame, placement, queue_frame, tracking_frame};
+use super::lookup::Lookup;
+use super::shared_records::{SharedRecords, TimedRecord};
+use super::{SelectedQueue, ShardCopy};
+use crate::chunk::ChunkSummary;
+use crate::corrupt_messages;
+use crate::jobs::{extents_by_entry, read_entry, records_of};
+use crate::repair::MessageKey;
+use crate::rewrite::LiveChunk;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+use std::sync::Arc;
+use warren_backup::{Frame, MessageFrame, Placement};
+use warren_model::stream::StreamPayload;
+use warren_model::{QueueId, ShardId};
+use warren_queue::index::{Extent, ExtentLocation};
+use warren_queue::{Annotations, ExportedKey};
+use warren_storage::StorageError;
+
+const KEYS_PER_FRAME: usize = 16_384;
+
+/// A part of a shard's frames. `Queues` comes first, and the others in any order.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Pass {
+    /// The descriptions of the queues.
+    Queues,
+    /// The messages in the log, which are the newest.
+    Log,
+    /// The other messages, keys without messages, and the streams' named numbers.
+    Stored,
+}
+
+pub struct BackupReader {
+    copy: ShardCopy,
+    /// The remaining work of each [`Pass`].
+    steps: [VecDeque<Step>; 3],
+    /// The rest of the chunk or entry that was read last.
+    records: SharedRecords,
+    /// Messages of the last record that need frames of their own, because they have annotations.
+    annotated: Vec<(TimedRecord, MessageKey, Annotations)>,
+    lookup: Lookup,
+    /// The offsets of the stream entries that follow a gap.
+    offsets: BTreeMap<MessageKey, u64>,
+    returned: u64,
+    /// The number of skipped messages, or `None` if an unreadable message is an error.
+    unreadable: Option<u64>,
+}
+
+enum Step {
+    Queue(SelectedQueue),
+    Entry(u64, Vec<(QueueId, Extent)>),
+    /// The keyed messages at these positions.
+    Keyed(QueueId, Range<u64>),
+    Chunk(Arc<ChunkSummary>),
+    /// The keys without messages that follow this one.
+    Keys(QueueId, Option<ExportedKey>),
+    Tracking(QueueId),
+}
+
+impl Pass {
+    /// Returns the frame that must precede the messages of this pass.
+    pub fn section(self, shard: ShardId) -> Option<Frame> {
+        let stored = 2 * u32::from(shard.0);
+        match self {
+            Self::Queues => None,
+            Self::Log => Some(Frame::Section(stored + 1)),
+            Self::Stored => Some(Frame::Section(stored)),
+        }
+    }
+}
+
+impl BackupReader {
+    pub fn new(copy: ShardCopy, queues: Vec<SelectedQueue>) -> Result<Self, StorageError> {
+        Self::open(copy, queues, None)
+    }
+
+    /// Returns a reader that skips unreadable messages. [`Pass::Stored`] must precede [`Pass::Log`],
+    /// because a gap changes the frame of the stream entry after it.
+    pub fn salvaging(copy: ShardCopy, queues: Vec<SelectedQueue>) -> Result<Self, StorageError> {
+        Self::open(copy, queues, Some(0))
+    }
+
+    fn open(
+        mut copy: ShardCopy,
+        queues: Vec<SelectedQueue>,
+        unreadable: Option<u64>,
+    ) -> Result<Self, StorageError> {
+        copy.retain(&queues);
+        let entries = extents_by_entry(&copy.state, u64::MAX).into_iter();
+        let mut reader = Self {
+            steps: [
+                queues.into_iter().map(Step::Queue).collect(),
+                entries
+                    .map(|(index, extents)| Step::Entry(index, extents))
+                    .collect(),
+                stored_steps(&copy),
+            ],
+            copy,
+            records: SharedRecords::default(),
+            annotated: Vec::new(),
+            lookup: Lookup::default(),
+            offsets: BTreeMap::new(),
+            returned: 0,
+            unreadable,
+        };
+        reader.resolve_gaps()?;
+        Ok(reader)
+    }
+
+    pub fn copy(&self) -> &ShardCopy {
+        &self.copy
+    }
+
+    pub fn unreadable(&self) -> u64 {
+        self.unreadable.unwrap_or(0)
+    }
+
+    /// Returns the next frame of a pass. A pass must end before another begins.
+    pub fn next(&mut self, pass: Pass) -> Result<Option<Frame>, StorageError> {
+        loop {
+            if let Some((timed, keys)) = self.next_record() {
+                return Ok(Some(self.message_frame(timed, &keys)));
+            }
+            self.records = SharedRecords::default();
+            let Some(step) = self.steps[pass as usize].pop_front() else {
+                return self.check_count().map(|()| None);
+            };
+            if let Some(frame) = self.run(step)? {
+                return Ok(Some(frame));
+            }
+        }
+    }
+
+    /// Returns the next record that has been read, with the messages that share it.
+    fn next_record(&mut self) -> Option<(TimedRecord, Vec<MessageKey>)> {
+        if self.annotated.is_empty() {
+            let (timed, mut keys) = self.records.next()?;
+            keys.retain(|&key| {
+                let index = self.copy.state.queue(key.0);
+                let added = index.and_then(|index| index.annotations_of(key.1));
+                (self.annotated).extend(added.map(|added| (timed.clone(), key, added.clone())));
+                added.is_none()
+            });
+            if !keys.is_empty() {
+                return Some((timed, keys));
+            }
+        }
+        let (mut timed, key, added) = self.annotated.pop()?;
+        timed.record = added.apply_to(&timed.record).unwrap_or(timed.record);
+        Some((timed, vec![key]))
+    }
+
+    /// Returns a step's frame, or puts its messages into `self.records`.
+    fn run(&mut self, step: Step) -> Result<Option<Frame>, StorageError> {
+        let state = &self.copy.state;
+        match step {
+            Step::Queue(queue) => {
+                let index = state.queue(QueueId(queue.id));
+                return Ok(Some(queue_frame(queue, index)));
+            }
+            Step::Tracking(id) => {
+                return Ok(state
+                    .stream(id)
+                    .and_then(|stream| tracking_frame(id, stream)));
+            }
+            Step::Keys(queue, after) => return Ok(self.next_keys(queue, after)),
+            Step::Entry(index, extents) => self.read_entry(index, &extents)?,
+            Step::Keyed(queue, positions) => self.read_keyed(queue, positions)?,
+            Step::Chunk(summary) => self.read_chunk(summary)?,
+        }
+        Ok(None)
+    }
+
+    fn next_keys(&mut self, queue: QueueId, after: Option<ExportedKey>) -> Option<Frame> {
+        let keys = self.copy.state.queue(queue)?.keys_without_message(after);
+        let keys = Vec::from_iter(keys.take(KEYS_PER_FRAME));
+        self.steps[Pass::Stored as usize].push_front(Step::Keys(queue, Some(*keys.last()?)));
+        Some(keys_frame(queue, &keys))
+    }
+
+    fn read_entry(
+        &mut self,
+        index: u64,
+        extents: &[(QueueId, Extent)],
+    ) -> Result<(), StorageError> {
+        if let Ok(payload) = &read_entry(&self.copy.generation, &self.copy.log, index) {
+            self.records = SharedRecords::new(extents.iter().flat_map(|(queue, extent)| {
+                records_of(extent, payload).map(move |(position, range)| {
+                    let (record, arrived_ms) = (payload.slice(range), extent.summary.arrived_ms);
+                    ((*queue, position), TimedRecord { record, arrived_ms })
+                })
+            }));
+        } else {
+            self.read_each(extents.iter().flat_map(|(queue, extent)| {
+                live_from(extent, 0).map(|position| (*queue, position))
+            }))?;
+        }
+        let has_more = !self.steps[Pass::Log as usize].is_empty();
+        self.copy.pin.lock().oldest_entry = has_more.then_some(index + 1);
+        Ok(())
+    }
+
+    fn read_keyed(&mut self, queue: QueueId, positions: Range<u64>) -> Result<(), StorageError> {
+        let next = (self.copy.state.queue(queue).into_iter())
+            .flat_map(|index| index.extents_from(positions.start))
+            .take_while(|extent| extent.location == ExtentLocation::Stored)
+            .find_map(|extent| live_from(extent, positions.start).next());
+        let steps = &mut self.steps[Pass::Stored as usize];
+        let Some(position) = next.filter(|position| positions.contains(position)) else {
+            self.copy.pin.lock().has_keyed_messages =
+                matches!(steps.front(), Some(Step::Keyed(..)));
+            return Ok(());
+        };
+        steps.push_front(Step::Keyed(queue, position + 1..positions.end));
+        self.read_each([(queue, position)])
+    }
+
+    fn read_chunk(&mut self, summary: Arc<ChunkSummary>) -> Result<(), StorageError> {
+        let chunk = LiveChunk::new(summary, &self.copy.state);
+        match chunk.live_values(&self.copy.generation) {
+            Ok(values) => {
+                let records = values.map(|(key, value)| (key, TimedRecord::from_stored(&value)));
+                self.records = SharedRecords::new(records);
+            }
+            // The bad block may hold none of the wanted messages.
+            Err(_) => self.read_each(chunk.keys())?,
+        }
+        self.copy.pin.lock().chunks.remove(&chunk.summary.number);
+        Ok(())
+    }
+
+    /// Reads messages one by one. Those that are skipped leave the copy.
+    fn read_each(
+        &mut self,
+        keys: impl IntoIterator<Item = MessageKey>,
+    ) -> Result<(), StorageError> {
+        let (mut intact, mut lost) = (Vec::new(), BTreeMap::<QueueId, Vec<u64>>::new());
+        // Each lookup has its own buffer, which would multiply a record that many queues share.
+        let mut distinct = BTreeMap::new();
+        for key in keys {
+            match (self.lookup.read(&self.copy, key), &mut self.unreadable) {
+                (Ok(timed), _) => {
+                    let identity = (timed.record.clone(), timed.arrived_ms);
+                    intact.push((key, distinct.entry(identity).or_insert(timed).clone()));
+                }
+                (Err(error), None) => return Err(error),
+                (Err(_), Some(unreadable)) => {
+                    *unreadable += 1;
+                    lost.entry(key.0).or_default().push(key.1);
+                }
+            }
+        }
+        self.records = SharedRecords::new(intact);
+        if lost.is_empty() {
+            return Ok(());
+        }
+        for (id, index) in self.copy.state.queues_mut() {
+            for position in lost.remove(&id).unwrap_or_default() {
+                index.remove(position, 1);
+            }
+        }
+        self.resolve_gaps()
+    }
+
+    /// Finds the offsets after the streams' gaps. Like a stream's readers, it counts back from the end
+    /// of the gap's block, and takes a lost entry for one message.
+    fn resolve_gaps(&mut self) -> Result<(), StorageError> {
+        for (queue, index) in self.copy.state.queues() {
+            let Some(stream) = index.stream() else {
+                continue;
+            };
+            for first in index.positions_after_gaps() {
+                if self.offsets.contains_key(&(queue, first)) {
+                    continue;
+                }
+                let (end, mut later) = (stream.end_of_block_at(first - 1), 0);
+                for position in first..end.position {
+                    later += match self.lookup.read(&self.copy, (queue, position)) {
+                        Ok(timed) => StreamPayload::of(&timed.record).records(),
+                        Err(_) if self.unreadable.is_some() || index.find(position).is_none() => 1,
+                        Err(error) => return Err(error),
+                    };
+                }
+                self.offsets
+                    .insert((queue, first), end.offset.saturating_sub(later));
+            }
+        }
+        Ok(())
+    }
+
+    fn message_frame(&mut self, timed: TimedRecord, keys: &[MessageKey]) -> Frame {
+        let placements = Vec::from_iter(keys.iter().filter_map(|&(queue, position)| {
+            Some(Placement {
+                offset: self.offsets.get(&(queue, position)).copied(),
+                ..placement(queue, self.copy.state.queue(queue)?, position)
+            })
+        }));
+        self.returned += placements.len() as u64;
+        Frame::Message(MessageFrame {
+            arrived_ms: timed.arrived_ms,
+            placements,
+            record: timed.record,
+        })
+    }
+
+    fn check_count(&mut self) -> Result<(), StorageError> {
+        let (returned, live) = (self.returned, self.copy.messages());
+        if returned == live || self.steps.iter().any(|steps| !steps.is_empty()) {
+            return Ok(());
+        }
+        let Some(unreadable) = &mut self.unreadable else {
+            let shard = self.copy.generation.shard.0;
+            let detail = format!("found {returned} of the {live} messages of shard {shard}");
+            return Err(corrupt_messages(detail));
+        };
+        *unreadable += live.saturating_sub(returned);
+        self.returned = live;
+        Ok(())
+    }
+}
+
+fn stored_steps(copy: &ShardCopy) -> VecDeque<Step> {
+    // A queue's keyed messages precede its chunks.
+    let keyed = (copy.keyed.iter()).map(|(queue, until)| Step::Keyed(*queue, 0..*until));
+    let mut steps = VecDeque::from_iter(keyed.chain(copy.chunks.iter().cloned().map(Step::Chunk)));
+    for (id, index) in copy.state.queues() {
+        steps.extend((index.key_bytes() > 0).then_some(Step::Keys(id, None)));
+        steps.extend(index.stream().map(|_| Step::Tracking(id)));
+    }
+    steps
+}
+
+/// Returns an extent's live positions from `first` on.
+fn live_from(extent: &Extent, first: u64) -> impl Iterator<Item = u64> {
+    (first.max(extent.first)..extent.end())
+        .filter(|position| extent.is_live((position - extent.first) as u32))
+}
