@@ -1,15 +1,19 @@
 //! Writes, loads and deletes a shard's checkpoint. A checkpoint writes only the changes since the
 //! previous one.
 
-use crate::catalog::Catalog;
+pub(crate) mod index_pages;
+pub mod state_keys;
+pub(crate) mod stored_sum;
+
 use crate::checksums::ChecksumHistory;
-use crate::chunk_io::{list_chunks, remove_chunks};
+use crate::chunk::catalog::Catalog;
+use crate::chunk::chunk_io::{list_chunks, remove_chunks};
 use crate::keyed::{self, StoredRanges};
 use crate::repair::startup::short_chunks;
-use crate::state_keys::StoredCheckpoint;
-use crate::{Generation, ShardReplica, state_keys};
+use crate::{Generation, ShardReplica};
 use bytes::Bytes;
 use parking_lot::RwLock;
+use state_keys::StoredCheckpoint;
 use std::sync::Arc;
 use warren_consensus::offline::verify_checkpoint;
 use warren_model::{FeatureLevel, ShardId, mutant};

@@ -16,18 +16,21 @@
 //! queue is read sequentially. The catalog keeps the summary in memory, which lets a lookup read
 //! only one queue's runs, two offsets and the value.
 //!
-//! From feature level 9, a queue uses its values in [delivery order](crate::layout). If that breaks
+//! From feature level 9, a queue uses its values in [delivery order](layout). If that breaks
 //! up its runs, a [list] takes their place. The top bit of the section's `runs` is then set, and the
 //! chunk has version 2.
 
 mod builder;
+pub(crate) mod catalog;
+pub(crate) mod chunk_io;
+pub(crate) mod layout;
 mod list;
 
 pub(super) use builder::ChunkBuilder;
 pub(super) use list::ListCursors;
 
-use crate::chunk_io::KnownFile;
 use bytes::{Buf, BufMut};
+use chunk_io::KnownFile;
 use std::ops::Range;
 use warren_model::QueueId;
 

@@ -3,7 +3,7 @@
 //!
 //! Cost: each live message prevents the deletion of at most [`SWEEP_FACTOR`] removed ones.
 
-use crate::state_keys;
+use crate::checkpoint::state_keys;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use warren_model::{QueueId, ShardId};

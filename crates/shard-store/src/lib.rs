@@ -1,9 +1,9 @@
 //! The persistent state of a shard replica: checkpoints, and the messages that have left the log.
 //!
 //! A message stays in its log entry until that part of the log is reclaimed. It then moves to an
-//! immutable [chunk], which the [catalog] tracks. Queues share chunks, and each stream has its own
-//! ([packer]). Below feature level 7 a message moves to a key of its own instead ([keyed]).
-//! [reclaim] decides when, and [jobs] do the work. [repair] recovers from damage to a chunk
+//! immutable [chunk], which the [`chunk::catalog`] tracks. Queues share chunks, and each stream has its own
+//! ([`reclaim::packer`]). Below feature level 7 a message moves to a key of its own instead ([keyed]).
+//! [reclaim] decides when, and [`reclaim::jobs`] do the work. [repair] recovers from damage to a chunk
 //! or an entry.
 //!
 //! Nothing here knows the node or the worker. Functions that take a [`Generation`] or a store block
@@ -17,47 +17,32 @@
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
 pub mod backup;
-pub mod base;
-mod catalog;
 pub mod checkpoint;
 mod checksums;
 mod chunk;
-mod chunk_io;
-mod dense;
-pub mod incoming;
 mod index_memory;
-mod index_pages;
-mod jobs;
 mod keyed;
-mod layout;
 mod limits;
-mod merge;
-mod packer;
-pub mod pins;
 mod reader;
 mod reclaim;
 pub mod repair;
 mod replica;
-mod rewrite;
 pub mod snapshot;
-pub mod staging;
-pub mod state_keys;
-mod stored_sum;
 #[cfg(test)]
 mod tests;
 
+pub use chunk::layout::ChunkLayout;
 pub use index_memory::IndexMemory;
-pub use jobs::JobResult;
-pub use layout::ChunkLayout;
 pub use limits::ShardLogLimits;
 pub use reader::MessageReader;
+pub use reclaim::jobs::JobResult;
 pub use repair::list::DamagedReplica;
 pub use replica::ShardReplica;
 
 use bytes::Bytes;
-use catalog::Catalog;
+use checkpoint::index_pages::IndexPages;
 use chunk::ChunkSummary;
-use index_pages::IndexPages;
+use chunk::catalog::Catalog;
 use keyed::StoredRanges;
 use parking_lot::RwLock;
 use reclaim::ReclaimPlan;

@@ -11,9 +11,10 @@ mod batch;
 #[cfg(test)]
 pub(super) use batch::{Wanted, read_section};
 
-use crate::catalog::Catalog;
+use crate::Generation;
+use crate::checkpoint::state_keys;
+use crate::chunk::catalog::Catalog;
 use crate::chunk::{ChunkSummary, OFFSET_BYTES, Run};
-use crate::{Generation, state_keys};
 use bytes::Bytes;
 use parking_lot::RwLock;
 use std::ops::Range;

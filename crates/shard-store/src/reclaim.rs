@@ -9,15 +9,21 @@
 //! - At most one job per shard is in flight. The entries that it reads are not purged meanwhile,
 //!   because a purge waits for a new checkpoint, which queues behind the job.
 //! - A job starts only with a reservation from the disk budget. Messages can always stay where they are.
-//! - Nothing is released or deleted that a snapshot reader has [pinned](crate::pins).
+//! - Nothing is released or deleted that a snapshot reader has [pinned](crate::snapshot::pins).
 //!
 //! Cost: a short-lived message is never written to the store. Apart from the first move, data is
 //! copied only to free at least as many bytes, or to merge small chunks.
 
-use crate::jobs::{ExtentsByEntry, JobKind, JobResult, StoreJob, extents_by_entry};
-use crate::packer::ChunkPacker;
-use crate::rewrite::LiveChunk;
+pub(crate) mod dense;
+pub(crate) mod jobs;
+pub(crate) mod merge;
+pub(crate) mod packer;
+pub(crate) mod rewrite;
+
 use crate::{ShardLogLimits, ShardReplica};
+use jobs::{ExtentsByEntry, JobKind, JobResult, StoreJob, extents_by_entry};
+use packer::ChunkPacker;
+use rewrite::LiveChunk;
 use std::collections::{BTreeMap, VecDeque};
 use warren_model::{FeatureLevel, QueueId, mutant};
 use warren_storage::{DiskSpace, Purpose};

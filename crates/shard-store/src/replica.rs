@@ -2,8 +2,8 @@
 //! are in the log and which are in the state store.
 
 use crate::checksums::ChecksumHistory;
-use crate::incoming::IncomingSnapshot;
-use crate::pins::SnapshotPins;
+use crate::snapshot::incoming::IncomingSnapshot;
+use crate::snapshot::pins::SnapshotPins;
 use crate::{IndexMemory, ShardStore};
 use bytes::Bytes;
 use std::collections::VecDeque;

@@ -3,23 +3,27 @@
 //!
 //! A snapshot is a sequence of key-value records, which [`state_keys`] describes. From feature
 //! level 7, messages travel as whole chunks, so a body is sent and stored once. From level 8, it has
-//! only those that the receiver [lacks](crate::base).
+//! only those that the receiver [lacks](base).
 //!
 //! Invariant: each queue's messages are sent in ascending order of position. The chunks of an
 //! interrupted transfer are therefore a valid base for the next one.
 //!
-//! Cost: a copy of the queue indexes. The reader [pins](crate::pins) only what it has yet to read.
+//! Cost: a copy of the queue indexes. The reader [pins](pins) only what it has yet to read.
 
-use crate::base::SnapshotBase;
+pub mod base;
+pub mod incoming;
+pub mod pins;
+pub mod staging;
+
+use crate::checkpoint::state_keys;
 use crate::chunk::{ChunkBuilder, ChunkSummary};
-use crate::jobs::{ExtentsByEntry, extents_by_entry, read_entry, records_of, value_of};
-use crate::packer::ChunkPacker;
-use crate::pins::{PinnedData, SnapshotPin};
-use crate::rewrite::LiveChunk;
-use crate::{
-    ChunkLayout, Generation, LogReader, ShardLogLimits, ShardReplica, corrupt_messages, state_keys,
-};
+use crate::reclaim::jobs::{ExtentsByEntry, extents_by_entry, read_entry, records_of, value_of};
+use crate::reclaim::packer::ChunkPacker;
+use crate::reclaim::rewrite::LiveChunk;
+use crate::{ChunkLayout, Generation, LogReader, ShardLogLimits, ShardReplica, corrupt_messages};
+use base::SnapshotBase;
 use bytes::Bytes;
+use pins::{PinnedData, SnapshotPin};
 use std::collections::VecDeque;
 use std::sync::Arc;
 use warren_model::{FeatureLevel, QueueId, mutant};

@@ -1,29 +1,18 @@
 //! Admin queries and operations, used by the HTTP API.
 //!
-//! Sessions and workers update [`crate::stats`] as they run. [`observe`] and [`counts`]
+//! Sessions and workers update [`crate::stats`] as they run. [`observe`] and [`queues::counts`]
 //! collect data from all nodes on demand, and [`history`] does so periodically.
 
 pub mod backup;
 pub mod browse;
-pub(crate) mod certificates;
-pub(crate) mod counts;
 pub(crate) mod history;
-pub(crate) mod identity;
-mod import;
-pub(crate) mod integrity;
 mod links;
 mod local_objects;
-pub(crate) mod log_level;
-mod losses;
-pub(crate) mod membership;
+pub(crate) mod nodes;
 pub(crate) mod observe;
-pub(crate) mod process;
-mod process_usage;
-mod queue_totals;
+pub(crate) mod queues;
 pub(crate) mod replay;
 pub mod restore;
-pub(crate) mod standing;
-pub(crate) mod stored;
 pub(crate) mod table_diff;
 pub(crate) mod undo;
 mod vhost_deletion;
@@ -37,9 +26,9 @@ use crate::placement::PlacementView;
 use crate::publish::PublishHandles;
 use crate::stats::Counters;
 use crate::worker::WorkerInboxes;
-use certificates::Certificate;
 use history::History;
-use integrity::IntegrityFindings;
+use nodes::certificates::Certificate;
+use nodes::integrity::IntegrityFindings;
 use parking_lot::RwLock;
 use std::sync::Arc;
 use warren_consensus::Shards;

@@ -1,9 +1,8 @@
 //! Cluster-wide queries for connections, exchange statistics and node processes, and the handler
 //! for all incoming admin requests.
 
-use crate::admin::Admin;
-use crate::admin::process::NodeInfo;
-use crate::admin::table_diff;
+use super::nodes::process::NodeInfo;
+use crate::admin::{Admin, table_diff};
 use crate::alarms::watermarks;
 use crate::auth::audit::{self, Actor};
 use crate::cluster::rpc::{AdminRequest, ConnectionDetail, NodeResponses};
@@ -345,7 +344,7 @@ pub(crate) async fn execute_request(
         AdminRequest::Vhosts => serde_json::to_vec(&admin.local_vhost_totals().await).ok(),
         AdminRequest::QueueTotals { vhosts } => {
             let report = admin.local_totals_by_shard(&vhosts).await;
-            serde_json::to_vec(&super::counts::TotalsResponse::from(report)).ok()
+            serde_json::to_vec(&super::queues::counts::TotalsResponse::from(report)).ok()
         }
         AdminRequest::StoredMessages { shards } => {
             serde_json::to_vec(&admin.local_stored_messages(&shards).await).ok()

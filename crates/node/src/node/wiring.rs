@@ -2,7 +2,8 @@
 //! events, link changes and incoming frames into messages for workers and sessions.
 
 use super::Node;
-use crate::admin::{counts, observe};
+use crate::admin::observe;
+use crate::admin::queues::counts;
 use crate::alarms::LowResources;
 use crate::auth::audit;
 use crate::cluster::Loopback;

@@ -8,7 +8,7 @@
 
 use super::Node;
 use super::lag_watch::LagWatch;
-use crate::admin::standing::{Login, StandingCheck};
+use crate::admin::nodes::standing::{Login, StandingCheck};
 use crate::cluster::messaging::LAG_REASON;
 use std::sync::{Arc, Weak};
 use std::time::Duration;

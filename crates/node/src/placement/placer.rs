@@ -35,7 +35,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use warren_consensus::{ChangeError, Fitness, RollbackStatus, ShardStatus, TransferReason};
 use warren_model::{NodeId, ShardId, mutant};
-use warren_shard_store::state_keys;
+use warren_shard_store::checkpoint::state_keys;
 
 /// How often the placer runs when it is not woken.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

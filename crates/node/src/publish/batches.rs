@@ -1,22 +1,28 @@
 //! Numbers, sends and resends a publisher's batches, and processes their outcomes.
 //!
 //! A batch for a shard is kept until its outcome is known and is resent to each new leader, which uses
-//! the batch number to discard duplicates. [`super::worker_batches`] has those for non-replicated queues.
+//! the batch number to discard duplicates. [`worker_batches`] has those for non-replicated queues.
 
-use super::coalescing::{BatchLoad, STALLED_AFTER};
+pub(super) mod coalescing;
+pub(super) mod fanout;
+pub(super) mod modifications;
+pub(crate) mod unreachable_peers;
+pub(super) mod worker_batches;
+
 use super::history::HistoryWrite;
 use super::outcomes::ItemOutcome;
-use super::routes::Hop;
-use super::worker_batches::FanoutItem;
+use super::routing::routes::Hop;
 use super::{BATCH_BYTES, BatchTarget, PublishTag, Publisher};
 use crate::cluster::wire::{
     DELETED_QUEUE_FLAG, PublishItem, SettlementItem, ShardBatch, ToQueueLeader,
 };
 use crate::config::Settings;
+use coalescing::{BatchLoad, STALLED_AFTER};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 use warren_model::{QueueId, ShardId, mutant};
+use worker_batches::FanoutItem;
 
 const OUTCOME_TIMEOUT_MIN: Duration = Duration::from_secs(15);
 /// The time that a node gets to reconnect after a silence of the whole grace period.

@@ -5,8 +5,9 @@
 //!
 //! Cost: while the firehose is off or unbound, one comparison of routing table versions.
 
-use super::routes::Hop;
-use super::{Hops, OutgoingMessage, Publisher, PublishingUser, cc_keys};
+use super::routing::cc_keys;
+use super::routing::routes::Hop;
+use super::{Hops, OutgoingMessage, Publisher, PublishingUser};
 use crate::events::encode_within_frame;
 use crate::stats::protocol::ClientProtocol;
 use warren_model::QueueId;

@@ -1,7 +1,7 @@
 //! A publisher's part in the history of an exchange: storing messages in its history queue, and
 //! letting a replay wait for the writes that are still in flight.
 
-use super::routes::Hop;
+use super::routing::routes::Hop;
 use super::{Hops, OutgoingMessage, PublishTag, Publisher};
 use crate::cluster::directory::assignment::RingAssignment;
 use parking_lot::Mutex;

@@ -3,7 +3,7 @@
 //!
 //! [`Publisher::publish`] routes a message ([`routing`]) and writes its record once into the batch
 //! for each destination. [`Publisher::flush`] numbers and sends the batches ([`batches`]), together
-//! if they share records ([`fanout`]). A busy connection lets them grow first ([`coalescing`]). The
+//! if they share records ([`batches::fanout`]). A busy connection lets them grow first ([`batches::coalescing`]). The
 //! caller forwards batch outcomes, leader announcements and lost nodes from its inbox, and collects
 //! [`Publisher::outcomes`]. A connection does this itself; [`standalone`] does it for tasks without
 //! a connection, such as the internal publisher ([`internal`]) or a [`single`] publish. Settlements
@@ -13,29 +13,22 @@
 //! accepts it, refuses it or is lost.
 
 mod append;
-mod batches;
-mod cc_keys;
-mod coalescing;
+pub(crate) mod batches;
 pub(crate) mod events;
-mod fanout;
 mod firehose;
 pub(crate) mod history;
 mod interceptors;
 pub(crate) mod internal;
-mod modifications;
 mod outcomes;
 pub(crate) mod replies;
-mod routes;
 mod routing;
 pub(crate) mod single;
 mod staged;
 mod standalone;
 #[cfg(test)]
 mod tests;
-pub(crate) mod unreachable_peers;
 mod unrouted;
 mod window;
-mod worker_batches;
 
 pub(crate) use firehose::TracedDelivery;
 pub(crate) use routing::PublishingUser;
@@ -53,10 +46,11 @@ use crate::cluster::wire::{PublishItem, SettlementItem, ToQueueLeader};
 use crate::stats::Counters;
 use crate::stats::traffic::SessionTraffic;
 use crate::stats::unroutable::UnroutableBatch;
+use batches::worker_batches::{FanoutItem, WorkerBatches};
 use batches::{OutgoingBatch, ShardBatches};
 use outcomes::ItemOutcome;
 use replies::Recipients;
-use routes::{Hop, RouteCache};
+use routing::routes::{Hop, RouteCache};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -65,7 +59,6 @@ use warren_model::metadata::{RecordFlags, RecordMetadata};
 use warren_model::{FeatureLevel, SessionId, ShardId};
 use warren_protocol::delivery_mode;
 use warren_routing::Route;
-use worker_batches::{FanoutItem, WorkerBatches};
 
 /// A batch that reaches this size is sent before the end of the iteration.
 const BATCH_BYTES: usize = 256 * 1024;
@@ -142,8 +135,8 @@ pub(crate) struct Publisher {
     /// The next batch for each target that was ever used. Entries are never removed, because hops
     /// refer to them by index.
     outgoing: Vec<OutgoingBatch>,
-    shared_runs: fanout::SharedRuns,
-    coalescing: coalescing::Coalescing,
+    shared_runs: batches::fanout::SharedRuns,
+    coalescing: batches::coalescing::Coalescing,
     to_workers: WorkerBatches,
     to_shards: BTreeMap<ShardId, ShardBatches>,
     in_flight_bytes: usize,
@@ -183,8 +176,8 @@ impl Publisher {
             unroutable: UnroutableBatch::default(),
 
             outgoing: Vec::new(),
-            shared_runs: fanout::SharedRuns::default(),
-            coalescing: coalescing::Coalescing::default(),
+            shared_runs: batches::fanout::SharedRuns::default(),
+            coalescing: batches::coalescing::Coalescing::default(),
             to_workers: WorkerBatches::default(),
             to_shards: BTreeMap::new(),
             in_flight_bytes: 0,

@@ -3,15 +3,18 @@
 //!
 //! Cost: a route and its permissions are looked up once per routing table version, and then cached.
 
+pub(super) mod cc_keys;
+pub(super) mod routes;
+
 use super::outcomes::ItemOutcome;
-use super::routes::{CachedRoute, Hop, RouteCache, RouteKey};
-use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, cc_keys, interceptors};
+use super::{BatchTarget, Hops, OutgoingMessage, PublishTag, Publisher, interceptors};
 use crate::auth::audit::{self, Actor};
 use crate::auth::permissions::Access;
 use crate::auth::principal::Principal;
 use crate::cluster::directory::assignment::{RingAssignment, WorkerAddress, slot_of_queue};
 use crate::publish::replies;
 use crate::stats::protocol::ClientProtocol;
+use routes::{CachedRoute, Hop, RouteCache, RouteKey};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 use warren_model::command::QueueLocation;

@@ -1,6 +1,6 @@
 //! Messages that are routed now and enqueued later, for transactions.
 
-use super::routes::Hop;
+use super::routing::routes::Hop;
 use super::routing::{HeaderRouting, reply_addresses};
 use super::{OutgoingMessage, PublishTag, Publisher, PublishingUser};
 use warren_model::Refusal;

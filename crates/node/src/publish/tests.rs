@@ -356,7 +356,7 @@ async fn held_publishes_are_sent_at_their_deadline_or_with_a_settlement() {
     tokio::time::advance(wait).await;
     assert!(client.publish(0) > 0);
     assert_eq!(client.publish(1), 0);
-    tokio::time::advance(coalescing::STALLED_AFTER).await;
+    tokio::time::advance(batches::coalescing::STALLED_AFTER).await;
     assert_eq!([0, 1].map(|count| client.publish(count)), [1, 1]);
 
     let mut client = WindowClient::holding(&node);

@@ -9,7 +9,7 @@
 //! agreed with them. Idle shards cost nothing.
 
 use crate::admin::Admin;
-use crate::admin::integrity::ShardChecksums;
+use crate::admin::nodes::integrity::ShardChecksums;
 use crate::cluster::rpc::AdminRequest;
 use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,10 +12,8 @@ use warren_queue::entry::record_at;
 use warren_queue::index::{Extent, ExtentLocation, QueueIndex};
 use warren_queue::stored;
 use warren_shard_store::backup::ShardCopy;
-use warren_shard_store::snapshot::SnapshotReader;
-use warren_shard_store::{
-    Generation, MessageReader, ShardLogLimits, ShardReplica, checkpoint, staging,
-};
+use warren_shard_store::snapshot::{SnapshotReader, staging};
+use warren_shard_store::{Generation, MessageReader, ShardLogLimits, ShardReplica, checkpoint};
 use warren_storage::{Storage, StorageError};
 
 /// A message in the storage of a stopped node.

@@ -2,7 +2,7 @@
 //! and peer liveness.
 
 use super::QueueGroup;
-use super::log_space::LogSpace;
+use super::shards::log_space::LogSpace;
 use crate::worker::WorkerHandles;
 use bytes::Bytes;
 use std::sync::{Arc, LazyLock};

@@ -10,15 +10,14 @@
 //! snapshot all indexes of the shard, and a handover or a change of the lease the leader's open queues.
 //!
 //! Invariants:
-//! - An iteration never waits for another task, another node or the disk. [`reads`] and
-//!   [`persistence`] run all disk I/O on blocking threads.
+//! - An iteration never waits for another task, another node or the disk. [`shards::reads`] and
+//!   [`shards::persistence`] run all disk I/O on blocking threads.
 //! - Work that visits all queues takes one slice per iteration ([`reconcile`], [`statistics`]).
 //! - The worker opens its first queue only after the clock has settled, because a node may start
 //!   with a wrong wall clock.
 //! - A message for a queue that the routing table does not have yet is deferred ([`deferred`]).
 //!   Such a queue is never treated as deleted. Any other that is missing from the table is.
 
-mod backup;
 mod dead_letters;
 mod deferred;
 mod deleted_queues;
@@ -27,29 +26,22 @@ mod dispatch;
 mod environment;
 mod handles;
 mod key_budget;
-mod leading;
-mod log_retention;
-mod log_space;
 mod memory;
 mod message;
-mod persistence;
 pub(crate) mod queue_reports;
-mod raft_adapter;
-mod reads;
 mod reconcile;
 mod repair;
-mod scrub;
-mod snapshots;
+mod shards;
 mod statistics;
 
-pub(crate) use backup::BackupQuery;
 pub(crate) use handles::{LeadershipObserver, WorkerHandles, WorkerInboxes};
 pub(crate) use key_budget::enforce_key_budget;
 pub(crate) use memory::reclaim_when_scarce;
 pub(crate) use message::{ShardMessage, WorkerMessage};
-pub(crate) use raft_adapter::{load_replica, open_replica};
 pub(crate) use repair::{MissingEntries, ReplayMode, watch_evidence};
-pub(crate) use scrub::run_scrub;
+pub(crate) use shards::backup::BackupQuery;
+pub(crate) use shards::raft_adapter::{load_replica, open_replica};
+pub(crate) use shards::scrub::run_scrub;
 
 use crate::cluster::wire::{QueueRequest, QueueRequestKind, QueueResponse, ToQueueLeader};
 use crate::stats::queue_rows::ReplicaCounts;
@@ -57,11 +49,11 @@ use dead_letters::DeadLetterForwarder;
 use deferred::DeferredMessages;
 use environment::WorkerEnvironment;
 use key_budget::WorkerKeys;
-use log_space::LogSpace;
 use memory::WorkerMemory;
-use persistence::Persistence;
 use reconcile::Reconciliation;
 use repair::RepairSchedule;
+use shards::log_space::LogSpace;
+use shards::persistence::Persistence;
 use statistics::PendingReport;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -3,8 +3,8 @@
 
 use super::ShardCopy;
 use super::shared_records::TimedRecord;
-use crate::catalog::Catalog;
-use crate::jobs::read_entry;
+use crate::chunk::catalog::Catalog;
+use crate::reclaim::jobs::read_entry;
 use crate::repair::MessageKey;
 use crate::{MessageReader, corrupt_messages};
 use bytes::Bytes;

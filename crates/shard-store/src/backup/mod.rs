@@ -1,6 +1,6 @@
 //! Reads a shard's queues for a backup, on a running or a stopped node.
 //!
-//! A [`ShardCopy`] captures a replica's state and [pins](crate::pins) its data. Once it has caught up
+//! A [`ShardCopy`] captures a replica's state and [pins](crate::snapshot::pins) its data. Once it has caught up
 //! with the backup's instant, it becomes a [`BackupReader`], which yields frames. Only
 //! [`ShardCopy::new`] does not block on the disk.
 //!
@@ -15,8 +15,8 @@ pub use frames::queue_frame;
 pub use reader::{BackupReader, Pass};
 
 use crate::chunk::ChunkSummary;
-use crate::jobs::read_entry;
-use crate::pins::{PinnedData, SnapshotPin};
+use crate::reclaim::jobs::read_entry;
+use crate::snapshot::pins::{PinnedData, SnapshotPin};
 use crate::{Generation, LogReader, ShardReplica, corrupt_messages};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;

@@ -5,8 +5,9 @@
 //! beyond the size in the summary, so only this module reads it, and a file may lack it.
 
 use super::{Failure, Fault, MessageKey};
+use crate::Generation;
+use crate::checkpoint::state_keys;
 use crate::chunk::{ChunkSummary, Run};
-use crate::{Generation, state_keys};
 use bytes::Bytes;
 use std::ops::Range;
 use warren_model::QueueId;

@@ -4,7 +4,7 @@
 use super::salvage::{EntryMessages, Inspection, Salvage, Target};
 use super::{DamagedSource, Failure, Patch};
 use crate::chunk::ChunkSummary;
-use crate::rewrite::LiveChunk;
+use crate::reclaim::rewrite::LiveChunk;
 use crate::{Generation, ShardLogLimits, ShardReplica};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

@@ -5,8 +5,9 @@
 
 use super::salvage::{EntryMessages, Salvage};
 use super::{DamagedSource, MessageKey, Patch};
+use crate::checkpoint::state_keys;
 use crate::chunk::ChunkSummary;
-use crate::{Generation, LogReader, ShardReplica, state_keys};
+use crate::{Generation, LogReader, ShardReplica};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;

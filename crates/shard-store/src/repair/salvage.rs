@@ -3,11 +3,11 @@
 
 use super::image::{ChunkImage, Found};
 use super::{DamagedSource, Failure, Fault, MessageKey, Patch};
-use crate::catalog::Catalog;
 use crate::chunk::ChunkSummary;
-use crate::chunk_io::list_chunks;
-use crate::jobs::{records_of, value_of};
-use crate::rewrite::LiveChunk;
+use crate::chunk::catalog::Catalog;
+use crate::chunk::chunk_io::list_chunks;
+use crate::reclaim::jobs::{records_of, value_of};
+use crate::reclaim::rewrite::LiveChunk;
 use crate::{Generation, LogReader};
 use bytes::Bytes;
 use parking_lot::RwLock;

@@ -2,9 +2,9 @@
 //! unreadable joins the list of damaged sources, and the replica opens nevertheless.
 
 use super::DamagedSource;
+use crate::checkpoint::state_keys::{StoredCheckpoint, inline_chunk_keys, inline_chunks};
 use crate::chunk::ChunkSummary;
-use crate::chunk_io::{KnownFile, list_chunks};
-use crate::state_keys::{StoredCheckpoint, inline_chunk_keys, inline_chunks};
+use crate::chunk::chunk_io::{KnownFile, list_chunks};
 use crate::{Generation, ShardStore, corrupt_messages};
 use std::collections::BTreeSet;
 use std::sync::Arc;

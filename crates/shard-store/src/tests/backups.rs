@@ -273,7 +273,7 @@ fn missing_chunk_fails_a_backup_and_leaves_a_gap_in_an_export() {
     harness.fill_for_backup();
     let store = harness.storage.state();
     let first = list_chunks(&*store, SHARD).unwrap().pop_first();
-    crate::chunk_io::remove_chunks(&*store, first).unwrap();
+    crate::chunk::chunk_io::remove_chunks(&*store, first).unwrap();
     let queues = select(&[FIRST], SelectedKind::Stream);
     let mut strict = BackupReader::new(harness.copy(), queues.clone()).unwrap();
     assert!(strict.next(Pass::Stored).is_err());

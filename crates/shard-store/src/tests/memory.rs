@@ -2,7 +2,7 @@
 
 use super::{BEFORE_CHUNKS, Harness, LIMITS, LogReader};
 use crate::ShardLogLimits;
-use crate::packer::ChunkPacker;
+use crate::reclaim::packer::ChunkPacker;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -78,7 +78,7 @@ fn packer_does_not_keep_sparse_entries_alive() {
     let mut harness = Harness::new(1, FeatureLevel::CHUNKS, 2);
     harness.publish(&harness.queues.clone(), &[100; 50]);
     harness.remove_where(|_, position| position != 7);
-    let entries = crate::jobs::extents_by_entry(&harness.replica.state, 1);
+    let entries = crate::reclaim::jobs::extents_by_entry(&harness.replica.state, 1);
     let payload = Bytes::copy_from_slice(&harness.history[0]);
     let mut packer = ChunkPacker::default();
     packer.add_entry(&payload, &entries[&1]);

@@ -10,13 +10,11 @@ mod repair;
 mod streams;
 mod transfers;
 
-use crate::checkpoint::{self, Checkpoint};
-use crate::chunk_io::list_chunks;
-use crate::jobs::{JobKind, StoreJob, records_of, value_of};
-use crate::snapshot::SnapshotReader;
-use crate::{
-    Generation, JobResult, LogReader, ShardLogLimits, ShardReplica, log_group, staging, state_keys,
-};
+use crate::checkpoint::{self, Checkpoint, state_keys};
+use crate::chunk::chunk_io::list_chunks;
+use crate::reclaim::jobs::{JobKind, StoreJob, records_of, value_of};
+use crate::snapshot::{SnapshotReader, staging};
+use crate::{Generation, JobResult, LogReader, ShardLogLimits, ShardReplica, log_group};
 use bytes::Bytes;
 use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};

@@ -1,10 +1,10 @@
 //! Snapshot transfers between two replicas of the model test's harness.
 
 use super::*;
-use crate::base::SnapshotBase;
 use crate::chunk::ChunkSummary;
-use crate::incoming::SnapshotRefusal;
-use crate::staging::StagingTask;
+use crate::snapshot::base::SnapshotBase;
+use crate::snapshot::incoming::SnapshotRefusal;
+use crate::snapshot::staging::StagingTask;
 use warren_queue::removed::RemovedSet;
 use warren_storage::{BudgetLimits, DiskSpace};
 

@@ -3,7 +3,7 @@
 mod damage;
 mod placement;
 
-use crate::admin::integrity::DifferingState;
+use crate::admin::nodes::integrity::DifferingState;
 use crate::config::{Config, Runtimes, Settings};
 use crate::node::{Node, NodeError};
 use crate::recovery::supervisor::{RecoveryEvent, RecoveryHost};

@@ -8,7 +8,7 @@
 
 use super::quarantine::runs_of;
 use crate::stats::repairs::QuarantinedEntries;
-use crate::worker::persistence::generation_of;
+use crate::worker::shards::persistence::generation_of;
 use crate::worker::{ShardMessage, Worker, WorkerHandles, WorkerInboxes};
 use serde::Serialize;
 use std::collections::BTreeSet;

@@ -18,7 +18,7 @@ mod wire;
 pub(crate) use lost_entries::{MissingEntries, ReplayMode, ReplayRequest};
 pub(crate) use quarantine::watch_evidence;
 
-use super::persistence::{generation_of, stored_entries};
+use super::shards::persistence::{generation_of, stored_entries};
 use super::{QueueGroup, ShardMessage, Worker, WorkerHandles, WorkerInboxes};
 use crate::tasks::SpawnBoxed as _;
 use bytes::Bytes;

@@ -3,7 +3,7 @@
 
 use super::RepairMessage;
 use super::wire::{self, KeyRun};
-use crate::worker::persistence::{generation_of, stored_entries};
+use crate::worker::shards::persistence::{generation_of, stored_entries};
 use crate::worker::{Worker, WorkerInboxes};
 use tokio::sync::oneshot;
 use warren_consensus::RollbackStatus;

@@ -1,0 +1,250 @@
+//! Information about a node's process and peer links, for the admin API.
+
+use super::certificates::Certificate;
+use super::identity::IdentityReport;
+use super::integrity::IntegrityReport;
+use super::process_usage::ProcessUsage;
+use crate::admin::Admin;
+use crate::cluster::clock::ClockStatus;
+use crate::config::ProcessFiles;
+use crate::health::HealthReport;
+use crate::placement::lag::ReplicaLag;
+use crate::placement::moves::ReplicaMove;
+use crate::stats::deleted_queues::StuckDeadLetters;
+use crate::stats::meter::MessageStats;
+use crate::stats::unroutable::UnroutableMessages;
+use serde::{Deserialize, Serialize};
+use std::time::Duration;
+use tokio::time::Instant;
+use warren_transport::{ClassTraffic, Transport};
+
+/// The state and resource usage of a node's process.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeInfo {
+    /// Milliseconds since the node was started.
+    pub uptime_ms: u64,
+    /// How the node's wall clock compares with the cluster's time.
+    pub clock: ClockStatus,
+    /// Operating system process id.
+    pub os_pid: u32,
+    /// Number of CPUs available to the process.
+    pub processors: u64,
+    /// Resident memory in bytes.
+    pub memory_used: u64,
+    /// File descriptors in use.
+    pub fd_used: u64,
+    /// File descriptor limit.
+    pub fd_total: u64,
+    /// Maximum number of client sockets; `None` if only `fd_total` limits them.
+    pub sockets_max: Option<u64>,
+    /// Whether the node's memory alarm is active.
+    pub alarm: bool,
+    /// Whether the node's disk alarm is active.
+    pub low_on_disk: bool,
+    /// Message bytes held in memory.
+    pub queued_bytes: u64,
+    /// The value of `queued_bytes` that raises the memory alarm.
+    pub queued_bytes_limit: u64,
+    /// Open client connections.
+    pub connections: u64,
+    /// Churn since startup, keyed by RabbitMQ's names.
+    pub churn: MessageStats,
+    /// Bytes received from clients.
+    pub received_bytes: u64,
+    /// Bytes sent to clients.
+    pub sent_bytes: u64,
+    /// Whether clients are offered a login without credentials.
+    pub offers_anonymous_login: bool,
+    /// Message statistics of the node's clients.
+    pub stats: MessageStats,
+    /// Protocol and address of listeners other than those in the routing table.
+    pub listeners: Vec<(String, String)>,
+    /// Whether the node can route and therefore serves clients.
+    #[serde(rename = "serves")]
+    pub is_serving: bool,
+    /// The storage failure, if one has occurred or the disk hangs.
+    pub storage_failure: Option<String>,
+    /// The state of the disk, broken links and recent elections.
+    pub health: HealthReport,
+    /// Describes a local replica that failed to open or has stopped, if there is one.
+    pub replica_failure: Option<String>,
+    /// Number of shards with a replica on this node; `None` until the stored replicas have been
+    /// scanned after startup.
+    #[serde(rename = "shards_held")]
+    pub replicas: Option<u64>,
+    /// Number of shards that the node leads.
+    pub shards_led: u64,
+    /// Replicas of those shards that are not yet where the ring places them.
+    pub replica_moves: Vec<ReplicaMove>,
+    /// Replicas of those shards that lack log entries; `None` from a release that does not report
+    /// them.
+    pub replica_lags: Option<Vec<ReplicaLag>>,
+    /// Exchanges to which the node's clients recently published unroutable messages.
+    pub unroutable: Vec<UnroutableMessages>,
+    /// The largest deleted queues whose dead letters make no progress.
+    pub stuck_dead_letters: Vec<StuckDeadLetters>,
+    /// Corrupt, differing and quarantined data.
+    pub integrity: IntegrityReport,
+    /// Refused links, and other conflicts with the peers.
+    pub identity: IdentityReport,
+    /// Warren version.
+    pub version: String,
+    /// Number of threads.
+    pub threads: u64,
+    /// Thread limit of the process's user, or else of the host.
+    pub threads_total: Option<u64>,
+    /// Tasks waiting for a thread on the runtime that serves clients and queues.
+    pub run_queue: u64,
+    /// Free bytes on the data volume, if known.
+    pub disk_free: Option<u64>,
+    /// The value of `disk_free` below which the disk alarm is raised.
+    pub disk_free_limit: u64,
+    /// Traffic on each peer link.
+    pub links: Vec<LinkTraffic>,
+    /// Paths that the process reads and writes.
+    pub files: ProcessFiles,
+    /// The current log level; `None` from a release that cannot change it.
+    pub log_level: Option<String>,
+    /// The certificates that the node presents.
+    pub certificates: Vec<Certificate>,
+}
+
+/// Traffic on one peer link.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct LinkTraffic {
+    /// The peer's name.
+    pub peer: String,
+    /// Bytes received from the peer.
+    pub received_bytes: u64,
+    /// Bytes sent to the peer.
+    pub sent_bytes: u64,
+}
+
+/// The status of one peer link.
+#[derive(Clone, Debug)]
+pub struct LinkStatus {
+    /// The peer's name.
+    pub peer: String,
+    /// Round-trip time.
+    pub rtt: Duration,
+    /// Time since the link was established.
+    pub age: Duration,
+    /// Bytes waiting to be sent.
+    pub queued_bytes: usize,
+    /// Datagram bytes received.
+    pub received_bytes: u64,
+    /// Datagram bytes sent.
+    pub sent_bytes: u64,
+    /// Packets that were lost and retransmitted.
+    pub lost_packets: u64,
+    /// Open connections between the shard threads of the two nodes.
+    pub thread_links: usize,
+    /// Frames of forwarded messages that were sent on those connections.
+    pub striped_frames: u64,
+    /// Those of them that were resent on the main connection.
+    pub resent_frames: u64,
+    /// Frame counts per traffic class.
+    pub classes: Vec<ClassTraffic>,
+}
+
+impl Admin {
+    /// Returns the status of all peer links.
+    pub fn links(&self) -> Vec<LinkStatus> {
+        let links = self
+            .cluster
+            .transport()
+            .map_or_else(Vec::new, Transport::links);
+        links
+            .into_iter()
+            .map(|link| LinkStatus {
+                peer: link.hello.name,
+                rtt: link.rtt,
+                age: link.since.elapsed(),
+                queued_bytes: link.queued_bytes,
+                received_bytes: link.received_bytes,
+                sent_bytes: link.sent_bytes,
+                lost_packets: link.lost_packets,
+                thread_links: link.thread_links,
+                striped_frames: link.striped_frames,
+                resent_frames: link.resent_frames,
+                classes: link.classes.into(),
+            })
+            .collect()
+    }
+
+    fn link_traffic(&self) -> Vec<LinkTraffic> {
+        let links = self
+            .cluster
+            .transport()
+            .map_or_else(Vec::new, Transport::links);
+        let traffic = links.into_iter().map(|link| LinkTraffic {
+            peer: link.hello.name,
+            received_bytes: link.received_bytes,
+            sent_bytes: link.sent_bytes,
+        });
+        traffic.collect()
+    }
+
+    /// Returns information about this node's process.
+    pub fn process(&self) -> NodeInfo {
+        let (received_bytes, sent_bytes) = self.registry.traffic();
+        let unopened = *self.placement.inbox.unopened.lock();
+        let health = &self.placement.health;
+        // Peers receive these figures, and a seeded run must send the same packets each time.
+        let usage = match self.cluster.local.config.seed {
+            Some(_) => ProcessUsage::default(),
+            None => ProcessUsage::read(),
+        };
+        NodeInfo {
+            uptime_ms: u64::try_from(self.cluster.local.started.elapsed().as_millis())
+                .unwrap_or(u64::MAX),
+            clock: self.cluster.clock.status(),
+            os_pid: usage.pid,
+            processors: usage.processors,
+            memory_used: usage.memory,
+            fd_used: usage.descriptors,
+            fd_total: usage.descriptors_max,
+            sockets_max: self.registry.sockets.limit(),
+            alarm: self.alarms.low().memory,
+            low_on_disk: self.alarms.low().disk,
+            queued_bytes: self.alarms.queued_bytes(),
+            queued_bytes_limit: self.alarms.watermarks.memory_limit(),
+            connections: self.registry.len() as u64,
+            churn: self.counters.churn.stats(),
+            received_bytes,
+            sent_bytes,
+            offers_anonymous_login: self.cluster.settings().auth.anonymous.is_some(),
+            stats: self.counters.message_stats(),
+            listeners: self.cluster.local.config.listeners.clone(),
+            is_serving: self.cluster.metadata().may_route()
+                && !*self.cluster.local.importing_definitions.borrow()
+                && !self.cluster.local.is_stopping()
+                && health.thread_failure().is_none()
+                && health.link_failure().is_none(),
+            storage_failure: (self.storage.failure().map(|error| error.to_string()))
+                .or_else(|| health.disk_failure()),
+            health: health.report(),
+            replica_failure: self.placement.replica_failure(),
+            replicas: unopened.map(|more| (self.shards.shards().len() + more) as u64),
+            shards_led: self.cluster.leaders().led_by(self.cluster.id()).len() as u64,
+            replica_moves: self.placement.replica_moves(),
+            replica_lags: Some(self.placement.replica_lags()),
+            stuck_dead_letters: self.counters.deleted_queues.stuck(),
+            unroutable: self.counters.unroutable.recent(Instant::now()),
+            integrity: self.integrity(),
+            identity: self.identity(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            threads: usage.threads,
+            threads_total: usage.threads_max,
+            run_queue: self.cluster.local.run_queue_depth() as u64,
+            disk_free: self.alarms.free_disk_bytes(),
+            disk_free_limit: self.alarms.watermarks.disk_free_limit(),
+            links: self.link_traffic(),
+            files: self.cluster.local.config.files.clone(),
+            log_level: self.log_level(),
+            certificates: self.certificates.read().clone(),
+        }
+    }
+}

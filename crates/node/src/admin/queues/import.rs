@@ -1,0 +1,97 @@
+//! Adds messages to a queue without routing them, for the import of an offline export.
+
+use crate::admin::Admin;
+use crate::publish::OutgoingMessage;
+use crate::publish::internal::{InternalMessage, InternalPublisher, PublishResult};
+use crate::publish::single::{PublishError, check_sizes};
+use tokio::sync::mpsc;
+use warren_model::message::Message;
+use warren_model::metadata::{RecordFlags, RecordMetadata};
+use warren_model::{FeatureLevel, QueueRef, Refusal};
+use warren_session::check_properties;
+
+impl Admin {
+    /// Appends messages to a queue, in order, and waits until it has accepted them. Each keeps its
+    /// exchange and routing key, and is delayed until the given Unix time in milliseconds.
+    /// Deduplication does not apply.
+    ///
+    /// # Errors
+    /// If a message is invalid, none is added. After [`PublishError::Nacked`], some may have been.
+    pub async fn import_messages(
+        &self,
+        to: QueueRef,
+        messages: &[(OutgoingMessage<'_>, u64)],
+    ) -> Result<(), PublishError> {
+        if self.alarms.is_active() {
+            return Err(PublishError::Blocked);
+        }
+        crate::admin::browse::check_keeps_moved_messages(&self.publish, to).map_err(|error| {
+            PublishError::Refused(Refusal::precondition_failed(error.to_string()))
+        })?;
+        let records =
+            (messages.iter()).map(|(message, due_ms)| self.import_record(message, *due_ms));
+        let records: Result<Vec<Vec<u8>>, Refusal> = records.collect();
+        let records = records.map_err(PublishError::Refused)?;
+        let (report, mut results) = mpsc::unbounded_channel();
+        let publisher = InternalPublisher::start(self.publish.clone(), move |results| {
+            drop(report.send(results))
+        });
+        for record in records {
+            let (tag, record) = ((), record.into());
+            publisher.send(InternalMessage { tag, record, to });
+        }
+        let mut outstanding = messages.len();
+        while outstanding > 0 {
+            let stopping = || PublishError::Unknown("the node is stopping".into());
+            for ((), result) in results.recv().await.ok_or_else(stopping)? {
+                match result {
+                    PublishResult::Accepted => outstanding -= 1,
+                    PublishResult::Refused => return Err(PublishError::Nacked),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn import_record(
+        &self,
+        message: &OutgoingMessage<'_>,
+        due_ms: u64,
+    ) -> Result<Vec<u8>, Refusal> {
+        let settings = self.cluster.settings();
+        check_sizes(&settings.limits, message)?;
+        // The user id was validated when the message was first published.
+        check_properties(message.properties, "", || true)?;
+        let mut record = Vec::new();
+        let stored = Message::from(*message);
+        self.check_native_part(&stored)?;
+        stored.append(&mut record);
+        RecordFlags::MOVED.set_in(&mut record);
+        let metadata = RecordMetadata {
+            delay_ms: (due_ms.min(i64::MAX as u64)).saturating_sub(self.cluster.clock.now_ms()),
+            ..RecordMetadata::from_properties(message.properties, RecordFlags::default())
+        };
+        let level = self.cluster.level();
+        if metadata.delay_ms > 0 && level >= FeatureLevel::HEADER_EXTENSIONS {
+            metadata.write(&mut record, 0);
+        }
+        Ok(record)
+    }
+
+    fn check_native_part(&self, message: &Message<'_>) -> Result<(), Refusal> {
+        if message.native.is_empty() {
+            return Ok(());
+        }
+        if self.cluster.level() < FeatureLevel::AMQP_1_0 {
+            return Err(Refusal::precondition_failed(
+                "AMQP 1.0 messages can be imported once all nodes of the cluster are upgraded",
+            ));
+        }
+        if !warren_amqp10::has_valid_native_part(message) {
+            return Err(Refusal::precondition_failed(
+                "native_base64 is malformed or does not match the payload; remove it to import the AMQP 0-9-1 form",
+            ));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,7 @@
+//! Admin queries and operations that concern the messages in queues.
+
+pub(crate) mod counts;
+pub(super) mod import;
+pub(super) mod losses;
+pub(super) mod queue_totals;
+pub(crate) mod stored;
