@@ -34,7 +34,7 @@ pub struct ChecksumHistory {
 
 impl ChecksumHistory {
     /// Starts the history of a state that was loaded with this log position.
-    pub fn at(position: &[u8]) -> Self {
+    pub(crate) fn at(position: &[u8]) -> Self {
         Self {
             last_entry: warren_consensus::offline::checkpointed_entry(position),
             ..Self::default()

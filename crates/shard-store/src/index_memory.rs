@@ -37,7 +37,7 @@ pub struct IndexMemory {
 }
 
 impl IndexMemory {
-    pub fn record_changes(&mut self, changes: u64) {
+    pub(crate) fn record_changes(&mut self, changes: u64) {
         self.changes_left = self.changes_left.saturating_sub(changes);
     }
 

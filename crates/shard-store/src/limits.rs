@@ -29,12 +29,12 @@ impl ShardLogLimits {
     }
 
     /// Returns the number of extents in the log above which its messages move to the state store.
-    pub fn log_extents_max(self) -> u64 {
+    pub(crate) fn log_extents_max(self) -> u64 {
         (self.checkpoint_bytes / 2048).max(64)
     }
 
     /// Returns the size up to which a chunk is a value in the state store instead of a file.
-    pub fn inline_chunk_bytes_max(self) -> u64 {
+    pub(crate) fn inline_chunk_bytes_max(self) -> u64 {
         (self.chunk_bytes() / 32).max(1 << 10)
     }
 }

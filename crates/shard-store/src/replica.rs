@@ -27,7 +27,7 @@ pub struct ShardReplica {
     pub index_memory: IndexMemory,
     pub checksums: ChecksumHistory,
     /// Bytes of entries applied since the last checkpoint.
-    pub bytes_since_checkpoint: u64,
+    pub(crate) bytes_since_checkpoint: u64,
     /// Index and size of each retained log entry applied since startup, oldest first.
     pub log: VecDeque<(u64, u32)>,
     pub log_bytes: u64,
@@ -65,7 +65,7 @@ impl ShardReplica {
     }
 
     /// Stops accounting for the entries up to `through`, which are about to be purged.
-    pub fn forget_entries(&mut self, through: u64) {
+    pub(crate) fn forget_entries(&mut self, through: u64) {
         let count = self.log.partition_point(|(index, _)| *index <= through);
         for (_, bytes) in self.log.drain(..count) {
             self.log_bytes -= u64::from(bytes);
@@ -93,7 +93,7 @@ impl ShardReplica {
 
     /// Returns the size of the log from its oldest live message on, or `u64::MAX` if that message
     /// predates the last startup.
-    pub fn needed_log_bytes(&self) -> u64 {
+    pub(crate) fn needed_log_bytes(&self) -> u64 {
         match self.state.oldest_entry() {
             None => 0,
             Some(oldest) if self.entry_bytes(oldest).is_none() => u64::MAX,
@@ -102,7 +102,7 @@ impl ShardReplica {
     }
 
     /// Returns the entry at which the total size of the entries from `first` reaches `left` bytes.
-    pub fn entry_after_bytes(&self, first: u64, mut left: u64) -> Option<u64> {
+    pub(crate) fn entry_after_bytes(&self, first: u64, mut left: u64) -> Option<u64> {
         for &(index, bytes) in self.log.iter().skip_while(|(index, _)| *index < first) {
             left = left.saturating_sub(u64::from(bytes));
             if left == 0 {

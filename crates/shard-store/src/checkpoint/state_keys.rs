@@ -59,23 +59,23 @@ const PAGE: u8 = b'i';
 const INLINE_NAME: u8 = b'n';
 const INLINE_VALUE: u8 = b'v';
 /// Key tag for the last batch number of each session. Also used in snapshots.
-pub const SESSIONS: u8 = b's';
+pub(crate) const SESSIONS: u8 = b's';
 /// Key tag for publishes that full queues refused. Also used in snapshots.
-pub const REFUSALS: u8 = b'r';
+pub(crate) const REFUSALS: u8 = b'r';
 /// Key tag for a queue's index. Also used in snapshots.
-pub const QUEUE: u8 = b'q';
+pub(crate) const QUEUE: u8 = b'q';
 /// Key tag for a message in a snapshot.
-pub const MESSAGE: u8 = b'm';
+pub(crate) const MESSAGE: u8 = b'm';
 /// Key tag for a chunk. Also used in snapshots.
-pub const CHUNK: u8 = b'k';
+pub(crate) const CHUNK: u8 = b'k';
 /// Key tag for the base of an incremental snapshot (from feature level 8).
-pub const BASE: u8 = b'b';
+pub(crate) const BASE: u8 = b'b';
 /// Key tag for the entry through which the state is pruned. Also used in snapshots.
-pub const PRUNED: u8 = b'u';
+pub(crate) const PRUNED: u8 = b'u';
 /// Key tag for the size that a snapshot announces (from feature level 9).
-pub const SIZE: u8 = b'z';
+pub(crate) const SIZE: u8 = b'z';
 /// Key tag for a snapshot's applied index.
-pub const APPLIED: u8 = b'a';
+pub(crate) const APPLIED: u8 = b'a';
 
 fn shard_key(shard: ShardId, kind: u8) -> Vec<u8> {
     let mut key = shard.0.to_be_bytes().to_vec();
@@ -127,7 +127,12 @@ fn messages_key(shard: ShardId, generation: u32) -> Vec<u8> {
 }
 
 /// Returns the key of a message in the state store.
-pub fn message_key(shard: ShardId, generation: u32, queue: QueueId, position: u64) -> Vec<u8> {
+pub(crate) fn message_key(
+    shard: ShardId,
+    generation: u32,
+    queue: QueueId,
+    position: u64,
+) -> Vec<u8> {
     let mut key = messages_key(shard, generation);
     key.extend_from_slice(&queue.0.to_be_bytes());
     key.extend_from_slice(&position.to_be_bytes());
@@ -135,7 +140,7 @@ pub fn message_key(shard: ShardId, generation: u32, queue: QueueId, position: u6
 }
 
 /// Returns the writes that delete a generation, complete or partial.
-pub fn delete_generation(shard: ShardId, generation: u32) -> Vec<(Space, Vec<Write>)> {
+pub(crate) fn delete_generation(shard: ShardId, generation: u32) -> Vec<(Space, Vec<Write>)> {
     let state = generation_key(shard, generation);
     let messages = messages_key(shard, generation);
     vec![
@@ -163,7 +168,12 @@ pub fn delete_shard(shard: ShardId) -> Vec<(Space, Vec<Write>)> {
 }
 
 /// Returns the writes that make `generation` current and record its log position.
-pub fn put_position(shard: ShardId, generation: u32, applied: u64, position: &[u8]) -> Vec<Write> {
+pub(crate) fn put_position(
+    shard: ShardId,
+    generation: u32,
+    applied: u64,
+    position: &[u8],
+) -> Vec<Write> {
     let mut value = applied.to_be_bytes().to_vec();
     value.extend_from_slice(position);
     vec![
@@ -217,11 +227,11 @@ impl CurrentGeneration {
     }
 }
 
-pub fn put_sessions(shard: ShardId, generation: u32, value: Bytes) -> Write {
+pub(crate) fn put_sessions(shard: ShardId, generation: u32, value: Bytes) -> Write {
     Write::Put(record_key(shard, generation, SESSIONS).into(), value)
 }
 
-pub fn put_refusals(shard: ShardId, generation: u32, refusals: &Refusals) -> Write {
+pub(crate) fn put_refusals(shard: ShardId, generation: u32, refusals: &Refusals) -> Write {
     let key = record_key(shard, generation, REFUSALS).into();
     if refusals.is_empty() {
         Write::Delete(key)
@@ -230,7 +240,7 @@ pub fn put_refusals(shard: ShardId, generation: u32, refusals: &Refusals) -> Wri
     }
 }
 
-pub fn put_pruned(shard: ShardId, generation: u32, through: Option<u64>) -> Write {
+pub(crate) fn put_pruned(shard: ShardId, generation: u32, through: Option<u64>) -> Write {
     let key = record_key(shard, generation, PRUNED).into();
     match through {
         Some(index) => Write::Put(key, index.to_be_bytes().to_vec().into()),
@@ -238,11 +248,11 @@ pub fn put_pruned(shard: ShardId, generation: u32, through: Option<u64>) -> Writ
     }
 }
 
-pub fn put_queue(shard: ShardId, generation: u32, queue: QueueId, value: Bytes) -> Write {
+pub(crate) fn put_queue(shard: ShardId, generation: u32, queue: QueueId, value: Bytes) -> Write {
     Write::Put(queue_key(shard, generation, queue), value)
 }
 
-pub fn delete_queue(shard: ShardId, generation: u32, queue: QueueId) -> Write {
+pub(crate) fn delete_queue(shard: ShardId, generation: u32, queue: QueueId) -> Write {
     Write::Delete(queue_key(shard, generation, queue))
 }
 
@@ -325,7 +335,7 @@ pub(crate) fn queues_with_keyed_messages(
 }
 
 /// Converts a snapshot record into a write to `generation`. Returns `None` if the key is invalid.
-pub fn staging_write(
+pub(crate) fn staging_write(
     shard: ShardId,
     generation: u32,
     key: &[u8],
@@ -354,7 +364,7 @@ pub fn staging_write(
 }
 
 /// Reads the applied index of a staged snapshot.
-pub fn staged_applied(
+pub(crate) fn staged_applied(
     store: &dyn StateStore,
     shard: ShardId,
     generation: u32,
@@ -366,7 +376,7 @@ pub fn staged_applied(
         .ok_or_else(|| corrupt_record(&key, "staged snapshot has no applied index"))
 }
 
-pub fn encode_sessions(sessions: impl Iterator<Item = (SessionId, u64)>) -> Vec<u8> {
+pub(crate) fn encode_sessions(sessions: impl Iterator<Item = (SessionId, u64)>) -> Vec<u8> {
     let mut out = vec![VERSION];
     for (session, batch) in sessions {
         for n in [session.node.0, session.incarnation.0, session.number, batch] {

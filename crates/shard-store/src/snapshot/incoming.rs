@@ -259,7 +259,7 @@ impl ShardReplica {
 
 impl IncomingSnapshot {
     /// Whether messages must stay in the log.
-    pub fn holds_moves(&self) -> bool {
+    pub(crate) fn holds_moves(&self) -> bool {
         self.reported.is_some() || self.transfer.is_some() || !self.staged.by_order.is_empty()
     }
 
