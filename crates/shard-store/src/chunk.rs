@@ -1,5 +1,6 @@
 //! The format of a chunk, which holds messages that have left the log. A body is stored once,
 //! however many of the shard's queues hold it.
+//! The crate's [terms](crate#terms) define sections and runs.
 //!
 //! Integers are little endian, and field sizes in bytes are given in parentheses.
 //!

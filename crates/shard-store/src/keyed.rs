@@ -1,5 +1,6 @@
 //! Messages that are stored under one key per queue and position, as feature levels below 7
 //! require. They are deleted lazily after they leave their queue.
+//! The crate's [terms](crate#terms) define runs.
 //!
 //! Cost: each live message prevents the deletion of at most [`SWEEP_FACTOR`] removed ones.
 

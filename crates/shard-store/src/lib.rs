@@ -1,15 +1,29 @@
 //! The persistent state of a shard replica: checkpoints, and the messages that have left the log.
 //!
-//! A message stays in its log entry until that part of the log is reclaimed. It then moves to an
-//! immutable [chunk], which the [`chunk::catalog`] tracks. Queues share chunks, and each stream has its own
-//! ([`reclaim::packer`]). Below feature level 7 a message moves to a key of its own instead ([keyed]).
-//! [reclaim] decides when, and [`reclaim::jobs`] do the work. [repair] recovers from damage to a chunk
-//! or an entry.
+//! The main type is [`ShardReplica`], which a queue worker of the node owns. A message stays in its
+//! log entry until `reclaim` moves it to a chunk, or below feature level 7 to a key of its own
+//! (`keyed`). [`checkpoint`] stores the state, [`snapshot`] transfers it to another replica,
+//! [`backup`] exports it, and [`repair`] recovers from damage to a chunk or an entry.
 //!
-//! Nothing here knows the node or the worker. Functions that take a [`Generation`] or a store block
-//! on the disk. The worker runs those that write on the shard's serial queue, in order.
+//! The crate starts no task. Functions that take a [`Generation`] or a store block on the disk. The
+//! worker runs those that write on the shard's serial queue, in order.
 //!
-//! Invariants, which together ensure that no crash loses a message:
+//! # Terms
+//!
+//! | term | meaning |
+//! |---|---|
+//! | value | A message as stored. Positions in several queues may share one. |
+//! | chunk | An immutable sequence of values. Queues share chunks, and each stream has its own. |
+//! | catalog | The index in memory that finds the chunk for a queue position. |
+//! | section | The part of a chunk that maps one queue's positions to values. |
+//! | run | Consecutive positions of a queue. In a section, their values are consecutive too. |
+//! | source | A chunk or an applied log entry, as the unit of repair. |
+//! | patch | The values recovered for a damaged source. It serves reads from memory. |
+//! | stand-in | A log entry rebuilt from a patch, which is read in place of the damaged entry. |
+//!
+//! # Invariants
+//!
+//! Together, these ensure that no crash loses a message:
 //! - A chunk is durable no later than the first checkpoint that refers to it.
 //! - A checkpoint writes the indexes and the catalog atomically.
 //! - Files and log entries are deleted only after a checkpoint that does not need them is durable.
@@ -71,12 +85,14 @@ pub struct ShardStore {
     catalog: Arc<RwLock<Catalog>>,
     next_chunk: u64,
     pages: IndexPages,
+    /// Selects the order of each queue's messages in new chunks.
     pub layout: ChunkLayout,
     /// The queues that have messages under keys of their own.
     keyed: BTreeMap<QueueId, StoredRanges>,
     /// The keyed messages that the next checkpoint deletes.
     keyed_deletes: Vec<(QueueId, Range<u64>)>,
     plan: ReclaimPlan,
+    /// The damaged sources that await repair.
     pub damage: DamageList,
     /// Set while a snapshot is being installed. No further job starts.
     pub is_being_replaced: bool,
@@ -88,8 +104,11 @@ pub struct StoreId(Arc<RwLock<Catalog>>);
 /// One generation of a shard's data in the state store.
 #[derive(Clone)]
 pub struct Generation {
+    /// The node's state store.
     pub store: Arc<dyn StateStore>,
+    /// The shard that owns the data.
     pub shard: ShardId,
+    /// Installing a snapshot increments this number.
     pub number: u32,
 }
 
@@ -99,14 +118,17 @@ pub fn log_group(shard: ShardId) -> u64 {
 }
 
 impl ShardStore {
+    /// Returns the id to attach to work that completes later.
     pub fn id(&self) -> StoreId {
         StoreId(self.catalog.clone())
     }
 
+    /// Whether this is still the store that returned `id`.
     pub fn has_id(&self, id: &StoreId) -> bool {
         Arc::ptr_eq(&self.catalog, &id.0)
     }
 
+    /// Returns a reader for use on blocking threads.
     pub fn reader(&self, generation: Generation) -> MessageReader {
         MessageReader::new(generation, self.catalog.clone())
     }

@@ -1,4 +1,5 @@
 //! Reads stored messages, wherever they are: in a chunk, or under a key of their own.
+//! The crate's [terms](crate#terms) define runs.
 //!
 //! A reader serves one batch of lookups on a blocking thread. It reads ahead while the lookups are
 //! sequential, so draining a queue takes few reads and random lookups read little.
@@ -28,6 +29,7 @@ const READ_AHEAD_BYTES_MAX: u64 = 256 << 10;
 /// A lookup this close after the previous read still counts as sequential.
 const GAP_BYTES_MAX: u64 = 4096;
 
+/// Reads the messages that have left the log. Its reads block on the disk.
 pub struct MessageReader {
     generation: Generation,
     catalog: Arc<RwLock<Catalog>>,

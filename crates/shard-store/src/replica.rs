@@ -22,20 +22,27 @@ const RECENT_OVERHEAD: usize = 96;
 /// The local replica of a shard.
 #[derive(Debug, Default)]
 pub struct ShardReplica {
+    /// The queue indexes, which applied entries update.
     pub state: ShardState,
+    /// The cached payloads of the newest entries.
     pub recent: RecentEntries,
+    /// The memory accounting of the indexes.
     pub index_memory: IndexMemory,
+    /// The checksums for comparison with other replicas.
     pub checksums: ChecksumHistory,
     /// Bytes of entries applied since the last checkpoint.
     pub(crate) bytes_since_checkpoint: u64,
     /// Index and size of each retained log entry applied since startup, oldest first.
     pub log: VecDeque<(u64, u32)>,
+    /// The total size of the entries in `log`.
     pub log_bytes: u64,
     /// The generation under which the state is stored. Installing a snapshot increments it.
     pub generation: u32,
+    /// The messages that have left the log.
     pub store: ShardStore,
     /// The data that snapshots in transfer have yet to read.
     pub pins: SnapshotPins,
+    /// The progress of a snapshot that is being received.
     pub incoming: IncomingSnapshot,
     /// How often the disk has had no room for a snapshot.
     pub refused_snapshots: u64,

@@ -12,7 +12,7 @@
 
 pub mod base;
 pub mod incoming;
-pub mod pins;
+pub(crate) mod pins;
 pub mod staging;
 
 use crate::checkpoint::state_keys;
@@ -35,6 +35,7 @@ use warren_storage::{DiskSpace, Space, StorageError};
 /// The streams' copies of the log may take this multiple of the log size limit.
 const STREAM_COPIES_FACTOR_MAX: u64 = 4;
 
+/// A key and a value of a snapshot.
 pub type Record = (Bytes, Bytes);
 
 /// The record by which a receiver decides whether it has room for a snapshot.

@@ -29,18 +29,25 @@ use warren_storage::StorageError;
 /// A queue that a backup includes. Its field names are part of the peer protocol.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SelectedQueue {
+    /// The queue's id in the routing table.
     pub id: u64,
+    /// The name of its virtual host.
     pub vhost: String,
     /// For a history, the name of its exchange.
     pub name: String,
+    /// Determines how a restore declares it.
     pub kind: SelectedKind,
 }
 
+/// The kind of object whose messages a [`SelectedQueue`] holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum SelectedKind {
+    /// A durable queue.
     Queue,
+    /// A stream.
     Stream,
+    /// The history of an exchange.
     History,
 }
 
@@ -84,6 +91,7 @@ impl ShardCopy {
         }
     }
 
+    /// Returns the index of the last entry that the copy reflects.
     pub fn applied(&self) -> u64 {
         self.state.applied()
     }
@@ -99,6 +107,7 @@ impl ShardCopy {
         self.state.queues().map(|(_, index)| index.live()).sum()
     }
 
+    /// Estimates the memory of the copied indexes and keys.
     pub fn memory_bytes(&self) -> u64 {
         let usage = self.state.index_usage();
         let indexes = self.state.queues().count() * size_of::<QueueIndex>();

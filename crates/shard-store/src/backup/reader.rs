@@ -37,6 +37,7 @@ pub enum Pass {
     Stored,
 }
 
+/// Reads a [`ShardCopy`] as backup frames, one [`Pass`] after another.
 pub struct BackupReader {
     copy: ShardCopy,
     /// The remaining work of each [`Pass`].
@@ -77,6 +78,7 @@ impl Pass {
 }
 
 impl BackupReader {
+    /// Creates a reader for the messages of `queues`.
     pub fn new(copy: ShardCopy, queues: Vec<SelectedQueue>) -> Result<Self, StorageError> {
         Self::open(copy, queues, None)
     }
@@ -114,10 +116,12 @@ impl BackupReader {
         Ok(reader)
     }
 
+    /// Returns the copy that is being read.
     pub fn copy(&self) -> &ShardCopy {
         &self.copy
     }
 
+    /// Returns the number of messages that could not be read.
     pub fn unreadable(&self) -> u64 {
         self.unreadable.unwrap_or(0)
     }

@@ -1,4 +1,5 @@
 //! Assembles a chunk, and decides the order of its values.
+//! The crate's [terms](crate#terms) define sections and runs.
 
 use super::{ChunkSummary, KnownFile, OFFSET_BYTES, Run, Section, list};
 use crate::ChunkLayout;

@@ -1,5 +1,6 @@
 //! The catalog of a shard's chunks: which chunk holds a queue position, and how many messages of
 //! each chunk are still live.
+//! The crate's [terms](crate#terms) define sections and patches.
 //!
 //! Applying an entry never touches the catalog. [`Catalog::sweep`] derives the live counts from the
 //! queue indexes later, so a count may be too high but is never too low.

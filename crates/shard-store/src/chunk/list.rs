@@ -1,5 +1,6 @@
 //! The *list* of a section whose values are not in position order. It takes the place of the runs,
 //! which would then have one message each and could be searched only by position.
+//! The crate's [terms](crate#terms) define sections and runs.
 //!
 //! ```text
 //! list     first position (8) entries (4) 0 (4) entry* [padding (8)]

@@ -1,4 +1,5 @@
 //! Reads many stored messages of one queue at once, at any positions.
+//! The crate's [terms](crate#terms) define sections.
 //!
 //! Each chunk is visited once, and neighbouring values are read together. If the chunk is in the
 //! order in which the queue needs its messages, its share of a batch is therefore one piece of its

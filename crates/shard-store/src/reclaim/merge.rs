@@ -1,5 +1,6 @@
 //! Finds the small chunks that are worth merging. A stream's segment files are merged only with each
 //! other, and so are the shared chunks.
+//! The crate's [terms](crate#terms) define sections.
 //!
 //! Invariant: no chunk outside a group holds positions of a queue between those in the group, which
 //! keeps the catalog's sections from overlapping.

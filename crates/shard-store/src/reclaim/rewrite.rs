@@ -1,5 +1,6 @@
 //! Copies the live messages of chunks into a new chunk, to free dead space or to send them in a
 //! snapshot.
+//! The crate's [terms](crate#terms) define sections and runs.
 //!
 //! Cost: memory grows with a chunk's runs and values. A small chunk of a wide fanout has far more
 //! messages than either, and all shards may rewrite at once.

@@ -1,4 +1,5 @@
 //! Reads the intact blocks of a damaged chunk.
+//! The crate's [terms](crate#terms) define runs.
 //!
 //! One bad block in a chunk's *directory*, its runs and offsets, would make many intact values
 //! impossible to find. A chunk file therefore ends with a second copy of the directory. It lies

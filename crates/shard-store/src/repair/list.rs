@@ -1,5 +1,6 @@
 //! The list of a replica's damaged sources, which decides what to inspect next and when a fault
 //! counts as permanent. It does no I/O and reads no clock.
+//! The crate's [terms](crate#terms) define patches and stand-ins.
 
 use super::salvage::{EntryMessages, Inspection, Salvage, Target};
 use super::{DamagedSource, Failure, Patch};

@@ -44,7 +44,9 @@ pub enum Answer {
 pub struct Answers {
     /// The index of the last entry that the replica has received.
     pub last_entry: u64,
+    /// The stored values to which the answers refer.
     pub values: Vec<Bytes>,
+    /// The answer for each message.
     pub answers: Vec<Answer>,
 }
 

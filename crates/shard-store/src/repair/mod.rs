@@ -45,6 +45,7 @@ pub type Patch = BTreeMap<MessageKey, Bytes>;
 /// A place that holds messages, and is repaired as a whole.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum DamagedSource {
+    /// A chunk in the catalog.
     Chunk(ChunkId),
     /// An applied entry of the shard's log.
     Entry(u64),
@@ -55,6 +56,7 @@ pub enum DamagedSource {
 pub enum Fault {
     /// The bytes fail their checksum, or end early.
     Corrupt,
+    /// The source does not exist.
     Missing,
     /// Some blocks fail with an I/O error, while others can be read.
     BadSector,
@@ -67,7 +69,9 @@ pub enum Fault {
 /// A fault and the error that revealed it.
 #[derive(Clone, Debug)]
 pub struct Failure {
+    /// The class of the error.
     pub fault: Fault,
+    /// The text of the error.
     pub cause: String,
 }
 
@@ -145,6 +149,7 @@ impl ShardStore {
 }
 
 impl StoredChunk {
+    /// Returns the chunk's size.
     pub fn bytes(&self) -> u64 {
         self.summary.bytes
     }

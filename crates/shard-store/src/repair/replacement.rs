@@ -1,4 +1,5 @@
 //! Replaces a damaged chunk by a new one, which is written from its complete patch.
+//! The crate's [terms](crate#terms) define patches.
 //!
 //! Like a rewrite, the replacement takes the order of the old chunk, whose file is deleted after the
 //! next checkpoint.

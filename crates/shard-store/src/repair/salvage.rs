@@ -1,5 +1,6 @@
 //! Recovers the messages of a source that this node can still read. Everything here blocks on the
 //! disk.
+//! The crate's [terms](crate#terms) define patches and stand-ins.
 
 use super::image::{ChunkImage, Found};
 use super::{DamagedSource, Failure, Fault, MessageKey, Patch};
@@ -23,6 +24,7 @@ use warren_storage::StorageError;
 pub struct Salvage {
     /// `None` if the source is intact.
     pub failure: Option<Failure>,
+    /// The recovered messages.
     pub patch: Patch,
     /// The other messages, in order.
     pub lacking: Vec<MessageKey>,
@@ -30,6 +32,7 @@ pub struct Salvage {
 
 /// A copy of all that one round needs to know about a suspect source.
 pub struct Inspection {
+    /// The source to read.
     pub source: DamagedSource,
     pub(super) target: Target,
     /// The values that earlier rounds have recovered.

@@ -52,6 +52,7 @@ impl SnapshotBase {
         sections.any(|section| section.positions.end > self.first_lacking(section.queue))
     }
 
+    /// Encodes the base for the snapshot's sender.
     pub fn encode(&self) -> Bytes {
         let mut out = self.next_order.to_be_bytes().to_vec();
         for (queue, end) in &self.ends {

@@ -75,14 +75,21 @@ struct StagedChunks {
 /// The reason why a replica does not take a part of a snapshot. Its sender starts again.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SnapshotRefusal {
+    /// Part of the snapshot is missing.
     #[error("incomplete shard snapshot")]
     Incomplete,
+    /// A record or the offer cannot be decoded.
     #[error("malformed shard snapshot")]
     Malformed,
+    /// The snapshot's base is not the one that the replica reported.
     #[error("the base of the shard snapshot is out of date")]
     OutdatedBase,
+    /// The disk budget has no room for the snapshot.
     #[error("no disk space for {bytes} bytes of a shard snapshot")]
-    NoSpace { bytes: u64 },
+    NoSpace {
+        /// The space that was requested.
+        bytes: u64,
+    },
 }
 
 /// Only the sender sees this error, and restarts the transfer.

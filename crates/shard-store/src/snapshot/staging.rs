@@ -38,6 +38,7 @@ pub struct SnapshotChunks {
 }
 
 impl StagingTask {
+    /// Executes the task on the `staged` generation. Blocks on the disk.
     pub fn run(self, staged: &Generation, limits: ShardLogLimits) -> Result<(), StorageError> {
         // An earlier task may have failed to delete a chunk whose number these records use again.
         if self.has_failed.load(Ordering::Acquire) {
