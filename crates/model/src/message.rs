@@ -167,9 +167,10 @@ impl<'a> Message<'a> {
             self.persistent,
         );
         out.extend_from_slice(self.body);
-        if !crate::mutant!(NativePartDropped) {
-            self.native.append(out, start);
+        if crate::mutant!(NativePartDropped) {
+            return;
         }
+        self.native.append(out, start);
     }
 
     /// Like [`Self::append`], into a new buffer.

@@ -229,7 +229,10 @@ impl PeerBatches {
     }
 
     pub(crate) fn exceeds_allowance(&self) -> bool {
-        self.bytes > self.allowance || (mutant!(AllowanceIgnored) && self.bytes > 0)
+        if mutant!(AllowanceIgnored) {
+            return self.bytes > 0;
+        }
+        self.bytes > self.allowance
     }
 
     /// A restarted process does not count, because it lacks the queues that the table still lists.

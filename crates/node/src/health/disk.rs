@@ -136,6 +136,9 @@ impl DiskMonitor {
 
     /// Updates the disk's state and passes it to the Raft groups. Call it several times per second.
     pub(super) fn examine(&self, now: Instant, groups: &NodeHealth) {
+        if warren_model::mutant!(HungDiskIgnored) {
+            return;
+        }
         let log_since = {
             let log = self.log.lock();
             log.progressed_at.filter(|_| log.pending > 0)

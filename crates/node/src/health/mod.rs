@@ -315,14 +315,10 @@ impl Health {
                 return;
             };
             let now = Instant::now();
-            if !mutant!(HungDiskIgnored) {
-                health.disk.examine(now, &health.shared);
-            }
+            health.disk.examine(now, &health.shared);
             let local = &health.cluster.local;
             threads.examine(&health.shared, |thread| local.is_opening_queues(thread));
-            if !mutant!(BrokenLinkIgnored) {
-                health.examine_links(&mut examiner, now);
-            }
+            health.examine_links(&mut examiner, now);
             if health.cluster.level() >= FeatureLevel::NODE_CONDITIONS {
                 health.broadcast();
                 if !health.cluster.local.is_stopping() {
@@ -336,6 +332,9 @@ impl Health {
     }
 
     fn examine_links(&self, examiner: &mut Examiner, now: Instant) {
+        if mutant!(BrokenLinkIgnored) {
+            return;
+        }
         let linked = self.cluster.linked_peers();
         let members: Vec<NodeId> = {
             let table = self.cluster.metadata().table().read();

@@ -40,16 +40,17 @@ impl Downtimes {
     pub(super) fn next_absence(
         &self,
         table: &Table,
-        limit: Duration,
+        mut limit: Duration,
         now: Instant,
     ) -> Option<RingCommand> {
         if table.level() < FeatureLevel::ABSENT_NODES {
             return None;
         }
+        if mutant!(AbsentAtOnce) {
+            limit = Duration::ZERO;
+        }
         let (&(node, incarnation), since) = self.since.iter().find(|((node, _), since)| {
-            (now - **since >= limit || mutant!(AbsentAtOnce))
-                && !table.is_absent(*node)
-                && has_spare_for(table, *node)
+            now - **since >= limit && !table.is_absent(*node) && has_spare_for(table, *node)
         })?;
         tracing::warn!(%node, down_s = (now - *since).as_secs(), "node has been down for too long; restoring its replicas on other nodes");
         Some(RingCommand::MarkAbsent { node, incarnation })

@@ -213,7 +213,11 @@ impl Placer {
         };
         // The confirmation is valid only if the log has not grown since the query. A replica that
         // receives entries again has been re-added.
-        let is_removed = removal == Some(LastLogIndex(status.last_log)) && status.leading.is_none();
+        let mut is_removed =
+            removal == Some(LastLogIndex(status.last_log)) && status.leading.is_none();
+        if mutant!(ReplicaDeletedEarly) {
+            is_removed = status.leading.is_none();
+        }
         let is_retired = self
             .placement
             .cluster
@@ -221,7 +225,7 @@ impl Placer {
             .table()
             .read()
             .is_retired(shard);
-        if is_removed || is_retired || (mutant!(ReplicaDeletedEarly) && status.leading.is_none()) {
+        if is_removed || is_retired {
             let cause = if is_retired {
                 "shard was retired"
             } else {

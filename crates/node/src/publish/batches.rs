@@ -277,9 +277,12 @@ impl Publisher {
 
     /// Records that a leader may have received a batch.
     pub(super) fn mark_sent(&mut self, shard: ShardId, number: u64) {
+        if mutant!(RefusedButSent) {
+            return;
+        }
         let to = self.to_shards.get_mut(&shard);
         if let Some(in_flight) = to.and_then(|to| to.in_flight.get_mut(&number)) {
-            in_flight.sent |= !mutant!(RefusedButSent);
+            in_flight.sent = true;
         }
     }
 

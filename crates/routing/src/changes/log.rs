@@ -101,7 +101,10 @@ impl ChangeLog {
     /// Takes the blocks to store, by the id of their first change.
     pub fn take_writes(&mut self) -> Vec<(u64, Bytes)> {
         let mut writes = Vec::new();
-        if self.written < self.newest && !mutant!(NewestChangesUnwritten) {
+        if mutant!(NewestChangesUnwritten) {
+            self.written = self.newest;
+        }
+        if self.written < self.newest {
             writes.extend(
                 (self.open_block()).and_then(|block| Some((block.ids.start, block.unwritten?))),
             );

@@ -221,7 +221,10 @@ impl Table {
         {
             self.mark_down(up.node, applied);
         }
-        if !self.nodes.values().any(NodeRecord::is_alive) || mutant!(TransientsDroppedEarly) {
+        if mutant!(TransientsDroppedEarly) {
+            self.drop_transients(applied);
+        }
+        if !self.nodes.values().any(NodeRecord::is_alive) {
             self.drop_transients(applied);
         }
         self.set_absent(up.node, false, applied);

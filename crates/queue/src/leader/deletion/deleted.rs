@@ -86,9 +86,11 @@ impl ServedQueue {
         proposals: &mut EntryPipeline,
         step: &StepContext<'_>,
     ) {
+        if mutant!(DeadLetterSourceForgotten) {
+            return;
+        }
         if self.queue.dead_lettering() > 0
             && step.now.level >= FeatureLevel::DEAD_LETTER_SOURCES
-            && !mutant!(DeadLetterSourceForgotten)
             && let Some(source) = self.reconcile_source(id, step)
         {
             proposals.lazily().dead_letter_source(id, &source);

@@ -16,9 +16,12 @@ impl Queue {
         let unacked =
             (self.consumers.holders()).filter_map(|holder| holder.unacked.lowest_position());
         // Messages that have or had a delay are kept by due time, but each also has a state.
-        let with_state = self.states.iter().next().map(|(position, _)| position);
+        let mut with_state = self.states.iter().next().map(|(position, _)| position);
+        if mutant!(DelayedCountAsFinished) {
+            with_state = None;
+        }
         let all = (ready.chain(unacked))
-            .chain(with_state.filter(|_| !mutant!(DelayedCountAsFinished)))
+            .chain(with_state)
             .chain((in_flight > 0).then_some(self.next));
         QueueProgress {
             first_unfinished: all.min(),

@@ -89,7 +89,10 @@ impl Consumer {
             return true;
         };
         if link.grant.drain {
-            if expects_delivery || (mutant!(DrainUnanswered) && available == 0) {
+            if mutant!(DrainUnanswered) && available == 0 {
+                return false;
+            }
+            if expects_delivery {
                 return false;
             }
             link.grant.limit = link.sent;

@@ -92,14 +92,20 @@ impl GroupState {
             // Earlier messages of its group may be unknown, so it must wait for the scan.
             self.unread.remove(&position);
             self.index.remove(position);
-        } else if !mutant!(GroupsNotRebuilt) {
+        } else {
+            if mutant!(GroupsNotRebuilt) {
+                return;
+            }
             self.unread.insert(position);
         }
     }
 
     fn finished(&mut self, position: u64, cause: ChangeCause, is_replicated: bool) {
         let was_unread = self.unread.remove(&position);
-        if !is_replicated || mutant!(GroupReleasedEarly) {
+        if mutant!(GroupReleasedEarly) {
+            return self.index.remove(position);
+        }
+        if !is_replicated {
             return self.index.remove(position);
         }
         match self.index.finish(position) {

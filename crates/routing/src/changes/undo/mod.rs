@@ -144,7 +144,10 @@ impl Table {
         if let CommandOutcome::Refused(error) = &outcome {
             return CommandOutcome::Refused(refusal(undo.change, &error.text));
         }
-        if outcome == CommandOutcome::Done && !mutant!(UndoRemovesNothing) {
+        if mutant!(UndoRemovesNothing) {
+            return outcome;
+        }
+        if outcome == CommandOutcome::Done {
             // Bindings sort after their exchanges, and must go first.
             for record in undo.records.iter().rev() {
                 self.finish_reverting(record, applied);
