@@ -53,8 +53,6 @@ pub(crate) struct PendingPublish {
     pub(crate) delivery_id: Option<UnsettledId>,
     pub(crate) bytes: u64,
     pub(crate) outcomes_left: u32,
-    /// False if only an exchange's history keeps the message, which then counts as unroutable.
-    pub(crate) has_queue: bool,
     /// The result of the outcomes so far. It starts as `Released`.
     pub(crate) outcome: Outcome,
 }
@@ -93,7 +91,6 @@ impl Unconfirmed {
         match (outcome, &publish.outcome) {
             (PublishOutcome::QueueDeleted | PublishOutcome::Neutral, _)
             | (_, Outcome::Rejected(_)) => {}
-            (PublishOutcome::Accepted, _) if !publish.has_queue => {}
             (PublishOutcome::Accepted, _) => publish.outcome = Outcome::Accepted,
             (PublishOutcome::Rejected { reason, queue }, _) => {
                 publish.outcome = Outcome::refused_by(queue, reason);

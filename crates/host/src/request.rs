@@ -70,9 +70,6 @@ pub enum HostRequest {
     /// Commits a transaction: sends the channel's staged publishes to their queues. Reply: [`HostReply::Done`]
     /// once all queues have accepted them, or a refusal.
     Commit,
-    /// Waits until this exclusive queue is deleted or its owner's node is known to be alive. Reply:
-    /// [`HostReply::Done`].
-    AwaitLock(String),
     /// Waits until the nodes on which this queue or exchange depends are known to be serving, or
     /// until the objects of those that have failed are deleted. Reply: [`HostReply::Done`].
     AwaitCleanup(Destination),

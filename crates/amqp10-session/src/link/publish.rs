@@ -97,7 +97,6 @@ impl IncomingLink {
             delivery_id,
             bytes,
             outcomes_left: routed.outcomes,
-            has_queue: routed.has_queue,
             outcome: Outcome::Released,
         });
         self.watch_queue(scope);

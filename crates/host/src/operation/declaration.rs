@@ -55,7 +55,7 @@ impl QueueDeclaration {
                 if refusal.code != Refusal::RESOURCE_LOCKED || !topology.is_locked_elsewhere(name) {
                     return Err(refusal);
                 }
-                let request = HostRequest::AwaitLock(name.clone());
+                let request = HostRequest::AwaitCleanup(self.destination());
                 Ok(Awaited::QueueRecheck(self).after(request))
             }
             _ if self.must_await_cleanup(topology) => {

@@ -229,8 +229,7 @@ fn random_reply(rng: &mut Rng, request: &HostRequest) -> HostReply {
         | HostRequest::AwaitSettlements
         | HostRequest::Authorize
         | HostRequest::AwaitCleanup(_)
-        | HostRequest::DeleteTemporary(_)
-        | HostRequest::AwaitLock(_) => HostReply::Done,
+        | HostRequest::DeleteTemporary(_) => HostReply::Done,
         HostRequest::Get { .. } => HostReply::Empty,
         HostRequest::Purge(_) | HostRequest::Delete { .. } => HostReply::MessageCount(2),
     }

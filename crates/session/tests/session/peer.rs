@@ -292,8 +292,7 @@ impl Peer {
             | HostRequest::AwaitSettlements
             | HostRequest::Authorize
             | HostRequest::AwaitCleanup(_)
-            | HostRequest::DeleteTemporary(_)
-            | HostRequest::AwaitLock(_) => HostReply::Done,
+            | HostRequest::DeleteTemporary(_) => HostReply::Done,
             HostRequest::Get { .. } => HostReply::Empty,
             HostRequest::Purge(_) | HostRequest::Delete { .. } => HostReply::MessageCount(4),
         }

@@ -10,7 +10,6 @@ use crate::events::ClientObject;
 use crate::publish::replies;
 use crate::tasks;
 use warren_host::{Host, HostReply, HostRequest, Identity, NoLease, Topology};
-use warren_model::command::Destination;
 use warren_model::command::{DeclareQueue, QueueLocation};
 use warren_model::{Command, QueueRef, Refusal, SessionId};
 
@@ -58,10 +57,6 @@ impl Host for QueueClient {
             HostRequest::AwaitSettlements => self.await_settlements(channel, id),
             HostRequest::Authorize => self.identity.authorize(channel, id),
             HostRequest::Commit => self.transactions.commit(channel, id),
-            HostRequest::AwaitLock(name) => {
-                self.identity
-                    .await_cleanup(channel, id, Destination::Queue(name))
-            }
             HostRequest::AwaitCleanup(object) => self.identity.await_cleanup(channel, id, object),
             HostRequest::DeleteTemporary(name) => {
                 self.flush();
