@@ -277,12 +277,6 @@ impl<'a> Described<'a> {
         Value::decode_trusted(self.descriptor)
     }
 
-    /// Returns whether the descriptor is `code` or its symbolic form, `symbol`.
-    #[must_use]
-    pub fn is(&self, code: u64, symbol: &str) -> bool {
-        self.descriptor().is_descriptor(code, symbol)
-    }
-
     /// Returns the described value.
     #[must_use]
     pub fn value(&self) -> Value<'a> {

@@ -342,11 +342,6 @@ impl Node {
         self.cluster.local.own_session()
     }
 
-    /// Generates a random, globally unique name of 22 characters.
-    pub fn unique_name(&self) -> String {
-        self.cluster.local.unique_name()
-    }
-
     /// Returns the global parameter `cluster_name`, or else the configured cluster name.
     pub fn cluster_name(&self) -> String {
         self.cluster.cluster_name()

@@ -5,18 +5,8 @@
 pub const CLASS_CONNECTION: u16 = 10;
 /// Class `channel`.
 pub const CLASS_CHANNEL: u16 = 20;
-/// Class `access`.
-pub const CLASS_ACCESS: u16 = 30;
-/// Class `exchange`.
-pub const CLASS_EXCHANGE: u16 = 40;
-/// Class `queue`.
-pub const CLASS_QUEUE: u16 = 50;
 /// Class `basic`.
 pub const CLASS_BASIC: u16 = 60;
-/// Class `confirm`.
-pub const CLASS_CONFIRM: u16 = 85;
-/// Class `tx`.
-pub const CLASS_TX: u16 = 90;
 
 /// The method completed; also the code of an orderly close.
 pub const REPLY_SUCCESS: u16 = 200;

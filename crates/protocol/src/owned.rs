@@ -186,14 +186,6 @@ impl TableBuilder {
         }
     }
 
-    /// Creates a builder that starts with the entries of `table`.
-    #[must_use]
-    pub fn extending(table: Table<'_>) -> Self {
-        Self {
-            bytes: table.as_bytes().to_vec(),
-        }
-    }
-
     /// Appends an entry. The key is at most 255 bytes.
     pub fn put(&mut self, key: &str, value: &OwnedValue) -> &mut Self {
         put_short(&mut self.bytes, key.as_bytes());

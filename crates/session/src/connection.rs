@@ -196,11 +196,6 @@ impl Session {
         (self.channel_max, self.core.frame_max)
     }
 
-    /// Returns whether connection.blocked was sent and not yet followed by connection.unblocked.
-    pub fn is_blocked(&self) -> bool {
-        self.blocked
-    }
-
     /// Sends connection.blocked (`Some`) or connection.unblocked (`None`) if the state has changed
     /// and the client supports these methods.
     pub fn set_blocked(&mut self, reason: Option<&str>) {

@@ -103,19 +103,10 @@ pub fn header(address: Address<'_>, contents: &[u8]) -> [u8; HEADER_BYTES] {
     header
 }
 
-/// Writes a record to the end of `out`. The contents must have passed [`check_size`].
-pub fn encode_into(address: Address<'_>, contents: &[u8], out: &mut Vec<u8>) {
-    out.reserve(HEADER_BYTES + contents.len());
-    out.extend_from_slice(&header(address, contents));
-    out.extend_from_slice(contents);
-}
-
-/// Encodes a record into a new buffer.
+/// Encodes a record into a new buffer. The contents must have passed [`check_size`].
 #[must_use]
 pub fn encode(address: Address<'_>, contents: &[u8]) -> Bytes {
-    let mut out = Vec::new();
-    encode_into(address, contents, &mut out);
-    Bytes::from(out)
+    [&header(address, contents), contents].concat().into()
 }
 
 /// Verifies a stored record's version, length and checksum, and returns its contents without

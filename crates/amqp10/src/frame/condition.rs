@@ -32,14 +32,10 @@ pub const CONNECTION_FORCED: &str = "amqp:connection:forced";
 pub const FRAMING_ERROR: &str = "amqp:connection:framing-error";
 /// A transfer exceeded the incoming window.
 pub const WINDOW_VIOLATION: &str = "amqp:session:window-violation";
-/// A frame arrived for a link that was detached with an error.
-pub const ERRANT_LINK: &str = "amqp:session:errant-link";
 /// An attach used the handle of an attached link.
 pub const HANDLE_IN_USE: &str = "amqp:session:handle-in-use";
 /// A frame used a handle without a link.
 pub const UNATTACHED_HANDLE: &str = "amqp:session:unattached-handle";
-/// An operator detached the link.
-pub const DETACH_FORCED: &str = "amqp:link:detach-forced";
 /// A delivery exceeded the link credit.
 pub const TRANSFER_LIMIT_EXCEEDED: &str = "amqp:link:transfer-limit-exceeded";
 /// A message exceeded the link's maximum size.

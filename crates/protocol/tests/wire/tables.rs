@@ -242,11 +242,9 @@ fn builders_agree() {
     }
     assert_eq!(builder.as_table().as_bytes(), owned.to_bytes());
     assert_eq!(owned.get("b"), Some(&OwnedValue::LongStr(b"text".to_vec())));
-    let bytes = builder.into_bytes();
-    let mut more = TableBuilder::extending(Table::parse(&bytes).unwrap());
-    more.put("d", &OwnedValue::Void);
-    assert_eq!(more.as_table().iter().count(), 4);
-    assert_eq!(format!("{:?}", more.as_table()).matches(':').count(), 4);
+    builder.put("d", &OwnedValue::Void);
+    assert_eq!(builder.as_table().iter().count(), 4);
+    assert_eq!(format!("{:?}", builder.as_table()).matches(':').count(), 4);
 }
 
 proptest! {

@@ -474,13 +474,6 @@ impl QueueIndex {
         self.debug_assert_totals();
     }
 
-    /// Whether any live message is in the state store.
-    pub fn has_stored(&self) -> bool {
-        self.extents
-            .iter()
-            .any(|e| e.live > 0 && e.location == ExtentLocation::Stored)
-    }
-
     /// Returns a copy of the index for a replica that keeps all messages in its state store.
     pub fn all_stored(&self) -> Self {
         let mut index = self.clone();
