@@ -1,6 +1,6 @@
 //! Reads a shard's queues for a backup, on a running or a stopped node.
 //!
-//! A [`ShardCopy`] captures a replica's state and [pins](crate::snapshot::pins) its data. Once it has caught up
+//! A [`ShardCopy`] captures a replica's state and pins its data. Once it has caught up
 //! with the backup's instant, it becomes a [`BackupReader`], which yields frames. Only
 //! [`ShardCopy::new`] does not block on the disk.
 //!

@@ -1,7 +1,7 @@
 //! The store's part in repairing damaged messages. The worker drives it, and talks to the peers.
 //!
 //! The unit of repair is a *source*: a chunk, or an applied log entry. A source that a read has
-//! failed on joins the replica's [list]. Each round of its repair [salvages](salvage) the messages
+//! failed on joins the replica's `list`. Each round of its repair [salvages](salvage) the messages
 //! that are still readable, and asks the peers for the others, which they [look up](lookup). All
 //! that is recovered forms a *patch* in memory, which serves reads at once. When the patch has every
 //! live message, a chunk is [replaced](replacement), and an entry is moved out of the log.

@@ -1,5 +1,5 @@
-//! Executes the disk work that a worker's replicas plan ([`warren_shard_store`]): loading, checkpoints,
-//! background jobs and log purges.
+//! Executes the disk work that a worker's replicas plan ([`warren_shard_store`]): loading,
+//! checkpoints, background jobs and log purges.
 //!
 //! Each shard has a serial queue on the blocking threads. Its tasks run one at a time and in order,
 //! also across a replacement of the replica, so they need no further synchronisation.

@@ -1,9 +1,9 @@
 //! The scrub: a background task that reads all stored messages now and then, so that damage to cold
 //! data is repaired while another replica is still intact.
 //!
-//! A *pass* reads the Raft logs, each local chunk and the state store once, and reports the chunks that
-//! fail to [`crate::worker::repair`]. Nothing records its progress. It starts at a different chunk each time,
-//! so a node that restarts more often than a pass takes still covers all its data.
+//! A *pass* reads the Raft logs, each local chunk and the state store once, and reports the chunks
+//! that fail to [`crate::worker::repair`]. Nothing records its progress. It starts at a different
+//! chunk each time, so a node that restarts more often than a pass takes still covers all its data.
 //!
 //! Cost: one read at a time, within the configured rate. Between passes the task only sleeps.
 
