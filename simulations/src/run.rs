@@ -431,7 +431,7 @@ impl<'a> Run<'a> {
             self.oracle.report_if_failed(Space::NAME, verdict);
             let links = node.admin().links();
             let memory = Memory {
-                queued_bytes: node.alarms().queued_bytes(),
+                queued_bytes: node.alarms().memory.message_bytes(),
                 link_bytes: links.iter().map(|link| link.queued_bytes as u64).sum(),
                 kept_bytes,
             };

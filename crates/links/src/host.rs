@@ -7,9 +7,11 @@ use crate::settings::Settings;
 use crate::status::End;
 use futures::future::BoxFuture;
 use parking_lot::RwLockReadGuard;
+use std::sync::Arc;
 use std::time::Duration;
 use std::{fmt, io};
 use tokio::io::{AsyncRead, AsyncWrite};
+use warren_memory::Ledger;
 use warren_model::command::QueueLocation;
 use warren_model::link::LinkChange;
 use warren_model::{NodeId, Refusal};
@@ -75,8 +77,8 @@ pub trait Host: Send + Sync {
     /// Returns whether publishers are blocked only because of messages in the buffers of connections.
     fn has_buffer_alarm(&self) -> bool;
 
-    /// Reports by how much the messages that links hold exceed their limit, for the memory alarm.
-    fn report_excess(&self, bytes: usize);
+    /// Returns the node's memory ledger.
+    fn memory(&self) -> &Arc<Ledger>;
 
     /// Locks the routing table.
     fn table(&self) -> RwLockReadGuard<'_, Table>;

@@ -13,13 +13,13 @@
 use crate::definition::DefinitionError;
 use crate::host::Host;
 use crate::plan::{Definition, Link, LinkId, LinkKind, Plan};
-use crate::run::{Allowance, Batches, DRAIN_TIMEOUT, NODE_BYTES_MAX, PublishTurns, Stop, Task};
+use crate::run::{Allowance, Batches, DRAIN_TIMEOUT, PublishTurns, Stop, Task};
 use crate::status::{Report, Status, Totals};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -47,7 +47,6 @@ pub struct Supervisor {
     host: Arc<dyn Host>,
     running: Mutex<BTreeMap<LinkId, Running>>,
     totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
-    held_bytes: Arc<AtomicUsize>,
     turns: PublishTurns,
     batches: Batches,
     /// The allowance of each virtual host that has limited links.
@@ -63,7 +62,6 @@ impl Supervisor {
             host,
             running: Mutex::default(),
             totals: Arc::default(),
-            held_bytes: Arc::default(),
             turns: PublishTurns::default(),
             batches: Batches::default(),
             allowances: Mutex::default(),
@@ -88,10 +86,8 @@ impl Supervisor {
         let (mut plan, mut planned_version) = (Plan::default(), None);
         let (mut next_plan, mut last_leased) = (Instant::now(), Instant::now());
         while !self.is_stopping.load(Ordering::Acquire) {
-            let held = self.held_bytes.load(Ordering::Relaxed);
-            self.host.report_excess(held.saturating_sub(NODE_BYTES_MAX));
             let has_states = self.host.table().has_link_states();
-            if !has_states && held == 0 && self.running.lock().is_empty() {
+            if !has_states && self.running.lock().is_empty() {
                 (plan, planned_version) = (Plan::default(), None);
                 self.wake.notified().await;
                 continue;
@@ -182,7 +178,6 @@ impl Supervisor {
             status: Mutex::new(status),
             stop: watch::Sender::new(None),
             totals: self.totals.clone(),
-            held_bytes: self.held_bytes.clone(),
             turns: self.turns.clone(),
             batches: self.batches.clone(),
             allowance: (link.authority.is_limited).then(|| self.allowance_of(&id.vhost)),
@@ -291,6 +286,7 @@ async fn while_leased<T>(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::atomic::AtomicUsize;
 
     #[tokio::test]
     async fn lost_lease_interrupts_work_that_uses_the_whole_budget() {

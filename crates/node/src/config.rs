@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use warren_auth::AuthSettings;
 use warren_consensus::LeaseClock;
+use warren_memory::Amount;
 use warren_model::QueueSettings;
 use warren_model::command::PasswordHashing;
 use warren_model::ring::NodeProfile;
@@ -150,10 +151,10 @@ pub struct Settings {
     pub consumer_timeout_ms: Option<u64>,
     /// The default queue type of virtual hosts that have none of their own.
     pub default_queue_type: &'static str,
-    /// Memory available to the process, in bytes.
+    /// Memory available to the process at its start, in bytes.
     pub memory_bytes: u64,
     /// Memory that messages may occupy on this node before publishers are blocked.
-    pub memory_limit_bytes: u64,
+    pub memory_watermark: Amount,
     /// An upper bound on the memory of idle stream readers, which otherwise follows the watermark.
     /// Simulations lower it, so that short streams cause evictions.
     pub evictable_bytes_max: u64,
@@ -287,7 +288,7 @@ impl Default for Settings {
             consumer_timeout_ms: None,
             default_queue_type: "classic",
             memory_bytes: 2 << 30,
-            memory_limit_bytes: 1 << 30,
+            memory_watermark: Amount::Bytes(1 << 30),
             evictable_bytes_max: u64::MAX,
             retained_bytes_max: 64 << 20,
             disk_free_limit_bytes: 50_000_000,

@@ -92,7 +92,7 @@ pub use auth::{AccessControl, audit};
 pub use cluster::clock::ClockStatus;
 pub use cluster::directory::assignment::{PlannedShard, plan_drain, preferred_leader_among};
 pub use cluster::directory::leader_directory::LeaderDirectory;
-pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkAmount, WatermarkUpdate};
+pub use cluster::rpc::{ConnectionDetail, NodeResponses, WatermarkUpdate};
 pub use cluster::{CLUSTER_NAME, COMPATIBLE_VERSION, DEFAULT_CLUSTER_NAME};
 pub use config::{
     Config, FirstUser, LogControl, ProcessFiles, RingConfig, Runtimes, Settings, Stamping,

@@ -3,7 +3,6 @@
 //! A link reaches this cluster through an ordinary AMQP session on an in-memory pipe, so that its
 //! publishes and deliveries behave like those of any client, and are authorized in the same way.
 
-use crate::alarms::buffers::{BufferCharge, Buffered};
 use crate::auth::audit::Actor;
 use crate::auth::link_authors::LINK_USER;
 use crate::auth::link_check::LinkCheck;
@@ -14,7 +13,7 @@ use crate::connection::registry::ConnectionOrigin;
 use crate::tasks;
 use crate::worker::{WorkerInboxes, WorkerMessage};
 use futures::future::BoxFuture;
-use parking_lot::{Mutex, RwLockReadGuard};
+use parking_lot::RwLockReadGuard;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +22,7 @@ use warren_links::{
     Authority, ConnectionPool, End, Host, LocalRouting, PermissionCheck, QueueState, Requirement,
     Settings, Stream,
 };
+use warren_memory::Ledger;
 use warren_model::command::QueueLocation;
 use warren_model::link::LinkChange;
 use warren_model::{Command, NodeId, Refusal};
@@ -36,13 +36,11 @@ pub(crate) struct LinkHost {
     connections: Arc<ConnectionHandles>,
     workers: WorkerInboxes,
     pool: ConnectionPool,
-    excess: Mutex<BufferCharge>,
 }
 
 impl LinkHost {
     pub(crate) fn new(connections: Arc<ConnectionHandles>, workers: WorkerInboxes) -> Self {
         Self {
-            excess: Mutex::new(BufferCharge::new(connections.alarms.clone())),
             connections,
             workers,
             pool: ConnectionPool::default(),
@@ -79,13 +77,8 @@ impl Host for LinkHost {
         self.connections.alarms.is_buffer_alarm()
     }
 
-    fn report_excess(&self, bytes: usize) {
-        // Like unread deliveries, these messages are freed only by publishing.
-        self.excess.lock().set(Buffered {
-            unread: bytes as u64,
-            unfinished: 0,
-            is_link: true,
-        });
+    fn memory(&self) -> &Arc<Ledger> {
+        &self.connections.alarms.memory
     }
 
     fn table(&self) -> RwLockReadGuard<'_, Table> {

@@ -7,11 +7,13 @@ use parking_lot::Mutex;
 use rand::RngCore;
 use rand::rngs::StdRng;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use warren_memory::Ledger;
 use warren_model::{Incarnation, NodeId, SessionId};
 use warren_storage::{Space, Storage, StorageError, Write};
 
@@ -19,6 +21,7 @@ use warren_storage::{Space, Storage, StorageError, Write};
 pub(crate) struct LocalNode {
     pub(crate) id: NodeId,
     pub(crate) config: Config,
+    pub(crate) memory: Arc<Ledger>,
     /// The runtime for sessions and background tasks.
     pub(crate) runtime: Handle,
     /// The seeded generator. Simulations replay only if the order of draws stays the same.
@@ -42,8 +45,14 @@ impl LocalNode {
         runtime: Handle,
         random: StdRng,
     ) -> Self {
+        let (settings, message_max) = (&config.settings, config.settings.limits.message_max);
         Self {
             id,
+            memory: Ledger::new(
+                settings.memory_bytes,
+                settings.memory_watermark,
+                message_max,
+            ),
             config,
             runtime,
             random: Mutex::new(random),

@@ -20,7 +20,7 @@ pub struct LogSettings {
 impl Default for LogSettings {
     fn default() -> LogSettings {
         LogSettings {
-            tail_cache_bytes: 32 << 20,
+            tail_cache_bytes: warren_memory::pools::LOG_CACHE_BYTES,
             batch_bytes: 8 << 20,
             segment_bytes: 64 << 20,
             spare_segments: 2,

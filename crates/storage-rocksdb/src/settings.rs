@@ -14,8 +14,7 @@ const BLOB_FILE_BYTES: u64 = 64 << 20;
 /// The bounds of the space for which the write-ahead log and compactions are sized.
 const WORKING_BYTES: (u64, u64) = (4 << 20, 64 << 20);
 
-/// Resource limits for the engine. The defaults keep the state's memory well under 100 MB, plus the
-/// log's tail cache.
+/// Resource limits for the engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RocksSettings {
     /// The settings of the Raft logs.
@@ -42,8 +41,8 @@ impl Default for RocksSettings {
     fn default() -> RocksSettings {
         RocksSettings {
             log: warren_storage_log::LogSettings::default(),
-            block_cache_bytes: 8 << 20,
-            write_buffers_bytes: 24 << 20,
+            block_cache_bytes: warren_memory::pools::BLOCK_CACHE_BYTES,
+            write_buffers_bytes: warren_memory::pools::WRITE_BUFFER_BYTES,
             wal_bytes: 64 << 20,
             manifest_bytes: 1 << 20,
             open_files: 256,

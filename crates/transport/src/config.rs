@@ -1,8 +1,10 @@
 //! Transport configuration and its validation.
 
 use crate::{ConfigError, Hello, RoundTripMax, ShardThreads, Timing, Tls};
+use std::sync::Arc;
 use std::{net::SocketAddr, time::Duration};
 use tokio::runtime::Handle;
+use warren_memory::Ledger;
 
 /// The name and address of a peer.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,6 +47,8 @@ pub struct Config {
     pub rng_seed: Option<[u8; 32]>,
     /// Resource limits.
     pub limits: TransportLimits,
+    /// The ledger that counts the buffers of striped messages.
+    pub memory: Arc<Ledger>,
 }
 
 impl Config {
@@ -65,6 +69,7 @@ impl Config {
             standby: None,
             rng_seed: None,
             limits: TransportLimits::default(),
+            memory: Arc::default(),
         }
     }
 

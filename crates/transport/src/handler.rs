@@ -12,15 +12,6 @@ use warren_model::NodeId;
 /// The application's reason for refusing a link.
 pub type AdmitError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A buffer of striped messages. Each link has one of each kind for each striped class.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum StripeBuffer {
-    /// Sent messages that the peer is not yet known to have handled.
-    Retained,
-    /// Received messages that wait for an earlier one.
-    Reordered,
-}
-
 /// Receives link events, messages and requests from a transport.
 ///
 /// Methods are called on the transport's tasks and must return quickly, because a stream is not
@@ -66,12 +57,6 @@ pub trait Handler: Send + Sync + 'static {
     /// Handles a request. Requests of one class arrive in order, but may overtake its messages while
     /// those are striped. The reply may be sent later, from any task.
     fn request(&self, from: NodeId, class: TrafficClass, frame: Frame, reply: ReplyTo);
-
-    /// Called when the size of one buffer has changed. Sizes are in bytes, rounded down to 2 MiB. Each
-    /// buffer starts at 0, and returns to 0 before its link goes down.
-    fn buffer_resized(&self, buffer: StripeBuffer, before: usize, after: usize) {
-        let _ = (buffer, before, after);
-    }
 
     /// Called when an outgoing connection to `peer_address` is refused by either side. Called once
     /// per distinct reason, not on every retry.

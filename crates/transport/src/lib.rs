@@ -61,7 +61,7 @@ mod transport;
 
 pub use config::{Config, PeerAddress, TransportLimits};
 pub use error::{ConfigError, RequestError, SendFrameError, StartError};
-pub use handler::{AdmitError, Handler, ReplyTo, StripeBuffer};
+pub use handler::{AdmitError, Handler, ReplyTo};
 pub use handshake::claim::MemberClaim;
 pub use handshake::hello::{Hello, InvalidHello};
 pub use handshake::probe::{ProbeResult, ServiceState, probe_peers};

@@ -40,6 +40,7 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep, timeout, timeout_at},
 };
+use warren_memory::Ledger;
 use warren_model::{FeatureLevel, NodeId, ShardId};
 
 /// A handle to a node's peer links. Clones share one transport, which runs until
@@ -69,6 +70,7 @@ pub(crate) struct TransportState {
     pub name: String,
     pub local: SocketAddr,
     pub limits: TransportLimits,
+    pub memory: Arc<Ledger>,
     /// Whether a peer's certificate must carry the peer's name.
     pub names_checked: bool,
     pub handshake_timeout: Duration,
@@ -148,6 +150,7 @@ impl Transport {
             options,
             threads,
             limits: config.limits,
+            memory: config.memory.clone(),
             names_checked: config.tls.checks_peer_names(&config.hello.name),
             handshake_timeout,
             loopback: Loopback::start(config.hello.node, config.limits, &handler, &runtime),

@@ -14,9 +14,10 @@ use std::{
 };
 use tokio::time::{Instant, sleep};
 use turmoil::net::UdpSocket;
+use warren_memory::{Ledger, Pool};
 use warren_transport::{
     Config, Frame, Hello, Incarnation, NodeId, PeerAddress, RequestError, ShardThreads, SimNetwork,
-    StripeBuffer, Tls, TrafficClass, Transport,
+    Tls, TrafficClass, Transport,
 };
 
 const PORT: u16 = 25_672;
@@ -274,7 +275,7 @@ fn simulation_is_deterministic_per_seed() {
 struct StripingPair {
     sim: turmoil::Sim<'static>,
     sender: Arc<OnceLock<Transport>>,
-    logs: [Arc<RecordingHandler>; 2],
+    ledgers: [Arc<Ledger>; 2],
 }
 
 impl StripingPair {
@@ -282,12 +283,13 @@ impl StripingPair {
     fn start() -> Self {
         let (ca, mut sim) = (Ca::new(), simulation(3));
         let sender = Arc::new(OnceLock::new());
-        let logs = [(); 2].map(|()| Arc::new(RecordingHandler::default()));
-        for ((name, id), log) in [("a", 1), ("b", 2)].into_iter().zip(logs.clone()) {
+        let ledgers: [Arc<Ledger>; 2] = Default::default();
+        for ((name, id), ledger) in [("a", 1), ("b", 2)].into_iter().zip(ledgers.clone()) {
             let (tls, sender) = (ca.tls(name), sender.clone());
             sim.host(name, move || {
-                let (mut config, log) = (config(tls.clone(), name, id, 1), log.clone());
-                let sender = sender.clone();
+                let mut config = config(tls.clone(), name, id, 1);
+                config.memory = ledger.clone();
+                let (sender, log) = (sender.clone(), Arc::new(RecordingHandler::default()));
                 async move {
                     config.threads = ShardThreads::new(vec![tokio::runtime::Handle::current(); 2]);
                     (config.first_thread_port, config.limits.stripe_bytes) = (PORT + 1, 1);
@@ -304,7 +306,11 @@ impl StripingPair {
                 }
             });
         }
-        let mut pair = Self { sim, sender, logs };
+        let mut pair = Self {
+            sim,
+            sender,
+            ledgers,
+        };
         pair.run(500);
         assert_eq!(pair.link().thread_links, 2);
         pair
@@ -341,11 +347,15 @@ fn sizes_of_stripe_buffers_are_reported_until_they_are_empty() {
         let (sender, frame) = (pair.sender.get().unwrap(), Frame::new("x", vec![0; bytes]));
         (sender.send_striped(NodeId(1), TrafficClass::Publish, frame)).unwrap();
     }
-    pair.run(1_000);
-    let [received, sent] = pair.logs.map(|log| log.buffer_sizes.lock().clone());
-    let sizes = |buffer, peak: usize| [(buffer, peak << 20), (buffer, 0)];
-    assert_eq!(received, sizes(StripeBuffer::Reordered, 2));
-    assert_eq!(sent, sizes(StripeBuffer::Retained, 8));
+    let mut sizes = [vec![], vec![]];
+    for _ in 0..1_000 {
+        pair.run(1);
+        sizes[0].push(pair.ledgers[0].used(Pool::PeerFrames));
+        sizes[1].push(pair.ledgers[1].used(Pool::Buffers));
+    }
+    for (sizes, peak) in sizes.iter().zip([2 << 20, 8 << 20]) {
+        assert_eq!((sizes.iter().max(), sizes.last()), (Some(&peak), Some(&0)));
+    }
 }
 
 /// Receives numbered datagrams, and counts those that QUIC's default threshold of three packets

@@ -2,13 +2,30 @@
 //! such as a container's limit or systemd's `MemoryMax` and `MemoryHigh`. The memory watermark is a
 //! fraction of this.
 
+use std::io::ErrorKind;
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use warren_memory::Ledger;
 
 /// The value assumed if the machine's memory cannot be determined.
-const FALLBACK_BYTES: u64 = 1 << 30;
+pub(crate) const FALLBACK_BYTES: u64 = 1 << 30;
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Returns the bytes of memory that this process may use.
-pub fn available() -> u64 {
+/// Keeps the ledger's limits in line with a container that is resized while the node runs.
+pub(crate) async fn follow_limit(ledger: Arc<Ledger>) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if let Some(bytes) = available().filter(|bytes| *bytes != ledger.available()) {
+            ledger.set_available(bytes);
+            let (watermark, ceiling) = (ledger.watermark(), ledger.ceiling());
+            tracing::info!(bytes, watermark, ceiling, "available memory changed");
+        }
+    }
+}
+
+/// Returns the bytes of memory that this process may use, if that can be determined now.
+pub fn available() -> Option<u64> {
     memory_limit(
         Path::new("/proc/meminfo"),
         Path::new("/proc/self/cgroup"),
@@ -16,13 +33,17 @@ pub fn available() -> u64 {
     )
 }
 
-fn memory_limit(meminfo: &Path, own_cgroup: &Path, groups: &Path) -> u64 {
-    let machine = std::fs::read_to_string(meminfo).ok();
-    let machine = machine
-        .and_then(|text| parse_mem_total(&text))
-        .unwrap_or(FALLBACK_BYTES);
-    let own_cgroup = std::fs::read_to_string(own_cgroup).unwrap_or_default();
-    cgroup_limits(&own_cgroup, groups).fold(machine, u64::min)
+fn memory_limit(meminfo: &Path, own_cgroup: &Path, groups: &Path) -> Option<u64> {
+    let machine = parse_mem_total(&read(meminfo)?).unwrap_or(FALLBACK_BYTES);
+    Some(cgroup_limits(&read(own_cgroup)?, groups)?.fold(machine, u64::min))
+}
+
+/// Reads a missing or forbidden file as empty. A lack of descriptors must not appear to lift a limit.
+fn read(file: &Path) -> Option<String> {
+    match std::fs::read_to_string(file).map_err(|error| error.kind()) {
+        Err(ErrorKind::NotFound | ErrorKind::PermissionDenied) => Some(String::new()),
+        read => read.ok(),
+    }
 }
 
 fn parse_mem_total(meminfo: &str) -> Option<u64> {
@@ -34,7 +55,7 @@ fn parse_mem_total(meminfo: &str) -> Option<u64> {
 }
 
 /// Returns the memory limits of the process's cgroup and its ancestors.
-fn cgroup_limits(own_cgroup: &str, groups: &Path) -> impl Iterator<Item = u64> {
+fn cgroup_limits(own_cgroup: &str, groups: &Path) -> Option<impl Iterator<Item = u64>> {
     // Each line is `id:controllers:/path`. The cgroup v2 hierarchy names no controller.
     let path_of = |controller: &str| {
         own_cgroup.lines().find_map(|line| {
@@ -57,9 +78,12 @@ fn cgroup_limits(own_cgroup: &str, groups: &Path) -> impl Iterator<Item = u64> {
         files.extend(ancestors.map(|group| root.join(group).join(file)));
     }
     // A missing file, or one that contains `max`, sets no limit.
-    files
-        .into_iter()
-        .filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse().ok())
+    let texts: Vec<_> = files.iter().map(|file| read(file)).collect::<Option<_>>()?;
+    Some(
+        texts
+            .into_iter()
+            .filter_map(|text| text.trim().parse().ok()),
+    )
 }
 
 #[cfg(test)]
@@ -75,7 +99,7 @@ mod tests {
             (root.join("meminfo"), root.join("own"), root.join("groups"));
         let service = groups.join("system.slice/warren.service");
         fs::create_dir_all(&service).unwrap();
-        let now = || memory_limit(&meminfo, &own_cgroup, &groups);
+        let now = || memory_limit(&meminfo, &own_cgroup, &groups).unwrap();
         assert_eq!(now(), FALLBACK_BYTES);
         fs::write(&meminfo, "MemFree: 5 kB\nMemTotal:       4096 kB\n").unwrap();
         assert_eq!(now(), 4096 * 1024);
@@ -91,13 +115,15 @@ mod tests {
         assert_eq!(now(), 524_288, "as seen from within a container");
         fs::write(groups.join("memory.high"), "262144\n").unwrap();
         assert_eq!(now(), 262_144);
+        fs::write(groups.join("memory.high"), [0xff]).unwrap();
+        assert_eq!(memory_limit(&meminfo, &own_cgroup, &groups), None);
     }
 
     #[test]
     fn cgroup_v1_limit_applies() {
         let dir = tempfile::tempdir().unwrap();
         let own_cgroup = "5:cpu,cpuacct:/other\n4:memory:/docker/abc\n0::/\n";
-        let lowest = || cgroup_limits(own_cgroup, dir.path()).min();
+        let lowest = || cgroup_limits(own_cgroup, dir.path()).unwrap().min();
         let limit = |group: &str, bytes: &str| {
             let group = dir.path().join(group);
             fs::create_dir_all(&group).unwrap();

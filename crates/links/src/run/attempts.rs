@@ -14,7 +14,7 @@
 
 use super::delivery_limit::{SourceQueue, effective_limit};
 use super::failure_store::FailureStore;
-use super::held_bytes::{HeldBytes, NODE_BYTES_MAX};
+use super::held_bytes::HeldBytes;
 use super::pump::Pump;
 use super::subscription::Retention;
 use super::throttle::Throttle;
@@ -26,7 +26,6 @@ use crate::status::{Backlog, End, Failure, Phase};
 use std::convert::Infallible;
 use std::future::pending;
 use std::pin::{Pin, pin};
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use warren_model::QueueSettings;
@@ -365,8 +364,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
         let (host, source) = (&self.task.host, self.pump.source.as_ref()?);
         let may_contribute = host.has_buffer_alarm()
             && self.pump.throttle.is_stalled()
-            && (self.task.is_own_cluster(source)
-                || self.task.held_bytes.load(Relaxed) > NODE_BYTES_MAX);
+            && self.task.is_own_cluster(source);
         may_contribute.then(|| stall_failure(self.pump.retention()))
     }
 
@@ -458,7 +456,7 @@ fn stall_failure(retention: Retention) -> Failure {
 }
 
 fn new_pump(task: &Task, transfer: &impl Transfer) -> Pump {
-    let held_bytes = HeldBytes::new(task.held_bytes.clone(), task.allowance.clone());
+    let held_bytes = HeldBytes::new(task.host.memory(), task.allowance.clone());
     Pump::new(
         transfer.options().ack_mode,
         transfer.target().unroutable(),

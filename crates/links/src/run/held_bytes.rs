@@ -10,18 +10,16 @@
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
+use warren_memory::{Charge, Ledger, Pool, round_down};
 
 const LINK_BYTES_MIN: usize = 128 * 1024;
 pub(super) const LINK_BYTES_MAX: usize = 16 << 20;
-/// The limit for all links of a node, apart from their minimums. The excess counts towards the
-/// memory alarm.
-pub(crate) const NODE_BYTES_MAX: usize = 256 << 20;
-pub(super) const ALLOWANCE_BYTES: u32 = 128 << 20;
+/// An allowance has a fixed number of permits, because its size follows the node's memory.
+const ALLOWANCE_PERMITS: u32 = 1 << 20;
 /// A longer wait is reported. It is below the 30 s after which RabbitMQ closes a connection that is
 /// not read, so that the link knows the cause of such a close.
 pub(super) const ALLOWANCE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -37,7 +35,7 @@ pub(crate) struct Allowance {
 
 impl Default for Allowance {
     fn default() -> Self {
-        let new = || Arc::new(Semaphore::new(ALLOWANCE_BYTES as usize));
+        let new = || Arc::new(Semaphore::new(ALLOWANCE_PERMITS as usize));
         Self {
             ordinary: new(),
             draining: new(),
@@ -52,18 +50,19 @@ impl Allowance {
     }
 
     /// Requests memory for one message. One that exceeds the allowance takes all of it.
-    fn request(&self, bytes: usize, is_draining: bool) -> Claim {
+    fn request(&self, bytes: u64, allowance_bytes: u64, is_draining: bool) -> Claim {
         let semaphore = if is_draining {
             &self.draining
         } else {
             &self.ordinary
         };
-        let bytes = u32::try_from(bytes).map_or(ALLOWANCE_BYTES, |n| n.min(ALLOWANCE_BYTES));
+        let permits = bytes.min(allowance_bytes) * u64::from(ALLOWANCE_PERMITS) / allowance_bytes;
+        let permit = semaphore.clone().acquire_many_owned(permits as u32);
         let now = Instant::now();
         let mut recheck = interval_at(now + RECHECK_INTERVAL, RECHECK_INTERVAL);
         recheck.set_missed_tick_behavior(MissedTickBehavior::Delay);
         Claim::Requested {
-            permit: (semaphore.clone().acquire_many_owned(bytes).map(Result::ok)).boxed(),
+            permit: permit.map(Result::ok).boxed(),
             recheck,
             deadline: Some(now + ALLOWANCE_TIMEOUT),
         }
@@ -99,7 +98,7 @@ pub(super) struct HeldBytes {
     link: usize,
     /// The size of the incomplete message that the link may finish. The node's total includes it.
     arriving: usize,
-    node: Arc<AtomicUsize>,
+    charge: Charge,
     /// `None` if the link is not limited.
     allowance: Option<Allowance>,
     /// Whether the link empties a queue that refuses publishes.
@@ -108,15 +107,24 @@ pub(super) struct HeldBytes {
 }
 
 impl HeldBytes {
-    pub(super) fn new(node: Arc<AtomicUsize>, allowance: Option<Allowance>) -> Self {
+    pub(super) fn new(memory: &Arc<Ledger>, allowance: Option<Allowance>) -> Self {
         Self {
             link: 0,
             arriving: 0,
-            node,
+            charge: memory.charge(Pool::Links),
             allowance,
             is_draining: false,
             claim: Claim::None,
         }
+    }
+
+    pub(super) fn allowance_bytes(&self) -> u64 {
+        self.charge.ledger().bounds(Pool::Links).end() / 2
+    }
+
+    fn update_charge(&mut self) {
+        self.charge
+            .set(round_down((self.link + self.arriving) as u64));
     }
 
     pub(super) fn is_limited(&self) -> bool {
@@ -141,20 +149,19 @@ impl HeldBytes {
 
     pub(super) fn add(&mut self, bytes: usize) {
         self.link += bytes;
-        self.node.fetch_add(bytes, Ordering::Relaxed);
+        self.update_charge();
     }
 
     pub(super) fn release(&mut self, bytes: usize) {
         self.link -= bytes;
-        self.node.fetch_sub(bytes, Ordering::Relaxed);
+        self.update_charge();
         self.return_unused_grant();
     }
 
     /// Must be called when the incomplete message has been added, dropped or lost with its source.
     pub(super) fn end_arrival(&mut self) {
-        if self.arriving > 0 {
-            (self.node).fetch_sub(std::mem::take(&mut self.arriving), Ordering::Relaxed);
-        }
+        self.arriving = 0;
+        self.update_charge();
         self.cancel_request();
         self.return_unused_grant();
     }
@@ -185,13 +192,12 @@ impl HeldBytes {
     pub(super) fn poll_room(&mut self, cx: &mut Context<'_>, incomplete: usize) -> Room {
         if self.arriving > 0 {
             // The size of an AMQP 1.0 message is known only at its end.
-            let growth = incomplete.saturating_sub(self.arriving);
-            self.arriving += growth;
-            self.node.fetch_add(growth, Ordering::Relaxed);
+            self.arriving = self.arriving.max(incomplete);
+            self.update_charge();
             return Room::Available;
         }
         let has_room = self.link.max(incomplete) < LINK_BYTES_MIN
-            || (self.link < LINK_BYTES_MAX && self.node.load(Ordering::Relaxed) < NODE_BYTES_MAX);
+            || (self.link < LINK_BYTES_MAX && !self.charge.ledger().is_full(Pool::Links));
         let room = if !has_room && self.link < LINK_BYTES_MIN {
             self.poll_allowance(cx, incomplete)
         } else {
@@ -204,14 +210,14 @@ impl HeldBytes {
         };
         if room == Room::Available && incomplete > 0 {
             self.arriving = incomplete;
-            self.node.fetch_add(incomplete, Ordering::Relaxed);
+            self.update_charge();
         }
         room
     }
 
     fn poll_allowance(&mut self, cx: &mut Context<'_>, bytes: usize) -> Room {
         if let (Claim::None, Some(allowance)) = (&self.claim, &self.allowance) {
-            self.claim = allowance.request(bytes, self.is_draining);
+            self.claim = allowance.request(bytes as u64, self.allowance_bytes(), self.is_draining);
         }
         let Claim::Requested {
             permit,
@@ -233,18 +239,19 @@ impl HeldBytes {
     }
 }
 
-impl Drop for HeldBytes {
-    fn drop(&mut self) {
-        (self.node).fetch_sub(self.link + self.arriving, Ordering::Relaxed);
-    }
-}
-
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
     use std::future::poll_fn;
 
     const LARGE: usize = 10 << 20;
+    pub(in crate::run) const NODE_BYTES_MAX: usize = 256 << 20;
+    pub(in crate::run) const ALLOWANCE_BYTES: usize = 128 << 20;
+
+    /// Returns the ledger of a node whose links have the two limits above.
+    pub(in crate::run) fn ledger() -> Arc<Ledger> {
+        Ledger::new(8 << 30, warren_memory::Amount::Fraction(0.6), 16 << 20)
+    }
 
     async fn may_read(link: &mut HeldBytes, incomplete: usize) -> bool {
         poll_fn(|cx| Poll::Ready(link.poll_room(cx, incomplete))).await == Room::Available
@@ -252,17 +259,17 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn limited_links_share_an_allowance_once_the_node_is_full() {
-        let (node, allowance) = (Arc::new(AtomicUsize::new(0)), Allowance::default());
-        let new = |allowance| HeldBytes::new(node.clone(), allowance);
+        let (node, allowance) = (ledger(), Allowance::default());
+        let new = |allowance| HeldBytes::new(&node, allowance);
         let mut links: Vec<_> = (0..60).map(|_| new(Some(allowance.clone()))).collect();
         let mut admitted = 0;
         for link in &mut links {
             admitted += usize::from(may_read(link, LARGE).await);
         }
-        let allowed = ALLOWANCE_BYTES as usize / LARGE;
+        let allowed = ALLOWANCE_BYTES / LARGE;
         assert_eq!(admitted, NODE_BYTES_MAX.div_ceil(LARGE) + allowed);
         assert!(may_read(&mut new(Some(allowance.clone())), 1024).await);
-        assert!(may_read(&mut new(Some(Allowance::default())), usize::MAX >> 1).await);
+        assert!(may_read(&mut new(Some(Allowance::default())), 1 << 40).await);
         assert!(may_read(&mut new(None), LARGE).await);
 
         let [holder, next] = links.get_disjoint_mut([admitted - 1, admitted]).unwrap();
@@ -282,24 +289,26 @@ mod tests {
         assert!(!may_read(holder, LARGE).await);
         assert!(may_read(next, LARGE).await);
         drop(links);
-        assert_eq!(node.load(Ordering::Relaxed), 0);
+        assert_eq!(node.used(Pool::Links), 0);
         assert_eq!(
             allowance.ordinary.available_permits(),
-            ALLOWANCE_BYTES as usize
+            ALLOWANCE_PERMITS as usize
         );
         assert!(!allowance.is_shared());
     }
 
     #[tokio::test(start_paused = true)]
     async fn waiting_link_notices_that_the_node_has_room_again() {
-        let node = Arc::new(AtomicUsize::new(NODE_BYTES_MAX));
+        let node = ledger();
+        let mut others = node.charge(Pool::Links);
+        others.set(NODE_BYTES_MAX as u64);
         let allowance = Allowance::default();
         allowance.ordinary.forget_permits(usize::MAX);
-        let mut link = HeldBytes::new(node.clone(), Some(allowance));
+        let mut link = HeldBytes::new(&node, Some(allowance));
         let start = Instant::now();
         let room = poll_fn(|cx| {
             let room = link.poll_room(cx, LARGE);
-            node.store(0, Ordering::Relaxed);
+            others.set(0);
             match room {
                 Room::Available => Poll::Ready(()),
                 Room::Full | Room::TimedOut => Poll::Pending,

@@ -21,7 +21,7 @@ mod subscription;
 mod throttle;
 mod upstream_queues;
 
-pub(crate) use held_bytes::{Allowance, NODE_BYTES_MAX};
+pub(crate) use held_bytes::Allowance;
 pub(crate) use publish_turns::PublishTurns;
 pub(crate) use pump::DRAIN_TIMEOUT;
 pub(crate) use queue_room::Batches;
@@ -40,7 +40,6 @@ use parking_lot::Mutex;
 use pump::Pump;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 use subscription::Subscription;
 use tokio::sync::watch;
@@ -67,8 +66,6 @@ pub(crate) struct Task {
     pub(crate) status: Mutex<Status>,
     pub(crate) stop: watch::Sender<Option<Stop>>,
     pub(crate) totals: Arc<Mutex<BTreeMap<LinkKind, Totals>>>,
-    /// The size of the messages that all of the node's links hold.
-    pub(crate) held_bytes: Arc<AtomicUsize>,
     pub(crate) turns: PublishTurns,
     pub(crate) batches: Batches,
     /// For a limited link, the memory for large messages that it shares with its virtual host.

@@ -2,6 +2,7 @@
 
 use crate::exposition::Exposition;
 use std::time::{SystemTime, UNIX_EPOCH};
+use warren_memory::Pool;
 use warren_node::{Node, NodeInfo, SocketKind};
 
 pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
@@ -73,9 +74,20 @@ pub(super) fn write(out: &mut Exposition, node: &Node, process: &NodeInfo) {
         "Bytes of messages at which publishers are blocked",
         process.queued_bytes_limit,
     );
+    let (memory, help) = (&node.alarms().memory, "Limit on all memory pools together");
+    out.gauge("warren_memory_ceiling_bytes", help, memory.ceiling());
+    let (used, limit) = ("warren_memory_pool_bytes", "warren_memory_pool_limit_bytes");
+    out.family(used, "gauge", "Memory that the pool uses");
+    for pool in &process.memory_pools {
+        out.sample(used, &[("pool", &pool.name)], pool.used_bytes);
+    }
+    out.family(limit, "gauge", "Memory that the pool may use at present");
+    for pool in &process.memory_pools {
+        out.sample(limit, &[("pool", &pool.name)], pool.limit_bytes);
+    }
     let keys = &node.counters().keys;
     let help = "Memory of deduplication and last-value keys";
-    out.gauge("warren_key_bytes", help, keys.bytes());
+    out.gauge("warren_key_bytes", help, memory.used(Pool::Keys));
     let help = "Deduplication and last-value keys that were evicted for lack of memory";
     out.counter("warren_keys_evicted_total", help, keys.evicted());
     let deleted = &node.counters().deleted_queues;

@@ -68,7 +68,7 @@ fn add_routes(
     routes: impl IntoIterator<Item = Route>,
     node: Arc<Node>,
 ) -> Router {
-    let bounds = ResourceLimits::new();
+    let bounds = ResourceLimits::new(node.alarms().memory.clone());
     let mut operations = Vec::new();
     for Route {
         mut operation,

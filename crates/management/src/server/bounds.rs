@@ -13,11 +13,10 @@ use axum::response::Response;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use warren_memory::{Charge, Ledger, Pool, round_down};
 
 /// Maximum number of concurrent AMQP sessions opened by the API.
 const SESSIONS_MAX: usize = 64;
-/// Maximum total size of request bodies and fetched messages in memory, in KiB.
-const KIBIBYTES_MAX: u32 = 128 * 1024;
 /// Maximum size of one request body, well below the total so that several fit at once.
 const BODY_BYTES_MAX: usize = 32 << 20;
 /// Parsed JSON may take this many times the size of its text. Compact definitions need about 12.
@@ -25,40 +24,28 @@ const PARSED_RATIO_MAX: usize = 16;
 /// Parsed JSON of up to this size is accepted whatever its ratio. That fits the largest number of
 /// queues in an import even if they have nothing but short names.
 const PARSED_BYTES_ANY_RATIO: usize = 32 << 20;
-/// Maximum total size of parsed JSON, in KiB. The largest import fits.
-const PARSED_KIBIBYTES_MAX: usize = BODY_BYTES_MAX / 1024 * PARSED_RATIO_MAX;
 
 /// The remaining capacity under each limit.
 #[derive(Clone)]
 pub(crate) struct ResourceLimits {
     sessions: Arc<Semaphore>,
-    kibibytes: Arc<Semaphore>,
-    parsed_kibibytes: Arc<Semaphore>,
+    memory: Arc<Ledger>,
     imports: Arc<Semaphore>,
 }
 
 impl ResourceLimits {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(memory: Arc<Ledger>) -> Self {
         Self {
             sessions: Arc::new(Semaphore::new(SESSIONS_MAX)),
-            kibibytes: Arc::new(Semaphore::new(KIBIBYTES_MAX as usize)),
-            parsed_kibibytes: Arc::new(Semaphore::new(PARSED_KIBIBYTES_MAX)),
+            memory,
             imports: Arc::new(Semaphore::new(1)),
         }
     }
 
-    /// Reserves `bytes` of memory until the permit is dropped.
-    pub(crate) fn reserve_memory(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
-        // The extra KiB accounts for per-message overhead.
-        let kibibytes = u32::try_from(bytes / 1024 + 1).unwrap_or(u32::MAX);
-        self.kibibytes
-            .clone()
-            .try_acquire_many_owned(kibibytes)
-            .map_err(|_| {
-                Error::unavailable(
-                    "the HTTP API has reached its memory limit for messages; retry later",
-                )
-            })
+    /// Reserves `bytes` for a body or for fetched messages, until the charge is dropped.
+    pub(crate) fn reserve_memory(&self, bytes: usize) -> Result<Charge, Error> {
+        let mut charge = self.memory.charge(Pool::HttpBodies);
+        reserve_message(&mut charge, bytes).map(|()| charge)
     }
 
     /// Acquires the node's single import permit.
@@ -71,21 +58,31 @@ impl ResourceLimits {
     }
 }
 
+/// Adds a message or a body to a charge, with a KiB for its overhead.
+pub(crate) fn reserve_message(charge: &mut Charge, bytes: usize) -> Result<(), Error> {
+    reserve(charge, charge.bytes() + bytes as u64 + 1024, "messages")
+}
+
+/// Sets a charge, or fails with 503.
+pub(crate) fn reserve(charge: &mut Charge, bytes: u64, purpose: &str) -> Result<(), Error> {
+    charge.try_set(bytes).then_some(()).ok_or_else(|| {
+        Error::unavailable(format!(
+            "the HTTP API has reached its memory limit for {purpose}; retry later, or in smaller parts"
+        ))
+    })
+}
+
 /// Holds the memory that one request's parsed body occupies, until the request ends.
 #[derive(Clone)]
-pub(crate) struct ParsedJsonBudget {
-    available: Arc<Semaphore>,
-    reserved: Arc<Mutex<Option<OwnedSemaphorePermit>>>,
-}
+pub(crate) struct ParsedJsonBudget(Arc<Mutex<Charge>>);
 
 impl ParsedJsonBudget {
     /// Reserves the memory for parsing `text`. Fails with 413 if the text expands too much, and
-    /// with 503 if other requests hold the memory.
+    /// with 503 if the node lacks the memory.
     pub(crate) fn reserve_for(&self, text: &str) -> Result<(), Error> {
         let size = crate::json::footprint::parsed_size(text);
         let size_max = PARSED_BYTES_ANY_RATIO.max(text.len() * PARSED_RATIO_MAX);
-        let kibibytes = size / 1024;
-        if size > size_max || kibibytes > PARSED_KIBIBYTES_MAX {
+        if size > size_max {
             let reason = format!(
                 "the body has too many JSON values: parsing it would take {} MiB; send it in smaller parts",
                 size >> 20
@@ -96,16 +93,8 @@ impl ParsedJsonBudget {
                 reason,
             ));
         }
-        let permit = self
-            .available
-            .clone()
-            .try_acquire_many_owned(kibibytes as u32);
-        *self.reserved.lock() = Some(permit.map_err(|_| {
-            Error::unavailable(
-                "the HTTP API has reached its memory limit for requests; retry later",
-            )
-        })?);
-        Ok(())
+        // Rounding admits small requests to a full node.
+        reserve(&mut self.0.lock(), round_down(size as u64), "requests")
     }
 }
 
@@ -115,10 +104,7 @@ pub(crate) async fn track_parsed_json(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let budget = ParsedJsonBudget {
-        available: bounds.parsed_kibibytes,
-        reserved: Arc::default(),
-    };
+    let budget = ParsedJsonBudget(Arc::new(bounds.memory.charge(Pool::HttpWork).into()));
     // Extractors drop the request, so this function keeps a handle until the handler returns.
     request.extensions_mut().insert(budget.clone());
     next.run(request).await
@@ -143,10 +129,7 @@ pub(crate) const fn import_body_max() -> usize {
 /// message may exceed the total for all requests, and then leaves no room for a second.
 pub(crate) fn frames_body_max(message_max: u64) -> (usize, usize) {
     let body_max = BODY_BYTES_MAX + message_max as usize;
-    (
-        body_max,
-        body_max.min(KIBIBYTES_MAX as usize * 1024 - BODY_BYTES_MAX),
-    )
+    (body_max, body_max.min(3 * BODY_BYTES_MAX))
 }
 
 /// Middleware that reserves a session slot and memory for the request body.
@@ -189,8 +172,8 @@ mod tests {
 
     #[test]
     fn dropped_permit_releases_memory() {
-        let bounds = ResourceLimits::new();
-        let max_bytes = (KIBIBYTES_MAX as usize - 1) * 1024;
+        let bounds = ResourceLimits::new(Arc::default());
+        let max_bytes = bounds.memory.limit(Pool::HttpBodies) as usize - 1024;
         let all = bounds.reserve_memory(max_bytes).unwrap();
         assert!(bounds.reserve_memory(0).is_err());
         drop(all);
@@ -200,11 +183,10 @@ mod tests {
 
     #[test]
     fn concurrent_requests_share_memory_for_parsed_json() {
-        let available = Arc::new(Semaphore::new(100));
-        let budget = || ParsedJsonBudget {
-            available: available.clone(),
-            reserved: Arc::default(),
-        };
+        let memory = Arc::<Ledger>::default();
+        let mut others = memory.charge(Pool::HttpWork);
+        others.set(memory.limit(Pool::HttpWork) - (90 << 10));
+        let budget = || ParsedJsonBudget(Arc::new(memory.charge(Pool::HttpWork).into()));
         let (first, text) = (budget(), format!("[{}0]", "0,".repeat(1000)));
         assert!(first.reserve_for(&text).is_ok());
         assert!(budget().reserve_for(&text).is_err());

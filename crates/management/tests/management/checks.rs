@@ -119,7 +119,7 @@ async fn expiration_check_lists_expiring_certificates() {
 #[tokio::test(flavor = "multi_thread")]
 async fn memory_alarm_fails_alarm_checks() {
     let settings = Settings {
-        memory_limit_bytes: 10,
+        memory_watermark: warren_memory::Amount::Bytes(10),
         ..Settings::default()
     };
     let api = ready_with(settings).await;

@@ -350,7 +350,7 @@ async fn conditional_delete_requires_empty_and_unused_queue() {
 #[tokio::test(flavor = "multi_thread")]
 async fn publishes_are_refused_while_publishers_are_blocked() {
     let api = ready_with(Settings {
-        memory_limit_bytes: 1000,
+        memory_watermark: warren_memory::Amount::Bytes(1000),
         ..Settings::default()
     })
     .await;

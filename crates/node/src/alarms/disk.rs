@@ -29,7 +29,7 @@ impl Alarms {
     pub(super) fn update_budget_limits(&self) {
         self.storage.budget().set_limits(BudgetLimits {
             floor: 2 * self.cluster.settings().logs.chunk_bytes(),
-            watermark: self.watermarks.disk_free_limit(),
+            watermark: self.disk_free_limit(),
             stream_margin: self.stream_margin(),
         });
     }
@@ -55,7 +55,7 @@ pub(crate) async fn watch_disk(alarms: Arc<Alarms>) {
 /// Raises or clears the disk alarm. Returns the available bytes above the next threshold, or `None`
 /// if there is none left. A volume that cannot be measured counts as unlimited.
 pub(crate) fn check_disk(alarms: &Alarms) -> Option<u64> {
-    let _check = alarms.watermarks.disk_check.lock();
+    let _check = alarms.disk_check.lock();
     let status = alarms.disk_status();
     let headroom = status.map_or(Some(u64::MAX), |status| status.publisher_headroom());
     let for_streams = status.map_or(Some(u64::MAX), |status| status.stream_headroom());
@@ -66,7 +66,7 @@ pub(crate) fn check_disk(alarms: &Alarms) -> Option<u64> {
             (true, None) => tracing::info!(
                 node = alarms.cluster.local.config.name,
                 free_bytes = status.map(|status| status.volume.free.bytes),
-                limit_bytes = alarms.watermarks.disk_free_limit(),
+                limit_bytes = alarms.disk_free_limit(),
                 "disk alarm cleared"
             ),
             (false, None) | (true, Some(_)) => {}

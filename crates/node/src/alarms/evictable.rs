@@ -1,21 +1,16 @@
 //! Values that the node may drop while their owner is idle, because the owner can read them again.
 //!
-//! Idle values of all owners share a quarter of the memory watermark, and half as much while memory
-//! is scarce. The value that has been idle longest is dropped first. Its owner is not woken, and
-//! finds out when it next needs the value. A value in use is never dropped, so an owner makes
-//! progress however small the pool is.
+//! Idle values of all owners share [`Pool::StreamBatches`]. The value that has been idle longest is
+//! dropped first. Its owner is not woken, and finds out when it next needs the value. A value in use is
+//! never dropped, so an owner makes progress however small the pool is.
 //!
 //! Cost: becoming idle and resuming each take one lock and O(log idle values).
 
 use super::Alarms;
-use parking_lot::Mutex;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-const WATERMARK_DIVISOR: u64 = 4;
-/// The pool's size under even the lowest watermark.
-const POOL_BYTES_MIN: u64 = 4 << 20;
+use warren_memory::{Charge, Pool};
 
 /// A value that may be dropped between [`Self::set_idle`] and the next [`Self::get`].
 pub(crate) struct Evictable<T> {
@@ -31,13 +26,9 @@ struct Ticket {
 
 /// A node's idle values.
 #[derive(Default)]
-pub(super) struct IdleValues(Mutex<Pool>);
-
-#[derive(Default)]
-struct Pool {
-    /// The values and their sizes, oldest first.
-    values: BTreeMap<u64, (Box<dyn Any + Send>, u64)>,
-    bytes: u64,
+pub(super) struct IdleValues {
+    /// Oldest first.
+    values: BTreeMap<u64, (Box<dyn Any + Send>, Charge)>,
     last_key: u64,
 }
 
@@ -73,12 +64,13 @@ impl<T: Send + 'static> Evictable<T> {
         let bytes = bytes_of(&value) as u64;
         // A value that does not fit must not displace the others.
         if bytes <= alarms.idle_bytes_max() {
-            let key = alarms.change_pool(|pool| {
-                pool.last_key += 1;
-                pool.bytes += bytes;
-                pool.values.insert(pool.last_key, (Box::new(value), bytes));
-                pool.last_key
-            });
+            let mut charge = alarms.memory.charge(Pool::StreamBatches);
+            charge.set(bytes);
+            let mut idle = alarms.idle_values.lock();
+            idle.last_key += 1;
+            let key = idle.last_key;
+            idle.values.insert(key, (Box::new(value), charge));
+            drop(idle);
             let alarms = alarms.clone();
             alarms.evict_idle_values();
             self.idle = Some(Ticket { alarms, key });
@@ -89,11 +81,7 @@ impl<T: Send + 'static> Evictable<T> {
 impl Ticket {
     fn redeem(&mut self) -> Option<Box<dyn Any + Send>> {
         let key = Some(std::mem::take(&mut self.key)).filter(|key| *key != 0)?;
-        self.alarms.change_pool(|pool| {
-            let (value, bytes) = pool.values.remove(&key)?;
-            pool.bytes -= bytes;
-            Some(value)
-        })
+        Some(self.alarms.idle_values.lock().values.remove(&key)?.0)
     }
 }
 
@@ -106,34 +94,15 @@ impl Drop for Ticket {
 impl Alarms {
     /// Returns the memory that idle values may take at present.
     pub(crate) fn idle_bytes_max(&self) -> u64 {
-        let share = POOL_BYTES_MIN.max(self.watermarks.memory_budget() / WATERMARK_DIVISOR);
-        let share = share.min(self.cluster.settings().evictable_bytes_max);
-        share >> u32::from(self.is_memory_scarce())
+        (self.memory.limit(Pool::StreamBatches)).min(self.cluster.settings().evictable_bytes_max)
     }
 
     /// Drops the oldest idle values until the others fit.
     pub(crate) fn evict_idle_values(&self) {
-        // The values are freed after the lock is released.
-        let (bytes_max, mut evicted) = (self.idle_bytes_max(), Vec::new());
-        self.change_pool(|pool| {
-            while pool.bytes > bytes_max
-                && let Some((_, (value, bytes))) = pool.values.pop_first()
-            {
-                pool.bytes -= bytes;
-                evicted.push(value);
-            }
-        });
-    }
-
-    fn change_pool<R>(&self, change: impl FnOnce(&mut Pool) -> R) -> R {
-        let mut pool = self.idle_values.0.lock();
-        let before = pool.bytes;
-        let result = change(&mut pool);
-        // Under the lock, so that a removal is never counted before its insertion.
-        if pool.bytes != before {
-            self.account_reclaimable(before, pool.bytes);
-        }
-        result
+        // Each value is freed after the lock is released.
+        let take_oldest = || self.idle_values.lock().values.pop_first();
+        let bytes_max = self.idle_bytes_max();
+        while self.memory.used(Pool::StreamBatches) > bytes_max && take_oldest().is_some() {}
     }
 }
 
@@ -155,12 +124,15 @@ mod tests {
         let mut values: Vec<_> = (0..3).map(|_| idle(third)).collect();
         assert!(values[0].get().is_some());
         values.extend([idle(third), idle(third), idle(4 * third)]);
-        assert_eq!((Arc::strong_count(&token), alarms.queued_bytes()), (5, 0));
+        assert_eq!(
+            (Arc::strong_count(&token), alarms.memory.message_bytes()),
+            (5, 0)
+        );
         let kept = values.iter_mut().map(|value| value.get().is_some());
         assert!(kept.eq([true, false, true, true, true, false]));
         values[0].set_idle(alarms, |_| third);
         drop(values);
         assert_eq!(Arc::strong_count(&token), 1);
-        assert_eq!(alarms.idle_values.0.lock().bytes, 0);
+        assert_eq!(alarms.memory.used(Pool::StreamBatches), 0);
     }
 }

@@ -5,14 +5,13 @@
 //! link is up. A node that has withdrawn because its disk hangs reports no alarm: it receives no
 //! more messages, and could not clear the alarm until the disk returns.
 //!
-//! Owners of memory count it through a [`charge`], or leave it to the node as [`evictable`]. They
-//! release [`spare`] memory themselves. The messages in connections' [`buffers`] have rules of their own.
+//! The [`Ledger`] decides the memory alarm. Before it is raised, the node drops [`evictable`] values, and
+//! connections release [`spare`] memory. Partly received publishes [take turns](buffers).
 //!
 //! Cost: checking for an alarm is one atomic load.
 
 pub(crate) mod body_cache;
 pub(crate) mod buffers;
-pub(crate) mod charge;
 pub(crate) mod disk;
 pub(crate) mod evictable;
 mod exhaustion;
@@ -22,17 +21,18 @@ pub(crate) mod watermarks;
 
 use crate::cluster::Cluster;
 use crate::cluster::broadcast::StateBroadcaster;
-use crate::cluster::inbox::{InboxMessage, MemoryAccount};
+use crate::cluster::inbox::InboxMessage;
 use crate::cluster::messaging::Messenger;
 use crate::cluster::wire::NodeMessage;
 use crate::events::Event;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use tokio::sync::Notify;
+use warren_memory::Ledger;
 use warren_model::{FeatureLevel, NodeId};
 use warren_storage::Storage;
-use watermarks::Watermarks;
 
 /// The resources that a node is low on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -118,15 +118,14 @@ pub struct Alarms {
     is_withdrawn: AtomicBool,
     stream_space: stream_space::StreamSpace,
     exhaustion: exhaustion::Exhaustion,
-    idle_values: evictable::IdleValues,
-    buffers: buffers::BufferTotals,
-    pub(crate) watermarks: Watermarks,
-}
-
-impl MemoryAccount for Alarms {
-    fn release(&self, bytes: u64) {
-        self.account_memory(bytes, 0);
-    }
+    idle_values: Mutex<evictable::IdleValues>,
+    turn: Mutex<Option<buffers::Turn>>,
+    /// The node's memory ledger.
+    pub memory: Arc<Ledger>,
+    scarce: Notify,
+    disk_free_limit: AtomicU64,
+    /// Held during a check of the disk, so that an older result cannot replace a newer one.
+    disk_check: Mutex<()>,
 }
 
 impl Alarms {
@@ -134,19 +133,23 @@ impl Alarms {
         cluster: Arc<Cluster>,
         messenger: Arc<Messenger>,
         storage: Arc<dyn Storage>,
-    ) -> Self {
-        let alarms = Self {
-            watermarks: Watermarks::new(cluster.settings()),
+    ) -> Arc<Self> {
+        let alarms = Arc::new(Self {
+            memory: cluster.local.memory.clone(),
+            scarce: Notify::new(),
+            disk_free_limit: cluster.settings().disk_free_limit_bytes.into(),
+            disk_check: Mutex::default(),
             raised: AlarmState::default(),
             is_withdrawn: AtomicBool::new(false),
             stream_space: Default::default(),
             exhaustion: exhaustion::Exhaustion::default(),
-            idle_values: evictable::IdleValues::default(),
-            buffers: buffers::BufferTotals::default(),
+            idle_values: Mutex::default(),
+            turn: Mutex::default(),
             cluster,
             messenger,
             storage,
-        };
+        });
+        alarms.memory.observe(Arc::<Self>::downgrade(&alarms));
         alarms.update_budget_limits();
         alarms
     }
@@ -283,7 +286,6 @@ impl Alarms {
             Some(Some(reason)) => {
                 tracing::warn!(
                     reason,
-                    links_continue = self.is_buffer_alarm(),
                     "blocking publishers until all resource alarms clear"
                 );
                 self.messenger

@@ -29,7 +29,7 @@ impl Alarms {
 
     /// Returns the free bytes above the disk watermark that streams leave to queues.
     pub(super) fn stream_margin(&self) -> u64 {
-        (self.watermarks.disk_free_limit()).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX)
+        (self.disk_free_limit()).clamp(MARGIN_BYTES_MIN, MARGIN_BYTES_MAX)
     }
 
     /// Updates this node's state, given whether its budget has no room for streams.

@@ -6,10 +6,11 @@ use super::rpc::ConnectionDetail;
 use super::wire::{NodeMessage, ToSession};
 use crate::stats::connection::ConnectionStatus;
 use rkyv::{Archive, Deserialize, Serialize};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
 use warren_host::{HostReply, LoginError};
+use warren_memory::Charge;
 use warren_model::{NodeId, QueueId, ShardId};
 use warren_queue::stream::StreamBatch;
 
@@ -115,22 +116,13 @@ pub(crate) struct DirectReply {
     pub(crate) consumer: u32,
     /// The message record. Its routing key is the reply address.
     pub(crate) record: Vec<u8>,
-    pub(crate) bytes: u64,
     pub(crate) waiting_bytes: Arc<AtomicU64>,
-    pub(crate) memory: Weak<dyn MemoryAccount>,
+    pub(crate) charge: Charge,
 }
 
 impl Drop for DirectReply {
     fn drop(&mut self) {
-        self.waiting_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
-        if let Some(memory) = self.memory.upgrade() {
-            memory.release(self.bytes);
-        }
+        self.waiting_bytes
+            .fetch_sub(self.charge.bytes(), Ordering::Relaxed);
     }
-}
-
-/// The count of message bytes on which the memory alarm is based.
-pub(crate) trait MemoryAccount: Send + Sync {
-    /// Subtracts bytes that are no longer held.
-    fn release(&self, bytes: u64);
 }

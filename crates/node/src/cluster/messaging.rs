@@ -69,7 +69,7 @@ pub(crate) struct Messenger {
 impl Messenger {
     pub(crate) fn new(cluster: Arc<Cluster>, workers: Box<dyn LocalWorkers>) -> Self {
         Self {
-            retained: RetainedBatches::new(cluster.local.random_number(), cluster.settings()),
+            retained: RetainedBatches::new(&cluster.local),
             cluster,
             workers,
             sessions: RwLock::default(),

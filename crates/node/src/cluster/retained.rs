@@ -7,17 +7,16 @@
 //!   is added beyond twice the allowance.
 
 use super::wire::{PublishBatch, RetainedBatch, ToQueueLeader, encode_to_worker};
-use crate::config::Settings;
+use crate::local::LocalNode;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
+use warren_memory::Pool;
 use warren_model::{FeatureLevel, Incarnation, NodeId, mutant};
 use warren_transport::Frame;
 
-/// The allowance is at most the memory watermark divided by this.
-const WATERMARK_DIVISOR: u64 = 16;
 /// The bookkeeping for a batch and for each of its items, here and in its session.
 const BATCH_OVERHEAD_BYTES: usize = 512;
 const ITEM_OVERHEAD_BYTES: usize = 48;
@@ -35,12 +34,10 @@ pub(crate) struct RetainedBatches {
 }
 
 impl RetainedBatches {
-    /// `process` is a random number.
-    pub(crate) fn new(process: u64, settings: &Settings) -> Self {
-        let share = settings.memory_limit_bytes / WATERMARK_DIVISOR;
+    pub(crate) fn new(local: &LocalNode) -> Self {
         Self {
-            process,
-            allowance: share.min(settings.retained_bytes_max),
+            process: local.random_number(),
+            allowance: allowance(local, 0),
             peers: RwLock::default(),
             changed: Notify::new(),
         }
@@ -63,6 +60,12 @@ impl RetainedBatches {
     }
 }
 
+/// Returns one peer's allowance. It leaves room for a second peer, and for twice as much for each.
+pub(crate) fn allowance(local: &LocalNode, unreachable_peers: usize) -> u64 {
+    let share = local.memory.limit(Pool::SilentNodes) / unreachable_peers.max(2) as u64;
+    (share / 2).min(local.config.settings.retained_bytes_max)
+}
+
 /// The state of a new batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Dispatch {
@@ -80,7 +83,7 @@ pub(crate) enum Dispatch {
 #[derive(Default)]
 pub(crate) struct PeerBatches {
     process: u64,
-    allowance: u64,
+    pub(crate) allowance: u64,
     /// The peer's incarnation in the routing table, unless it is down.
     incarnation: Option<Incarnation>,
     /// The incarnation with which the linked process started.

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_memory::Amount;
 use warren_model::NodeId;
 use warren_transport::{Frame, TrafficClass};
 
@@ -199,25 +200,15 @@ pub enum ConnectionDetail {
     Sessions,
 }
 
-/// An amount of memory or disk space.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum WatermarkAmount {
-    /// In bytes.
-    Bytes(u64),
-    /// As a multiple of the memory available to the process.
-    OfMemory(f64),
-}
-
-/// New watermarks for a node, effective until it restarts.
+/// New watermarks for a node, effective until it restarts. Both fractions refer to its memory.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WatermarkUpdate {
     /// Publishers are blocked when messages use this much memory. A value below 16 MiB blocks them
     /// immediately.
-    pub memory: Option<WatermarkAmount>,
+    pub memory: Option<Amount>,
     /// Publishers are blocked when free disk space falls below this.
-    pub disk_free: Option<WatermarkAmount>,
+    pub disk_free: Option<Amount>,
 }
 
 /// Identifies a ticket between nodes. The ticket's key cannot be derived from it.

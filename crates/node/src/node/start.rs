@@ -224,6 +224,7 @@ impl Node {
         links.first_thread_port = config.settings.first_thread_port;
         links.segmentation_offload = config.settings.segmentation_offload;
         links.limits.stripe_bytes = config.settings.stripe_bytes;
+        links.memory = node.alarms.memory.clone();
         links.standby = runtimes.standby;
         links.rng_seed = quic_seed;
         let transport = Transport::start(links, network, wiring).await?;
@@ -296,11 +297,7 @@ impl Node {
             proposer.clone(),
             login_key,
         ));
-        let alarms = Arc::new(Alarms::new(
-            cluster.clone(),
-            messenger.clone(),
-            storage.clone(),
-        ));
+        let alarms = Alarms::new(cluster.clone(), messenger.clone(), storage.clone());
         let publish = Arc::new(PublishHandles {
             cluster: cluster.clone(),
             messenger: messenger.clone(),

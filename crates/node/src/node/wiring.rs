@@ -26,7 +26,7 @@ use warren_model::{FeatureLevel, NodeId, QueueId};
 use warren_routing::{NodeRecord, RecordChange, TableEvent};
 use warren_transport::{
     AdmitError, Frame, Handler, Hello, LinkId, MemberClaim, PeerAddress, ReplyTo, ServiceState,
-    StripeBuffer, TrafficClass,
+    TrafficClass,
 };
 
 /// The time after its start within which a node that reaches its cluster has a current table.
@@ -364,17 +364,6 @@ impl Handler for NodeCallbacks {
         };
         if let Err(error) = result {
             tracing::warn!(%from, ?class, %error, "dropped an invalid message from a peer");
-        }
-    }
-
-    fn buffer_resized(&self, buffer: StripeBuffer, before: usize, after: usize) {
-        let Some(node) = self.0.upgrade() else { return };
-        let (before, after) = (before as u64, after as u64);
-        match buffer {
-            // These messages are in flight, so they shrink with the windows of their senders.
-            StripeBuffer::Retained => node.alarms.account_reclaimable(before, after),
-            // Only the alarm slows the publishers on other nodes.
-            StripeBuffer::Reordered => node.alarms.account_memory(before, after),
         }
     }
 

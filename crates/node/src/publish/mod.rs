@@ -37,7 +37,6 @@ pub(crate) use staged::StagedMessage;
 pub(crate) use batches::outcome_timeout;
 
 use crate::alarms::Alarms;
-use crate::alarms::charge::MemoryCharge;
 use crate::auth::AccessControl;
 use crate::cluster::Cluster;
 use crate::cluster::directory::assignment::WorkerAddress;
@@ -54,6 +53,7 @@ use routing::routes::{Hop, RouteCache};
 use smallvec::SmallVec;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use warren_memory::{Charge, Pool};
 use warren_model::message::{Message, Native, append_head};
 use warren_model::metadata::{RecordFlags, RecordMetadata};
 use warren_model::{FeatureLevel, SessionId, ShardId};
@@ -144,7 +144,7 @@ pub(crate) struct Publisher {
     annotation_bytes: usize,
     /// The items that are in flight or in a batch that is being assembled.
     unfinished_items: usize,
-    memory: MemoryCharge,
+    memory: Charge,
     /// Whether memory was scarce at the last flush.
     is_memory_scarce: bool,
     /// See [`FanoutItem::message`].
@@ -166,7 +166,7 @@ impl Publisher {
     pub(crate) fn new(handles: Arc<PublishHandles>, id: SessionId) -> Self {
         Self {
             route: handles.cluster.new_route(id.number),
-            memory: MemoryCharge::new(handles.alarms.clone()),
+            memory: handles.alarms.memory.charge(Pool::Buffers),
             is_memory_scarce: false,
             ignores_cc: false,
             handles,

@@ -13,7 +13,6 @@
 //! Invariant: the replies waiting for a connection or a link are bounded, and excess replies are
 //! dropped.
 
-use crate::alarms::Alarms;
 use crate::cluster::inbox::{DirectReply, InboxMessage, ReplyHeader};
 use crate::cluster::wire::MalformedFrame;
 use crate::publish::{OutgoingMessage, PublishHandles};
@@ -25,6 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
+use warren_memory::Pool;
 use warren_model::message::{Message, Native};
 use warren_model::{FeatureLevel, NodeId, Refusal, mutant};
 use warren_session::REPLY_TO;
@@ -242,14 +242,14 @@ fn deliver_locally(handles: &Arc<PublishHandles>, vhost: &str, reply: &Message<'
     }
     let bytes = (reply.record_len() + REPLY_OVERHEAD) as u64;
     recipient.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
-    handles.alarms.account_memory(0, bytes);
+    let mut charge = handles.alarms.memory.charge(Pool::Deliveries);
+    charge.set(bytes);
     let reply = DirectReply {
         consumer: recipient.consumer,
         // Copy, because a slice would keep the link's whole buffer alive.
         record: reply.to_record(),
-        bytes,
         waiting_bytes: recipient.waiting_bytes.clone(),
-        memory: Arc::<Alarms>::downgrade(&handles.alarms),
+        charge,
     };
     // The session may have just ended.
     let _ = recipient
@@ -347,11 +347,11 @@ mod tests {
             )
         };
         assert_eq!((0..70).filter(|_| reply()).count(), 64);
-        assert!(node.alarms.queued_bytes() >= WAITING_BYTES_MAX);
+        assert!(node.alarms.memory.message_bytes() >= WAITING_BYTES_MAX);
         drop(mail.recv().await);
         assert!(reply());
         drop(mail);
-        assert_eq!(node.alarms.queued_bytes(), 0);
+        assert_eq!(node.alarms.memory.message_bytes(), 0);
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -6,7 +6,7 @@
 
 use super::Publisher;
 use super::batches::OutgoingBatch;
-use warren_queue::MemoryUse;
+use warren_memory::round_down;
 use warren_routing::RouteTarget;
 
 /// The maximum number of bytes without an outcome.
@@ -54,10 +54,7 @@ impl Publisher {
     pub(super) fn report_memory(&mut self) {
         let bytes =
             self.unfinished_bytes() + self.unfinished_items * ITEM_BYTES + self.spare_bytes();
-        self.memory.set(MemoryUse {
-            required: 0,
-            reclaimable: bytes as u64,
-        });
+        self.memory.set(round_down(bytes as u64));
         self.is_memory_scarce = self.handles.alarms.is_memory_scarce();
     }
 

@@ -1,7 +1,7 @@
 //! Bounds the memory that the filter values of a node's readers take, in all protocols.
 
 use super::{StreamError, Streams};
-use warren_host::BufferedBytes;
+use warren_memory::{Charge, Pool};
 use warren_model::stream::StreamFilter;
 
 /// The connection, the reader and its waiting read each hold the values.
@@ -14,7 +14,7 @@ const SMALL_FILTER_BYTES: usize = 16 << 10;
 /// A filter with sorted values, which count towards the node's limit until it is dropped.
 pub(super) struct AdmittedFilter {
     pub(super) filter: StreamFilter,
-    _bytes: BufferedBytes,
+    _charge: Charge,
 }
 
 impl Streams {
@@ -24,12 +24,15 @@ impl Streams {
     ) -> Result<AdmittedFilter, StreamError> {
         let sizes = filter.values.iter().map(|v| v.len() + VALUE_OVERHEAD);
         let excess = (COPIES * sizes.sum::<usize>()).saturating_sub(SMALL_FILTER_BYTES);
-        let _bytes = self.filter_bytes.charge(excess);
-        if excess > 0 && self.filter_bytes.get() > self.handles.alarms.idle_bytes_max() {
+        let mut charge = self.handles.alarms.memory.charge(Pool::StreamFilters);
+        if !charge.try_set(excess as u64) {
             let text = "the node has no memory for more stream filter values; use fewer values";
             return Err(StreamError::Refused(text.to_owned()));
         }
         filter.values.sort();
-        Ok(AdmittedFilter { filter, _bytes })
+        Ok(AdmittedFilter {
+            filter,
+            _charge: charge,
+        })
     }
 }

@@ -14,13 +14,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Semaphore, oneshot};
+use warren_memory::{Ledger, Pool};
 use warren_model::QueueId;
 
 /// Entries up to this size need no permit, however small a reader's share is.
 pub(super) const SMALL_ENTRY_BYTES: u64 = 64 << 10;
-/// The total size of one stream's entries with a permit. A larger entry counts as this size.
-const STREAM_QUOTA_BYTES: u32 = 8 << 20;
-const NODE_QUOTA_BYTES: u32 = 2 * STREAM_QUOTA_BYTES;
 /// Permits expire, so that streams without a leader do not stop the readers of other streams.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -28,15 +26,21 @@ const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct LargeReads(Arc<Quotas>);
 
 struct Quotas {
+    memory: Arc<Ledger>,
+    /// The total size of one stream's entries with a permit. A larger entry counts as this size.
+    stream_bytes: u32,
     node: Semaphore,
     /// Only streams with a request or a permit have an entry.
     streams: Mutex<BTreeMap<QueueId, Arc<Semaphore>>>,
 }
 
 impl LargeReads {
-    pub(super) fn new() -> Self {
+    pub(super) fn new(memory: Arc<Ledger>) -> Self {
+        let bytes = memory.limit(Pool::StreamReads);
         Self(Arc::new(Quotas {
-            node: Semaphore::new(NODE_QUOTA_BYTES as usize),
+            memory,
+            stream_bytes: bytes as u32 / 2,
+            node: Semaphore::new(bytes as usize),
             streams: Mutex::default(),
         }))
     }
@@ -56,16 +60,18 @@ impl LargeReads {
 impl Quotas {
     /// Grants a permit in its turn, and returns when it has ended or its request is withdrawn.
     async fn hold(&self, stream: QueueId, bytes: u32, mut grant: oneshot::Sender<ReadPermit>) {
-        let (quota, bytes) = (self.of_stream(stream), bytes.min(STREAM_QUOTA_BYTES));
+        let (quota, permits) = (self.of_stream(stream), bytes.min(self.stream_bytes));
         let acquire = async {
-            let of_stream = quota.acquire_many(bytes).await;
-            (of_stream, self.node.acquire_many(bytes).await)
+            let of_stream = quota.acquire_many(permits).await;
+            (of_stream, self.node.acquire_many(permits).await)
         };
         let _held = tokio::select! {
             biased;
             () = grant.closed() => return,
             held = acquire => held,
         };
+        let mut charge = self.memory.charge(Pool::StreamReads);
+        charge.set(bytes.into());
         let (permit, dropped) = oneshot::channel();
         if grant.send(permit).is_ok() {
             let _ = tokio::time::timeout(PERMIT_TIMEOUT, dropped).await;
@@ -73,7 +79,7 @@ impl Quotas {
     }
 
     fn of_stream(&self, stream: QueueId) -> Arc<Semaphore> {
-        let new = || Arc::new(Semaphore::new(STREAM_QUOTA_BYTES as usize));
+        let new = || Arc::new(Semaphore::new(self.stream_bytes as usize));
         self.streams
             .lock()
             .entry(stream)
@@ -98,7 +104,7 @@ mod tests {
 
     /// Returns how long a reader waits behind other streams, each with 100 reads that never finish.
     async fn wait_behind(stalled_streams: u64, bytes: u32) -> Duration {
-        let (reads, start) = (LargeReads::new(), Instant::now());
+        let (reads, start) = (LargeReads::new(Arc::default()), Instant::now());
         let stalled = (1..=stalled_streams).flat_map(|id| [QueueId(id); 100]);
         let _requests = Vec::from_iter(stalled.map(|stream| reads.request(stream, bytes)));
         reads.request(STREAM, bytes).await.unwrap();
@@ -121,7 +127,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn permit_ends_when_it_is_dropped_or_expires() {
-        let (reads, start) = (LargeReads::new(), Instant::now());
+        let (reads, start) = (LargeReads::new(Arc::default()), Instant::now());
         drop(reads.request(STREAM, u32::MAX));
         drop(reads.request(STREAM, u32::MAX).await.unwrap());
         let _kept = reads.request(STREAM, u32::MAX).await.unwrap();

@@ -34,7 +34,6 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::watch;
-use warren_host::BufferedTotal;
 use warren_model::{QueueId, QueueRef, SessionId};
 use warren_routing::STREAM;
 
@@ -63,18 +62,16 @@ pub struct Streams {
     pub(crate) chunks: Arc<chunks::SharedChunks>,
     output: output::OutputTotals,
     large_reads: large_reads::LargeReads,
-    filter_bytes: BufferedTotal,
 }
 
 impl Streams {
     pub(crate) fn new(handles: Arc<PublishHandles>) -> Self {
         Self {
             chunks: Arc::new(chunks::SharedChunks::new(handles.alarms.clone())),
+            large_reads: large_reads::LargeReads::new(handles.alarms.memory.clone()),
             handles,
             watched: Mutex::default(),
             output: output::OutputTotals::default(),
-            large_reads: large_reads::LargeReads::new(),
-            filter_bytes: BufferedTotal::default(),
         }
     }
 

@@ -8,11 +8,11 @@
 //! Messages that an AMQP 1.0 session *holds* until its client opens the window count as unread output.
 
 use super::Streams;
-use crate::alarms::charge::round_down;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_memory::round_down;
 
 const WATERMARK_DIVISOR: u64 = 2;
 /// The limit under even the lowest watermark.
@@ -104,7 +104,7 @@ impl ReaderOutput {
     /// Returns what the connection may add to its output. That is `bytes` unless the node is congested.
     /// `is_full` is whether the socket has refused part of the earlier output.
     pub(crate) fn allowance(&mut self, is_full: bool, bytes: usize) -> Allowance {
-        let watermark = self.streams.handles.alarms.watermarks.memory_budget();
+        let watermark = self.streams.handles.alarms.memory.watermark();
         let limit = UNREAD_BYTES_MIN.max(watermark / WATERMARK_DIVISOR);
         self.is_congested = self.streams.output.unread_bytes.load(Relaxed) >= limit;
         Allowance {
@@ -207,7 +207,7 @@ mod tests {
     async fn held_messages_congest_the_node_despite_heartbeats() {
         let node = start().await;
         let [mut holding, mut other] = [(); 2].map(|()| ReaderOutput::new(node.streams().clone()));
-        holding.set_held(node.alarms.watermarks.memory_limit());
+        holding.set_held(node.alarms.memory.alarm_threshold());
         assert_eq!(holding.allowance(false, 1 << 20).bytes, 0);
         assert!(!other.allowance(false, 1 << 20).admits(1 << 20));
         let now = Instant::now();
@@ -227,7 +227,7 @@ mod tests {
         let after = |checks: u32| start + STALL_TIMEOUT * checks;
         slow.record_written(1 << 20);
         assert!(other.allowance(true, 1 << 20).admits(1 << 30));
-        stalled.record_written(node.alarms.watermarks.memory_limit() as usize / 2);
+        stalled.record_written(node.alarms.memory.alarm_threshold() as usize / 2);
         assert_eq!(other.allowance(true, 1 << 20).bytes, 0);
         let allowance = other.allowance(false, 1 << 20);
         assert!(allowance.bytes > 0 && allowance.admits(1000) && !allowance.admits(1 << 20));

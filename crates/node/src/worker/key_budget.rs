@@ -1,4 +1,4 @@
-//! Keeps the deduplication and last-value keys on a node within half of its memory watermark.
+//! Keeps the deduplication and last-value keys on a node within the limit of [`Pool::Keys`].
 //!
 //! Consumers cannot free most keys, so keys never raise the memory alarm. Instead, while they exceed
 //! the budget, the queues with the most keys evict their oldest ones. Only a queue's leader can
@@ -12,11 +12,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
+use warren_memory::Pool;
 use warren_model::QueueId;
 use warren_queue::shard::ShardState;
 
-/// The budget under even the lowest watermark.
-const BUDGET_BYTES_MIN: u64 = 4 << 20;
 /// Eviction frees the budget divided by this number in addition to the excess, so that one log entry
 /// evicts many keys.
 const HEADROOM_DIVISOR: u64 = 16;
@@ -29,17 +28,9 @@ const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The minimum time between two warnings of one kind.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A worker's state for the budget.
-#[derive(Debug, Default)]
-pub(super) struct WorkerKeys {
-    reported_bytes: u64,
-    /// The earliest time of the next warning, on the monotonic clock.
-    warn_at: Duration,
-}
-
 /// Makes the workers evict keys whenever the node's keys exceed their budget.
 pub(crate) async fn enforce_key_budget(handles: Arc<WorkerHandles>) {
-    let mut warn_at = Instant::now();
+    let (memory, mut warn_at) = (&handles.alarms.memory, Instant::now());
     loop {
         handles.counters.keys.over_budget.notified().await;
         if handles.cluster.local.is_stopping() {
@@ -52,17 +43,17 @@ pub(crate) async fn enforce_key_budget(handles: Arc<WorkerHandles>) {
         while let Ok(Some(report)) = timeout(REPORT_TIMEOUT, reports.recv()).await {
             sizes.extend(report);
         }
-        let (keys, budget) = (&handles.counters.keys, budget(&handles));
+        let (keys, budget) = (&handles.counters.keys, memory.limit(Pool::Keys));
         let (limit, evicted) = (queue_limit(sizes, budget), keys.evicted());
         if let Some(bytes_max) = limit {
             (handles.workers).broadcast(|| WorkerMessage::LimitKeys(bytes_max));
         }
         sleep(EVICTION_INTERVAL).await;
         // An excess that this node cannot evict must not keep its workers busy. Growth ends the wait.
-        let (bytes, until) = (keys.bytes(), Instant::now() + FUTILE_INTERVAL);
+        let (bytes, until) = (memory.used(Pool::Keys), Instant::now() + FUTILE_INTERVAL);
         while limit.is_some()
             && keys.evicted() == evicted
-            && (budget + 1..=bytes + budget / HEADROOM_DIVISOR).contains(&keys.bytes())
+            && (budget + 1..=bytes + budget / HEADROOM_DIVISOR).contains(&memory.used(Pool::Keys))
         {
             let now = Instant::now();
             if now >= until {
@@ -79,10 +70,6 @@ pub(crate) async fn enforce_key_budget(handles: Arc<WorkerHandles>) {
             sleep(EVICTION_INTERVAL).await;
         }
     }
-}
-
-fn budget(handles: &WorkerHandles) -> u64 {
-    (handles.alarms.watermarks.memory_budget() / 2).max(BUDGET_BYTES_MIN)
 }
 
 /// Returns the highest limit per queue under which queues with keys of these sizes fit into
@@ -121,14 +108,9 @@ impl Worker {
         let led = (self.leaders.iter())
             .map(|(group, active)| group.key_copies() * active.leader.key_bytes());
         let bytes = led.chain(self.followed().map(ShardState::key_bytes)).sum();
-        let before = std::mem::replace(&mut self.keys.reported_bytes, bytes);
-        let counters = &self.handles.counters.keys;
-        if before != bytes {
-            counters.account(before, bytes);
-            self.handles.alarms.account_reclaimable(before, bytes);
-        }
-        if bytes > 0 && counters.bytes() > budget(&self.handles) {
-            counters.over_budget.notify_one();
+        self.memory.keys.set(bytes);
+        if bytes > 0 && self.handles.alarms.memory.is_full(Pool::Keys) {
+            self.handles.counters.keys.over_budget.notify_one();
         }
     }
 
@@ -164,15 +146,15 @@ impl Worker {
         let keys = evicted.iter().map(|(keys, _)| keys).sum();
         self.handles.counters.keys.count_evicted(keys);
         if let Some((1.., id)) = evicted.iter().max()
-            && self.now.monotonic >= self.keys.warn_at
+            && self.now.monotonic >= self.memory.warn_at
         {
-            self.keys.warn_at = self.now.monotonic + WARNING_INTERVAL;
+            self.memory.warn_at = self.now.monotonic + WARNING_INTERVAL;
             let table = self.handles.cluster.metadata().table().read();
             tracing::warn!(
                 queue = table.queue_by_id(*id).map(|view| view.name.to_owned()),
                 queues = evicted.len(),
                 keys,
-                budget = budget(&self.handles),
+                budget = self.handles.alarms.memory.limit(Pool::Keys),
                 "evicting the oldest deduplication or last-value keys, because keys fill half of the memory watermark; raise the watermark, or lower x-cache-size or x-cache-ttl"
             );
         }

@@ -8,6 +8,7 @@ use super::{Worker, WorkerHandles, WorkerMessage};
 use crate::cluster::wire::QueueResponse;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_memory::{Charge, Ledger, Pool};
 use warren_model::ShardId;
 use warren_queue::stream::StreamResponse;
 use warren_queue::{CacheLimit, MemoryUse};
@@ -24,9 +25,13 @@ const INLINE_READ_BYTES_MAX: usize = 8 << 20;
 const ENCODED_READ_WEIGHT: usize = 8;
 
 /// A worker's memory state.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct WorkerMemory {
-    reported: MemoryUse,
+    queues: Charge,
+    caches: Charge,
+    pub(super) keys: Charge,
+    /// The earliest time of the next warning about evicted keys, on the monotonic clock.
+    pub(super) warn_at: Duration,
     pub(super) cache_limit: CacheLimit,
     /// When memory was last reclaimed or the limit was raised, on the monotonic clock.
     adjusted_at: Duration,
@@ -35,6 +40,18 @@ pub(super) struct WorkerMemory {
 }
 
 impl WorkerMemory {
+    pub(super) fn new(ledger: &Arc<Ledger>) -> Self {
+        Self {
+            queues: ledger.charge(Pool::Queues),
+            caches: ledger.charge(Pool::Caches),
+            keys: ledger.charge(Pool::Keys),
+            warn_at: Duration::ZERO,
+            cache_limit: CacheLimit::default(),
+            adjusted_at: Duration::ZERO,
+            inline_read_bytes: 0,
+        }
+    }
+
     /// Returns whether the iteration may build another stream batch itself.
     pub(super) fn may_read_inline(&self) -> bool {
         self.inline_read_bytes < INLINE_READ_BYTES_MAX
@@ -124,7 +141,7 @@ impl Worker {
             now.reclaimable += replica.recent.memory_bytes();
         }
         self.memory.inline_read_bytes = 0;
-        let before = std::mem::replace(&mut self.memory.reported, now);
-        self.handles.alarms.account(before, now);
+        self.memory.caches.set(now.reclaimable);
+        self.memory.queues.set(now.required);
     }
 }

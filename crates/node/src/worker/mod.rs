@@ -48,7 +48,6 @@ use crate::stats::queue_rows::ReplicaCounts;
 use dead_letters::DeadLetterForwarder;
 use deferred::DeferredMessages;
 use environment::WorkerEnvironment;
-use key_budget::WorkerKeys;
 use memory::WorkerMemory;
 use reconcile::Reconciliation;
 use repair::RepairSchedule;
@@ -111,7 +110,6 @@ pub(crate) struct Worker {
     log_space: LogSpace,
     repairs: RepairSchedule,
     memory: WorkerMemory,
-    keys: WorkerKeys,
     reports: VecDeque<PendingReport>,
     /// When deleted queues were last reported, while there are any.
     deleted_queues_reported_at: Option<Duration>,
@@ -126,6 +124,7 @@ impl Worker {
         mut inbox: mpsc::UnboundedReceiver<WorkerMessage>,
     ) {
         let mut worker = Self {
+            memory: WorkerMemory::new(&handles.alarms.memory),
             handles,
             index,
             replicas: BTreeMap::new(),
@@ -137,8 +136,6 @@ impl Worker {
             persistence: Persistence::default(),
             log_space: LogSpace::default(),
             repairs: RepairSchedule::default(),
-            memory: WorkerMemory::default(),
-            keys: WorkerKeys::default(),
             reports: VecDeque::new(),
             deleted_queues_reported_at: None,
             deletions: BTreeMap::new(),

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use warren_certificates::{EphemeralCa, KeyUsage};
 use warren_transport::{
     AdmitError, Config, Frame, Handler, Hello, Incarnation, LinkId, Network, NodeId, PeerAddress,
-    ReplyTo, StripeBuffer, Tls, TokioNetwork, TrafficClass, Transport,
+    ReplyTo, Tls, TokioNetwork, TrafficClass, Transport,
 };
 
 /// A cluster's CA.
@@ -78,8 +78,6 @@ pub struct RecordingHandler {
     pub is_busy: AtomicBool,
     /// The sender of each busy notice.
     pub busy_peers: Mutex<Vec<NodeId>>,
-    /// Each reported size of a buffer of striped messages.
-    pub buffer_sizes: Mutex<Vec<(StripeBuffer, usize)>>,
 }
 
 impl Handler for RecordingHandler {
@@ -133,10 +131,6 @@ impl Handler for RecordingHandler {
             b"keep" => self.pending_replies.lock().push(reply),
             _ => reply.send(frame),
         }
-    }
-
-    fn buffer_resized(&self, buffer: StripeBuffer, _: usize, after: usize) {
-        self.buffer_sizes.lock().push((buffer, after));
     }
 
     fn dial_refused(&self, peer_address: &str, reason: String) {

@@ -20,7 +20,7 @@ mod validate;
 pub use addresses::{ListenAddresses, Peer};
 pub use environment::Environment;
 pub use sources::Sources;
-pub use units::Amount;
+pub use warren_memory::Amount;
 
 use crate::listen::path_prefix::PathPrefix;
 use crate::listen::proxy::TrustedProxies;

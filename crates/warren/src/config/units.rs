@@ -5,48 +5,8 @@
 use serde::Deserializer;
 use serde::de::{self, Visitor};
 use std::fmt;
+use warren_memory::Amount;
 use warren_model::units::Quantity;
-
-/// A quantity of memory or disk space.
-#[derive(Clone, Copy, PartialEq, Debug)]
-pub enum Amount {
-    /// A fixed size.
-    Bytes(u64),
-    /// A fraction of the total.
-    Fraction(f64),
-}
-
-impl Amount {
-    /// Returns the size in bytes, given the total that a fraction refers to.
-    pub fn of(self, total_bytes: u64) -> u64 {
-        match self {
-            Self::Bytes(bytes) => bytes,
-            Self::Fraction(fraction) => (total_bytes as f64 * fraction) as u64,
-        }
-    }
-
-    /// Whether the amount is zero, whatever the total.
-    pub fn is_zero(self) -> bool {
-        self == Self::Bytes(0) || self == Self::Fraction(0.0)
-    }
-
-    /// Whether the amount is a size, or a fraction from 0 to 1.
-    pub(super) fn is_at_most_total(self) -> bool {
-        match self {
-            Self::Bytes(_) => true,
-            Self::Fraction(fraction) => (0.0..=1.0).contains(&fraction),
-        }
-    }
-}
-
-impl fmt::Display for Amount {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Bytes(bytes) => bytes.fmt(formatter),
-            Self::Fraction(fraction) => fraction.fmt(formatter),
-        }
-    }
-}
 
 /// Deserializes a size in bytes.
 pub fn bytes<'de, D: Deserializer<'de>, T: TryFrom<u64>>(deserializer: D) -> Result<T, D::Error> {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
 use std::time::{Duration, Instant};
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder};
+use warren_memory::pools::LOG_SINK_BYTES;
 
-const BUFFER_BYTES: usize = 4 << 20;
 /// The library limits the number of lines. With this least charge for each, the bytes run out first.
 const LINE_BYTES_MIN: usize = 256;
 /// How long an ending process waits for its last lines.
@@ -34,7 +34,7 @@ impl Sink {
     pub(super) fn start(thread: &str, destination: impl Write + Send + 'static) -> Self {
         let counts = Arc::<Counts>::default();
         let (lines, guard) = NonBlockingBuilder::default()
-            .buffered_lines_limit(BUFFER_BYTES / LINE_BYTES_MIN)
+            .buffered_lines_limit(LOG_SINK_BYTES / LINE_BYTES_MIN)
             .thread_name(thread)
             .finish(Destination(destination, counts.clone()));
         // With a full buffer, the guard's destructor prints to standard output, which may be stalled too.
@@ -43,7 +43,7 @@ impl Sink {
     }
 
     pub(super) fn send(&self, line: &[u8]) {
-        let reserve = |bytes| (bytes < BUFFER_BYTES).then(|| bytes + charge(line));
+        let reserve = |bytes| (bytes < LOG_SINK_BYTES).then(|| bytes + charge(line));
         let reserved = (self.counts.buffered_bytes).fetch_update(SeqCst, SeqCst, reserve);
         if reserved.is_err() || self.lines.clone().write_all(line).is_err() {
             self.counts.dropped.fetch_add(1, SeqCst);

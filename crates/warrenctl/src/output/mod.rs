@@ -71,6 +71,7 @@ pub fn to_rows(rows: &[impl Serialize]) -> Vec<Value> {
 fn cell_with_units(name: &str, value: &Value) -> String {
     match (name, value.as_u64()) {
         ("uptime", Some(ms)) => format_duration(ms),
+        ("memory_ceiling" | "used_bytes" | "limit_bytes", Some(bytes)) => format_size(bytes),
         (_, Some(bytes)) if SIZE_FIELDS.contains(&name) => format_size(bytes),
         _ => cell(value),
     }

@@ -17,6 +17,7 @@ use crate::repository::Repository;
 /// transitive.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-test-support", &[]),
+    ("warren-memory", &[]),
     ("warren-protocol", &[]),
     ("warren-client", &["warren-protocol"]),
     ("warren-auth", &[]),
@@ -33,15 +34,20 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("warren-queue", &["warren-model"]),
     (
         "warren-links",
-        &["warren-routing", "warren-client", "warren-amqp10-client"],
+        &[
+            "warren-memory",
+            "warren-routing",
+            "warren-client",
+            "warren-amqp10-client",
+        ],
     ),
     ("warren-placement", &["warren-model"]),
     ("warren-passwords", &["warren-model"]),
     ("warren-rabbitmq-conf", &["warren-model"]),
     ("warren-storage", &["warren-model", "warren-test-support"]),
-    ("warren-storage-log", &["warren-storage"]),
+    ("warren-storage-log", &["warren-storage", "warren-memory"]),
     ("warren-storage-rocksdb", &["warren-storage-log"]),
-    ("warren-transport", &["warren-model"]),
+    ("warren-transport", &["warren-model", "warren-memory"]),
     (
         "warren-consensus",
         &[

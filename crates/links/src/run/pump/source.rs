@@ -4,7 +4,6 @@ use super::backlog::QueueGauge;
 use super::{Held, Origin, Pump};
 use crate::client::{Connection, short};
 use crate::definition::AckMode;
-use crate::run::held_bytes::ALLOWANCE_BYTES;
 use crate::run::subscription::{Consumer, Retention, Subscription, stream_offset};
 use crate::status::{End, Failure};
 use warren_client::{CHANNEL, Delivery, Event, Message, QueueCounts};
@@ -271,7 +270,7 @@ impl Pump {
         Some(source.failure(format_args!(
             "no memory for a message of {} bytes; other links hold the {} MiB that the links of this virtual host's policymakers may use for large messages",
             source.incomplete_size(),
-            ALLOWANCE_BYTES >> 20
+            self.held_bytes.allowance_bytes() >> 20
         )))
     }
 

@@ -2,20 +2,19 @@ use super::{Pump, Unroutable};
 use crate::client::Connection;
 use crate::definition::AckMode;
 use crate::run::headers;
-use crate::run::held_bytes::{
-    ALLOWANCE_BYTES, ALLOWANCE_TIMEOUT, Allowance, HeldBytes, NODE_BYTES_MAX, Room,
-};
+use crate::run::held_bytes::tests::{ALLOWANCE_BYTES, NODE_BYTES_MAX, ledger};
+use crate::run::held_bytes::{ALLOWANCE_TIMEOUT, Allowance, HeldBytes, Room};
 use crate::run::publish_turns::{PublishTurns, TURN_BYTES_MIN, TURN_MAX, TURNS_BYTES_MAX};
 use crate::run::subscription::{self, Retention, Subscription, TEST_CONSUMER};
 use crate::status::{End, Failure};
 use futures::FutureExt;
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Poll;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::time::{Instant, timeout};
 use warren_client::{CHANNEL, Delivery, Message};
+use warren_memory::{Charge, Ledger, Pool};
 use warren_model::stream::OFFSET;
 use warren_protocol::{
     BasicAck, BasicDeliver, BasicNack, BasicReturn, CLASS_BASIC, ChannelClose, FrameKind, Method,
@@ -69,7 +68,8 @@ struct Rig {
     pump: Pump,
     source: Broker,
     destination: Broker,
-    node_bytes: Arc<AtomicUsize>,
+    memory: Arc<Ledger>,
+    other_links: Charge,
     allowance: Allowance,
 }
 
@@ -85,11 +85,11 @@ impl Rig {
     fn subscribed(ack_mode: AckMode, unroutable: Unroutable, subscription: Subscription) -> Self {
         let [(from, source), (to, destination)] =
             [End::Source, End::Destination].map(Broker::connect);
-        let (node_bytes, allowance) = (Arc::new(AtomicUsize::new(0)), Allowance::default());
+        let (memory, allowance) = (ledger(), Allowance::default());
         let mut pump = Pump::new(
             ack_mode,
             unroutable,
-            HeldBytes::new(node_bytes.clone(), Some(allowance.clone())),
+            HeldBytes::new(&memory, Some(allowance.clone())),
         );
         pump.attach_source(from, subscription);
         pump.destination = Some(to);
@@ -98,16 +98,17 @@ impl Rig {
             pump,
             source,
             destination,
-            node_bytes,
+            other_links: memory.charge(Pool::Links),
+            memory,
             allowance,
         }
     }
 
     /// Fills the node, and returns another link that holds the whole allowance.
-    async fn exhaust_memory(&self) -> HeldBytes {
-        self.node_bytes.fetch_add(NODE_BYTES_MAX, Ordering::Relaxed);
-        let mut other = HeldBytes::new(self.node_bytes.clone(), Some(self.allowance.clone()));
-        let room = poll_fn(|cx| Poll::Ready(other.poll_room(cx, ALLOWANCE_BYTES as usize)));
+    async fn exhaust_memory(&mut self) -> HeldBytes {
+        self.other_links.set(NODE_BYTES_MAX as u64);
+        let mut other = HeldBytes::new(&self.memory, Some(self.allowance.clone()));
+        let room = poll_fn(|cx| Poll::Ready(other.poll_room(cx, ALLOWANCE_BYTES)));
         assert_eq!(room.await, Room::Available);
         other
     }
@@ -308,8 +309,8 @@ async fn source_is_not_read_while_the_destination_does_not_confirm() {
 #[tokio::test]
 async fn link_holds_little_while_other_links_fill_the_nodes_limit() {
     let mut rig = Rig::new(AckMode::OnConfirm, Unroutable::Fail);
-    let node_bytes = rig.node_bytes.clone();
-    node_bytes.store(NODE_BYTES_MAX, Ordering::Relaxed);
+    let memory = rig.memory.clone();
+    rig.other_links.set(NODE_BYTES_MAX as u64);
     rig.deliver(1..=10, 1_000_000).await;
     rig.settle().await.unwrap();
     assert!((1..=3).contains(&rig.pump.pending()));
@@ -317,7 +318,7 @@ async fn link_holds_little_while_other_links_fill_the_nodes_limit() {
     rig.settle().await.unwrap();
     assert!((1..=3).contains(&rig.pump.pending()));
     drop(rig);
-    assert_eq!(node_bytes.load(Ordering::Relaxed), NODE_BYTES_MAX);
+    assert_eq!(memory.used(Pool::Links), 0);
 }
 
 #[tokio::test]

@@ -265,6 +265,8 @@ fn process_json(member: &NodeRecord, table: &Table, process: &NodeInfo) -> Value
         "cluster_links": peer_links_json(member, table, process),
         "queued_bytes": process.queued_bytes,
         "queued_bytes_limit": process.queued_bytes_limit,
+        "memory_ceiling": process.memory_ceiling,
+        "memory_pools": process.memory_pools,
         "connections": process.connections,
         "serves_clients": process.is_serving,
         "message_stats": stats::channel_stats_json(&process.stats),

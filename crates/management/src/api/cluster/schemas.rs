@@ -49,6 +49,7 @@ pub(crate) fn totals() -> Schema {
 
 #[rustfmt::skip]
 pub(crate) fn node() -> Schema {
+    let pool = object().field("name", text()).field("used_bytes limit_bytes", integer());
     let application = object().field("name description version", text());
     let certificate = object()
         .field("use subject file", text())
@@ -71,6 +72,8 @@ pub(crate) fn node() -> Schema {
         .explained("incarnation", integer(), "A number that changes when the node restarts")
         .explained("queued_bytes", integer(), "The memory that queued messages occupy")
         .explained("queued_bytes_limit", integer(), "The value at which publishers are blocked")
+        .explained("memory_ceiling", integer().nullable(), "The limit on all memory pools together")
+        .explained("memory_pools", array(pool), "The use and the current limit of each memory pool")
         .explained("connections", integer(), "The number of client connections")
         .explained("serves_clients", boolean(), "Whether the node accepts clients")
         .explained("log_level", text().nullable(), "The current log level")

@@ -7,7 +7,8 @@ use crate::limits::PEER_TIMEOUT;
 use crate::server::extract::{JsonBody, NodeState, PathParams};
 use axum::extract::State;
 use axum::http::StatusCode;
-use warren_node::{WatermarkAmount, WatermarkUpdate};
+use warren_memory::Amount;
+use warren_node::WatermarkUpdate;
 
 pub(crate) async fn set(
     State(node): NodeState,
@@ -33,8 +34,8 @@ pub(crate) async fn set(
 fn parse_watermarks(body: JsonBody) -> Option<WatermarkUpdate> {
     let new: WatermarkUpdate = serde_json::from_value(body.0.into()).ok()?;
     let is_valid = |amount, max_factor| match amount {
-        Some(WatermarkAmount::OfMemory(factor)) => (0.0..=max_factor).contains(&factor),
-        Some(WatermarkAmount::Bytes(_)) | None => true,
+        Some(Amount::Fraction(factor)) => (0.0..=max_factor).contains(&factor),
+        Some(Amount::Bytes(_)) | None => true,
     };
     new.memory.or(new.disk_free)?;
     (is_valid(new.memory, 1.0) && is_valid(new.disk_free, f64::MAX)).then_some(new)

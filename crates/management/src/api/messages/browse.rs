@@ -232,7 +232,7 @@ pub(crate) async fn browse(
         return Ok(Json(response["messages"].take()));
     }
     let mut scan = QueueScan::start(node, login, names, message_set, &parameters).await?;
-    let mut page = MessagePage::new(&parameters, bounds)?;
+    let mut page = MessagePage::new(&parameters, &bounds)?;
     while page.has_room()
         && let Some(batch) = scan.next_batch(Some(page.count.into())).await?
     {

@@ -27,7 +27,7 @@ pub(crate) async fn list(
     let after = parameters.get("after").map(parse_id).transpose()?;
     let from = after.map_or(Bookmark::START, DelayedId::bookmark);
     let mut browser = QueueBrowser::new(node.admin(), queue, MessageSet::Delayed, from);
-    let mut page = MessagePage::new(&parameters, bounds)?;
+    let mut page = MessagePage::new(&parameters, &bounds)?;
     while page.has_room() {
         let batch = browser.next(page.count - page.rows.len() as u32).await?;
         if batch.is_empty() {

@@ -26,7 +26,7 @@ use crate::auth::access::HttpLogin;
 use crate::error::Error;
 use crate::json::{footprint, properties};
 use crate::names::{check_name, exchange_name};
-use crate::server::bounds::ResourceLimits;
+use crate::server::bounds::{ResourceLimits, reserve_message};
 use crate::server::extract::{JsonBody, NodeState, PathParams};
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -36,7 +36,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::OwnedSemaphorePermit;
+use warren_memory::Charge;
 use warren_model::message::Native;
 use warren_node::{Node, OutgoingMessage, PublishError};
 
@@ -259,7 +259,7 @@ async fn fetch(
     count: u64,
     bounds: &ResourceLimits,
     format: impl Fn(FetchedMessage) -> Value,
-) -> Result<(Vec<Value>, OwnedSemaphorePermit), Error> {
+) -> Result<(Vec<Value>, Charge), Error> {
     let mut memory = bounds.reserve_memory(0)?;
     let (mut rows, mut bytes) = (Vec::new(), 0);
     while (rows.len() as u64) < count
@@ -271,17 +271,16 @@ async fn fetch(
         };
         let (body_bytes, row) = (fetched.body.len() + fetched.native.len(), format(fetched));
         let size = body_bytes + footprint::heap_size(&row["properties"]);
-        let permit = bounds.reserve_memory(size);
-        if let (Err(error), true) = (&permit, rows.is_empty()) {
+        let reserved = reserve_message(&mut memory, size);
+        if let (Err(error), true) = (&reserved, rows.is_empty()) {
             // Ending the session requeues the message.
             return Err(error.clone());
         }
         bytes += size;
         rows.push(row);
-        match permit {
-            Ok(permit) => memory.merge(permit),
+        if reserved.is_err() {
             // The memory limit is reached, so respond with the messages fetched so far.
-            Err(_) => break,
+            break;
         }
     }
     Ok((rows, memory))

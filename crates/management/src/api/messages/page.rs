@@ -4,11 +4,11 @@ use super::amqp::FetchedMessage;
 use super::{FETCH_BYTES_MAX, message_json};
 use crate::error::Error;
 use crate::json::footprint;
-use crate::server::bounds::ResourceLimits;
+use crate::server::bounds::{ResourceLimits, reserve_message};
 use crate::server::extract::QueryParams;
 use bytes::Bytes;
 use serde_json::Value;
-use tokio::sync::OwnedSemaphorePermit;
+use warren_memory::Charge;
 use warren_model::message::Message;
 use warren_queue::headers::rewrite_for_delivery;
 
@@ -21,12 +21,11 @@ pub(super) struct MessagePage {
     pub(super) rows: Vec<Value>,
     truncate: Option<usize>,
     bytes: usize,
-    bounds: ResourceLimits,
-    memory: OwnedSemaphorePermit,
+    memory: Charge,
 }
 
 impl MessagePage {
-    pub(super) fn new(parameters: &QueryParams, bounds: ResourceLimits) -> Result<Self, Error> {
+    pub(super) fn new(parameters: &QueryParams, bounds: &ResourceLimits) -> Result<Self, Error> {
         let bounded = |name, max: u32| {
             let invalid =
                 || Error::bad_request(format!("{name} must be an integer from 0 to {max}"));
@@ -42,7 +41,6 @@ impl MessagePage {
             truncate: bounded("truncate", u32::MAX)?.map(|bytes| bytes as usize),
             bytes: 0,
             memory: bounds.reserve_memory(0)?,
-            bounds,
         })
     }
 
@@ -71,7 +69,7 @@ impl MessagePage {
     }
 
     fn charge(&mut self, bytes: usize) -> Result<(), Error> {
-        self.memory.merge(self.bounds.reserve_memory(bytes)?);
+        reserve_message(&mut self.memory, bytes)?;
         self.bytes += bytes;
         Ok(())
     }

@@ -73,7 +73,7 @@ pub(super) async fn read(
     let stream = node.streams().find(vhost, name).map_err(failed)?;
     let (start, mut page) = (
         Start::parse(parameters)?,
-        MessagePage::new(parameters, bounds)?,
+        MessagePage::new(parameters, &bounds)?,
     );
     let session = node.streams().session();
     let stats = session.stats(stream).await.map_err(failed)?;

@@ -6,7 +6,6 @@ use super::held_copy::HeldCopy;
 use super::protocol::{self, Outcome, Position, Request, Response, ShardRequest, SourceError};
 use super::run_blocking;
 use crate::admin::Admin;
-use crate::alarms::charge::{MemoryCharge, round_down};
 use crate::tasks::SpawnBoxed as _;
 use crate::worker::BackupQuery;
 use parking_lot::Mutex;
@@ -14,8 +13,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_memory::{Charge, Pool, round_down};
 use warren_model::{QueueId, ShardId};
-use warren_queue::MemoryUse;
 use warren_storage::StorageError;
 
 /// How long a copy outlasts its last renewal.
@@ -23,8 +22,6 @@ pub(super) const COPY_LEASE: Duration = Duration::from_secs(20);
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
 const TABLE_TIMEOUT: Duration = Duration::from_secs(1);
 const COPIES_PER_SHARD_MAX: usize = 4;
-/// A memory alarm ends the backups if their copies take the watermark divided by this.
-pub(super) const MEMORY_DIVISOR: u64 = 16;
 
 /// A shard and the id of a backup.
 type CopyKey = (ShardId, String);
@@ -36,20 +33,9 @@ pub(super) struct Copies(Mutex<BTreeMap<CopyKey, Slot>>);
 struct Slot {
     pinned: Position,
     renewed: Instant,
-    memory_bytes: u64,
-    charge: MemoryCharge,
+    charge: Charge,
     /// Locked while a blocking thread works on it.
     held: Arc<tokio::sync::Mutex<HeldCopy>>,
-}
-
-impl Slot {
-    fn set_memory(&mut self, bytes: u64) {
-        self.memory_bytes = bytes;
-        self.charge.set(MemoryUse {
-            required: round_down(bytes),
-            reclaimable: 0,
-        });
-    }
 }
 
 /// Returns the encoded response to a peer's request, or `None` if the request is unknown.
@@ -111,7 +97,7 @@ async fn serve_shard(admin: &Arc<Admin>, key: CopyKey, request: ShardRequest) ->
             };
             let (messages, memory_bytes) = with_copy(admin, &key, seal).await?;
             if let Some(slot) = admin.backups.copies.0.lock().get_mut(&key) {
-                slot.set_memory(memory_bytes);
+                slot.charge.set(round_down(memory_bytes));
             }
             response.count = messages;
         }
@@ -146,11 +132,10 @@ async fn pin(admin: &Arc<Admin>, key: CopyKey) -> Result<Position, SourceError> 
     let slot = copies.entry(key.clone()).or_insert(Slot {
         pinned,
         renewed: Instant::now(),
-        memory_bytes: 0,
-        charge: MemoryCharge::new(admin.alarms.clone()),
+        charge: admin.alarms.memory.charge(Pool::Backups),
         held: Arc::new(HeldCopy::Pinned(Box::new(copy)).into()),
     });
-    slot.set_memory(memory_bytes);
+    slot.charge.set(round_down(memory_bytes));
     let watched = Arc::downgrade(admin);
     admin.cluster.local.runtime.spawn_boxed(async move {
         while watched.upgrade().is_some_and(|admin| review(&admin, &key)) {
@@ -163,12 +148,12 @@ async fn pin(admin: &Arc<Admin>, key: CopyKey) -> Result<Position, SourceError> 
 /// Releases a copy that has expired or that an alarm forbids. Returns whether its slot remains.
 pub(super) fn review(admin: &Admin, key: &CopyKey) -> bool {
     let (alarms, mut copies) = (&admin.alarms, admin.backups.copies.0.lock());
-    let memory_bytes = || copies.values().map(|slot| slot.memory_bytes).sum::<u64>();
     let alarm = if alarms.low().disk {
         Some(SourceError::DiskAlarm)
     } else {
-        let bytes_max = alarms.watermarks.memory_budget() / MEMORY_DIVISOR;
-        (alarms.low().memory && memory_bytes() > bytes_max).then_some(SourceError::MemoryAlarm)
+        let bytes: u64 = copies.values().map(|slot| slot.charge.bytes()).sum();
+        let is_excessive = bytes > *alarms.memory.bounds(Pool::Backups).start();
+        (alarms.low().memory && is_excessive).then_some(SourceError::MemoryAlarm)
     };
     let Some(slot) = copies.get_mut(key) else {
         return false;
@@ -179,7 +164,7 @@ pub(super) fn review(admin: &Admin, key: &CopyKey) -> bool {
     }
     if let Some(alarm) = alarm {
         slot.held = Arc::new(HeldCopy::Failed(alarm).into());
-        slot.set_memory(0);
+        slot.charge.set(0);
     }
     true
 }

@@ -3,12 +3,10 @@
 //! Its memory is estimated from the stored records before the table is built. The estimate includes the
 //! rendered definitions.
 
-use super::source::MEMORY_DIVISOR;
 use super::{BackupError, BackupScope, run_blocking};
 use crate::admin::Admin;
-use crate::alarms::charge::{MemoryCharge, round_down};
 use bytes::Bytes;
-use warren_queue::MemoryUse;
+use warren_memory::{Charge, Pool, round_down};
 use warren_routing::{Table, is_binding_record, is_record_in_scope};
 
 const BINDING_BYTES: u64 = 512;
@@ -18,7 +16,7 @@ const COPIES: u64 = 4;
 
 pub(super) struct TableCopy {
     pub(super) table: Table,
-    pub(super) charge: MemoryCharge,
+    pub(super) charge: Charge,
 }
 
 /// Collects the records of a scope. Beyond `bytes_max`, it only counts them.
@@ -36,19 +34,14 @@ impl TableCopy {
             scope: scope.clone(),
             records: Vec::new(),
             bytes: 0,
-            bytes_max: available_bytes(admin),
+            bytes_max: admin.alarms.memory.limit(Pool::Backups),
         });
         let (found, index) =
             (scan.await).map_err(|error| BackupError::Definitions(error.to_string()))?;
-        // Another backup may have taken the room during the scan.
-        if found.bytes > found.bytes_max.min(available_bytes(admin)) {
+        let mut charge = admin.alarms.memory.charge(Pool::Backups);
+        if found.bytes > found.bytes_max || !charge.try_set(round_down(found.bytes)) {
             return Err(BackupError::TableMemory(found.bytes));
         }
-        let mut charge = MemoryCharge::new(admin.alarms.clone());
-        charge.set(MemoryUse {
-            required: round_down(found.bytes),
-            reclaimable: 0,
-        });
         let table = run_blocking(admin, move || {
             Table::restore(found.records.into_iter(), index)
         });
@@ -74,11 +67,4 @@ impl Extend<(Bytes, Bytes)> for ScopedRecords {
             }
         }
     }
-}
-
-fn available_bytes(admin: &Admin) -> u64 {
-    let budget = admin.alarms.watermarks.memory_budget();
-    let room = (budget - budget / 10).saturating_sub(admin.alarms.queued_bytes());
-    // A small table must not prevent a backup during a memory alarm.
-    room.max(budget / MEMORY_DIVISOR)
 }

@@ -4,12 +4,12 @@ use super::held_copy::PART_BYTES_MAX;
 use super::protocol::ShardRequest;
 use super::sources::Sources;
 use super::{BackupError, check_disks};
-use crate::alarms::charge::MemoryCharge;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use warren_backup::{BackupHeader, Frame};
+use warren_memory::Charge;
 use warren_model::{NodeId, ShardId};
 use warren_shard_store::backup::Pass;
 
@@ -44,7 +44,7 @@ impl<'a> Transfer<'a> {
     pub(super) async fn run(
         mut self,
         header: BackupHeader,
-        definitions: impl Future<Output = Result<(Vec<u8>, MemoryCharge), BackupError>>,
+        definitions: impl Future<Output = Result<(Vec<u8>, Charge), BackupError>>,
     ) -> Result<(), BackupError> {
         self.send_frame(&Frame::Begin(header)).await?;
         self.send_pass(Pass::Queues).await?;

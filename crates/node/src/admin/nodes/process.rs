@@ -16,6 +16,7 @@ use crate::stats::unroutable::UnroutableMessages;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_memory::PoolUsage;
 use warren_transport::{ClassTraffic, Transport};
 
 /// The state and resource usage of a node's process.
@@ -46,6 +47,10 @@ pub struct NodeInfo {
     pub queued_bytes: u64,
     /// The value of `queued_bytes` that raises the memory alarm.
     pub queued_bytes_limit: u64,
+    /// The limit on all memory pools together. Older releases report none.
+    pub memory_ceiling: Option<u64>,
+    /// The state of each memory pool.
+    pub memory_pools: Vec<PoolUsage>,
     /// Open client connections.
     pub connections: u64,
     /// Churn since startup, keyed by RabbitMQ's names.
@@ -209,8 +214,10 @@ impl Admin {
             sockets_max: self.registry.sockets.limit(),
             alarm: self.alarms.low().memory,
             low_on_disk: self.alarms.low().disk,
-            queued_bytes: self.alarms.queued_bytes(),
-            queued_bytes_limit: self.alarms.watermarks.memory_limit(),
+            queued_bytes: self.alarms.memory.message_bytes(),
+            queued_bytes_limit: self.alarms.memory.alarm_threshold(),
+            memory_ceiling: Some(self.alarms.memory.ceiling()),
+            memory_pools: self.alarms.memory.usage(),
             connections: self.registry.len() as u64,
             churn: self.counters.churn.stats(),
             received_bytes,
@@ -240,7 +247,7 @@ impl Admin {
             threads_total: usage.threads_max,
             run_queue: self.cluster.local.run_queue_depth() as u64,
             disk_free: self.alarms.free_disk_bytes(),
-            disk_free_limit: self.alarms.watermarks.disk_free_limit(),
+            disk_free_limit: self.alarms.disk_free_limit(),
             links: self.link_traffic(),
             files: self.cluster.local.config.files.clone(),
             log_level: self.log_level(),

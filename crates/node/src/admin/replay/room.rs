@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 use tokio::time::Instant;
+use warren_memory::pools::low_mark;
 use warren_model::FeatureLevel;
 use warren_model::command::QueueLocation;
 use warren_storage::Purpose;
@@ -102,7 +103,10 @@ impl Room {
             return Self { large, small };
         }
         let disk = alarms.disk_status();
-        let (limit, used) = (alarms.watermarks.memory_limit(), alarms.queued_bytes());
+        let (limit, used) = (
+            alarms.memory.alarm_threshold(),
+            alarms.memory.message_bytes(),
+        );
         let small_limit = limit.saturating_add(limit / 10).max(SMALL_MEMORY_LIMIT_MIN);
         Self {
             large: Amount {
@@ -111,7 +115,7 @@ impl Room {
                     available.bytes * u64::from(available.files > 0)
                 }),
                 // Stay below the level at which the alarm clears, which leaves publishers some room.
-                memory: (limit - limit / 10).saturating_sub(used),
+                memory: low_mark(limit).saturating_sub(used),
             },
             small: Amount {
                 disk: disk.map_or(u64::MAX, |disk| disk.bytes_until_exhausted()),

@@ -21,7 +21,6 @@ pub use warren_queue::load::{LoadConflict, RestoreOptions, TargetState};
 
 use crate::admin::Admin;
 use crate::admin::browse::execute;
-use crate::alarms::charge::MemoryCharge;
 use crate::cluster::clock::backups::shift_times;
 use crate::publish::PublishHandles;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -32,9 +31,9 @@ use targets::{Target, Targets, describe};
 use tokio::time::{Instant, sleep};
 use upload::Upload;
 use warren_backup::{Frame, QueueInfo};
+use warren_memory::Pool;
 use warren_model::command::QueueLocation;
 use warren_model::{FeatureLevel, QueueId, QueueRef};
-use warren_queue::MemoryUse;
 use warren_queue::load::{LoadItem, LoadRequest, LoadResponse, LoadStep, LoadTarget};
 use warren_queue::protocol::{MessageSet, QueueOperation, QueueResponse};
 
@@ -45,9 +44,6 @@ const IN_FLIGHT_BYTES: usize = 16 << 20;
 /// How long a load waits for an alarm or a replay to end, before it tells its caller.
 const WAIT_MAX: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The concurrent uploads of a restore may take this fraction of the memory watermark. A node holds
-/// several copies of each until it is applied.
-const UPLOAD_MEMORY_DIVISOR: u64 = 16;
 
 /// One restore. The value itself has no state.
 pub struct Restore {
@@ -117,11 +113,8 @@ impl Restore {
         let concurrency =
             (IN_FLIGHT_BYTES / upload.part_bytes_max()).clamp(1, CONCURRENT_SHARDS_MAX);
         let in_flight_bytes = concurrency.min(upload.shard_count()) * upload.part_bytes_max();
-        let mut charge = MemoryCharge::new(self.handles.alarms.clone());
-        charge.set(MemoryUse {
-            required: 0,
-            reclaimable: in_flight_bytes as u64,
-        });
+        let mut charge = self.handles.alarms.memory.charge(Pool::Buffers);
+        charge.set(in_flight_bytes as u64);
         let loads: Vec<_> = (upload.into_shards())
             .map(|parts| self.load_shard(&targets, parts))
             .collect();
@@ -301,7 +294,9 @@ impl Restore {
 
 /// Returns the total size of the uploads that a restore should send to this node at a time.
 pub fn upload_budget(admin: &Admin) -> u64 {
-    admin.alarms.watermarks.memory_budget() / UPLOAD_MEMORY_DIVISOR
+    let memory = &admin.alarms.memory;
+    // A node holds several copies of each upload until it is applied.
+    (memory.watermark() / 16).min(memory.limit(Pool::HttpBodies))
 }
 
 /// Returns whether any restore has claimed a queue, or false if its leader does not respond.

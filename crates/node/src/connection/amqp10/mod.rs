@@ -14,7 +14,6 @@ use super::driver::{self, Accepted, Profile, Protocol, Wakeup};
 use super::identity::ClientIdentity;
 use super::queues::QueueClient;
 use super::registry::{ConnectionInfo, ConnectionOrigin};
-use crate::alarms::buffers::BacklogCharge;
 use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::Cluster;
 use crate::cluster::inbox::InboxMessage;
@@ -29,6 +28,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_amqp10_session::{Config, Connection, Pressure};
 use warren_host::{LoginError, MessageCounts, ProtocolSession as _, QueueSession as _, Stage};
+use warren_memory::{Charge, Pool};
 use warren_protocol::CONNECTION_FORCED;
 
 /// How long an alarm may stop the input of a connection with receivers.
@@ -42,7 +42,7 @@ pub(crate) async fn serve<S: AsyncRead + AsyncWrite + Unpin>(accepted: Box<Accep
 struct Amqp10 {
     connection: Connection,
     queues: QueueClient,
-    backlog: BacklogCharge,
+    backlog: Charge,
     /// Whether the session must run as soon as the publisher's window has room.
     awaits_room: bool,
     has_unprocessed_input: bool,
@@ -58,7 +58,7 @@ impl Amqp10 {
         }
         Self {
             connection,
-            backlog: BacklogCharge::new(identity.handles.alarms.clone()),
+            backlog: (identity.handles.alarms.memory).charge(Pool::BlockedPublishes),
             queues: QueueClient::new(identity),
             // The header is already in the read buffer, so no event announces it.
             awaits_room: true,
@@ -90,7 +90,7 @@ impl Amqp10 {
             is_alarm_prolonged: (self.alarm_since)
                 .is_some_and(|at| at.elapsed() >= ALARM_STALL_MAX),
             is_window_full: self.awaits_room,
-            is_memory_exhausted: self.backlog.is_exhausted(),
+            is_memory_exhausted: self.queues.identity.handles.alarms.is_backlog_exhausted(),
         });
     }
 }

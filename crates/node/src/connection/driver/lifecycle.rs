@@ -6,7 +6,6 @@
 
 use super::Profile;
 use super::memory::ConnectionMemory;
-use crate::alarms::buffers::Buffered;
 use crate::auth::audit::{self, Actor};
 use crate::cluster::inbox::InboxMessage;
 use crate::connection::ConnectionHandles;
@@ -252,7 +251,7 @@ impl Lifecycle {
 
     /// Removes the connection from the registry, before its session releases its resources.
     pub(crate) fn withdraw(&mut self) {
-        self.memory.report(Buffered::default(), 0);
+        self.memory.report(0, 0, 0);
         if self.handles.registry.remove(self.id.number) {
             (self.handles.counters.churn).count(ChurnEvent::ConnectionClosed, 1);
         }

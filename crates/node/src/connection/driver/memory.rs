@@ -1,12 +1,10 @@
 //! Counts a connection's memory, and decides when the connection releases its spare buffers.
 
 use crate::alarms::Alarms;
-use crate::alarms::buffers::{BufferCharge, Buffered};
-use crate::alarms::charge::MemoryCharge;
 use crate::alarms::spare::{BYTES_TOLERATED, SpareReview, SpareUse};
 use std::sync::Arc;
 use tokio::time::Instant;
-use warren_queue::MemoryUse;
+use warren_memory::{Charge, Pool, round_down};
 
 /// While memory is scarce, a connection whose publishes are blocked reads no further than this.
 const BLOCKED_INPUT_BYTES_MAX: usize = 64 << 10;
@@ -14,24 +12,27 @@ const BLOCKED_INPUT_BYTES_MAX: usize = 64 << 10;
 /// The memory of one connection.
 pub(crate) struct ConnectionMemory {
     alarms: Arc<Alarms>,
-    charge: MemoryCharge,
-    messages: BufferCharge,
+    charge: Charge,
+    unread: Charge,
+    unfinished: Charge,
     review: SpareReview,
 }
 
 impl ConnectionMemory {
     pub(crate) fn new(alarms: Arc<Alarms>) -> Self {
         Self {
-            charge: MemoryCharge::new(alarms.clone()),
-            messages: BufferCharge::new(alarms.clone()),
+            charge: alarms.memory.charge(Pool::Buffers),
+            unread: alarms.memory.charge(Pool::Deliveries),
+            unfinished: alarms.memory.charge(Pool::Publishes),
             alarms,
             review: SpareReview::default(),
         }
     }
 
     /// Replaces the connection's memory use: its messages, and the rest of its buffers.
-    pub(crate) fn report(&mut self, messages: Buffered, reclaimable: u64) {
-        self.messages.set(messages);
+    pub(crate) fn report(&mut self, unread: u64, unfinished: u64, reclaimable: u64) {
+        self.unread.set(unread);
+        self.unfinished.set(unfinished);
         self.charge.set(MemoryUse {
             required: 0,
             reclaimable,
@@ -68,7 +69,8 @@ impl ConnectionMemory {
     /// Returns the limit on unprocessed input, which is normally `input_max`. A blocked connection
     /// reads only to notice a disconnect, and nothing but the end of the block frees that input.
     pub(crate) fn input_max(&self, input_max: usize, is_blocked: bool) -> usize {
-        if is_blocked && self.alarms.is_memory_scarce() && !self.messages.may_finish_publish() {
+        let may_finish = || self.unfinished.bytes() > 0 && self.alarms.is_buffer_alarm();
+        if is_blocked && self.alarms.is_memory_scarce() && !may_finish() {
             input_max.min(BLOCKED_INPUT_BYTES_MAX)
         } else {
             input_max
@@ -87,7 +89,7 @@ mod tests {
         let mut out = Vec::with_capacity(1 << 20);
         assert!(!memory.release_drained(&mut out));
 
-        memory.report(Buffered::default(), node.alarms.watermarks.memory_budget());
+        memory.report(0, 0, node.alarms.memory.watermark());
         assert!(!memory.release_drained(&mut vec![0; 1 << 20]));
         assert!(!memory.release_drained(&mut Vec::with_capacity(4096)));
         assert!(memory.release_drained(&mut out));

@@ -30,7 +30,6 @@ pub(super) use protocol::{Profile, Protocol, Wakeup};
 use super::ConnectionHandles;
 use super::identity::{ClientIdentity, Revocation};
 use super::registry::{ConnectionInfo, ConnectionOrigin};
-use crate::alarms::buffers::Buffered;
 use crate::alarms::spare::SpareUse;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
@@ -346,14 +345,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     /// Reports the memory that this connection holds, apart from its publisher and stream batches.
     fn report_memory(&mut self) {
         let socket = self.socket.memory(self.protocol.session().out());
-        let messages = Buffered {
-            unread: socket.required
-                + self.inbox.deferred_bytes()
-                + self.protocol.waiting_delivery_bytes(),
-            unfinished: self.protocol.unfinished_bytes(),
-            is_link: self.protocol.is_link(),
-        };
-        self.lifecycle.memory.report(messages, socket.reclaimable);
+        let unread =
+            socket.required + self.inbox.deferred_bytes() + self.protocol.waiting_delivery_bytes();
+        let unfinished = self.protocol.unfinished_bytes();
+        (self.lifecycle.memory).report(unread, unfinished, socket.reclaimable);
     }
 
     fn track_stage(&mut self) {

@@ -3,15 +3,15 @@
 //! The task polls only while batches are retained, or a peer that is not down lacks a link. It counts polls
 //! instead of reading a clock, so a pause of this node does not count against a peer.
 
-use crate::alarms::charge::MemoryCharge;
 use crate::cluster::Cluster;
 use crate::cluster::inbox::InboxMessage;
+use crate::cluster::retained::allowance;
 use crate::publish::{PublishHandles, outcome_timeout};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use warren_memory::Pool;
 use warren_model::NodeId;
-use warren_queue::MemoryUse;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const OVERFLOW: &str = "too many messages wait for its queues";
@@ -49,10 +49,14 @@ impl Wait {
 /// Runs for as long as the node.
 pub(crate) async fn watch_unreachable_peers(handles: Arc<PublishHandles>) {
     let (cluster, retained) = (&handles.cluster, &handles.messenger.retained);
-    let (mut memory, mut waits) = (MemoryCharge::new(handles.alarms.clone()), BTreeMap::new());
+    let (mut memory, mut waits) = (
+        handles.alarms.memory.charge(Pool::SilentNodes),
+        BTreeMap::new(),
+    );
     loop {
-        let (before, mut used) = (std::mem::take(&mut waits), MemoryUse::default());
+        let (before, mut used) = (std::mem::take(&mut waits), 0);
         let mut has_batches = false;
+        let allowance = allowance(&cluster.local, before.len());
         for peer in retained.peers() {
             has_batches |= check_response(&handles, peer);
             let is_silent = cluster.is_in_grace_period(peer);
@@ -64,10 +68,11 @@ pub(crate) async fn watch_unreachable_peers(handles: Arc<PublishHandles>) {
             let (incarnation, overflows, stranded) = {
                 let batches = retained.of(peer);
                 let mut batches = batches.lock();
+                batches.allowance = allowance;
                 let Some(incarnation) = batches.awaited() else {
                     continue;
                 };
-                used.reclaimable += batches.bytes();
+                used += batches.bytes();
                 let stranded = batches.set_overdue(wait.is_overdue(cluster));
                 (incarnation, batches.exceeds_allowance(), stranded)
             };

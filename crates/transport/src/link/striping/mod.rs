@@ -23,7 +23,6 @@
 //! Light traffic stays on the main link, and needs no timer, no retention and no further packet.
 //! Heavy traffic costs one query per 10 ms on each thread link that is in use.
 
-mod gauge;
 mod query;
 mod receiver;
 mod sender;
@@ -37,13 +36,13 @@ pub(crate) use sender::StripeSender;
 use crate::link::Link;
 use crate::link::close::CloseCode;
 use crate::transport::TransportState;
-use crate::{Frame, StripeBuffer, TrafficClass};
+use crate::{Frame, TrafficClass};
 use futures::future::join_all;
-use gauge::BufferGauge;
 use query::LinkToken;
 use receiver::StripeReceiver;
 use std::convert::Infallible;
 use std::sync::Arc;
+use warren_memory::Pool;
 use warren_model::FeatureLevel;
 
 /// The classes whose messages can be striped.
@@ -99,13 +98,18 @@ pub(crate) fn prepare(inner: &TransportState, main: &mut Link) {
     }
 }
 
+/// Rounds the size of a buffer. A smaller step would wake the main runtime for ordinary reordering.
+fn rounded(bytes: usize) -> usize {
+    bytes - bytes % (2 << 20)
+}
+
 /// Does the main runtime's part of striping for a main link. Never returns.
 pub(crate) async fn run(inner: &Arc<TransportState>, main: &Arc<Link>) -> Infallible {
     let receivers = STRIPED.into_iter().zip(&main.stripe_receivers.classes);
     let receiving = receivers.map(|(class, receiver)| async move {
         let handle = |frame| inner.handler.message(main.hello.node, class, frame);
-        let mut gauge = BufferGauge::new(&*inner.handler, StripeBuffer::Reordered);
-        let report_size = |bytes| gauge.set(bytes);
+        let mut charge = inner.memory.charge(Pool::PeerFrames);
+        let report_size = |bytes| charge.set(rounded(bytes) as u64);
         receiver.handle_leftovers(handle, report_size).await;
         let reason = format!("too many messages of class {class:?} wait for an earlier one");
         main.close(CloseCode::Stalled, &reason);

@@ -3,7 +3,7 @@
 //! The thread that receives the next message passes it to the handler, followed by those that have
 //! waited for it. Other threads meanwhile only add theirs, so none waits for the handler.
 
-use super::gauge::rounded;
+use super::rounded;
 use crate::Frame;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::BTreeMap;

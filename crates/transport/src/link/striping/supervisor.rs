@@ -3,16 +3,17 @@
 //! It runs on the main runtime, so it also notices a stall of a local shard thread. It sleeps while
 //! traffic is light.
 
-use super::gauge::BufferGauge;
 use super::query::{LinkToken, Query, QueryState};
+use super::rounded;
 use super::sender::StripeSender;
 use super::timeout::QueryTimeout;
+use crate::TrafficClass;
 use crate::link::{Link, thread_links};
 use crate::transport::TransportState;
-use crate::{StripeBuffer, TrafficClass};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
+use warren_memory::Pool;
 use warren_model::ShardId;
 
 /// The interval between examinations. A message is retained for about two of them.
@@ -32,7 +33,7 @@ pub(super) async fn run(inner: &Arc<TransportState>, main: &Arc<Link>, sender: &
         token,
         timeout: QueryTimeout::new(inner.timing.stripe_query_min, Instant::now()),
     };
-    let mut gauge = BufferGauge::new(&*inner.handler, StripeBuffer::Retained);
+    let mut charge = inner.memory.charge(Pool::Buffers);
     let unused = |index| CarrierHealth::unused(index, Instant::now());
     let mut carriers: Vec<_> = (0..sender.carrier_count()).map(unused).collect();
     loop {
@@ -41,7 +42,7 @@ pub(super) async fn run(inner: &Arc<TransportState>, main: &Arc<Link>, sender: &
         }
         sleep(TICK).await;
         supervisor.examine(&mut carriers, Instant::now());
-        gauge.set(sender.retained_bytes());
+        charge.set(rounded(sender.retained_bytes()) as u64);
     }
 }
 

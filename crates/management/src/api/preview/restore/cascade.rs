@@ -7,12 +7,14 @@ use super::backlog::{Backlog, retain_stream};
 use crate::api::definitions::proposed::ProposedTopology;
 use crate::api::preview::dead_letters;
 use crate::error::Error;
+use crate::server::bounds::reserve;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use warren_api_types::restore_preview::{
     EnvelopeDetail, MessageClass, MessageRun, RestoredQueue, SavedQueue, SavedState,
 };
+use warren_memory::{Charge, round_down};
 use warren_model::QueueSettings;
 use warren_model::command::Destination;
 use warren_queue::delivery_state::DeathReason;
@@ -137,7 +139,7 @@ impl<'a> Cascade<'a> {
         Ok(())
     }
 
-    pub(super) async fn follow_dead_letters(&mut self) -> Result<(), Error> {
+    pub(super) async fn follow_dead_letters(&mut self, charge: &mut Charge) -> Result<(), Error> {
         while let Some((source, reason, run, mut tag)) = self.pending.pop_front() {
             let (targets, is_certain) = self.route(&source, reason, &mut tag).await?;
             let is_uncertain = !is_certain || self.model(&source).is_uncertain;
@@ -161,6 +163,7 @@ impl<'a> Cascade<'a> {
             if self.cost_bytes > COST_BYTES_MAX {
                 return Err(Error::bad_request("the dead letters take too many routes"));
             }
+            reserve(charge, round_down(self.cost_bytes as u64), "previews")?;
         }
         Ok(())
     }

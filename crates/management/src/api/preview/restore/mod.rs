@@ -14,6 +14,7 @@ use cascade::Cascade;
 use std::collections::{BTreeMap, BTreeSet};
 use warren_api_types::preview::Accuracy;
 use warren_api_types::restore_preview::{RestorePreview, RestorePreviewRequest, SavedQueue};
+use warren_memory::Pool;
 use warren_model::QueueRef;
 use warren_model::command::Destination;
 use warren_model::queue_settings::Overflow;
@@ -39,8 +40,9 @@ pub(super) async fn post(
         cascade.load(saved)?;
         tokio::task::consume_budget().await;
     }
+    let mut charge = node.alarms().memory.charge(Pool::HttpWork);
     if follows_dead_letters {
-        cascade.follow_dead_letters().await?;
+        cascade.follow_dead_letters(&mut charge).await?;
     }
     add_displaced(&node, &vhost, &queues, &mut cascade).await?;
     let mut preview = RestorePreview {

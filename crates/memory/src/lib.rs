@@ -1,0 +1,14 @@
+//! A node's memory ledger. Every owner of memory holds a [`Charge`] on one [`Pool`] of the node's
+//! [`Ledger`]. [`pools`] has the ceiling and the limit of each pool.
+
+mod amount;
+mod charge;
+mod ledger;
+pub mod pools;
+#[cfg(test)]
+mod tests;
+
+pub use amount::Amount;
+pub use charge::{Charge, round_down};
+pub use ledger::{Ledger, MemoryAlarm, Observer, PoolUsage};
+pub use pools::Pool;
