@@ -58,6 +58,7 @@ use crate::raft::entry::{
     Decision, EntryResults, LogIdRecord, Malformed, MembershipRecord, ProposalBatch, VERSION,
     strip_version,
 };
+use crate::raft::log::RaftLog;
 use crate::raft::snapshot_data::SnapshotData;
 use crate::raft::{EntryPayload, LogId, Payload, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::recovery::StateSample;
@@ -91,6 +92,8 @@ pub(crate) struct MetadataMachine {
     mirror: Arc<Mirror>,
     access_sync: Arc<access_sync::AccessSync>,
     entry_sizes: Arc<EntrySizes>,
+    /// The source of the payloads that openraft has not read. Offline tools pass whole entries.
+    pub(super) log: Option<RaftLog>,
     blocking: BlockingPool,
     hooks: Arc<dyn MetadataHooks>,
     observer: AppliedObserver,
@@ -168,6 +171,7 @@ impl MetadataMachine {
             }),
             access_sync,
             entry_sizes: Arc::default(),
+            log: None,
             blocking,
             hooks,
             observer,
@@ -539,8 +543,11 @@ impl RaftStateMachine<TypeConfig> for MetadataMachine {
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut last = None;
-        while let Some((entry, responder)) = entries.try_next().await? {
+        let (mut last, mut chunk) = (None, Vec::new().into_iter());
+        while let Some((mut entry, responder)) = entries.try_next().await? {
+            if let Some(log) = &self.log {
+                entry = log.load(entry, &mut chunk).await?;
+            }
             let id = entry.log_id;
             let results = self.table.applying(|| self.apply_entry(id, entry.payload));
             let results = results.map_err(Malformed::io)?;

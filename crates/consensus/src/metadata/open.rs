@@ -58,7 +58,7 @@ impl Metadata {
         let lease_table = Arc::new(SharedLeaseTable::new(LeaseTable::new(config.lease)));
         let lease = Arc::new(Lease::new(config.lease_clock));
         let observer = observer(&config, &wire, &leader, &lease_table, &lease);
-        let machine = MetadataMachine::open(
+        let mut machine = MetadataMachine::open(
             config.node,
             config.incarnation,
             config.max_level,
@@ -75,6 +75,7 @@ impl Metadata {
         // This equals the length of openraft's leader lease.
         let heartbeat_acker = Arc::new(HeartbeatAcker::new(config.election_timeout.1));
         let log = RaftLog::new(storage.log(), Arc::clone(&heartbeat_acker), config.blocking);
+        machine.log = Some(log.clone());
         let fresh = log.is_pristine()? && machine.applied().is_none();
         let network = GroupNetwork {
             wire: Arc::clone(&wire),

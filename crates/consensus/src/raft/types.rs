@@ -72,6 +72,8 @@ pub(crate) struct Payload {
     is_new: bool,
     /// The number of a new payload among the proposals of a shard's leader, and otherwise 0.
     sequence: u64,
+    /// If the bytes were left on disk, the index after the last entry to read with them.
+    pub(crate) deferred_until: Option<u64>,
 }
 
 impl Payload {
@@ -82,6 +84,7 @@ impl Payload {
             stored: None,
             is_new: true,
             sequence: 0,
+            deferred_until: None,
         }
     }
 
@@ -92,6 +95,15 @@ impl Payload {
             stored: Some(stored),
             is_new: false,
             sequence: 0,
+            deferred_until: None,
+        }
+    }
+
+    /// Creates the placeholder for a committed payload that is read when it is applied.
+    pub(crate) fn deferred(until: u64) -> Self {
+        Self {
+            deferred_until: Some(until),
+            ..Self::new(Bytes::new())
         }
     }
 

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
+use warren_memory::pools::REPLAY_READS;
 use warren_model::{NodeId, ShardId};
 use warren_storage::StorageError;
 use warren_transport::{RoundTripMax, ShardThreads, Timing};
@@ -42,6 +44,8 @@ pub struct ShardsConfig {
     pub blocking: BlockingPool,
     /// The partial failures that the node has detected.
     pub health: Arc<NodeHealth>,
+    /// Limits the shards that read committed entries from the disk at a time.
+    pub replay_reads: Arc<Semaphore>,
     /// Where the node heartbeats are announced.
     pub schedule: Arc<HeartbeatSchedule>,
     /// The message bodies that several shards replicate.
@@ -71,6 +75,7 @@ impl ShardsConfig {
             lease_clock: LeaseClock::SYSTEM,
             blocking: BlockingPool::Threads,
             health: Arc::default(),
+            replay_reads: Arc::new(Semaphore::new(REPLAY_READS)),
             schedule: Arc::default(),
             bodies: Arc::default(),
             seed,

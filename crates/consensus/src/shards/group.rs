@@ -163,6 +163,7 @@ impl ShardGroup {
             gate,
             Arc::clone(&heartbeat_acker),
             config.blocking,
+            Arc::clone(&config.replay_reads),
         )
         .await
         .map_err(|e| malformed(e.to_string()))?;

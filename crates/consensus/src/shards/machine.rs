@@ -29,7 +29,7 @@ use crate::raft::{EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfi
 
 /// Entries are passed to the replica once they reach this size or the input ends, so that a replay
 /// does not accumulate the log in memory.
-const FLUSH_BYTES: usize = 4 << 20;
+const FLUSH_BYTES: usize = 256 << 10;
 
 type TypedSnapshot = crate::raft::Snapshot<SnapshotData>;
 
@@ -124,8 +124,9 @@ impl RaftStateMachine<TypeConfig> for ShardMachine {
     where
         S: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        let mut buffer = ApplyBuffer::default();
+        let (mut buffer, mut chunk) = (ApplyBuffer::default(), Vec::new().into_iter());
         while let Some((entry, responder)) = entries.try_next().await? {
+            let entry = self.log.load(entry, &mut chunk).await?;
             buffer.push(entry.log_id, entry.payload);
             if buffer.bytes >= FLUSH_BYTES {
                 buffer.flush(&self.feed);

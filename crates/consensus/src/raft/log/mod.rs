@@ -27,7 +27,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use openraft::entry::RaftEntry;
 use openraft::storage::RaftLogStorage;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 use warren_model::{NodeId, ShardId};
 use warren_storage::{LogEntry, LogStore, StorageError, StorageLocation};
 
@@ -92,6 +92,8 @@ pub(crate) struct RaftLog {
     synced: Arc<AtomicU64>,
     last_id: LastLogId,
     workarounds: Arc<Workarounds>,
+    /// Limits the concurrent reads of committed entries from the disk. Shards share it.
+    replay_reads: Arc<Semaphore>,
 }
 
 impl RaftLog {
@@ -112,6 +114,7 @@ impl RaftLog {
             synced: Arc::default(),
             last_id: LastLogId::default(),
             workarounds: Arc::default(),
+            replay_reads: Arc::new(Semaphore::new(1)),
         }
     }
 
@@ -123,18 +126,14 @@ impl RaftLog {
         gate: Arc<dyn AppendGate>,
         acker: Arc<HeartbeatAcker>,
         blocking: BlockingPool,
+        replay_reads: Arc<Semaphore>,
     ) -> io::Result<Self> {
         let mut log = Self {
-            store,
             group: group_of(shard),
-            base: 0,
             read_bytes_max: 256 << 10,
             gate: Some(gate),
-            acker,
-            blocking,
-            synced: Arc::default(),
-            last_id: LastLogId::default(),
-            workarounds: Arc::default(),
+            replay_reads,
+            ..Self::new(store, acker, blocking)
         };
         if let Some(through) = log.number(CLEARED)? {
             log.finish_clearing(through).await?;

@@ -6,11 +6,13 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use std::vec::IntoIter;
 
-use futures::{Stream, StreamExt};
+use futures::Stream;
 use openraft::storage::{IOFlushed, LogState, RaftLogStorage};
 use openraft::{OptionalSend, RaftLogReader};
 use tokio::time::Instant;
+use warren_memory::pools::REPLAY_READ_BYTES;
 use warren_model::mutant;
 use warren_model::ring::RecoveryEpoch;
 use warren_storage::{LogEntry, StorageError, StorageLocation};
@@ -18,10 +20,8 @@ use warren_storage::{LogEntry, StorageError, StorageLocation};
 use super::RaftLog;
 use super::records::{PURGED, VOTE, VersionedRecord as _};
 use crate::raft::entry::{LogIdRecord, Malformed, VoteRecord, decode_entry, encode_entry};
-use crate::raft::{Entry, EntryPayload, LogId, TypeConfig, Vote};
+use crate::raft::{Entry, EntryPayload, LogId, Payload, TypeConfig, Vote};
 
-/// Maximum bytes per read of entries to be applied.
-const APPLY_BYTES_MAX: usize = 4 << 20;
 /// How often a read that waits for the repair of an entry checks for it.
 const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -37,7 +37,10 @@ impl RaftLog {
                 self.blocking.run(read).await.and_then(|read| read)
             }
         };
-        let stored = stored.map_err(io::Error::other)?;
+        self.decode(&stored.map_err(io::Error::other)?)
+    }
+
+    fn decode(&self, stored: &[LogEntry]) -> io::Result<Vec<Entry>> {
         stored
             .iter()
             .map(|entry| {
@@ -72,9 +75,12 @@ impl RaftLog {
     /// Reads the next entries to be applied. Waits while the first is damaged.
     async fn read_when_repaired(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
         loop {
-            if let Some(entries) = (self.read_before_damage(from, until, APPLY_BYTES_MAX)).await? {
+            let turn = self.replay_reads.acquire().await;
+            if let Some(entries) = (self.read_before_damage(from, until, REPLAY_READ_BYTES)).await?
+            {
                 return Ok(entries);
             }
+            drop(turn);
             loop {
                 tokio::time::sleep(REPAIR_POLL_INTERVAL).await;
                 if self.workarounds.is_stopped.load(Ordering::Acquire) {
@@ -100,6 +106,46 @@ impl RaftLog {
         let through = self.base + through.index + 1;
         self.store.purge(self.group, through, Box::new(drop));
         Ok(())
+    }
+
+    /// Returns the next committed entries, with their payloads only if those are in memory anyway.
+    async fn read_deferring(&self, from: u64, until: u64) -> io::Result<Vec<Entry>> {
+        let (first, end) = (self.base + from + 1, (self.base + 1).saturating_add(until));
+        if let Some(Ok(cached)) =
+            (self.store).read_cached(self.group, first, end, REPLAY_READ_BYTES)
+            && cached.first().is_some_and(|entry| entry.index == first)
+        {
+            return self.decode(&cached);
+        }
+        let mut entries = self.read_committed(from, until).await?;
+        let until = from + entries.len() as u64;
+        for entry in &mut entries {
+            if let EntryPayload::Normal(payload) = &mut entry.payload {
+                *payload = Payload::deferred(until);
+            }
+        }
+        Ok(entries)
+    }
+
+    /// Returns a committed entry with its payload. `chunk` keeps the following ones between calls.
+    pub(crate) async fn load(
+        &self,
+        entry: Entry,
+        chunk: &mut IntoIter<Entry>,
+    ) -> io::Result<Entry> {
+        let EntryPayload::Normal(Payload {
+            deferred_until: Some(until),
+            ..
+        }) = entry.payload
+        else {
+            return Ok(entry);
+        };
+        if let Some(loaded) = chunk.find(|loaded| loaded.log_id == entry.log_id) {
+            return Ok(loaded);
+        }
+        *chunk = (self.read_committed(entry.log_id.index, until).await?).into_iter();
+        let loaded = chunk.next().filter(|loaded| loaded.log_id == entry.log_id);
+        loaded.ok_or_else(|| Malformed::new("log", "a committed entry has changed").io())
     }
 
     /// Reads the next chunk of committed entries, and fails if the first is missing. openraft
@@ -204,7 +250,8 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         Ok(entries)
     }
 
-    /// Streams committed entries in chunks, because the replay after a start may not fit in memory.
+    /// openraft collects this whole stream before it applies anything, and the replay after a start may
+    /// not fit in memory. State machines therefore [load](RaftLog::load) the payloads that are on disk.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -212,23 +259,20 @@ impl RaftLogReader<TypeConfig> for RaftLog {
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
     {
-        let (log, (from, until)) = (self.clone(), bounds(&range));
-        let chunks = futures::stream::unfold(Some(from), move |from| {
-            let log = log.clone();
-            async move {
-                let from = from.filter(|from| *from < until)?;
-                let read = log.read_committed(from, until).await;
-                let next = read.as_ref().ok().and_then(|entries| entries.last());
-                let next = next.map(|last| last.log_id.index + 1);
-                Some((read, next))
+        let ((mut from, until), mut entries) = (bounds(&range), Vec::new());
+        while from < until {
+            match self.read_deferring(from, until).await {
+                Ok(chunk) => {
+                    from = chunk.last().map_or(until, |last| last.log_id.index + 1);
+                    entries.extend(chunk.into_iter().map(Ok));
+                }
+                Err(error) => {
+                    entries.push(Err(error));
+                    break;
+                }
             }
-        });
-        chunks.flat_map(|read| {
-            futures::stream::iter(match read {
-                Ok(entries) => entries.into_iter().map(Ok).collect::<Vec<_>>(),
-                Err(error) => vec![Err(error)],
-            })
-        })
+        }
+        futures::stream::iter(entries)
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -45,6 +45,7 @@ async fn open(disk: &Disk, gate: u64) -> RaftLog {
         acker,
         // Some tests count the polls of a future, so reads must not race on another thread.
         BlockingPool::Simulated(Duration::ZERO),
+        Arc::new(Semaphore::new(1)),
     )
     .await
     .unwrap()
@@ -74,6 +75,26 @@ async fn received_entry_bypasses_gate() {
     let sent = encode_entry(&entry(3, 0, "old")).unwrap();
     append(&mut log, vec![decode_entry(0, &sent).unwrap()]).await;
     assert_eq!(log.payload(0).unwrap(), Some(Bytes::from_static(b"old")));
+}
+
+#[tokio::test]
+async fn replay_holds_one_chunk_of_payloads_at_a_time() {
+    let (disk, text) = (Disk::new(), &*"x".repeat(64 << 10).leak());
+    let mut log = open(&disk, 0).await;
+    let written = |index| entry(1, index, &text[index as usize..]);
+    append(&mut log, (0..400).map(written).collect()).await;
+    let collected: Vec<_> = log.entries_stream(0..200).await.collect().await;
+    assert_eq!(collected.len(), 200);
+    let mut chunk = Vec::new().into_iter();
+    for (index, deferred) in (0..).zip(collected) {
+        let deferred = deferred.unwrap();
+        assert_eq!(deferred, entry(1, index, ""));
+        assert_eq!(
+            log.load(deferred, &mut chunk).await.unwrap(),
+            written(index)
+        );
+        assert!(chunk.len() <= 64);
+    }
 }
 
 /// openraft checks this itself only in debug builds.
