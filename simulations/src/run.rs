@@ -334,7 +334,10 @@ impl<'a> Run<'a> {
             self.await_on_all_nodes(Balance::NAME, Balance::check)?;
         }
         while !self.step()? {}
-        self.check_resource_usage()
+        self.check_resource_usage()?;
+        self.await_on_all_nodes(Memory::NAME, |node| {
+            Memory::check_released(&node.alarms().memory)
+        })
     }
 
     /// Steps until `check` passes on every node. Reports its last failure on timeout.
@@ -473,6 +476,10 @@ impl<'a> Run<'a> {
             self.oracle.observe_shards();
             self.oracle.check_deletions(&self.cluster);
             self.check_replicas();
+            for (_, node) in self.oracle.running() {
+                let verdict = Memory::check_limits(&node.alarms().memory);
+                self.oracle.report_if_failed(Memory::NAME, verdict);
+            }
         }
         self.progress.store(
             u64::try_from(self.sim.elapsed().as_millis()).unwrap_or(u64::MAX),
