@@ -45,14 +45,11 @@ impl LocalNode {
         runtime: Handle,
         random: StdRng,
     ) -> Self {
-        let (settings, message_max) = (&config.settings, config.settings.limits.message_max);
+        let settings = &config.settings;
+        let (available, watermark) = (settings.memory_bytes, settings.memory_watermark);
         Self {
             id,
-            memory: Ledger::new(
-                settings.memory_bytes,
-                settings.memory_watermark,
-                message_max,
-            ),
+            memory: Ledger::new(available, watermark, settings.limits.message_max),
             config,
             runtime,
             random: Mutex::new(random),

@@ -138,7 +138,7 @@ fn with_budget(
                 .route_layer(from_fn_with_state(state, bounds::limit_body_memory))
         }
         Budget::Definitions => {
-            let body_max = bounds::import_body_max();
+            let body_max = bounds::BODY_BYTES_MAX;
             let state = (bounds.clone(), body_max);
             handler
                 .route_layer(DefaultBodyLimit::max(body_max))

@@ -18,7 +18,7 @@ use warren_memory::{Charge, Ledger, Pool, round_down};
 /// Maximum number of concurrent AMQP sessions opened by the API.
 const SESSIONS_MAX: usize = 64;
 /// Maximum size of one request body, well below the total so that several fit at once.
-const BODY_BYTES_MAX: usize = 32 << 20;
+pub(crate) const BODY_BYTES_MAX: usize = 32 << 20;
 /// Parsed JSON may take this many times the size of its text. Compact definitions need about 12.
 const PARSED_RATIO_MAX: usize = 16;
 /// Parsed JSON of up to this size is accepted whatever its ratio. That fits the largest number of
@@ -40,12 +40,6 @@ impl ResourceLimits {
             memory,
             imports: Arc::new(Semaphore::new(1)),
         }
-    }
-
-    /// Reserves `bytes` for a body or for fetched messages, until the charge is dropped.
-    pub(crate) fn reserve_memory(&self, bytes: usize) -> Result<Charge, Error> {
-        let mut charge = self.memory.charge(Pool::HttpBodies);
-        reserve_message(&mut charge, bytes).map(|()| charge)
     }
 
     /// Acquires the node's single import permit.
@@ -120,11 +114,6 @@ pub(crate) fn publish_body_max(message_max: u64, overhead: usize) -> usize {
         .min(BODY_BYTES_MAX)
 }
 
-/// Returns the body size limit for an import.
-pub(crate) const fn import_body_max() -> usize {
-    BODY_BYTES_MAX
-}
-
 /// Returns the body size limit for frames of a backup, and the most that such a body reserves. One
 /// message may exceed the total for all requests, and then leaves no room for a second.
 pub(crate) fn frames_body_max(message_max: u64) -> (usize, usize) {
@@ -152,7 +141,8 @@ pub(crate) async fn limit_body_memory(
     request: Request,
     next: Next,
 ) -> Result<Response, Error> {
-    let _memory = bounds.reserve_memory(declared_body_len(&request, body_max))?;
+    let mut memory = bounds.memory.charge(Pool::HttpBodies);
+    reserve_message(&mut memory, declared_body_len(&request, body_max))?;
     Ok(next.run(request).await)
 }
 
@@ -171,14 +161,18 @@ mod tests {
     use axum::body::{Body, Bytes};
 
     #[test]
-    fn dropped_permit_releases_memory() {
-        let bounds = ResourceLimits::new(Arc::default());
-        let max_bytes = bounds.memory.limit(Pool::HttpBodies) as usize - 1024;
-        let all = bounds.reserve_memory(max_bytes).unwrap();
-        assert!(bounds.reserve_memory(0).is_err());
+    fn dropped_charge_releases_memory() {
+        let memory = Arc::<Ledger>::default();
+        let reserve = |bytes| {
+            let mut charge = memory.charge(Pool::HttpBodies);
+            reserve_message(&mut charge, bytes).map(|()| charge)
+        };
+        let max_bytes = memory.limit(Pool::HttpBodies) as usize - 1024;
+        let all = reserve(max_bytes).unwrap();
+        assert!(reserve(0).is_err());
         drop(all);
-        assert!(bounds.reserve_memory(max_bytes).is_ok());
-        assert!(bounds.reserve_memory(max_bytes + 1024).is_err());
+        assert!(reserve(max_bytes).is_ok());
+        assert!(reserve(max_bytes + 1024).is_err());
     }
 
     #[test]

@@ -15,13 +15,8 @@ use warren_memory::{Charge, Pool};
 /// A value that may be dropped between [`Self::set_idle`] and the next [`Self::get`].
 pub(crate) struct Evictable<T> {
     in_use: Option<T>,
-    idle: Option<Ticket>,
-}
-
-/// Identifies an idle value, and removes it from the pool when dropped.
-struct Ticket {
-    alarms: Arc<Alarms>,
-    key: u64,
+    /// The node that has the value while it is idle, and the value's key there.
+    idle: Option<(Arc<Alarms>, u64)>,
 }
 
 /// A node's idle values.
@@ -43,9 +38,8 @@ impl<T: Send + 'static> Evictable<T> {
 
     /// Puts the value in use again. Returns `None` if it was dropped.
     pub(crate) fn get(&mut self) -> Option<&mut T> {
-        if let Some(mut ticket) = self.idle.take() {
-            let value = ticket.redeem().and_then(|value| value.downcast().ok());
-            self.in_use = value.map(|value| *value);
+        if let Some(value) = self.take_idle() {
+            self.in_use = value.downcast().ok().map(|value| *value);
         }
         self.in_use.as_mut()
     }
@@ -53,7 +47,7 @@ impl<T: Send + 'static> Evictable<T> {
     /// Like [`Self::get`], but returns the value itself.
     pub(crate) fn into_inner(mut self) -> Option<T> {
         self.get()?;
-        self.in_use
+        self.in_use.take()
     }
 
     /// Lets the node count and drop the value. Does nothing unless it is in use.
@@ -71,23 +65,22 @@ impl<T: Send + 'static> Evictable<T> {
             let key = idle.last_key;
             idle.values.insert(key, (Box::new(value), charge));
             drop(idle);
-            let alarms = alarms.clone();
             alarms.evict_idle_values();
-            self.idle = Some(Ticket { alarms, key });
+            self.idle = Some((alarms.clone(), key));
         }
     }
 }
 
-impl Ticket {
-    fn redeem(&mut self) -> Option<Box<dyn Any + Send>> {
-        let key = Some(std::mem::take(&mut self.key)).filter(|key| *key != 0)?;
-        Some(self.alarms.idle_values.lock().values.remove(&key)?.0)
+impl<T> Evictable<T> {
+    fn take_idle(&mut self) -> Option<Box<dyn Any + Send>> {
+        let (alarms, key) = self.idle.take()?;
+        Some(alarms.idle_values.lock().values.remove(&key)?.0)
     }
 }
 
-impl Drop for Ticket {
+impl<T> Drop for Evictable<T> {
     fn drop(&mut self) {
-        self.redeem();
+        self.take_idle();
     }
 }
 

@@ -122,7 +122,8 @@ pub struct Alarms {
     turn: Mutex<Option<buffers::Turn>>,
     /// The node's memory ledger.
     pub memory: Arc<Ledger>,
-    scarce: Notify,
+    /// Notified for each change while memory is scarce.
+    pub(crate) scarce: Notify,
     disk_free_limit: AtomicU64,
     /// Held during a check of the disk, so that an older result cannot replace a newer one.
     disk_check: Mutex<()>,

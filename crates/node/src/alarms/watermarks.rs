@@ -20,13 +20,6 @@ impl Alarms {
         self.memory.is_scarce()
     }
 
-    /// Waits until memory is scarce. Only one task may wait.
-    pub(crate) async fn memory_scarce(&self) {
-        while !self.is_memory_scarce() {
-            self.scarce.notified().await;
-        }
-    }
-
     /// Changes the watermarks of the given node. Returns false on timeout.
     pub async fn set_watermarks(
         &self,

@@ -7,9 +7,8 @@ use super::wire::{NodeMessage, ToSession};
 use crate::stats::connection::ConnectionStatus;
 use rkyv::{Archive, Deserialize, Serialize};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::oneshot;
-use warren_host::{HostReply, LoginError};
+use warren_host::{BufferedBytes, HostReply, LoginError};
 use warren_memory::Charge;
 use warren_model::{NodeId, QueueId, ShardId};
 use warren_queue::stream::StreamBatch;
@@ -116,13 +115,6 @@ pub(crate) struct DirectReply {
     pub(crate) consumer: u32,
     /// The message record. Its routing key is the reply address.
     pub(crate) record: Vec<u8>,
-    pub(crate) waiting_bytes: Arc<AtomicU64>,
-    pub(crate) charge: Charge,
-}
-
-impl Drop for DirectReply {
-    fn drop(&mut self) {
-        self.waiting_bytes
-            .fetch_sub(self.charge.bytes(), Ordering::Relaxed);
-    }
+    /// Its part of its connection's waiting replies, and of the node's memory.
+    pub(crate) _charges: (BufferedBytes, Charge),
 }

@@ -21,9 +21,9 @@ use hashbrown::HashMap;
 use parking_lot::RwLock;
 use rkyv::rancor;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::mpsc;
+use warren_host::BufferedTotal;
 use warren_memory::Pool;
 use warren_model::message::{Message, Native};
 use warren_model::{FeatureLevel, NodeId, Refusal, mutant};
@@ -63,7 +63,7 @@ pub(crate) struct Recipient {
     pub(crate) consumer: u32,
     pub(crate) inbox: mpsc::UnboundedSender<InboxMessage>,
     /// Total size of the replies waiting in `inbox`.
-    pub(crate) waiting_bytes: Arc<AtomicU64>,
+    pub(crate) waiting_bytes: Arc<BufferedTotal>,
 }
 
 /// This node's reply addresses and their consumers.
@@ -236,20 +236,18 @@ fn deliver_locally(handles: &Arc<PublishHandles>, vhost: &str, reply: &Message<'
     let Some(recipient) = handles.recipients.find(vhost, address) else {
         return true;
     };
-    if recipient.waiting_bytes.load(Ordering::Relaxed) >= WAITING_BYTES_MAX {
+    if recipient.waiting_bytes.get() >= WAITING_BYTES_MAX {
         tracing::debug!(vhost, "dropped a direct reply: the client is not reading");
         return false;
     }
-    let bytes = (reply.record_len() + REPLY_OVERHEAD) as u64;
-    recipient.waiting_bytes.fetch_add(bytes, Ordering::Relaxed);
+    let bytes = reply.record_len() + REPLY_OVERHEAD;
     let mut charge = handles.alarms.memory.charge(Pool::Deliveries);
-    charge.set(bytes);
+    charge.set(bytes as u64);
     let reply = DirectReply {
         consumer: recipient.consumer,
         // Copy, because a slice would keep the link's whole buffer alive.
         record: reply.to_record(),
-        waiting_bytes: recipient.waiting_bytes.clone(),
-        charge,
+        _charges: (recipient.waiting_bytes.charge(bytes), charge),
     };
     // The session may have just ended.
     let _ = recipient

@@ -23,9 +23,7 @@ pub(super) const SMALL_ENTRY_BYTES: u64 = 64 << 10;
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Grants permits to a node's readers in turn.
-pub(super) struct LargeReads(Arc<Quotas>);
-
-struct Quotas {
+pub(super) struct LargeReads {
     memory: Arc<Ledger>,
     /// The total size of one stream's entries with a permit. A larger entry counts as this size.
     stream_bytes: u32,
@@ -35,32 +33,39 @@ struct Quotas {
 }
 
 impl LargeReads {
-    pub(super) fn new(memory: Arc<Ledger>) -> Self {
+    pub(super) fn new(memory: Arc<Ledger>) -> Arc<Self> {
         let bytes = memory.limit(Pool::StreamReads);
-        Self(Arc::new(Quotas {
+        Arc::new(Self {
             memory,
             stream_bytes: bytes as u32 / 2,
             node: Semaphore::new(bytes as usize),
             streams: Mutex::default(),
-        }))
+        })
     }
 
     /// Requests a permit for an entry of this size. Dropping the receiver withdraws the request.
-    pub(super) fn request(&self, stream: QueueId, bytes: u32) -> oneshot::Receiver<ReadPermit> {
-        let (quotas, (grant, granted)) = (self.0.clone(), oneshot::channel());
+    pub(super) fn request(
+        self: &Arc<Self>,
+        stream: QueueId,
+        bytes: u32,
+    ) -> oneshot::Receiver<ReadPermit> {
+        let (quotas, (grant, granted)) = (self.clone(), oneshot::channel());
         // A task holds the bytes, so that they expire even if the reader is not polled.
         tasks::spawn(async move {
             quotas.hold(stream, bytes, grant).await;
-            quotas.remove_if_unused(stream);
+            let mut streams = quotas.streams.lock();
+            if streams.get(&stream).map(Arc::strong_count) == Some(1) {
+                streams.remove(&stream);
+            }
         });
         granted
     }
-}
 
-impl Quotas {
     /// Grants a permit in its turn, and returns when it has ended or its request is withdrawn.
     async fn hold(&self, stream: QueueId, bytes: u32, mut grant: oneshot::Sender<ReadPermit>) {
-        let (quota, permits) = (self.of_stream(stream), bytes.min(self.stream_bytes));
+        let new = || Arc::new(Semaphore::new(self.stream_bytes as usize));
+        let quota = Arc::clone(self.streams.lock().entry(stream).or_insert_with(new));
+        let permits = bytes.min(self.stream_bytes);
         let acquire = async {
             let of_stream = quota.acquire_many(permits).await;
             (of_stream, self.node.acquire_many(permits).await)
@@ -75,22 +80,6 @@ impl Quotas {
         let (permit, dropped) = oneshot::channel();
         if grant.send(permit).is_ok() {
             let _ = tokio::time::timeout(PERMIT_TIMEOUT, dropped).await;
-        }
-    }
-
-    fn of_stream(&self, stream: QueueId) -> Arc<Semaphore> {
-        let new = || Arc::new(Semaphore::new(self.stream_bytes as usize));
-        self.streams
-            .lock()
-            .entry(stream)
-            .or_insert_with(new)
-            .clone()
-    }
-
-    fn remove_if_unused(&self, stream: QueueId) {
-        let mut streams = self.streams.lock();
-        if streams.get(&stream).map(Arc::strong_count) == Some(1) {
-            streams.remove(&stream);
         }
     }
 }
@@ -135,6 +124,6 @@ mod tests {
         let mut last = reads.request(STREAM, 1).await.unwrap();
         assert!(start.elapsed() >= PERMIT_TIMEOUT);
         last.closed().await;
-        assert!(reads.0.streams.lock().is_empty());
+        assert!(reads.streams.lock().is_empty());
     }
 }

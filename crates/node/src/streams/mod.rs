@@ -61,7 +61,7 @@ pub struct Streams {
     watched: Mutex<BTreeMap<QueueId, watch::Sender<()>>>,
     pub(crate) chunks: Arc<chunks::SharedChunks>,
     output: output::OutputTotals,
-    large_reads: large_reads::LargeReads,
+    large_reads: Arc<large_reads::LargeReads>,
 }
 
 impl Streams {

@@ -70,7 +70,9 @@ impl WorkerMemory {
 /// Asks all workers to reclaim memory whenever it is scarce. An idle worker would not notice.
 pub(crate) async fn reclaim_when_scarce(handles: Arc<WorkerHandles>) {
     loop {
-        handles.alarms.memory_scarce().await;
+        while !handles.alarms.is_memory_scarce() {
+            handles.alarms.scarce.notified().await;
+        }
         if handles.cluster.local.is_stopping() {
             return;
         }

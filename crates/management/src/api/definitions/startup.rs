@@ -15,7 +15,7 @@ use super::transient;
 use super::validate::{check_grouping, validate_import};
 use crate::api::links::imports::ImportedLinks;
 use crate::error::Error;
-use crate::server::bounds::import_body_max;
+use crate::server::bounds::BODY_BYTES_MAX;
 use crate::server::extract::JsonBody;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
@@ -52,7 +52,7 @@ pub struct DefinitionsFile {
 
 impl DefinitionsFile {
     /// The size limit of a file, which equals that of an import over HTTP.
-    pub const BYTES_MAX: u64 = import_body_max() as u64;
+    pub const BYTES_MAX: u64 = BODY_BYTES_MAX as u64;
 
     /// Parses the JSON `text` of the file `name`.
     ///

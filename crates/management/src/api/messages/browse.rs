@@ -15,7 +15,6 @@ use crate::api::topology::queues;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
 use crate::json::arguments;
-use crate::server::bounds::ResourceLimits;
 use crate::server::extract::{JsonBody, NodeState, PathParams, QueryParams};
 use axum::extract::State;
 use axum::http::{Method, StatusCode};
@@ -222,17 +221,16 @@ pub(crate) async fn pause(
 pub(crate) async fn browse(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
-    Extension(bounds): Extension<ResourceLimits>,
     message_set: Option<Extension<MessageSet>>,
     PathParams(names): PathParams<(String, String)>,
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
     if message_set.is_none() && node.streams().find(&names.0, &names.1).is_ok() {
-        let mut response = stream::read(&node, &login, &names, &parameters, bounds).await?;
+        let mut response = stream::read(&node, &login, &names, &parameters).await?;
         return Ok(Json(response["messages"].take()));
     }
-    let mut scan = QueueScan::start(node, login, names, message_set, &parameters).await?;
-    let mut page = MessagePage::new(&parameters, &bounds)?;
+    let mut scan = QueueScan::start(node.clone(), login, names, message_set, &parameters).await?;
+    let mut page = MessagePage::new(&parameters, &node)?;
     while page.has_room()
         && let Some(batch) = scan.next_batch(Some(page.count.into())).await?
     {

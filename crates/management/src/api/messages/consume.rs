@@ -15,7 +15,6 @@ use super::transfer::exact_fields;
 use super::{fetch, message_json, optional_u64};
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
-use crate::server::bounds::ResourceLimits;
 use crate::server::extract::{JsonBody, NodeState, PathParams};
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -61,7 +60,6 @@ struct Session {
 pub(crate) async fn consume(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
-    Extension(bounds): Extension<ResourceLimits>,
     Extension(idle): Extension<IdleSessions>,
     PathParams((vhost, queue)): PathParams<(String, String)>,
     body: JsonBody,
@@ -102,7 +100,7 @@ pub(crate) async fn consume(
     }
     let count = count.min(prefetch.saturating_sub(session.unacknowledged));
     let format = |fetched| importable_row(fetched, &key);
-    let (rows, _memory) = fetch(session.client()?, &key.queue, count, &bounds, format).await?;
+    let (rows, _memory) = fetch(session.client()?, &key.queue, count, &node, format).await?;
     session.unacknowledged += rows.len() as u64;
     let mut response = json!({"receipt": idle.keep(key, session)});
     response["messages"] = rows.into();

@@ -5,7 +5,6 @@ use super::browse::find_queue;
 use super::page::MessagePage;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
-use crate::server::bounds::ResourceLimits;
 use crate::server::extract::{NodeState, PathParams, QueryParams};
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -19,7 +18,6 @@ use warren_queue::protocol::MessageSet;
 pub(crate) async fn list(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
-    Extension(bounds): Extension<ResourceLimits>,
     PathParams((vhost, name)): PathParams<(String, String)>,
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
@@ -27,7 +25,7 @@ pub(crate) async fn list(
     let after = parameters.get("after").map(parse_id).transpose()?;
     let from = after.map_or(Bookmark::START, DelayedId::bookmark);
     let mut browser = QueueBrowser::new(node.admin(), queue, MessageSet::Delayed, from);
-    let mut page = MessagePage::new(&parameters, &bounds)?;
+    let mut page = MessagePage::new(&parameters, &node)?;
     while page.has_room() {
         let batch = browser.next(page.count - page.rows.len() as u32).await?;
         if batch.is_empty() {

@@ -26,7 +26,7 @@ use crate::auth::access::HttpLogin;
 use crate::error::Error;
 use crate::json::{footprint, properties};
 use crate::names::{check_name, exchange_name};
-use crate::server::bounds::{ResourceLimits, reserve_message};
+use crate::server::bounds::reserve_message;
 use crate::server::extract::{JsonBody, NodeState, PathParams};
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -36,7 +36,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
-use warren_memory::Charge;
+use warren_memory::{Charge, Pool};
 use warren_model::message::Native;
 use warren_node::{Node, OutgoingMessage, PublishError};
 
@@ -230,7 +230,6 @@ pub(crate) fn optional_u64(body: &JsonBody, key: &str) -> Result<Option<u64>, Er
 pub(crate) async fn get(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
-    Extension(bounds): Extension<ResourceLimits>,
     PathParams((vhost, queue)): PathParams<(String, String)>,
     body: JsonBody,
 ) -> Result<Json<Value>, Error> {
@@ -243,7 +242,7 @@ pub(crate) async fn get(
     let options = GetOptions::parse(&body)?;
     let mut client = LocalClient::open(&node, &login, &vhost).await?;
     let format = |fetched| options.format_message(fetched);
-    let (rows, memory) = fetch(&mut client, &queue, options.count, &bounds, format).await?;
+    let (rows, memory) = fetch(&mut client, &queue, options.count, &node, format).await?;
     if !rows.is_empty() {
         client.settle_all(&queue, options.settle).await?;
     }
@@ -257,10 +256,10 @@ async fn fetch(
     client: &mut LocalClient,
     queue: &str,
     count: u64,
-    bounds: &ResourceLimits,
+    node: &Node,
     format: impl Fn(FetchedMessage) -> Value,
 ) -> Result<(Vec<Value>, Charge), Error> {
-    let mut memory = bounds.reserve_memory(0)?;
+    let mut memory = node.alarms().memory.charge(Pool::HttpBodies);
     let (mut rows, mut bytes) = (Vec::new(), 0);
     while (rows.len() as u64) < count
         && bytes < FETCH_BYTES_MAX

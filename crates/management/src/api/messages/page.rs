@@ -4,12 +4,13 @@ use super::amqp::FetchedMessage;
 use super::{FETCH_BYTES_MAX, message_json};
 use crate::error::Error;
 use crate::json::footprint;
-use crate::server::bounds::{ResourceLimits, reserve_message};
+use crate::server::bounds::reserve_message;
 use crate::server::extract::QueryParams;
 use bytes::Bytes;
 use serde_json::Value;
-use warren_memory::Charge;
+use warren_memory::{Charge, Pool};
 use warren_model::message::Message;
+use warren_node::Node;
 use warren_queue::headers::rewrite_for_delivery;
 
 /// Maximum number of messages in one response.
@@ -25,7 +26,7 @@ pub(super) struct MessagePage {
 }
 
 impl MessagePage {
-    pub(super) fn new(parameters: &QueryParams, bounds: &ResourceLimits) -> Result<Self, Error> {
+    pub(super) fn new(parameters: &QueryParams, node: &Node) -> Result<Self, Error> {
         let bounded = |name, max: u32| {
             let invalid =
                 || Error::bad_request(format!("{name} must be an integer from 0 to {max}"));
@@ -40,7 +41,7 @@ impl MessagePage {
             rows: Vec::new(),
             truncate: bounded("truncate", u32::MAX)?.map(|bytes| bytes as usize),
             bytes: 0,
-            memory: bounds.reserve_memory(0)?,
+            memory: node.alarms().memory.charge(Pool::HttpBodies),
         })
     }
 

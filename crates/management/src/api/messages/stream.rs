@@ -6,7 +6,6 @@
 use super::page::MessagePage;
 use crate::auth::access::HttpLogin;
 use crate::error::Error;
-use crate::server::bounds::ResourceLimits;
 use crate::server::extract::{NodeState, PathParams, QueryParams};
 use axum::extract::State;
 use axum::{Extension, Json};
@@ -52,13 +51,10 @@ impl Start {
 pub(crate) async fn browse(
     State(node): NodeState,
     Extension(login): Extension<HttpLogin>,
-    Extension(bounds): Extension<ResourceLimits>,
     PathParams(names): PathParams<(String, String)>,
     parameters: QueryParams,
 ) -> Result<Json<Value>, Error> {
-    read(&node, &login, &names, &parameters, bounds)
-        .await
-        .map(Json)
+    read(&node, &login, &names, &parameters).await.map(Json)
 }
 
 pub(super) async fn read(
@@ -66,14 +62,13 @@ pub(super) async fn read(
     login: &HttpLogin,
     (vhost, name): &(String, String),
     parameters: &QueryParams,
-    bounds: ResourceLimits,
 ) -> Result<Value, Error> {
     let failed = |error| crate::api::streams::stream_error(error, vhost, name);
     browse::find(node.admin(), &login.principal, vhost, name, false).await?;
     let stream = node.streams().find(vhost, name).map_err(failed)?;
     let (start, mut page) = (
         Start::parse(parameters)?,
-        MessagePage::new(parameters, &bounds)?,
+        MessagePage::new(parameters, node)?,
     );
     let session = node.streams().session();
     let stats = session.stats(stream).await.map_err(failed)?;

@@ -1,7 +1,7 @@
 //! Extractors for the requests of a restore, whose bodies are frames of the backup format.
 
 use crate::error::Error;
-use crate::server::bounds::import_body_max;
+use crate::server::bounds::BODY_BYTES_MAX;
 use crate::server::extract::{JsonBody, PathParams, QueryParams, budget_of, read_body};
 use axum::extract::{FromRequest, FromRequestParts, Request};
 use axum::http::StatusCode;
@@ -109,8 +109,8 @@ impl<S: Send + Sync> FromRequest<S> for QueueList {
         if queues.len() > QUEUES_MAX {
             return Err(too_many(QUEUES_MAX, "queues"));
         }
-        if text.len() > import_body_max() {
-            return Err(too_many(import_body_max(), "bytes of definitions"));
+        if text.len() > BODY_BYTES_MAX {
+            return Err(too_many(BODY_BYTES_MAX, "bytes of definitions"));
         }
         let definitions = JsonBody::parse(&text, &budget)?;
         Ok(Self {

@@ -47,11 +47,11 @@ use log::ClientLog;
 use retries::Retries;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use transactions::Transactions;
+use warren_host::BufferedTotal;
 use warren_model::{QueueId, QueueRef, SessionId, ShardId};
 
 /// Delay between attempts to reach a queue leader that was lost or has moved.
@@ -141,7 +141,7 @@ pub(super) struct QueueClient {
     /// Direct reply-to addresses, keyed by consumer.
     reply_addresses: BTreeMap<u32, ReplyAddress>,
     /// Bytes of direct replies in the inbox.
-    reply_bytes: Arc<AtomicU64>,
+    reply_bytes: Arc<BufferedTotal>,
     /// Gets that await their settlement, keyed by request id.
     pending_gets: BTreeMap<u64, PendingGet>,
     /// Requests that await the commit of settlements, keyed by receipt.
