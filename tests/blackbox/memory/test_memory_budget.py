@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from launcher import Cluster
-from memory_workloads import BOUNDED, KIB, MIB, STREAM, TIMEOUT_S, WATERMARK, WORKLOADS, Driver, names
+from memory_workloads import BOUNDED, MIB, STREAM, TIMEOUT_S, WATERMARK, WORKLOADS, Driver, names, peak_rss
 from ports import free_ports
 from stream_client import CREDIT, OK, at_offset
 from targets import HOST, REPOSITORY, eventually
@@ -31,10 +31,6 @@ def driven_cluster(directory: Path, size: int = 1, shards: int = 12) -> Iterator
         cluster.settle(size)
         with contextlib.closing(Driver(cluster, port)) as driver:
             yield driver
-
-
-def peak_rss(pid: int) -> int:
-    return int(Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0]) * KIB
 
 
 @pytest.mark.timed

@@ -12,8 +12,10 @@ import http.client
 import itertools
 import select
 import socket
+import threading
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import backups
@@ -31,13 +33,15 @@ WATERMARK = 48 * MIB
 LOAD = 6 * WATERMARK
 TIMEOUT_S = 180
 STREAM = {"x-queue-type": "stream"}
+#: A node runs one import at a time.
+IMPORT_LOCK = threading.Lock()
 
 
 class Driver:
     """The clients of one workload. They stay connected until `close`."""
 
-    def __init__(self, cluster: Cluster, stream_port: int) -> None:
-        self.cluster, self.stream_port = cluster, stream_port
+    def __init__(self, cluster: Cluster, stream_port: int, vhost: str = "/") -> None:
+        self.cluster, self.stream_port, self.vhost = cluster, stream_port, vhost
         self.clients = contextlib.ExitStack()
         self.control = self.channel()
 
@@ -46,7 +50,7 @@ class Driver:
 
     def channel(self) -> Channel:
         """Returns a confirming channel of a new connection, whose kernel buffer takes little."""
-        connection = Connection(self.cluster.amqp(1), timeout=TIMEOUT_S)
+        connection = Connection(self.cluster.amqp(1), vhost=self.vhost, timeout=TIMEOUT_S)
         connection.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 * KIB)
         self.clients.callback(connection.drop)
         channel = connection.channel()
@@ -55,21 +59,22 @@ class Driver:
 
     def session(self, **fields: Any) -> Session:
         """Returns a session of a new AMQP 1.0 connection."""
-        client = self.clients.enter_context(Client(self.cluster.amqp(1), timeout=TIMEOUT_S))
+        client = self.clients.enter_context(Client(self.cluster.amqp(1), vhost=self.vhost, timeout=TIMEOUT_S))
         client.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 * KIB)
         return client.session(**fields)
 
     def stream_client(self) -> StreamClient:
-        client = StreamClient((HOST, self.stream_port))
+        client = StreamClient((HOST, self.stream_port), self.vhost)
         client.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 256 * KIB)
         self.clients.callback(client.drop)
         return client
 
     def declare(self, *names: str, durable: bool = True, arguments: dict[str, Any] | None = None, bound_to: str | None = None) -> None:
-        queues = [{"name": name, "vhost": "/", "durable": durable, "auto_delete": False, "arguments": arguments or {}} for name in names]
-        bindings = [{"source": bound_to, "vhost": "/", "destination": name, "destination_type": "queue", "routing_key": "", "arguments": {}} for name in names if bound_to]
+        queues = [{"name": name, "vhost": self.vhost, "durable": durable, "auto_delete": False, "arguments": arguments or {}} for name in names]
+        bindings = [{"source": bound_to, "vhost": self.vhost, "destination": name, "destination_type": "queue", "routing_key": "", "arguments": {}} for name in names if bound_to]
         if durable:
-            self.cluster.api(1).post("definitions", body={"queues": queues, "bindings": bindings})
+            with IMPORT_LOCK:
+                self.cluster.api(1).post("definitions", body={"queues": queues, "bindings": bindings})
             return
         for name in names:
             self.control.queue_declare(name, durable=False, arguments=arguments)
@@ -144,6 +149,10 @@ def workload(*covers: str, may_block: bool = False, nodes: int = 1) -> Callable[
         WORKLOADS[run.__name__] = Workload(run, covers, may_block, nodes)
 
     return register
+
+
+def peak_rss(pid: int) -> int:
+    return int(Path(f"/proc/{pid}/status").read_text().split("VmHWM:")[1].split()[0]) * KIB
 
 
 def names(count: int) -> list[str]:

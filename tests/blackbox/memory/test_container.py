@@ -1,0 +1,131 @@
+"""A node with default settings stays within its container's memory limit, and follows that limit when it changes."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import subprocess
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from launcher import Cluster, Config, Node
+from memory_workloads import KIB, MIB, TIMEOUT_S, WORKLOADS, Driver, names, peak_rss
+from ports import free_ports
+from programs import warrenctl
+from small_disks import UNSHARE
+from targets import HOST, REPOSITORY, eventually
+
+LIMIT = 512 * MIB
+#: These workloads need their confirms, so they run before any alarm.
+BEFORE_THE_ALARM = ("deduplication_keys", "backlogs_on_disk", "stalled_stream_readers", "stalled_readers_of_large_entries", "stalled_consumers", "fanout_in_batches")
+UP_TO_THE_ALARM = ("backlog_in_memory", "dead_letters", "uncommitted_transactions", "unread_replies", "amqp10_partial_transfers", "amqp10_transfers_during_an_alarm")
+
+
+def set_limit(node: Node, limit: int) -> None:
+    """A directory stands in for the node's cgroup, so the kernel does not enforce the limit."""
+    group = node.folder / "cgroup"
+    group.mkdir(exist_ok=True)
+    (group / "new").write_text(f"{limit}\n")
+    (group / "new").replace(group / "memory.max")
+    node.within = [*UNSHARE, "sh", "-c", 'mount --bind "$0" /sys/fs/cgroup && exec "$@"', str(group)]
+
+
+@contextlib.contextmanager
+def container(directory: Path, shards: int = 12, config: Config | None = None) -> Iterator[tuple[Cluster, int]]:
+    """Yields a cluster of one node, and its stream port."""
+    (port,) = free_ports(1)
+    cluster = Cluster(directory, 1, {"runtime.threads": 2, "stream.listen": f"{HOST}:{port}", **(config or {})}, shards=shards)
+    set_limit(cluster.nodes[0], LIMIT)
+    if subprocess.run([*cluster.nodes[0].within, "true"], check=False).returncode:
+        pytest.skip("mount namespaces are not available")
+    with cluster:
+        cluster.settle(1)
+        yield cluster, port
+
+
+def pools(cluster: Cluster, field: str) -> dict[str, int]:
+    return {pool["name"]: pool[field] for pool in cluster.api(1).get("nodes", "node1")["memory_pools"]}
+
+
+def test_pools_are_shown_and_follow_the_containers_limit(tmp_path: Path) -> None:
+    with container(tmp_path, shards=1) as (cluster, _):
+        node, manual = cluster.nodes[0], (REPOSITORY / "crates/docs/operate/production.md").read_text()
+        shown, metrics = warrenctl(node, "node", "show", "node1").stdout, node.metrics()
+        for name in pools(cluster, "used_bytes"):
+            assert f"`{name}`" in manual and f'warren_memory_pool_limit_bytes{{pool="{name}"}}' in metrics
+            assert re.search(rf"^ +{name} .*B .*MiB", shown, re.MULTILINE), shown
+        for limit in 4 * LIMIT, LIMIT:
+            set_limit(node, limit)
+            eventually(lambda limit=limit: pools(cluster, "limit_bytes")["keys"] == int(limit * 0.6) // 2, 30, "the node notices the limit")
+            state = node.api().get("nodes", "node1")
+            assert (state["queued_bytes_limit"], state["memory_ceiling"]) == (int(limit * 0.6), limit // 5 * 4)
+
+
+def run_together(cluster: Cluster, port: int, *phases: tuple[str, ...]) -> None:
+    """Runs each phase's workloads concurrently, in virtual hosts of their own. All clients stay connected until the end."""
+    api = cluster.api(1)
+    with contextlib.ExitStack() as clients:
+        for phase in phases:
+            for name in phase:
+                api.put("vhosts", name)
+                api.put("permissions", name, "guest", body={"configure": ".*", "write": ".*", "read": ".*"})
+            drivers = [clients.enter_context(contextlib.closing(Driver(cluster, port, name))) for name in phase]
+            with ThreadPoolExecutor(len(phase)) as threads:
+                list(threads.map(lambda driver: WORKLOADS[driver.vhost].run(driver), drivers))
+            drivers[0].await_quiet()
+            peak, used = peak_rss(cluster.pid(1)), {name: size // MIB for name, size in pools(cluster, "used_bytes").items() if size >= MIB}
+            print(f"peak: {peak // MIB} MiB, pools: {used}")
+        assert peak < LIMIT
+    transient = ("deliveries", "publishes", "blocked_publishes", "stream_batches", "stream_reads")
+    for name in sum(phases, ()):
+        for queue in api.get("queues", name):
+            if not queue["durable"]:
+                api.delete("queues", name, queue["name"])
+    eventually(lambda: not any(map(pools(cluster, "used_bytes").get, transient)), TIMEOUT_S, "the charges of the clients are released")
+    eventually(lambda: not api.get("nodes", "node1")["mem_alarm"], TIMEOUT_S, "the alarm clears")
+
+
+@pytest.mark.timed
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize("name", BEFORE_THE_ALARM + UP_TO_THE_ALARM)
+def test_workload_alone_fits(tmp_path: Path, name: str) -> None:
+    with container(tmp_path) as (cluster, port):
+        run_together(cluster, port, (name,))
+
+
+@pytest.mark.timed
+@pytest.mark.timeout(900)
+def test_workloads_together_fit(tmp_path: Path) -> None:
+    with container(tmp_path) as (cluster, port):
+        run_together(cluster, port, BEFORE_THE_ALARM, UP_TO_THE_ALARM)
+        assert "memory alarm raised" in cluster.nodes[0].log
+        cluster.kill(1)
+        cluster.start(1)
+        cluster.settle(1)
+        with contextlib.closing(Driver(cluster, port)) as driver:
+            driver.declare("largest")
+            assert driver.flood("", "largest", size=16 * MIB, total=16 * MIB)
+            assert len(driver.control.get("largest").body) == 16 * MIB
+        assert peak_rss(cluster.pid(1)) < LIMIT
+
+
+@pytest.mark.timed
+@pytest.mark.timeout(900)
+def test_replay_after_a_crash_does_not_hold_the_logs(tmp_path: Path) -> None:
+    queues, size, count = names(192), 256 * KIB, 12
+    # A low watermark keeps the replayed entries out of the caches.
+    with container(tmp_path, 48, {"limits.memory_watermark": "48MiB"}) as (cluster, port):
+        with contextlib.closing(Driver(cluster, port)) as driver:
+            driver.declare(*queues)
+            # Most shards stay below the size of a checkpoint, so they replay their whole logs.
+            assert all(driver.flood("", queue, size=size, total=count * size) for queue in queues)
+        cluster.kill(1)
+        cluster.start(1)
+        cluster.settle(1)
+        eventually(lambda: sum(queue.get("messages", 0) for queue in cluster.api(1).get("queues")) == count * len(queues), TIMEOUT_S, "all messages are back")
+        peak = peak_rss(cluster.pid(1))
+        print(f"peak: {peak // MIB} MiB")
+        assert peak < LIMIT / 2
