@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
+use crate::listen::client_stream::ClientStream;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
 use warren_management::Routes;
@@ -205,7 +206,7 @@ async fn serve_connection(
         tls: None,
     };
     let ListenerKind::Tls(tls) = kind else {
-        return service.serve(node, stream, origin).await;
+        return service.serve(node, ClientStream::from(stream), origin).await;
     };
     // A TLS stream is large. Unboxed, the handshake and each nested future would hold a copy of it
     // in the task of every connection, with or without TLS.
@@ -250,7 +251,7 @@ async fn accept_tls(
     tls: &ClientTls,
     stream: TcpStream,
     peer: SocketAddr,
-) -> Option<TlsStream<TcpStream>> {
+) -> Option<TlsStream<ClientStream>> {
     let error = match tls.accept(stream).await {
         Ok(stream) => return Some(stream),
         Err(error) => error,

@@ -23,6 +23,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use crate::listen::client_stream::ClientStream;
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use warren_node::{Certificate, CertificateUse, Node, TlsPeer};
@@ -111,7 +112,7 @@ impl ClientTls {
     }
 
     /// Performs the TLS handshake on a new connection.
-    pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<ClientStream>> {
         let acceptor = self.current.read().acceptor.clone();
         let handshake = acceptor.accept(stream);
         tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake)
@@ -121,7 +122,7 @@ impl ClientTls {
 
     /// Describes the client of a completed handshake. Its user is the first of the certificate's
     /// candidate names for which `is_user` is true, or else the first candidate.
-    pub fn peer(&self, stream: &TlsStream<TcpStream>, is_user: impl Fn(&str) -> bool) -> TlsPeer {
+    pub fn peer(&self, stream: &TlsStream<ClientStream>, is_user: impl Fn(&str) -> bool) -> TlsPeer {
         let (_, connection) = stream.get_ref();
         let version = connection.protocol_version();
         let protocol = if version == Some(rustls::ProtocolVersion::TLSv1_3) {

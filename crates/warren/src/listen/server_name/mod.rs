@@ -21,6 +21,7 @@ use rustls::{HandshakeKind, ServerConfig, ServerConnection};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
+use crate::listen::client_stream::ClientStream;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -47,15 +48,15 @@ impl Acceptor {
     }
 
     /// Performs the handshake. The caller limits its duration.
-    pub async fn accept(self, mut stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
+    pub async fn accept(self, mut stream: TcpStream) -> io::Result<TlsStream<ClientStream>> {
         let acceptor = TlsAcceptor::from(self.ordinary.clone());
         let mut first = [0];
         stream.peek(&mut first).await?;
         if first != [HANDSHAKE] {
-            return acceptor.accept(stream).await;
+            return acceptor.accept(stream.into()).await;
         }
         let begun = self.answer_hello(&mut stream).await?;
-        acceptor.accept_with(stream, |fresh| *fresh = begun).await
+        acceptor.accept_with(stream.into(), |fresh| *fresh = begun).await
     }
 
     /// Begins the handshake with the configuration that the ClientHello needs.
