@@ -74,9 +74,6 @@ pub trait Host: Send + Sync {
     /// Returns the time since the lease ran out, which includes any suspension of the machine.
     fn lease_expired_for(&self) -> Duration;
 
-    /// Returns whether publishers are blocked only because of messages in the buffers of connections.
-    fn has_buffer_alarm(&self) -> bool;
-
     /// Returns the node's memory ledger.
     fn memory(&self) -> &Arc<Ledger>;
 
@@ -113,12 +110,14 @@ pub trait Host: Send + Sync {
     /// Opens an AMQP connection to this node that accepts the EXTERNAL mechanism and has the
     /// rights of `authority` at one end of a link.
     ///
-    /// Its content frames use [`warren_model::native_framing`].
+    /// Its content frames use [`warren_model::native_framing`]. If the link empties an in-memory queue
+    /// of `drained_node`, it may publish during that node's memory alarm.
     fn connect_locally(
         &self,
         authority: &Authority,
         end: End,
         routing: LocalRouting,
+        drained_node: Option<NodeId>,
     ) -> Box<dyn Stream>;
 
     /// Returns a check of whether the authors of `authority` meet a link's requirements.

@@ -11,4 +11,4 @@ mod tests;
 pub use amount::Amount;
 pub use charge::{Charge, round_down};
 pub use ledger::{Ledger, MemoryAlarm, Observer, PoolUsage};
-pub use pools::Pool;
+pub use pools::{Pool, low_mark};

@@ -206,6 +206,8 @@ impl FeatureLevel {
     pub const COMPLETE_RESTORES: FeatureLevel = FeatureLevel(10);
     /// Enables shovels that use AMQP 1.0.
     pub const AMQP_1_0_LINKS: FeatureLevel = FeatureLevel(10);
+    /// A queue has the consumer's node reserve memory before it sends a large message.
+    pub const DELIVERY_RESERVATIONS: FeatureLevel = FeatureLevel(10);
 }
 
 impl Default for FeatureLevel {

@@ -158,6 +158,11 @@ pub struct Settings {
     /// An upper bound on the memory of idle stream readers, which otherwise follows the watermark.
     /// Simulations lower it, so that short streams cause evictions.
     pub evictable_bytes_max: u64,
+    /// The largest body that a queue delivers without a reservation of memory. Simulations lower it.
+    pub unreserved_bytes_max: u32,
+    /// An upper bound on the memory for unread deliveries, which otherwise follows the watermark.
+    /// Simulations lower it, so that deliveries wait.
+    pub unread_bytes_max: u64,
     /// An upper bound on the allowance of messages that wait for one silent peer, which otherwise
     /// follows the watermark. Simulations lower it, so that light traffic exceeds it.
     pub retained_bytes_max: u64,
@@ -290,6 +295,8 @@ impl Default for Settings {
             memory_bytes: 2 << 30,
             memory_watermark: Amount::Bytes(1 << 30),
             evictable_bytes_max: u64::MAX,
+            unreserved_bytes_max: 1 << 20,
+            unread_bytes_max: u64::MAX,
             retained_bytes_max: 64 << 20,
             disk_free_limit_bytes: 50_000_000,
             loopback_users: vec!["guest".into()],

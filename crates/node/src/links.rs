@@ -73,10 +73,6 @@ impl Host for LinkHost {
         self.connections.cluster.metadata().lease_expired_for()
     }
 
-    fn has_buffer_alarm(&self) -> bool {
-        self.connections.alarms.is_buffer_alarm()
-    }
-
     fn memory(&self) -> &Arc<Ledger> {
         &self.connections.alarms.memory
     }
@@ -147,6 +143,7 @@ impl Host for LinkHost {
         authority: &Authority,
         end: End,
         routing: LocalRouting,
+        drained_node: Option<NodeId>,
     ) -> Box<dyn Stream> {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
         let origin = ConnectionOrigin {
@@ -160,6 +157,7 @@ impl Host for LinkHost {
             let link = LinkSession {
                 principal,
                 routing: Some(routing),
+drained_node,
             };
             amqp091::serve(connections, far, origin, Some(link)).await;
         });

@@ -158,6 +158,10 @@ pub enum ControlAction {
     Release,
     /// Like `Release`, but the deliveries do not count as failed. Requires feature level 9.
     Detach,
+    /// Answers [`ToSession::Reserve`]: there is memory for one body of this size.
+    Reserved(u32),
+    /// Answers [`ToSession::Reserve`]: `Reserved` follows later, so other consumers should be asked.
+    ReservationDelayed,
 }
 
 /// A request to a queue's leader, which replies with [`ToSession::Response`] and the same `id`.
@@ -221,7 +225,8 @@ pub enum QueueRequestKind {
         ages: Vec<UnackedAge>,
     },
     /// Sets the initial credit of the consumer that the session attaches next, instead of
-    /// [`Credit::WINDOW`]. It has no response. Requires feature level 7.
+    /// [`Credit::WINDOW`], or the memory that is reserved for a getter's next get. It has no response.
+    /// Requires feature level 7.
     InitialCredit {
         consumer: u32,
         credit: Credit,
@@ -415,6 +420,12 @@ pub enum ToSession {
     },
     /// An event for a link consumer. Requires feature level 9.
     Link(Box<LinkNotice>),
+    /// Requests memory for a large body. A size of 0 returns an unused reservation. Requires feature
+    /// level 10.
+    Reserve {
+        consumer: u32,
+        bytes: u32,
+    },
 }
 
 #[derive(Archive, Serialize, Deserialize, Clone, Default, Debug)]
@@ -480,6 +491,8 @@ pub enum QueueResponse {
     Progress(Box<QueueProgress>),
     /// The response to [`QueueOperation::Survey`].
     Survey(Box<Survey>),
+    /// The get must be repeated with memory for a body of this size. Requires feature level 10.
+    NeedsReservation(u32),
 }
 
 /// An administrative operation on a queue. Requires feature level 3.

@@ -160,6 +160,8 @@ pub(crate) fn node_config(
             memory_bytes: memory::available().unwrap_or(memory::FALLBACK_BYTES),
             memory_watermark: limits.memory_watermark,
             evictable_bytes_max: Settings::default().evictable_bytes_max,
+            unreserved_bytes_max: Settings::default().unreserved_bytes_max,
+            unread_bytes_max: Settings::default().unread_bytes_max,
             retained_bytes_max: Settings::default().retained_bytes_max,
             disk_free_limit_bytes: limits.disk_free_bytes_min.of(disk.unwrap_or_default()),
             loopback_users: limits.loopback_users.clone(),

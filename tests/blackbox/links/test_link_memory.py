@@ -43,7 +43,7 @@ def test_links_without_memory_report_that_and_continue_later(tmp_path):
 
 
 @pytest.mark.parametrize("end", ["local_uri", "uri"])
-def test_buffers_of_links_raise_no_alarm(tmp_path, end):
+def test_buffers_of_links_leave_no_alarm(tmp_path, end):
     """Together, the partly published copies exceed the watermark."""
     count = 32
     with Node(tmp_path, {"limits.memory_watermark": "32MiB"}) as node:
@@ -58,7 +58,8 @@ def test_buffers_of_links_raise_no_alarm(tmp_path, end):
         until(lambda: [each["state"] for each in site.shovels()] == ["running"] * count)
         assert site.channel.routed("all", "", bytes(4 << 20))
         until(lambda: sum(each["forwarded"] for each in site.shovels()) == count)
-        assert "memory alarm raised" not in node.log
+        until(lambda: not site.api.get("nodes")[0]["mem_alarm"])
+        assert 'closed_by="broker"' not in node.log
 
 
 def stall_links(site: Site, links: int, each: int) -> None:
@@ -88,14 +89,14 @@ def test_stalled_link_takes_one_large_message_from_its_source(tmp_path):
 
 
 @pytest.mark.suite("scenarios")
-def test_stalled_links_raise_the_alarm_and_continue_during_it(tmp_path):
-    """The links hold more than the watermark and the 512 MiB that do not count."""
+def test_stalled_links_block_no_publisher(tmp_path):
+    """The links hold ten times the watermark."""
     links, each = 42, 2
     with Node(tmp_path, {"limits.memory_watermark": "64MiB"}) as node:
         site = Site(node.api(), node.amqp)
         stall_links(site, links, each)
-        eventually(lambda: site.api.get("nodes")[0]["mem_alarm"], TIMEOUT_S)
-        eventually(lambda: all("raised the memory alarm" in link.get("reason", "") for link in site.shovels()), 20 + TIMEOUT_S)
+        eventually(lambda: [link.get("pending") for link in site.shovels()] == [1] * links, 2 * TIMEOUT_S)
+        assert not site.channel.routed("amq.fanout", "")
         assert site.api.get("nodes")[0]["mem_used"] < 1.5 * links * SIZE
         for number in range(links):
             bodies = site.take_bodies(f"d{number}", 1 + each)

@@ -1,26 +1,16 @@
-"""An alarm that the buffers of connections have raised lets the publishes continue that empty them."""
+"""A memory alarm lets only those publishes continue that relieve it."""
 
 import pytest
-from launcher import TIMEOUT_S, Cluster, Node
+from amqp import Connection
+from launcher import TIMEOUT_S, Node
 from links import Site, shovel, until
-from targets import eventually
+from targets import HOST, eventually
 
 WATERMARK = {"limits.memory_watermark": "16MiB"}
 
 
 def has_alarm(site):
     return any(node["mem_alarm"] for node in site.api.get("nodes"))
-
-
-def stall_consumers(site, count):
-    """Leaves deliveries of 8 MiB unread, and returns their channels."""
-    channels = [site.open_channel() for _ in range(count)]
-    site.channel.queue_declare("unread")
-    site.fill("unread", [bytes(8 << 20)] * count)
-    for channel in channels:
-        channel.qos(1)
-        channel.send("basic.consume", queue="unread")
-    return channels
 
 
 @pytest.mark.parametrize("size", [1000 << 10, 3 << 20])
@@ -38,34 +28,35 @@ def test_publishes_that_have_begun_finish_during_their_alarm(tmp_path, size):
         assert [channel.confirms([1]) for channel in channels] == [{1: "ack"}] * len(channels)
 
 
-@pytest.mark.suite("scenarios")
-@pytest.mark.parametrize("end", ["local_uri", "uri"])
-def test_links_publish_during_a_peers_buffer_alarm_but_no_other(tmp_path, end):
-    with Cluster(tmp_path) as cluster:
-        site, peer = (Site(node.api(), node.amqp) for node in cluster.nodes[:2])
-
-        def set_watermark(size):
-            site.api.put("nodes", "node2", "watermarks", body={"memory": {"bytes": size}})
-
-        for name in "q", "later", "out":
-            site.channel.queue_declare(name)
-        for name in "q", "later":
-            site.fill(name, [bytes(1 << 20)] * 3)
-        stall_consumers(peer, 4)
-        set_watermark(16 << 20)
+def test_client_that_claims_to_be_a_link_is_blocked(tmp_path):
+    with Node(tmp_path, WATERMARK) as node:
+        site = Site(node.api(), node.amqp)
+        site.channel.queue_declare("q", durable=False)
+        site.fill("q", [bytes(1 << 20)] * 15)
+        site.channel.connection.send_raw(site.channel.publish_bytes("amq.fanout", "", bytes(2 << 20))[:-1])
         eventually(lambda: has_alarm(site), TIMEOUT_S)
-        uri = getattr(site, end)
-        site.put("shovel", "s", shovel(uri, uri, dest_queue="out"))
-        until(lambda: site.counts("out") == (3, 0))
-        assert has_alarm(site)
+        connection = Connection((HOST, node.amqp), properties={"product": "Warren", "capabilities": {"connection.blocked": True}})
+        connection.channel().publish("amq.fanout", "")
+        connection.wait(0, "connection.blocked")
+        connection.drop()
 
-        set_watermark(0)
-        until(lambda: all("links_continue=false" in node.log for node in cluster.nodes))
-        site.put("shovel", "s", shovel(uri, uri, src_queue="later", dest_queue="out"))
-        site.await_shovel(blocked_status="blocked")
-        assert site.counts("out") == (3, 0)
-        set_watermark(16 << 20)
-        until(lambda: site.counts("out") == (6, 0))
+
+def test_link_ends_the_alarm_of_its_source_unless_it_multiplies_messages(tmp_path):
+    with Node(tmp_path, {}) as node:
+        site = Site(node.api(), node.amqp)
+        for name in "q", "a", "b":
+            site.channel.queue_declare(name, durable=False)
+        for name in "a", "b":
+            site.channel.queue_bind(name, "amq.fanout")
+        site.fill("q", [bytes(1 << 20)] * 20)
+        site.api.put("nodes", site.api.get("nodes")[0]["name"], "watermarks", body={"memory": {"bytes": 16 << 20}})
+        assert has_alarm(site)
+        site.put("shovel", "s", shovel(site.local_uri, site.local_uri, dest_queue=None, dest_exchange="amq.fanout"))
+        until(lambda: any(row["state"] == "blocked" for row in site.api.get("connections")))
+        assert site.counts("a") == (0, 0)
+        site.channel.queue_delete("b")
+        site.take("a", 20)
+        until(lambda: not has_alarm(site))
 
 
 def test_link_empties_a_source_that_is_close_to_the_watermark(tmp_path):

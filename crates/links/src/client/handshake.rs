@@ -203,7 +203,7 @@ impl Connection {
 
 fn dial(host: &dyn Host, authority: &Authority, end: End, uri: &Uri) -> Dialing {
     let Some(address) = &uri.address else {
-        let stream = host.connect_locally(authority, end, uri.routing.clone());
+        let stream = host.connect_locally(authority, end, uri.routing.clone(), uri.drained_node);
         return Box::pin(ready(Ok((stream, None))));
     };
     // Checked on every attempt, because the nodes' settings may differ or may have changed.

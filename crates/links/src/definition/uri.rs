@@ -92,6 +92,8 @@ pub struct Uri {
     /// Only a definition's keys can set this and the protocol, not the text of a URI.
     pub(crate) routing: LocalRouting,
     pub(crate) protocol: Protocol,
+    /// See [`crate::Host::connect_locally`]. Set for each connection to a destination.
+    pub(crate) drained_node: Option<warren_model::NodeId>,
 }
 
 /// The network address of a broker.
@@ -151,6 +153,7 @@ impl Uri {
             options: query.options,
             has_login: authority.contains('@'),
             routing: LocalRouting::default(),
+            drained_node: None,
             protocol: Protocol::default(),
         })
     }

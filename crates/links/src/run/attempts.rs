@@ -28,7 +28,8 @@ use std::future::pending;
 use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
-use warren_model::QueueSettings;
+use warren_model::command::QueueLocation;
+use warren_model::{NodeId, QueueSettings};
 use warren_model::link::RequeueCause;
 
 /// Why a link makes no more attempts.
@@ -263,7 +264,10 @@ impl<'a, T: Transfer> Attempts<'a, T> {
     fn connect_destination(
         &self,
     ) -> impl Future<Output = Result<Connection, Failure>> + Send + use<'a, T> {
-        let (task, (name, [_, uri])) = (self.task, self.pick_uris());
+        let (task, (name, [source, mut uri])) = (self.task, self.pick_uris());
+        if uri.address.is_none() && source.address.is_none() {
+ uri.drained_node = self.node_with_backlog(&source);
+}
         let (target, ack_mode) = (self.transfer.target(), self.transfer.options().ack_mode);
         async move {
             let mut destination = task.connect(End::Destination, &uri, &name).await?;
@@ -274,6 +278,19 @@ impl<'a, T: Transfer> Attempts<'a, T> {
                     Err(failure)
                 }
             }
+        }
+    }
+
+    /// Returns the node that keeps the backlog of a source in this cluster, if that is in memory.
+    fn node_with_backlog(&self, source: &Uri) -> Option<NodeId> {
+        let (host, (_, vhost)) = (&self.task.host, self.task.endpoint(source));
+        let Some((queue, _)) = self.transfer.source_queue() else {
+            // A shovel from an exchange has an exclusive queue.
+            return (self.task.id.kind == crate::LinkKind::Shovel).then(|| host.node());
+        };
+        match host.table().queue(vhost, queue)?.place {
+            QueueLocation::Node(node, _) => Some(node),
+            QueueLocation::Shard(_) => None,
         }
     }
 
@@ -349,23 +366,13 @@ impl<'a, T: Transfer> Attempts<'a, T> {
 
     /// Reports a link whose ends are both connected and working.
     fn report_health(&self) {
-        let Some(failure) = (self.pump.lack_of_memory()).or_else(|| self.stall_during_alarm())
+        let Some(failure) = self.pump.lack_of_memory()
         else {
             return self.task.set_running();
         };
         if !matches!(&self.task.status.lock().phase, Phase::Failed(last) if *last == failure) {
             self.task.fail(failure);
         }
-    }
-
-    /// Returns the failure of a stalled link whose messages may contribute to this cluster's
-    /// memory alarm. Its destination may be waiting for a client that the alarm blocks.
-    fn stall_during_alarm(&self) -> Option<Failure> {
-        let (host, source) = (&self.task.host, self.pump.source.as_ref()?);
-        let may_contribute = host.has_buffer_alarm()
-            && self.pump.throttle.is_stalled()
-            && self.task.is_own_cluster(source);
-        may_contribute.then(|| stall_failure(self.pump.retention()))
     }
 
     fn record(&mut self) {
@@ -444,17 +451,6 @@ impl<'a, T: Transfer> Attempts<'a, T> {
     }
 }
 
-/// Describes a stall during a buffer alarm, with the remedies that lose no message.
-fn stall_failure(retention: Retention) -> Failure {
-    let pause = match retention {
-        Retention::Requeued | Retention::Stream => "if many links are stalled, pause some of them",
-        Retention::Lost => "do not pause this link, because that discards its messages",
-    };
-    End::Destination.failure(format_args!(
-        "the link's messages are not being accepted, and messages in the buffers of connections have raised the memory alarm, which blocks this cluster's publishers; make room at the destination or raise the memory watermark; {pause}"
-    ))
-}
-
 fn new_pump(task: &Task, transfer: &impl Transfer) -> Pump {
     let held_bytes = HeldBytes::new(task.host.memory(), task.allowance.clone());
     Pump::new(
@@ -475,17 +471,4 @@ fn local_source_settings(
     let ((_, vhost), table) = (task.endpoint(uri), task.host.table());
     let queue = table.queue(vhost, queue).filter(|_| uri.address.is_none());
     queue.map(|queue| table.queue_settings(&queue))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn stall_advises_a_pause_only_if_the_source_keeps_its_messages() {
-        let reason = |retention| stall_failure(retention).reason;
-        assert!(reason(Retention::Requeued).contains("pause some"));
-        assert!(!reason(Retention::Lost).contains("pause some"));
-        assert!(reason(Retention::Lost).contains("do not pause"));
-    }
 }

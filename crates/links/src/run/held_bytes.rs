@@ -136,11 +136,6 @@ impl HeldBytes {
         self.allowance.is_some() && self.arriving == 0 && incomplete >= LINK_BYTES_MIN
     }
 
-    /// Returns whether the link holds at least [`LINK_BYTES_MIN`].
-    pub(super) fn exceeds_minimum(&self) -> bool {
-        self.link >= LINK_BYTES_MIN
-    }
-
     pub(super) fn set_draining(&mut self, is_draining: bool) {
         if std::mem::replace(&mut self.is_draining, is_draining) != is_draining {
             self.cancel_request();

@@ -33,8 +33,6 @@ pub(super) struct Interruption {
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
     unread_since: Option<Instant>,
-    /// Since when the link has had a backlog in memory without forwarding anything.
-    idle_since: Option<Instant>,
     /// Whether the current connection has gone unread for long enough to be closed. The link may
     /// notice the close only after it has read the rest of the socket's buffer.
     has_stalled: bool,
@@ -74,7 +72,7 @@ impl Throttle {
         {
             self.set_remaining(self.remaining.min(ready.try_into().unwrap_or(u16::MAX)));
         }
-        (self.unread_since, self.idle_since, self.has_stalled) = (None, None, false);
+        (self.unread_since, self.has_stalled) = (None, false);
     }
 
     /// Records whether the link reads from its source.
@@ -88,21 +86,6 @@ impl Throttle {
 
     pub(super) fn is_reading(&self) -> bool {
         self.unread_since.is_none()
-    }
-
-    /// Records whether the link holds many bytes, or leaves deliveries unread.
-    pub(super) fn record_backlog(&mut self, has_backlog: bool) {
-        self.idle_since = has_backlog.then(|| self.idle_since.unwrap_or_else(Instant::now));
-    }
-
-    /// Records that the destination has accepted a message.
-    pub(super) fn record_forwarded(&mut self) {
-        self.idle_since = None;
-    }
-
-    /// Returns whether the link has forwarded nothing of its backlog for [`ALLOWANCE_TIMEOUT`].
-    pub(super) fn is_stalled(&self) -> bool {
-        (self.idle_since).is_some_and(|since| since.elapsed() >= ALLOWANCE_TIMEOUT)
     }
 
     /// Returns whether the source may have sent deliveries that the link has left unread.
@@ -317,12 +300,8 @@ mod tests {
         for (unread, is_active) in [(ALLOWANCE_TIMEOUT / 2, false), (ALLOWANCE_TIMEOUT, true)] {
             throttle.start_connection(None);
             throttle.record_reading(false);
-            throttle.record_backlog(true);
             tokio::time::advance(unread).await;
-            assert_eq!(throttle.is_stalled(), is_active);
             throttle.record_reading(true);
-            throttle.record_backlog(false);
-            assert!(!throttle.is_stalled());
             assert!(!halts(&mut throttle, Closed, 20));
             assert_eq!(throttle.is_active(), is_active);
         }
@@ -332,17 +311,5 @@ mod tests {
         assert!(throttle.is_active());
         throttle.record_acknowledged(1);
         assert!(!throttle.is_active());
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn link_that_forwards_its_backlog_is_not_stalled() {
-        let mut throttle = Throttle::default();
-        throttle.record_backlog(true);
-        tokio::time::advance(ALLOWANCE_TIMEOUT).await;
-        throttle.record_forwarded();
-        throttle.record_backlog(true);
-        assert!(!throttle.is_stalled());
-        tokio::time::advance(ALLOWANCE_TIMEOUT).await;
-        assert!(throttle.is_stalled());
     }
 }

@@ -79,7 +79,7 @@ fn log_memory_alarm(is_raised: bool, memory: &Ledger) {
         tracing::warn!(
             bytes,
             limit,
-            "memory alarm raised: queued messages, unread deliveries and incomplete publishes reached the memory watermark; if the alarm stays, close the connections that do not read (`warrenctl connection list`) and pause stalled links"
+            "memory alarm raised: queued messages, unread deliveries and incomplete publishes reached the memory watermark; connections that keep it raised by not reading are closed after 30 s"
         );
     } else if is_raised {
         tracing::warn!(

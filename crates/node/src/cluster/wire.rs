@@ -309,6 +309,7 @@ fn deliveries_of(event: &mut ToSession) -> Option<&mut Deliveries> {
         | ToSession::Response { .. }
         | ToSession::RequestPermits { .. }
         | ToSession::ReturnPermits { .. }
+        | ToSession::Reserve { .. }
         | ToSession::Activity { .. }
         | ToSession::Link(_)
         | ToSession::TimedOut { .. }

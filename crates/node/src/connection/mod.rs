@@ -9,6 +9,7 @@
 //! - [`identity`] has the login, its renewal and expiry, and the connection limits.
 //! - [`topology`] checks permissions and declarations.
 //! - [`queues`] has publishes, requests to queues, consumers and their failover.
+//! - [`unread`] bounds the deliveries that clients have not read.
 //! - [`lease`] and [`events`] follow the node's lease and the event exchange's bindings.
 //! - [`registry`] lists the open connections for the admin API, and [`sockets`] limits their number.
 //!
@@ -28,6 +29,7 @@ pub(crate) mod registry;
 pub(crate) mod sockets;
 pub(crate) mod stream;
 mod topology;
+mod unread;
 
 pub(crate) use driver::CLOSE_TIMEOUT;
 
@@ -54,6 +56,7 @@ pub(crate) struct ConnectionHandles {
     pub(crate) streams: Arc<Streams>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) suspected_peers: topology::cleanup::SuspectedPeers,
+    pub(crate) unread: unread::UnreadTotals,
     /// Each deletion of a session's exclusive queues holds a read lock. A stopping node takes the
     /// write lock before it publishes its last events.
     pub(crate) exclusive_deletions: Arc<tokio::sync::RwLock<()>>,

@@ -319,6 +319,7 @@ impl Node {
             publish: publish.clone(),
             registry: registry.clone(),
             suspected_peers: Default::default(),
+            unread: Default::default(),
             exclusive_deletions: Arc::default(),
         });
         let placement = Arc::new(PlacementView {

@@ -11,7 +11,6 @@ pub(crate) mod chunks;
 pub(crate) mod convert;
 mod filters;
 mod large_reads;
-pub(crate) mod output;
 mod session;
 mod subscription;
 pub mod super_streams;
@@ -60,7 +59,6 @@ pub struct Streams {
     /// Dropping a sender notifies those who wait for that stream's deletion.
     watched: Mutex<BTreeMap<QueueId, watch::Sender<()>>>,
     pub(crate) chunks: Arc<chunks::SharedChunks>,
-    output: output::OutputTotals,
     large_reads: Arc<large_reads::LargeReads>,
 }
 
@@ -71,7 +69,6 @@ impl Streams {
             large_reads: large_reads::LargeReads::new(handles.alarms.memory.clone()),
             handles,
             watched: Mutex::default(),
-            output: output::OutputTotals::default(),
         }
     }
 

@@ -25,6 +25,7 @@ pub(super) struct QueueContext<'a> {
     queue: QueueId,
     term: u64,
     now: StepTime,
+    unreserved_bytes_max: u32,
     state: &'a ShardState,
     env: &'a dyn LeaderEnv,
     read_result: Option<&'a DiskReadResult>,
@@ -41,6 +42,10 @@ impl<'a> QueueContext<'a> {
             queue,
             term,
             now: step.now,
+            unreserved_bytes_max: match step.now.level >= FeatureLevel::DELIVERY_RESERVATIONS {
+                true => step.env.unreserved_bytes_max(),
+                false => u32::MAX,
+            },
             state: step.state,
             env: step.env,
             read_result: None,
@@ -176,6 +181,11 @@ impl QueueEnv for QueueContext<'_> {
         self.now.level
     }
 
+    #[inline]
+    fn unreserved_bytes_max(&self) -> u32 {
+ self.unreserved_bytes_max
+}
+
     fn settings_are_current(&self) -> bool {
         self.now.table_is_current || !self.now.settings_enabled()
     }
@@ -259,6 +269,11 @@ impl EventSink for QueueContext<'_> {
         let consumer = to.number;
         self.outbox()
             .push(to.session, ToSession::ReturnPermits { consumer, unused });
+    }
+
+    fn reserve(&mut self, to: ConsumerId, bytes: u32) {
+        let consumer = to.number;
+        self.outbox().push(to.session, ToSession::Reserve { consumer, bytes });
     }
 
     fn cancelled(&mut self, to: ConsumerId) {

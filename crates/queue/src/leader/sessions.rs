@@ -37,6 +37,8 @@ impl QueueLeader {
                 ControlAction::SetNeedsPermits(needs_permits) => {
                     served.queue.set_needs_permits(id, needs_permits, context)
                 }
+                ControlAction::Reserved(bytes) => served.queue.use_reservation(id, bytes, context),
+                ControlAction::ReservationDelayed => served.queue.delay_reservation(id, context),
                 ControlAction::Detach => {
                     served.discard_requests(id..=id);
                     return served.queue.detach(id, context);

@@ -64,6 +64,9 @@ pub trait LeaderEnv: RecentEntries {
     /// not marked down.
     fn may_return(&self, node: NodeId) -> bool;
 
+    /// Returns the size of the largest body that is delivered without a reservation of memory.
+    fn unreserved_bytes_max(&self) -> u32;
+
     /// Whether all nodes have enough free disk space for streams to grow.
     fn streams_may_grow(&self) -> bool {
         true

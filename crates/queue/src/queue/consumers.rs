@@ -2,7 +2,7 @@
 //!
 //! `rotation` lists the consumers that can take a message, by priority and then round-robin. A
 //! consumer drops out when it runs out of byte credit, link credit, prefetch or permits, and rejoins
-//! when it gets more.
+//! when it gets more. Large messages also need [`reservations`].
 //!
 //! *Permits* implement a channel-wide prefetch limit: the queue must request them from
 //! the consumer's session. A *getter* is an unsubscribed entry that holds the unacked messages of
@@ -15,6 +15,7 @@
 mod demand;
 mod election;
 mod links;
+mod reservations;
 
 pub(super) use links::Supply;
 
@@ -23,6 +24,7 @@ use super::{ConsumeError, EventSink};
 use crate::protocol::link::LinkGrant;
 use election::Seniority;
 use links::Link;
+use reservations::Reservation;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
@@ -53,6 +55,7 @@ pub(super) struct Consumer {
     /// Remaining byte credit. It may go negative by one message, so that a message larger than the
     /// window can still be delivered.
     credit: i64,
+    reservation: Reservation,
     link: Option<Box<Link>>,
     permits: u32,
     permits_requested: bool,
@@ -72,10 +75,15 @@ impl Consumer {
         self.subscribed
             && !self.disconnected
             && !self.standby
-            && self.credit > 0
+            && self.has_room()
             && self.link_credit() > 0
             && (!self.subscription.needs_permits || self.permits > 0)
             && self.below_prefetch()
+    }
+
+    /// Whether the consumer's session can buffer another delivery.
+    fn has_room(&self) -> bool {
+        self.credit > 0 && self.reservation != Reservation::Requested
     }
 
     /// Returns the maximum number of unacked messages, if there is one.
@@ -108,7 +116,7 @@ impl Consumer {
             && self.subscription.needs_permits
             && self.permits == 0
             && !self.permits_requested
-            && self.credit > 0
+            && self.has_room()
             && self.below_prefetch()
     }
 }
@@ -132,6 +140,8 @@ pub(super) struct Consumers {
     contenders: BTreeSet<u32>,
     /// Consumers that may have to request permits.
     permit_seekers: BTreeSet<u32>,
+    /// Consumers whose sessions have yet to answer a request for a reservation.
+    unanswered: BTreeSet<u32>,
     /// Links that may be waiting for a report.
     report_seekers: BTreeSet<u32>,
     /// The number of subscribed consumers that need permits.
@@ -279,6 +289,7 @@ impl Consumers {
             standby: false,
             reported_active: None,
             credit: i64::from(credit),
+            reservation: Reservation::None,
             link: None,
             permits: 0,
             permits_requested: false,
@@ -315,6 +326,7 @@ impl Consumers {
         let (subscription, seniority) = (consumer.subscription, consumer.seniority);
         self.by_seniority.remove(&seniority);
         self.contenders.remove(&index);
+        self.unanswered.remove(&index);
         self.election_due = true;
         self.permit_consumers -= u32::from(subscription.needs_permits);
         if subscription.exclusive {
@@ -356,6 +368,7 @@ impl Consumers {
                 && let Some(consumer) = self.get_mut(index)
             {
                 consumer.disconnected = true;
+                self.unanswered.remove(&index);
             }
         }
     }

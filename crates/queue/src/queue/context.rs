@@ -23,6 +23,8 @@ pub(crate) trait EventSink {
     fn request_permits(&mut self, to: ConsumerId);
     /// Returns unused prefetch permits to the channel.
     fn return_permits(&mut self, to: ConsumerId, unused: u32);
+    /// Requests memory for a large body, or returns an unused reservation if `bytes` is 0.
+    fn reserve(&mut self, to: ConsumerId, bytes: u32);
     /// Reports that a consumer was cancelled because the queue was deleted.
     fn cancelled(&mut self, to: ConsumerId);
     /// Reports that a consumer has become the single active consumer, or is on standby.
@@ -45,6 +47,8 @@ pub(crate) trait QueueEnv: EventSink {
     fn now_ms(&self) -> u64;
     /// Returns the cluster's feature level.
     fn level(&self) -> FeatureLevel;
+    /// Returns the size of the largest body that is delivered without a reservation.
+    fn unreserved_bytes_max(&self) -> u32;
     /// Whether the queue's settings are known to be up to date. No message is dropped under
     /// settings that may be stale.
     fn settings_are_current(&self) -> bool;

@@ -149,7 +149,9 @@ impl Queue {
             .can_deliver()
             .then(|| match self.is_grouped() {
                 true => self.take_deliverable(context),
-                false => self.take_next(context),
+                false => self.peek_next(context).inspect(|info| {
+ self.take_ready(info);
+}),
             })
             .flatten()
         else {
@@ -202,8 +204,10 @@ impl Queue {
         }
         while self.ready.len() > 0
             && let Some(index) = self.consumers.next_receiver()
-            && let Some(info) = self.take_next(context)
+            && let Some(info) = self.peek_next(context)
+            && let Some(index) = self.claim_receiver(index, &info, context)
         {
+            self.take_ready(&info);
             self.records.preload_after(info.position);
             self.deliver_detached(index, &info, context);
         }
@@ -211,6 +215,7 @@ impl Queue {
         // only be returned.
         if self.consumers.any_needs_permits()
             && !self.awaits_horizon()
+            && !self.awaits_reservations()
             && (self.ready.first()).is_some_and(|head| !self.awaited().contains(&head))
         {
             self.consumers.request_permits(context);
@@ -249,6 +254,7 @@ impl Queue {
             .flatten()
             // A restored message may have expired, and needs the redelivered flag.
             .filter(|_| !self.is_restored(info.position) && self.reach(info))
+            .and_then(|index| self.claim_receiver(index, info, context))
         else {
             return false;
         };
@@ -267,22 +273,19 @@ impl Queue {
         true
     }
 
-    /// Detaches the first ready message that has not expired. Its record is in memory afterwards.
+    /// Returns the first ready message that has not expired. Its record is in memory afterwards.
     #[inline(always)]
-    fn take_next(&mut self, context: &mut impl QueueEnv) -> Option<MessageInfo> {
+    pub(super) fn peek_next(&mut self, context: &mut impl QueueEnv) -> Option<MessageInfo> {
         loop {
             let info = self.lookup_in_order(self.ready.first()?, context).ok()?;
             let is_expired = self.deadline_ms(&info) <= context.now_ms();
             if is_expired && !(context.settings_are_current() && self.spend_budget()) {
                 return None;
             }
-            if !is_expired && !self.reach(&info) {
-                return None;
+            if !is_expired {
+                return self.reach(&info).then_some(info);
             }
             self.take_ready(&info);
-            if !is_expired {
-                return Some(info);
-            }
             self.dead_letter(info.position, DeathReason::Expired, true);
         }
     }

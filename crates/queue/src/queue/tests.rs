@@ -40,6 +40,7 @@ impl EventSink for RecordingSink {
     fn cancelled(&mut self, to: ConsumerId) {
         self.cancelled.push(to.number);
     }
+    fn reserve(&mut self, _: ConsumerId, _: u32) {}
     fn activity(&mut self, _: ConsumerId, _: bool) {}
     fn timed_out(&mut self, _: ConsumerId, _: Vec<u64>, _: u64) {}
     fn annotations_omitted(&mut self) {}
@@ -55,6 +56,9 @@ impl QueueEnv for RecordingSink {
     fn level(&self) -> warren_model::FeatureLevel {
         warren_model::FeatureLevel::NEWEST
     }
+    fn unreserved_bytes_max(&self) -> u32 {
+ u32::MAX
+}
     fn settings_are_current(&self) -> bool {
         true
     }

@@ -96,7 +96,6 @@ impl Pump {
             self.held_tags.remove(&held.tag);
             self.held_bytes.release(held.size());
             self.counts.forwarded += 1;
-            self.throttle.record_forwarded();
             if self.source.is_some() {
                 self.settled.push(held.tag);
             }

@@ -248,7 +248,6 @@ impl Pump {
                 let has_room = room == Room::Available && source.output_len() < LINK_BYTES_MAX;
                 is_ready |= room == Room::TimedOut;
                 self.throttle.record_reading(has_room);
-                (self.throttle).record_backlog(!has_room || self.held_bytes.exceeds_minimum());
                 let polled = source.poll_io(cx, has_room);
                 is_ready |= (polled.map_err(|failure| self.attribute_to_wait(failure))?).is_ready();
             }

@@ -21,7 +21,7 @@ use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::{ChannelInfo, ConnectionStatus};
 use crate::stats::meter;
 use crate::stats::protocol::ClientProtocol;
-use crate::streams::output::ReaderOutput;
+use super::unread::UnreadAccount;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -29,6 +29,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 use warren_host::{LoginError, MessageCounts, ProtocolSession as _, QueueSession as _, Stage};
 use warren_links::LocalRouting;
+use warren_model::NodeId;
 use warren_protocol::{CONNECTION_FORCED, Table, Value};
 use warren_session::Session;
 
@@ -38,6 +39,8 @@ pub(crate) struct LinkSession {
     pub(crate) principal: Principal,
     /// `None` for the local operator, whose client is not a link.
     pub(crate) routing: Option<LocalRouting>,
+    /// The node whose in-memory queue the link empties into this session.
+    pub(crate) drained_node: Option<NodeId>,
 }
 
 /// Serves one accepted connection, or the session of a link, until it ends. Returns the connection
@@ -72,6 +75,7 @@ impl Amqp091 {
             header = ProtocolHeader::Other;
             session.set_certificate_user(link.principal.name().to_owned());
             queues.identity.set_principal(link.principal);
+            queues.drained_node = link.drained_node;
             if let Some(routing) = link.routing {
                 session.carry_native_parts();
                 queues.publisher.ignores_cc = routing == LocalRouting::KeyOnly;
@@ -127,6 +131,10 @@ impl Protocol for Amqp091 {
         (&mut self.session, &mut self.queues.identity)
     }
 
+    fn unread(&mut self) -> &mut UnreadAccount {
+ &mut self.queues.unread
+}
+
     fn declines(&self) -> bool {
         self.header == ProtocolHeader::Amqp10 && self.session.view().stage == Stage::Connected
     }
@@ -139,10 +147,6 @@ impl Protocol for Amqp091 {
             frame_max => READ_MAX.max(frame_max * 4),
         };
         self.queues.has_room().then_some(input_max)
-    }
-
-    fn is_link(&self) -> bool {
-        self.queues.is_link
     }
 
     fn is_blocked(&self) -> bool {
@@ -183,12 +187,12 @@ impl Protocol for Amqp091 {
         self.queues.advance(&mut self.session, wakeup.is_timer);
     }
 
-    fn deliver_from_streams<S>(
-        &mut self,
-        socket: &ClientSocket<S>,
-        output: &mut ReaderOutput,
-    ) -> bool {
-        (self.queues).deliver_from_streams(&mut self.session, output, socket.is_full())
+    fn deliver_from_streams<S>(&mut self, _: &ClientSocket<S>, is_behind: bool) -> Option<usize> {
+        self.queues.deliver_from_streams(&mut self.session, is_behind)
+    }
+
+    fn make_reservations(&mut self, is_reading: bool) {
+        self.queues.make_reservations(is_reading);
     }
 
     fn end_iteration(&mut self, _: Wakeup) {
@@ -211,7 +215,7 @@ impl Protocol for Amqp091 {
 
     fn opened(&mut self) {
         let properties = Table::parse(self.session.client_properties()).unwrap_or_default();
-        self.queues.is_link = matches!(properties.get("product"), Some(Value::LongStr(name)) if name == warren_links::PRODUCT.as_bytes());
+        self.queues.credit_awaits_acks = matches!(properties.get("product"), Some(Value::LongStr(name)) if name == warren_links::PRODUCT.as_bytes());
         self.queues.opened(&self.session);
     }
 

@@ -21,7 +21,7 @@ use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::ConnectionStatus;
 use crate::stats::meter;
 use crate::stats::protocol::ClientProtocol;
-use crate::streams::output::ReaderOutput;
+use super::unread::UnreadAccount;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
@@ -127,6 +127,10 @@ impl Protocol for Amqp10 {
         (&mut self.connection, &mut self.queues.identity)
     }
 
+    fn unread(&mut self) -> &mut UnreadAccount {
+ &mut self.queues.unread
+}
+
     /// The limit is one frame, because the session never waits for a second.
     fn input_max(&self) -> Option<usize> {
         // Reading the end of the stream would drop the frames that are about to be processed.
@@ -194,18 +198,12 @@ impl Protocol for Amqp10 {
         self.queues.advance(&mut self.connection, wakeup.is_timer);
     }
 
-    fn deliver_from_streams<S>(
-        &mut self,
-        socket: &ClientSocket<S>,
-        output: &mut ReaderOutput,
-    ) -> bool {
-        let is_waiting =
-            (self.queues).deliver_from_streams(&mut self.connection, output, socket.is_full());
-        output.set_held(match self.queues.has_stream_links() {
-            true => self.connection.waiting_delivery_bytes(),
-            false => 0,
-        });
-        is_waiting
+    fn deliver_from_streams<S>(&mut self, _: &ClientSocket<S>, is_behind: bool) -> Option<usize> {
+        self.queues.deliver_from_streams(&mut self.connection, is_behind)
+    }
+
+    fn make_reservations(&mut self, is_reading: bool) {
+        self.queues.make_reservations(is_reading);
     }
 
     fn end_iteration(&mut self, _: Wakeup) {

@@ -251,7 +251,7 @@ impl Lifecycle {
 
     /// Removes the connection from the registry, before its session releases its resources.
     pub(crate) fn withdraw(&mut self) {
-        self.memory.report(0, 0, 0);
+        self.memory.report(0, 0);
         if self.handles.registry.remove(self.id.number) {
             (self.handles.counters.churn).count(ChurnEvent::ConnectionClosed, 1);
         }

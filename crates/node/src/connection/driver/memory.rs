@@ -13,7 +13,6 @@ const BLOCKED_INPUT_BYTES_MAX: usize = 64 << 10;
 pub(crate) struct ConnectionMemory {
     alarms: Arc<Alarms>,
     charge: Charge,
-    unread: Charge,
     unfinished: Charge,
     review: SpareReview,
 }
@@ -22,21 +21,16 @@ impl ConnectionMemory {
     pub(crate) fn new(alarms: Arc<Alarms>) -> Self {
         Self {
             charge: alarms.memory.charge(Pool::Buffers),
-            unread: alarms.memory.charge(Pool::Deliveries),
             unfinished: alarms.memory.charge(Pool::Publishes),
             alarms,
             review: SpareReview::default(),
         }
     }
 
-    /// Replaces the connection's memory use: its messages, and the rest of its buffers.
-    pub(crate) fn report(&mut self, unread: u64, unfinished: u64, reclaimable: u64) {
-        self.unread.set(unread);
+    /// Replaces the connection's memory use: its incomplete publishes, and the rest of its buffers.
+    pub(crate) fn report(&mut self, unfinished: u64, reclaimable: u64) {
         self.unfinished.set(unfinished);
-        self.charge.set(MemoryUse {
-            required: 0,
-            reclaimable,
-        });
+        self.charge.set(round_down(reclaimable));
     }
 
     /// Returns when [`Self::should_release`] must next be called.
@@ -89,7 +83,7 @@ mod tests {
         let mut out = Vec::with_capacity(1 << 20);
         assert!(!memory.release_drained(&mut out));
 
-        memory.report(0, 0, node.alarms.memory.watermark());
+        memory.report(0, node.alarms.memory.watermark());
         assert!(!memory.release_drained(&mut vec![0; 1 << 20]));
         assert!(!memory.release_drained(&mut Vec::with_capacity(4096)));
         assert!(memory.release_drained(&mut out));

@@ -13,7 +13,7 @@
 //!   responses to its requests.
 //! - After a client's close, reading stops and the timers continue, so that its work completes even if
 //!   it does not wait for the response.
-//! - A client that does not read delays only its own deliveries.
+//! - A client that does not read holds [bounded memory](super::unread).
 //! - The connection ends when its credentials expire, or its user or virtual host is deleted.
 
 mod inbox;
@@ -34,7 +34,6 @@ use crate::alarms::spare::SpareUse;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::ConnectionStatus;
-use crate::streams::output::ReaderOutput;
 use inbox::SessionInbox;
 use lifecycle::{Lifecycle, LoopEnd, Timeout};
 use lingering_close::lingering_close;
@@ -114,7 +113,6 @@ struct Connection<S, P> {
     lifecycle: Lifecycle,
     protocol: P,
     inbox: SessionInbox,
-    reader_output: ReaderOutput,
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
@@ -126,7 +124,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         lifecycle.profile = P::PROFILE;
         Self {
             protocol: start(lifecycle.initial_identity(), &lifecycle.origin),
-            reader_output: ReaderOutput::new(accepted.handles.streams.clone()),
             handles: accepted.handles,
             socket: accepted.socket,
             lifecycle,
@@ -189,7 +186,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         let is_reading = self.client_is_reading();
         let is_output_awaited = !is_reading
             || self.stage() == Stage::Closed
-            || self.protocol.awaits_empty_output(&self.reader_output);
+            || self.protocol.awaits_empty_output();
+        let has_unread_deadline = self.protocol.unread().deadline().is_some();
         let deadline = self.next_deadline();
         self.socket.set_deadline(deadline);
         if can_continue {
@@ -200,14 +198,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             let ready = self.socket.poll(out, wants_input, cx)?;
             let has_messages = self.inbox.poll_take(is_reading, messages, cx);
             // Neither writing nor deferring a delivery ends the wait.
-            self.reader_output.record_remaining(out.len());
             let is_released = self.lifecycle.memory.release_drained(out);
             if is_released || !is_reading || self.socket.is_full() {
                 self.report_memory();
             }
             let has_events = self.protocol.poll_operations(cx) || has_messages;
             let has_room = ready.caught_up || (ready.drained && is_output_awaited);
-            if ready.input || ready.timer || has_events || has_room || can_continue {
+            // The output may have become unread only in this poll.
+            let has_new_deadline = !has_unread_deadline && self.protocol.unread().deadline().is_some();
+            if ready.input || ready.timer || has_new_deadline || has_events || has_room || can_continue {
                 Poll::Ready(Ok(ready))
             } else {
                 Poll::Pending
@@ -228,7 +227,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             self.handle_message(message);
         }
         self.protocol.process(&mut self.socket, wakeup);
-        self.deliver_from_streams(now);
+        let (sent_bytes, heard_at) = (self.socket.sent_bytes(), self.socket.last_read());
+        self.protocol.unread().record_traffic(now, sent_bytes, heard_at);
+        self.deliver_from_streams();
+        let is_reading = self.client_is_reading();
+        self.protocol.make_reservations(is_reading);
         self.protocol.end_iteration(wakeup);
         let (session, identity) = self.protocol.parts();
         identity.update_usage(&session.view());
@@ -239,9 +242,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
 
     /// Returns the event that ends the connection after this iteration, if there is one.
     fn check_end(&mut self, wakeup: Wakeup) -> Option<LoopEnd> {
-        if let Some(reason) = (self.reader_output).check_stall(wakeup.now, self.socket.sent_bytes())
-        {
-            return Some(LoopEnd::Aborted(reason));
+        if let Err(stalled) = self.protocol.unread().check(wakeup.now) {
+            return Some(LoopEnd::Aborted(stalled.to_string()));
         }
         if wakeup.is_timer
             && let Err(timeout) = self.check_timeouts()
@@ -299,16 +301,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         self.protocol.describe(status, period, detail, reply);
     }
 
-    fn deliver_from_streams(&mut self, now: Instant) {
+    fn deliver_from_streams(&mut self) {
         let before = self.protocol.session().out().len();
-        let is_waiting =
-            (self.protocol).deliver_from_streams(&self.socket, &mut self.reader_output);
-        self.reader_output.set_waiting(is_waiting, now);
-        let after = self.protocol.session().out().len();
-        if after > before {
-            self.reader_output.record_written(after);
-            self.socket.record_deliveries(after - before);
-        }
+        let held = self.protocol.waiting_delivery_bytes();
+        let is_behind = self.socket.is_full() || held > 0;
+        let waiting = self.protocol.deliver_from_streams(&self.socket, is_behind);
+        let written = self.protocol.session().out().len() - before;
+        self.socket.record_deliveries(written);
+        let newly_held = self.protocol.waiting_delivery_bytes().saturating_sub(held);
+        self.protocol.unread().record_stream_turn(written + newly_held as usize, waiting);
     }
 
     fn release_idle_buffers(&mut self, now: Instant) {
@@ -347,8 +348,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         let socket = self.socket.memory(self.protocol.session().out());
         let unread =
             socket.required + self.inbox.deferred_bytes() + self.protocol.waiting_delivery_bytes();
+        self.protocol.unread().set_unread(unread);
         let unfinished = self.protocol.unfinished_bytes();
-        (self.lifecycle.memory).report(unread, unfinished, socket.reclaimable);
+        (self.lifecycle.memory).report(unfinished, socket.reclaimable);
     }
 
     fn track_stage(&mut self) {
@@ -373,7 +375,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             None => [
                 self.protocol.deadline(),
                 self.protocol.identity().principal().expires_at(),
-                self.reader_output.deadline(),
+                self.protocol.unread().deadline(),
                 self.lifecycle.memory.deadline(),
             ],
         };
@@ -430,6 +432,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     /// Returns whether the client is keeping up with its output.
     fn client_is_reading(&mut self) -> bool {
         self.socket.client_is_reading(self.protocol.session().out())
+ && !(self.socket.is_full() && self.protocol.unread().is_congested())
     }
 
     /// Returns whether the session is closed and all output has been written.

@@ -8,7 +8,7 @@ use crate::connection::identity::ClientIdentity;
 use crate::connection::registry::ConnectionInfo;
 use crate::stats::connection::ConnectionStatus;
 use crate::stats::protocol::ClientProtocol;
-use crate::streams::output::ReaderOutput;
+use crate::connection::unread::UnreadAccount;
 use std::task::Context;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -34,10 +34,7 @@ pub(crate) trait Protocol {
         self.parts().1
     }
 
-    /// Returns whether the client is a shovel or federation link of this or another Warren cluster.
-    fn is_link(&self) -> bool {
-        false
-    }
+    fn unread(&mut self) -> &mut UnreadAccount;
 
     /// Returns whether the client speaks another protocol of the same port. The session must not have
     /// consumed input or written output.
@@ -63,7 +60,7 @@ pub(crate) trait Protocol {
         Heartbeats::negotiated(self.session().view().heartbeat_s)
     }
     /// Returns whether an iteration must follow as soon as the output is written.
-    fn awaits_empty_output(&self, _output: &ReaderOutput) -> bool {
+    fn awaits_empty_output(&self) -> bool {
         false
     }
     /// Polls the operations that report to the adapter instead of the inbox. Returns whether any
@@ -80,13 +77,11 @@ pub(crate) trait Protocol {
     fn handle_message<S>(&mut self, message: InboxMessage, socket: &mut ClientSocket<S>);
     /// Passes the socket's input to the session, and starts the resulting work.
     fn process<S>(&mut self, socket: &mut ClientSocket<S>, wakeup: Wakeup);
-    /// Writes the stream entries that `output` allows. Returns whether a reader waits for the
-    /// node's congestion to end.
-    fn deliver_from_streams<S>(
-        &mut self,
-        socket: &ClientSocket<S>,
-        output: &mut ReaderOutput,
-    ) -> bool;
+    /// Writes the stream entries for which there is memory. Returns the size of the largest one that
+    /// needs a reservation. `is_behind` is whether earlier deliveries wait for the client.
+    fn deliver_from_streams<S>(&mut self, socket: &ClientSocket<S>, is_behind: bool) -> Option<usize>;
+    /// Makes the reservations whose turn has come.
+    fn make_reservations(&mut self, is_reading: bool);
     /// Appends the iteration's last output.
     fn end_iteration(&mut self, wakeup: Wakeup);
 

@@ -249,6 +249,11 @@ impl<S> ClientSocket<S> {
         self.traffic.total.sent
     }
 
+    /// Returns when the client last sent anything.
+    pub(crate) fn last_read(&self) -> Instant {
+ self.last_read
+}
+
     /// Returns the bytes that were received and sent.
     pub(crate) fn transferred_bytes(&self) -> u64 {
         self.traffic.total.received + self.traffic.total.sent

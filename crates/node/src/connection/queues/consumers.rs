@@ -10,6 +10,7 @@ use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::wire::{
     ConsumerControl, ControlAction, Deliveries, QueueRequestKind, SettlementItem, ToQueueLeader,
 };
+use crate::connection::unread::Recipient::Consumer;
 use crate::events::ClientObject;
 use crate::publish::BatchTarget;
 use crate::publish::replies::{Recipient, ReplyAddress};
@@ -25,6 +26,9 @@ use warren_model::{ConsumerId, QueueId, Refusal, Settlement};
 impl Consuming for QueueClient {
     #[inline]
     fn settle(&mut self, consumer: u32, position: u64, mut settlement: Settlement) {
+        if settlement != Settlement::AutoAck {
+ self.unread.record_settlement();
+}
         if settlement == Settlement::Fail && !self.supports_queue_settings() {
             settlement = Settlement::Requeue;
         }
@@ -64,7 +68,7 @@ impl Consuming for QueueClient {
 
     #[inline]
     fn unacked_max(&self, bytes: usize) -> u32 {
-        if self.is_link {
+        if self.credit_awaits_acks {
             self.link_unacked_max(bytes)
         } else {
             u32::MAX
@@ -92,6 +96,7 @@ impl Consuming for QueueClient {
     }
 
     fn modify(&mut self, consumer: u32, position: u64, modification: &Modification<'_>) {
+        self.unread.record_settlement();
         self.send_modification(consumer, position, modification);
     }
 
@@ -136,7 +141,7 @@ impl Consuming for QueueClient {
             vhost: self.identity.vhost().to_owned(),
             consumer,
             inbox: self.inbox.clone(),
-            waiting_bytes: self.reply_bytes.clone(),
+            waiting_bytes: self.unread.reply_bytes.clone(),
         };
         let address = ReplyAddress::open(&self.handles.publish, recipient)?;
         let name = address.name.clone();
@@ -213,6 +218,7 @@ impl QueueClient {
         self.streams.remove(consumer, None);
         self.attachments.remove(&consumer);
         self.reply_addresses.remove(&consumer);
+        self.waiting_gets.retain(|_, get| get.kind.consumer() != Some(consumer));
     }
 
     /// Passes deliveries from a queue leader to the session's consumers.
@@ -223,11 +229,15 @@ impl QueueClient {
     ) {
         let mut attached: Option<(u32, u64, bool, u32, bool)> = None;
         let term = deliveries.term;
+        let unreserved_max = self.handles.cluster.settings().unreserved_bytes_max;
         preload(deliveries.items.iter().filter_map(|item| {
             let block = deliveries.blocks.get(item.block as usize)?;
             Some((&block[..], item.offset))
         }));
         for item in &deliveries.items {
+            if item.len > unreserved_max {
+ self.unread.release(Consumer(item.consumer));
+}
             if attached.is_none_or(|(consumer, ..)| consumer != item.consumer) {
                 let Some(attachment) = self
                     .attachments
@@ -373,6 +383,7 @@ impl QueueClient {
             for (consumer, bytes) in due {
                 self.return_credit(consumer, bytes);
             }
+            self.resume_gets();
         }
     }
 

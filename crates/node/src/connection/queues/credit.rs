@@ -3,8 +3,9 @@
 //! A consumer's credit window is the most that its queue sends before the session has written it to
 //! the socket. With a full window each, many consumers on a connection that does not read would
 //! pull whole backlogs into memory. Instead, the n-th consumer starts with an n-th of
-//! [`BUDGET_BYTES`], so the total grows only logarithmically. Busy consumers then enlarge their
-//! windows from a fixed pool. While memory is scarce, all windows shrink to the minimum.
+//! [`BUDGET_BYTES`], so the total grows only logarithmically. The same rule divides a part of
+//! the watermark among all consumers of the node. Busy consumers then enlarge their windows from a
+//! fixed pool. While memory is scarce or the node is congested, all windows shrink to the minimum.
 //!
 //! The session resizes a window by returning more or less credit than was used.
 //!
@@ -26,6 +27,12 @@ const BUDGET_BYTES: u32 = 4 * Credit::WINDOW.bytes;
 /// The bytes by which a connection's windows may together exceed their shares.
 const POOL_BYTES: u32 = 8 * Credit::WINDOW.bytes;
 const WINDOW_MIN: u32 = 16 << 10;
+/// The node's budget is this fraction of the watermark. It leaves each consumer [`NODE_SHARE_MIN`].
+const NODE_BUDGET_DIVISOR: u64 = 16;
+const NODE_SHARE_MIN: u64 = 128 << 10;
+/// Beyond its share, a window grows by this fraction of the delivered bytes. The kernel takes megabytes
+/// even for a client that does not read.
+const GROWTH_DIVISOR: u32 = 16;
 /// The unacknowledged deliveries at which a link's credit waits. With a window on top, that is less
 /// than a link reads.
 const LINK_UNACKED_BYTES: usize = 8 << 20;
@@ -44,18 +51,22 @@ pub(super) struct CreditWindow {
     /// The credit that the session collects before it returns it.
     batch: u32,
     pool: CreditPool,
+    _node_count: Arc<()>,
 }
 
 impl CreditPool {
-    /// Creates the window of a connection's `nth` consumer, counting from 1.
-    fn open_window(&self, nth: usize, is_scarce: bool) -> CreditWindow {
-        let share = BUDGET_BYTES / u32::try_from(nth).unwrap_or(u32::MAX);
-        let share = share.clamp(WINDOW_MIN, Credit::WINDOW.bytes);
+    /// Creates the window of a connection's `nth` consumer, counting from 1. The clones of
+    /// `node_count` count the node's windows.
+    fn open_window(&self, nth: usize, node_count: &Arc<()>, watermark: u64, is_scarce: bool) -> CreditWindow {
+        let of_node = watermark / NODE_BUDGET_DIVISOR / Arc::strong_count(node_count) as u64;
+        let share = (u64::from(BUDGET_BYTES) / nth as u64).min(of_node.max(NODE_SHARE_MIN));
+        let share = (share as u32).clamp(WINDOW_MIN, Credit::WINDOW.bytes);
         CreditWindow {
             bytes: if is_scarce { WINDOW_MIN } else { share },
             share,
             batch: 0,
             pool: self.clone(),
+            _node_count: node_count.clone(),
         }
     }
 }
@@ -69,8 +80,8 @@ impl CreditWindow {
 
     /// Returns by how much the window could grow after `used` bytes were delivered.
     fn possible_growth(&self, used: u32) -> u32 {
-        let available = self.share.saturating_sub(self.bytes) + POOL_BYTES;
-        let available = available - self.pool.0.load(Relaxed);
+        let pooled = (POOL_BYTES - self.pool.0.load(Relaxed)).min(used / GROWTH_DIVISOR);
+        let available = self.share.saturating_sub(self.bytes) + pooled;
         used.min(available).min(Credit::WINDOW.bytes - self.bytes)
     }
 
@@ -104,8 +115,12 @@ impl Drop for CreditWindow {
 impl QueueClient {
     /// Creates the window of a new consumer or getter.
     pub(super) fn open_window(&self) -> CreditWindow {
-        let is_scarce = self.handles.alarms.is_memory_scarce();
-        (self.credit_pool).open_window(self.attachments.len() + 1, is_scarce)
+        let (nth, watermark) = (self.attachments.len() + 1, self.handles.alarms.memory.watermark());
+        self.credit_pool.open_window(nth, &self.handles.unread.windows, watermark, self.must_shrink_windows())
+    }
+
+    fn must_shrink_windows(&self) -> bool {
+        self.handles.alarms.is_memory_scarce() || self.unread.is_congested()
     }
 
     /// Returns how many deliveries of `bytes` each a link may leave unacknowledged.
@@ -140,11 +155,12 @@ impl QueueClient {
 
     /// Returns credit for `used` bytes that were written, and adapts the consumer's window.
     pub(super) fn return_credit(&mut self, consumer: u32, used: u32) {
+        let must_shrink = self.must_shrink_windows();
         let Some(attachment) = self.attachments.get_mut(&consumer) else {
             return;
         };
         let mut credit = used;
-        if self.handles.alarms.is_memory_scarce() {
+        if must_shrink {
             credit = attachment.window.shrink(used);
         } else if let growth @ 1.. = attachment.window.possible_growth(used)
             // A leader drops credit for a consumer that it has not attached yet.
@@ -170,21 +186,31 @@ mod tests {
     #[test]
     fn windows_of_many_busy_consumers_stay_within_a_bound() {
         let pool = CreditPool::default();
-        let mut windows: Vec<_> = (1..=200).map(|nth| pool.open_window(nth, false)).collect();
+        let mut windows: Vec<_> = (1..=200).map(|nth| pool.open_window(nth, &Arc::default(), u64::MAX, false)).collect();
         assert_eq!(windows[3].bytes, Credit::WINDOW.bytes);
         windows.iter_mut().rev().for_each(grow_fully);
         assert_eq!(windows[199].bytes, Credit::WINDOW.bytes);
         let total: u32 = windows.iter().map(|window| window.bytes).sum();
         assert!(total < 56 << 20, "{total}");
         // A cancelled consumer leaves its part of the pool to the others.
-        assert_eq!(windows[100].possible_growth(1), 0);
+        assert_eq!(windows[100].possible_growth(GROWTH_DIVISOR), 0);
         windows.pop();
-        assert_eq!(windows[100].possible_growth(1), 1);
+        assert_eq!(windows[100].possible_growth(GROWTH_DIVISOR), 1);
+    }
+
+    #[test]
+    fn windows_of_many_connections_start_within_the_watermark() {
+        let count = Arc::default();
+        let open = |_| CreditPool::default().open_window(1, &count, 64 << 20, false);
+        let windows: Vec<_> = (0..100).map(open).collect();
+        assert!(windows.iter().map(|window| window.bytes).sum::<u32>() < 24 << 20);
+        drop(windows);
+        assert_eq!(open(0).bytes, Credit::WINDOW.bytes);
     }
 
     #[test]
     fn window_shrinks_to_minimum_by_keeping_credit() {
-        let mut window = CreditPool::default().open_window(1, false);
+        let mut window = CreditPool::default().open_window(1, &Arc::default(), u64::MAX, false);
         assert_eq!(window.shrink(1 << 20), 0);
         for _ in 0..3 {
             let (batch, before) = (window.next_batch(), window.bytes);

@@ -36,6 +36,8 @@ impl QueueClient {
         }
         self.follow_event_bindings(session, false);
         self.set_reading(is_reading);
+        // Small deliveries may fill the output again before the iteration ends.
+        self.make_reservations(is_reading);
     }
 
     pub(crate) fn handle_message<S>(
@@ -96,6 +98,9 @@ impl QueueClient {
             ToSession::ReturnPermits { consumer, unused } => {
                 session.return_permits(consumer, unused, self)
             }
+            ToSession::Reserve { consumer, bytes } => {
+ self.handle_reserve(consumer, bytes, socket.client_is_reading(session.out()))
+}
             ToSession::Cancelled { consumer } => self.handle_cancelled(session, consumer),
             ToSession::Link(notice) => self.handle_link_notice(session, *notice),
             ToSession::Activity { consumer, active } => self.set_single_active(consumer, active),

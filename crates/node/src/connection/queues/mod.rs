@@ -23,6 +23,7 @@ mod log;
 mod publish;
 mod receipts;
 mod requests;
+mod reservations;
 mod retries;
 mod streams;
 mod transactions;
@@ -33,6 +34,7 @@ use super::events::ConnectionEvents;
 use super::identity::ClientIdentity;
 use super::lease::LeaseWatch;
 use super::topology::exclusives::InFlightCounter;
+use super::unread::UnreadAccount;
 use crate::cluster::directory::assignment::WorkerAddress;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::QueueRequestKind;
@@ -51,8 +53,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use transactions::Transactions;
-use warren_host::BufferedTotal;
-use warren_model::{QueueId, QueueRef, SessionId, ShardId};
+use warren_model::{NodeId, QueueId, QueueRef, SessionId, ShardId};
 
 /// Delay between attempts to reach a queue leader that was lost or has moved.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -128,11 +129,13 @@ pub(super) struct QueueClient {
     awaits_replay: bool,
     /// Whether a publish waits for room in the publisher's window.
     awaits_window: bool,
-    /// Whether a publish waits for its turn during a buffer alarm.
+    /// Whether a publish waits during an alarm that lets some publishes continue.
     awaits_turn: bool,
-    /// Whether the client has introduced itself as a link of this or another Warren cluster. Any client
-    /// can, so each exemption of links from the memory alarm has a limit.
-    pub(super) is_link: bool,
+    /// Whether the client has introduced itself as a Warren link. Any client can, which only slows its
+    /// own deliveries; see [`credit`].
+    pub(super) credit_awaits_acks: bool,
+    /// The node whose in-memory queue a link of this node empties into this session.
+    pub(super) drained_node: Option<NodeId>,
     replay_wait_since: Option<Instant>,
     pub(super) publisher: Publisher,
     /// Set if the client is a shovel or federation link of this node.
@@ -140,8 +143,9 @@ pub(super) struct QueueClient {
     transactions: Transactions,
     /// Direct reply-to addresses, keyed by consumer.
     reply_addresses: BTreeMap<u32, ReplyAddress>,
-    /// Bytes of direct replies in the inbox.
-    reply_bytes: Arc<BufferedTotal>,
+    pub(super) unread: UnreadAccount,
+    /// Gets that wait for a reservation or for the client to read. They do not time out meanwhile.
+    waiting_gets: BTreeMap<u64, PendingQueueRequest>,
     /// Gets that await their settlement, keyed by request id.
     pending_gets: BTreeMap<u64, PendingGet>,
     /// Requests that await the commit of settlements, keyed by receipt.
@@ -177,6 +181,7 @@ impl QueueClient {
             publisher: Publisher::new(handles.publish.clone(), id),
             lease: LeaseWatch::new(handles.cluster.clone()),
             events: ConnectionEvents::new(handles.clone(), id),
+            unread: UnreadAccount::new(handles.clone(), id.number, identity.inbox.clone()),
             handles,
             id,
             inbox: identity.inbox.clone(),
@@ -186,12 +191,13 @@ impl QueueClient {
             awaits_replay: false,
             awaits_window: false,
             awaits_turn: false,
-            is_link: false,
+            credit_awaits_acks: false,
+ drained_node: None,
             replay_wait_since: None,
             link_routing: None,
             transactions: Transactions::default(),
             reply_addresses: BTreeMap::new(),
-            reply_bytes: Arc::default(),
+            waiting_gets: BTreeMap::new(),
             pending_gets: BTreeMap::new(),
             awaited_receipts: BTreeMap::new(),
             attachments: HashMap::new(),

@@ -32,10 +32,10 @@ enum PublishTiming {
 impl Publishing for QueueClient {
     fn can_buffer_content(&mut self, has_begun: bool) -> bool {
         let alarms = &self.handles.alarms;
-        if !alarms.is_active() {
+        if !self.is_blocked_by_alarm() {
             return true;
         }
-        if !alarms.is_buffer_alarm() || !(has_begun || self.is_link) {
+        if !alarms.is_buffer_alarm() || !has_begun {
             return false;
         }
         let has_turn = alarms.take_turn(self.id);
@@ -55,8 +55,6 @@ impl Publishing for QueueClient {
     }
 
     fn stage(&mut self, publish: &Publish<'_>) -> PublishStatus {
-        // Links use no transactions, which would only add to the buffers.
-        self.is_link = false;
         self.submit_publish(publish, PublishTiming::AtCommit)
     }
 
@@ -76,7 +74,9 @@ impl QueueClient {
         }
         let alarms = &self.handles.alarms;
         if alarms.is_active() {
-            if !(alarms.is_buffer_alarm() && (publish.was_buffered || self.is_link)) {
+            let may_finish = alarms.is_buffer_alarm() && publish.was_buffered;
+            if !may_finish && (self.is_blocked_by_alarm() || self.multiplies_memory(publish)) {
+                self.awaits_turn |= self.drained_node.is_some();
                 return PublishStatus::Busy;
             }
             alarms.end_turn(self.id);
@@ -151,8 +151,22 @@ impl QueueClient {
     /// Returns whether an alarm keeps this session from beginning publishes.
     #[inline]
     pub(crate) fn is_blocked_by_alarm(&self) -> bool {
+        self.handles.alarms.is_active() && !self.relieves_alarm()
+    }
+
+    /// Returns whether this session's publishes take messages out of the memory of a node with an alarm.
+    fn relieves_alarm(&self) -> bool {
         let alarms = &self.handles.alarms;
-        alarms.is_active() && !(self.is_link && alarms.is_buffer_alarm())
+        self.drained_node.is_some_and(|node| alarms.is_low_on_memory(node))
+            && !alarms.low_on_any_node().disk
+            && alarms.memory.alarm_threshold() > 0
+    }
+
+    /// Returns whether a link's publish could add more to the nodes with an alarm than it takes from them.
+    #[cold]
+    fn multiplies_memory(&self, publish: &Publish<'_>) -> bool {
+        !matches!(self.link_routing, Some(LocalRouting::Into(_)))
+            && self.publisher.copies_in_low_memory(self.identity.vhost(), publish) > 1
     }
 
     /// Returns whether the publisher's window has room for more input.

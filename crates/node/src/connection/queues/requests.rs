@@ -12,12 +12,13 @@ use crate::cluster::inbox::InboxMessage;
 use crate::cluster::wire::{
     Deliveries, QueueRequest, QueueRequestKind, QueueResponse, SettlementItem, ToQueueLeader,
 };
+use crate::connection::unread::Recipient;
 use crate::tasks;
 use tokio::time::Instant;
 use warren_host::{CONNECTION_CHANNEL, Consuming as _, GetDelivery, HostReply, QueueSession};
 use warren_model::command::QueueLocation;
 use warren_model::message::Message;
-use warren_model::{Command, ConsumerOptions, QueueId, QueueRef, Refusal, Settlement, ShardId};
+use warren_model::{Command, ConsumerOptions, Credit, QueueId, QueueRef, Refusal, Settlement, ShardId};
 
 /// The refusal for a purge or deletion that reached a leader without a response. The operation may
 /// still commit.
@@ -35,7 +36,7 @@ impl QueueClient {
             return self.advance_fences(session, |open, _| open == id);
         }
         let (id, attempt) = Retries::split(id);
-        let Some(mut request) = self.pending.remove(&id) else {
+        let Some(mut request) = self.pending.remove(&id).or_else(|| self.waiting_gets.remove(&id)) else {
             if let QueueResponse::GetOk { deliveries, .. } = response {
                 self.requeue_duplicate_get(id, &deliveries);
             } else if let QueueResponse::Attached { lost } = response {
@@ -56,6 +57,15 @@ impl QueueClient {
         }
         match (response, &request.on_response) {
             (QueueResponse::NotLeader, _) => self.schedule_retry(id, request),
+            (QueueResponse::NeedsReservation(bytes), _) => {
+                // The getter's channel may have closed meanwhile.
+                if request.kind.consumer().is_some_and(|getter| self.attachments.contains_key(&getter)) {
+                    self.unread.request(Recipient::Get(id), bytes);
+                    self.waiting_gets.insert(id, request);
+                } else {
+                    session.reply(request.channel, id, HostReply::Empty, self);
+                }
+            }
             (QueueResponse::Counts { messages: had, .. }, ResponseAction::Delete { .. }) => {
                 if let ResponseAction::Delete { messages, .. } = &mut request.on_response {
                     *messages = had;
@@ -345,6 +355,11 @@ impl QueueClient {
             self.pending.insert(id, request);
             return;
         }
+        // No credit bounds the gets that a client sends without reading their responses.
+        if matches!(request.kind, QueueRequestKind::Get { .. }) && self.withheld.is_some() && self.unread.reservation(Recipient::Get(id)).is_none() {
+            self.waiting_gets.insert(id, request);
+            return;
+        }
         // After a reconnect, a get must not overtake its getter's settlements and reattach request,
         // or the leader would requeue all of the getter's unacked messages.
         if let QueueRequestKind::Get { consumer, .. } = request.kind
@@ -377,6 +392,13 @@ impl QueueClient {
         self.publisher.add_contacted_worker(address);
         self.send_consumer_options(address, &request);
         self.send_initial_credit(address, &request.kind);
+        if let QueueRequestKind::Get { consumer, .. } = request.kind
+            && let Some(bytes) = self.unread.reservation(Recipient::Get(id))
+        {
+            let credit = Credit { bytes };
+            let kind = QueueRequestKind::InitialCredit { consumer, credit };
+            self.send_supplement(address, request.queue.id, kind);
+        }
         if request.sent {
             request.retries.count(&request.kind);
         }
@@ -592,6 +614,7 @@ fn to_reply(response: QueueResponse) -> HostReply {
         | QueueResponse::Groups(_)
         | QueueResponse::Progress(_)
         | QueueResponse::Survey(_)
+        | QueueResponse::NeedsReservation(_)
         | QueueResponse::Browsed { .. } => HostReply::Refused(Refusal::new(
             541,
             "unexpected response from the queue leader",

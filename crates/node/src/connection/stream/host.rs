@@ -13,7 +13,7 @@ use crate::auth::permissions::Access;
 use crate::connection::ConnectionHandles;
 use crate::connection::identity::ClientIdentity;
 use crate::connection::lease::LeaseWatch;
-use crate::streams::output::Allowance;
+use crate::connection::unread::Allowance;
 use crate::streams::{StreamAppend, StreamError, StreamSession, super_streams};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;

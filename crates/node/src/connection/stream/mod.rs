@@ -30,7 +30,7 @@ use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::ConnectionStatus;
 use crate::stats::meter::Meter;
 use crate::stats::protocol::ClientProtocol;
-use crate::streams::output::ReaderOutput;
+use super::unread::UnreadAccount;
 use futures::FutureExt as _;
 use host::{Completion, StreamHost};
 use std::sync::Arc;
@@ -76,6 +76,8 @@ pub(crate) fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     driver::serve(handles, stream, origin, |identity, origin| StreamProtocol {
         session: Session::new(session_config(&identity.handles, origin, listener)),
         events: ConnectionEvents::new(identity.handles.clone(), identity.id),
+        unread: UnreadAccount::new(identity.handles.clone(), identity.id.number, identity.inbox.clone()),
+ is_congested: false,
         host: StreamHost::new(identity),
         completions: Vec::new(),
         counts: Meter::default(),
@@ -121,6 +123,9 @@ fn session_config(
 struct StreamProtocol {
     session: Session,
     host: StreamHost,
+    unread: UnreadAccount,
+    /// Whether congestion has limited the last iteration's output.
+    is_congested: bool,
     /// The results of the operations that have finished since the last iteration.
     completions: Vec<Completion>,
     counts: Meter<MessageCounts>,
@@ -166,9 +171,13 @@ impl Protocol for StreamProtocol {
         Some(Instant::now() + delay)
     }
 
-    fn awaits_empty_output(&self, output: &ReaderOutput) -> bool {
-        output.awaits_empty_output()
-    }
+    fn unread(&mut self) -> &mut UnreadAccount {
+ &mut self.unread
+}
+
+    fn awaits_empty_output(&self) -> bool {
+ self.is_congested
+}
 
     fn poll_operations(&mut self, cx: &mut Context<'_>) -> bool {
         self.host.poll_completions(&mut self.completions, cx);
@@ -179,7 +188,8 @@ impl Protocol for StreamProtocol {
         self.counts.tick(now);
     }
 
-    fn begin_iteration(&mut self, now: Instant, _: bool) {
+    fn begin_iteration(&mut self, now: Instant, is_reading: bool) {
+ self.make_reservations(is_reading);
         self.host.refresh(&mut self.session, now);
         self.events.follow_bindings(false);
     }
@@ -208,13 +218,17 @@ impl Protocol for StreamProtocol {
     fn deliver_from_streams<S>(
         &mut self,
         socket: &ClientSocket<S>,
-        output: &mut ReaderOutput,
-    ) -> bool {
+is_behind: bool) -> Option<usize> {
         let room = WRITE_HIGH.saturating_sub(socket.pending(self.session.out()));
-        let allowance = output.allowance(socket.is_full(), room);
+        let allowance = self.unread.stream_allowance(is_behind, room);
+ self.is_congested = allowance.is_congested;
         let delivered = self.host.deliver(&mut self.session, allowance);
         self.counts.total.deliver_no_ack += delivered.messages;
-        delivered.is_waiting
+        delivered.waiting_bytes
+}
+
+    fn make_reservations(&mut self, is_reading: bool) {
+ self.unread.reserve_next(is_reading, |_| true);
     }
 
     fn end_iteration(&mut self, wakeup: Wakeup) {

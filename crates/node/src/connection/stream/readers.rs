@@ -6,7 +6,7 @@
 
 use crate::alarms::Alarms;
 use crate::alarms::evictable::Evictable;
-use crate::streams::output::Allowance;
+use crate::connection::unread::Allowance;
 use crate::streams::{StreamBatch, StreamError, StreamSubscription, into_chunks};
 use futures::future::{AbortHandle, Abortable, BoxFuture, abortable};
 use futures::stream::FuturesUnordered;
@@ -50,16 +50,16 @@ struct ReadyReader {
     subscription: StreamSubscription,
     origin: ChunkOrigin,
     batch: Evictable<Chunks>,
-    /// Whether the next entry is too large while the node is congested.
-    is_waiting: bool,
+    /// The size of the batch if its next entry has needed a reservation, or 0.
+    waiting_bytes: usize,
 }
 
 /// The result of [`Readers::deliver`].
 #[derive(Default)]
 pub(super) struct Delivered {
     pub(super) messages: u64,
-    /// Whether a reader with credit waits for the node's congestion to end.
-    pub(super) is_waiting: bool,
+    /// The largest reservation that a reader with credit needs.
+    pub(super) waiting_bytes: Option<usize>,
 }
 
 impl Readers {
@@ -117,7 +117,7 @@ impl Readers {
                         committed_chunk: batch.last_chunk_offset,
                     },
                     batch: Evictable::new(into_chunks(batch)),
-                    is_waiting: false,
+                    waiting_bytes: 0,
                 });
                 None
             }
@@ -145,7 +145,7 @@ impl Readers {
             } else {
                 usize::MAX
             },
-            entry_bytes_max: allowance.entry_bytes_max(),
+            entry_bytes_max: allowance.entry_bytes_max,
             ..ChunkLimits::NONE
         };
         while skipped < self.ready.len()
@@ -153,9 +153,7 @@ impl Readers {
             && let Some(mut ready) = self.ready.pop_front()
         {
             let has_credit = may_receive(ready.key) && session.has_credit(ready.key);
-            ready.is_waiting &= allowance.is_congested;
-            if !has_credit || ready.is_waiting {
-                delivered.is_waiting |= has_credit;
+            if !has_credit || ready.waiting_bytes > allowance.entry_bytes_max {
                 skipped += 1;
                 self.ready.push_back(ready);
                 continue;
@@ -168,13 +166,14 @@ impl Readers {
                 continue;
             };
             let Some(chunk) = session.deliver(ready.key, ready.origin, batch, limits) else {
-                (ready.is_waiting, delivered.is_waiting) = (true, true);
+                ready.waiting_bytes = batch.bytes();
                 skipped += 1;
                 self.ready.push_back(ready);
                 continue;
             };
             let (messages, next_offset) = (u64::from(chunk.messages), chunk.next_offset());
             (delivered.messages, skipped) = (delivered.messages + messages, 0);
+            ready.waiting_bytes = 0;
             let progress = ready.subscription.progress();
             if batch.is_empty() {
                 // Entries that a filter has skipped do not count as lag.
@@ -189,6 +188,9 @@ impl Readers {
         }
         for ready in &mut self.ready {
             ready.batch.set_idle(alarms, Chunks::bytes);
+            if allowance.bytes > 0 && ready.waiting_bytes > allowance.entry_bytes_max && may_receive(ready.key) {
+                delivered.waiting_bytes = delivered.waiting_bytes.max(Some(ready.waiting_bytes));
+            }
         }
         delivered
     }

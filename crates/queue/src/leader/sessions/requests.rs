@@ -299,6 +299,12 @@ impl ServedQueue {
             | QueueRequestKind::Link(_)
             | QueueRequestKind::Stream(_) => Disposition::Now(QueueResponse::Done),
             QueueRequestKind::Get { consumer, no_ack } => {
+                let reserved = self.initial_credit.remove(&id(consumer));
+                if let Some(bytes) = self.queue.reservation_for_get(context)
+                    && reserved.is_none_or(|reserved| reserved.bytes < bytes)
+                {
+                    return Disposition::Now(QueueResponse::NeedsReservation(bytes));
+                }
                 self.last_gets.insert(id(consumer), request.id);
                 Disposition::Now(self.get(id(consumer), *no_ack, context))
             }

@@ -48,6 +48,7 @@ pub(super) struct TestEnv {
     pub(super) may_return: bool,
     pub(super) is_short_of_space: bool,
     pub(super) is_disk_full: bool,
+    pub(super) unreserved_bytes_max: Option<u32>,
     /// Whether the routing table has yet to apply the queue's declaration.
     is_table_stale: bool,
     pub(super) is_deleted: bool,
@@ -122,6 +123,10 @@ impl LeaderEnv for TestEnv {
     fn may_return(&self, _: NodeId) -> bool {
         self.may_return
     }
+
+    fn unreserved_bytes_max(&self) -> u32 {
+ self.unreserved_bytes_max.unwrap_or(u32::MAX)
+}
 
     fn streams_may_grow(&self) -> bool {
         !self.is_short_of_space
@@ -328,6 +333,7 @@ impl Rig {
             }
             ToSession::RequestPermits { .. }
             | ToSession::ReturnPermits { .. }
+            | ToSession::Reserve { .. }
             | ToSession::Cancelled { .. }
             | ToSession::Activity { .. }
             | ToSession::Link(_)

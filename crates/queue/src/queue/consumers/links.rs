@@ -73,8 +73,8 @@ impl Consumer {
     fn expects_delivery(&self, supply: Supply) -> bool {
         let is_coming = match supply {
             Supply::Exhausted => false,
-            // The queue does not search on behalf of a consumer without byte credit.
-            Supply::Blocked => self.credit <= 0,
+            // The queue does not search on behalf of a consumer without room.
+            Supply::Blocked => !self.has_room(),
             Supply::Pending => true,
         };
         is_coming && self.subscribed && !self.standby && self.link_credit() > 0

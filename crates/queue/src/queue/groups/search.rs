@@ -41,12 +41,15 @@ impl Queue {
             return;
         }
         while let Some(index) = self.consumers.next_receiver()
-            && let Some(info) = self.take_deliverable(context)
+            && let Some(info) = self.peek_deliverable(context)
+            && let Some(index) = self.claim_receiver(index, &info, context)
+            && self.take_grouped(&info)
         {
             self.deliver_detached(index, &info, context);
         }
         if self.consumers.may_seek_permits()
             && !self.awaits_horizon()
+            && !self.awaits_reservations()
             && self.search(context).is_ok()
         {
             self.consumers.request_permits(context);
@@ -58,8 +61,12 @@ impl Queue {
         &mut self,
         context: &mut impl QueueEnv,
     ) -> Option<MessageInfo> {
-        let info = self.search(context).ok()?;
-        self.take_within_horizon(&info).then_some(info)
+        self.peek_deliverable(context).filter(|info| self.take_grouped(info))
+    }
+
+    /// Like [`Self::take_deliverable`], but the message stays ready.
+    pub(in crate::queue) fn peek_deliverable(&mut self, context: &mut impl QueueEnv) -> Option<MessageInfo> {
+        self.search(context).ok().filter(|info| self.reach(info))
     }
 
     /// Whether a get must wait, because a message may soon be deliverable.
@@ -140,16 +147,15 @@ impl Queue {
             && self.can_deliver()
             && !self.is_recounting()
             && let Some(index) = self.consumers.next_receiver()
-            && self.take_within_horizon(info)
+            && self.reach(info)
+ && let Some(index) = self.claim_receiver(index, info, context)
+ && self.take_grouped(info)
         {
             self.deliver_detached(index, info, context);
         }
     }
 
-    fn take_within_horizon(&mut self, info: &MessageInfo) -> bool {
-        if !self.reach(info) {
-            return false;
-        }
+    fn take_grouped(&mut self, info: &MessageInfo) -> bool {
         let groups = self.group_state();
         match groups.index.key_of(info.position) {
             Some(_) => groups.deliveries.grouped += 1,

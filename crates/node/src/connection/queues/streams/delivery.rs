@@ -7,7 +7,7 @@ use super::task::TaskCommand;
 use super::{BATCH_BYTES_MIN, QueueClient, StreamConsumer};
 use crate::cluster::inbox::{InboxMessage, StreamEvent};
 use crate::streams::convert::BatchMessages;
-use crate::streams::output::{Allowance, ReaderOutput};
+use crate::connection::unread::Allowance;
 use crate::tasks;
 use warren_host::{ConsumerDelivery, Consuming as _, DeliveryHistory, QueueSession};
 use warren_model::message::Message;
@@ -19,26 +19,24 @@ use warren_protocol::{Properties, TableBuilder, Value};
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
 
 impl QueueClient {
-    /// Writes deliveries for the consumers that are ready, if the client is reading. `is_full` is the
-    /// state of its socket. Returns whether a consumer waits for the node's congestion to end.
+    /// Writes deliveries for the consumers that are ready, if the client is reading. Returns the size of
+    /// the largest message that needs a reservation.
     pub(crate) fn deliver_from_streams(
         &mut self,
         session: &mut impl QueueSession,
-        output: &mut ReaderOutput,
-        is_full: bool,
-    ) -> bool {
+is_behind: bool) -> Option<usize> {
         let streams = &mut self.streams;
         let has_work =
             !(streams.ready.is_empty() && streams.waiting.is_empty() && streams.parked.is_empty());
-        let may_deliver = has_work && self.withheld.is_none();
-        let mut is_held_back = false;
-        if may_deliver {
-            let allowance = output.allowance(is_full, OUTPUT_BYTES_MAX);
-            if !allowance.is_congested {
-                streams.ready.append(&mut streams.waiting);
+        let mut waiting_bytes = None;
+        if has_work && self.withheld.is_none() {
+            let allowance = self.unread.stream_allowance(is_behind, OUTPUT_BYTES_MAX);
+            let admitted = streams.waiting.extract_if(.., |_, bytes| *bytes <= allowance.entry_bytes_max);
+            streams.ready.extend(admitted.map(|(number, _)| number));
+            if allowance.bytes > 0 {
+                self.take_turns(session, allowance);
+                waiting_bytes = self.streams.waiting.values().copied().max();
             }
-            is_held_back = allowance.bytes == 0;
-            self.take_turns(session, allowance);
         }
         for (number, _permit) in self.streams.arrived.drain(..) {
             let consumer = self.streams.consumers.get_mut(&number);
@@ -46,14 +44,11 @@ impl QueueClient {
                 batch.set_idle(&self.handles.alarms, BatchMessages::bytes);
             }
         }
-        may_deliver && !is_full && (is_held_back || !self.streams.waiting.is_empty())
+        waiting_bytes
     }
 
     /// Lets the ready consumers deliver until the allowance is used up.
     fn take_turns(&mut self, session: &mut impl QueueSession, mut allowance: Allowance) {
-        if allowance.bytes == 0 {
-            return;
-        }
         self.serve_parked(session, &mut allowance);
         while allowance.bytes > 0 {
             let streams = &mut self.streams;
@@ -209,8 +204,8 @@ impl QueueClient {
             if let Some(first) = first.filter(|_| offset >= from) {
                 let message = first.message;
                 work = message.properties.len() + message.native.len() + message.body.len();
-                if !allowance.admits(work) {
-                    self.streams.waiting.insert(number);
+                if work > allowance.entry_bytes_max {
+                    self.streams.waiting.insert(number, work);
                     break;
                 }
                 let verdict = consumer.condition.as_ref().map(|condition| {

@@ -49,8 +49,8 @@ pub(super) struct StreamConsumers {
     pub(super) delivering: Option<QueueId>,
     /// Whether a [`StreamEvent::Resume`] is in the inbox.
     is_resuming: bool,
-    /// The consumers whose next message is too large while the node is congested.
-    waiting: BTreeSet<u32>,
+    /// The consumers whose next message needs a reservation, with its size.
+    waiting: BTreeMap<u32, usize>,
     /// The consumers whose batches have arrived in this iteration. Their permits last until the
     /// batches are delivered or evictable.
     arrived: Vec<(u32, Option<ReadPermit>)>,
@@ -142,7 +142,7 @@ impl QueueClient {
     }
 
     /// Returns whether a consumer with link credit reads a stream.
-    pub(crate) fn has_stream_links(&self) -> bool {
+    fn has_stream_links(&self) -> bool {
         !self.streams.links.is_empty()
     }
 

@@ -6,4 +6,5 @@ pub(super) mod links;
 mod links_model;
 mod modifications;
 mod redelivery;
+mod reservations;
 mod silent_nodes;

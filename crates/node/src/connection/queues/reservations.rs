@@ -1,0 +1,53 @@
+//! Answers the requests of queues for the memory of a large delivery, and holds back the gets for which
+//! the connection has no room.
+
+use super::{PendingQueueRequest, QueueClient};
+use crate::auth::proposals::COMMAND_TIMEOUT;
+use crate::cluster::wire::ControlAction;
+use crate::connection::unread::Recipient;
+use tokio::time::Instant;
+
+impl QueueClient {
+    /// Handles a queue's request. `is_reading` is whether the client keeps up with its output.
+    pub(super) fn handle_reserve(&mut self, consumer: u32, bytes: u32, is_reading: bool) {
+        let recipient = Recipient::Consumer(consumer);
+        if bytes == 0 {
+            return self.unread.release(recipient);
+        }
+        self.unread.request(recipient, bytes);
+        self.make_reservations(is_reading);
+        if self.unread.is_requested(recipient) {
+            self.consumer_call(consumer, ControlAction::ReservationDelayed);
+        }
+    }
+
+    /// Makes the reservations whose turn has come, and notifies their queues.
+    pub(crate) fn make_reservations(&mut self, is_reading: bool) {
+        while let Some((recipient, bytes)) = self.unread.reserve_next(is_reading, |recipient| match recipient {
+            Recipient::Consumer(consumer) => self.attachments.get(&consumer).is_some_and(|a| a.is_consuming),
+            Recipient::Get(id) => self.waiting_gets.contains_key(&id) || self.pending.contains_key(&id) || self.pending_gets.contains_key(&id),
+            Recipient::Streams => true,
+        }) {
+            match recipient {
+                Recipient::Consumer(consumer) => self.consumer_call(consumer, ControlAction::Reserved(bytes)),
+                Recipient::Get(id) => self.resume_get(id),
+                Recipient::Streams => {}
+            }
+        }
+    }
+
+    /// Sends the gets that have only waited for the client to read.
+    pub(super) fn resume_gets(&mut self) {
+        let ids = self.waiting_gets.keys().copied();
+        for id in Vec::from_iter(ids.filter(|id| !self.unread.is_requested(Recipient::Get(*id)))) {
+            self.resume_get(id);
+        }
+    }
+
+    fn resume_get(&mut self, id: u64) {
+        if let Some(request) = self.waiting_gets.remove(&id) {
+            let deadline = Instant::now() + COMMAND_TIMEOUT;
+            self.send_request(id, PendingQueueRequest { deadline, ..request });
+        }
+    }
+}

@@ -1,0 +1,336 @@
+//! One connection's unread deliveries and reservations.
+//!
+//! Invariant: the charge falls only in [`UnreadAccount::set_unread`], so a message stays counted while
+//! it passes from its reservation to the output.
+
+use super::line::{ALARM_DELAY, Lane, Line, Usage, Waiter};
+use super::progress::ReadProgress;
+use crate::cluster::inbox::InboxMessage;
+use crate::connection::ConnectionHandles;
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use warren_host::BufferedTotal;
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+use warren_memory::{Charge, Pool, low_mark};
+
+/// How long a client may read nothing before an alarm can close it.
+pub(super) const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a connection that holds or awaits memory checks its state.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// An unused reservation expires, because its queue's leader may be gone.
+const RESERVATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection may have this fraction of the limit reserved at once, plus one message.
+const RESERVED_DIVISOR: u64 = 8;
+/// What a connection writes from streams at a time while the node is congested.
+const STREAM_PIECE_BYTES: usize = 16 << 10;
+/// Stream entries up to this size never need a reservation.
+const SMALL_ENTRY_BYTES: usize = 128 << 10;
+
+/// What a reservation is for.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum Recipient {
+    Consumer(u32),
+    /// The get with this request id.
+    Get(u64),
+    /// Any of the connection's stream readers.
+    Streams,
+}
+
+/// What a connection may write from streams in one iteration.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Allowance {
+    /// No further entry is written once the new output has this size.
+    pub(crate) bytes: usize,
+    /// A larger entry must wait for a reservation.
+    pub(crate) entry_bytes_max: usize,
+    pub(crate) is_congested: bool,
+}
+
+/// The reason to close a connection that does not read.
+#[derive(Debug, thiserror::Error)]
+#[error("the client has read nothing for {seconds} s, and its {bytes} bytes of unread deliveries keep the {alarm} alarm raised; lower its prefetch count, or read while it works")]
+pub(crate) struct Stalled {
+    seconds: u64,
+    bytes: u64,
+    alarm: &'static str,
+}
+
+pub(crate) struct UnreadAccount {
+    handles: Arc<ConnectionHandles>,
+    session: u64,
+    inbox: mpsc::UnboundedSender<InboxMessage>,
+    /// The unread and the reserved bytes.
+    charge: Charge,
+    unread_bytes: u64,
+    /// The direct replies in the inbox, which have charges of their own.
+    pub(crate) reply_bytes: Arc<BufferedTotal>,
+    requests: BTreeMap<Recipient, u32>,
+    /// The keys of `requests`, oldest first. Only the first is in the node's line.
+    order: VecDeque<Recipient>,
+    waiting_since: Option<Instant>,
+    /// The size and expiry of each reservation.
+    reservations: BTreeMap<Recipient, (u32, Instant)>,
+    /// The part of the charge that belongs to a lane.
+    loan: Option<(Lane, u64)>,
+    progress: ReadProgress,
+    heard_at: Instant,
+    check_at: Instant,
+    /// Since when unread deliveries have been the cause of the memory alarm.
+    memory_alarm_since: Option<Instant>,
+}
+
+impl UnreadAccount {
+    pub(crate) fn new(handles: Arc<ConnectionHandles>, session: u64, inbox: mpsc::UnboundedSender<InboxMessage>) -> Self {
+        let now = Instant::now();
+        Self {
+            charge: handles.alarms.memory.charge(Pool::Deliveries),
+            handles,
+            session,
+            inbox,
+            unread_bytes: 0,
+            reply_bytes: Arc::default(),
+            requests: BTreeMap::new(),
+            order: VecDeque::new(),
+            waiting_since: None,
+            reservations: BTreeMap::new(),
+            loan: None,
+            progress: ReadProgress::new(now),
+            heard_at: now,
+            check_at: now,
+            memory_alarm_since: None,
+        }
+    }
+
+    /// Records the total that the socket has accepted, and when the client last sent anything.
+    pub(crate) fn record_traffic(&mut self, now: Instant, sent_bytes: u64, heard_at: Instant) {
+        self.progress.update(now, sent_bytes, self.unread_bytes > 0);
+        self.heard_at = heard_at;
+    }
+
+    #[inline]
+    pub(crate) fn record_settlement(&mut self) {
+        self.progress.has_settled = true;
+    }
+
+    /// Records the bytes that wait for the client, and passes freed memory on.
+    pub(crate) fn set_unread(&mut self, bytes: u64) {
+        self.unread_bytes = bytes;
+        let (before, total) = (self.charge.bytes(), bytes + self.reserved_bytes());
+        self.set_charge(total);
+        if let Some((lane, lent)) = self.loan.filter(|(_, lent)| total < *lent) {
+            self.loan = (total > 0).then_some((lane, total));
+            self.change_line(|_, line| line.repay(lane, lent - total));
+        } else if total < before && self.handles.unread.has_waiters.load(SeqCst) {
+            self.change_line(|_, _| ());
+        }
+    }
+
+    pub(crate) fn is_congested(&self) -> bool {
+        let Usage { used, limit } = self.usage();
+        used >= limit / 2
+    }
+
+    /// Requests a reservation in place of any earlier one. [`Self::reserve_next`] makes it.
+    pub(crate) fn request(&mut self, recipient: Recipient, bytes: u32) {
+        self.release(recipient);
+        if self.requests.insert(recipient, bytes).is_none() {
+            self.order.push_back(recipient);
+        }
+    }
+
+    pub(crate) fn is_requested(&self, recipient: Recipient) -> bool {
+        self.requests.contains_key(&recipient)
+    }
+
+    pub(crate) fn reservation(&self, recipient: Recipient) -> Option<u32> {
+        self.reservations.get(&recipient).map(|(bytes, _)| *bytes)
+    }
+
+    /// Ends a reservation that was used or returned.
+    pub(crate) fn release(&mut self, recipient: Recipient) {
+        self.reservations.remove(&recipient);
+    }
+
+    /// Makes the oldest requested reservation, if it is this connection's turn. First discards those of
+    /// recipients that no longer exist. `is_reading` is whether the client keeps up with its output.
+    pub(crate) fn reserve_next(&mut self, is_reading: bool, exists: impl Fn(Recipient) -> bool) -> Option<(Recipient, u32)> {
+        self.reservations.retain(|recipient, _| exists(*recipient));
+        while let Some(gone) = self.order.front().copied().filter(|first| !exists(*first)) {
+            self.withdraw(gone);
+        }
+        let recipient = *self.order.front()?;
+        let (bytes, usage, now) = (self.requests[&recipient], self.usage(), Instant::now());
+        // While memory is ample, the next message may travel while the client reads the last.
+        let share = usage.limit / RESERVED_DIVISOR;
+        if self.reserved_bytes() > share || (!is_reading && usage.used > share) {
+            self.leave_line();
+            return None;
+        }
+        if !self.change_line(|account, line| account.take_turn(line, bytes.into(), now)) {
+            return None;
+        }
+        self.waiting_since = None;
+        self.withdraw(recipient);
+        self.reservations.insert(recipient, (bytes, now + RESERVATION_TIMEOUT));
+        if recipient == Recipient::Streams {
+            // The connection owns the receiver, so this cannot fail.
+            let _ = self.inbox.send(InboxMessage::AlarmsChanged);
+        }
+        Some((recipient, bytes))
+    }
+
+    /// Joins the line, and charges `bytes` if this connection is next.
+    fn take_turn(&mut self, line: &mut Line, bytes: u64, now: Instant) -> bool {
+        let since = *self.waiting_since.get_or_insert(now);
+        let waiter = Waiter {
+            bytes,
+            is_reader: self.progress.check_reader(since, now),
+            heard_at: self.loan.is_none().then_some(self.heard_at),
+            inbox: self.inbox.clone(),
+        };
+        let ticket = (since, self.session);
+        line.join(ticket, waiter);
+        // Set before the usage is read, so that a concurrent release is either seen or wakes the line.
+        self.handles.unread.has_waiters.store(true, SeqCst);
+        let Some((_, lane)) = line.next(self.usage()).filter(|(next, _)| *next == ticket) else {
+            return false;
+        };
+        line.admit(ticket, lane, now);
+        self.loan = self.loan.or(lane.map(|lane| (lane, bytes)));
+        self.set_charge(self.charge.bytes() + bytes);
+        true
+    }
+
+    fn withdraw(&mut self, recipient: Recipient) {
+        if self.requests.remove(&recipient).is_none() {
+            return;
+        }
+        if self.order.front() == Some(&recipient) {
+            self.order.pop_front();
+            self.leave_line();
+            self.waiting_since = None;
+        } else {
+            self.order.retain(|other| *other != recipient);
+        }
+    }
+
+    /// Returns what the connection may write from streams, which is `bytes` unless the node is
+    /// congested. `is_behind` is whether earlier deliveries wait for the client.
+    pub(crate) fn stream_allowance(&self, is_behind: bool, bytes: usize) -> Allowance {
+        let Usage { used, limit } = self.usage();
+        let free = (limit / 2).saturating_sub(used) as usize;
+        let reserved = self.reservation(Recipient::Streams).unwrap_or(0) as usize;
+        Allowance {
+            bytes: match (free, is_behind) {
+                (0, true) => 0,
+                (0, false) => STREAM_PIECE_BYTES,
+                _ => bytes,
+            },
+            entry_bytes_max: free.max(reserved).max(SMALL_ENTRY_BYTES),
+            is_congested: free == 0,
+        }
+    }
+
+    /// Records the bytes that stream readers have just written, and the size of the largest entry
+    /// that they have left for lack of a reservation.
+    pub(crate) fn record_stream_turn(&mut self, written: usize, waiting: Option<usize>) {
+        match waiting {
+            Some(bytes) => self.request(Recipient::Streams, bytes as u32),
+            None => self.withdraw(Recipient::Streams),
+        }
+        if written > SMALL_ENTRY_BYTES {
+            self.release(Recipient::Streams);
+        }
+    }
+
+    /// Returns when [`Self::check`] is due.
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        (self.charge.bytes() > 0 || !self.order.is_empty()).then_some(self.check_at)
+    }
+
+    /// Expires reservations, and fails if the connection must be closed.
+    pub(crate) fn check(&mut self, now: Instant) -> Result<(), Stalled> {
+        if now < self.check_at {
+            return Ok(());
+        }
+        self.check_at = now + CHECK_INTERVAL;
+        self.reservations.retain(|_, (_, expiry)| now < *expiry);
+        self.set_unread(self.unread_bytes);
+        let Some(alarm) = self.find_alarm(now) else {
+            return Ok(());
+        };
+        let (bytes, stalled) = (self.unread_bytes + self.reply_bytes.get(), now - self.progress.read_at);
+        // Closing a connection with less than half of the average would free little.
+        let is_cause = 2 * bytes * self.handles.unread.holders.load(Relaxed) >= self.usage().used;
+        if is_cause && stalled >= STALL_TIMEOUT {
+            return Err(Stalled { seconds: stalled.as_secs(), bytes, alarm });
+        }
+        Ok(())
+    }
+
+    /// Returns the name of a lasting alarm that unread deliveries cause, if this connection has any.
+    fn find_alarm(&mut self, now: Instant) -> Option<&'static str> {
+        let earlier = self.memory_alarm_since.take();
+        if self.unread_bytes == 0 {
+            return None;
+        }
+        let (alarms, usage) = (&self.handles.alarms, self.usage());
+        let threshold = alarms.memory.alarm_threshold();
+        // The alarm would end without unread deliveries, which are more than its hysteresis.
+        if alarms.low().memory
+            && alarms.memory.message_bytes().saturating_sub(usage.used) < low_mark(threshold)
+            && usage.used >= threshold - low_mark(threshold)
+            && now >= *self.memory_alarm_since.insert(earlier.unwrap_or(now)) + ALARM_DELAY
+        {
+            return Some("memory");
+        }
+        self.handles.unread.line.lock().check_alarm(usage, now).then_some("delivery")
+    }
+
+    fn usage(&self) -> Usage {
+        let (ledger, settings) = (self.charge.ledger(), self.handles.cluster.settings());
+        Usage {
+            used: ledger.used(Pool::Deliveries),
+            limit: ledger.limit(Pool::Deliveries).min(settings.unread_bytes_max),
+        }
+    }
+
+    fn reserved_bytes(&self) -> u64 {
+        self.reservations.values().map(|(bytes, _)| u64::from(*bytes)).sum()
+    }
+
+    fn set_charge(&mut self, bytes: u64) {
+        let change = u64::from(bytes > 0).wrapping_sub(u64::from(self.charge.bytes() > 0));
+        if change != 0 {
+            self.handles.unread.holders.fetch_add(change, Relaxed);
+        }
+        self.charge.set(bytes);
+    }
+
+    /// Leaves the line, but keeps the place for a return.
+    fn leave_line(&mut self) {
+        if let Some(since) = self.waiting_since {
+            self.change_line(|account, line| line.leave((since, account.session)));
+        }
+    }
+
+    /// Changes the line under its lock, and wakes the connection whose turn it then is.
+    fn change_line<R>(&mut self, change: impl FnOnce(&mut Self, &mut Line) -> R) -> R {
+        let handles = self.handles.clone();
+        let mut line = handles.unread.line.lock();
+        let result = change(self, &mut line);
+        handles.unread.has_waiters.store(line.wake_next(self.usage()), SeqCst);
+        result
+    }
+}
+
+impl Drop for UnreadAccount {
+    fn drop(&mut self) {
+        self.leave_line();
+        self.reservations.clear();
+        self.set_unread(0);
+    }
+}

@@ -1,0 +1,138 @@
+//! Decides which connection gets the next reservation.
+//!
+//! Connections are served in order of arrival. Frozen clients look like any other until they have been
+//! sent a message, and each then keeps its memory for 30 s, so a healthy client could wait for minutes
+//! behind them. The top of the pool therefore forms two [`Lane`]s that bypass the line.
+//!
+//! Invariant: an empty lane admits a message of any size, and lanes never delay the oldest waiter.
+//!
+//! Cost: O(log waiters) per operation.
+
+use crate::cluster::inbox::InboxMessage;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use tokio::sync::mpsc;
+use tokio::time::Instant;
+
+/// Each lane has this fraction of the pool's limit.
+const LANE_DIVISOR: u64 = 16;
+/// Clients that were last heard this soon after the pool filled are like those that filled it.
+const SAME_WAVE: Duration = Duration::from_secs(1);
+/// The wait that raises the delivery alarm.
+pub(super) const ALARM_DELAY: Duration = Duration::from_secs(5);
+
+/// A part of the pool for clients that are likely to read.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Lane {
+    /// For clients that have shown that they read, oldest request first.
+    Readers,
+    /// For the client that was last heard, such as a new consumer.
+    Latest,
+}
+
+/// The state of the pool.
+#[derive(Clone, Copy)]
+pub(super) struct Usage {
+    pub(super) used: u64,
+    pub(super) limit: u64,
+}
+
+/// The start of a wait, and the session's number.
+pub(super) type Ticket = (Instant, u64);
+
+pub(super) struct Waiter {
+    pub(super) bytes: u64,
+    pub(super) is_reader: bool,
+    /// When the client last sent anything. `None` bars it from the lanes.
+    pub(super) heard_at: Option<Instant>,
+    pub(super) inbox: mpsc::UnboundedSender<InboxMessage>,
+}
+
+#[derive(Default)]
+pub(super) struct Line {
+    waiters: BTreeMap<Ticket, Waiter>,
+    readers: BTreeSet<Ticket>,
+    by_last_heard: BTreeSet<(Instant, Ticket)>,
+    /// The bytes in use in each lane.
+    lent: [u64; 2],
+    /// The last time that the pool had room for all requests.
+    filled_at: Option<Instant>,
+    has_logged_alarm: bool,
+}
+
+impl Line {
+    /// Adds a waiter, or updates it.
+    pub(super) fn join(&mut self, ticket: Ticket, waiter: Waiter) {
+        self.leave(ticket);
+        if let Some(heard_at) = waiter.heard_at {
+            self.by_last_heard.insert((heard_at, ticket));
+            self.readers.extend(waiter.is_reader.then_some(ticket));
+        }
+        self.waiters.insert(ticket, waiter);
+    }
+
+    pub(super) fn leave(&mut self, ticket: Ticket) {
+        if let Some(heard_at) = self.waiters.remove(&ticket).and_then(|waiter| waiter.heard_at) {
+            self.by_last_heard.remove(&(heard_at, ticket));
+            self.readers.remove(&ticket);
+        }
+    }
+
+    /// Returns the waiter that may reserve now, and the lane if it needs one.
+    pub(super) fn next(&self, usage: Usage) -> Option<(Ticket, Option<Lane>)> {
+        let lane_bytes = usage.limit / LANE_DIVISOR;
+        let (&oldest, Waiter { bytes, .. }) = self.waiters.first_key_value()?;
+        let used = usage.used.saturating_sub(self.lent.iter().sum());
+        // The headroom keeps a frozen client in a lane from raising the memory alarm.
+        if used <= 2 * lane_bytes || used + bytes + (2 * lane_bytes).max(*bytes) <= usage.limit {
+            return Some((oldest, None));
+        }
+        let latest = (self.by_last_heard.last())
+            .filter(|(heard_at, _)| self.filled_at.is_none_or(|at| *heard_at >= at + SAME_WAVE));
+        let candidates = [(self.readers.first(), Lane::Readers), (latest.map(|(_, ticket)| ticket), Lane::Latest)];
+        candidates.into_iter().find_map(|(ticket, lane)| {
+            let (ticket, lent) = (*ticket?, self.lent[lane as usize]);
+            (lent == 0 || lent + self.waiters[&ticket].bytes <= lane_bytes).then_some((ticket, Some(lane)))
+        })
+    }
+
+    /// Removes the waiter that [`Self::next`] has returned.
+    pub(super) fn admit(&mut self, ticket: Ticket, lane: Option<Lane>, now: Instant) {
+        match lane {
+            Some(lane) => self.lent[lane as usize] += self.waiters[&ticket].bytes,
+            None if self.waiters.len() == 1 => self.filled_at = Some(now),
+            None => {}
+        }
+        self.leave(ticket);
+    }
+
+    pub(super) fn repay(&mut self, lane: Lane, bytes: u64) {
+        self.lent[lane as usize] -= bytes;
+    }
+
+    /// Wakes the waiter that may reserve now. Returns whether there are any waiters.
+    pub(super) fn wake_next(&mut self, usage: Usage) -> bool {
+        if let Some((ticket, _)) = self.next(usage) {
+            // A connection that has ended is about to leave the line.
+            let _ = self.waiters[&ticket].inbox.send(InboxMessage::AlarmsChanged);
+        } else if self.waiters.is_empty() && std::mem::take(&mut self.has_logged_alarm) {
+            tracing::info!("delivery alarm cleared");
+        }
+        !self.waiters.is_empty()
+    }
+
+    /// Returns whether the delivery alarm is raised, and logs its start.
+    pub(super) fn check_alarm(&mut self, usage: Usage, now: Instant) -> bool {
+        let is_raised = (self.waiters.keys().next()).is_some_and(|(since, _)| now >= *since + ALARM_DELAY)
+            && !matches!(self.next(usage), Some((_, None)));
+        if is_raised && !std::mem::replace(&mut self.has_logged_alarm, true) {
+            tracing::warn!(
+                bytes = usage.used,
+                limit = usage.limit,
+                waiting_connections = self.waiters.len(),
+                "delivery alarm raised: large messages wait for the memory of unread deliveries; lower the prefetch count of slow consumers, or raise the memory watermark"
+            );
+        }
+        is_raised
+    }
+}

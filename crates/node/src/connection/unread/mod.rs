@@ -1,0 +1,38 @@
+//! Bounds the deliveries that a node's clients have not read, for all protocols.
+//!
+//! Each connection has an [`UnreadAccount`], which charges [`Pool::Deliveries`]. As that pool fills:
+//!
+//! 1. From half of its limit, the node is *congested*. Credit windows shrink, and a connection writes
+//!    deliveries only while its socket accepts them.
+//! 2. A large delivery needs a reservation, and waits in the [`line`](mod@line) if it does not fit. A
+//!    long wait raises the *delivery alarm*, which blocks no publisher.
+//! 3. While unread deliveries cause that alarm or the memory alarm, a connection is closed if it holds
+//!    a significant share of them and has read nothing for 30 s.
+//!
+//! Cost: a connection whose socket takes its small deliveries at once changes no shared state.
+//!
+//! [`Pool::Deliveries`]: warren_memory::Pool::Deliveries
+
+mod account;
+mod line;
+mod progress;
+#[cfg(test)]
+mod tests;
+
+pub(super) use account::{Allowance, Recipient, UnreadAccount};
+
+use parking_lot::Mutex;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+
+/// The state that a node's accounts share.
+#[derive(Default)]
+pub(crate) struct UnreadTotals {
+    line: Mutex<line::Line>,
+    /// Saves the lock while the line is empty.
+    has_waiters: AtomicBool,
+    /// The number of accounts with a charge.
+    holders: AtomicU64,
+    /// Each credit window holds a clone, which counts it.
+    pub(super) windows: Arc<()>,
+}

@@ -1,0 +1,47 @@
+//! Infers from a connection's traffic whether its client reads.
+
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// More than the kernel's buffers take for a client that has never read.
+const PROOF_BYTES: u64 = 8 << 20;
+/// A reader that has waited this long for memory may have frozen meanwhile.
+const PROOF_TIMEOUT: Duration = Duration::from_secs(10);
+/// A client that keeps its AMQP 1.0 window closed still takes heartbeats.
+const HEARTBEAT_BYTES: u64 = 8;
+
+pub(super) struct ReadProgress {
+    /// Whether the client has settled a delivery since the last update. A slow worker does so long
+    /// before its kernel accepts more data.
+    pub(super) has_settled: bool,
+    /// When the client last read, or had nothing to read.
+    pub(super) read_at: Instant,
+    sent_bytes: u64,
+    unproven_bytes: u64,
+    proven_at: Option<Instant>,
+}
+
+impl ReadProgress {
+    pub(super) fn new(now: Instant) -> Self {
+        Self { has_settled: false, read_at: now, sent_bytes: 0, unproven_bytes: 0, proven_at: None }
+    }
+
+    /// Records the total that the socket has accepted.
+    pub(super) fn update(&mut self, now: Instant, sent_bytes: u64, has_unread: bool) {
+        let new = sent_bytes - std::mem::replace(&mut self.sent_bytes, sent_bytes);
+        let has_settled = std::mem::take(&mut self.has_settled);
+        if has_settled || new > HEARTBEAT_BYTES || !has_unread {
+            self.read_at = now;
+        }
+        self.unproven_bytes += new;
+        if has_settled || self.unproven_bytes >= PROOF_BYTES {
+            (self.proven_at, self.unproven_bytes) = (Some(now), 0);
+        }
+    }
+
+    /// Returns whether a client that has been waiting for memory `since` then is known to read.
+    pub(super) fn check_reader(&mut self, since: Instant, now: Instant) -> bool {
+        self.proven_at.take_if(|at| now >= since.max(*at) + PROOF_TIMEOUT);
+        self.proven_at.is_some()
+    }
+}

@@ -1,0 +1,100 @@
+//! Tests that large messages wait for a reservation. Here, a body of three digits is large.
+
+use crate::leader::tests::harness::Rig;
+use crate::protocol::ControlAction::{ReservationDelayed, Reserved};
+use crate::protocol::{QueueRequestKind, QueueResponse, ToSession};
+use crate::testing::plain;
+use warren_model::{Credit, FeatureLevel, QueueSettings};
+
+fn rigs(settings: &QueueSettings, consumers: u32) -> [Rig; 2] {
+    Rig::both(settings).map(|mut rig| {
+        rig.env.unreserved_bytes_max = Some(2);
+        (1..=consumers).for_each(|consumer| rig.consume(consumer, 0, 0));
+        rig
+    })
+}
+
+fn take_requests(rig: &mut Rig) -> Vec<(u32, u32)> {
+    let requests = rig.other_events.drain(..).filter_map(|event| {
+        let ToSession::Reserve { consumer, bytes } = event else {
+            return None;
+        };
+        Some((consumer, bytes))
+    });
+    requests.collect()
+}
+
+#[test]
+fn large_messages_keep_round_robin_order() {
+    for mut rig in rigs(&QueueSettings::default(), 3) {
+        for consumer in [1, 2, 3, 1] {
+            rig.publish([plain(100)]);
+            assert_eq!(take_requests(&mut rig), [(consumer, 3)]);
+            assert_eq!(rig.delivered(), []);
+            rig.control(consumer, Reserved(3));
+            assert_eq!(rig.delivered(), [(consumer, 100)]);
+        }
+    }
+}
+
+#[test]
+fn message_passes_delayed_and_departed_consumers() {
+    for mut rig in rigs(&QueueSettings::default(), 3) {
+        rig.publish([plain(100)]);
+        rig.control(1, ReservationDelayed);
+        rig.release(2);
+        assert_eq!(take_requests(&mut rig), [(1, 3), (2, 3), (3, 3)]);
+        for consumer in [3, 2, 1] {
+            rig.control(consumer, Reserved(3));
+        }
+        assert_eq!(rig.delivered(), [(3, 100)]);
+        assert_eq!(take_requests(&mut rig), [(2, 0), (1, 0)]);
+    }
+}
+
+#[test]
+fn reservation_covers_one_message_of_its_size() {
+    for mut rig in rigs(&QueueSettings::default(), 1) {
+        rig.publish([1000, 1, 100].map(plain));
+        rig.control(1, Reserved(3));
+        assert_eq!(rig.delivered(), []);
+        rig.control(1, Reserved(4));
+        assert_eq!(rig.delivered(), [(1, 1000), (1, 1)]);
+        assert_eq!(take_requests(&mut rig), [(1, 4), (1, 4), (1, 3)]);
+    }
+}
+
+#[test]
+fn message_that_cannot_wait_needs_no_reservation() {
+    for (message_ttl_ms, length_max) in [(Some(0), None), (None, Some(0))] {
+        let settings = QueueSettings { message_ttl_ms, length_max, ..QueueSettings::default() };
+        for mut rig in rigs(&settings, 1) {
+            rig.publish([plain(100)]);
+            assert_eq!(rig.delivered(), [(1, 100)]);
+        }
+    }
+}
+
+#[test]
+fn sessions_of_earlier_releases_are_not_asked() {
+    for mut rig in rigs(&QueueSettings::default(), 1) {
+        rig.now.level = FeatureLevel(9);
+        rig.publish([plain(100)]);
+        assert_eq!(rig.delivered(), [(1, 100)]);
+    }
+}
+
+#[test]
+fn each_large_get_needs_a_reservation() {
+    for mut rig in rigs(&QueueSettings::default(), 0) {
+        rig.publish([100, 101].map(plain));
+        let (consumer, no_ack, credit) = (1, false, Credit { bytes: 3 });
+        for number in [100, 101] {
+            let response = rig.request(QueueRequestKind::Get { consumer, no_ack });
+            assert!(matches!(response, Some(QueueResponse::NeedsReservation(3))));
+            rig.request(QueueRequestKind::InitialCredit { consumer, credit });
+            rig.request(QueueRequestKind::Get { consumer, no_ack });
+            assert_eq!(rig.delivered(), [(1, number)]);
+        }
+    }
+}

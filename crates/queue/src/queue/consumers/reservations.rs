@@ -1,0 +1,127 @@
+//! Keeps a large message in its queue until a consumer's node has reserved memory for it.
+//!
+//! The queue asks the consumer whose turn it is, and no more consumers at once than it has messages,
+//! which preserves round-robin order and priorities. A consumer that was asked leaves the rotation, and
+//! returns to its front with the reservation. If its session reports a delay, the next one is asked.
+//!
+//! Cost: one round trip to the session for each large message.
+
+use super::Consumers;
+use crate::queue::{MessageInfo, Queue, QueueEnv};
+use warren_model::ConsumerId;
+
+/// A message with a shorter TTL could expire during the round trip, so it needs no reservation.
+const TTL_MIN_MS: u64 = 1000;
+/// Likewise, a queue whose limits admit fewer large messages could overflow.
+const LENGTH_MIN: u64 = 4;
+
+/// The memory that a consumer has for its next large message.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Reservation {
+    None,
+    Requested,
+    Granted(u32),
+}
+
+impl Queue {
+    /// Returns the consumer that receives a message, which is `next` unless it lacks a reservation.
+    /// The caller must then deliver the message.
+    #[inline]
+    pub(in crate::queue) fn claim_receiver(
+        &mut self,
+        next: u32,
+        info: &MessageInfo,
+        context: &mut impl QueueEnv,
+    ) -> Option<u32> {
+        match self.reservation_for(info, context) {
+            None => Some(next),
+            Some(bytes) => self.claim_reservation(bytes, context),
+        }
+    }
+
+    #[cold]
+    fn claim_reservation(&mut self, bytes: u32, context: &mut impl QueueEnv) -> Option<u32> {
+        loop {
+            let (index, has_asked_enough) = (self.consumers.next_receiver()?, self.awaits_reservations());
+            let consumer = self.consumers.get_mut(index)?;
+            if matches!(consumer.reservation, Reservation::Granted(granted) if granted >= bytes) {
+                consumer.reservation = Reservation::None;
+                return Some(index);
+            }
+            if has_asked_enough {
+                return None;
+            }
+            consumer.reservation = Reservation::Requested;
+            context.reserve(consumer.id, bytes);
+            self.consumers.unanswered.insert(index);
+        }
+    }
+
+    /// Whether there is an unanswered request for each ready message, or for the one that is arriving.
+    pub(in crate::queue) fn awaits_reservations(&self) -> bool {
+        self.consumers.unanswered.len() as u64 >= self.ready.len().max(1)
+    }
+
+    /// Returns the memory that must be reserved for the next get, if any.
+    pub(crate) fn reservation_for_get(&mut self, context: &mut impl QueueEnv) -> Option<u32> {
+        let info = self.can_deliver().then(|| match self.is_grouped() {
+            true => self.peek_deliverable(context),
+            false => self.peek_next(context),
+        })??;
+        self.reservation_for(&info, context)
+    }
+
+    #[inline]
+    fn reservation_for(&self, info: &MessageInfo, context: &impl QueueEnv) -> Option<u32> {
+        let bytes = info.metadata.body_bytes;
+        let is_needed = bytes > context.unreserved_bytes_max()
+            && self.deadline_ms(info) >= self.waiting_since_ms(info).saturating_add(TTL_MIN_MS)
+            && !self.settings.exceeds_limits(LENGTH_MIN, LENGTH_MIN * u64::from(bytes));
+        is_needed.then_some(bytes)
+    }
+
+    /// Uses a reservation, or returns it if the consumer has no message coming.
+    pub(crate) fn use_reservation(&mut self, id: ConsumerId, bytes: u32, context: &mut impl QueueEnv) {
+        let Some(index) = self.consumers.index_of(id) else {
+            return context.reserve(id, 0);
+        };
+        self.consumers.grant_reservation(index, bytes);
+        self.dispatch(context);
+        let Some(consumer) = (self.consumers.get_mut(index))
+            .filter(|consumer| consumer.reservation == Reservation::Granted(bytes))
+        else {
+            return;
+        };
+        // The record or the permit could be gone again by the time of another reservation.
+        let is_coming = consumer.permits_requested || (consumer.can_receive() && self.awaits_head(context));
+        if !is_coming && let Some(consumer) = self.consumers.get_mut(index) {
+            consumer.reservation = Reservation::None;
+            context.reserve(id, 0);
+        }
+    }
+
+    /// Offers the message for which a consumer has no memory yet to the others.
+    pub(crate) fn delay_reservation(&mut self, id: ConsumerId, context: &mut impl QueueEnv) {
+        if let Some(index) = self.consumers.index_of(id) {
+            self.consumers.unanswered.remove(&index);
+            self.dispatch(context);
+        }
+    }
+}
+
+impl Consumers {
+    fn grant_reservation(&mut self, index: u32, bytes: u32) {
+        self.unanswered.remove(&index);
+        let Some(consumer) = self.get_mut(index) else {
+            return;
+        };
+        consumer.reservation = Reservation::Granted(bytes);
+        if consumer.in_rotation || !consumer.can_receive() {
+            return self.join_rotation(index);
+        }
+        consumer.in_rotation = true;
+        let priority = consumer.options.priority;
+        let at = self.rotation.partition_point(|(other, _)| *other > priority);
+        self.rotation.insert(at, (priority, index));
+    }
+}
