@@ -28,6 +28,8 @@ impl Cluster {
             ring: own.ring,
             snapshot_bytes_per_second: tuning.snapshot_bytes_per_second,
             evictable_bytes_max: tuning.evictable_bytes_max,
+unreserved_bytes_max: tuning.unreserved_bytes_max,
+unread_bytes_max: tuning.unread_bytes_max,
             append_entries_max: tuning.append_entries_max,
             shared_body_bytes_min: tuning.shared_body_bytes_min,
             coalescing_items_min: tuning.coalescing_items_min,

@@ -139,6 +139,9 @@ impl Options {
         );
         let (evictable, shared) = (tuning.evictable_bytes_max, tuning.shared_body_bytes_min);
         tuning.evictable_bytes_max = draws.pick("evictable", &[0, 4 << 10, evictable]);
+        let (unreserved, unread) = (tuning.unreserved_bytes_max, tuning.unread_bytes_max);
+        tuning.unreserved_bytes_max = draws.pick("unreserved", &[4 << 10, 100 << 10, unreserved]);
+        tuning.unread_bytes_max = draws.pick("unread", &[32 << 10, unread]);
         tuning.shared_body_bytes_min = draws.pick("shared bodies", &[1, 1, shared]);
         let (coalescing, stripe) = (tuning.coalescing_items_min, tuning.stripe_bytes);
         tuning.coalescing_items_min = draws.pick("coalescing", &[0, coalescing, coalescing]);

@@ -8,6 +8,7 @@ mod backup;
 mod consume;
 mod consumer_group;
 mod contend;
+mod freeze;
 mod hash;
 mod history;
 mod publish;
@@ -81,11 +82,13 @@ pub enum Workload {
     DynamicQueue,
     /// Consumes from auto-delete queues, which must outlast the silence of any node.
     Subscribe,
+    /// Starts consumers of a private queue that stop reading, and later resume or disconnect.
+    Freeze,
 }
 
 impl Workload {
     /// All workloads.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::Topology,
         Self::Publish,
         Self::Consume,
@@ -109,6 +112,7 @@ impl Workload {
         Self::Detach,
         Self::DynamicQueue,
         Self::Subscribe,
+        Self::Freeze,
     ];
 
     /// Returns the name used in output.
@@ -137,6 +141,7 @@ impl Workload {
             Self::DeadLetter => "dead-letter",
             Self::Detach => "detach",
             Self::Subscribe => "subscribe",
+            Self::Freeze => "freeze",
             Self::DynamicQueue => "dynamic-queue",
         }
     }
@@ -229,6 +234,7 @@ impl WorkloadContext {
             Workload::ConsumerGroup => consumer_group::run(&mut self).await,
             Workload::Exclusive => queues::exclusive::run(&mut self).await,
             Workload::Subscribe => queues::subscribe::run(&mut self).await,
+            Workload::Freeze => freeze::run(&mut self).await,
             Workload::Hash => hash::run(&mut self).await,
             Workload::Contend => contend::run(&mut self).await,
             Workload::Inspect => queues::inspect::run(&mut self).await,
