@@ -157,7 +157,7 @@ impl Host for LinkHost {
             let link = LinkSession {
                 principal,
                 routing: Some(routing),
-drained_node,
+                drained_node,
             };
             amqp091::serve(connections, far, origin, Some(link)).await;
         });

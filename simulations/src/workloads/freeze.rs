@@ -33,13 +33,23 @@ pub(super) async fn run(ctx: &mut WorkloadContext) {
     }
 }
 
-async fn run_round(ctx: &mut WorkloadContext, mut client: Client, queue: Arc<str>) -> Result<(), ClientError> {
+async fn run_round(
+    ctx: &mut WorkloadContext,
+    mut client: Client,
+    queue: Arc<str>,
+) -> Result<(), ClientError> {
     let since = ctx.oracle.now();
     let mut missing = fill(&mut client, &queue).await?;
     client.close().await?;
     let (node, name) = (running_node(ctx), queue.clone());
-    let (pause, resumes) = (Duration::from_millis(*ctx.pick(&[200, 1500])), ctx.chance(0.5));
-    run_on(&ctx.cluster, node, move |node| freeze(node, name.clone(), pause, resumes)).await;
+    let (pause, resumes) = (
+        Duration::from_millis(*ctx.pick(&[200, 1500])),
+        ctx.chance(0.5),
+    );
+    run_on(&ctx.cluster, node, move |node| {
+        freeze(node, name.clone(), pause, resumes)
+    })
+    .await;
 
     let client = ctx.connect().await.ok_or(ClientError::Disconnected)?;
     let mut client = ctx.pick_protocol(client).await?;
@@ -48,7 +58,9 @@ async fn run_round(ctx: &mut WorkloadContext, mut client: Client, queue: Arc<str
         let Some(Event::Delivered(got)) = client.next_event(Duration::from_secs(10)).await? else {
             // A fault can delay the release of the frozen consumers for longer.
             if ctx.oracle.last_disturbance() + crate::oracle::STEADY_AFTER <= since {
-                let description = format_args!("'{queue}' did not deliver {missing:?} after its frozen consumers left");
+                let description = format_args!(
+                    "'{queue}' did not deliver {missing:?} after its frozen consumers left"
+                );
                 ctx.oracle.report_violation(Messages::NAME, description);
             }
             break;
@@ -79,8 +91,15 @@ async fn fill(client: &mut Client, queue: &str) -> Result<Vec<MessageId>, Client
 }
 
 async fn freeze(node: Arc<Node>, queue: Arc<str>, pause: Duration, resumes: bool) -> Option<()> {
-    let get = BasicGet { queue: ShortStr::truncated(&queue), no_ack: false };
-    let consume = [request::frame(request::prefetch(15)), request::frame(request::consume(&queue, "frozen", false))].concat();
+    let get = BasicGet {
+        queue: ShortStr::truncated(&queue),
+        no_ack: false,
+    };
+    let consume = [
+        request::frame(request::prefetch(15)),
+        request::frame(request::consume(&queue, "frozen", false)),
+    ]
+    .concat();
     let mut pipes = vec![open(&node, &request::frame(get).repeat(15)).await?];
     for _ in 0..3 {
         pipes.push(open(&node, &consume).await?);
@@ -89,7 +108,8 @@ async fn freeze(node: Arc<Node>, queue: Arc<str>, pause: Duration, resumes: bool
     for pipe in pipes.iter_mut().filter(|_| resumes) {
         let mut sink = tokio::io::sink();
         // The connection stays open, so only the timeout ends the copy.
-        let _ = tokio::time::timeout(Duration::from_millis(100), tokio::io::copy(pipe, &mut sink)).await;
+        let _ = tokio::time::timeout(Duration::from_millis(100), tokio::io::copy(pipe, &mut sink))
+            .await;
     }
     Some(())
 }

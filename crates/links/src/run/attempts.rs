@@ -29,8 +29,8 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use warren_model::command::QueueLocation;
-use warren_model::{NodeId, QueueSettings};
 use warren_model::link::RequeueCause;
+use warren_model::{NodeId, QueueSettings};
 
 /// Why a link makes no more attempts.
 pub(super) enum Outcome {
@@ -266,8 +266,8 @@ impl<'a, T: Transfer> Attempts<'a, T> {
     ) -> impl Future<Output = Result<Connection, Failure>> + Send + use<'a, T> {
         let (task, (name, [source, mut uri])) = (self.task, self.pick_uris());
         if uri.address.is_none() && source.address.is_none() {
- uri.drained_node = self.node_with_backlog(&source);
-}
+            uri.drained_node = self.node_with_backlog(&source);
+        }
         let (target, ack_mode) = (self.transfer.target(), self.transfer.options().ack_mode);
         async move {
             let mut destination = task.connect(End::Destination, &uri, &name).await?;
@@ -366,8 +366,7 @@ impl<'a, T: Transfer> Attempts<'a, T> {
 
     /// Reports a link whose ends are both connected and working.
     fn report_health(&self) {
-        let Some(failure) = self.pump.lack_of_memory()
-        else {
+        let Some(failure) = self.pump.lack_of_memory() else {
             return self.task.set_running();
         };
         if !matches!(&self.task.status.lock().phase, Phase::Failed(last) if *last == failure) {

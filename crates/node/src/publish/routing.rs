@@ -252,17 +252,39 @@ impl Publisher {
     }
 
     /// Returns how many in-memory queues on nodes with a memory alarm a publish would reach.
-    pub(crate) fn copies_in_low_memory(&self, vhost: &str, publish: &warren_host::Publish<'_>) -> usize {
+    pub(crate) fn copies_in_low_memory(
+        &self,
+        vhost: &str,
+        publish: &warren_host::Publish<'_>,
+    ) -> usize {
         // The publish itself reports errors.
-        let headers = Properties::parse(publish.properties).unwrap_or_default().headers;
+        let headers = Properties::parse(publish.properties)
+            .unwrap_or_default()
+            .headers;
         let headers = headers.filter(|_| !self.ignores_cc).unwrap_or_default();
         let cc_keys = cc_keys::from_headers(headers).unwrap_or_default();
-        let keys = Vec::from_iter(std::iter::once(publish.routing_key).chain(cc_keys::keys(&cc_keys)));
-        let query = warren_routing::Publish { vhost, exchange: publish.exchange, routing_keys: &keys, properties: publish.properties };
+        let keys =
+            Vec::from_iter(std::iter::once(publish.routing_key).chain(cc_keys::keys(&cc_keys)));
+        let query = warren_routing::Publish {
+            vhost,
+            exchange: publish.exchange,
+            routing_keys: &keys,
+            properties: publish.properties,
+        };
         let mut route = warren_routing::Route::default();
-        let _ = self.handles.cluster.metadata().table().read().route(&query, &mut route);
+        let _ = self
+            .handles
+            .cluster
+            .metadata()
+            .table()
+            .read()
+            .route(&query, &mut route);
         let is_low = |place| matches!(place, QueueLocation::Node(node, _) if self.handles.alarms.is_low_on_memory(node));
-        route.queues.iter().filter(|queue| is_low(queue.place)).count()
+        route
+            .queues
+            .iter()
+            .filter(|queue| is_low(queue.place))
+            .count()
     }
 
     /// Discards the cached routes, and with them the results of permission checks.

@@ -60,8 +60,8 @@ impl LeaderEnv for WorkerEnvironment<'_> {
     }
 
     fn unreserved_bytes_max(&self) -> u32 {
- self.handles.cluster.settings().unreserved_bytes_max
-}
+        self.handles.cluster.settings().unreserved_bytes_max
+    }
 
     fn streams_may_grow(&self) -> bool {
         self.handles.alarms.streams_may_grow()

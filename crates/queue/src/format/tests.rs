@@ -522,7 +522,8 @@ fn formats_match_golden_bytes() {
         .chain(links::stored_formats())
         .chain(links::requests())
         .chain(links::notices())
-        .chain(survey_messages()).chain(links::reservations());
+        .chain(survey_messages())
+        .chain(links::reservations());
     let actual: String = formats
         .map(|(name, bytes)| format!("{name} {}\n", hex(bytes)))
         .collect();

@@ -183,8 +183,8 @@ impl QueueEnv for QueueContext<'_> {
 
     #[inline]
     fn unreserved_bytes_max(&self) -> u32 {
- self.unreserved_bytes_max
-}
+        self.unreserved_bytes_max
+    }
 
     fn settings_are_current(&self) -> bool {
         self.now.table_is_current || !self.now.settings_enabled()
@@ -273,7 +273,8 @@ impl EventSink for QueueContext<'_> {
 
     fn reserve(&mut self, to: ConsumerId, bytes: u32) {
         let consumer = to.number;
-        self.outbox().push(to.session, ToSession::Reserve { consumer, bytes });
+        self.outbox()
+            .push(to.session, ToSession::Reserve { consumer, bytes });
     }
 
     fn cancelled(&mut self, to: ConsumerId) {

@@ -150,8 +150,8 @@ impl Queue {
             .then(|| match self.is_grouped() {
                 true => self.take_deliverable(context),
                 false => self.peek_next(context).inspect(|info| {
- self.take_ready(info);
-}),
+                    self.take_ready(info);
+                }),
             })
             .flatten()
         else {

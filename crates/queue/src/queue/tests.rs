@@ -57,8 +57,8 @@ impl QueueEnv for RecordingSink {
         warren_model::FeatureLevel::NEWEST
     }
     fn unreserved_bytes_max(&self) -> u32 {
- u32::MAX
-}
+        u32::MAX
+    }
     fn settings_are_current(&self) -> bool {
         true
     }

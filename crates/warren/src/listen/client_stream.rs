@@ -25,12 +25,19 @@ pub struct ClientStream {
 
 impl From<TcpStream> for ClientStream {
     fn from(stream: TcpStream) -> Self {
-        Self { stream, attempted_at: Instant::now() }
+        Self {
+            stream,
+            attempted_at: Instant::now(),
+        }
     }
 }
 
 impl AsyncRead for ClientStream {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_read(cx, buffer)
     }
 }
@@ -39,7 +46,9 @@ impl ClientStream {
     /// Writes although tokio waits for the socket to become writable, if an attempt is due.
     fn attempt(&mut self, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
         // A task that has used up its budget must yield.
-        if self.attempted_at.elapsed() < ATTEMPT_INTERVAL || !tokio::task::coop::has_budget_remaining() {
+        if self.attempted_at.elapsed() < ATTEMPT_INTERVAL
+            || !tokio::task::coop::has_budget_remaining()
+        {
             return Poll::Pending;
         }
         match SockRef::from(&self.stream).send_vectored(slices) {
@@ -53,14 +62,22 @@ impl ClientStream {
 }
 
 impl AsyncWrite for ClientStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
         match Pin::new(&mut self.stream).poll_write(cx, bytes) {
             Poll::Pending => self.attempt(&[io::IoSlice::new(bytes)]),
             ready @ Poll::Ready(_) => ready,
         }
     }
 
-    fn poll_write_vectored(mut self: Pin<&mut Self>, cx: &mut Context<'_>, slices: &[io::IoSlice<'_>]) -> Poll<io::Result<usize>> {
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
         match Pin::new(&mut self.stream).poll_write_vectored(cx, slices) {
             Poll::Pending => self.attempt(slices),
             ready @ Poll::Ready(_) => ready,

@@ -2,6 +2,7 @@
 //! to the node. On all listeners, a connection begins with a proxy's header, if any, and then the
 //! TLS handshake, if any.
 
+use crate::listen::client_stream::ClientStream;
 use crate::listen::proxy::{Endpoints, ProxyError, TrustedProxies};
 use crate::listen::tls::ClientTls;
 use anyhow::Context;
@@ -11,7 +12,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
-use crate::listen::client_stream::ClientStream;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::server::TlsStream;
 use warren_management::Routes;
@@ -206,7 +206,9 @@ async fn serve_connection(
         tls: None,
     };
     let ListenerKind::Tls(tls) = kind else {
-        return service.serve(node, ClientStream::from(stream), origin).await;
+        return service
+            .serve(node, ClientStream::from(stream), origin)
+            .await;
     };
     // A TLS stream is large. Unboxed, the handshake and each nested future would hold a copy of it
     // in the task of every connection, with or without TLS.

@@ -8,6 +8,7 @@
 use crate::config::{ClientTlsSection, TlsVersion, VerifyMode};
 use crate::dialer::private_key;
 use crate::file_watch::FileWatch;
+use crate::listen::client_stream::ClientStream;
 use crate::listen::server_name::Acceptor;
 use crate::listen::subject;
 use parking_lot::RwLock;
@@ -23,7 +24,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use crate::listen::client_stream::ClientStream;
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 use warren_node::{Certificate, CertificateUse, Node, TlsPeer};
@@ -122,7 +122,11 @@ impl ClientTls {
 
     /// Describes the client of a completed handshake. Its user is the first of the certificate's
     /// candidate names for which `is_user` is true, or else the first candidate.
-    pub fn peer(&self, stream: &TlsStream<ClientStream>, is_user: impl Fn(&str) -> bool) -> TlsPeer {
+    pub fn peer(
+        &self,
+        stream: &TlsStream<ClientStream>,
+        is_user: impl Fn(&str) -> bool,
+    ) -> TlsPeer {
         let (_, connection) = stream.get_ref();
         let version = connection.protocol_version();
         let protocol = if version == Some(rustls::ProtocolVersion::TLSv1_3) {

@@ -14,6 +14,7 @@ use super::header::ProtocolHeader;
 use super::identity::ClientIdentity;
 use super::queues::QueueClient;
 use super::registry::{ConnectionInfo, ConnectionOrigin};
+use super::unread::UnreadAccount;
 use crate::auth::login::counts::LoginProtocol;
 use crate::auth::principal::Principal;
 use crate::cluster::inbox::InboxMessage;
@@ -21,7 +22,6 @@ use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::{ChannelInfo, ConnectionStatus};
 use crate::stats::meter;
 use crate::stats::protocol::ClientProtocol;
-use super::unread::UnreadAccount;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -132,8 +132,8 @@ impl Protocol for Amqp091 {
     }
 
     fn unread(&mut self) -> &mut UnreadAccount {
- &mut self.queues.unread
-}
+        &mut self.queues.unread
+    }
 
     fn declines(&self) -> bool {
         self.header == ProtocolHeader::Amqp10 && self.session.view().stage == Stage::Connected
@@ -188,7 +188,8 @@ impl Protocol for Amqp091 {
     }
 
     fn deliver_from_streams<S>(&mut self, _: &ClientSocket<S>, is_behind: bool) -> Option<usize> {
-        self.queues.deliver_from_streams(&mut self.session, is_behind)
+        self.queues
+            .deliver_from_streams(&mut self.session, is_behind)
     }
 
     fn make_reservations(&mut self, is_reading: bool) {

@@ -14,6 +14,7 @@ use super::driver::{self, Accepted, Profile, Protocol, Wakeup};
 use super::identity::ClientIdentity;
 use super::queues::QueueClient;
 use super::registry::{ConnectionInfo, ConnectionOrigin};
+use super::unread::UnreadAccount;
 use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::Cluster;
 use crate::cluster::inbox::InboxMessage;
@@ -21,7 +22,6 @@ use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::ConnectionStatus;
 use crate::stats::meter;
 use crate::stats::protocol::ClientProtocol;
-use super::unread::UnreadAccount;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
@@ -128,8 +128,8 @@ impl Protocol for Amqp10 {
     }
 
     fn unread(&mut self) -> &mut UnreadAccount {
- &mut self.queues.unread
-}
+        &mut self.queues.unread
+    }
 
     /// The limit is one frame, because the session never waits for a second.
     fn input_max(&self) -> Option<usize> {
@@ -199,7 +199,8 @@ impl Protocol for Amqp10 {
     }
 
     fn deliver_from_streams<S>(&mut self, _: &ClientSocket<S>, is_behind: bool) -> Option<usize> {
-        self.queues.deliver_from_streams(&mut self.connection, is_behind)
+        self.queues
+            .deliver_from_streams(&mut self.connection, is_behind)
     }
 
     fn make_reservations(&mut self, is_reading: bool) {

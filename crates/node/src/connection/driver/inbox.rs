@@ -41,7 +41,11 @@ impl InboxMessage {
             )
             | Self::DirectReply(_) => InboxPolicy::Defer,
             // The client may keep publishing, and may need to before it reads again.
-            Self::Queue(ToSession::Published { .. } | ToSession::Activity { .. } | ToSession::Reserve { .. })
+            Self::Queue(
+                ToSession::Published { .. }
+                | ToSession::Activity { .. }
+                | ToSession::Reserve { .. },
+            )
             | Self::Stream(_)
             | Self::BatchWaiting(_)
             | Self::BatchStranded(_)

@@ -184,9 +184,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     async fn wait(&mut self, messages: &mut Vec<InboxMessage>) -> io::Result<Readiness> {
         let (wants_input, can_continue) = (self.wants_input(), self.can_continue());
         let is_reading = self.client_is_reading();
-        let is_output_awaited = !is_reading
-            || self.stage() == Stage::Closed
-            || self.protocol.awaits_empty_output();
+        let is_output_awaited =
+            !is_reading || self.stage() == Stage::Closed || self.protocol.awaits_empty_output();
         let has_unread_deadline = self.protocol.unread().deadline().is_some();
         let deadline = self.next_deadline();
         self.socket.set_deadline(deadline);
@@ -205,8 +204,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
             let has_events = self.protocol.poll_operations(cx) || has_messages;
             let has_room = ready.caught_up || (ready.drained && is_output_awaited);
             // The output may have become unread only in this poll.
-            let has_new_deadline = !has_unread_deadline && self.protocol.unread().deadline().is_some();
-            if ready.input || ready.timer || has_new_deadline || has_events || has_room || can_continue {
+            let has_new_deadline =
+                !has_unread_deadline && self.protocol.unread().deadline().is_some();
+            if ready.input
+                || ready.timer
+                || has_new_deadline
+                || has_events
+                || has_room
+                || can_continue
+            {
                 Poll::Ready(Ok(ready))
             } else {
                 Poll::Pending
@@ -228,7 +234,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         }
         self.protocol.process(&mut self.socket, wakeup);
         let (sent_bytes, heard_at) = (self.socket.sent_bytes(), self.socket.last_read());
-        self.protocol.unread().record_traffic(now, sent_bytes, heard_at);
+        self.protocol
+            .unread()
+            .record_traffic(now, sent_bytes, heard_at);
         self.deliver_from_streams();
         let is_reading = self.client_is_reading();
         self.protocol.make_reservations(is_reading);
@@ -309,7 +317,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
         let written = self.protocol.session().out().len() - before;
         self.socket.record_deliveries(written);
         let newly_held = self.protocol.waiting_delivery_bytes().saturating_sub(held);
-        self.protocol.unread().record_stream_turn(written + newly_held as usize, waiting);
+        self.protocol
+            .unread()
+            .record_stream_turn(written + newly_held as usize, waiting);
     }
 
     fn release_idle_buffers(&mut self, now: Instant) {
@@ -432,7 +442,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin, P: Protocol> Connection<S, P> {
     /// Returns whether the client is keeping up with its output.
     fn client_is_reading(&mut self) -> bool {
         self.socket.client_is_reading(self.protocol.session().out())
- && !(self.socket.is_full() && self.protocol.unread().is_congested())
+            && !(self.socket.is_full() && self.protocol.unread().is_congested())
     }
 
     /// Returns whether the session is closed and all output has been written.

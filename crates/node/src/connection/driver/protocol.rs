@@ -6,9 +6,9 @@ use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::connection::identity::ClientIdentity;
 use crate::connection::registry::ConnectionInfo;
+use crate::connection::unread::UnreadAccount;
 use crate::stats::connection::ConnectionStatus;
 use crate::stats::protocol::ClientProtocol;
-use crate::connection::unread::UnreadAccount;
 use std::task::Context;
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -79,7 +79,11 @@ pub(crate) trait Protocol {
     fn process<S>(&mut self, socket: &mut ClientSocket<S>, wakeup: Wakeup);
     /// Writes the stream entries for which there is memory. Returns the size of the largest one that
     /// needs a reservation. `is_behind` is whether earlier deliveries wait for the client.
-    fn deliver_from_streams<S>(&mut self, socket: &ClientSocket<S>, is_behind: bool) -> Option<usize>;
+    fn deliver_from_streams<S>(
+        &mut self,
+        socket: &ClientSocket<S>,
+        is_behind: bool,
+    ) -> Option<usize>;
     /// Makes the reservations whose turn has come.
     fn make_reservations(&mut self, is_reading: bool);
     /// Appends the iteration's last output.

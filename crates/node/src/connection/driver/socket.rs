@@ -251,8 +251,8 @@ impl<S> ClientSocket<S> {
 
     /// Returns when the client last sent anything.
     pub(crate) fn last_read(&self) -> Instant {
- self.last_read
-}
+        self.last_read
+    }
 
     /// Returns the bytes that were received and sent.
     pub(crate) fn transferred_bytes(&self) -> u64 {

@@ -27,8 +27,8 @@ impl Consuming for QueueClient {
     #[inline]
     fn settle(&mut self, consumer: u32, position: u64, mut settlement: Settlement) {
         if settlement != Settlement::AutoAck {
- self.unread.record_settlement();
-}
+            self.unread.record_settlement();
+        }
         if settlement == Settlement::Fail && !self.supports_queue_settings() {
             settlement = Settlement::Requeue;
         }
@@ -218,7 +218,8 @@ impl QueueClient {
         self.streams.remove(consumer, None);
         self.attachments.remove(&consumer);
         self.reply_addresses.remove(&consumer);
-        self.waiting_gets.retain(|_, get| get.kind.consumer() != Some(consumer));
+        self.waiting_gets
+            .retain(|_, get| get.kind.consumer() != Some(consumer));
     }
 
     /// Passes deliveries from a queue leader to the session's consumers.
@@ -236,8 +237,8 @@ impl QueueClient {
         }));
         for item in &deliveries.items {
             if item.len > unreserved_max {
- self.unread.release(Consumer(item.consumer));
-}
+                self.unread.release(Consumer(item.consumer));
+            }
             if attached.is_none_or(|(consumer, ..)| consumer != item.consumer) {
                 let Some(attachment) = self
                     .attachments

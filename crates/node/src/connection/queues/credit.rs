@@ -57,7 +57,13 @@ pub(super) struct CreditWindow {
 impl CreditPool {
     /// Creates the window of a connection's `nth` consumer, counting from 1. The clones of
     /// `node_count` count the node's windows.
-    fn open_window(&self, nth: usize, node_count: &Arc<()>, watermark: u64, is_scarce: bool) -> CreditWindow {
+    fn open_window(
+        &self,
+        nth: usize,
+        node_count: &Arc<()>,
+        watermark: u64,
+        is_scarce: bool,
+    ) -> CreditWindow {
         let of_node = watermark / NODE_BUDGET_DIVISOR / Arc::strong_count(node_count) as u64;
         let share = (u64::from(BUDGET_BYTES) / nth as u64).min(of_node.max(NODE_SHARE_MIN));
         let share = (share as u32).clamp(WINDOW_MIN, Credit::WINDOW.bytes);
@@ -115,8 +121,16 @@ impl Drop for CreditWindow {
 impl QueueClient {
     /// Creates the window of a new consumer or getter.
     pub(super) fn open_window(&self) -> CreditWindow {
-        let (nth, watermark) = (self.attachments.len() + 1, self.handles.alarms.memory.watermark());
-        self.credit_pool.open_window(nth, &self.handles.unread.windows, watermark, self.must_shrink_windows())
+        let (nth, watermark) = (
+            self.attachments.len() + 1,
+            self.handles.alarms.memory.watermark(),
+        );
+        self.credit_pool.open_window(
+            nth,
+            &self.handles.unread.windows,
+            watermark,
+            self.must_shrink_windows(),
+        )
     }
 
     fn must_shrink_windows(&self) -> bool {
@@ -186,7 +200,9 @@ mod tests {
     #[test]
     fn windows_of_many_busy_consumers_stay_within_a_bound() {
         let pool = CreditPool::default();
-        let mut windows: Vec<_> = (1..=200).map(|nth| pool.open_window(nth, &Arc::default(), u64::MAX, false)).collect();
+        let mut windows: Vec<_> = (1..=200)
+            .map(|nth| pool.open_window(nth, &Arc::default(), u64::MAX, false))
+            .collect();
         assert_eq!(windows[3].bytes, Credit::WINDOW.bytes);
         windows.iter_mut().rev().for_each(grow_fully);
         assert_eq!(windows[199].bytes, Credit::WINDOW.bytes);

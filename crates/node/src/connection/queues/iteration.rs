@@ -99,8 +99,8 @@ impl QueueClient {
                 session.return_permits(consumer, unused, self)
             }
             ToSession::Reserve { consumer, bytes } => {
- self.handle_reserve(consumer, bytes, socket.client_is_reading(session.out()))
-}
+                self.handle_reserve(consumer, bytes, socket.client_is_reading(session.out()))
+            }
             ToSession::Cancelled { consumer } => self.handle_cancelled(session, consumer),
             ToSession::Link(notice) => self.handle_link_notice(session, *notice),
             ToSession::Activity { consumer, active } => self.set_single_active(consumer, active),

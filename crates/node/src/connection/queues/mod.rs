@@ -192,7 +192,7 @@ impl QueueClient {
             awaits_window: false,
             awaits_turn: false,
             credit_awaits_acks: false,
- drained_node: None,
+            drained_node: None,
             replay_wait_since: None,
             link_routing: None,
             transactions: Transactions::default(),

@@ -157,7 +157,8 @@ impl QueueClient {
     /// Returns whether this session's publishes take messages out of the memory of a node with an alarm.
     fn relieves_alarm(&self) -> bool {
         let alarms = &self.handles.alarms;
-        self.drained_node.is_some_and(|node| alarms.is_low_on_memory(node))
+        self.drained_node
+            .is_some_and(|node| alarms.is_low_on_memory(node))
             && !alarms.low_on_any_node().disk
             && alarms.memory.alarm_threshold() > 0
     }
@@ -166,7 +167,10 @@ impl QueueClient {
     #[cold]
     fn multiplies_memory(&self, publish: &Publish<'_>) -> bool {
         !matches!(self.link_routing, Some(LocalRouting::Into(_)))
-            && self.publisher.copies_in_low_memory(self.identity.vhost(), publish) > 1
+            && self
+                .publisher
+                .copies_in_low_memory(self.identity.vhost(), publish)
+                > 1
     }
 
     /// Returns whether the publisher's window has room for more input.

@@ -18,7 +18,9 @@ use tokio::time::Instant;
 use warren_host::{CONNECTION_CHANNEL, Consuming as _, GetDelivery, HostReply, QueueSession};
 use warren_model::command::QueueLocation;
 use warren_model::message::Message;
-use warren_model::{Command, ConsumerOptions, Credit, QueueId, QueueRef, Refusal, Settlement, ShardId};
+use warren_model::{
+    Command, ConsumerOptions, Credit, QueueId, QueueRef, Refusal, Settlement, ShardId,
+};
 
 /// The refusal for a purge or deletion that reached a leader without a response. The operation may
 /// still commit.
@@ -36,7 +38,11 @@ impl QueueClient {
             return self.advance_fences(session, |open, _| open == id);
         }
         let (id, attempt) = Retries::split(id);
-        let Some(mut request) = self.pending.remove(&id).or_else(|| self.waiting_gets.remove(&id)) else {
+        let Some(mut request) = self
+            .pending
+            .remove(&id)
+            .or_else(|| self.waiting_gets.remove(&id))
+        else {
             if let QueueResponse::GetOk { deliveries, .. } = response {
                 self.requeue_duplicate_get(id, &deliveries);
             } else if let QueueResponse::Attached { lost } = response {
@@ -59,7 +65,11 @@ impl QueueClient {
             (QueueResponse::NotLeader, _) => self.schedule_retry(id, request),
             (QueueResponse::NeedsReservation(bytes), _) => {
                 // The getter's channel may have closed meanwhile.
-                if request.kind.consumer().is_some_and(|getter| self.attachments.contains_key(&getter)) {
+                if request
+                    .kind
+                    .consumer()
+                    .is_some_and(|getter| self.attachments.contains_key(&getter))
+                {
                     self.unread.request(Recipient::Get(id), bytes);
                     self.waiting_gets.insert(id, request);
                 } else {
@@ -356,7 +366,10 @@ impl QueueClient {
             return;
         }
         // No credit bounds the gets that a client sends without reading their responses.
-        if matches!(request.kind, QueueRequestKind::Get { .. }) && self.withheld.is_some() && self.unread.reservation(Recipient::Get(id)).is_none() {
+        if matches!(request.kind, QueueRequestKind::Get { .. })
+            && self.withheld.is_some()
+            && self.unread.reservation(Recipient::Get(id)).is_none()
+        {
             self.waiting_gets.insert(id, request);
             return;
         }

@@ -23,13 +23,25 @@ impl QueueClient {
 
     /// Makes the reservations whose turn has come, and notifies their queues.
     pub(crate) fn make_reservations(&mut self, is_reading: bool) {
-        while let Some((recipient, bytes)) = self.unread.reserve_next(is_reading, |recipient| match recipient {
-            Recipient::Consumer(consumer) => self.attachments.get(&consumer).is_some_and(|a| a.is_consuming),
-            Recipient::Get(id) => self.waiting_gets.contains_key(&id) || self.pending.contains_key(&id) || self.pending_gets.contains_key(&id),
-            Recipient::Streams => true,
-        }) {
+        while let Some((recipient, bytes)) =
+            self.unread
+                .reserve_next(is_reading, |recipient| match recipient {
+                    Recipient::Consumer(consumer) => self
+                        .attachments
+                        .get(&consumer)
+                        .is_some_and(|a| a.is_consuming),
+                    Recipient::Get(id) => {
+                        self.waiting_gets.contains_key(&id)
+                            || self.pending.contains_key(&id)
+                            || self.pending_gets.contains_key(&id)
+                    }
+                    Recipient::Streams => true,
+                })
+        {
             match recipient {
-                Recipient::Consumer(consumer) => self.consumer_call(consumer, ControlAction::Reserved(bytes)),
+                Recipient::Consumer(consumer) => {
+                    self.consumer_call(consumer, ControlAction::Reserved(bytes))
+                }
                 Recipient::Get(id) => self.resume_get(id),
                 Recipient::Streams => {}
             }
@@ -47,7 +59,13 @@ impl QueueClient {
     fn resume_get(&mut self, id: u64) {
         if let Some(request) = self.waiting_gets.remove(&id) {
             let deadline = Instant::now() + COMMAND_TIMEOUT;
-            self.send_request(id, PendingQueueRequest { deadline, ..request });
+            self.send_request(
+                id,
+                PendingQueueRequest {
+                    deadline,
+                    ..request
+                },
+            );
         }
     }
 }

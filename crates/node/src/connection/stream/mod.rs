@@ -24,13 +24,13 @@ use super::driver::{self, BLOCKED_RETRY_DELAY, Profile, Protocol, Wakeup};
 use super::events::ConnectionEvents;
 use super::identity::ClientIdentity;
 use super::registry::{ConnectionInfo, ConnectionOrigin};
+use super::unread::UnreadAccount;
 use crate::auth::login::counts::LoginProtocol;
 use crate::cluster::inbox::InboxMessage;
 use crate::cluster::rpc::ConnectionDetail;
 use crate::stats::connection::ConnectionStatus;
 use crate::stats::meter::Meter;
 use crate::stats::protocol::ClientProtocol;
-use super::unread::UnreadAccount;
 use futures::FutureExt as _;
 use host::{Completion, StreamHost};
 use std::sync::Arc;
@@ -76,8 +76,12 @@ pub(crate) fn serve<S: AsyncRead + AsyncWrite + Unpin>(
     driver::serve(handles, stream, origin, |identity, origin| StreamProtocol {
         session: Session::new(session_config(&identity.handles, origin, listener)),
         events: ConnectionEvents::new(identity.handles.clone(), identity.id),
-        unread: UnreadAccount::new(identity.handles.clone(), identity.id.number, identity.inbox.clone()),
- is_congested: false,
+        unread: UnreadAccount::new(
+            identity.handles.clone(),
+            identity.id.number,
+            identity.inbox.clone(),
+        ),
+        is_congested: false,
         host: StreamHost::new(identity),
         completions: Vec::new(),
         counts: Meter::default(),
@@ -172,12 +176,12 @@ impl Protocol for StreamProtocol {
     }
 
     fn unread(&mut self) -> &mut UnreadAccount {
- &mut self.unread
-}
+        &mut self.unread
+    }
 
     fn awaits_empty_output(&self) -> bool {
- self.is_congested
-}
+        self.is_congested
+    }
 
     fn poll_operations(&mut self, cx: &mut Context<'_>) -> bool {
         self.host.poll_completions(&mut self.completions, cx);
@@ -189,7 +193,7 @@ impl Protocol for StreamProtocol {
     }
 
     fn begin_iteration(&mut self, now: Instant, is_reading: bool) {
- self.make_reservations(is_reading);
+        self.make_reservations(is_reading);
         self.host.refresh(&mut self.session, now);
         self.events.follow_bindings(false);
     }
@@ -218,17 +222,18 @@ impl Protocol for StreamProtocol {
     fn deliver_from_streams<S>(
         &mut self,
         socket: &ClientSocket<S>,
-is_behind: bool) -> Option<usize> {
+        is_behind: bool,
+    ) -> Option<usize> {
         let room = WRITE_HIGH.saturating_sub(socket.pending(self.session.out()));
         let allowance = self.unread.stream_allowance(is_behind, room);
- self.is_congested = allowance.is_congested;
+        self.is_congested = allowance.is_congested;
         let delivered = self.host.deliver(&mut self.session, allowance);
         self.counts.total.deliver_no_ack += delivered.messages;
         delivered.waiting_bytes
-}
+    }
 
     fn make_reservations(&mut self, is_reading: bool) {
- self.unread.reserve_next(is_reading, |_| true);
+        self.unread.reserve_next(is_reading, |_| true);
     }
 
     fn end_iteration(&mut self, wakeup: Wakeup) {

@@ -188,7 +188,10 @@ impl Readers {
         }
         for ready in &mut self.ready {
             ready.batch.set_idle(alarms, Chunks::bytes);
-            if allowance.bytes > 0 && ready.waiting_bytes > allowance.entry_bytes_max && may_receive(ready.key) {
+            if allowance.bytes > 0
+                && ready.waiting_bytes > allowance.entry_bytes_max
+                && may_receive(ready.key)
+            {
                 delivered.waiting_bytes = delivered.waiting_bytes.max(Some(ready.waiting_bytes));
             }
         }

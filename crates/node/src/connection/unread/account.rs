@@ -9,11 +9,11 @@ use crate::cluster::inbox::InboxMessage;
 use crate::connection::ConnectionHandles;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use warren_host::BufferedTotal;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use warren_host::BufferedTotal;
 use warren_memory::{Charge, Pool, low_mark};
 
 /// How long a client may read nothing before an alarm can close it.
@@ -51,7 +51,9 @@ pub(crate) struct Allowance {
 
 /// The reason to close a connection that does not read.
 #[derive(Debug, thiserror::Error)]
-#[error("the client has read nothing for {seconds} s, and its {bytes} bytes of unread deliveries keep the {alarm} alarm raised; lower its prefetch count, or read while it works")]
+#[error(
+    "the client has read nothing for {seconds} s, and its {bytes} bytes of unread deliveries keep the {alarm} alarm raised; lower its prefetch count, or read while it works"
+)]
 pub(crate) struct Stalled {
     seconds: u64,
     bytes: u64,
@@ -83,7 +85,11 @@ pub(crate) struct UnreadAccount {
 }
 
 impl UnreadAccount {
-    pub(crate) fn new(handles: Arc<ConnectionHandles>, session: u64, inbox: mpsc::UnboundedSender<InboxMessage>) -> Self {
+    pub(crate) fn new(
+        handles: Arc<ConnectionHandles>,
+        session: u64,
+        inbox: mpsc::UnboundedSender<InboxMessage>,
+    ) -> Self {
         let now = Instant::now();
         Self {
             charge: handles.alarms.memory.charge(Pool::Deliveries),
@@ -156,7 +162,11 @@ impl UnreadAccount {
 
     /// Makes the oldest requested reservation, if it is this connection's turn. First discards those of
     /// recipients that no longer exist. `is_reading` is whether the client keeps up with its output.
-    pub(crate) fn reserve_next(&mut self, is_reading: bool, exists: impl Fn(Recipient) -> bool) -> Option<(Recipient, u32)> {
+    pub(crate) fn reserve_next(
+        &mut self,
+        is_reading: bool,
+        exists: impl Fn(Recipient) -> bool,
+    ) -> Option<(Recipient, u32)> {
         self.reservations.retain(|recipient, _| exists(*recipient));
         while let Some(gone) = self.order.front().copied().filter(|first| !exists(*first)) {
             self.withdraw(gone);
@@ -174,7 +184,8 @@ impl UnreadAccount {
         }
         self.waiting_since = None;
         self.withdraw(recipient);
-        self.reservations.insert(recipient, (bytes, now + RESERVATION_TIMEOUT));
+        self.reservations
+            .insert(recipient, (bytes, now + RESERVATION_TIMEOUT));
         if recipient == Recipient::Streams {
             // The connection owns the receiver, so this cannot fail.
             let _ = self.inbox.send(InboxMessage::AlarmsChanged);
@@ -262,11 +273,18 @@ impl UnreadAccount {
         let Some(alarm) = self.find_alarm(now) else {
             return Ok(());
         };
-        let (bytes, stalled) = (self.unread_bytes + self.reply_bytes.get(), now - self.progress.read_at);
+        let (bytes, stalled) = (
+            self.unread_bytes + self.reply_bytes.get(),
+            now - self.progress.read_at,
+        );
         // Closing a connection with less than half of the average would free little.
         let is_cause = 2 * bytes * self.handles.unread.holders.load(Relaxed) >= self.usage().used;
         if is_cause && stalled >= STALL_TIMEOUT {
-            return Err(Stalled { seconds: stalled.as_secs(), bytes, alarm });
+            return Err(Stalled {
+                seconds: stalled.as_secs(),
+                bytes,
+                alarm,
+            });
         }
         Ok(())
     }
@@ -287,19 +305,29 @@ impl UnreadAccount {
         {
             return Some("memory");
         }
-        self.handles.unread.line.lock().check_alarm(usage, now).then_some("delivery")
+        self.handles
+            .unread
+            .line
+            .lock()
+            .check_alarm(usage, now)
+            .then_some("delivery")
     }
 
     fn usage(&self) -> Usage {
         let (ledger, settings) = (self.charge.ledger(), self.handles.cluster.settings());
         Usage {
             used: ledger.used(Pool::Deliveries),
-            limit: ledger.limit(Pool::Deliveries).min(settings.unread_bytes_max),
+            limit: ledger
+                .limit(Pool::Deliveries)
+                .min(settings.unread_bytes_max),
         }
     }
 
     fn reserved_bytes(&self) -> u64 {
-        self.reservations.values().map(|(bytes, _)| u64::from(*bytes)).sum()
+        self.reservations
+            .values()
+            .map(|(bytes, _)| u64::from(*bytes))
+            .sum()
     }
 
     fn set_charge(&mut self, bytes: u64) {
@@ -322,7 +350,10 @@ impl UnreadAccount {
         let handles = self.handles.clone();
         let mut line = handles.unread.line.lock();
         let result = change(self, &mut line);
-        handles.unread.has_waiters.store(line.wake_next(self.usage()), SeqCst);
+        handles
+            .unread
+            .has_waiters
+            .store(line.wake_next(self.usage()), SeqCst);
         result
     }
 }

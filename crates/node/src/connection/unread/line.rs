@@ -72,7 +72,11 @@ impl Line {
     }
 
     pub(super) fn leave(&mut self, ticket: Ticket) {
-        if let Some(heard_at) = self.waiters.remove(&ticket).and_then(|waiter| waiter.heard_at) {
+        if let Some(heard_at) = self
+            .waiters
+            .remove(&ticket)
+            .and_then(|waiter| waiter.heard_at)
+        {
             self.by_last_heard.remove(&(heard_at, ticket));
             self.readers.remove(&ticket);
         }
@@ -89,10 +93,14 @@ impl Line {
         }
         let latest = (self.by_last_heard.last())
             .filter(|(heard_at, _)| self.filled_at.is_none_or(|at| *heard_at >= at + SAME_WAVE));
-        let candidates = [(self.readers.first(), Lane::Readers), (latest.map(|(_, ticket)| ticket), Lane::Latest)];
+        let candidates = [
+            (self.readers.first(), Lane::Readers),
+            (latest.map(|(_, ticket)| ticket), Lane::Latest),
+        ];
         candidates.into_iter().find_map(|(ticket, lane)| {
             let (ticket, lent) = (*ticket?, self.lent[lane as usize]);
-            (lent == 0 || lent + self.waiters[&ticket].bytes <= lane_bytes).then_some((ticket, Some(lane)))
+            (lent == 0 || lent + self.waiters[&ticket].bytes <= lane_bytes)
+                .then_some((ticket, Some(lane)))
         })
     }
 
@@ -114,7 +122,9 @@ impl Line {
     pub(super) fn wake_next(&mut self, usage: Usage) -> bool {
         if let Some((ticket, _)) = self.next(usage) {
             // A connection that has ended is about to leave the line.
-            let _ = self.waiters[&ticket].inbox.send(InboxMessage::AlarmsChanged);
+            let _ = self.waiters[&ticket]
+                .inbox
+                .send(InboxMessage::AlarmsChanged);
         } else if self.waiters.is_empty() && std::mem::take(&mut self.has_logged_alarm) {
             tracing::info!("delivery alarm cleared");
         }
@@ -123,7 +133,8 @@ impl Line {
 
     /// Returns whether the delivery alarm is raised, and logs its start.
     pub(super) fn check_alarm(&mut self, usage: Usage, now: Instant) -> bool {
-        let is_raised = (self.waiters.keys().next()).is_some_and(|(since, _)| now >= *since + ALARM_DELAY)
+        let is_raised = (self.waiters.keys().next())
+            .is_some_and(|(since, _)| now >= *since + ALARM_DELAY)
             && !matches!(self.next(usage), Some((_, None)));
         if is_raised && !std::mem::replace(&mut self.has_logged_alarm, true) {
             tracing::warn!(

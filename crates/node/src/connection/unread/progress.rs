@@ -23,7 +23,13 @@ pub(super) struct ReadProgress {
 
 impl ReadProgress {
     pub(super) fn new(now: Instant) -> Self {
-        Self { has_settled: false, read_at: now, sent_bytes: 0, unproven_bytes: 0, proven_at: None }
+        Self {
+            has_settled: false,
+            read_at: now,
+            sent_bytes: 0,
+            unproven_bytes: 0,
+            proven_at: None,
+        }
     }
 
     /// Records the total that the socket has accepted.
@@ -41,7 +47,8 @@ impl ReadProgress {
 
     /// Returns whether a client that has been waiting for memory `since` then is known to read.
     pub(super) fn check_reader(&mut self, since: Instant, now: Instant) -> bool {
-        self.proven_at.take_if(|at| now >= since.max(*at) + PROOF_TIMEOUT);
+        self.proven_at
+            .take_if(|at| now >= since.max(*at) + PROOF_TIMEOUT);
         self.proven_at.is_some()
     }
 }

@@ -20,7 +20,11 @@ async fn start() -> Arc<Node> {
 }
 
 fn account(node: &Node, session: u64, unread: u64) -> UnreadAccount {
-    let mut account = UnreadAccount::new(node.connections.clone(), session, mpsc::unbounded_channel().0);
+    let mut account = UnreadAccount::new(
+        node.connections.clone(),
+        session,
+        mpsc::unbounded_channel().0,
+    );
     account.set_unread(unread);
     account
 }
@@ -35,8 +39,13 @@ fn receive(account: &mut UnreadAccount) -> bool {
 }
 
 fn freeze(node: &Node, count: u64) -> Vec<UnreadAccount> {
-    let mut frozen: Vec<_> = (0..count).map(|session| account(node, session, 0)).collect();
-    let holders: usize = frozen.iter_mut().map(|each| usize::from(receive(each))).sum();
+    let mut frozen: Vec<_> = (0..count)
+        .map(|session| account(node, session, 0))
+        .collect();
+    let holders: usize = frozen
+        .iter_mut()
+        .map(|each| usize::from(receive(each)))
+        .sum();
     assert_eq!(holders, 4);
     frozen
 }
@@ -80,31 +89,47 @@ async fn delivery_alarm_closes_only_large_holders_that_read_nothing() {
     let node = start().await;
     assert_eq!(closed_after(&mut freeze(&node, 4)[0], 0, false), None);
     let mut frozen = freeze(&node, 5);
-    assert_eq!(closed_after(&mut frozen[0], 8, false), Some(STALL_TIMEOUT.as_secs()));
+    assert_eq!(
+        closed_after(&mut frozen[0], 8, false),
+        Some(STALL_TIMEOUT.as_secs())
+    );
     assert_eq!(closed_after(&mut frozen[1], 100, false), None);
     assert_eq!(closed_after(&mut frozen[2], 0, true), None);
     assert_eq!(closed_after(&mut frozen[4], 0, false), None);
-    assert_eq!(closed_after(&mut account(&node, 5, 2 * MIB), 0, false), None);
+    assert_eq!(
+        closed_after(&mut account(&node, 5, 2 * MIB), 0, false),
+        None
+    );
 }
 
 #[tokio::test]
 async fn memory_alarm_closes_only_if_unread_deliveries_cause_it() {
     let node = start().await;
     let mut other = node.alarms.memory.charge(Pool::Publishes);
-    for (others, unread, is_closed) in [(20, 30, false), (40, 30, true), (60, 30, false), (56, 3, false)] {
+    for (others, unread, is_closed) in [
+        (20, 30, false),
+        (40, 30, true),
+        (60, 30, false),
+        (56, 3, false),
+    ] {
         let mut account = account(&node, 0, unread * MIB);
         other.set(others * MIB);
         assert_eq!(closed_after(&mut account, 0, false).is_some(), is_closed);
     }
     node.alarms.memory.set_watermark(Amount::Bytes(0));
-    assert_eq!(closed_after(&mut account(&node, 0, 30 * MIB), 0, false), None);
+    assert_eq!(
+        closed_after(&mut account(&node, 0, 30 * MIB), 0, false),
+        None
+    );
 }
 
 #[tokio::test]
 async fn stream_entry_needs_a_reservation_while_congested_which_expires() {
     let node = start().await;
     let (_frozen, mut reader) = (account(&node, 0, 32 * MIB), account(&node, 1, 0));
-    let admits = |reader: &UnreadAccount| reader.stream_allowance(false, 1).entry_bytes_max >= LARGE as usize;
+    let admits = |reader: &UnreadAccount| {
+        reader.stream_allowance(false, 1).entry_bytes_max >= LARGE as usize
+    };
     assert!(!admits(&reader) && reader.stream_allowance(true, 1).bytes == 0);
     reader.record_stream_turn(0, Some(LARGE as usize));
     assert_eq!(reader.reserve_next(false, |_| true), None);

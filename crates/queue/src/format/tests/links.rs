@@ -88,14 +88,30 @@ pub(super) fn requests() -> [(&'static str, Vec<u8>); 4] {
 pub(super) fn reservations() -> [(&'static str, Vec<u8>); 4] {
     let control = |action| {
         let session = SESSION;
-        to_leader(ToQueueLeader::Consumer(ConsumerControl { consumer: ConsumerId { session, number: 4 }, queue: QUEUE, action }))
+        to_leader(ToQueueLeader::Consumer(ConsumerControl {
+            consumer: ConsumerId { session, number: 4 },
+            queue: QUEUE,
+            action,
+        }))
     };
     let response = QueueResponse::NeedsReservation(8);
     [
-        ("reserve-10", to_session(ToSession::Reserve { consumer: 4, bytes: 8 })),
+        (
+            "reserve-10",
+            to_session(ToSession::Reserve {
+                consumer: 4,
+                bytes: 8,
+            }),
+        ),
         ("reserved-10", control(ControlAction::Reserved(8))),
-        ("reservation-delayed-10", control(ControlAction::ReservationDelayed)),
-        ("needs-reservation-10", to_session(ToSession::Response { id: 5, response })),
+        (
+            "reservation-delayed-10",
+            control(ControlAction::ReservationDelayed),
+        ),
+        (
+            "needs-reservation-10",
+            to_session(ToSession::Response { id: 5, response }),
+        ),
     ]
 }
 

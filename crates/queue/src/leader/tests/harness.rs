@@ -125,8 +125,8 @@ impl LeaderEnv for TestEnv {
     }
 
     fn unreserved_bytes_max(&self) -> u32 {
- self.unreserved_bytes_max.unwrap_or(u32::MAX)
-}
+        self.unreserved_bytes_max.unwrap_or(u32::MAX)
+    }
 
     fn streams_may_grow(&self) -> bool {
         !self.is_short_of_space

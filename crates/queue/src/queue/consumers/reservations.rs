@@ -42,7 +42,8 @@ impl Queue {
     #[cold]
     fn claim_reservation(&mut self, bytes: u32, context: &mut impl QueueEnv) -> Option<u32> {
         loop {
-            let (index, has_asked_enough) = (self.consumers.next_receiver()?, self.awaits_reservations());
+            let (index, has_asked_enough) =
+                (self.consumers.next_receiver()?, self.awaits_reservations());
             let consumer = self.consumers.get_mut(index)?;
             if matches!(consumer.reservation, Reservation::Granted(granted) if granted >= bytes) {
                 consumer.reservation = Reservation::None;
@@ -76,12 +77,19 @@ impl Queue {
         let bytes = info.metadata.body_bytes;
         let is_needed = bytes > context.unreserved_bytes_max()
             && self.deadline_ms(info) >= self.waiting_since_ms(info).saturating_add(TTL_MIN_MS)
-            && !self.settings.exceeds_limits(LENGTH_MIN, LENGTH_MIN * u64::from(bytes));
+            && !self
+                .settings
+                .exceeds_limits(LENGTH_MIN, LENGTH_MIN * u64::from(bytes));
         is_needed.then_some(bytes)
     }
 
     /// Uses a reservation, or returns it if the consumer has no message coming.
-    pub(crate) fn use_reservation(&mut self, id: ConsumerId, bytes: u32, context: &mut impl QueueEnv) {
+    pub(crate) fn use_reservation(
+        &mut self,
+        id: ConsumerId,
+        bytes: u32,
+        context: &mut impl QueueEnv,
+    ) {
         let Some(index) = self.consumers.index_of(id) else {
             return context.reserve(id, 0);
         };
@@ -93,7 +101,8 @@ impl Queue {
             return;
         };
         // The record or the permit could be gone again by the time of another reservation.
-        let is_coming = consumer.permits_requested || (consumer.can_receive() && self.awaits_head(context));
+        let is_coming =
+            consumer.permits_requested || (consumer.can_receive() && self.awaits_head(context));
         if !is_coming && let Some(consumer) = self.consumers.get_mut(index) {
             consumer.reservation = Reservation::None;
             context.reserve(id, 0);
@@ -121,7 +130,9 @@ impl Consumers {
         }
         consumer.in_rotation = true;
         let priority = consumer.options.priority;
-        let at = self.rotation.partition_point(|(other, _)| *other > priority);
+        let at = self
+            .rotation
+            .partition_point(|(other, _)| *other > priority);
         self.rotation.insert(at, (priority, index));
     }
 }

@@ -61,11 +61,15 @@ impl Queue {
         &mut self,
         context: &mut impl QueueEnv,
     ) -> Option<MessageInfo> {
-        self.peek_deliverable(context).filter(|info| self.take_grouped(info))
+        self.peek_deliverable(context)
+            .filter(|info| self.take_grouped(info))
     }
 
     /// Like [`Self::take_deliverable`], but the message stays ready.
-    pub(in crate::queue) fn peek_deliverable(&mut self, context: &mut impl QueueEnv) -> Option<MessageInfo> {
+    pub(in crate::queue) fn peek_deliverable(
+        &mut self,
+        context: &mut impl QueueEnv,
+    ) -> Option<MessageInfo> {
         self.search(context).ok().filter(|info| self.reach(info))
     }
 
@@ -148,8 +152,8 @@ impl Queue {
             && !self.is_recounting()
             && let Some(index) = self.consumers.next_receiver()
             && self.reach(info)
- && let Some(index) = self.claim_receiver(index, info, context)
- && self.take_grouped(info)
+            && let Some(index) = self.claim_receiver(index, info, context)
+            && self.take_grouped(info)
         {
             self.deliver_detached(index, info, context);
         }

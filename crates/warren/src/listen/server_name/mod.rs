@@ -14,6 +14,7 @@ mod hello;
 mod records;
 mod transcript;
 
+use crate::listen::client_stream::ClientStream;
 use records::{Content, HANDSHAKE, Records};
 use rustls::crypto::{CryptoProvider, ring};
 use rustls::server::danger::ClientCertVerifier;
@@ -21,7 +22,6 @@ use rustls::{HandshakeKind, ServerConfig, ServerConnection};
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use tokio::io::AsyncWriteExt;
-use crate::listen::client_stream::ClientStream;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -56,7 +56,9 @@ impl Acceptor {
             return acceptor.accept(stream.into()).await;
         }
         let begun = self.answer_hello(&mut stream).await?;
-        acceptor.accept_with(stream.into(), |fresh| *fresh = begun).await
+        acceptor
+            .accept_with(stream.into(), |fresh| *fresh = begun)
+            .await
     }
 
     /// Begins the handshake with the configuration that the ClientHello needs.

@@ -6,8 +6,8 @@
 use super::task::TaskCommand;
 use super::{BATCH_BYTES_MIN, QueueClient, StreamConsumer};
 use crate::cluster::inbox::{InboxMessage, StreamEvent};
-use crate::streams::convert::BatchMessages;
 use crate::connection::unread::Allowance;
+use crate::streams::convert::BatchMessages;
 use crate::tasks;
 use warren_host::{ConsumerDelivery, Consuming as _, DeliveryHistory, QueueSession};
 use warren_model::message::Message;
@@ -24,14 +24,17 @@ impl QueueClient {
     pub(crate) fn deliver_from_streams(
         &mut self,
         session: &mut impl QueueSession,
-is_behind: bool) -> Option<usize> {
+        is_behind: bool,
+    ) -> Option<usize> {
         let streams = &mut self.streams;
         let has_work =
             !(streams.ready.is_empty() && streams.waiting.is_empty() && streams.parked.is_empty());
         let mut waiting_bytes = None;
         if has_work && self.withheld.is_none() {
             let allowance = self.unread.stream_allowance(is_behind, OUTPUT_BYTES_MAX);
-            let admitted = streams.waiting.extract_if(.., |_, bytes| *bytes <= allowance.entry_bytes_max);
+            let admitted = streams
+                .waiting
+                .extract_if(.., |_, bytes| *bytes <= allowance.entry_bytes_max);
             streams.ready.extend(admitted.map(|(number, _)| number));
             if allowance.bytes > 0 {
                 self.take_turns(session, allowance);

@@ -67,7 +67,11 @@ fn reservation_covers_one_message_of_its_size() {
 #[test]
 fn message_that_cannot_wait_needs_no_reservation() {
     for (message_ttl_ms, length_max) in [(Some(0), None), (None, Some(0))] {
-        let settings = QueueSettings { message_ttl_ms, length_max, ..QueueSettings::default() };
+        let settings = QueueSettings {
+            message_ttl_ms,
+            length_max,
+            ..QueueSettings::default()
+        };
         for mut rig in rigs(&settings, 1) {
             rig.publish([plain(100)]);
             assert_eq!(rig.delivered(), [(1, 100)]);
